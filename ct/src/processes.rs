@@ -2,35 +2,35 @@
 //!
 //! [`binary`] is the program under test. Every node gets free ports and a temporary data directory,
 //! and is killed when its cluster is dropped. Tests wait for conditions, never for a fixed time.
+//! An unplanned suspicion or election fails the test when its cluster is dropped.
 //! Set `RKV_CT_KEEP` to keep the data directories and logs.
 
+mod conditions;
+mod disturbances;
 mod keys;
 
 use std::io::{BufRead, BufReader};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, ExitStatus, Output, Stdio};
-use std::sync::{OnceLock, mpsc};
-use std::time::{Duration, Instant};
+use std::sync::{Arc, OnceLock, mpsc};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use parking_lot::Mutex;
 use serde_json::Value;
 use tempfile::TempDir;
 
+pub use self::conditions::{run_alone, run_as_tool, run_on_disk, timing_environment};
+use self::disturbances::{DisturbanceCheck, Disturbances};
 pub use self::keys::{entries, expect_all, expect_equal_copies, set_all};
 pub use crate::redis::{Redis, Reply};
 pub use crate::usage::processor_seconds;
 
 /// The default timeout of every wait. Generous, because test hosts are busy.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// Timeout of HTTP requests that a node answers immediately.
-const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// How long a command is repeated while it is refused because of an unreachable node.
-const SUSPICION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a node may take to start, and a command line to exit.
 pub(crate) const PROCESS_TIMEOUT: Duration = Duration::from_secs(300);
@@ -94,6 +94,7 @@ pub struct Node {
     shape: NodeOptions,
     data: PathBuf,
     child: Option<Child>,
+    disturbances: Arc<Mutex<Disturbances>>,
 }
 
 /// The settings that all nodes of a cluster share.
@@ -113,6 +114,8 @@ pub struct NodeOptions {
 
 /// A set of nodes. Each is a single-node cluster until it joins another.
 pub struct Processes {
+    // First, so that it is dropped while the nodes run and their logs exist.
+    check: DisturbanceCheck,
     /// The nodes.
     pub nodes: Vec<Node>,
     shape: NodeOptions,
@@ -123,6 +126,24 @@ impl Processes {
     /// Starts `count` single nodes.
     pub fn start(count: usize, backend: &str, durability: &str) -> Result<Processes> {
         Processes::start_with(count, backend, durability, &[])
+    }
+
+    /// Starts `count` nodes with durability `batch`, and joins them.
+    pub fn cluster(count: usize, backend: &str) -> Result<Processes> {
+        Processes::cluster_with(count, backend, &[])
+    }
+
+    /// Like [`Processes::cluster`], with settings as environment variables.
+    pub fn cluster_with(
+        count: usize,
+        backend: &str,
+        environment: &[(&str, &str)],
+    ) -> Result<Processes> {
+        let cluster = Processes::start_with(count, backend, "batch", environment)?;
+        if count > 1 {
+            cluster.join()?;
+        }
+        Ok(cluster)
     }
 
     /// Like [`Processes::start`], with settings as environment variables.
@@ -145,19 +166,13 @@ impl Processes {
     }
 
     /// Starts `count` single nodes with the settings of `shape`.
-    pub fn start_shaped(count: usize, shape: NodeOptions) -> Result<Processes> {
-        let mut folder = tempfile::tempdir()?;
-        if std::env::var_os("RKV_CT_KEEP").is_some() {
-            folder.disable_cleanup(true);
-            eprintln!(
-                "data directories and logs are kept in {}",
-                folder.path().display()
-            );
-        }
+    pub fn start_shaped(count: usize, mut shape: NodeOptions) -> Result<Processes> {
+        shape.environment.splice(..0, timing_environment());
         let mut processes = Processes {
+            check: DisturbanceCheck::default(),
             nodes: Vec::new(),
             shape,
-            folder,
+            folder: conditions::cluster_directory()?,
         };
         for at in 0..count {
             let node = processes.another(&format!("node{}", at + 1))?;
@@ -182,7 +197,7 @@ impl Processes {
     /// exist.
     pub fn on_folder(&self, name: &str, data: PathBuf) -> Result<Node> {
         let [redis, peer, http] = free_ports()?;
-        Ok(Node {
+        let node = Node {
             data,
             name: name.to_owned(),
             host: Ipv4Addr::LOCALHOST,
@@ -195,7 +210,10 @@ impl Processes {
             program: None,
             shape: self.shape.clone(),
             child: None,
-        })
+            disturbances: self.check.0.clone(),
+        };
+        self.check.0.lock().add_node(name, node.log());
+        Ok(node)
     }
 
     /// Returns an unstarted node with free ports on a clone of `node`'s data directory. The clone
@@ -316,6 +334,8 @@ impl Node {
         let program = other.map_or_else(|| binary(), PathBuf::as_path);
         let mut command = Command::new(program);
         if let Some(namespace) = &self.namespace {
+            // The network between namespaces has faults of its own.
+            self.plan_fault();
             command = Command::new("ip");
             command.args(["netns", "exec", namespace]).arg(program);
         }
@@ -379,6 +399,7 @@ impl Node {
     /// Kills the process with SIGKILL, if it is running, and waits for it.
     pub fn kill(&mut self) -> Result<()> {
         if let Some(mut child) = self.child.take() {
+            self.plan_fault();
             child.kill()?;
             child.wait()?;
         }
@@ -407,17 +428,29 @@ impl Node {
         Ok(std::fs::remove_dir_all(&self.data)?)
     }
 
+    /// Permits elections, and suspicions of and by this node, from now on. The methods that inject
+    /// a fault call it themselves.
+    pub fn plan_fault(&self) {
+        self.disturbances.lock().plan_fault(&self.name);
+    }
+
+    /// Permits elections in the node's cluster from now on.
+    pub fn plan_election(&self) {
+        self.disturbances.lock().plan_election();
+    }
+
     /// Replaces its set of faults (`POST /v1/faults`).
     pub fn set_faults(&self, set: &Value) -> Result<()> {
+        self.plan_fault();
         let url = format!("http://127.0.0.1:{}/v1/faults", self.http);
-        http_agent(HTTP_TIMEOUT).post(&url).send_json(set)?;
+        http_agent(DEFAULT_TIMEOUT).post(&url).send_json(set)?;
         Ok(())
     }
 
     /// Returns the node's Prometheus metrics.
     pub fn metrics(&self) -> Result<String> {
         let url = format!("http://127.0.0.1:{}/metrics", self.http);
-        let mut response = http_agent(HTTP_TIMEOUT).get(&url).call()?;
+        let mut response = http_agent(DEFAULT_TIMEOUT).get(&url).call()?;
         Ok(response.body_mut().read_to_string()?)
     }
 
@@ -452,6 +485,7 @@ impl Node {
 
     /// Sends a signal to the process.
     pub fn signal(&self, signal: Signal) -> Result<()> {
+        self.plan_fault();
         let child = self.child.as_ref().context("the node is not running")?;
         Ok(kill(Pid::from_raw(i32::try_from(child.id())?), signal)?)
     }
@@ -469,19 +503,8 @@ impl Node {
     }
 
     /// Runs the command line with `--json` and returns its output. Fails if the exit code is not 0.
-    ///
-    /// A busy host can make a live node seem unreachable. A command that is refused for that reason
-    /// has changed nothing, and is repeated for a while.
     pub fn cli(&self, args: &[&str]) -> Result<Value> {
-        let started_at = Instant::now();
-        let (mut status, mut document) = self.cli_raw(args)?;
-        while document["error"]["reason"] == "not_reachable"
-            && document["error"]["maybe_applied"] == false
-            && started_at.elapsed() < SUSPICION_TIMEOUT
-        {
-            std::thread::sleep(Duration::from_millis(200));
-            (status, document) = self.cli_raw(args)?;
-        }
+        let (status, document) = self.cli_raw(args)?;
         ensure!(
             status == Some(0),
             "rkv {args:?} exited with {status:?}: {document}"
@@ -489,8 +512,16 @@ impl Node {
         Ok(document)
     }
 
-    /// Like [`Node::cli`], but runs once, returns the exit code too and accepts any.
+    /// Like [`Node::cli`], but returns the exit code too and accepts any.
     pub fn cli_raw(&self, args: &[&str]) -> Result<(Option<i32>, Value)> {
+        match args {
+            ["raft", "elect", ..] => self.plan_election(),
+            ["cluster", "leave"] => self.plan_fault(),
+            ["cluster", "leave" | "remove" | "replace", node, ..] => {
+                self.disturbances.lock().plan_fault(node)
+            }
+            _ => {}
+        }
         self.asked().cli_raw(args)
     }
 
@@ -504,6 +535,23 @@ impl Node {
     /// Connects to the node's Redis listener.
     pub fn redis(&self) -> Result<Redis> {
         Redis::connect(self.redis)
+    }
+
+    /// Connects to the node's Redis listener, and selects a database.
+    pub fn database(&self, number: u8) -> Result<Redis> {
+        self.redis_after(&["SELECT", &number.to_string()])
+    }
+
+    /// Connects to the node's Redis listener, and selects a keyspace.
+    pub fn keyspace(&self, name: &str) -> Result<Redis> {
+        self.redis_after(&["RKV.USE", name])
+    }
+
+    fn redis_after(&self, command: &[&str]) -> Result<Redis> {
+        let mut redis = self.redis()?;
+        let reply = redis.call(command)?;
+        ensure!(reply.text() == "OK", "{command:?}: {reply:?}");
+        Ok(redis)
     }
 }
 

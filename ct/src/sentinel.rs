@@ -1,9 +1,8 @@
 //! Clusters in standalone mode, and the questions that Sentinel clients ask them.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
 use crate::processes::{Node, NodeOptions, Processes, Redis, Reply, eventually, free_ports};
@@ -12,24 +11,8 @@ use crate::processes::{Node, NodeOptions, Processes, Redis, Reply, eventually, f
 pub const MASTER_NAME: &str = "mymaster";
 /// Longer than a Sentinel waits for a master.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// The number of times that a disturbed scenario is repeated.
-const MAX_REPEATS: usize = 3;
 
-/// Counts the logged suspicions, lagging peers, and elections after the first of each Raft group.
-pub(crate) fn count_disturbances(nodes: &[Node]) -> Result<usize> {
-    let (mut count, mut groups) = (0, BTreeSet::new());
-    for node in nodes {
-        for line in std::fs::read_to_string(node.log())?.lines() {
-            count += usize::from(match line.split_once("became the leader of a Raft group") {
-                Some((_, group)) => !groups.insert(group.to_owned()),
-                None => line.contains("seems to be down") || line.contains("a peer is lagging"),
-            });
-        }
-    }
-    Ok(count)
-}
-
-/// Three joined nodes in standalone mode, with the default failure detector.
+/// Three joined nodes in standalone mode.
 pub struct SentinelCluster {
     /// The nodes.
     pub processes: Processes,
@@ -70,21 +53,6 @@ impl SentinelCluster {
         Ok(SentinelCluster { processes, ports })
     }
 
-    /// Runs a scenario whose guarantees hold only while all nodes respond and the leaders stay. If it
-    /// fails and the logs show that they did not, repeats it on a new cluster.
-    pub fn run_undisturbed(scenario: impl Fn(&mut SentinelCluster) -> Result<()>) -> Result<()> {
-        for _ in 0..MAX_REPEATS {
-            let mut cluster = SentinelCluster::start()?;
-            match scenario(&mut cluster) {
-                Err(error) if count_disturbances(&cluster.processes.nodes)? > 0 => {
-                    eprintln!("repeating a disturbed scenario: {error:#}");
-                }
-                result => return result,
-            }
-        }
-        scenario(&mut SentinelCluster::start()?)
-    }
-
     /// Returns the master that the Sentinel of `node` names.
     pub fn master_according_to(&self, node: usize) -> Option<usize> {
         let mut sentinel = Redis::connect_within(self.ports[node], TIMEOUT).ok()?;
@@ -111,8 +79,8 @@ impl SentinelCluster {
     /// its leader, and returns that.
     pub fn leading_master(&self, node: usize) -> Result<usize> {
         let nodes = &self.processes.nodes;
-        let write = || nodes[node].redis()?.call(&["SET", "started", "1"]);
-        eventually("a write", || write().is_ok_and(|it| it.text() == "OK"))?;
+        let reply = nodes[node].redis()?.call(&["SET", "started", "1"])?;
+        ensure!(reply.text() == "OK", "the first write returned {reply:?}");
         let mut master = None;
         eventually("the Sentinels to name the leader", || {
             let keyspace = nodes[node].cli(&["keyspace", "show", "redis-0"]);

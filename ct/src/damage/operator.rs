@@ -1,6 +1,6 @@
 //! The commands and health checks with which an operator watches a repair.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
@@ -8,32 +8,16 @@ use serde_json::{Value, json};
 use crate::admin::{self, AdminError};
 use crate::chaos::verify::parse_replicas;
 use crate::pending_unless;
-use crate::processes::{DEFAULT_TIMEOUT, Node, NodeOptions, Processes, Reply};
+use crate::processes::{Node, NodeOptions, Processes, Reply};
 use crate::transient::{self, Pending, check_reply};
-
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-
-/// Repeats `attempt` until it succeeds. Returns its last error after [`DEFAULT_TIMEOUT`].
-pub fn retry<T>(mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
-    let started_at = Instant::now();
-    loop {
-        match attempt() {
-            Err(_) if started_at.elapsed() < DEFAULT_TIMEOUT => std::thread::sleep(POLL_INTERVAL),
-            result => return result.context("timed out"),
-        }
-    }
-}
 
 /// Starts a cluster of `count` nodes with the default engine, the smallest WAL segments and further
 /// settings in `environment`.
 pub fn start_cluster(count: usize, mut environment: Vec<(String, String)>) -> Result<Processes> {
-    let settings = [
-        ("RKV_LIMITS__MEMORY_BUDGET_BYTES", "256MiB"),
-        // On a busy host, no node must be suspected and a request must outlast an election.
-        ("RKV_CLUSTER__GOSSIP_INTERVAL_MS", "200"),
-        ("RKV_REQUEST__TIMEOUT_MS", "10000"),
-    ];
-    environment.splice(..0, settings.map(|it| (it.0.into(), it.1.into())));
+    environment.insert(
+        0,
+        ("RKV_LIMITS__MEMORY_BUDGET_BYTES".into(), "256MiB".into()),
+    );
     let options = NodeOptions {
         backend: "fjall".to_owned(),
         durability: "batch".to_owned(),
@@ -41,6 +25,8 @@ pub fn start_cluster(count: usize, mut environment: Vec<(String, String)>) -> Re
         ..NodeOptions::default()
     };
     let cluster = Processes::start_shaped(count, options)?;
+    // A damaged node steps down or restarts by itself.
+    cluster.nodes.iter().for_each(Node::plan_election);
     if count > 1 {
         cluster.join()?;
         // The first writes after a join can have an unknown outcome.
@@ -99,6 +85,7 @@ pub fn groups(node: &Node, keyspace: &str) -> Result<Vec<Value>> {
 /// Makes `node` the leader of every group of a keyspace. Fails if an election takes longer than
 /// `timeout`.
 pub fn elect(node: &Node, keyspace: &str, timeout: Duration) -> Result<()> {
+    node.plan_election();
     for group in groups(node, keyspace)? {
         if group["leader"] != node.name {
             let request = json!({

@@ -15,7 +15,7 @@ use self::client::{Client, is_closed};
 use self::steps::{CONNECTIONS, Step, Steps};
 use super::value::Value;
 use crate::processes::{Node, eventually};
-use crate::sentinel::{SentinelCluster, count_disturbances};
+use crate::sentinel::SentinelCluster;
 
 const STEPS_PER_EPISODE: usize = 400;
 /// A run ends after this many episodes with differences.
@@ -37,9 +37,8 @@ pub struct Report {
     pub messages: u64,
     /// Transfers of leadership between two steps.
     pub leader_changes: u64,
-    /// Episodes that differed after an unplanned election or a stall of a node.
-    pub interrupted: u64,
-    /// The last steps of each episode that differed otherwise.
+
+    /// The last steps of each episode that differed.
     pub failures: Vec<String>,
 }
 
@@ -51,11 +50,10 @@ impl fmt::Display for Report {
         write!(
             f,
             "compared {} commands and {} messages across {} leader changes\n\
-             episodes interrupted by an election or a stall: {}\nepisodes with differences: {}",
+             episodes with differences: {}",
             self.commands,
             self.messages,
             self.leader_changes,
-            self.interrupted,
             self.failures.len()
         )
     }
@@ -75,15 +73,9 @@ pub fn run(
     for seed in first_seed.. {
         let mut episode = Episode::start(redis, nodes, seed)?;
         if let Err(error) = episode.run(&mut report) {
-            if leadership(nodes)? == episode.leadership
-                && count_disturbances(nodes)? == episode.disturbances
-            {
-                let shown = episode.history.len().saturating_sub(SHOWN_STEPS);
-                let steps = episode.history[shown..].join("\n  ");
-                (report.failures).push(format!("seed {seed}:\n  {steps}\n  {error:#}"));
-            } else {
-                report.interrupted += 1;
-            }
+            let shown = episode.history.len().saturating_sub(SHOWN_STEPS);
+            let steps = episode.history[shown..].join("\n  ");
+            (report.failures).push(format!("seed {seed}:\n  {steps}\n  {error:#}"));
         }
         if report.commands >= commands || report.failures.len() == MAX_FAILURES {
             break;
@@ -92,8 +84,8 @@ pub fn run(
     Ok(report)
 }
 
-/// Returns the index of the node that leads database 0, and its term.
-fn leadership(nodes: &[Node]) -> Result<(usize, u64)> {
+/// Returns the index of the node that leads database 0.
+fn leader(nodes: &[Node]) -> Result<usize> {
     let mut leadership = None;
     eventually("database 0 has a leader", || {
         let status = nodes[0]
@@ -105,10 +97,7 @@ fn leadership(nodes: &[Node]) -> Result<(usize, u64)> {
             .flatten();
         leadership = members
             .find(|it| it["role"] == "leader")
-            .and_then(|leader| {
-                let node = nodes.iter().position(|it| leader["node"] == it.name);
-                node.zip(leader["term"].as_u64())
-            });
+            .and_then(|leader| nodes.iter().position(|it| leader["node"] == it.name));
         leadership.is_some()
     })?;
     leadership.context("no leader")
@@ -206,10 +195,7 @@ struct Episode<'a> {
     prefix: String,
     control: Connection,
     connections: Vec<Connection>,
-    /// See [`leadership`].
-    leadership: (usize, u64),
-    /// The result of [`count_disturbances`] when that leadership was observed.
-    disturbances: usize,
+
     history: Vec<String>,
 }
 
@@ -238,8 +224,7 @@ impl<'a> Episode<'a> {
             prefix: format!("seed{seed}-"),
             control,
             connections: Vec::new(),
-            leadership: leadership(nodes)?,
-            disturbances: count_disturbances(nodes)?,
+
             history: Vec::new(),
         };
         for number in 0..CONNECTIONS {
@@ -356,15 +341,11 @@ impl<'a> Episode<'a> {
     }
 
     fn change_leader(&mut self) -> Result<()> {
-        let next = (self.leadership.0 + 1) % self.nodes.len();
+        let next = (leader(self.nodes)? + 1) % self.nodes.len();
         let node = &self.nodes[next];
         self.history
             .push(format!("{} becomes the leader", node.name));
-        eventually("the leadership moves", || {
-            node.cli(&["raft", "elect", "redis-0", &node.name]).is_ok()
-        })?;
-        self.leadership = leadership(self.nodes)?;
-        self.disturbances = count_disturbances(self.nodes)?;
+        node.cli(&["raft", "elect", "redis-0", &node.name])?;
         // The change aborts the transactions of watching clients, which DIFFERENCES.md lists.
         for connection in &mut self.connections {
             connection.must_unwatch = true;

@@ -1,10 +1,8 @@
 //! Writes test keys, and checks their values and replicas.
 
-use std::time::{Duration, Instant};
-
 use anyhow::{Result, bail, ensure};
 
-use super::{Redis, Reply, SUSPICION_TIMEOUT};
+use super::{Redis, Reply};
 
 /// Returns the test entries `key0 = value0` and so on, for the numbers in `range`.
 pub fn entries(range: std::ops::Range<usize>) -> impl Iterator<Item = (String, String)> {
@@ -20,7 +18,8 @@ pub fn set_all(redis: &mut Redis, keys: impl Iterator<Item = (String, String)>) 
         for (command, reply) in chunk.iter().zip(redis.pipeline(chunk)?) {
             ensure!(
                 reply == Reply::Simple("OK".to_owned()),
-                "{command:?}: {reply:?}"
+                "SET {}: {reply:?}",
+                command[1]
             );
         }
     }
@@ -43,16 +42,13 @@ pub fn expect_all(redis: &mut Redis, keys: impl Iterator<Item = (String, String)
     Ok(())
 }
 
-/// Asserts that all replicas of `key` hold the same value (`RKV.REPLICAS`). A replica that seems
-/// unreachable, as it can on a busy host, is queried again for a while.
+/// Asserts that all replicas of `key` hold the same value (`RKV.REPLICAS`).
 pub fn expect_equal_copies(redis: &mut Redis, key: &str) -> Result<()> {
-    let started_at = Instant::now();
-    let mut seen = replica_versions(redis, key)?;
-    while seen.iter().any(|(state, ..)| state == "unreachable") {
-        ensure!(started_at.elapsed() < SUSPICION_TIMEOUT, "{key}: {seen:?}");
-        std::thread::sleep(Duration::from_millis(200));
-        seen = replica_versions(redis, key)?;
-    }
+    let seen = replica_versions(redis, key)?;
+    ensure!(
+        seen.iter().all(|(state, ..)| state != "unreachable"),
+        "{key}: {seen:?}"
+    );
     ensure!(seen.len() == 3, "{key} has {} replicas", seen.len());
     ensure!(seen.iter().all(|s| *s == seen[0]), "{key}: {seen:?}");
     Ok(())

@@ -5,7 +5,9 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use rkv_ct::processes::{Node, Processes, Reply, binary, eventually, expect_all, set_all};
+use rkv_ct::processes::{
+    Node, Processes, Reply, binary, eventually, expect_all, run_alone, set_all,
+};
 use serde_json::Value;
 
 fn keys() -> impl Iterator<Item = (String, String)> {
@@ -43,8 +45,7 @@ fn wait_for_slot_ports(cluster: &Processes) -> Result<()> {
 /// Containers get a new address on every restart.
 #[test]
 fn restarted_member_is_advertised_at_its_new_address() -> Result<()> {
-    let mut cluster = Processes::start(3, "fjall", "batch")?;
-    cluster.join()?;
+    let mut cluster = Processes::cluster(3, "fjall")?;
     wait_for_slot_ports(&cluster)?;
     set_all(&mut cluster.nodes[0].redis()?, keys())?;
     // Covers the claimant and another member, and both a crash and a clean stop.
@@ -204,6 +205,7 @@ fn data_directory_keeps_its_node_name() -> Result<()> {
 
 #[test]
 fn wrong_port_fails_fast_with_a_clear_error() -> Result<()> {
+    run_alone();
     let cluster = Processes::start(1, "memory", "batch")?;
     let node = &cluster.nodes[0];
     let begun = Instant::now();

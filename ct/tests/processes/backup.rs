@@ -51,8 +51,7 @@ fn text(path: &Path) -> Result<&str> {
 /// another size, and that a corrupt file is detected.
 #[test]
 fn backup_of_three_nodes_restores_into_one() -> Result<()> {
-    let mut cluster = Processes::start(3, "memory", "batch")?;
-    cluster.join()?;
+    let mut cluster = Processes::cluster(3, "memory")?;
     let other = cluster.another("other")?;
     for database in ["0", "1"] {
         let mut redis = cluster.nodes[1].redis()?;

@@ -1,4 +1,4 @@
-//! A short chaos run. `cargo run -p rkv-ct -- chaos` runs a long one.
+//! A short chaos run. `scripts/ct chaos` runs a long one.
 
 use std::time::Duration;
 
@@ -7,10 +7,11 @@ use rkv_ct::chaos::fleet::Fleet;
 use rkv_ct::chaos::ledger::Entry;
 use rkv_ct::chaos::progress::{Progress, REPORT_INTERVAL};
 use rkv_ct::chaos::{Chaos, verify};
-use rkv_ct::processes::{Processes, Reply, eventually, expect_equal_copies};
+use rkv_ct::processes::{Processes, Reply, eventually, expect_equal_copies, run_alone};
 
 #[test]
 fn no_acknowledged_write_is_lost_under_faults_and_membership_changes() -> Result<()> {
+    run_alone();
     let chaos = Chaos {
         lasts: Duration::from_secs(8),
         nodes: 4,
@@ -37,8 +38,8 @@ fn no_acknowledged_write_is_lost_under_faults_and_membership_changes() -> Result
 
 #[test]
 fn final_comparison_retries_a_briefly_suspected_replica() -> Result<()> {
-    let processes = Processes::start(3, "memory", "batch")?;
-    processes.join()?;
+    run_alone();
+    let processes = Processes::cluster(3, "memory")?;
     let mut redis = processes.nodes[0].redis()?;
     redis.call(&["SET", "key", "value"])?;
     eventually("equal replicas", || {

@@ -20,8 +20,7 @@ fn users_log_in_with_their_own_password_and_are_bound_by_their_rules() -> Result
         ("RKV_REDIS__PASSWORD", "password"),
         ("RKV_REDIS__USERS", users),
     ];
-    let cluster = Processes::start_with(2, "memory", "batch", &secrets)?;
-    cluster.join()?;
+    let cluster = Processes::cluster_with(2, "memory", &secrets)?;
     let seed = format!("127.0.0.1:{}", cluster.nodes[0].peer);
     let timeout = std::time::Duration::from_secs(30);
     let builder = || Client::builder().seeds([&seed]).timeout(timeout);

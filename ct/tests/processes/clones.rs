@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use rkv_ct::processes::{
-    Node, Processes, Reply, entries, eventually, expect_all, expect_equal_copies, set_all,
+    Node, Processes, Reply, entries, eventually, expect_all, expect_equal_copies, run_alone,
+    set_all,
 };
 
 fn peer(node: &Node) -> String {
@@ -56,8 +57,7 @@ fn run_load(cluster: &Processes, mut until: impl FnMut() -> Result<bool>) -> Res
 /// Starts clones of the nodes `which`, `after` the cluster has settled, under a load that must see
 /// no errors.
 fn check_clones_are_rejected(backend: &str, which: &[usize], after: Duration) -> Result<()> {
-    let mut cluster = Processes::start(3, backend, "batch")?;
-    cluster.join()?;
+    let mut cluster = Processes::cluster(3, backend)?;
     set_all(&mut cluster.nodes[0].redis()?, entries(0..300))?;
     let mut clones = Vec::new();
     for &at in which {
@@ -132,8 +132,7 @@ fn all_reachable(cluster: &Processes) -> bool {
 /// A clone of node3 serves while node3 is down. The clone is killed before node3 restarts if
 /// `early` is set, and afterwards otherwise.
 fn check_original_rejoins(backend: &str, early: bool) -> Result<()> {
-    let mut cluster = Processes::start(3, backend, "batch")?;
-    cluster.join()?;
+    let mut cluster = Processes::cluster(3, backend)?;
     set_all(&mut cluster.nodes[0].redis()?, entries(0..300))?;
     let data = cluster.nodes[2].data().to_owned();
     let written = |file: &str| std::fs::metadata(data.join(file))?.modified();
@@ -190,12 +189,14 @@ fn check_original_rejoins(backend: &str, early: bool) -> Result<()> {
 
 #[test]
 fn original_keeps_its_data_after_a_clone_served_in_its_place() -> Result<()> {
+    run_alone();
     check_original_rejoins("fjall", true)
 }
 
 /// Verifies that the two processes do not evict each other in turn.
 #[test]
 fn original_waits_while_a_clone_is_serving() -> Result<()> {
+    run_alone();
     check_original_rejoins("sled", false)
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
-use rkv_ct::processes::{Node, Redis, Reply, eventually};
+use rkv_ct::processes::{Node, Redis, Reply, eventually, run_alone};
 use rkv_ct::sentinel::SentinelCluster;
 
 use super::tracking::{expect, wait_for_blocked, words};
@@ -43,80 +43,79 @@ fn start() -> Result<SentinelCluster> {
 
 #[test]
 fn list_kill_and_unblock_reach_other_nodes() -> Result<()> {
-    SentinelCluster::run_undisturbed(|cluster| {
-        cluster.leading_master(0)?;
-        let nodes = &cluster.processes.nodes;
-        let (mut admin, admin_id) = connect(&nodes[0], "admin")?;
-        let (mut worker, worker_id) = connect(&nodes[1], "worker")?;
-        let (mut reader, reader_id) = connect(&nodes[2], "reader")?;
-        let admin = &mut admin;
-        let names = BTreeSet::from_iter(list(admin, &[], "name=")?);
-        ensure!(names.iter().eq(["admin", "reader", "worker"]), "{names:?}");
-        ensure!(BTreeSet::from([&admin_id, &worker_id, &reader_id]).len() == 3);
-        ensure!(list(admin, &["ID", &worker_id], "name=")? == ["worker"]);
-        expect(&mut reader, "SUBSCRIBE news", "subscribe news 1")?;
-        ensure!(list(admin, &["TYPE", "pubsub"], "name=")? == ["reader"]);
+    let cluster = &SentinelCluster::start()?;
+    cluster.leading_master(0)?;
+    let nodes = &cluster.processes.nodes;
+    let (mut admin, admin_id) = connect(&nodes[0], "admin")?;
+    let (mut worker, worker_id) = connect(&nodes[1], "worker")?;
+    let (mut reader, reader_id) = connect(&nodes[2], "reader")?;
+    let admin = &mut admin;
+    let names = BTreeSet::from_iter(list(admin, &[], "name=")?);
+    ensure!(names.iter().eq(["admin", "reader", "worker"]), "{names:?}");
+    ensure!(BTreeSet::from([&admin_id, &worker_id, &reader_id]).len() == 3);
+    ensure!(list(admin, &["ID", &worker_id], "name=")? == ["worker"]);
+    expect(&mut reader, "SUBSCRIBE news", "subscribe news 1")?;
+    ensure!(list(admin, &["TYPE", "pubsub"], "name=")? == ["reader"]);
 
-        // These lines need several pages.
-        let crowd = (0..200).map(|_| connect(&nodes[1], &"x".repeat(1000)));
-        let crowd = crowd.collect::<Result<Vec<_>>>()?;
-        ensure!(list(admin, &[], "name=x")?.len() == crowd.len());
-        drop(crowd);
+    // These lines need several pages.
+    let crowd = (0..200).map(|_| connect(&nodes[1], &"x".repeat(1000)));
+    let crowd = crowd.collect::<Result<Vec<_>>>()?;
+    ensure!(list(admin, &[], "name=x")?.len() == crowd.len());
+    drop(crowd);
 
-        expect(
-            admin,
-            &format!("CLIENT UNBLOCK {worker_id}; CLIENT UNBLOCK 7"),
-            "0; 0",
-        )?;
-        for (reason, reply) in [("TIMEOUT", "nil"), ("ERROR", "..UNBLOCKED")] {
-            worker.send(&["BLPOP", "jobs", "0"])?;
-            wait_for_blocked(&mut nodes[1].redis()?, 1)?;
-            expect(admin, &format!("CLIENT UNBLOCK {worker_id} {reason}"), "1")?;
-            expect(&mut worker, "", reply)?;
-        }
+    expect(
+        admin,
+        &format!("CLIENT UNBLOCK {worker_id}; CLIENT UNBLOCK 7"),
+        "0; 0",
+    )?;
+    for (reason, reply) in [("TIMEOUT", "nil"), ("ERROR", "..UNBLOCKED")] {
+        worker.send(&["BLPOP", "jobs", "0"])?;
+        wait_for_blocked(&mut nodes[1].redis()?, 1)?;
+        expect(admin, &format!("CLIENT UNBLOCK {worker_id} {reason}"), "1")?;
+        expect(&mut worker, "", reply)?;
+    }
 
-        let address = list(admin, &["ID", &reader_id], "addr=")?
-            .pop()
-            .context("no address")?;
-        let kill = format!("CLIENT KILL {address}");
-        expect(admin, &format!("{kill}; {kill}"), "OK; ..No such client")?;
-        let transaction = format!("MULTI; SET k v; CLIENT KILL ID {worker_id}; EXEC");
-        expect(admin, &transaction, "OK; QUEUED; QUEUED; OK 1")?;
-        ensure!(is_closed(&mut reader) && is_closed(&mut worker));
+    let address = list(admin, &["ID", &reader_id], "addr=")?
+        .pop()
+        .context("no address")?;
+    let kill = format!("CLIENT KILL {address}");
+    expect(admin, &format!("{kill}; {kill}"), "OK; ..No such client")?;
+    let transaction = format!("MULTI; SET k v; CLIENT KILL ID {worker_id}; EXEC");
+    expect(admin, &transaction, "OK; QUEUED; QUEUED; OK 1")?;
+    ensure!(is_closed(&mut reader) && is_closed(&mut worker));
 
-        let (mut other, _) = connect(&nodes[2], "other")?;
-        let killed: u32 = admin
-            .call(&["CLIENT", "KILL", "USER", "default", "SKIPME", "no"])?
-            .text()
-            .parse()?;
-        ensure!(killed >= 2 && is_closed(admin) && is_closed(&mut other));
-        Ok(())
-    })
+    let (mut other, _) = connect(&nodes[2], "other")?;
+    let killed: u32 = admin
+        .call(&["CLIENT", "KILL", "USER", "default", "SKIPME", "no"])?
+        .text()
+        .parse()?;
+    ensure!(killed >= 2 && is_closed(admin) && is_closed(&mut other));
+    Ok(())
 }
 
 #[test]
 fn confined_user_reaches_only_its_own_connections_on_other_nodes() -> Result<()> {
-    SentinelCluster::run_undisturbed(|cluster| {
-        cluster.leading_master(0)?;
-        let nodes = &cluster.processes.nodes;
-        let login = |node: &Node, name| -> Result<Redis> {
-            let (mut redis, _) = connect(node, name)?;
-            let commands = "ACL SETUSER app on >secret ~* +@all keyspace=redis-0; AUTH app secret";
-            expect(&mut redis, commands, "OK; OK")?;
-            Ok(redis)
-        };
-        let (mut first, _second) = (login(&nodes[0], "first")?, login(&nodes[1], "second")?);
-        let (mut admin, id) = connect(&nodes[1], "admin")?;
-        let names = BTreeSet::from_iter(list(&mut first, &[], "name=")?);
-        ensure!(names.iter().eq(["first", "second"]), "{names:?}");
-        let commands = format!("CLIENT KILL ID {id}; CLIENT TRACKING ON REDIRECT {id}");
-        expect(&mut first, &commands, "0; ..does not exist")?;
-        expect(&mut admin, "PING", "PONG")
-    })
+    let cluster = &SentinelCluster::start()?;
+    cluster.leading_master(0)?;
+    let nodes = &cluster.processes.nodes;
+    let login = |node: &Node, name| -> Result<Redis> {
+        let (mut redis, _) = connect(node, name)?;
+        let commands = "ACL SETUSER app on >secret ~* +@all keyspace=redis-0; AUTH app secret";
+        expect(&mut redis, commands, "OK; OK")?;
+        Ok(redis)
+    };
+    let (mut first, _second) = (login(&nodes[0], "first")?, login(&nodes[1], "second")?);
+    let (mut admin, id) = connect(&nodes[1], "admin")?;
+    let names = BTreeSet::from_iter(list(&mut first, &[], "name=")?);
+    ensure!(names.iter().eq(["first", "second"]), "{names:?}");
+    let commands = format!("CLIENT KILL ID {id}; CLIENT TRACKING ON REDIRECT {id}");
+    expect(&mut first, &commands, "0; ..does not exist")?;
+    expect(&mut admin, "PING", "PONG")
 }
 
 #[test]
 fn hung_node_is_left_out_and_ids_are_not_reused_after_a_restart() -> Result<()> {
+    run_alone();
     let mut cluster = start()?;
     let nodes = &mut cluster.processes.nodes;
     let (mut admin, _) = connect(&nodes[0], "admin")?;
@@ -144,6 +143,7 @@ fn await_invalidation(subscriber: &mut Redis, keys: &str) -> Result<()> {
 
 #[test]
 fn invalidations_are_redirected_to_another_node_and_never_lost_silently() -> Result<()> {
+    run_alone();
     let cluster = SentinelCluster::start()?;
     let master = cluster.leading_master(0)?;
     let [leader, source, target] = [0, 1, 2].map(|it| &cluster.processes.nodes[(master + it) % 3]);
@@ -216,9 +216,8 @@ fn redirected_invalidations_are_not_merged() -> Result<()> {
     let Reply::Array(parts) = &message else {
         anyhow::bail!("{message:?}");
     };
-    // An election empties the cache instead.
     ensure!(
-        !matches!(&parts[2], Reply::Array(keys) if keys.len() > 1),
+        matches!(&parts[2], Reply::Array(keys) if keys.len() == 1),
         "{message:?}"
     );
     Ok(())

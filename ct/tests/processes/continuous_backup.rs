@@ -22,12 +22,6 @@ fn now_ms() -> u64 {
     elapsed.unwrap_or_default().as_millis() as u64
 }
 
-fn connect(node: &Node, keyspace: &str) -> Result<Redis> {
-    let mut redis = node.redis()?;
-    expect(&mut redis, &format!("RKV.USE {keyspace}"), "OK")?;
-    Ok(redis)
-}
-
 /// Waits until all keyspaces have been uploaded up to the present, and returns a restorable time.
 fn await_backup(node: &Node) -> Result<u64> {
     let (start_ms, mut restorable_ms) = (now_ms(), None);
@@ -67,12 +61,9 @@ impl Site {
     fn start(nodes: usize, settings: &[(&str, &str)]) -> Result<Site> {
         let dir = tempfile::tempdir()?;
         let url = dir.path().join("backup").display().to_string();
-        let timeout = ("RKV_REQUEST__TIMEOUT_MS", "30000");
-        let settings = [&[("RKV_BACKUP__URL", url.as_str()), timeout], settings].concat();
-        let cluster = Processes::start_with(nodes, "fjall", "batch", &settings)?;
-        if nodes > 1 {
-            cluster.join()?;
-        }
+
+        let settings = [&[("RKV_BACKUP__URL", url.as_str())], settings].concat();
+        let cluster = Processes::cluster_with(nodes, "fjall", &settings)?;
         cluster.nodes[0].cli(&["backup", "--continuous", "start"])?;
         Ok(Site {
             cluster,
@@ -105,7 +96,7 @@ impl Site {
             "copy",
             "--replace",
         ])?;
-        connect(node, "copy")
+        node.keyspace("copy")
     }
 
     /// Runs `during` while the directory is missing, as if it were not mounted.
@@ -125,9 +116,7 @@ fn has_alarm(node: &Node, name: &str) -> bool {
 
 #[test]
 fn flushall_is_undone_and_the_backup_outlives_all_nodes() -> Result<()> {
-    // FLUSHALL creates all databases. Sixteen would stall the disk of a busy host.
-    let databases = ("RKV_REDIS__DATABASES", "redis-0,strong");
-    let mut site = Site::start(3, &[("RKV_REDIS__MODE", "standalone"), databases])?;
+    let mut site = Site::start(3, &[("RKV_REDIS__MODE", "standalone")])?;
     let (node, url) = (&site.cluster.nodes[0], site.url.as_str());
     sample::write_server_state(node)?;
     let database = "redis-0";
@@ -226,7 +215,7 @@ fn time_in_a_gap_is_refused_and_a_dropped_keyspace_is_restored() -> Result<()> {
     let site = Site::start(1, &[])?;
     let node = &site.cluster.nodes[0];
     node.cli(&["keyspace", "create", "orders", "rule=strong"])?;
-    let mut redis = connect(node, "orders")?;
+    let mut redis = node.keyspace("orders")?;
     expect(&mut redis, "SET state before", "OK")?;
     let before_ms = await_backup(node)?;
     node.cli(&["backup", "--continuous", "stop"])?;
@@ -245,16 +234,16 @@ fn time_in_a_gap_is_refused_and_a_dropped_keyspace_is_restored() -> Result<()> {
         "before",
     )?;
     node.cli(&["restore", &site.url, "--keyspace", "orders"])?;
-    expect(&mut connect(node, "orders")?, "GET state", "after")
+    expect(&mut node.keyspace("orders")?, "GET state", "after")
 }
 
 #[test]
 fn keyspace_that_splits_after_its_base_is_restored() -> Result<()> {
     let site = Site::start(1, &[])?;
     let node = &site.cluster.nodes[0];
-    expect(&mut connect(node, "strong")?, "SET state before", "OK")?;
+    expect(&mut node.keyspace("strong")?, "SET state before", "OK")?;
     await_backup(node)?;
-    expect(&mut connect(node, "strong")?, "MSET a 1 b 2 c 3 d 4", "OK")?;
+    expect(&mut node.keyspace("strong")?, "MSET a 1 b 2 c 3 d 4", "OK")?;
     node.cli(&["keyspace", "set", "strong", "shards=4"])?;
     let is_split = |path| {
         node.document(path)
@@ -274,7 +263,7 @@ fn keyspace_that_splits_after_its_base_is_restored() -> Result<()> {
 fn base_that_loses_its_parts_is_replaced() -> Result<()> {
     let site = Site::start(1, &[])?;
     let node = &site.cluster.nodes[0];
-    expect(&mut connect(node, "strong")?, "SET state before", "OK")?;
+    expect(&mut node.keyspace("strong")?, "SET state before", "OK")?;
     await_backup(node)?;
     for chain in fs::read_dir(format!("{}/chains", site.url))? {
         let entries = fs::read_dir(chain?.path().join("bases"))?.flatten();
@@ -301,7 +290,7 @@ fn wrong_clock_leaves_a_gap_and_a_restart_does_not() -> Result<()> {
         &Vec::from_iter(environment.iter().map(|it| (&*it.0, &*it.1))),
     )?;
     let node = &mut site.cluster.nodes[0];
-    expect(&mut connect(node, "strong")?, "SET state before", "OK")?;
+    expect(&mut node.keyspace("strong")?, "SET state before", "OK")?;
     await_backup(node)?;
     node.kill()?;
     sleep(Duration::from_secs(4));
@@ -316,12 +305,12 @@ fn wrong_clock_leaves_a_gap_and_a_restart_does_not() -> Result<()> {
     };
     clock.set(&[(&node.name, DAY_MS.cast_signed())])?;
     await_clock(true)?;
-    expect(&mut connect(node, "strong")?, "SET state during", "OK")?;
+    expect(&mut node.keyspace("strong")?, "SET state during", "OK")?;
     let during = now_ms().to_string();
     clock.set(&[])?;
     await_clock(false)?;
     expect(
-        &mut connect(node, "strong")?,
+        &mut node.keyspace("strong")?,
         "SET state after PXAT 4000000000000",
         "OK",
     )?;

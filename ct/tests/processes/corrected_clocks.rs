@@ -2,9 +2,11 @@
 
 use std::time::{Duration, Instant, SystemTime};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use rkv_ct::clock::WrongClock;
+use rkv_ct::damage::operator;
 use rkv_ct::processes::{Node, NodeOptions, Processes, Reply, eventually};
+use rkv_ct::transient::{check_reply, retry};
 
 const HOUR_MS: i64 = 3_600_000;
 const DAY_MS: i64 = 24 * HOUR_MS;
@@ -32,20 +34,14 @@ fn true_ms() -> i64 {
     elapsed.map_or(0, |it| it.as_millis() as i64)
 }
 
-/// Runs an idempotent command on a database, and repeats it until it does not fail.
+/// Runs an idempotent command on a database, and repeats it after a transient error.
 fn call_on(node: &Node, database: &str, command: &str) -> Result<String> {
     let args = Vec::from_iter(command.split(' '));
-    let attempt = || {
+    retry(|| {
         let mut redis = node.redis()?;
-        redis.call(&["SELECT", database])?;
-        redis.call(&args)
-    };
-    let mut reply = None;
-    eventually(command, || {
-        reply = attempt().ok().filter(|it| !matches!(it, Reply::Error(_)));
-        reply.is_some()
-    })?;
-    Ok(reply.context("no reply")?.text())
+        check_reply(redis.call(&["SELECT", database])?)?;
+        Ok(check_reply(redis.call(&args)?)?.text())
+    })
 }
 
 /// Like [`call_on`], on the Raft keyspace.
@@ -99,9 +95,8 @@ fn has_alarm(node: &Node, cause: &str) -> bool {
 }
 
 fn elect(node: &Node) -> Result<()> {
-    eventually("the node to lead", || {
-        node.cli(&["raft", "elect", "strong", &node.name]).is_ok()
-    })
+    // A new or restarted replica is not yet a voter that the others reach.
+    retry(|| operator::elect(node, "strong", Duration::from_secs(10)))
 }
 
 #[test]

@@ -5,12 +5,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use rkv_ct::damage::operator::{
-    await_equal_replicas, await_healthy, await_layout, await_whole, compact, elect, groups, retry,
+    await_equal_replicas, await_healthy, await_layout, await_whole, compact, elect, groups,
     start_cluster, start_or_refusal,
 };
 use rkv_ct::damage::{files, table};
 use rkv_ct::disk::BadDisk;
-use rkv_ct::processes::{Node, Processes, Redis, Reply, expect_all, set_all};
+use rkv_ct::pending_unless;
+use rkv_ct::processes::{Node, Processes, Reply, expect_all, set_all};
+use rkv_ct::transient::{Pending, check_reply, retry};
 use tokio::runtime::Runtime;
 
 use crate::own_services::{Put, Store, client, programs};
@@ -42,20 +44,10 @@ fn quorum_keys() -> Vec<String> {
     entries("default").map(|(key, _)| key).collect()
 }
 
-fn connect(node: &Node, keyspace: &str) -> Result<Redis> {
-    let mut redis = node.redis()?;
-    let reply = redis.call(&["RKV.USE", keyspace])?;
-    ensure!(reply.text() == "OK", "{reply:?}");
-    Ok(redis)
-}
-
 /// Writes the entries of database 0 and of a Raft keyspace, and waits until all nodes have them.
 fn fill(cluster: &Processes, raft_keyspace: &str) -> Result<()> {
     for keyspace in ["default", raft_keyspace] {
-        set_all(
-            &mut connect(&cluster.nodes[0], keyspace)?,
-            entries(keyspace),
-        )?;
+        set_all(&mut cluster.nodes[0].keyspace(keyspace)?, entries(keyspace))?;
     }
     await_healthy(&cluster.nodes, &[raft_keyspace])?;
     await_equal_replicas(&cluster.nodes[0], &quorum_keys())
@@ -69,11 +61,13 @@ fn expect_entries(cluster: &Processes, raft_keyspace: &str) -> Result<()> {
             let get = |(key, _)| vec!["GET".to_owned(), key];
             let commands: Vec<_> = entries(keyspace).map(get).collect();
             let replies = retry(|| {
-                let replies = connect(node, keyspace)?.pipeline(&commands)?;
+                let mut redis = node.redis()?;
+                check_reply(redis.call(&["RKV.USE", keyspace])?)?;
+                let replies = redis.pipeline(&commands)?;
                 for text in replies.iter().map(Reply::text) {
                     let codes = ["LOADING ", "TRYAGAIN ", "CLUSTERDOWN "];
                     let is_transient = codes.iter().any(|code| text.starts_with(code));
-                    ensure!(!is_transient, "{}: {text}", node.name);
+                    pending_unless!(!is_transient, "{}: {text}", node.name);
                 }
                 Ok(replies)
             })?;
@@ -94,7 +88,7 @@ fn expect_repaired(cluster: &Processes, index: usize, raft_keyspace: &str) -> Re
     await_whole(&cluster.nodes, &[raft_keyspace], &quorum_keys())?;
     let node = &cluster.nodes[index];
     retry(|| elect(node, raft_keyspace, ELECTION_TIMEOUT))?;
-    expect_all(&mut connect(node, raft_keyspace)?, entries(raft_keyspace))
+    expect_all(&mut node.keyspace(raft_keyspace)?, entries(raft_keyspace))
 }
 
 /// Moves all entries into tables. One compaction can miss some: the Raft status is periodic, and
@@ -104,7 +98,8 @@ fn compact_entries(node: &Node, raft_keyspace: &str) -> Result<()> {
         compact(node)?;
         for keyspace in ["default", raft_keyspace] {
             for tag in [LOW, MIDDLE, HIGH] {
-                table::locate(node.data(), &marker(keyspace, tag))?;
+                table::locate(node.data(), &marker(keyspace, tag))
+                    .context(Pending("no table has the entry".into()))?;
             }
         }
         Ok(())
@@ -122,7 +117,9 @@ fn corrupt_leader_neither_hides_keys_nor_overwrites_them() -> Result<()> {
     let mut cluster = start_cluster(3, Vec::new())?;
     // The counter shares the slot, and therefore the block, of the marker.
     let counter = format!("{{{MIDDLE}}}counter");
-    connect(&cluster.nodes[0], "strong")?.call(&["SET", &counter, "1000"])?;
+    cluster.nodes[0]
+        .keyspace("strong")?
+        .call(&["SET", &counter, "1000"])?;
     fill(&cluster, "strong")?;
     let node = &mut cluster.nodes[2];
     compact_and_stop(node, "strong")?;
@@ -130,11 +127,15 @@ fn corrupt_leader_neither_hides_keys_nor_overwrites_them() -> Result<()> {
     node.start()?;
     let _ = elect(node, "strong", ELECTION_TIMEOUT);
 
-    let count = connect(&cluster.nodes[0], "strong")?.call(&["INCR", &counter])?;
+    let count = cluster.nodes[0]
+        .keyspace("strong")?
+        .call(&["INCR", &counter])?;
     ensure!(count == Reply::Integer(1001), "INCR returned {count:?}");
     expect_entries(&cluster, "strong")?;
     expect_repaired(&cluster, 2, "strong")?;
-    let count = connect(&cluster.nodes[2], "strong")?.call(&["GET", &counter])?;
+    let count = cluster.nodes[2]
+        .keyspace("strong")?
+        .call(&["GET", &counter])?;
     ensure!(count.text() == "1001", "{count:?}");
     Ok(())
 }
@@ -175,7 +176,7 @@ fn damaged_member_starts_on_a_full_disk_and_reports_its_rebuild() -> Result<()> 
     retry(|| {
         let alarms = node.document("status")?["troubles"].to_string();
         let has_both = alarms.contains("data_corrupt") && alarms.contains("disk_full");
-        ensure!(has_both, "{alarms}");
+        pending_unless!(has_both, "{alarms}");
         Ok(())
     })?;
     disk.mend()?;
@@ -248,7 +249,7 @@ fn two_nodes_with_damage_in_different_shards_and_partitions_lose_nothing() -> Re
         let groups = groups(first, "sharded")?;
         let boundary = groups.get(1).and_then(|it| it["first_slot"].as_u64());
         // Leave more than a block between each marker and the other shard.
-        ensure!(matches!(boundary, Some(6_000..9_000)), "{groups:?}");
+        pending_unless!(matches!(boundary, Some(6_000..9_000)), "{groups:?}");
         Ok(())
     })?;
     await_healthy(&cluster.nodes, &["sharded"])?;
@@ -274,13 +275,17 @@ fn two_nodes_with_damage_in_different_shards_and_partitions_lose_nothing() -> Re
 fn raft_keyspace_fails_instead_of_restarting_empty_if_every_wal_is_corrupt() -> Result<()> {
     let synced = ("RKV_STORAGE__SYNC_INTERVAL_MS".into(), "10".into());
     let mut cluster = start_cluster(3, vec![synced])?;
-    let mut redis = connect(&cluster.nodes[0], "strong")?;
+    let mut redis = cluster.nodes[0].keyspace("strong")?;
     // A replica that is slow to join the group misses the entry, and receives a snapshot.
     retry(|| {
         ensure!(redis.call(&["SET", "first", "the first value"])?.text() == "OK");
         await_healthy(&cluster.nodes, &["strong"])?;
         let locate = |node: &Node| files::locate_wal_record(node.data(), "the first value");
-        cluster.nodes.iter().try_for_each(|it| locate(it).map(drop))
+        cluster
+            .nodes
+            .iter()
+            .try_for_each(|it| locate(it).map(drop))
+            .context(Pending("a WAL lacks the entry".into()))
     })?;
     fill(&cluster, "strong")?;
     for node in &mut cluster.nodes {
@@ -299,7 +304,7 @@ fn raft_keyspace_fails_instead_of_restarting_empty_if_every_wal_is_corrupt() -> 
     let mut connections = Vec::new();
     for node in &running {
         for command in [&["GET", "key0"][..], &["SETNX", "key1", "new"]] {
-            let mut redis = connect(node, "strong")?;
+            let mut redis = node.keyspace("strong")?;
             redis.send(command)?;
             connections.push((command[0], redis));
         }

@@ -1,9 +1,7 @@
 //! Detection of nodes that are killed, paused, or only busy.
 
 use anyhow::{Context, Result, ensure};
-use rkv_ct::processes::{Node, Processes, Reply, eventually, set_all};
-
-use crate::stored_users::SLOW_DETECTION;
+use rkv_ct::processes::{Node, Processes, Reply, eventually, run_alone, set_all};
 
 /// Returns whether `node` reports exactly the nodes in `gone` as unreachable.
 fn reports_unreachable(node: &Node, gone: &[&str]) -> bool {
@@ -32,8 +30,8 @@ fn suspicions(node: &Node) -> Result<usize> {
 /// Also verifies that requests do not wait for a paused replica once they have their quorum.
 #[test]
 fn killed_or_paused_node_is_detected_and_recovers() -> Result<()> {
-    let mut cluster = Processes::start_with(3, "memory", "batch", &[SLOW_DETECTION])?;
-    cluster.join()?;
+    run_alone();
+    let mut cluster = Processes::cluster(3, "memory")?;
     let key = |i: usize| format!("key{i}");
     let mut redis = cluster.nodes[0].redis()?;
     set_all(&mut redis, (0..50).map(|i| (key(i), "1".to_owned())))?;
@@ -68,8 +66,8 @@ fn killed_or_paused_node_is_detected_and_recovers() -> Result<()> {
 /// Every false suspicion causes fallbacks, hints and transfers.
 #[test]
 fn busy_node_is_not_suspected() -> Result<()> {
-    let cluster = Processes::start(3, "memory", "batch")?;
-    cluster.join()?;
+    run_alone();
+    let cluster = Processes::cluster(3, "memory")?;
     wait_for_unreachable(&cluster.nodes, &[])?;
     let before: usize = cluster
         .nodes

@@ -5,7 +5,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use rkv_ct::disk::BadDisk;
-use rkv_ct::processes::{DEFAULT_TIMEOUT, Node, NodeOptions, Processes, Redis, Reply, eventually};
+use rkv_ct::processes::{
+    DEFAULT_TIMEOUT, Node, NodeOptions, Processes, Redis, Reply, eventually, run_alone,
+    run_on_disk, set_all,
+};
 
 const WRITERS: usize = 32;
 const VALUE_BYTES: usize = 16_000;
@@ -49,12 +52,8 @@ fn set(redis: &mut Redis, number: usize) -> Result<Reply> {
 fn fill(node: &Node) -> Result<()> {
     let mut redis = node.redis()?;
     for first in (0..LOG_VALUES).step_by(50) {
-        eventually("writes to be accepted", || {
-            let set = |at| vec!["SET".to_owned(), format!("key{at}"), value(at)];
-            let commands: Vec<_> = (first..first + 50).map(set).collect();
-            let replies = redis.pipeline(&commands).unwrap_or_default();
-            replies.len() == 50 && replies.iter().all(|reply| reply.text() == "OK")
-        })?;
+        let keys = (first..first + 50).map(|at| (format!("key{at}"), value(at)));
+        set_all(&mut redis, keys)?;
     }
     Ok(())
 }
@@ -137,6 +136,7 @@ fn write_to_a_slow_disk(slow_ms: u64, span: Duration) -> Result<u64> {
 
 #[test]
 fn slow_disk_keeps_memory_bounded() -> Result<()> {
+    run_alone();
     let peak = write_to_a_slow_disk(10_000, Duration::from_secs(25))?;
     ensure!(peak < MAX_RESIDENT_BYTES, "{} MiB", peak >> 20);
     Ok(())
@@ -145,14 +145,15 @@ fn slow_disk_keeps_memory_bounded() -> Result<()> {
 #[test]
 #[ignore = "a minute"]
 fn slow_disk_keeps_memory_bounded_for_a_minute() -> Result<()> {
+    run_alone();
     let peak = write_to_a_slow_disk(1_000, Duration::from_secs(60))?;
     ensure!(peak < MAX_RESIDENT_BYTES, "{} MiB", peak >> 20);
     Ok(())
 }
 
 /// Fails one node's disk for `span`. Reads must keep working, and the engine must be reopened only
-/// once. Returns the duration of the slowest read.
-fn fail_for(span: Duration) -> Result<Duration> {
+/// once. No read may wait for the failed disk.
+fn fail_for(span: Duration) -> Result<()> {
     let disk = BadDisk::new()?;
     let cluster = start(3, "fjall", &disk)?;
     cluster.join()?;
@@ -179,20 +180,56 @@ fn fail_for(span: Duration) -> Result<Duration> {
     }
     let opened = logged(node, "was opened again")?;
     ensure!(opened == 1, "one failure, {opened} engines");
-    Ok(slowest)
+    ensure!(slowest < Duration::from_secs(1), "a get took {slowest:?}");
+    Ok(())
 }
 
 #[test]
 fn failing_disk_reopens_the_engine_once_and_reads_use_other_replicas() -> Result<()> {
-    fail_for(Duration::from_secs(3)).map(drop)
+    run_alone();
+    fail_for(Duration::from_secs(3))
 }
 
 #[test]
 #[ignore = "half a minute"]
 fn long_disk_failure_reopens_the_engine_once() -> Result<()> {
-    let slowest = fail_for(Duration::from_secs(12))?;
-    ensure!(slowest < Duration::from_secs(1), "a get took {slowest:?}");
-    Ok(())
+    run_alone();
+    fail_for(Duration::from_secs(12))
+}
+
+/// With one failed disk, a stall of a second replica leaves a read without its quorum.
+#[test]
+fn read_with_a_failed_disk_and_a_stalled_replica_never_reports_a_missing_key() -> Result<()> {
+    run_alone();
+    let disk = BadDisk::new()?;
+    let cluster = start(3, "fjall", &disk)?;
+    cluster.join()?;
+    let [failed, healthy, stalled] = &cluster.nodes[..] else {
+        unreachable!("three were started")
+    };
+    disk.set("fail 0 node1/storage/fjall")?;
+    fill(healthy)?;
+    eventually("the disk failure to be detected", || {
+        logged(failed, "the storage failed").is_ok_and(|lines| lines == 1)
+    })?;
+    stalled.pause()?;
+    let mut readers = Vec::new();
+    for number in (0..LOG_VALUES).step_by(97) {
+        let mut redis = failed.redis()?;
+        redis.send(&["GET", &format!("key{number}")])?;
+        readers.push((number, redis));
+    }
+    for (number, mut redis) in readers {
+        match redis.reply()? {
+            Reply::Error(text) => println!("key{number}: {text}"),
+            reply => ensure!(
+                reply.text() == value(number),
+                "key{number} is {:.100}",
+                reply.text()
+            ),
+        }
+    }
+    stalled.resume()
 }
 
 /// Returns a node that was killed with a full WAL file and has not been restarted.
@@ -227,6 +264,7 @@ fn start_and_wait_for_exit(node: &mut Node) -> Result<Option<i32>> {
 
 #[test]
 fn node_exits_if_it_cannot_replay_its_wal() -> Result<()> {
+    run_on_disk();
     let disk = BadDisk::new()?;
     let mut cluster = killed(&disk)?;
     let node = &mut cluster.nodes[0];
@@ -250,6 +288,7 @@ fn node_exits_if_it_cannot_replay_its_wal() -> Result<()> {
 #[test]
 #[ignore = "more than a minute"]
 fn node_exits_if_its_disk_hangs_at_startup() -> Result<()> {
+    run_on_disk();
     let disk = BadDisk::new()?;
     let mut cluster = killed(&disk)?;
     let node = &mut cluster.nodes[0];
@@ -343,6 +382,7 @@ fn full_memory_is_reported_and_accepts_deletes() -> Result<()> {
 
 #[test]
 fn write_is_acknowledged_only_after_the_sync() -> Result<()> {
+    run_on_disk();
     const SYNC: Duration = Duration::from_millis(300);
     for count in [1, 3] {
         let disk = BadDisk::new()?;
@@ -371,6 +411,7 @@ fn write_is_acknowledged_only_after_the_sync() -> Result<()> {
 
 #[test]
 fn stalled_disk_times_writes_out_as_unknown() -> Result<()> {
+    run_alone();
     let disk = BadDisk::new()?;
     let mut environment = disk.environment();
     environment.push(("RKV_REQUEST__TIMEOUT_MS".into(), "500".into()));

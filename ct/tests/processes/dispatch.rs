@@ -7,8 +7,7 @@ use rkv_ct::processes::{Node, Processes, Redis, Reply, eventually};
 fn start() -> Result<(Processes, Redis)> {
     let limits = [("RKV_LIMITS__VALUE_BYTES", "1024")];
     let cluster = Processes::start_with(1, "memory", "batch", &limits)?;
-    let mut redis = cluster.nodes[0].redis()?;
-    redis.call(&["SELECT", "1"])?;
+    let redis = cluster.nodes[0].database(1)?;
     Ok((cluster, redis))
 }
 
@@ -97,8 +96,7 @@ fn rejected_request_aborts_a_raft_transaction() -> Result<()> {
 
 #[test]
 fn pipelined_writes_to_one_hash_share_their_quorum_requests() -> Result<()> {
-    let cluster = Processes::start(3, "memory", "batch")?;
-    cluster.join()?;
+    let cluster = Processes::cluster(3, "memory")?;
     let (node, hsets) = (&cluster.nodes[0], 200);
     let mut redis = node.redis()?;
     let pipeline = Vec::from_iter((0..hsets).map(|at| format!("HSET h f {at}")));

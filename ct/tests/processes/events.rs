@@ -79,8 +79,7 @@ fn events_match_those_of_redis() -> Result<()> {
 
 #[test]
 fn every_node_publishes_each_event_once_across_leader_changes() -> Result<()> {
-    let mut cluster = Processes::start(3, "fjall", "batch")?;
-    cluster.join()?;
+    let mut cluster = Processes::cluster(3, "fjall")?;
     let mut first = strong(cluster.nodes[0].redis)?;
     first.call(&["SET", "before", "1"])?;
     ensure!(

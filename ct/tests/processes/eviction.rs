@@ -29,8 +29,7 @@ fn info(redis: &mut Redis, name: &str) -> Option<u64> {
 
 #[test]
 fn limit_is_set_enforced_and_reported_on_any_node() -> Result<()> {
-    let cluster = Processes::start(3, "fjall", "batch")?;
-    cluster.join()?;
+    let cluster = Processes::cluster(3, "fjall")?;
     let mut all = Vec::new();
     for node in &cluster.nodes {
         all.push(strong(node.redis)?);

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use rkv_ct::damage::operator::retry;
+
 use rkv_ct::processes::{Processes, Redis, Reply, eventually, set_all};
 use rkv_ct::sentinel::SentinelCluster;
 
@@ -31,15 +31,10 @@ fn only_a_change_of_a_watched_key_aborts_the_transaction() -> Result<()> {
     let nodes = &cluster.processes.nodes;
     let client = &mut nodes[(leader + 1) % 3].redis()?;
     let other = &mut nodes[(leader + 2) % 3].redis()?;
-    // An election aborts a transaction too, and is possible on a busy host.
+
     let mut commits_after = |step: &dyn Fn(&mut Redis, &mut Redis) -> Result<()>| {
-        for _ in 0..3 {
-            step(client, other)?;
-            if commits(client)? {
-                return anyhow::Ok(true);
-            }
-        }
-        Ok(false)
+        step(client, other)?;
+        commits(client)
     };
     ensure!(commits_after(&|client, other| {
         watch_100_keys(client)?;
@@ -51,17 +46,13 @@ fn only_a_change_of_a_watched_key_aborts_the_transaction() -> Result<()> {
         write_other_keys(other)
     })?);
     ensure!(!commits_after(&|client, other| {
-        retry(|| {
-            client.call(&["UNWATCH"])?;
-            other.call(&["SET", "short", "v", "PX", "1500"])?;
-            client.call(&["WATCH", "short"])?;
-            let exists = other.call(&["EXISTS", "short"])?;
-            ensure!(
-                exists.text() == "1",
-                "the key may have expired before WATCH"
-            );
-            Ok(())
-        })?;
+        other.call(&["SET", "short", "v", "PX", "5000"])?;
+        client.call(&["WATCH", "short"])?;
+        let exists = other.call(&["EXISTS", "short"])?;
+        ensure!(
+            exists.text() == "1",
+            "the key may have expired before WATCH"
+        );
         eventually("the key expires", || {
             (other.call(&["EXISTS", "short"])).is_ok_and(|it| it.text() == "0")
         })
@@ -83,8 +74,7 @@ fn only_a_change_of_a_watched_key_aborts_the_transaction() -> Result<()> {
 #[test]
 fn repeated_watch_keeps_the_first_one() -> Result<()> {
     let cluster = Processes::start(1, "memory", "batch")?;
-    let mut redis = cluster.nodes[0].redis()?;
-    redis.call(&["SELECT", "1"])?;
+    let mut redis = cluster.nodes[0].database(1)?;
     redis.call(&["WATCH", "a", "a"])?;
     redis.call(&["SET", "a", "1"])?;
     ensure!(redis.call(&["WATCH", "a"])?.text() == "OK");

@@ -1,9 +1,11 @@
 //! A sync that fails and loses the unsynced bytes, as on Linux, loses no acknowledged write.
 
 use anyhow::{Result, ensure};
-use rkv_ct::damage::operator::{await_layout, retry};
+use rkv_ct::damage::operator::await_layout;
 use rkv_ct::disk::BadDisk;
-use rkv_ct::processes::{Node, NodeOptions, Processes, Reply};
+use rkv_ct::pending_unless;
+use rkv_ct::processes::{Node, NodeOptions, Processes, run_on_disk};
+use rkv_ct::transient::{check_reply, retry};
 
 const DATABASES: [&str; 2] = ["0", "1"];
 
@@ -11,9 +13,7 @@ const DATABASES: [&str; 2] = ["0", "1"];
 fn call(node: &Node, database: &str, command: &[&str]) -> Result<String> {
     let mut redis = node.redis()?;
     ensure!(redis.call(&["SELECT", database])?.text() == "OK");
-    let reply = redis.call(command)?;
-    ensure!(!matches!(reply, Reply::Error(_)), "{command:?}: {reply:?}");
-    Ok(reply.text())
+    Ok(check_reply(redis.call(command)?)?.text())
 }
 
 fn expect_value(node: &Node, expected: &str) -> Result<()> {
@@ -50,7 +50,7 @@ fn fail_sync_after_writes(backend: &str, durability: &str, part: &str) -> Result
         // This write causes a sync, and may fail with it.
         let _ = call(node, "0", &["SET", "other", "value"]);
         let log = std::fs::read_to_string(node.log())?;
-        ensure!(log.contains("Input/output error"), "no sync has failed");
+        pending_unless!(log.contains("Input/output error"), "no sync has failed");
         Ok(())
     })?;
 
@@ -68,15 +68,18 @@ fn fail_sync_after_writes(backend: &str, durability: &str, part: &str) -> Result
 
 #[test]
 fn fjall_keeps_synced_writes() -> Result<()> {
+    run_on_disk();
     fail_sync_after_writes("fjall", "always", "/fjall.log/")
 }
 
 #[test]
 fn fjall_keeps_writes_that_were_acknowledged_before_their_sync() -> Result<()> {
+    run_on_disk();
     fail_sync_after_writes("fjall", "batch", "/fjall.log/")
 }
 
 #[test]
 fn sled_keeps_synced_writes() -> Result<()> {
+    run_on_disk();
     fail_sync_after_writes("sled", "always", "/sled/db")
 }

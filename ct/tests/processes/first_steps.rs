@@ -19,8 +19,7 @@ fn unwritten_key_is_not_found() -> Result<()> {
 
 #[test]
 fn three_nodes_join_into_one_store() -> Result<()> {
-    let cluster = Processes::start(3, "fjall", "batch")?;
-    cluster.join()?;
+    let cluster = Processes::cluster(3, "fjall")?;
     for node in &cluster.nodes {
         let got = node.cli(&["get", "k1"])?;
         ensure!(got["found"] == false, "{}: {got}", node.name);

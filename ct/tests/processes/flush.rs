@@ -34,19 +34,15 @@ fn states(redis: &mut Redis, key: &str) -> Result<Vec<String>> {
 
 /// Kills node3, flushes without it, writes new keys and restarts it.
 fn check_flush_survives_rejoin(backend: &str) -> Result<()> {
-    let mut cluster = Processes::start(3, backend, "batch")?;
-    cluster.join()?;
+    let mut cluster = Processes::cluster(3, backend)?;
     let mut redis = cluster.nodes[0].redis()?;
     set_all(&mut redis, entries(0..2_000))?;
     cluster.settle()?;
     ensure!(size(&mut redis)? == "2000", "{}", size(&mut redis)?);
     cluster.nodes[2].kill()?;
     // The flush waits for node3 until it is detected as down.
-    eventually("a flush without node3", || {
-        redis
-            .call(&["FLUSHALL"])
-            .is_ok_and(|reply| reply.text() == "OK")
-    })?;
+    let reply = redis.call(&["FLUSHALL"])?;
+    ensure!(reply.text() == "OK", "{reply:?}");
     expect_none(&mut redis, 0, 2_000)?;
     set_all(&mut redis, entries(1_000..1_500))?;
     cluster.nodes[2].start()?;
@@ -85,8 +81,7 @@ fn flush_survives_the_rebuild_of_a_node_in_memory() -> Result<()> {
 
 #[test]
 fn key_counts_cover_the_whole_cluster() -> Result<()> {
-    let cluster = Processes::start(3, "memory", "batch")?;
-    cluster.join()?;
+    let cluster = Processes::cluster(3, "memory")?;
     let mut redis = cluster.nodes[1].redis()?;
     ensure!(
         redis.call(&["RANDOMKEY"])?.text() == "",

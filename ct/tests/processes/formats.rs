@@ -39,8 +39,7 @@ fn cluster_keeps_format_1_until_upgraded_and_then_compacts() -> Result<()> {
         "{format}"
     );
 
-    let mut redis = first.redis()?;
-    redis.call(&["SELECT", "1"])?;
+    let mut redis = first.database(1)?;
     ensure!(redis.call(&["SET", "k", "v", "EX", "1000"])?.text() == "OK");
     let directory = tempfile::tempdir()?;
     let backup = directory.path().display().to_string();

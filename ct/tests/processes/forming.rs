@@ -70,8 +70,7 @@ fn recreate(node: &mut Node) -> Result<()> {
 
 /// Returns a stopped cluster of three nodes with data, whose first node has lost its directory.
 fn stopped_with_first_wiped() -> Result<Processes> {
-    let mut cluster = Processes::start(3, "fjall", "batch")?;
-    cluster.join()?;
+    let mut cluster = Processes::cluster(3, "fjall")?;
     write_key(&cluster.nodes[0])?;
     cluster.nodes.iter_mut().try_for_each(Node::kill)?;
     cluster.nodes[0].wipe()?;
@@ -213,8 +212,7 @@ fn commit_advises_a_command_that_discards_a_lost_joiner() -> Result<()> {
 
 #[test]
 fn wiped_member_adopts_the_shape_of_its_resized_cluster() -> Result<()> {
-    let mut cluster = Processes::start(3, "fjall", "batch")?;
-    cluster.join()?;
+    let mut cluster = Processes::cluster(3, "fjall")?;
     write_key(&cluster.nodes[0])?;
     set_all(&mut cluster.nodes[0].redis()?, entries(0..200))?;
     cluster.nodes[0].cli(&["cluster", "resize", "32"])?;
@@ -303,8 +301,7 @@ fn node_that_has_lost_its_mode_does_not_answer_from_another_keyspace() -> Result
 
 #[test]
 fn node_cannot_stop_if_a_keyspace_requires_all_replicas() -> Result<()> {
-    let cluster = Processes::start(3, "fjall", "batch")?;
-    cluster.join()?;
+    let cluster = Processes::cluster(3, "fjall")?;
     let node = &cluster.nodes[0];
     write_key(node)?;
     let can_stop = || node.cli(&["cluster", "can-stop"]).is_ok();

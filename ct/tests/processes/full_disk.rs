@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use rkv_ct::processes::{
-    DEFAULT_TIMEOUT, Node, NodeOptions, Processes, entries, eventually, expect_all,
-    expect_equal_copies, set_all,
+    DEFAULT_TIMEOUT, Node, NodeOptions, Processes, Reply, entries, eventually, expect_all,
+    expect_equal_copies, run_alone, set_all,
 };
 use serde_json::json;
 
@@ -53,11 +53,7 @@ impl Scenario {
         };
         let cluster = Processes::start_shaped(5, shape)?;
         cluster.join()?;
-        // Retry, because a node on a busy host may time out.
-        eventually("all keys are written", || {
-            let redis = cluster.nodes[0].redis();
-            redis.is_ok_and(|mut redis| set_all(&mut redis, entries(0..400)).is_ok())
-        })?;
+        set_all(&mut cluster.nodes[0].redis()?, entries(0..400))?;
         Ok(Scenario {
             cluster,
             written: Vec::new(),
@@ -69,47 +65,47 @@ impl Scenario {
         &self.cluster.nodes[VICTIM]
     }
 
-    /// Retries a command until it is agreed. The victim may be the claimant, in which case another
-    /// node has to take over first.
-    fn retry_cli(&self, args: &[&str]) -> Result<()> {
-        let mut last = String::new();
-        let result = eventually("the command is agreed", || {
-            match self.cluster.nodes[0].cli(args) {
-                Ok(_) => true,
-                Err(error) => {
-                    last = error.to_string();
-                    // An earlier attempt that timed out may have taken effect.
-                    last.contains("nothing_planned")
-                }
+    /// Repeats a command while no majority agrees on it. The victim may be the claimant, in which
+    /// case another node has to take over first.
+    fn agree(node: &Node, args: &[&str]) -> Result<()> {
+        let mut may_have_applied = false;
+        let deadline = Instant::now() + DEFAULT_TIMEOUT;
+        loop {
+            let (code, document) = node.cli_raw(args)?;
+            let reason = &document["error"]["reason"];
+            if code == Some(0) || may_have_applied && reason == "nothing_planned" {
+                return Ok(());
             }
-        });
-        ensure!(result.is_ok(), "{args:?}: {last}");
-        Ok(())
+            ensure!(
+                reason == "no_majority" && Instant::now() < deadline,
+                "{args:?}: {document}"
+            );
+            may_have_applied = true;
+            std::thread::sleep(Duration::from_millis(100));
+        }
     }
 
     /// Changes the ring through the nodes with healthy disks.
     fn change(&mut self, change: Change) -> Result<()> {
+        let first = &self.cluster.nodes[0];
         match change {
             Change::Join => {
                 let newcomer = self.cluster.another("node6")?;
-                let first = format!("127.0.0.1:{}", self.cluster.nodes[0].peer);
-                eventually("it may join", || {
-                    newcomer.cli(&["cluster", "join", &first]).is_ok()
-                })?;
+                Self::agree(&newcomer, &["cluster", "join", &first.peer_address()])?;
                 self.newcomer = Some(newcomer);
-                self.retry_cli(&["cluster", "commit"])
+                Self::agree(first, &["cluster", "commit"])
             }
             Change::Leave => {
-                self.retry_cli(&["cluster", "leave", "node5"])?;
-                self.retry_cli(&["cluster", "commit"])
+                Self::agree(first, &["cluster", "leave", "node5"])?;
+                Self::agree(first, &["cluster", "commit"])
             }
             Change::Weight => {
-                self.retry_cli(&["cluster", "weight", "node2", "2"])?;
-                self.retry_cli(&["cluster", "commit"])
+                Self::agree(first, &["cluster", "weight", "node2", "2"])?;
+                Self::agree(first, &["cluster", "commit"])
             }
             Change::Pause => {
-                self.retry_cli(&["cluster", "handoff", "pause"])?;
-                self.retry_cli(&["cluster", "handoff", "resume"])
+                Self::agree(first, &["cluster", "handoff", "pause"])?;
+                Self::agree(first, &["cluster", "handoff", "resume"])
             }
             Change::Flush => {
                 for at in [0, VICTIM] {
@@ -232,10 +228,31 @@ fn flush_names_the_node_with_the_full_disk() -> Result<()> {
     run_scenario("fjall", Change::Flush, None)
 }
 
+/// A flush waits only for the reachable members, so a stall of the full node lets it succeed.
+#[test]
+fn flush_succeeds_while_the_full_node_is_suspected_and_reaches_it_later() -> Result<()> {
+    run_alone();
+    let scenario = Scenario::new("fjall")?;
+    scenario.victim().set_faults(&json!({"disk": "full"}))?;
+    scenario.victim().pause()?;
+    let reply = scenario.cluster.nodes[0].redis()?.call(&["FLUSHALL"])?;
+    ensure!(reply.text() == "OK", "{reply:?}");
+    scenario.victim().resume()?;
+    scenario.victim().set_faults(&json!({}))?;
+    scenario.cluster.settle()?;
+    let mut redis = scenario.victim().redis()?;
+    for (key, _) in entries(0..400) {
+        let reply = redis.call(&["GET", &key])?;
+        ensure!(reply == Reply::Bulk(None), "{key}: {reply:?}");
+    }
+    Ok(())
+}
+
 /// Covers every backend, and varies the moment at which the disk fills.
 #[test]
 #[ignore = "takes half an hour"]
 fn every_change_survives_a_full_disk() -> Result<()> {
+    run_alone();
     for backend in ["fjall", "sled", "memory"] {
         for round in 0..20 {
             let change = CHANGES[round % CHANGES.len()];

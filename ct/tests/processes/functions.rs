@@ -30,8 +30,7 @@ fn load(redis: &mut Redis, name: &str, flags: &str, body: &str) -> Result<()> {
 
 #[test]
 fn libraries_are_visible_everywhere_and_durable() -> Result<()> {
-    let mut cluster = Processes::start(3, "fjall", "batch")?;
-    cluster.join()?;
+    let mut cluster = Processes::cluster(3, "fjall")?;
     let connections = cluster.nodes.iter().map(|node| strong(node.redis));
     let mut all = connections.collect::<Result<Vec<_>>>()?;
     for round in 0..9 {

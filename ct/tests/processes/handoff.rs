@@ -59,8 +59,7 @@ fn paused_transfers_stay_paused_after_a_restart_and_are_reported() -> Result<()>
 #[test]
 fn hints_survive_a_crash_of_the_node_that_stores_them() -> Result<()> {
     for backend in ["fjall", "sled"] {
-        let mut cluster = Processes::start(3, backend, "batch")?;
-        cluster.join()?;
+        let mut cluster = Processes::cluster(3, backend)?;
         cluster.nodes[2].kill()?;
         let status = |cluster: &Processes| cluster.nodes[1].cli(&["cluster", "status"]);
         let is_detected_as_down = |cluster: &Processes| {

@@ -1,10 +1,8 @@
 //! The history and the slow log that nodes exchange for the dashboard.
 
 use anyhow::{Result, ensure};
-use rkv_ct::processes::{Node, Processes, eventually};
+use rkv_ct::processes::{Node, Processes, eventually, run_alone};
 use serde_json::{Value, json};
-
-use super::messages::strong;
 
 /// Returns the document at `/v1/PATH`, or null if the request fails.
 fn get(node: &Node, path: &str) -> Value {
@@ -24,16 +22,16 @@ fn events(node: &Node, kind: &str) -> usize {
 
 #[test]
 fn history_of_a_node_outlives_its_crash() -> Result<()> {
-    let mut cluster = Processes::start(3, "fjall", "batch")?;
-    cluster.join()?;
+    run_alone();
+    let mut cluster = Processes::cluster(3, "fjall")?;
     let [first, second, third] = &mut cluster.nodes[..] else {
         unreachable!("the cluster has three nodes");
     };
-    eventually("the election of node3", || {
-        // The first request creates the Raft group.
-        drop(strong(first.redis).and_then(|mut it| it.call(&["SET", "key", "value"])));
-        first.cli(&["raft", "elect", "strong", "node3"]).is_ok() && events(first, "election") > 0
-    })?;
+    // The first request creates the Raft group.
+    ensure!(first.database(1)?.call(&["SET", "key", "value"])?.text() == "OK");
+    first.cli(&["cluster", "wait"])?;
+    first.cli(&["raft", "elect", "strong", "node3"])?;
+    eventually("the election of node3", || events(first, "election") > 0)?;
 
     let mut redis = third.redis()?;
     redis.call(&["CONFIG", "SET", "slowlog-log-slower-than", "0"])?;

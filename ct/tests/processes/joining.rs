@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use rkv_client::Client;
-use rkv_ct::processes::{Node, Processes, Reply, eventually, expect_all, set_all};
+use rkv_ct::processes::{Node, Processes, Reply, eventually, expect_all, run_alone, set_all};
 use serde_json::Value;
 
 fn peer(node: &Node) -> String {
@@ -40,8 +40,7 @@ pub(super) fn call(node: &Node, database: &str, command: &str) -> Result<Reply> 
 
 /// Starts a cluster in which `key` is `value` in databases 0 and 1.
 fn cluster_with_key(nodes: usize) -> Result<Processes> {
-    let cluster = Processes::start(nodes, "memory", "batch")?;
-    cluster.join()?;
+    let cluster = Processes::cluster(nodes, "memory")?;
     for database in ["0", "1"] {
         let reply = call(&cluster.nodes[0], database, "SET key value")?;
         ensure!(reply.text() == "OK", "{reply:?}");
@@ -94,9 +93,13 @@ pub(super) fn expect_no_service(node: &Node) -> Result<()> {
 
 /// Commits the join of `node`. From then on no read through it may miss the key.
 pub(super) fn commit_and_read(member: &Node, node: &Node) -> Result<()> {
-    eventually("the join is committed", || {
-        member.cli(&["cluster", "commit"]).is_ok()
+    // A node with seeds stages its join in the background.
+    eventually("the join is staged", || {
+        member
+            .cli(&["cluster", "plan"])
+            .is_ok_and(|it| !it["plan"].is_null())
     })?;
+    member.cli(&["cluster", "commit"])?;
     for database in ["1", "0"] {
         let mut reply = Reply::Bulk(None);
         eventually("a read succeeds", || {
@@ -131,8 +134,7 @@ fn empty_node_with_seeds_serves_nothing_until_its_join_is_committed() -> Result<
 /// With two members, gossip shows no other node of the survivor's cluster.
 #[test]
 fn wiped_first_seed_does_not_bootstrap_another_cluster() -> Result<()> {
-    let mut cluster = Processes::start(2, "memory", "batch")?;
-    cluster.join()?;
+    let mut cluster = Processes::cluster(2, "memory")?;
     let seeds = seeds(&cluster.nodes);
     let first = &mut cluster.nodes[0];
     first.kill()?;
@@ -198,8 +200,7 @@ fn successor(cluster: &Processes, former: &Node, name: &str) -> Result<Node> {
 
 #[test]
 fn new_node_joins_at_the_address_of_a_former_member() -> Result<()> {
-    let mut cluster = Processes::start(3, "memory", "batch")?;
-    cluster.join()?;
+    let mut cluster = Processes::cluster(3, "memory")?;
     let mut former = cluster.nodes.pop().context("three nodes")?;
     former.cli(&["cluster", "leave"])?;
     cluster.nodes[0].cli(&["cluster", "commit"])?;
@@ -216,8 +217,8 @@ fn new_node_joins_at_the_address_of_a_former_member() -> Result<()> {
 
 #[test]
 fn new_node_replaces_a_dead_member_at_its_address() -> Result<()> {
-    let mut cluster = Processes::start(3, "memory", "batch")?;
-    cluster.join()?;
+    run_alone();
+    let mut cluster = Processes::cluster(3, "memory")?;
     set_all(&mut cluster.nodes[0].redis()?, keys(100))?;
     let mut dead = cluster.nodes.pop().context("three nodes")?;
     dead.kill()?;
@@ -244,23 +245,20 @@ fn entries(node: &Node) -> Result<usize> {
 
 #[test]
 fn readiness_and_cluster_wait_cover_the_rebuild_of_a_wiped_node() -> Result<()> {
+    run_alone();
     const KEYS: usize = 2_000;
     // Slow gossip widens the gap in which the members still suspect the node that has rejoined.
     let slow = [
         ("RKV_TRANSFERS__BYTES_PER_S", "100000"),
         ("RKV_CLUSTER__GOSSIP_INTERVAL_MS", "300"),
     ];
-    let mut cluster = Processes::start_with(3, "memory", "batch", &slow)?;
-    cluster.join()?;
+    let mut cluster = Processes::cluster_with(3, "memory", &slow)?;
     set_all(&mut cluster.nodes[0].redis()?, keys(KEYS))?;
     let mut wiped = cluster.nodes.pop().context("three nodes")?;
     wiped.kill()?;
     wiped.wipe()?;
     wiped.start()?;
-    eventually("the join is staged", || {
-        let join = ["cluster", "join", &peer(&cluster.nodes[0])];
-        wiped.cli(&join).is_ok()
-    })?;
+    wiped.cli(&["cluster", "join", &peer(&cluster.nodes[0])])?;
     cluster.nodes[0].cli(&["cluster", "commit"])?;
     let (when_settled, when_ready) = std::thread::scope(|scope| {
         let ready = scope.spawn(|| {
@@ -276,4 +274,42 @@ fn readiness_and_cluster_wait_cover_the_rebuild_of_a_wiped_node() -> Result<()> 
         "entries when settled and when ready: {counts:?}"
     );
     Ok(())
+}
+
+#[test]
+fn join_waits_for_a_stalled_member() -> Result<()> {
+    run_alone();
+    let cluster = Processes::cluster(3, "memory")?;
+    let (member, joiner) = (&cluster.nodes[1], cluster.another("node4")?);
+    member.pause()?;
+    std::thread::scope(|scope| {
+        let join = scope.spawn(|| joiner.cli(&["cluster", "join", &peer(member)]));
+        // The length of the stall, which exceeds the timeout of a handshake.
+        std::thread::sleep(std::time::Duration::from_secs(3));
+        member.resume()?;
+        join.join().expect("the command does not panic")
+    })?;
+    cluster.nodes[0].cli(&["cluster", "commit"])?;
+    cluster.settle()?;
+    eventually("the new member is ready", || is_ready(&joiner))
+}
+
+#[test]
+fn commit_waits_for_a_suspected_joiner() -> Result<()> {
+    run_alone();
+    let cluster = Processes::start(2, "memory", "batch")?;
+    let (member, joiner) = (&cluster.nodes[0], &cluster.nodes[1]);
+    joiner.cli(&["cluster", "join", &peer(member)])?;
+    let is_logged = |text| std::fs::read_to_string(member.log()).is_ok_and(|it| it.contains(text));
+    eventually("gossip from the joiner", || is_logged("seems to be up"))?;
+    joiner.pause()?;
+    eventually("a suspicion", || is_logged("seems to be down"))?;
+    std::thread::scope(|scope| {
+        let commit = scope.spawn(|| member.cli(&["cluster", "commit"]));
+        // The rest of the stall.
+        std::thread::sleep(std::time::Duration::from_secs(1));
+        joiner.resume()?;
+        commit.join().expect("the command does not panic")
+    })?;
+    cluster.settle()
 }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use rkv_ct::damage::operator::retry;
-use rkv_ct::processes::Processes;
+
+use rkv_ct::processes::{Processes, run_alone};
 
 use super::redis_users::expect;
 
@@ -14,13 +14,10 @@ const PAUSE: Duration = Duration::from_millis(500);
 /// Each round reads INFO only once per node, so a count that the previous call cached never matches.
 #[test]
 fn first_info_after_a_pause_has_current_key_counts() -> Result<()> {
-    let cluster = Processes::start(3, "fjall", "batch")?;
-    cluster.join()?;
+    run_alone();
+    let cluster = Processes::cluster(3, "fjall")?;
     let mut writer = cluster.nodes[0].redis()?;
-    let mut keys = 0;
-    // A round can fail on a host so busy that a member does not reply in time.
-    retry(|| {
-        keys += 1;
+    for keys in 1..=2 {
         for database in ["0", "1"] {
             expect(&mut writer, &format!("SELECT {database}"), "OK")?;
             for key in 0..keys {
@@ -35,14 +32,12 @@ fn first_info_after_a_pause_has_current_key_counts() -> Result<()> {
         let counts = format!("keys={keys},expires={keys}");
         let is_current = |info: &String| info.matches(&counts).count() == 2;
         ensure!(replies.iter().all(is_current), "not {counts}: {replies:?}");
-        Ok(())
-    })?;
+    }
 
     // A member that hangs must not make the counts disappear.
     cluster.nodes[2].pause()?;
     std::thread::sleep(PAUSE);
     let info = writer.call(&["INFO", "keyspace"])?.text();
-    let counts = format!("keys={keys},");
-    ensure!(info.matches(&counts).count() == 2, "{info}");
+    ensure!(info.matches("keys=2,").count() == 2, "{info}");
     Ok(())
 }

@@ -30,8 +30,7 @@ fn has_entries(node: &Node, entries: u64) -> bool {
 /// Also verifies that a node that missed the drop does not bring the data back.
 #[test]
 fn keyspace_is_consistent_on_all_nodes_until_dropped() -> Result<()> {
-    let mut cluster = Processes::start(3, "fjall", "batch")?;
-    cluster.join()?;
+    let mut cluster = Processes::cluster(3, "fjall")?;
     let create = ["keyspace", "create", "orders", "w=2", "ttl_ms=3600000"];
     let created = cluster.nodes[1].cli(&create)?;
     ensure!(created["keyspace"]["properties"]["w"] == 2, "{created}");

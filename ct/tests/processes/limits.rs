@@ -16,7 +16,6 @@ fn start(value_bytes: usize) -> Result<Processes> {
         ("RKV_LIMITS__KEY_BYTES", &*key),
         ("RKV_LIMITS__VALUE_BYTES", &value),
         ("RKV_LIMITS__REQUEST_BYTES", &request),
-        ("RKV_REQUEST__TIMEOUT_MS", "30000"),
     ];
     Processes::start_with(1, "memory", "batch", &environment)
 }

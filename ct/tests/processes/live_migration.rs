@@ -10,7 +10,7 @@ use std::process::{Child, Command, Stdio};
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use rkv_ct::processes::{DEFAULT_TIMEOUT, Processes, Redis, binary, eventually};
+use rkv_ct::processes::{DEFAULT_TIMEOUT, Processes, Redis, binary, eventually, run_alone};
 use rkv_ct::replies::server::RedisServer;
 use rkv_ring::keyspace::STANDALONE_DATABASES;
 use serde_json::Value;
@@ -74,10 +74,7 @@ impl Migration {
             ("RKV_REDIS__MODE", "standalone"),
             ("RKV_LISTEN__SENTINEL", "off"),
         ];
-        let cluster = Processes::start_with(nodes, "fjall", "batch", &[&mode, settings].concat())?;
-        if nodes > 1 {
-            cluster.join()?;
-        }
+        let cluster = Processes::cluster_with(nodes, "fjall", &[&mode, settings].concat())?;
         let source = Redis::connect(server.port)?;
         Ok(Migration {
             cluster,
@@ -311,6 +308,7 @@ fn abandoned_importer_claims_no_further_database() -> Result<()> {
 #[test]
 #[ignore = "takes minutes"]
 fn migration_survives_faults_of_either_side() -> Result<()> {
+    run_alone();
     let mut migration = Migration::start(3, &[])?;
     let queue = Queue::start(Redis::connect(migration.server.port)?)?;
     let delay = "CONFIG SET repl-diskless-sync-delay 2";

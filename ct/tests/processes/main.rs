@@ -1,7 +1,7 @@
 //! End-to-end tests on clusters of real processes, with and without faults.
 //!
 //! All files share one binary, because these tests mostly wait and can run concurrently. To run the
-//! tests of one file: `cargo test -p rkv-ct --test processes nemesis::`.
+//! tests of one file: `scripts/system nemesis::`.
 
 mod addresses;
 mod alone;
@@ -95,7 +95,7 @@ mod strict_quorum;
 mod strong;
 mod tracking;
 mod truth;
-mod tutorial;
+
 mod upgrade;
 mod user_state;
 mod watches;

@@ -15,8 +15,7 @@ struct Visits(i64);
 
 impl Visits {
     fn count(&mut self, node: &Node) -> Result<()> {
-        let mut redis = node.redis()?;
-        redis.call(&["SELECT", "1"])?;
+        let mut redis = node.database(1)?;
         self.0 += 1;
         let counted = redis.call(&["INCR", "visits"])?;
         let name = &node.name;
@@ -99,8 +98,7 @@ fn wait_until_down(cluster: &Processes, name: &str) -> Result<()> {
 
 #[test]
 fn every_membership_change_follows_its_plan_and_keeps_all_keys() -> Result<()> {
-    let mut cluster = Processes::start(4, "fjall", "batch")?;
-    cluster.join()?;
+    let mut cluster = Processes::cluster(4, "fjall")?;
     set_all(&mut cluster.nodes[0].redis()?, entries(0..400))?;
     let mut visits = Visits::default();
     visits.count_all(&cluster)?;
@@ -238,8 +236,7 @@ fn cancel_stops_transfers_in_progress_and_keeps_all_keys() -> Result<()> {
 /// nodes is merged if they return.
 #[test]
 fn cluster_recovers_from_a_lost_majority() -> Result<()> {
-    let mut cluster = Processes::start(5, "fjall", "batch")?;
-    cluster.join()?;
+    let mut cluster = Processes::cluster(5, "fjall")?;
     let mut visits = Visits::default();
     visits.count_all(&cluster)?;
     cluster.settle()?;
@@ -310,8 +307,7 @@ fn repairs(cluster: &Processes) -> Result<f64> {
 
 /// Keeps a node down for `downtime` under writes and deletes, then checks that it catches up.
 fn check_catch_up(downtime: Duration) -> Result<()> {
-    let mut cluster = Processes::start(3, "fjall", "batch")?;
-    cluster.join()?;
+    let mut cluster = Processes::cluster(3, "fjall")?;
     set_all(&mut cluster.nodes[0].redis()?, entries(0..1_000))?;
     cluster.nodes[2].kill()?;
     let (mut redis, begun, mut round) = (cluster.nodes[0].redis()?, Instant::now(), 0);

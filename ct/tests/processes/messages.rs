@@ -58,8 +58,7 @@ fn scripts_keep_their_order_in_a_pipeline() -> Result<()> {
 /// Also verifies that writes made before a message are readable when it arrives.
 #[test]
 fn subscribers_on_all_nodes_receive_messages_from_any_node() -> Result<()> {
-    let cluster = Processes::start(3, "memory", "batch")?;
-    cluster.join()?;
+    let cluster = Processes::cluster(3, "memory")?;
     let port = |node: usize| cluster.nodes[node].redis;
     let mut listeners = Vec::new();
     for node in 0..3 {
@@ -114,8 +113,7 @@ fn subscribers_on_all_nodes_receive_messages_from_any_node() -> Result<()> {
 
 #[test]
 fn script_show_returns_the_source_on_every_node() -> Result<()> {
-    let cluster = Processes::start(2, "memory", "batch")?;
-    cluster.join()?;
+    let cluster = Processes::cluster(2, "memory")?;
     let mut first = cluster.nodes[0].redis()?;
     let digest = first.call(&["SCRIPT", "LOAD", "return 1"])?.text();
     for node in &cluster.nodes {
@@ -130,8 +128,7 @@ fn script_show_returns_the_source_on_every_node() -> Result<()> {
 
 #[test]
 fn loaded_script_survives_the_loss_of_its_node() -> Result<()> {
-    let mut cluster = Processes::start(3, "fjall", "batch")?;
-    cluster.join()?;
+    let mut cluster = Processes::cluster(3, "fjall")?;
     strong(cluster.nodes[1].redis)?.call(&["SET", "a", "b"])?;
     cluster.settle()?;
     let script = "return redis.call('GET', KEYS[1])";

@@ -38,8 +38,7 @@ fn state(cluster: &Processes) -> Result<[Value; 2]> {
 
 #[test]
 fn join_with_a_duplicate_name_is_rejected() -> Result<()> {
-    let cluster = Processes::start(3, "memory", "batch")?;
-    cluster.join()?;
+    let cluster = Processes::cluster(3, "memory")?;
     set_all(&mut cluster.nodes[0].redis()?, keys())?;
     let before = state(&cluster)?;
     // Join through the claimant, the member with that name, and a third member.
@@ -66,8 +65,7 @@ fn join_with_a_duplicate_name_is_rejected() -> Result<()> {
 
 #[test]
 fn restarting_member_is_not_displaced_by_a_duplicate_name() -> Result<()> {
-    let mut cluster = Processes::start(3, "fjall", "batch")?;
-    cluster.join()?;
+    let mut cluster = Processes::cluster(3, "fjall")?;
     set_all(&mut cluster.nodes[0].redis()?, keys())?;
     let before = state(&cluster)?;
     ensure!(cluster.nodes[1].stop()?.success(), "a clean stop");

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use rkv_ct::processes::{
-    Node, Processes, Redis, Reply, eventually, expect_all, expect_equal_copies, set_all,
+    Node, Processes, Redis, Reply, eventually, expect_all, expect_equal_copies, run_alone, set_all,
 };
 
 /// The results of one client that writes its own keys and reads them back.
@@ -113,7 +113,7 @@ fn two_nodes_join_under_load_in_memory() -> Result<()> {
     join_under_load("memory", 5_000)
 }
 
-/// Run with `cargo test -p rkv-ct --test processes nemesis:: -- --ignored`.
+/// Run with `scripts/system --ignored nemesis::`.
 #[test]
 #[ignore = "takes minutes: 100,000 keys on each engine"]
 fn hundred_thousand_keys_move_under_load() -> Result<()> {
@@ -124,20 +124,21 @@ fn hundred_thousand_keys_move_under_load() -> Result<()> {
 
 #[test]
 fn node_crash_causes_only_brief_errors_and_hints_drain() -> Result<()> {
+    run_alone();
     kill_each_node("fjall", Duration::ZERO)
 }
 
 #[test]
 #[ignore = "takes minutes: 35 s for each of three nodes on each engine"]
 fn no_errors_occur_during_half_a_minute_of_downtime() -> Result<()> {
+    run_alone();
     ["fjall", "sled", "memory"]
         .into_iter()
         .try_for_each(|backend| kill_each_node(backend, Duration::from_secs(33)))
 }
 
 fn kill_each_node(backend: &str, downtime: Duration) -> Result<()> {
-    let mut cluster = Processes::start(3, backend, "batch")?;
-    cluster.join()?;
+    let mut cluster = Processes::cluster(3, backend)?;
     (0..3).try_for_each(|victim| {
         kill_one(&mut cluster, victim, downtime)
             .with_context(|| format!("node{} of three on {backend}", victim + 1))

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use rkv_ct::netns::cluster::Cluster;
 use rkv_ct::netns::{run, sandbox};
-use rkv_ct::processes::{DEFAULT_TIMEOUT, Redis, Reply, eventually};
+use rkv_ct::processes::{DEFAULT_TIMEOUT, Redis, Reply, eventually, run_alone};
 
 /// How long a cluster may take to work around a fault.
 const FAILOVER: Duration = Duration::from_secs(15);
@@ -44,12 +44,14 @@ fn run_seeds(members: usize) -> Result<()> {
 #[test]
 #[ignore = "needs root, and takes minutes"]
 fn workloads_on_three_nodes() -> Result<()> {
+    run_alone();
     run_seeds(3)
 }
 
 #[test]
 #[ignore = "needs root, and takes minutes"]
 fn workloads_on_five_nodes() -> Result<()> {
+    run_alone();
     run_seeds(5)
 }
 
@@ -82,6 +84,7 @@ fn strings(reply: &Reply) -> Vec<String> {
 #[test]
 #[ignore = "needs root"]
 fn isolated_leader_does_not_report_an_empty_queue() -> Result<()> {
+    run_alone();
     scenario(|cluster, [leader, follower, _]| {
         let mut redis = cluster.connect(leader, DEFAULT_TIMEOUT)?;
         cluster.network.isolate(&[leader])?;
@@ -107,6 +110,7 @@ fn isolated_leader_does_not_report_an_empty_queue() -> Result<()> {
 #[test]
 #[ignore = "needs root"]
 fn blocking_pop_with_a_lost_reply_keeps_its_element() -> Result<()> {
+    run_alone();
     scenario(|cluster, [leader, follower, other]| {
         let mut worker = block(cluster, follower, &["BLPOP", "q", "2"])?;
         cluster.network.isolate(&[follower])?;
@@ -125,6 +129,7 @@ fn blocking_pop_with_a_lost_reply_keeps_its_element() -> Result<()> {
 #[test]
 #[ignore = "needs root"]
 fn blocked_workers_move_to_the_new_leader() -> Result<()> {
+    run_alone();
     scenario(|cluster, _| {
         for round in 0..3 {
             let [leader, first, second] = cluster.roles()?;
@@ -150,6 +155,7 @@ fn blocked_workers_move_to_the_new_leader() -> Result<()> {
 #[test]
 #[ignore = "needs root"]
 fn xread_delivers_entries_added_during_a_partition() -> Result<()> {
+    run_alone();
     scenario(|cluster, [leader, follower, _]| {
         cluster.retry(leader, &["XADD", "s", "1-1", "f", "v"])?;
         let mut reader = block(
@@ -175,6 +181,7 @@ fn xread_delivers_entries_added_during_a_partition() -> Result<()> {
 #[test]
 #[ignore = "needs root"]
 fn follower_cut_from_the_leader_keeps_serving() -> Result<()> {
+    run_alone();
     scenario(|cluster, [leader, follower, _]| {
         cluster.network.cut_pair(leader, follower)?;
         let start = Instant::now();
@@ -205,6 +212,7 @@ fn follower_cut_from_the_leader_keeps_serving() -> Result<()> {
 #[test]
 #[ignore = "needs root"]
 fn isolated_node_fails_fast_and_disconnects_waiting_clients() -> Result<()> {
+    run_alone();
     scenario(|cluster, [_, follower, _]| {
         let mut subscriber = cluster.connect(follower, FAILOVER)?;
         subscriber.call(&["SUBSCRIBE", "news"])?;
@@ -282,18 +290,21 @@ fn catch_up(count: usize, value_bytes: usize) -> Result<()> {
 #[test]
 #[ignore = "needs root"]
 fn log_crosses_a_slow_link_once() -> Result<()> {
+    run_alone();
     catch_up(60, MB / 10)
 }
 
 #[test]
 #[ignore = "needs root"]
 fn snapshot_crosses_a_slow_link_once() -> Result<()> {
+    run_alone();
     catch_up(7, 3 * MB)
 }
 
 #[test]
 #[ignore = "needs root"]
 fn forwarded_request_crosses_a_slow_link_once() -> Result<()> {
+    run_alone();
     scenario(|cluster, [leader, follower, _]| {
         cluster.network.limit_bandwidth(leader, 10)?;
         cluster.retry(follower, &["SET", "large", &"x".repeat(3 * MB)])?;
@@ -307,6 +318,7 @@ fn forwarded_request_crosses_a_slow_link_once() -> Result<()> {
 #[test]
 #[ignore = "needs root"]
 fn large_values_do_not_delay_heartbeats() -> Result<()> {
+    run_alone();
     scenario(|cluster, [leader, first, second]| {
         cluster.network.limit_bandwidth(first, 10)?;
         cluster.network.limit_bandwidth(second, 10)?;

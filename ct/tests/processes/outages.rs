@@ -4,13 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use rkv_ct::disk::BadDisk;
-use rkv_ct::processes::{Node, NodeOptions, Processes, Redis, eventually};
-
-fn strong(node: &Node) -> Result<Redis> {
-    let mut redis = node.redis()?;
-    ensure!(redis.call(&["SELECT", "1"])?.text() == "OK");
-    Ok(redis)
-}
+use rkv_ct::processes::{NodeOptions, Processes, Redis, eventually, run_alone};
 
 /// Writes 64 KiB values until one is rejected, then checks what must keep working.
 fn expect_oom(redis: &mut Redis) -> Result<()> {
@@ -46,7 +40,7 @@ fn expect_writes(redis: &mut Redis) -> Result<()> {
 fn full_memory_rejects_new_data_and_recovers_after_flush() -> Result<()> {
     let limit = ("RKV_LIMITS__MEMORY_BYTES", "8000000");
     let cluster = Processes::start_with(1, "memory", "batch", &[limit])?;
-    let mut redis = strong(&cluster.nodes[0])?;
+    let mut redis = cluster.nodes[0].database(1)?;
     expect_writes(&mut redis)?;
     expect_oom(&mut redis)?;
     expect_writes(&mut redis)
@@ -63,7 +57,7 @@ fn full_disks_reject_new_data_and_serve_deletes() -> Result<()> {
     };
     let cluster = Processes::start_shaped(3, shape)?;
     cluster.join()?;
-    let mut redis = strong(&cluster.nodes[1])?;
+    let mut redis = cluster.nodes[1].database(1)?;
     expect_writes(&mut redis)?;
     cluster.settle()?;
     disk.set("free 1000000 /node")?;
@@ -74,9 +68,9 @@ fn full_disks_reject_new_data_and_serve_deletes() -> Result<()> {
 
 #[test]
 fn node_without_a_majority_disconnects_waiting_clients_and_fails_fast() -> Result<()> {
-    let mut cluster = Processes::start(3, "fjall", "batch")?;
-    cluster.join()?;
-    let mut worker = strong(&cluster.nodes[0])?;
+    run_alone();
+    let mut cluster = Processes::cluster(3, "fjall")?;
+    let mut worker = cluster.nodes[0].database(1)?;
     expect_writes(&mut worker)?;
     cluster.settle()?;
     let mut subscriber = cluster.nodes[0].redis()?;
@@ -91,7 +85,7 @@ fn node_without_a_majority_disconnects_waiting_clients_and_fails_fast() -> Resul
             .is_err_and(|it| it.to_string().contains("closed"));
         ensure!(is_closed, "{result:?}");
     }
-    let mut redis = strong(&cluster.nodes[0])?;
+    let mut redis = cluster.nodes[0].database(1)?;
     let start = Instant::now();
     let reply = redis.call(&["SET", "k", "v"])?.text();
     ensure!(reply.starts_with("LOADING "), "{reply}");

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use rkv_ct::processes::{Processes, Reply, eventually, expect_equal_copies};
+use rkv_ct::processes::{Processes, Reply, eventually, expect_equal_copies, run_alone};
 
 const CLIENTS: usize = 8;
 const ROUNDS: usize = 40;
@@ -53,8 +53,7 @@ fn write(port: u16, client: usize) -> Result<Vec<Option<usize>>> {
 /// Pauses some of three nodes, writes through the first and resumes them. Checks the keys with an
 /// acknowledged last write, and returns their number.
 fn write_while_paused(stopped: std::ops::Range<usize>) -> Result<usize> {
-    let cluster = Processes::start(3, "memory", "batch")?;
-    cluster.join()?;
+    let cluster = Processes::cluster(3, "memory")?;
     let first = &cluster.nodes[0];
     let before = first.resident_bytes()?;
     for node in &cluster.nodes[stopped.clone()] {
@@ -106,6 +105,7 @@ fn write_while_paused(stopped: std::ops::Range<usize>) -> Result<usize> {
 
 #[test]
 fn paused_node_costs_bounded_memory_and_no_writes() -> Result<()> {
+    run_alone();
     let acknowledged = write_while_paused(2..3)?;
     ensure!(
         acknowledged == CLIENTS * KEYS,
@@ -116,6 +116,7 @@ fn paused_node_costs_bounded_memory_and_no_writes() -> Result<()> {
 
 #[test]
 fn node_without_a_quorum_replies_with_bounded_memory_and_recovers() -> Result<()> {
+    run_alone();
     write_while_paused(1..3)?;
     Ok(())
 }

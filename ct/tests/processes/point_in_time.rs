@@ -191,8 +191,7 @@ fn back_up_under_load(
     ballast_mib: usize,
     options: &[&str],
 ) -> Result<()> {
-    let cluster = Processes::start(3, backend, "batch")?;
-    cluster.join()?;
+    let cluster = Processes::cluster(3, backend)?;
     let (nodes, target) = (&cluster.nodes, cluster.another("target")?);
     nodes[0].cli(&[
         "keyspace",

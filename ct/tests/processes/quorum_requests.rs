@@ -1,7 +1,7 @@
 //! Requests to a quorum keyspace that suspicion or contention must not fail.
 
 use anyhow::{Result, ensure};
-use rkv_ct::processes::{Node, Processes, entries, eventually, set_all};
+use rkv_ct::processes::{Node, Processes, entries, eventually, run_alone, set_all};
 
 const LONG_TIMEOUT: (&str, &str) = ("RKV_REQUEST__TIMEOUT_MS", "30000");
 
@@ -13,8 +13,8 @@ pub(crate) fn suspects(node: &Node, peer: &Node) -> bool {
 
 #[test]
 fn write_outlasts_the_suspicion_of_an_owner_that_it_needs() -> Result<()> {
-    let mut cluster = Processes::start_with(3, "memory", "batch", &[LONG_TIMEOUT])?;
-    cluster.join()?;
+    run_alone();
+    let mut cluster = Processes::cluster_with(3, "memory", &[LONG_TIMEOUT])?;
     set_all(&mut cluster.nodes[0].redis()?, entries(0..10))?;
     cluster.nodes[2].kill()?;
     let [first, second, _] = &cluster.nodes[..] else {
@@ -34,8 +34,7 @@ fn write_outlasts_the_suspicion_of_an_owner_that_it_needs() -> Result<()> {
 
 #[test]
 fn concurrent_writes_of_one_key_all_succeed() -> Result<()> {
-    let cluster = Processes::start_with(3, "memory", "batch", &[LONG_TIMEOUT])?;
-    cluster.join()?;
+    let cluster = Processes::cluster_with(3, "memory", &[LONG_TIMEOUT])?;
     let overwrite = |client: usize| -> Result<()> {
         let mut redis = cluster.nodes[client % 3].redis()?;
         for _ in 0..50 {

@@ -10,8 +10,7 @@ fn rkv(node: &Node, line: &str) -> Result<Value> {
 
 #[test]
 fn chosen_member_is_replaced_when_it_leaves_the_cluster() -> Result<()> {
-    let cluster = Processes::start(3, "memory", "batch")?;
-    cluster.join()?;
+    let cluster = Processes::cluster(3, "memory")?;
     let node = &cluster.nodes[0];
     rkv(node, "keyspace create orders rule=strong heartbeat_ms=100")?;
     for (line, exit_code, reason) in [

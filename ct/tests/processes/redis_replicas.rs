@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use rkv_ct::processes::{DEFAULT_TIMEOUT, Node, Redis, Reply, eventually};
+use rkv_ct::processes::{Node, Redis, Reply, eventually, run_alone};
 use rkv_ct::sentinel::{MASTER_NAME, SentinelCluster};
 
 use super::tracking::{expect, words};
@@ -61,27 +61,23 @@ fn await_replicas(cluster: &SentinelCluster, master: usize, replicas: &[usize]) 
     result
 }
 
-/// Checks the reply to `command`, which must wait for its timeout of one second. A slow node may
-/// miss that timeout, so lower counts are retried. A higher count or an error fails.
+/// Checks the reply to `command`, which must wait for its timeout of one second.
 fn expect_timeout(redis: &mut Redis, command: &str, expected: &str) -> Result<()> {
     let args = Vec::from_iter(command.split(' ').chain(["1000"]));
-    for _ in 0..DEFAULT_TIMEOUT.as_secs() {
-        let started = Instant::now();
-        let reply = words(&redis.call(&args)?);
-        ensure!(reply.as_str() <= expected, "{command}: {reply}");
-        ensure!(
-            started.elapsed() >= Duration::from_secs(1),
-            "{command} did not wait"
-        );
-        if reply == expected {
-            return Ok(());
-        }
-    }
-    bail!("{command} never returned {expected}")
+
+    let started = Instant::now();
+    let reply = words(&redis.call(&args)?);
+    ensure!(reply == expected, "{command}: {reply}");
+    ensure!(
+        started.elapsed() >= Duration::from_secs(1),
+        "{command} did not wait"
+    );
+    Ok(())
 }
 
 #[test]
 fn wait_counts_only_the_nodes_that_have_the_writes() -> Result<()> {
+    run_alone();
     let mut cluster = SentinelCluster::start()?;
     let mut first = cluster.processes.nodes[0].redis()?;
     expect(&mut first, "WAIT 2 9000; SET a 1; WAIT 2 9000", "2; OK; 2")?;
@@ -125,6 +121,7 @@ fn wait_counts_only_the_nodes_that_have_the_writes() -> Result<()> {
 
 #[test]
 fn info_role_and_sentinel_list_the_live_replicas() -> Result<()> {
+    run_alone();
     let mut cluster = SentinelCluster::start()?;
     let master = cluster.leading_master(0)?;
     let [follower, failing] = [1, 2].map(|it| (master + it) % 3);

@@ -185,15 +185,10 @@ fn changed_rules_apply_on_a_strong_keyspace() -> Result<()> {
     let track = format!("CLIENT TRACKING ON BCAST REDIRECT {id}");
     expect(&mut plain, &track, "OK")?;
     expect(&mut root, "MSET b 3 a 3", "OK")?;
-    let keys = loop {
-        // On a busy host, an invalidation of all keys may come first.
-        match queuing.reply()? {
-            Reply::Array(message) if matches!(message[2], Reply::Array(_)) => {
-                break texts(&message[2]);
-            }
-            _ => expect(&mut root, "MSET b 3 a 3", "OK")?,
-        }
+    let Reply::Array(message) = queuing.reply()? else {
+        anyhow::bail!("no invalidation");
     };
+    let keys = texts(&message[2]);
     ensure!(keys == ["a"], "{keys:?}");
     Ok(())
 }

@@ -37,9 +37,7 @@ fn peer(node: &Node) -> String {
 
 /// Starts a cluster of two nodes.
 fn pair() -> Result<Processes> {
-    let cluster = Processes::start(2, "memory", "batch")?;
-    cluster.join()?;
-    Ok(cluster)
+    Processes::cluster(2, "memory")
 }
 
 #[test]
@@ -128,8 +126,7 @@ fn invalid_changes_are_not_staged() -> Result<()> {
 
 #[test]
 fn nothing_is_staged_without_a_majority() -> Result<()> {
-    let mut cluster = Processes::start(3, "memory", "batch")?;
-    cluster.join()?;
+    let mut cluster = Processes::cluster(3, "memory")?;
     let wait_until_down = |node: &Node, lost: &[&str]| {
         eventually("the nodes are detected as down", || {
             let status = node.cli(&["cluster", "status"]).unwrap_or_default();

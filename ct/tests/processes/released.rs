@@ -3,7 +3,7 @@
 //!
 //! To add the archive of a new release, run
 //!
-//!     RKV_OLD=PROGRAM RKV_NAME=0.1.0 cargo test -p rkv-ct --test processes released:: -- --ignored
+//!     RKV_OLD=PROGRAM RKV_NAME=0.1.0 scripts/system --ignored released::
 //!
 //! PROGRAM may be that release's `store` example, which adds the state of its state machine.
 

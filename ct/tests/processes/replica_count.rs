@@ -6,8 +6,7 @@ use rkv_ct::processes::{Node, Processes, Redis, Reply, entries, expect_all, set_
 const KEYS: usize = 300;
 
 fn start(properties: &[&str]) -> Result<Processes> {
-    let cluster = Processes::start(3, "memory", "batch")?;
-    cluster.join()?;
+    let cluster = Processes::cluster(3, "memory")?;
     cluster.nodes[0].cli(&[&["keyspace", "create", "test"], properties].concat())?;
     cluster.settle()?;
     Ok(cluster)

@@ -42,8 +42,7 @@ fn resize(cluster: &Processes, partitions: u16) -> Result<()> {
 
 #[test]
 fn resize_is_invisible_to_clients() -> Result<()> {
-    let mut cluster = Processes::start(3, "fjall", "batch")?;
-    cluster.join()?;
+    let mut cluster = Processes::cluster(3, "fjall")?;
     set_all(&mut cluster.nodes[0].redis()?, entries(0..3_000))?;
     let stop = AtomicBool::new(false);
     let ports: Vec<u16> = cluster.nodes.iter().map(|node| node.redis).collect();

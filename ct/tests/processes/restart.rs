@@ -2,7 +2,7 @@
 //! level.
 
 use anyhow::{Result, ensure};
-use rkv_ct::processes::{Processes, expect_all, set_all};
+use rkv_ct::processes::{Processes, expect_all, run_on_disk, set_all};
 
 fn keys() -> impl Iterator<Item = (String, String)> {
     (0..1000).map(|i| (format!("key{i}"), format!("value{i}")))
@@ -23,6 +23,7 @@ fn survives(backend: &str, durability: &str) -> Result<()> {
 
 #[test]
 fn fjall_keeps_acknowledged_writes() -> Result<()> {
+    run_on_disk();
     ["always", "batch", "os"]
         .into_iter()
         .try_for_each(|level| survives("fjall", level))
@@ -31,6 +32,7 @@ fn fjall_keeps_acknowledged_writes() -> Result<()> {
 /// sled's own flush does not sync.
 #[test]
 fn sled_keeps_acknowledged_writes() -> Result<()> {
+    run_on_disk();
     ["always", "batch", "os"]
         .into_iter()
         .try_for_each(|level| survives("sled", level))

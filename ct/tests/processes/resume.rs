@@ -97,8 +97,7 @@ fn interrupted_large_handoff_resumes_and_resends_little() -> Result<()> {
 
 #[test]
 fn repair_can_be_started_and_monitored_from_any_node() -> Result<()> {
-    let mut cluster = Processes::start(3, "memory", "batch")?;
-    cluster.join()?;
+    let mut cluster = Processes::cluster(3, "memory")?;
     set_all(&mut cluster.nodes[0].redis()?, keys(500))?;
     let result = cluster.nodes[1].cli(&["cluster", "repair", "--partition", "3"])?;
     ensure!(result["begun"] == 3, "{result}");

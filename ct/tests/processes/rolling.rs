@@ -5,7 +5,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Result, ensure};
 use rkv_client::{Client, Never};
-use rkv_ct::processes::{Node, Processes, eventually, expect_all, expect_equal_copies, set_all};
+use rkv_ct::pending_unless;
+use rkv_ct::processes::{Processes, eventually, expect_all, expect_equal_copies, set_all};
+use rkv_ct::transient::retry;
 
 #[path = "rolling/clients.rs"]
 pub(crate) mod clients;
@@ -53,40 +55,11 @@ fn restart_each(cluster: &mut Processes) -> Result<()> {
     (0..cluster.nodes.len()).try_for_each(|at| restart(cluster, at, None))
 }
 
-/// Maximum number of attempts of a test on an overloaded host.
-const MAX_ATTEMPTS: usize = 5;
-
-/// Returns whether a running node was suspected. Each node is stopped once, so one suspicion per
-/// node is expected.
-fn was_overloaded(cluster: &Processes) -> bool {
-    let logs = cluster
-        .nodes
-        .iter()
-        .filter_map(|node| std::fs::read_to_string(node.log()).ok());
-    let logs: Vec<String> = logs.collect();
-    let suspicions = |log: &String, node: &Node| {
-        let lines = log.lines().filter(|line| line.contains("seems to be down"));
-        lines.filter(|line| line.contains(&node.name)).count()
-    };
-    let mut nodes = cluster.nodes.iter();
-    nodes.any(|node| logs.iter().any(|log| suspicions(log, node) > 1))
-}
-
-/// Runs `restarts` on three nodes. Retries if the host was so slow that running nodes suspected
-/// each other, because the client errors are then not caused by the restarts.
 fn on_three_nodes(restarts: impl Fn(&mut Processes) -> Result<()>) -> Result<()> {
-    for tries in 1.. {
-        // Without syncs, clients have more requests in flight during a restart.
-        let mut cluster = Processes::start(3, "fjall", "os")?;
-        cluster.join()?;
-        match restarts(&mut cluster) {
-            Err(error) if tries < MAX_ATTEMPTS && was_overloaded(&cluster) => {
-                println!("running nodes were suspected; retrying after: {error:#}");
-            }
-            result => return result,
-        }
-    }
-    Ok(())
+    // Without syncs, clients have more requests in flight during a restart.
+    let mut cluster = Processes::start(3, "fjall", "os")?;
+    cluster.join()?;
+    restarts(&mut cluster)
 }
 
 #[test]
@@ -114,7 +87,11 @@ fn restart_and_send_immediately(cluster: &mut Processes) -> Result<()> {
         eventually("it is ready", || is_ready(http))?;
         set_all(&mut redis, all())?;
         expect_all(&mut redis, all())?;
-        let status = cluster.nodes[at].cli(&["cluster", "can-stop"])?;
+        let status = retry(|| {
+            let (_, status) = cluster.nodes[at].cli_raw(&["cluster", "can-stop"])?;
+            pending_unless!(!status.to_string().contains("has a newer ring"), "{status}");
+            Ok(status)
+        })?;
         ensure!(status["can_stop"] == true, "{status}");
         cluster.settle()?;
     }
@@ -176,8 +153,7 @@ fn restart_under_load(cluster: &mut Processes) -> Result<()> {
 #[test]
 fn cluster_recovers_from_a_crash_of_all_nodes_in_any_start_order() -> Result<()> {
     for (backend, order) in [("fjall", [2, 0, 1]), ("sled", [1, 2, 0])] {
-        let mut cluster = Processes::start(3, backend, "batch")?;
-        cluster.join()?;
+        let mut cluster = Processes::cluster(3, backend)?;
         let all = || (0..600).map(|i| (format!("key{i}"), format!("value{i}")));
         set_all(&mut cluster.nodes[0].redis()?, all())?;
         for node in &mut cluster.nodes {
@@ -206,8 +182,7 @@ fn cluster_recovers_from_a_crash_of_all_nodes_in_any_start_order() -> Result<()>
 
 #[test]
 fn memory_cluster_serves_again_after_losing_all_replicas() -> Result<()> {
-    let mut cluster = Processes::start(3, "memory", "batch")?;
-    cluster.join()?;
+    let mut cluster = Processes::cluster(3, "memory")?;
     let before = (0..100).map(|i| (format!("key{i}"), "before".to_owned()));
     set_all(&mut cluster.nodes[0].redis()?, before)?;
     for node in &mut cluster.nodes {
@@ -218,12 +193,7 @@ fn memory_cluster_serves_again_after_losing_all_replicas() -> Result<()> {
     }
     cluster.settle()?;
     let after = || (0..100).map(|i| (format!("key{i}"), "after".to_owned()));
-    eventually("the cluster accepts writes again", || {
-        let redis = cluster.nodes[1].redis();
-        redis
-            .and_then(|mut redis| set_all(&mut redis, after()))
-            .is_ok()
-    })?;
+    set_all(&mut cluster.nodes[1].redis()?, after())?;
     for node in &cluster.nodes {
         expect_all(&mut node.redis()?, after())?;
     }

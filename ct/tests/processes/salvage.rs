@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use rkv_ct::processes::{Node, Processes, binary, entries, set_all};
+use rkv_ct::processes::{Node, Processes, binary, entries, run_on_disk, set_all};
 use rkv_testkit::Rng;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -144,6 +144,7 @@ fn flip(path: &Path, offsets: Range<usize>) -> Result<()> {
 
 #[test]
 fn salvage_recovers_what_is_readable_and_reports_the_rest() -> Result<()> {
+    run_on_disk();
     let subject = Subject::new("fjall", &[])?;
     let (all, data) = (subject.model.len(), subject.data());
     let stray = data.join("storage/lsm/tables/.nfs0001");
@@ -209,6 +210,7 @@ fn salvage_recovers_what_is_readable_and_reports_the_rest() -> Result<()> {
 #[test]
 #[ignore = "takes minutes"]
 fn salvage_reports_every_difference_after_seeded_damage() -> Result<()> {
+    run_on_disk();
     let target = Processes::start(1, "memory", "batch")?;
     let subject = Subject::new("fjall", &[])?;
     subject.try_seeds(rkv_testkit::seeds(4, 300), Some(&target.nodes[0]))
@@ -217,6 +219,7 @@ fn salvage_reports_every_difference_after_seeded_damage() -> Result<()> {
 #[test]
 #[ignore = "takes minutes"]
 fn loss_of_any_block_keeps_the_other_keys() -> Result<()> {
+    run_on_disk();
     let target = Processes::start(1, "memory", "batch")?;
     let mut subject = Subject::new("fjall", &[])?;
     subject.compact()?;
@@ -241,6 +244,7 @@ fn loss_of_any_block_keeps_the_other_keys() -> Result<()> {
 #[test]
 #[ignore = "fills two more nodes"]
 fn layout_1_and_sled_are_read_from_a_copy() -> Result<()> {
+    run_on_disk();
     for (backend, format) in [("fjall", "1"), ("sled", "2")] {
         let subject = Subject::new(backend, &[("RKV_RING__FORMAT", format)])?;
         let (report, certain) = subject.salvage()?;
@@ -258,6 +262,7 @@ fn layout_1_and_sled_are_read_from_a_copy() -> Result<()> {
 
 #[test]
 fn salvage_refuses_a_running_node_and_unsafe_targets() -> Result<()> {
+    run_on_disk();
     let mut cluster = Processes::start(1, "fjall", "always")?;
     let (node, temp) = (&mut cluster.nodes[0], tempfile::tempdir()?);
     set_all(&mut node.redis()?, entries(0..10))?;
@@ -278,6 +283,7 @@ fn salvage_refuses_a_running_node_and_unsafe_targets() -> Result<()> {
 #[test]
 #[ignore = "starts a cluster"]
 fn member_of_a_cluster_reports_the_slots_of_other_nodes() -> Result<()> {
+    run_on_disk();
     let replicas = [("RKV_RING__REPLICAS", "1")];
     let mut cluster = Processes::start_with(2, "fjall", "always", &replicas)?;
     cluster.join()?;

@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use rkv_ct::processes::{Node, NodeOptions, Processes, eventually, expect_all, set_all};
+use rkv_ct::processes::{Node, NodeOptions, Processes, eventually, expect_all, run_alone, set_all};
 use serde_json::{Value, json};
 
 use super::messages::strong;
@@ -56,28 +56,11 @@ fn has_partial_snapshot(status: &Value) -> bool {
 
 #[test]
 fn scrub_finds_a_flipped_bit_and_status_shows_the_rebuild() -> Result<()> {
-    // On a busy host, the whole snapshot can pass between two polls of the status.
-    for _ in 0..3 {
-        if scrub_and_rebuild()? {
-            return Ok(());
-        }
-    }
-    anyhow::bail!("the status never showed the snapshot")
-}
+    run_alone();
 
-/// Checks the repair of a flipped bit, and returns whether the status has shown its snapshot.
-fn scrub_and_rebuild() -> Result<bool> {
     let options = NodeOptions {
         backend: "fjall".to_owned(),
         durability: "batch".to_owned(),
-        environment: vec![
-            ("RKV_REQUEST__TIMEOUT_MS".to_owned(), "30000".to_owned()),
-            // A scrub does not compare the replica of a suspected node.
-            (
-                "RKV_CLUSTER__GOSSIP_INTERVAL_MS".to_owned(),
-                "200".to_owned(),
-            ),
-        ],
         faults: true,
         ..NodeOptions::default()
     };
@@ -101,7 +84,8 @@ fn scrub_and_rebuild() -> Result<bool> {
     damaged.set_faults(&json!({}))?;
     let (code, result) = scrub.join().ok().context("the command has panicked")??;
     println!("{result}\n{status}");
-    ensure!(shown.is_err() || status["health"] == "degraded", "{status}");
+    shown?;
+    ensure!(status["health"] == "degraded", "{status}");
     ensure!(code == Some(1) && result["ok"] == false, "{result}");
     let has_found = |at: usize| result["nodes"][at]["pass"]["corruptions"] != 0;
     ensure!([0, 1, 2].map(has_found) == [false, false, true], "{result}");
@@ -114,6 +98,5 @@ fn scrub_and_rebuild() -> Result<bool> {
     let status = first.cli(&["status"])?;
     ensure!(status["scrubs"][2]["completed_ms"].is_u64(), "{status}");
     first.cli(&["raft", "elect", "strong", "node3"])?;
-    expect_all(&mut strong(damaged.redis)?, entries(KEYS))?;
-    Ok(shown.is_ok())
+    expect_all(&mut strong(damaged.redis)?, entries(KEYS))
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use nix::sys::signal::Signal;
 use rkv_ct::firewall::Firewall;
-use rkv_ct::processes::{Node, Processes, Redis, Reply, eventually};
+use rkv_ct::processes::{Node, Processes, Redis, Reply, eventually, run_alone};
 use rkv_ct::sentinel::{MASTER_NAME, SentinelCluster};
 
 fn items(reply: Reply) -> Result<Vec<Reply>> {
@@ -30,8 +30,8 @@ fn expect_switch(cluster: &SentinelCluster, subscriber: &mut Redis, from: usize)
         Ok(format!("{} {}", message[2].text(), message[3].text()))
     };
     let old = format!("{MASTER_NAME} {}", address(&nodes[from]));
-    // On a busy host, unplanned elections may precede this one.
-    while event()? != format!("+sdown master {old}") {}
+    let down = event()?;
+    ensure!(down == format!("+sdown master {old}"), "{down}");
     let switch = event()?;
     let is_new = |node: &Node| switch == format!("+switch-master {old} {}", address(node));
     nodes.iter().position(is_new).context(switch)
@@ -58,6 +58,7 @@ fn others(node: usize) -> [usize; 2] {
 
 #[test]
 fn master_moves_on_request_on_partition_and_before_a_stop() -> Result<()> {
+    run_alone();
     let mut cluster = SentinelCluster::start()?;
     ensure!(
         cluster.agreed_master(&[0, 1, 2])? == 0,
@@ -140,6 +141,7 @@ fn master_does_not_wait_for_a_successor_when_all_nodes_stop() -> Result<()> {
 
 #[test]
 fn master_whose_peer_port_is_blocked_is_neither_ready_nor_named() -> Result<()> {
+    run_alone();
     let mut firewalls = Vec::new();
     let cluster = SentinelCluster::start_with(|node| {
         let firewall = Firewall::before(node.peer)?;
@@ -154,6 +156,7 @@ fn master_whose_peer_port_is_blocked_is_neither_ready_nor_named() -> Result<()> 
     })?;
     let master = cluster.leading_master(0)?;
     let nodes = &cluster.processes.nodes;
+    nodes[master].plan_fault();
     firewalls[master].drop_tcp(true);
     eventually("the master to be unready", || !is_ready(&nodes[master]))?;
     eventually("the master to give up its role", || {
@@ -209,18 +212,15 @@ fn slot_map(node: &Node, keyspace: &str) -> Result<Vec<(String, String)>> {
 #[test]
 fn slot_map_of_a_strong_keyspace_names_its_leader_on_every_node() -> Result<()> {
     // One of four nodes has no replica.
-    let cluster = Processes::start(4, "memory", "batch")?;
-    cluster.join()?;
+    let cluster = Processes::cluster(4, "memory")?;
     let nodes = &cluster.nodes;
     ensure!(
         slot_map(&nodes[0], "strong")?.len() == 1,
         "before it exists"
     );
     ensure!(slot_map(&nodes[0], "default")?.len() == 16);
-    let mut redis = nodes[0].redis()?;
-    redis.call(&["SELECT", "1"])?;
-    let mut write = || redis.call(&["SET", "key", "1"]);
-    eventually("a write", || write().is_ok_and(|it| it.text() == "OK"))?;
+    let mut redis = nodes[0].database(1)?;
+    ensure!(redis.call(&["SET", "key", "1"])?.text() == "OK");
     cluster.settle()?;
     for _ in 0..2 {
         nodes[0].cli(&["raft", "elect", "strong"])?;

@@ -37,8 +37,7 @@ fn restart_with(node: &mut Node, settings: &[&str]) -> Result<()> {
 
 #[test]
 fn settings_that_the_ring_overrides_are_reported_with_their_commands() -> Result<()> {
-    let mut cluster = Processes::start(2, "fjall", "batch")?;
-    cluster.join()?;
+    let mut cluster = Processes::cluster(2, "fjall")?;
     cluster.nodes[0].cli(&["keyspace", "set", "default", "w=2"])?;
     ensure!(warnings(&cluster.nodes[0]).is_empty());
     let settings = [
@@ -69,8 +68,7 @@ fn settings_that_the_ring_overrides_are_reported_with_their_commands() -> Result
 
 #[test]
 fn settings_that_differ_between_members_are_reported() -> Result<()> {
-    let mut cluster = Processes::start(2, "fjall", "batch")?;
-    cluster.join()?;
+    let mut cluster = Processes::cluster(2, "fjall")?;
     let settings = [
         "default.r=1",
         "limits.key_bytes=100",

@@ -24,12 +24,8 @@ fn status_of(node: &Node, name: &str) -> Option<String> {
         .next()
 }
 
-/// Writes all keys, retrying if a node on a busy host times out.
 fn write_all(cluster: &Processes) -> Result<()> {
-    eventually("all keys are written", || {
-        let redis = cluster.nodes[0].redis();
-        redis.is_ok_and(|mut redis| set_all(&mut redis, entries(0..400)).is_ok())
-    })
+    set_all(&mut cluster.nodes[0].redis()?, entries(0..400))
 }
 
 fn leave(node: &Node, who: &str) -> Result<()> {
@@ -50,8 +46,7 @@ fn expect_join_succeeds(cluster: &mut Processes) -> Result<()> {
 /// Follows the documented procedure: `leave`, `commit`, `wait`, shut down.
 #[test]
 fn five_nodes_shrink_to_two() -> Result<()> {
-    let mut cluster = Processes::start(5, "fjall", "batch")?;
-    cluster.join()?;
+    let mut cluster = Processes::cluster(5, "fjall")?;
     write_all(&cluster)?;
     while cluster.nodes.len() > 2 {
         let mut last = cluster.nodes.pop().context("there are more than two")?;
@@ -72,8 +67,7 @@ fn five_nodes_shrink_to_two() -> Result<()> {
 /// The node is stopped after its handoff, while it is still a voter.
 #[test]
 fn leaving_node_delays_its_stop_until_it_is_removed() -> Result<()> {
-    let mut cluster = Processes::start(5, "fjall", "batch")?;
-    cluster.join()?;
+    let mut cluster = Processes::cluster(5, "fjall")?;
     write_all(&cluster)?;
     while cluster.nodes.len() > 2 {
         let mut last = cluster.nodes.pop().context("there are more than two")?;
@@ -92,8 +86,7 @@ fn leaving_node_delays_its_stop_until_it_is_removed() -> Result<()> {
 
 #[test]
 fn cluster_wait_succeeds_on_the_leaving_node() -> Result<()> {
-    let cluster = Processes::start(3, "memory", "batch")?;
-    cluster.join()?;
+    let cluster = Processes::cluster(3, "memory")?;
     let last = &cluster.nodes[2];
     leave(last, &last.name)?;
     last.cli(&["cluster", "wait", "--timeout", "60"])?;
@@ -104,8 +97,7 @@ fn cluster_wait_succeeds_on_the_leaving_node() -> Result<()> {
 
 #[test]
 fn leaving_member_that_crashes_with_hints_can_be_removed() -> Result<()> {
-    let mut cluster = Processes::start(5, "fjall", "batch")?;
-    cluster.join()?;
+    let mut cluster = Processes::cluster(5, "fjall")?;
     cluster.nodes[1].kill()?;
     eventually("node2 is detected as down", || {
         let status = cluster.nodes[0].cli(&["cluster", "status"]);

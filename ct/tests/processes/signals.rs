@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use nix::sys::signal::Signal;
-use rkv_ct::processes::{Processes, eventually};
+use rkv_ct::processes::{Processes, eventually, run_alone};
 
 /// Closing the terminal that started a node must not stop the node.
 #[test]
@@ -26,6 +26,7 @@ fn sighup_is_ignored() -> Result<()> {
 
 #[test]
 fn second_sigint_exits_immediately() -> Result<()> {
+    run_alone();
     let mut cluster = Processes::start(1, "memory", "batch")?;
     let node = &mut cluster.nodes[0];
     // An incomplete request delays a clean stop by several seconds.

@@ -4,9 +4,10 @@ use std::ops::Range;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use rkv_ct::damage::operator::{await_healthy, compact, elect, retry, start_cluster};
+use rkv_ct::damage::operator::{await_healthy, compact, elect, start_cluster};
 use rkv_ct::disk::BadDisk;
-use rkv_ct::processes::{Node, Redis};
+use rkv_ct::processes::Node;
+use rkv_ct::transient::retry;
 use rkv_testkit::Rng;
 
 const VALUE_BYTES: usize = 128 << 10;
@@ -24,21 +25,12 @@ fn value(number: usize, version: usize, filler: &str) -> String {
     format!("{number} {version} {filler}")
 }
 
-fn connect(node: &Node) -> Result<Redis> {
-    let mut redis = node.redis()?;
-    ensure!(redis.call(&["SELECT", "1"])?.text() == "OK");
-    Ok(redis)
-}
-
 fn write(node: &Node, numbers: Range<usize>, version: usize, filler: &str) -> Result<()> {
-    let mut redis = connect(node)?;
+    let mut redis = node.database(1)?;
     for number in numbers {
         let (key, value) = (number.to_string(), value(number, version, filler));
-        retry(|| {
-            let reply = redis.call(&["SET", &key, &value])?;
-            ensure!(reply.text() == "OK", "{reply:?}");
-            Ok(())
-        })?;
+        let reply = redis.call(&["SET", &key, &value])?;
+        ensure!(reply.text() == "OK", "{reply:?}");
     }
     Ok(())
 }
@@ -66,7 +58,7 @@ fn follower_without_room_for_two_copies_catches_up() -> Result<()> {
 
     let follower = &cluster.nodes[2];
     retry(|| elect(follower, "strong", ELECTION_TIMEOUT))?;
-    let mut redis = connect(follower)?;
+    let mut redis = follower.database(1)?;
     for number in (0..KEYS).step_by(15) {
         let version = if number < OVERWRITTEN_KEYS { 2 } else { 1 };
         let reply = redis.call(&["GET", &number.to_string()])?.text();

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use rkv_ct::damage::files;
-use rkv_ct::damage::operator::{await_layout, retry, start_cluster, start_or_refusal, sync};
+use rkv_ct::damage::operator::{await_layout, start_cluster, start_or_refusal, sync};
 use rkv_ct::damage::salvage::Salvage;
 use rkv_ct::processes::{Processes, entries, eventually, expect_all, set_all};
 
@@ -62,7 +62,9 @@ fn node_whose_directory_is_deleted_rejects_writes_and_can_be_backed_up() -> Resu
     let mut redis = node.redis()?;
     set_all(&mut redis, entries(KEYS..KEYS + 20))?;
     // The node may create a file meanwhile.
-    retry(|| Ok(std::fs::remove_dir_all(node.data())?))?;
+    node.pause()?;
+    std::fs::remove_dir_all(node.data())?;
+    node.resume()?;
 
     let cause = "has been deleted or replaced";
     eventually("an alarm names the cause", || {

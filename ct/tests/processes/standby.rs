@@ -1,6 +1,6 @@
 //! A standby cluster: following, switchovers and promotion.
 //!
-//! The slow scenarios run with `cargo test -p rkv-ct --test processes standby::slow -- --ignored`.
+//! The slow scenarios run with `scripts/system --ignored standby::slow`.
 
 mod lag;
 mod slow;

@@ -1,9 +1,7 @@
 //! Scripts that SCRIPT LOAD stores in the cluster.
 
-use std::time::Duration;
-
 use anyhow::{Result, ensure};
-use rkv_ct::processes::{Node, Processes, Redis, Reply};
+use rkv_ct::processes::{Node, Processes, Reply, run_alone};
 
 use super::messages::texts;
 use super::redis_users::expect;
@@ -11,13 +9,11 @@ use super::stored_users::{expect_first, restart_all, three_nodes};
 
 const STANDALONE: (&str, &str) = ("RKV_REDIS__MODE", "standalone");
 
-fn connect(node: &Node) -> Result<Redis> {
-    Redis::connect_within(node.redis, Duration::from_secs(60))
-}
-
 /// Loads a script that returns `number`, and returns the command that runs it.
 fn load(node: &Node, number: usize) -> Result<String> {
-    let digest = connect(node)?.call(&["SCRIPT", "LOAD", &format!("return {number}")])?;
+    let digest = node
+        .redis()?
+        .call(&["SCRIPT", "LOAD", &format!("return {number}")])?;
     ensure!(digest.text().len() == 40, "{digest:?}");
     Ok(format!("EVALSHA {} 0", digest.text()))
 }
@@ -36,10 +32,12 @@ fn loads_and_flushes_survive_a_restart_of_all_nodes() -> Result<()> {
     })?;
     restart_all(&mut cluster)?;
     let digests = [&calls[0], &flushed].map(|call| &call[8..48]);
-    let exists = connect(&cluster.nodes[2])?.call(&["SCRIPT", "EXISTS", digests[0], digests[1]])?;
+    let exists = cluster.nodes[2]
+        .redis()?
+        .call(&["SCRIPT", "EXISTS", digests[0], digests[1]])?;
     ensure!(texts(&exists) == ["1", "0"], "{exists:?}");
     for node in &cluster.nodes {
-        let mut redis = connect(node)?;
+        let mut redis = node.redis()?;
         for (number, call) in calls.iter().enumerate() {
             expect(&mut redis, call, &number.to_string())?;
         }
@@ -50,6 +48,7 @@ fn loads_and_flushes_survive_a_restart_of_all_nodes() -> Result<()> {
 
 #[test]
 fn hung_node_does_not_prevent_a_load_and_finds_the_script_later() -> Result<()> {
+    run_alone();
     let cluster = three_nodes(&[STANDALONE])?;
     load(&cluster.nodes[0], 1)?;
     cluster.settle()?;
@@ -57,7 +56,7 @@ fn hung_node_does_not_prevent_a_load_and_finds_the_script_later() -> Result<()> 
     let call = load(&cluster.nodes[1], 2)?;
     cluster.nodes[0].resume()?;
     cluster.settle()?;
-    expect(&mut connect(&cluster.nodes[0])?, &call, "2")
+    expect(&mut cluster.nodes[0].redis()?, &call, "2")
 }
 
 #[test]
@@ -68,7 +67,7 @@ fn unreadable_script_is_not_reported_as_missing() -> Result<()> {
     cluster.nodes.iter_mut().try_for_each(Node::kill)?;
     cluster.nodes[0].start()?;
     let exists = format!("SCRIPT EXISTS {}", &call[8..48]);
-    expect(&mut connect(&cluster.nodes[0])?, &exists, "LOADING")
+    expect(&mut cluster.nodes[0].redis()?, &exists, "LOADING")
 }
 
 #[test]
@@ -88,7 +87,8 @@ fn limit_counts_the_scripts_from_before_a_restart() -> Result<()> {
     let mut cluster = Processes::start(1, "fjall", "os")?;
     let comment = "x".repeat(4 << 20);
     let load = |node: &Node, number: usize| {
-        connect(node)?.call(&["SCRIPT", "LOAD", &format!("return {number} --{comment}")])
+        node.redis()?
+            .call(&["SCRIPT", "LOAD", &format!("return {number} --{comment}")])
     };
     let node = &mut cluster.nodes[0];
     for number in 0..15 {
@@ -98,7 +98,7 @@ fn limit_counts_the_scripts_from_before_a_restart() -> Result<()> {
     node.start()?;
     ensure!(load(node, 15)?.text().starts_with("OOM"));
     ensure!(matches!(load(node, 0)?, Reply::Bulk(_)));
-    expect(&mut connect(node)?, "SCRIPT FLUSH", "OK")?;
+    expect(&mut node.redis()?, "SCRIPT FLUSH", "OK")?;
     ensure!(matches!(load(node, 15)?, Reply::Bulk(_)));
     Ok(())
 }

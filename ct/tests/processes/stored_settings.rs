@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use rkv_ct::damage::operator::retry;
-use rkv_ct::processes::{Node, Processes, Redis, eventually};
+
+use rkv_ct::processes::{Node, Processes, Redis, eventually, run_alone};
 
 use super::messages::texts;
 use super::redis_users::expect;
-use super::stored_users::{SLOW_DETECTION, expect_first, restart_all, three_nodes};
+use super::stored_users::{expect_first, restart_all, three_nodes};
 
 const STANDALONE: (&str, &str) = ("RKV_REDIS__MODE", "standalone");
 
@@ -29,11 +29,7 @@ fn expect_values(cluster: &Processes, values: &[(&str, &str)]) -> Result<()> {
 
 #[test]
 fn values_reach_all_nodes_and_override_the_configuration_after_a_restart() -> Result<()> {
-    let mut cluster = three_nodes(&[
-        STANDALONE,
-        SLOW_DETECTION,
-        ("RKV_REDIS__NOTIFY_KEYSPACE_EVENTS", "KA"),
-    ])?;
+    let mut cluster = three_nodes(&[STANDALONE, ("RKV_REDIS__NOTIFY_KEYSPACE_EVENTS", "KA")])?;
     let line = "CONFIG SET stream-node-max-entries 2 notify-keyspace-events E$ hz 20";
     expect_first(&cluster.nodes[0], line, "OK")?;
     expect_first(&cluster.nodes[1], "CONFIG SET lua-time-limit 9000", "OK")?;
@@ -48,7 +44,12 @@ fn values_reach_all_nodes_and_override_the_configuration_after_a_restart() -> Re
     restart_all(&mut cluster)?;
     cluster.settle()?;
     // A node that had no majority for five seconds serves before it has read the values.
-    retry(|| expect_values(&cluster, &values))?;
+    for node in &cluster.nodes {
+        eventually("the stored values", || {
+            value(node, "hz").is_ok_and(|it| it != "10")
+        })?;
+    }
+    expect_values(&cluster, &values)?;
 
     let (mut subscriber, mut redis) = (cluster.nodes[1].redis()?, cluster.nodes[2].redis()?);
     subscriber.call(&["SUBSCRIBE", "__keyevent@0__:set"])?;
@@ -62,6 +63,7 @@ fn values_reach_all_nodes_and_override_the_configuration_after_a_restart() -> Re
 
 #[test]
 fn node_that_was_hung_or_down_adopts_the_values() -> Result<()> {
+    run_alone();
     let mut cluster = three_nodes(&[STANDALONE])?;
     let mut redis = Redis::connect_within(cluster.nodes[1].redis, Duration::from_secs(60))?;
     expect(&mut redis, "CONFIG SET hz 20", "OK")?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use rkv_client::Client;
-use rkv_ct::processes::{Node, NodeOptions, Processes, Redis, binary, eventually};
+use rkv_ct::processes::{Node, NodeOptions, Processes, Redis, binary, eventually, run_alone};
 use tokio::runtime::Runtime;
 
 use super::client_users::is_denied;
@@ -16,13 +16,9 @@ use super::rolling::clients::is_ready;
 use super::rolling::restart;
 
 const USERS: (&str, &str) = ("RKV_REDIS__USERS", "root:pw,ann:hers");
-/// Keeps a briefly stalled node from being suspected, after which a change would not wait for it.
-pub(crate) const SLOW_DETECTION: (&str, &str) = ("RKV_CLUSTER__GOSSIP_INTERVAL_MS", "200");
 
 pub(crate) fn three_nodes(settings: &[(&str, &str)]) -> Result<Processes> {
-    let cluster = Processes::start_with(3, "fjall", "batch", settings)?;
-    cluster.join()?;
-    Ok(cluster)
+    Processes::cluster_with(3, "fjall", settings)
 }
 
 /// Returns a connection that has sent AUTH with these arguments.
@@ -45,7 +41,7 @@ pub(crate) fn restart_all(cluster: &mut Processes) -> Result<()> {
 }
 
 fn check_replication(mode: &str) -> Result<()> {
-    let mut cluster = three_nodes(&[USERS, SLOW_DETECTION, ("RKV_REDIS__MODE", mode)])?;
+    let mut cluster = three_nodes(&[USERS, ("RKV_REDIS__MODE", mode)])?;
     let mut root = login(&cluster.nodes[0], "root pw")?;
     let mut ann = login(&cluster.nodes[2], "ann hers")?;
     expect(&mut root, "ACL SETUSER app on >one ~* +@all", "OK")?;
@@ -114,6 +110,7 @@ fn node_that_cannot_read_the_users_admits_nobody() -> Result<()> {
 
 #[test]
 fn first_change_needs_all_members_and_later_ones_a_majority() -> Result<()> {
+    run_alone();
     let mut cluster = three_nodes(&[USERS])?;
     let mut root = Redis::connect_within(cluster.nodes[0].redis, Duration::from_secs(60))?;
     expect(&mut root, "AUTH root pw", "OK")?;
@@ -135,6 +132,7 @@ fn first_change_needs_all_members_and_later_ones_a_majority() -> Result<()> {
 
 #[test]
 fn hung_node_does_not_prevent_a_revocation_and_applies_it_when_it_resumes() -> Result<()> {
+    run_alone();
     let cluster = three_nodes(&[USERS])?;
     let mut root = Redis::connect_within(cluster.nodes[0].redis, Duration::from_secs(60))?;
     expect(&mut root, "AUTH root pw", "OK")?;
@@ -243,7 +241,7 @@ fn backup_includes_the_users() -> Result<()> {
 
 #[test]
 fn operator_recovers_from_a_lockout() -> Result<()> {
-    let mut cluster = three_nodes(&[USERS, SLOW_DETECTION])?;
+    let mut cluster = three_nodes(&[USERS])?;
     let mut root = login(&cluster.nodes[0], "root pw")?;
     expect(&mut root, "ACL DELUSER ann", "1")?;
     expect(&mut root, "ACL SETUSER root resetpass >forgotten", "OK")?;

@@ -54,8 +54,7 @@ fn client_does_not_write_to_a_joining_node() -> Result<()> {
 /// A node that restarts with an empty data directory forms a cluster of its own.
 #[test]
 fn client_does_not_write_to_a_wiped_node() -> Result<()> {
-    let mut cluster = Processes::start(3, "memory", "batch")?;
-    cluster.join()?;
+    let mut cluster = Processes::cluster(3, "memory")?;
     let runtime = tokio::runtime::Runtime::new()?;
     let builder = Client::builder().seeds(seeds(&cluster)).timeout(TIMEOUT);
     let client = runtime.block_on(builder.build())?;

@@ -1,7 +1,9 @@
 //! The keyspace property `quorum=strict` on real nodes.
 
 use anyhow::{Context, Result, ensure};
-use rkv_ct::processes::{Node, NodeOptions, Processes, Reply, eventually, expect_all, set_all};
+use rkv_ct::processes::{
+    Node, NodeOptions, Processes, Reply, eventually, expect_all, run_alone, set_all,
+};
 use serde_json::json;
 
 const KEYS: usize = 40;
@@ -17,6 +19,7 @@ fn unreachable(node: &Node) -> usize {
 
 #[test]
 fn default_keyspace_has_no_stale_reads_when_five_nodes_are_partitioned() -> Result<()> {
+    run_alone();
     let shape = NodeOptions {
         backend: "memory".to_owned(),
         durability: "batch".to_owned(),
@@ -62,11 +65,8 @@ fn default_keyspace_has_no_stale_reads_when_five_nodes_are_partitioned() -> Resu
     for node in &cluster.nodes {
         node.set_faults(&json!({}))?;
     }
-    eventually("the partition has healed", || {
-        let mut redis = two[1].redis();
-        let all = written.concat().into_iter();
-        redis.as_mut().is_ok_and(|it| expect_all(it, all).is_ok())
-    })
+    cluster.settle()?;
+    expect_all(&mut two[1].redis()?, written.concat().into_iter())
 }
 
 #[test]

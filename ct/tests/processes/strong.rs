@@ -147,8 +147,7 @@ pub(super) fn wait_for_voters(cluster: &Processes) -> Result<()> {
 }
 
 fn kill_each_node(backend: &str) -> Result<()> {
-    let mut cluster = Processes::start(3, backend, "batch")?;
-    cluster.join()?;
+    let mut cluster = Processes::cluster(3, backend)?;
     strong(cluster.nodes[0].redis)?.call(&["SET", "a", "b"])?;
     wait_for_voters(&cluster)?;
     let counted = count_while(&mut cluster, |cluster| {
@@ -188,8 +187,7 @@ fn increments_apply_exactly_once_across_crashes_in_memory() -> Result<()> {
 /// A client library would resend its script after a broken connection, and so count twice.
 #[test]
 fn crash_does_not_break_connections_to_other_nodes() -> Result<()> {
-    let mut cluster = Processes::start(3, "memory", "batch")?;
-    cluster.join()?;
+    let mut cluster = Processes::cluster(3, "memory")?;
     strong(cluster.nodes[0].redis)?.call(&["SET", "a", "b"])?;
     wait_for_voters(&cluster)?;
     for victim in 0..3 {
@@ -220,8 +218,7 @@ fn crash_does_not_break_connections_to_other_nodes() -> Result<()> {
 
 #[test]
 fn rolling_restart_in_memory_loses_nothing() -> Result<()> {
-    let mut cluster = Processes::start(3, "memory", "batch")?;
-    cluster.join()?;
+    let mut cluster = Processes::cluster(3, "memory")?;
     let counted = count_while(&mut cluster, |cluster| {
         wait_for_voters(cluster)?;
         for node in &mut cluster.nodes {
@@ -235,8 +232,7 @@ fn rolling_restart_in_memory_loses_nothing() -> Result<()> {
 
 #[test]
 fn status_explains_a_missing_leader() -> Result<()> {
-    let mut cluster = Processes::start(3, "fjall", "batch")?;
-    cluster.join()?;
+    let mut cluster = Processes::cluster(3, "fjall")?;
     strong(cluster.nodes[0].redis)?.call(&["SET", "a", "b"])?;
     cluster.settle()?;
     wait_for_voters(&cluster)?;

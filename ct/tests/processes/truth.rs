@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use rkv_ct::clock::WrongClock;
-use rkv_ct::processes::{Node, NodeOptions, Processes, Reply, binary, eventually, set_all};
+use rkv_ct::processes::{
+    Node, NodeOptions, Processes, Reply, binary, eventually, run_alone, set_all,
+};
 use serde_json::{Value, json};
 
 /// How long log growth is measured during a fault.
@@ -212,6 +214,7 @@ fn wrong_clock_is_reported() -> Result<()> {
 
 #[test]
 fn cut_links_and_a_lost_majority_are_reported() -> Result<()> {
+    run_alone();
     let cluster = start(3, Vec::new())?;
     let [one, two, three] = &cluster.nodes[..] else {
         unreachable!("three were started");

@@ -7,7 +7,9 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context, Result, ensure};
-use rkv_ct::processes::{NodeOptions, Processes, Reply, binary, eventually, expect_equal_copies};
+use rkv_ct::processes::{
+    NodeOptions, Processes, Reply, binary, eventually, expect_equal_copies, run_alone,
+};
 
 use super::formats::await_migration;
 use super::rolling::clients::{Choice, Client, ClientStats, Endpoint, balance};
@@ -110,6 +112,7 @@ fn change(
 #[test]
 #[ignore = "needs an earlier binary in RKV_OLD; see scripts/upgrade"]
 fn upgrade_and_rollback_under_load_lose_nothing() -> Result<()> {
+    run_alone();
     let old = std::env::var_os(OLD).context("RKV_OLD names an earlier program")?;
     let old = PathBuf::from(old);
     let shape = NodeOptions {
@@ -199,6 +202,7 @@ fn upgrade_and_rollback_under_load_lose_nothing() -> Result<()> {
 #[test]
 #[ignore = "needs an earlier binary in RKV_OLD; see scripts/upgrade"]
 fn new_node_that_joins_an_old_cluster_can_be_downgraded() -> Result<()> {
+    run_alone();
     let old = PathBuf::from(std::env::var_os(OLD).context("RKV_OLD names an earlier program")?);
     let mut cluster = Processes::start(0, "fjall", "batch")?;
     for (name, program) in [
@@ -234,6 +238,7 @@ fn new_node_that_joins_an_old_cluster_can_be_downgraded() -> Result<()> {
 
 #[test]
 fn upgrade_script_covers_every_archived_release() -> Result<()> {
+    run_alone();
     let script = include_str!("../../../scripts/upgrade");
     for archive in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/released"))? {
         let name = archive?.file_name().to_string_lossy().into_owned();

@@ -60,6 +60,13 @@ enum Tool {
 
 fn main() -> Result<ExitCode> {
     let tool = Tool::parse();
+    // These compare exact replies, which a stall of the host must not change.
+    if !matches!(
+        tool,
+        Tool::Damage(_) | Tool::Differential(_) | Tool::Replies { .. }
+    ) {
+        rkv_ct::processes::run_as_tool();
+    }
     let needs_node = match &tool {
         // It measures optimised binaries only, and rejects a missing RKV_BIN itself.
         Tool::Compare(_) => false,

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, anyhow, ensure};
 use rkv_ct::processes::{DEFAULT_TIMEOUT, Node, Redis, Reply, set_all};
 
-use super::{connect, now_ms};
+use super::now_ms;
 
 /// The number of hash tags. A transfer stays within one, so the keyspace may have several shards.
 const BRANCHES: usize = 4;
@@ -55,7 +55,7 @@ fn ledger(redis: &mut Redis) -> Result<Vec<usize>> {
 impl Bank {
     pub(super) fn open(node: &Node, keyspace: &str) -> Result<Bank> {
         let balances = accounts().map(|it| (it, OPENING_BALANCE.to_string()));
-        set_all(&mut connect(node, keyspace)?, balances)?;
+        set_all(&mut node.keyspace(keyspace)?, balances)?;
         Ok(Bank {
             keyspace: keyspace.to_owned(),
             transfers: Vec::new(),
@@ -72,8 +72,9 @@ impl Bank {
         std::thread::scope(|scope| {
             let (action, mut acknowledged_at) = (scope.spawn(action), Instant::now());
             loop {
-                let is_acknowledged =
-                    connect(node, &self.keyspace).is_ok_and(|it| self.transfer(it));
+                let is_acknowledged = node
+                    .keyspace(&self.keyspace)
+                    .is_ok_and(|it| self.transfer(it));
                 if is_acknowledged {
                     acknowledged_at = Instant::now();
                 }

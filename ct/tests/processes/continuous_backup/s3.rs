@@ -9,7 +9,7 @@ use rkv_ct::processes::{Node, Processes, binary, eventually, expect_all, set_all
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::{Bank, await_backup, connect, expect};
+use super::{Bank, await_backup, expect};
 
 const SNAPSHOT: &str = "s3://backups/daily copy";
 const CONTINUOUS: &str = "s3://backups/rkv/log";
@@ -122,10 +122,10 @@ fn backups_on_s3_are_restored() -> Result<()> {
     environment.push(("RKV_BACKUP__URL", CONTINUOUS));
     let cluster = Processes::start_with(2, "memory", "batch", &environment)?;
     let (source, target) = (&cluster.nodes[0], &cluster.nodes[1]);
-    set_all(&mut connect(source, "strong")?, large_values())?;
+    set_all(&mut source.keyspace("strong")?, large_values())?;
 
     server.run(source, &["backup", SNAPSHOT])?;
-    expect(&mut connect(source, "strong")?, "SET added later", "OK")?;
+    expect(&mut source.keyspace("strong")?, "SET added later", "OK")?;
     let written =
         server.run(source, &["backup", SNAPSHOT])?["keyspaces"][1]["written_bytes"].as_u64();
     ensure!(matches!(written, Some(1..500)), "{written:?}");
@@ -140,8 +140,8 @@ fn backups_on_s3_are_restored() -> Result<()> {
     ensure!(first.wait()?.success() != second.wait()?.success());
     server.run(target, &["backup", "--check", SNAPSHOT])?;
     server.run(target, &["restore", SNAPSHOT])?;
-    expect_all(&mut connect(target, "strong")?, large_values())?;
-    expect(&mut connect(target, "strong")?, "GET added", "later")?;
+    expect_all(&mut target.keyspace("strong")?, large_values())?;
+    expect(&mut target.keyspace("strong")?, "GET added", "later")?;
 
     let mut bank = Bank::open(source, "strong")?;
     source.cli(&["backup", "--continuous", "start"])?;
@@ -162,8 +162,8 @@ fn backups_on_s3_are_restored() -> Result<()> {
     )?;
     let log = fs::read_to_string(source.log())?;
     ensure!(!log.contains("job=Retention"), "{log}");
-    bank.verify(&mut connect(target, "copy")?, at_ms)?;
-    expect_all(&mut connect(target, "copy")?, large_values())?;
+    bank.verify(&mut target.keyspace("copy")?, at_ms)?;
+    expect_all(&mut target.keyspace("copy")?, large_values())?;
 
     server.put("daily%20copy/manifest.jsonl")?;
     for (args, text) in [

@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use rkv_ct::processes::{Node, Processes, Reply, binary, eventually};
 
-use super::{Site, await_backup, connect, expect, expect_refusal};
+use super::{Site, await_backup, expect, expect_refusal};
 
 const SAMPLE: &str = concat!(
     env!("CARGO_MANIFEST_DIR"),
@@ -57,7 +57,7 @@ pub(super) fn verify_server_state(node: &Node) -> Result<()> {
 
 fn write_keys(node: &Node, prefix: &str) -> Result<()> {
     let many = String::from_iter((0..600).map(|it| format!("{it} {it} ")));
-    let mut redis = connect(node, "orders")?;
+    let mut redis = node.keyspace("orders")?;
     for (write, ..) in KEYS {
         let line = write.replace("K:", prefix).replace("MANY", &many);
         let reply = redis.call(&Vec::from_iter(line.split_whitespace()))?;
@@ -67,7 +67,7 @@ fn write_keys(node: &Node, prefix: &str) -> Result<()> {
 }
 
 fn verify_keys(node: &Node, prefixes: &[&str]) -> Result<()> {
-    let mut redis = connect(node, "orders")?;
+    let mut redis = node.keyspace("orders")?;
     for prefix in prefixes {
         for (_, read, reply) in KEYS {
             expect(&mut redis, &read.replace("K:", prefix), reply)?;
@@ -91,7 +91,7 @@ fn last_entry(dir: &Path, suffix: &str) -> Result<PathBuf> {
 
 /// Kills a slow restore once it has made `orders` read-only.
 fn interrupt_restore(node: &Node, url: &str) -> Result<()> {
-    let mut redis = connect(node, "orders")?;
+    let mut redis = node.keyspace("orders")?;
     let mut command = Command::new(binary());
     command.args([
         "restore",
@@ -186,7 +186,7 @@ fn new_sample_is_restored() -> Result<()> {
         Path::new(&site.url).join(TIME_FILE),
         await_backup(node)?.to_string(),
     )?;
-    expect(&mut connect(node, "orders")?, "FLUSHALL", "OK")?;
+    expect(&mut node.keyspace("orders")?, "FLUSHALL", "OK")?;
     write_keys(node, "last:")?;
     await_backup(node)?;
     drop(site.cluster);

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use rkv_ct::disk::BadDisk;
-use rkv_ct::processes::{Processes, Redis, eventually, set_all};
+use rkv_ct::processes::{Processes, Redis, eventually, run_alone, set_all};
 use rkv_ct::prometheus::Prometheus;
 use serde_json::json;
 
@@ -341,6 +341,7 @@ fn every_rule_has_a_fault() -> Result<()> {
 #[test]
 #[ignore = "needs prometheus; run scripts/alerts --faults"]
 fn every_rule_is_loaded_and_every_panel_has_data() -> Result<()> {
+    run_alone();
     let scenario = Scenario::start()?;
     scenario.expect_no_alerts()?;
     let loaded = scenario.prometheus.alerts()?.into_keys();
@@ -362,6 +363,7 @@ fn every_rule_is_loaded_and_every_panel_has_data() -> Result<()> {
 #[test]
 #[ignore = "needs prometheus and takes minutes; run scripts/alerts --faults"]
 fn every_fault_triggers_its_alerts() {
+    run_alone();
     let only = std::env::var("RKV_ALERT").ok();
     let is_selected = |fault: &Fault| only.as_deref().is_none_or(|it| fault.1.contains(&it));
     assert!(FAULTS.iter().any(is_selected), "no alert is named {only:?}");

@@ -1,7 +1,7 @@
 //! Measures a standby's lag over a link with a 50 ms round trip, at half of the saturating load:
 //!
 //! ```text
-//! RKV_BIN=$PWD/target/release/rkv cargo test -p rkv-ct --test processes standby::lag -- --ignored --nocapture
+//! RKV_BIN=$PWD/target/release/rkv scripts/system --ignored standby::lag
 //! ```
 //!
 //! `RKV_CT_NODES` sets the size of each cluster (3), and `RKV_CT_SHARDS` the number of shards (1).
@@ -14,7 +14,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, ensure};
-use rkv_ct::processes::{Node, Processes, Redis};
+use rkv_ct::processes::{Node, Processes, Redis, run_alone};
 
 use super::{await_reply, expect};
 
@@ -135,6 +135,7 @@ fn catch_up(primary: &Node, standby: &Node, marker: &str) -> Result<()> {
 #[test]
 #[ignore = "a measurement, which needs an optimised build and an idle host"]
 fn lag_at_half_of_the_saturating_load() -> Result<()> {
+    run_alone();
     let setting = |name, default: usize| std::env::var(name).map_or(Ok(default), |it| it.parse());
     let (nodes, shards) = (setting("RKV_CT_NODES", 3)?, setting("RKV_CT_SHARDS", 1)?);
     let sites = [start_site(nodes)?, start_site(nodes)?];

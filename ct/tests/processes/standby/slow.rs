@@ -1,13 +1,14 @@
 //! Scenarios that wait for production timeouts.
 
 use anyhow::Result;
-use rkv_ct::processes::{Processes, eventually};
+use rkv_ct::processes::{Processes, eventually, run_alone};
 
 use super::{await_phase, await_reply, expect, expect_failure};
 
 #[test]
 #[ignore = "waits for a forced recovery"]
 fn standby_keeps_its_copy_after_a_forced_recovery_of_the_primary() -> Result<()> {
+    run_alone();
     let mut site = Processes::start(3, "fjall", "always")?;
     let standby = &site.another("standby")?;
     site.join()?;
@@ -57,6 +58,7 @@ fn standby_keeps_its_copy_after_a_forced_recovery_of_the_primary() -> Result<()>
 #[test]
 #[ignore = "waits for the primary to abandon a switchover"]
 fn primary_accepts_writes_again_if_the_standby_hangs_during_a_switchover() -> Result<()> {
+    run_alone();
     let sites = Processes::start(2, "fjall", "always")?;
     let (primary, standby) = (&sites.nodes[0], &sites.nodes[1]);
     standby.cli(&["standby", "follow", &primary.peer_address()])?;

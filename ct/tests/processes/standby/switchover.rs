@@ -6,7 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
-use rkv_ct::damage::operator::retry;
+
 use rkv_ct::processes::{Node, Redis, Reply, eventually};
 use rkv_ct::sentinel::{MASTER_NAME, SentinelCluster};
 
@@ -80,15 +80,6 @@ fn count_copies(sites: &[SentinelCluster]) -> Result<usize> {
         .sum()
 }
 
-/// Repeats the command, which gives up on an overloaded host.
-fn switch_to(node: &Node) -> Result<()> {
-    let attempt = || {
-        node.cli(&["standby", "switchover"])
-            .inspect_err(|it| eprintln!("{it}"))
-    };
-    eventually("a switchover", || attempt().is_ok())
-}
-
 /// Every second round kills the coordinators of both clusters, after a varying delay.
 fn run_round(sites: &mut [SentinelCluster; 2], round: u64) -> Result<()> {
     sites.swap(0, 1);
@@ -100,12 +91,13 @@ fn run_round(sites: &mut [SentinelCluster; 2], round: u64) -> Result<()> {
             .iter_mut()
             .try_for_each(|it| it.processes.nodes[0].kill())?;
     }
-    switch_to(&sites[0].processes.nodes[1])?;
+    sites[0].processes.nodes[1].cli(&["standby", "switchover"])?;
     await_phase(&sites[1].processes.nodes[1], "following")?;
     if is_interrupted {
         sites
             .iter_mut()
             .try_for_each(|it| it.processes.nodes[0].start())?;
+        sites.iter().try_for_each(|it| it.processes.settle())?;
     }
     let is_primary = |port| sites[0].processes.nodes.iter().any(|it| it.redis == port);
     eventually("all Sentinels to name the new primary", || {
@@ -122,8 +114,7 @@ fn switchovers_under_load_lose_no_write_and_never_fork_the_history() -> Result<(
     let mut sites = [SentinelCluster::start()?, SentinelCluster::start()?];
     let [primary, standby] = sites.each_ref().map(|it| &it.processes.nodes[0]);
     primary.cli(&["keyspace", "create", "redis-0", "rule=strong", "shards=2"])?;
-    // The command is refused while a member of either cluster is suspected.
-    retry(|| standby.cli(&["standby", "follow", &primary.peer_address()]))?;
+    standby.cli(&["standby", "follow", &primary.peer_address()])?;
     for site in &sites {
         let can_stop = || {
             site.processes.nodes[0]

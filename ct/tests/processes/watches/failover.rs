@@ -1,7 +1,7 @@
 //! A Redis client, a Rust stream and `rkv watch` each rebuild a keyspace from its changes, while
 //! its leaders are killed and its shards split and merge.
 //!
-//! `RKV_CT_LEADER_KILLS=20 cargo test -p rkv-ct --test processes watches::failover` runs it longer.
+//! `RKV_CT_LEADER_KILLS=20 scripts/system watches::failover` runs it longer.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -177,8 +177,7 @@ fn contents(node: &Node) -> Result<BTreeMap<String, Option<String>>> {
 #[test]
 fn watchers_rebuild_the_keyspace_through_leader_kills_a_split_and_a_merge() -> Result<()> {
     let kills: usize = std::env::var("RKV_CT_LEADER_KILLS").map_or(Ok(2), |it| it.parse())?;
-    let mut cluster = Processes::start(3, "fjall", "batch")?;
-    cluster.join()?;
+    let mut cluster = Processes::cluster(3, "fjall")?;
     let nodes = &mut cluster.nodes;
     rkv(
         &nodes[0],

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
-use rkv_ct::processes::{DEFAULT_TIMEOUT, binary, eventually, free_ports};
+use rkv_ct::processes::{DEFAULT_TIMEOUT, binary, eventually, free_ports, timing_environment};
 use tempfile::TempDir;
 
 /// The ports of `config/node1.toml` to `node3.toml`.
@@ -39,6 +39,7 @@ impl Shell {
         let process = Command::new("bash")
             .current_dir(&directory)
             .env_clear()
+            .envs(timing_environment())
             .env("PATH", std::env::var_os("PATH").context("PATH is not set")?)
             // The default Sentinel ports are not known to be free.
             .env("RKV_LISTEN__SENTINEL", "off")
@@ -115,6 +116,7 @@ fn matches(expected: &str, output: &str) -> bool {
 #[test]
 #[cfg_attr(not(has_redis), ignore = "needs redis-cli")]
 fn tutorial_commands_print_the_documented_output() -> Result<()> {
+    let _guard = crate::exclusive();
     let mut ports = Vec::new();
     for documented in PORTS {
         ports.extend(documented.into_iter().zip(free_ports()?));
@@ -141,10 +143,9 @@ fn tutorial_commands_print_the_documented_output() -> Result<()> {
             if (has_succeeded || may_repeat) && matches(expected, &output) {
                 break;
             }
-            // A busy host can make a live node seem unreachable.
-            let is_refused = !has_succeeded && output.contains("does not answer: check that it");
+
             ensure!(
-                (may_repeat || is_refused) && Instant::now() < deadline,
+                may_repeat && Instant::now() < deadline,
                 "`{command}` should succeed and print:\n{expected}\nIt printed:\n{output}"
             );
             std::thread::sleep(Duration::from_millis(250));
