@@ -117,7 +117,7 @@ fn is_redis_command(words: &[&str]) -> bool {
 fn works(line: &str) -> Option<bool> {
     let words: Vec<&str> = line.split_whitespace().collect();
     match *words.first()? {
-        "rkv" | "rkv1" | "rkv2" | "rkv3" | "target/release/rkv" => {
+        "rkv" | "rkv1" | "rkv2" | "rkv3" | "target/debug/rkv" | "target/release/rkv" => {
             let ours = std::iter::once("rkv").chain(words[1..].iter().copied());
             let ours = repair::rewrite_member_flag(ours.map(OsString::from));
             Some(Cli::try_parse_from(ours).is_ok())
