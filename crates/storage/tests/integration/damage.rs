@@ -62,6 +62,11 @@ fn content(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     files(dir).into_iter().map(read).collect()
 }
 
+/// Returns `false` for the files that only hold space. There is a ballast if the host's disk is low.
+fn has_data(path: &Path) -> bool {
+    !path.ends_with("BALLAST") && path.extension().is_none_or(|it| it != "spare")
+}
+
 fn edit(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
     let mut bytes = fs::read(path).unwrap();
     change(&mut bytes);
@@ -257,7 +262,7 @@ fn corrupt_metadata_replaces_the_store_with_an_empty_one() {
     flip_in(&table, b"ballot");
     store.assert_refused(&table);
     let mut before = content(&store.dir);
-    before.retain(|path, _| path.extension().is_none_or(|it| it != "spare"));
+    before.retain(|path, _| has_data(path));
     for _ in 0..2 {
         let opened = store.open(OnDamage::Rebuild).unwrap();
         assert!(opened.lost.unwrap().contains(table.to_str().unwrap()));
@@ -287,7 +292,7 @@ fn store_with_a_damaged_wal_is_preserved_before_its_remaining_data_is_used() {
         flip_in(&segment, value.as_bytes());
         store.assert_refused(&segment);
         let mut before = content(&store.dir);
-        before.retain(|path, _| path.extension().is_none_or(|it| it != "spare"));
+        before.retain(|path, _| has_data(path));
         expected.retain(|entry| entry.1 != value);
         let opened = store.open(OnDamage::Rebuild).unwrap();
         assert!(opened.lost.is_some() && entries(&*opened.backend) == expected);
