@@ -23,7 +23,7 @@
 //! - `compare`: compares performance with other systems
 //! - `stalls`: checks that large requests and keys do not delay other clients
 
-#[cfg(feature = "tools")]
+#[cfg_attr(not(feature = "tools"), allow(dead_code))]
 mod admin;
 #[cfg(feature = "tools")]
 pub mod chaos;
@@ -50,7 +50,7 @@ pub mod sentinel;
 pub mod stalls;
 #[cfg(feature = "tools")]
 pub mod template;
-#[cfg(feature = "tools")]
+#[cfg_attr(not(feature = "tools"), allow(dead_code))]
 pub mod transient;
 #[cfg_attr(not(feature = "tools"), allow(dead_code))]
 mod usage;

@@ -505,10 +505,10 @@ impl Node {
     /// Runs the command line with `--json` and returns its output. Fails if the exit code is not 0.
     pub fn cli(&self, args: &[&str]) -> Result<Value> {
         let (status, document) = self.cli_raw(args)?;
-        ensure!(
-            status == Some(0),
-            "rkv {args:?} exited with {status:?}: {document}"
-        );
+        if status != Some(0) {
+            let error = anyhow::Error::from(crate::admin::AdminError(document["error"].clone()));
+            return Err(error.context(format!("rkv {args:?} exited with {status:?}: {document}")));
+        }
         Ok(document)
     }
 

@@ -4,7 +4,7 @@ use std::fmt;
 use std::io::ErrorKind;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Error, Result, bail};
+use anyhow::{Context, Error, Result, bail, ensure};
 
 use crate::admin::AdminError;
 use crate::processes::{DEFAULT_TIMEOUT, Reply};
@@ -104,6 +104,19 @@ pub(crate) fn is_membership_race(error: &Error) -> bool {
 /// Repeats `attempt` while its error is transient, for up to [`DEFAULT_TIMEOUT`].
 pub fn retry<T>(attempt: impl FnMut() -> Result<T>) -> Result<T> {
     retry_if(DEFAULT_TIMEOUT, POLL_INTERVAL, is_transient, attempt)
+}
+
+/// Repeats `request` while it is not served. Fails if its first result is not `expected`.
+pub fn expect_once_served(
+    expected: &str,
+    mut request: impl FnMut() -> Result<Reply>,
+) -> Result<()> {
+    let reply = retry(|| check_reply(request()?))?;
+    ensure!(
+        reply.text() == expected,
+        "expected {expected}, got {reply:?}"
+    );
+    Ok(())
 }
 
 /// Repeats `attempt` while `may_repeat` accepts its error. Returns the last error after `timeout`.

@@ -7,6 +7,7 @@ use rkv_ct::clock::WrongClock;
 use rkv_ct::processes::{
     NodeOptions, Processes, Redis, Reply, eventually, expect_all, expect_equal_copies,
 };
+use rkv_ct::transient::expect_once_served;
 
 const HOUR_MS: i64 = 3_600_000;
 const SESSIONS: usize = 100;
@@ -131,7 +132,7 @@ fn two_nodes_with_different_clocks_reject_writes_and_keep_keys() -> Result<()> {
     }
     clock.set(&[])?;
     let mut other = cluster.nodes[1].redis()?;
-    eventually("all sessions are readable again", || {
-        expect_all(&mut other, sessions()).is_ok()
-    })
+    // A coordinator judges expiry by its own clock, so wait until it has seen the correction.
+    expect_once_served("OK", || other.call(&["SET", "k", "v"]))?;
+    expect_all(&mut other, sessions())
 }

@@ -2,6 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use rkv_ct::processes::{Node, Processes, Reply, entries, eventually, expect_all, set_all};
+use rkv_ct::transient::expect_once_served;
 use serde_json::Value;
 
 use super::joining::{call, commit_and_read, expect_no_service, is_ready, seeds};
@@ -54,9 +55,7 @@ fn await_formed(cluster: &Processes) -> Result<()> {
 
 fn write_key(node: &Node) -> Result<()> {
     for database in ["0", "1"] {
-        eventually("the key is written", || {
-            call(node, database, "SET key value").is_ok_and(|reply| reply.text() == "OK")
-        })?;
+        expect_once_served("OK", || call(node, database, "SET key value"))?;
     }
     // The first write bootstraps a Raft group, which then gains its other replicas.
     node.cli(&["cluster", "wait", "--timeout", "60"]).map(drop)
@@ -102,9 +101,7 @@ fn node_that_another_cluster_lists_stops_serving() -> Result<()> {
     expect_no_service(&cluster.nodes[0])?;
     let (_, reply) = cluster.nodes[0].cli_raw(&["cluster", "bootstrap"])?;
     ensure!(reply["error"]["reason"] == "other_cluster", "{reply}");
-    eventually("the cluster serves", || {
-        call(&cluster.nodes[1], "1", "GET key").is_ok_and(|reply| reply.text() == "value")
-    })?;
+    expect_once_served("value", || call(&cluster.nodes[1], "1", "GET key"))?;
 
     // The node remembers the conflict until an operator dismisses it.
     cluster.nodes.iter_mut().try_for_each(Node::kill)?;
@@ -112,9 +109,7 @@ fn node_that_another_cluster_lists_stops_serving() -> Result<()> {
     node.start()?;
     expect_no_service(node)?;
     ensure!(node.cli(&["cluster", "bootstrap"])?["changed"] == true);
-    eventually("it serves its own data", || {
-        call(node, "1", "GET lock").is_ok_and(|reply| reply.text() == "mine")
-    })
+    expect_once_served("mine", || call(node, "1", "GET lock"))
 }
 
 #[test]
@@ -271,9 +266,7 @@ fn survivor_recovers_while_the_lost_members_run_with_empty_directories() -> Resu
     let recover = "cluster recover --without node1 node2 --accept-data-loss";
     let recover = Vec::from_iter(recover.split(' '));
     eventually("the recovery", || survivor.cli(&recover).is_ok())?;
-    eventually("the key is readable", || {
-        call(survivor, "0", "GET key").is_ok_and(|reply| reply.text() == "value")
-    })
+    expect_once_served("value", || call(survivor, "0", "GET key"))
 }
 
 #[test]
@@ -294,9 +287,7 @@ fn node_that_has_lost_its_mode_does_not_answer_from_another_keyspace() -> Result
     node.kill()?;
     node.sets.push(mode);
     node.start()?;
-    eventually("the key is readable", || {
-        call(node, "0", "GET key").is_ok_and(|reply| reply.text() == "value")
-    })
+    expect_once_served("value", || call(node, "0", "GET key"))
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use rkv_client::Client;
 use rkv_ct::processes::{Node, Processes, Reply, eventually, expect_all, run_alone, set_all};
+use rkv_ct::transient::expect_once_served;
 use serde_json::Value;
 
 fn peer(node: &Node) -> String {
@@ -183,9 +184,7 @@ fn nodes_with_data_keep_serving() -> Result<()> {
         status["joining"].is_string()
     })?;
     ensure!(call(&cluster.nodes[1], "0", "GET own")?.text() == "value");
-    eventually("the third node serves its strong keys", || {
-        call(&cluster.nodes[2], "1", "GET own").is_ok_and(|reply| reply.text() == "value")
-    })?;
+    expect_once_served("value", || call(&cluster.nodes[2], "1", "GET own"))?;
     ensure!(cluster.nodes.iter().all(is_ready));
     Ok(())
 }

@@ -12,6 +12,7 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context, Result, ensure};
 use rkv_ct::processes::{Node, NodeOptions, Processes, Redis, Reply, eventually};
 use rkv_ct::replies::server::RedisServer;
+use rkv_ct::transient::expect_once_served;
 use tempfile::TempDir;
 
 use super::messages::strong;
@@ -75,9 +76,7 @@ fn start(certificate: &Certificate, mut environment: Vec<(String, String)>) -> R
     let cluster = Processes::start_shaped(3, options)?;
     cluster.join()?;
     for line in ["SET first 1", "CONFIG SET maxmemory 1mb"] {
-        eventually(line, || {
-            call(&cluster.nodes[0], line).is_ok_and(|it| it == "OK")
-        })?;
+        expect_once_served("OK", || request(&cluster.nodes[0], line))?;
     }
     cluster.settle()?;
     cluster.nodes[0].cli(&["keyspace", "set", "strong", "change_retention_s=600"])?;
@@ -85,9 +84,12 @@ fn start(certificate: &Certificate, mut environment: Vec<(String, String)>) -> R
 }
 
 /// Runs a command on database 1, and returns the words of its reply.
+fn request(node: &Node, line: &str) -> Result<Reply> {
+    strong(node.redis)?.call(&Vec::from_iter(line.split(' ')))
+}
+
 fn call(node: &Node, line: &str) -> Result<String> {
-    let reply = strong(node.redis)?.call(&Vec::from_iter(line.split(' ')))?;
-    Ok(words(&reply))
+    Ok(words(&request(node, line)?))
 }
 
 fn words(reply: &Reply) -> String {
@@ -237,9 +239,7 @@ fn redis_cli_finds_a_hot_key() -> Result<()> {
         "CONFIG SET maxmemory-policy allkeys-lfu",
         "MSET hot 1 cold 1",
     ] {
-        eventually(line, || {
-            call(&cluster.nodes[0], line).is_ok_and(|it| it == "OK")
-        })?;
+        expect_once_served("OK", || request(&cluster.nodes[0], line))?;
     }
     let reads = vec![vec!["GET".to_owned(), "hot".to_owned()]; 500];
     for node in &cluster.nodes {

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use anyhow::{Context, Result, bail, ensure};
 use rkv_ct::processes::{Node, Processes, Redis, Reply, eventually, set_all};
+use rkv_ct::transient::{check_reply, expect_once_served, retry};
 
 /// A keyspace with one shard, and one that is split and has leader leases.
 const KEYSPACES: [&str; 2] = ["strong", "orders"];
@@ -82,8 +83,7 @@ impl Model {
 
 fn connect(port: u16, keyspace: &str) -> Result<Redis> {
     let mut redis = Redis::connect(port)?;
-    let reply = redis.call(&["RKV.USE", keyspace])?;
-    ensure!(!matches!(reply, Reply::Error(_)), "{reply:?}");
+    check_reply(redis.call(&["RKV.USE", keyspace])?)?;
     Ok(redis)
 }
 
@@ -92,15 +92,17 @@ fn write(writer: usize, port: u16, acknowledged: &AtomicUsize, stops: &AtomicBoo
     let (mut model, mut connections) = (Model::new(writer), [None, None]);
     while !stops.load(Ordering::Relaxed) {
         let (at, commands) = model.next();
-        eventually("a write is acknowledged", || {
+        retry(|| {
             let known = connections[at].take();
-            let Ok(mut redis) = known.map_or_else(|| connect(port, KEYSPACES[at]), Ok) else {
-                return false;
-            };
-            let replies = redis.pipeline(&commands).unwrap_or_default();
-            let is_done = matches!(replies.last(), Some(Reply::Array(_)));
-            connections[at] = is_done.then_some(redis);
-            is_done
+            let mut redis = known.map_or_else(|| connect(port, KEYSPACES[at]), Ok)?;
+            let replies = redis.pipeline(&commands)?.into_iter().map(check_reply);
+            let replies = replies.collect::<Result<Vec<_>>>()?;
+            ensure!(
+                matches!(replies.last(), Some(Reply::Array(_))),
+                "{replies:?}"
+            );
+            connections[at] = Some(redis);
+            Ok(())
         })?;
         acknowledged.store(model.writes, Ordering::Relaxed);
     }
@@ -108,7 +110,7 @@ fn write(writer: usize, port: u16, acknowledged: &AtomicUsize, stops: &AtomicBoo
 }
 
 fn texts(reply: Reply) -> Result<Vec<String>> {
-    match reply {
+    match check_reply(reply)? {
         Reply::Array(all) => Ok(all.iter().map(Reply::text).collect()),
         other => bail!("expected an array, got {other:?}"),
     }
@@ -125,7 +127,7 @@ fn read(node: &Node, writer: usize) -> Result<State> {
                     state.insert((key.clone(), Some(pair[0].clone())), pair[1].clone());
                 }
             } else {
-                let value = redis.call(&["GET", &key])?;
+                let value = check_reply(redis.call(&["GET", &key])?)?;
                 ensure!(matches!(value, Reply::Bulk(Some(_))), "{key}: {value:?}");
                 state.insert((key, None), value.text());
             }
@@ -158,17 +160,10 @@ fn restore_and_check(node: &Node, backup: &str, acknowledged: [usize; WRITERS]) 
         node.cli(&["restore", backup, "--keyspace", keyspace])?;
     }
     for (writer, min_writes) in acknowledged.into_iter().enumerate() {
-        let mut state = State::new();
-        eventually("the restored keys are read", || {
-            read(node, writer).map(|found| state = found).is_ok()
-        })?;
-        check(&state, writer, min_writes)?;
+        check(&retry(|| read(node, writer))?, writer, min_writes)?;
     }
     for keyspace in KEYSPACES {
-        eventually("the restored keys are deleted", || {
-            let reply = connect(node.redis, keyspace).and_then(|mut it| it.call(&["FLUSHDB"]));
-            reply.is_ok_and(|reply| reply.text() == "OK")
-        })?;
+        expect_once_served("OK", || node.keyspace(keyspace)?.call(&["FLUSHDB"]))?;
     }
     Ok(())
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use rkv_client::Client;
 use rkv_ct::processes::{Node, NodeOptions, Processes, Redis, binary, eventually, run_alone};
+use rkv_ct::transient::expect_once_served;
 use tokio::runtime::Runtime;
 
 use super::client_users::is_denied;
@@ -118,9 +119,7 @@ fn first_change_needs_all_members_and_later_ones_a_majority() -> Result<()> {
     expect(&mut root, "ACL SETUSER app on >one", "TRYAGAIN")?;
     cluster.nodes[2].start()?;
     cluster.settle()?;
-    eventually("the node has reconnected to the restarted member", || {
-        expect(&mut root, "ACL SETUSER app on >one", "OK").is_ok()
-    })?;
+    expect_once_served("OK", || root.call(&["ACL", "SETUSER", "app", "on", ">one"]))?;
     cluster.settle()?;
 
     cluster.nodes[2].kill()?;

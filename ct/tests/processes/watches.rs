@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, bail, ensure};
 use rkv_ct::processes::{Node, Processes, Redis, Reply, eventually};
+use rkv_ct::transient::check_reply;
 use serde_json::Value;
 
 const USERS: &str = "__changes__:prefix:user:";
@@ -29,7 +30,7 @@ fn expect(redis: &mut Redis, line: &str, part: &str) -> Result<()> {
 
 fn connect(port: u16) -> Result<Redis> {
     let mut redis = Redis::connect(port)?;
-    expect(&mut redis, "RKV.USE orders", "OK")?;
+    check_reply(call(&mut redis, "RKV.USE orders")?)?;
     Ok(redis)
 }
 

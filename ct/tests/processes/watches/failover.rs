@@ -14,6 +14,7 @@ use anyhow::{Context, Result, ensure};
 use rkv_client::Client;
 use rkv_client::changes::{Change, Token};
 use rkv_ct::processes::{Node, Processes, Reply, binary, eventually};
+use rkv_ct::transient::{Pending, retry};
 use rkv_testkit::Rng;
 use serde_json::Value;
 
@@ -31,17 +32,16 @@ fn is_complete(history: &History) -> bool {
 
 /// Sends a command through random nodes until one executes it or reports a gap.
 fn call_any(ports: &[u16], rng: &mut Rng, line: &str) -> Result<Reply> {
-    let mut result = Ok(Reply::Bulk(None));
-    let waited = eventually(line, || {
+    retry(|| {
         let port = ports[rng.draw() as usize % ports.len()];
-        result = connect(port).and_then(|mut redis| call(&mut redis, line));
-        match &result {
-            Ok(Reply::Error(text)) => !text.starts_with("TRYAGAIN") && !text.starts_with("LOADING"),
-            other => other.is_ok(),
+        match call(&mut connect(port)?, line)? {
+            Reply::Error(text) if text.starts_with("TRYAGAIN") || text.starts_with("LOADING") => {
+                Err(Pending(text).into())
+            }
+            reply => Ok(reply),
         }
-    });
-    waited.with_context(|| format!("{result:?}"))?;
-    result
+    })
+    .with_context(|| line.to_owned())
 }
 
 /// Writes most keys only once, so that no later write hides a lost change.
@@ -143,7 +143,7 @@ fn reshard(nodes: &mut [Node], shards: usize, kills: usize, writes: &AtomicUsize
         eventually("more writes", || writes.load(Ordering::Relaxed) >= goal)
     };
     let set = format!("keyspace set orders shards={shards}");
-    eventually(&set, || rkv(&nodes[0], &set).is_ok())?;
+    retry(|| rkv(&nodes[0], &set))?;
     for kill in 0..kills {
         let mut victim = 0;
         eventually("all shards have leaders", || {
