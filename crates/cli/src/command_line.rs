@@ -463,7 +463,7 @@ starts over.")]
         #[arg(long, value_name = "SIZE", value_parser = rkv_config::parse_size)]
         rate: Option<u64>,
     },
-    /// Check that every partition keeps a quorum without NODE
+    /// Check that every partition keeps a quorum, and every Raft keyspace a majority, without NODE
     ///
     /// Exits with 0 if so. Otherwise lists the affected partitions and exits with 4.
     CanStop {

@@ -117,7 +117,10 @@ pub(crate) fn can_stop(global: &Global, node: Option<&str>) -> Result<Outcome, F
 pub(crate) fn wait(global: &Global, timeout: Duration) -> Result<Outcome, Failure> {
     let (node, output) = (global.node()?, global.output());
     let (status, document) = settled(&node, timeout, &output)?;
-    output.result(&document, || format!("settled at epoch {}\n", status.epoch))?;
+    output.result(&document, || match status.unreachable.join(", ") {
+        names if names.is_empty() => format!("settled at epoch {}\n", status.epoch),
+        names => format!("settled at epoch {}; unreachable: {names}\n", status.epoch),
+    })?;
     Ok(Outcome::Done)
 }
 

@@ -53,8 +53,8 @@ pub(crate) fn document(cluster_report: &ClusterReport, node: NodeName) -> CanSto
     keyspaces.dedup();
     let lacking = (!keyspaces.is_empty()).then(|| {
         format!(
-            "without {node} no majority of the replicas of keyspace {}, or fewer than its \
-             min_majority, is up and caught up",
+            "without {node}, keyspace {} has too few current replicas for a majority or its \
+             min_majority; try again when the others are up and have caught up",
             keyspaces.join(", ")
         )
     });
