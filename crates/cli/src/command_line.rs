@@ -442,7 +442,8 @@ Examples:
     #[command(after_help = "\
 Run this once all members run the new version and you no longer need to downgrade. Every member
 must be up. The members then migrate their data while they serve requests, and `rkv status` shows
-the progress. Running the command again changes nothing.")]
+the progress. A change log that ring version 11 started also gains the detection of rollbacks.
+Running the command again changes nothing.")]
     Upgrade,
     /// Compact the members' stores one at a time, and report the space freed
     #[command(after_help = "\

@@ -24,6 +24,11 @@ pub struct ChangeLog {
     pub consumers: BTreeSet<String>,
     /// The cluster's role.
     pub standby: StandbyRecord,
+    /// Whether shards record the branches of their history, so that consumers detect a fork. It is
+    /// set with `enabled` if all members support it, or else by an upgrade, and is never cleared.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_branches: bool,
 }
 
 /// A compare-and-set register for the cluster's role as a primary or standby.
@@ -67,6 +72,12 @@ impl ChangeLog {
     /// Returns whether the change log has never been used.
     pub fn is_default(&self) -> bool {
         *self == ChangeLog::default()
+    }
+
+    /// Returns whether the change log is in use, but cannot show a fork until an upgrade.
+    #[doc(hidden)]
+    pub fn awaits_upgrade(&self) -> bool {
+        self.enabled && !self.has_branches
     }
 
     /// Returns the state after `change`. The caller applies [`StandbyChange::keyspaces`].

@@ -69,7 +69,6 @@ pub use member::{Addresses, Incarnation, Member, NodeName, Status};
 pub use moves::Transfer;
 pub use plan::{MemberShare, Plan};
 pub use preflist::{Preflist, ReplicaPosition, preflist};
-pub use ring::WITH_CHANGE_LOG;
 pub use ring::WITH_DATABASE_CHECK;
 pub use ring::WITH_LISTENER_QUERIES;
 pub use ring::WITH_ORDERED_PUBSUB;
@@ -81,5 +80,6 @@ pub use ring::{
     WITH_BACKUP_SNAPSHOTS, WITH_CLIENT_CONTROL, WITH_COLLECTIONS, WITH_COUNTERS, WITH_DELTAS,
     WITH_EVENTS, WITH_FORMAT_2, WITH_FUNCTIONS, WITH_RESIZE, WITH_STRICT_QUORUMS,
 };
+pub use ring::{WITH_BRANCHES, WITH_CHANGE_LOG};
 pub use slot::{Partition, PartitionCount, SLOTS, Slot};
 pub use walk::Walk;

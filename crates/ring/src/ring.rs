@@ -41,7 +41,10 @@ pub use crate::compat::ring_names::*;
 /// 10. Changes of a keyspace's n in stages ([`WITH_REPLICA_CHANGES`]); stored Redis users
 ///     ([`WITH_SERVER_STATE`]).
 /// 11. The change log, its consumers and standbys ([`WITH_CHANGE_LOG`]).
-pub const RING_VERSION: u16 = WITH_CHANGE_LOG;
+/// 12. Positions of the change log that show a fork ([`WITH_BRANCHES`]).
+pub const RING_VERSION: u16 = WITH_BRANCHES;
+/// The first version whose shards record the branches of their history.
+pub const WITH_BRANCHES: u16 = 12;
 /// The first version that keeps a change log, and can mirror or fence a keyspace.
 pub const WITH_CHANGE_LOG: u16 = 11;
 /// The first version that stores Redis users in the cluster. Older releases would admit revoked
@@ -324,6 +327,9 @@ impl Ring {
     /// Returns the ring version that a node must support to read this ring. An older node would
     /// drop the unknown fields and compute a different digest.
     pub fn version(&self) -> u16 {
+        if self.change_log.has_branches {
+            return WITH_BRANCHES;
+        }
         if !self.change_log.is_default() {
             return WITH_CHANGE_LOG;
         }

@@ -25,7 +25,7 @@ pub(crate) fn upgrade(global: &Global) -> Result<Outcome, Failure> {
     let response = node.post("/v1/cluster/upgrade", &json!({}), RESPONSE_TIMEOUT)?;
     let upgraded = response.print(output, |upgraded: &Upgraded| {
         let result = match upgraded.changed {
-            true => "Success: the cluster now uses",
+            true => "Success: the cluster is upgraded, and now uses",
             false => "The cluster already uses",
         };
         format!(
@@ -44,7 +44,13 @@ pub(crate) fn format_rows(format: &FormatStatus) -> Vec<String> {
     let mut rows = Vec::new();
     let version = format.version;
     if format.upgrade_pending {
-        rows.push(format!("{version}; upgrade pending: rkv cluster upgrade"));
+        let purpose = match version {
+            1 => "",
+            _ => ", so that watches, backups and standbys detect a rollback",
+        };
+        rows.push(format!(
+            "{version}; upgrade pending{purpose}: rkv cluster upgrade"
+        ));
     }
     if let Some(slowest) = format.migrating.values().min() {
         let count = format.migrating.len();

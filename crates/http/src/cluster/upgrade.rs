@@ -5,13 +5,17 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use rkv_api::maintenance::{FormatStatus, Upgraded};
-use rkv_ring::NodeName;
 use rkv_ring::cluster::AdminRequest;
+use rkv_ring::{NodeName, Ring};
 
 use crate::Http;
 use crate::awaited::change;
 use crate::error::ApiError;
 use crate::report::ClusterReport;
+
+fn is_pending(ring: &Ring) -> bool {
+    !ring.format_2 || ring.change_log.awaits_upgrade()
+}
 
 /// `POST /v1/cluster/upgrade`
 pub(crate) async fn upgrade(State(http): State<Arc<Http>>) -> Result<Json<Upgraded>, ApiError> {
@@ -20,7 +24,7 @@ pub(crate) async fn upgrade(State(http): State<Arc<Http>>) -> Result<Json<Upgrad
         return Err(ApiError::refused("awaits_join", message));
     }
     let view = http.node_core.view();
-    let changed = !view.ring().format_2;
+    let changed = is_pending(view.ring());
     let epoch = match changed {
         true => change(&http.node_core, AdminRequest::Upgrade).await?,
         false => view.ring().epoch,
@@ -48,7 +52,7 @@ pub(crate) fn format_status(cluster_report: &ClusterReport) -> FormatStatus {
     let is_upgraded = cluster_report.ring().format_2;
     FormatStatus {
         version: if is_upgraded { 2 } else { 1 },
-        upgrade_pending: !is_upgraded,
+        upgrade_pending: is_pending(cluster_report.ring()),
         migrating: reports.keys().filter_map(progress).collect(),
         indexing_shards: shards,
         indexed_percent: sum.checked_div(shards).map(|percent| percent as u8),
@@ -57,8 +61,6 @@ pub(crate) fn format_status(cluster_report: &ClusterReport) -> FormatStatus {
 
 #[cfg(test)]
 mod tests {
-    use rkv_ring::Ring;
-
     use super::*;
     use crate::report::fixture::*;
 

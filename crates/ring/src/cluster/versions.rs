@@ -11,7 +11,7 @@ use crate::change_log::ChangeLogChange;
 use crate::keyspace::KeyspaceChange;
 use crate::member::{Incarnation, NodeName, Status};
 use crate::plan::{self, AdminError};
-use crate::ring::{RING_VERSION, Ring, WITH_CHANGE_LOG, WITH_FORMAT_2, WITH_RESIZE};
+use crate::ring::{RING_VERSION, Ring, WITH_BRANCHES, WITH_CHANGE_LOG, WITH_FORMAT_2, WITH_RESIZE};
 use crate::slot::PartitionCount;
 
 impl Cluster {
@@ -89,7 +89,7 @@ impl Cluster {
     }
 
     /// Returns `proposed` if the members of `ring` are ready for the features that it uses.
-    fn check_support(&self, ring: &Ring, proposed: Ring) -> Result<Ring, AdminError> {
+    fn check_support(&self, ring: &Ring, mut proposed: Ring) -> Result<Ring, AdminError> {
         if let Some(rejection) = self.cannot_read(ring, proposed.version()) {
             return Err(rejection);
         }
@@ -99,6 +99,7 @@ impl Cluster {
             }
             // A member that is down may have been downgraded since it last reported its version.
             self.check_all_reachable(ring)?;
+            proposed.change_log.has_branches = self.cannot_read(ring, WITH_BRANCHES).is_none();
         }
         // A member that missed this ring would restart without looking for stored users.
         if proposed.keyspaces.has_users() && !ring.keyspaces.has_users() {
@@ -120,19 +121,20 @@ impl Cluster {
         }
     }
 
-    /// Returns `ring` in data format 2. Fails unless every member is reachable and supports it.
+    /// Returns `ring` in data format 2, and with branches if it has a change log. Fails unless every
+    /// member is reachable and supports that.
     pub(super) fn upgrade(&self, ring: &Ring) -> Result<Ring, AdminError> {
-        if let Some(rejection) = self.cannot_read(ring, WITH_FORMAT_2) {
+        let mut proposed = ring.clone();
+        proposed.format_2 = true;
+        proposed.change_log.has_branches |= ring.change_log.enabled;
+        if let Some(rejection) = self.cannot_read(ring, proposed.version()) {
             return Err(rejection);
         }
         // A member that is down may have been downgraded since it last reported its version.
-        if !ring.format_2 {
+        if proposed != *ring {
             self.check_all_reachable(ring)?;
         }
-        Ok(Ring {
-            format_2: true,
-            ..ring.clone()
-        })
+        Ok(proposed)
     }
 
     /// Fails if a member is unreachable. A staged joiner does not take part in failure detection.
@@ -148,13 +150,14 @@ impl Cluster {
     /// Returns an error if a member is known to be too old for `request`. This is checked before
     /// forwarding, because an old claimant could not even decode the request.
     pub(super) fn is_too_new(&self, request: &AdminRequest) -> Option<AdminError> {
-        let rejection = self.cannot_read(&self.stored.ring, version_of(request)?)?;
+        let ring = &self.stored.ring;
+        let rejection = self.cannot_read(ring, version_of(request, ring)?)?;
         matches!(rejection, AdminError::TooOld { .. }).then_some(rejection)
     }
 
     /// Returns whether the claimant is known to support `request`.
     pub(super) fn is_understood(&self, request: &AdminRequest) -> bool {
-        let Some(version) = version_of(request) else {
+        let Some(version) = version_of(request, &self.stored.ring) else {
             return true;
         };
         let ring = &self.stored.ring;
@@ -186,12 +189,13 @@ pub(super) fn joins_too_old(ring: &Ring, request: &JoinRequest) -> Option<AdminE
     Some(AdminError::NotReachable { node: text.into() })
 }
 
-/// Returns the ring version required to decode `request`, or `None` if every release can.
-fn version_of(request: &AdminRequest) -> Option<u16> {
+/// Returns the ring version required to execute `request`, or `None` if every release can.
+fn version_of(request: &AdminRequest, ring: &Ring) -> Option<u16> {
     match request {
         AdminRequest::Keyspace(change) => Some(change.version()),
         AdminRequest::Resize { .. } => Some(WITH_RESIZE),
         AdminRequest::ChangeLog(_) => Some(WITH_CHANGE_LOG),
+        AdminRequest::Upgrade if ring.change_log.enabled => Some(WITH_BRANCHES),
         AdminRequest::Upgrade => Some(WITH_FORMAT_2),
         _ => None,
     }

@@ -102,8 +102,9 @@ pub struct Network {
     /// A partition whose handoff never becomes ready.
     pub held: Option<Partition>,
     config: Config,
-    /// Nodes that support only ring version 1.
+    /// The nodes that report `old_version` as their highest ring version.
     pub old: BTreeSet<NodeName>,
+    pub old_version: u16,
     /// Overrides the ring version that join requests claim to support.
     pub joiner_reads: Option<u16>,
 }
@@ -172,6 +173,7 @@ impl Network {
             asked: 0,
             held: None,
             old: BTreeSet::new(),
+            old_version: 1,
             joiner_reads: None,
             config: Config {
                 detection_ms: DETECTION_MS,
@@ -514,7 +516,7 @@ impl Network {
             };
             let mut facts = told[told.len() - 1 - self.rng.random_range(0..back)];
             if self.old.contains(&other) {
-                facts.reads = 1;
+                facts.reads = self.old_version;
             }
             let speaker = &self.nodes[&other];
             let addresses = speaker.identity.addresses.clone();
