@@ -7,7 +7,7 @@ use crate::Position;
 /// The reason why a request failed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Error {
-    /// The changes after the position are no longer retained, or it is from another timeline.
+    /// The changes after the position are no longer retained, or it is from another history.
     #[error("the position is no longer retained; the oldest position is {oldest}")]
     Compacted {
         /// The lowest position after which the log can be read.

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use futures::future::try_join_all;
 use rkv_ring::slot::SLOTS;
 
-use crate::position::TIMELINES;
-use crate::protocol::{Output, ShardReply, ShardRequest, ShardView, decode, encode};
+use crate::history::{Branches, History};
+use crate::protocol::{LogReply, LogRequest, Output, ShardView, decode, encode};
 use crate::{Endpoint, Error, Position, Transport};
 
 /// Maximum number of attempts to obtain a cut, or to let the shards' change times pass a position.
@@ -28,6 +28,7 @@ pub(crate) struct Shards {
 pub(crate) struct Cut {
     views: Vec<ShardView>,
     pub(crate) outputs: Vec<Output>,
+    pub(crate) history: History,
 }
 
 impl Shards {
@@ -43,7 +44,7 @@ impl Shards {
         self.first_slots.len()
     }
 
-    pub(crate) async fn call(&self, slot: u16, request: &ShardRequest) -> ShardReply {
+    pub(crate) async fn call(&self, slot: u16, request: &LogRequest) -> Result<LogReply, Error> {
         decode(
             &self
                 .transport
@@ -53,7 +54,7 @@ impl Shards {
     }
 
     /// Sends `request` to all shards, and repeats it until the replies form a cut.
-    pub(crate) async fn call_all(&mut self, mut request: ShardRequest) -> Result<Cut, Error> {
+    pub(crate) async fn call_all(&mut self, mut request: LogRequest) -> Result<Cut, Error> {
         let mut error = Error::Unavailable("the keyspace's shards keep changing".to_owned());
         for _ in 0..MAX_ATTEMPTS {
             let Some(cut) = self.cover(&request).await? else {
@@ -71,15 +72,17 @@ impl Shards {
     }
 
     /// Returns replies that cover each slot once; `None` if they overlap.
-    async fn cover(&self, request: &ShardRequest) -> Result<Option<Cut>, Error> {
+    async fn cover(&self, request: &LogRequest) -> Result<Option<Cut>, Error> {
         let calls = self
             .first_slots
             .iter()
             .map(|slot| self.call(*slot, request));
         let mut replies = try_join_all(calls).await?;
         let (mut views, mut outputs, mut slot) = (Vec::new(), Vec::new(), 0);
+        let mut branches = Branches::default();
         while slot < SLOTS {
-            let (view, output) = match replies.iter().position(|(view, _)| view.slots.0 == slot) {
+            let index = replies.iter().position(|it| it.0.slots.0 == slot);
+            let LogReply(view, output, own) = match index {
                 Some(index) => replies.swap_remove(index),
                 None => self.call(slot, request).await?,
             };
@@ -89,8 +92,19 @@ impl Shards {
             slot = view.slots.1;
             views.push(view);
             outputs.push(output);
+            own.inspect(|own| branches.absorb(own));
         }
-        Ok(Some(Cut { views, outputs }))
+        let shares = views.iter().map(|view| view.timeline_share);
+        let frontier = views.iter().map(|view| view.frontier).min();
+        let end = frontier
+            .max(views.iter().map(|view| view.last).max())
+            .unwrap_or_default();
+        let history = History::new(shares.fold(0, u32::wrapping_add), branches, end.ms);
+        Ok(Some(Cut {
+            views,
+            outputs,
+            history,
+        }))
     }
 }
 
@@ -102,11 +116,6 @@ impl Cut {
     fn slowest(&self) -> &ShardView {
         let slowest = self.views.iter().min_by_key(|view| view.frontier);
         slowest.expect("a cut has a shard")
-    }
-
-    pub(crate) fn timeline(&self) -> u32 {
-        let shares = self.views.iter().map(|view| view.timeline_share);
-        shares.fold(0, u32::wrapping_add) % TIMELINES + 1
     }
 
     /// Returns the lowest position after which no shard lacks a record.
@@ -128,14 +137,9 @@ impl Cut {
         self.slowest().clock_offset_ms
     }
 
-    /// Fails unless the log can be read after a consumer's position.
-    pub(crate) fn check(&self, after: Position) -> Result<(), Error> {
-        let timeline = self.timeline();
-        if [0, timeline].contains(&after.timeline()) && after.with_timeline(0) >= self.floor() {
-            return Ok(());
-        }
-        let oldest = self.floor().with_timeline(timeline);
-        Err(Error::Compacted { oldest })
+    /// Returns whether the log can be read after a consumer's position.
+    pub(crate) fn continues(&self, after: Position) -> bool {
+        after.place() >= self.floor() && self.history.contains(after)
     }
 
     /// Returns the error for a shard whose change time does not reach `time_ms`.

@@ -1,7 +1,7 @@
 //! The consumer's side of a Raft keyspace's change log, for watches, backups and standby clusters.
 //!
 //! **Invariant:** a reader returns exactly the committed changes after its position, in increasing
-//! positions, or [`Error::Compacted`].
+//! positions, or [`Error::Compacted`]. It also fails if the position is from another history.
 //!
 //! The crate performs no I/O and needs no runtime. Its futures wait only for a [`Transport`], so
 //! the simulator runs them unchanged.
@@ -9,6 +9,7 @@
 //! Modules in reading order:
 //!
 //! - `position`: a place in the log of a keyspace.
+//! - `history`: decides whether a position belongs to the keyspace's history.
 //! - `record`: the store writes of one log entry.
 //! - `change`: the effect of an entry on one key.
 //! - `transport` and `error`: the way to a keyspace's shards.
@@ -22,6 +23,8 @@
 mod change;
 mod error;
 mod fan_out;
+#[doc(hidden)]
+pub mod history;
 pub mod mirror;
 mod position;
 pub mod protocol;
@@ -33,6 +36,8 @@ mod transport;
 
 pub use change::{Change, ChangeKind, KeyFilter};
 pub use error::Error;
+#[doc(hidden)]
+pub use history::BaseProof;
 pub use position::{InvalidPosition, Position};
 pub use query::Query;
 pub use reader::{BasePage, Page, Reader};

@@ -9,7 +9,7 @@
 //! than 500 ms behind another takes a lead, so that readers need not wait for its clock.
 //!
 //! Shards store positions without a timeline. A reader checks and removes it from a consumer's
-//! position, and adds it to those that it returns.
+//! position, and adds it to those that it returns; `history.rs` computes it.
 
 use std::fmt;
 use std::str::FromStr;
@@ -21,7 +21,7 @@ const TIMELINE_SHIFT: u32 = 46;
 /// The number of timelines. It keeps `seq` within a signed 64-bit integer, as some clients need.
 pub(crate) const TIMELINES: u32 = (1 << 17) - 1;
 
-/// A position, written as `ms-seq`. Positions of one timeline are ordered like their changes.
+/// A position, written as `ms-seq`. Positions of one history are ordered like their changes.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -46,8 +46,8 @@ impl Position {
         Position { ms, seq }
     }
 
-    /// Returns the tag of the history that the position belongs to, or 0 if it fits any. Another
-    /// cluster, a recreated keyspace and a forced recovery have other timelines.
+    /// Returns a hash of the history up to the position, or 0 if it fits any history. It changes
+    /// with each leader of a shard, so only the source can tell whether two positions are related.
     pub fn timeline(self) -> u32 {
         (self.seq >> TIMELINE_SHIFT) as u32
     }
@@ -56,6 +56,34 @@ impl Position {
     pub fn with_timeline(self, timeline: u32) -> Position {
         let seq = self.seq & ((1 << TIMELINE_SHIFT) - 1) | u64::from(timeline) << TIMELINE_SHIFT;
         Position { seq, ..self }
+    }
+
+    /// Returns the position without its timeline.
+    #[doc(hidden)]
+    pub fn place(self) -> Position {
+        self.with_timeline(0)
+    }
+
+    /// Returns the first slot of the shard.
+    #[doc(hidden)]
+    pub fn first_slot(self) -> u16 {
+        (self.place().seq >> SLOT_SHIFT) as u16
+    }
+
+    /// Returns whether ascending positions of one history show that this one is from another: it
+    /// lacks the timeline that they have at its place, or on both sides of it.
+    #[doc(hidden)]
+    pub fn is_foreign_to(self, positions: impl IntoIterator<Item = Position>) -> bool {
+        let mut before = None;
+        for position in positions.into_iter().filter(|it| it.timeline() != 0) {
+            let timeline = position.timeline();
+            if position.place() >= self.place() {
+                let is_known = position.place() == self.place() || before == Some(timeline);
+                return is_known && ![0, timeline].contains(&self.timeline());
+            }
+            before = Some(timeline);
+        }
+        false
     }
 
     /// Returns the Unix time in milliseconds, given the change time minus Unix time.
@@ -105,6 +133,15 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn position_is_foreign_only_where_the_timeline_is_known() {
+        let at = |ms, timeline| Position::at_ms(ms).with_timeline(timeline);
+        let known = [at(1, 7), at(3, 7), at(5, 8)];
+        let foreign = (0..7).filter(|ms| at(*ms, 9).is_foreign_to(known));
+        assert_eq!(Vec::from_iter(foreign), [1, 2, 3, 5]);
+        assert!(!at(2, 7).is_foreign_to(known) && !at(2, 0).is_foreign_to(known));
+    }
 
     proptest! {
         #[test]

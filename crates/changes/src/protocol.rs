@@ -7,6 +7,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::history::Branches;
 use crate::{Change, ConsumerStatus, Error, KeyFilter, Position, Record};
 
 /// Maximum time for which a leader delays a reply. It is less than the timeout of one attempt.
@@ -25,6 +26,18 @@ pub struct ShardRequest {
     pub max_age_ms: u64,
     /// The operation.
     pub op: Op,
+}
+
+/// A [`ShardRequest`] with a field that leaders of ring version 11 ignore, and their readers omit.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogRequest {
+    pub close_ms: u64,
+    pub max_age_ms: u64,
+    pub op: Op,
+    /// Requests the shard's branches, individually from this change time on.
+    #[serde(default)]
+    pub branches_from_ms: Option<u64>,
 }
 
 /// An operation on a shard's log.
@@ -64,7 +77,7 @@ pub struct ShardView {
     pub slots: (u16, u16),
     /// The change time since which the shard has had these slots.
     pub changed_ms: u64,
-    /// Its share of the timeline. Splits and merges preserve the sum over all shards.
+    /// Its share of the root timeline. Splits and merges preserve the sum over all shards.
     pub timeline_share: u32,
     /// All records after this position are retained.
     pub floor: Position,
@@ -111,6 +124,15 @@ pub struct ShardStatus {
 /// The reply of a shard.
 pub type ShardReply = Result<(ShardView, Output), Error>;
 
+/// The result in a [`ShardReply`], followed by the shard's branches if they were requested.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogReply(
+    pub ShardView,
+    pub Output,
+    #[serde(default, skip_serializing_if = "Option::is_none")] pub Option<Branches>,
+);
+
 /// Encodes a message as MessagePack with named fields.
 pub fn encode(message: &impl Serialize) -> Bytes {
     rmp_serde::to_vec_named(message)
@@ -120,7 +142,17 @@ pub fn encode(message: &impl Serialize) -> Bytes {
 
 /// Like [`encode`], but allocates the space for a page of records only once.
 pub fn encode_reply(reply: &ShardReply) -> Bytes {
-    let Ok((_, Output::Page { records, .. })) = reply else {
+    encode_with_output(reply, reply.as_ref().ok().map(|it| &it.1))
+}
+
+/// Like [`encode_reply`].
+#[doc(hidden)]
+pub fn encode_log_reply(reply: &Result<LogReply, Error>) -> Bytes {
+    encode_with_output(reply, reply.as_ref().ok().map(|it| &it.1))
+}
+
+fn encode_with_output(reply: &impl Serialize, output: Option<&Output>) -> Bytes {
+    let Some(Output::Page { records, .. }) = output else {
         return encode(reply);
     };
     let sizes = records.iter().map(|it| RECORD_FRAME_BYTES + it.body.len());

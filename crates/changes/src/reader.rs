@@ -6,7 +6,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::fan_out::{Cut, MAX_ATTEMPTS, Shards};
-use crate::protocol::{Op, Output, Read, ShardRequest, cursor_slot};
+use crate::history::BaseProof;
+use crate::protocol::{LogReply, LogRequest, Op, Output, Read, cursor_slot};
 use crate::{Change, Error, KeyFilter, Position, Record, Status, Transport};
 
 /// Interval at which a waiting reader probes a keyspace with several shards.
@@ -39,7 +40,7 @@ pub struct BasePage {
     pub entries: Vec<(Bytes, Bytes)>,
     /// The cursor of the next page; `None` after the last.
     pub next: Option<Bytes>,
-    /// The entries reflect no later record.
+    /// The entries reflect no later record. Its timeline does not show a fork.
     pub position: Position,
     /// The highest collection ID that the shard has allocated.
     pub last_id: u64,
@@ -56,15 +57,19 @@ pub struct Reader {
     /// The span of change time to request from several shards. It keeps quiet shards from returning
     /// much that lies beyond the page of a busy one.
     window_ms: u64,
-    /// The timeline of the last cut.
-    timeline: Option<u32>,
+    /// The root timeline of the last cut.
+    root: Option<u32>,
+    /// The end of the last page.
+    through: Option<Position>,
+    /// Whether all returned positions have the root timeline.
+    uses_root: bool,
 }
 
 /// A [`Record`] or a [`Change`].
 trait Item: Sized {
     fn select(records: Vec<Record>, changes: Vec<Change>) -> Vec<Self>;
     fn position(&self) -> Position;
-    fn set_timeline(&mut self, timeline: u32);
+    fn set_position(&mut self, position: Position);
 }
 
 impl Item for Record {
@@ -76,8 +81,8 @@ impl Item for Record {
         self.position
     }
 
-    fn set_timeline(&mut self, timeline: u32) {
-        self.position = self.position.with_timeline(timeline);
+    fn set_position(&mut self, position: Position) {
+        self.position = position;
     }
 }
 
@@ -90,8 +95,8 @@ impl Item for Change {
         self.position
     }
 
-    fn set_timeline(&mut self, timeline: u32) {
-        self.position = self.position.with_timeline(timeline);
+    fn set_position(&mut self, position: Position) {
+        self.position = position;
     }
 }
 
@@ -107,7 +112,9 @@ impl Reader {
             max_age_ms: 5_000,
             page_bytes: 1 << 20,
             window_ms: u64::MAX,
-            timeline: None,
+            root: None,
+            through: None,
+            uses_root: false,
         }
     }
 
@@ -123,31 +130,91 @@ impl Reader {
         Reader { page_bytes, ..self }
     }
 
-    async fn call_all(&mut self, op: Op, close_ms: u64, max_age_ms: u64) -> Result<Cut, Error> {
-        let cut = self
-            .shards
-            .call_all(ShardRequest {
-                close_ms,
-                max_age_ms,
-                op,
-            })
-            .await?;
-        self.timeline = Some(cut.timeline());
+    /// Sets whether the reader returns positions that readers of ring version 11 accept. These do
+    /// not show a fork.
+    pub(crate) fn with_root_timeline(self, uses_root: bool) -> Reader {
+        Reader { uses_root, ..self }
+    }
+
+    /// Returns a cut that knows the timelines from the change time `from_ms` on.
+    async fn call_all(
+        &mut self,
+        op: Op,
+        close_ms: u64,
+        max_age_ms: u64,
+        from_ms: u64,
+    ) -> Result<Cut, Error> {
+        let request = LogRequest {
+            close_ms,
+            max_age_ms,
+            op,
+            branches_from_ms: Some(from_ms),
+        };
+        let cut = self.shards.call_all(request).await?;
+        self.root = Some(cut.history.root());
         Ok(cut)
+    }
+
+    /// Returns a cut with the whole known history, and makes no shard log an entry.
+    async fn probe(&mut self) -> Result<Cut, Error> {
+        self.call_all(Op::Probe, 0, u64::MAX, 0).await
+    }
+
+    pub(crate) async fn root_timeline(&mut self) -> Result<u32, Error> {
+        match self.root {
+            Some(root) => Ok(root),
+            None => Ok(self.probe().await?.history.root()),
+        }
+    }
+
+    /// Adds the timeline to a position.
+    fn locate(&self, cut: &Cut, position: Position) -> Position {
+        match self.uses_root {
+            true => position.with_timeline(cut.history.root()),
+            false => cut.history.locate(position),
+        }
+    }
+
+    /// Fails with [`Error::Compacted`] unless a consumer can continue.
+    async fn require(&mut self, continues: bool) -> Result<(), Error> {
+        if continues {
+            return Ok(());
+        }
+        self.through = None;
+        let cut = self.probe().await?;
+        let oldest = self.locate(&cut, cut.floor());
+        Err(Error::Compacted { oldest })
+    }
+
+    /// Fails with [`Error::Compacted`] unless all positions are in the keyspace's history. Their
+    /// records need not be retained.
+    #[doc(hidden)]
+    pub async fn verify(&mut self, positions: &[Position]) -> Result<(), Error> {
+        let history = self.probe().await?.history;
+        let contains_all = positions.iter().all(|it| history.contains(*it));
+        self.require(contains_all).await
+    }
+
+    /// Returns `cut`, or a later one, once all shards have closed `position`.
+    async fn close(&mut self, mut cut: Cut, position: Position) -> Result<Cut, Error> {
+        for _ in 0..MAX_ATTEMPTS {
+            if cut.frontier() >= position {
+                return Ok(cut);
+            }
+            cut = self
+                .call_all(Op::Probe, position.ms, self.max_age_ms, 0)
+                .await?;
+        }
+        Err(cut.behind(position.ms))
     }
 
     /// Returns a position that includes all writes acknowledged before the call, and none that
     /// starts after it returns.
     pub async fn latest(&mut self) -> Result<Position, Error> {
-        let mut cut = self.call_all(Op::Probe, 0, self.max_age_ms).await?;
+        let cut = self.call_all(Op::Probe, 0, self.max_age_ms, 0).await?;
         let last = cut.last();
-        for _ in 0..MAX_ATTEMPTS {
-            if cut.frontier() >= last {
-                return Ok(cut.frontier().with_timeline(cut.timeline()));
-            }
-            cut = self.call_all(Op::Probe, last.ms, self.max_age_ms).await?;
-        }
-        Err(cut.behind(last.ms))
+        let cut = self.close(cut, last).await?;
+        Ok(self.locate(&cut, cut.frontier()))
     }
 
     /// Returns the next records after a position, waiting up to `wait_ms` for one.
@@ -201,20 +268,22 @@ impl Reader {
         wait_ms: u64,
     ) -> Result<Page<T>, Error> {
         let mut read = Read {
-            after: after.with_timeline(0),
+            after: after.place(),
             until: Position::at_ms(u64::MAX),
             filter: filter.cloned(),
             max_bytes: self.page_bytes,
             wait_ms,
         };
         let mut last = Position::default();
-        if self.shards.count() > 1 || self.timeline.is_none() {
-            let cut = self.call_all(Op::Probe, 0, self.max_age_ms).await?;
-            cut.check(after)?;
+        if self.shards.count() > 1 || self.root.is_none() {
+            let cut = self
+                .call_all(Op::Probe, 0, self.max_age_ms, after.ms)
+                .await?;
+            self.require(cut.continues(after)).await?;
             if self.shards.count() > 1 {
                 last = cut.last();
                 if last <= read.after {
-                    return Ok(Page::of(&cut, Vec::new(), cut.frontier().max(read.after)));
+                    return Ok(self.page(&cut, after, Vec::new(), cut.frontier()));
                 }
                 read.until = Position::at_ms(after.ms.saturating_add(self.window_ms));
                 read.max_bytes /= self.shards.count().min(MAX_PAGE_SHARES);
@@ -224,9 +293,9 @@ impl Reader {
         let mut attempts = 0;
         loop {
             let mut cut = self
-                .call_all(Op::Read(read.clone()), last.ms, self.max_age_ms)
+                .call_all(Op::Read(read.clone()), last.ms, self.max_age_ms, after.ms)
                 .await?;
-            cut.check(after)?;
+            self.require(cut.continues(after)).await?;
             let (items, through) = merge(std::mem::take(&mut cut.outputs))?;
             let is_partial = through < cut.frontier();
             if is_partial || !items.is_empty() || through >= last {
@@ -234,7 +303,7 @@ impl Reader {
                     true => 2 * (through.ms.saturating_sub(after.ms) + 1),
                     false => u64::MAX,
                 };
-                return Ok(Page::of(&cut, items, through.max(read.after)));
+                return Ok(self.page(&cut, after, items, through));
             }
             attempts += 1;
             if attempts == MAX_ATTEMPTS {
@@ -243,21 +312,56 @@ impl Reader {
         }
     }
 
+    fn page<T: Item>(
+        &mut self,
+        cut: &Cut,
+        after: Position,
+        mut items: Vec<T>,
+        through: Position,
+    ) -> Page<T> {
+        for item in &mut items {
+            item.set_position(self.locate(cut, item.position()));
+        }
+        let through = match after.timeline() {
+            _ if through > after.place() => self.locate(cut, through),
+            // The timeline of a time that is still open may change.
+            0 => after.with_timeline(cut.history.root()),
+            _ => after,
+        };
+        self.through = Some(through);
+        Page {
+            items,
+            through,
+            has_more: through.place() < cut.last(),
+            clock_offset_ms: cut.clock_offset_ms(),
+        }
+    }
+
     /// Returns a page of a base. The first cursor is empty.
     pub async fn scan(&mut self, cursor: Bytes) -> Result<BasePage, Error> {
-        let timeline = match self.timeline {
-            Some(timeline) => timeline,
-            None => self.call_all(Op::Probe, 0, u64::MAX).await?.timeline(),
-        };
-        let slot = cursor_slot(&cursor);
-        let request = ShardRequest {
+        self.scan_base(cursor, &mut BaseProof::new(Position::default()))
+            .await
+    }
+
+    /// Like [`Reader::scan`], and records the page's origin for [`Reader::end_of_base`].
+    #[doc(hidden)]
+    pub async fn scan_base(
+        &mut self,
+        cursor: Bytes,
+        proof: &mut BaseProof,
+    ) -> Result<BasePage, Error> {
+        let (timeline, slot) = (self.root_timeline().await?, cursor_slot(&cursor));
+        let request = LogRequest {
             close_ms: 0,
             max_age_ms: u64::MAX,
             op: Op::Scan(cursor),
+            branches_from_ms: Some(0),
         };
-        let (view, Output::Entries(entries, next)) = self.shards.call(slot, &request).await? else {
+        let reply = self.shards.call(slot, &request).await?;
+        let LogReply(view, Output::Entries(entries, next), branches) = reply else {
             return Err(unexpected_reply());
         };
+        proof.add_page(view.frontier, &branches.unwrap_or_default());
         Ok(BasePage {
             entries,
             next,
@@ -267,32 +371,45 @@ impl Reader {
         })
     }
 
+    /// Returns the position from which a base is exact. Fails with [`Error::Compacted`] unless its
+    /// start and all its pages are in the history of that position.
+    #[doc(hidden)]
+    pub async fn end_of_base(&mut self, proof: &BaseProof) -> Result<Position, Error> {
+        let mut cut = self.probe().await?;
+        if cut.history.contains_base(proof) {
+            cut = self.close(cut, proof.end).await?;
+        }
+        self.require(cut.history.contains_base(proof)).await?;
+        Ok(self.locate(&cut, proof.end))
+    }
+
     /// Releases the records up to `position` on behalf of a consumer that the ring lists. A new
     /// leader may have forgotten the last acknowledgement, so repeat it while nothing changes.
     pub async fn acknowledge(&mut self, consumer: &str, position: Position) -> Result<(), Error> {
-        if self.timeline != Some(position.timeline()) {
-            self.call_all(Op::Probe, 0, u64::MAX)
-                .await?
-                .check(position)?;
+        if self.through != Some(position) {
+            self.verify(&[position]).await?;
         }
-        let op = Op::Acknowledge(consumer.to_owned(), position.with_timeline(0));
-        self.call_all(op, 0, u64::MAX).await.map(drop)
+        let op = Op::Acknowledge(consumer.to_owned(), position.place());
+        self.call_all(op, 0, u64::MAX, u64::MAX).await.map(drop)
     }
 
     /// Returns the retention and the consumers' lag.
     pub async fn status(&mut self) -> Result<Status, Error> {
-        let cut = self.call_all(Op::Status, 0, u64::MAX).await?;
+        let mut cut = self.call_all(Op::Status, 0, u64::MAX, 0).await?;
         let mut status = Status {
-            oldest: cut.floor().with_timeline(cut.timeline()),
-            last: cut.last().with_timeline(cut.timeline()),
+            oldest: self.locate(&cut, cut.floor()),
+            last: self.locate(&cut, cut.last()),
             clock_offset_ms: cut.clock_offset_ms(),
             ..Status::default()
         };
-        for output in cut.outputs {
+        for output in std::mem::take(&mut cut.outputs) {
             let Output::Status(shard) = output else {
                 return Err(unexpected_reply());
             };
             status.add(shard);
+        }
+        for consumer in &mut status.consumers {
+            consumer.acknowledged = consumer.acknowledged.map(|it| self.locate(&cut, it));
         }
         Ok(status)
     }
@@ -316,22 +433,4 @@ fn merge<T: Item>(outputs: Vec<Output>) -> Result<(Vec<T>, Position), Error> {
     items.retain(|item| item.position() <= end);
     items.sort_by_key(T::position);
     Ok((items, end))
-}
-
-impl<T> Page<T> {
-    fn of(cut: &Cut, mut items: Vec<T>, through: Position) -> Page<T>
-    where
-        T: Item,
-    {
-        let timeline = cut.timeline();
-        items
-            .iter_mut()
-            .for_each(|item| item.set_timeline(timeline));
-        Page {
-            items,
-            through: through.with_timeline(timeline),
-            has_more: through < cut.last(),
-            clock_offset_ms: cut.clock_offset_ms(),
-        }
-    }
 }

@@ -48,9 +48,7 @@ impl Status {
             .into_iter()
             .chain(shard.dropped_ago_ms)
             .min();
-        for mut consumer in shard.consumers {
-            let timeline = self.oldest.timeline();
-            consumer.acknowledged = consumer.acknowledged.map(|it| it.with_timeline(timeline));
+        for consumer in shard.consumers {
             match self
                 .consumers
                 .iter_mut()

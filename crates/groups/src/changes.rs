@@ -4,6 +4,7 @@
 //! replicated state. Snapshots therefore carry the log, and any leader can serve it.
 //!
 //! - `retention`: the replicated metadata, and the entry that changes it.
+//! - `branches`: the points at which the history may have forked.
 //! - `rows`: the stored records.
 //! - `writer`: applies entries to the log.
 //! - `trim` and `space`: decide which records to release.
@@ -11,6 +12,7 @@
 //! - `key_changes`: turns a record into the changes that a watch reports.
 //! - `request`: carries the requests of a `Transport`.
 
+mod branches;
 mod key_changes;
 pub(crate) mod page;
 mod request;

@@ -96,6 +96,9 @@ pub struct View {
     pub read_only: bool,
     /// The backups and standby clusters for which the shards retain their changes.
     pub change_consumers: BTreeSet<String>,
+    /// Whether the change logs record the branches of their history.
+    #[doc(hidden)]
+    pub has_change_branches: bool,
     /// The cluster's data format.
     pub format: Format,
 }
@@ -354,6 +357,7 @@ pub(crate) mod tests {
             retired: BTreeSet::new(),
             lets_go: false,
             change_consumers: BTreeSet::new(),
+            has_change_branches: true,
             read_only: false,
             format: Format::V2,
         }

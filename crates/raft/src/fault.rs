@@ -54,6 +54,8 @@ pub enum Fault {
     MirrorPositionIgnored,
     /// A fenced shard accepts writes.
     FenceIgnored,
+    /// A leader hides the branches of its history from readers of the change log.
+    ForkUnnoticed,
 }
 
 rkv_ring::gate_injected_bugs!(Fault);

@@ -23,7 +23,7 @@ fn now_ms() -> u64 {
 }
 
 /// Waits until all keyspaces have been uploaded up to the present, and returns a restorable time.
-fn await_backup(node: &Node) -> Result<u64> {
+pub(super) fn await_backup(node: &Node) -> Result<u64> {
     let (start_ms, mut restorable_ms) = (now_ms(), None);
     eventually("the backup to reach the present", || {
         sleep(Duration::from_millis(200));

@@ -31,6 +31,7 @@ mod exact_watch;
 mod failed_sync;
 mod first_steps;
 mod flush;
+mod forks;
 mod formats;
 mod forming;
 mod full_disk;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use rkv_changes::mirror;
+use rkv_changes::{BaseProof, Error, Position, mirror};
 use tokio::time::{Instant, sleep};
 
 use super::health::{Job, RETRY_DELAY};
@@ -35,8 +35,12 @@ pub(super) async fn keep_recent(uploader: &Uploader, id: &ChainId) -> Interrupti
                 let problem = Err::<(), _>("the backup has no recent base yet");
                 uploader.health.record(Job::Coverage, problem);
             }
-            copy(uploader, id).await;
+            let is_complete = copy(uploader, id).await;
             uploader.health.set_activity(None);
+            if !is_complete {
+                sleep(RETRY_DELAY).await;
+                continue;
+            }
         }
         uploader.health.record(Job::Coverage, Ok::<_, &str>(()));
         sleep(CHECK_INTERVAL.min(uploader.base_interval / 4)).await;
@@ -64,7 +68,8 @@ async fn is_usable(uploader: &Uploader, chain: &ChainId, base: &BaseId) -> bool 
     health.retry(Job::Bases, check).await
 }
 
-async fn copy(uploader: &Uploader, chain: &ChainId) {
+/// Copies a base. Returns `false` if the history has forked or the chain has ended meanwhile.
+async fn copy(uploader: &Uploader, chain: &ChainId) -> bool {
     let health = &uploader.health;
     let latest = || async { uploader.current_reader().latest().await };
     let source = health
@@ -81,11 +86,7 @@ async fn copy(uploader: &Uploader, chain: &ChainId) {
         source,
         parts: 0,
     };
-    let mut base = BaseId {
-        scan,
-        end: scan.start,
-        unix_ms: 0,
-    };
+    let (mut proof, mut clock_offset_ms) = (BaseProof::new(scan.start), 0);
     let (mut reader, mut next) = (uploader.current_reader(), Some(Bytes::new()));
     let (mut payload, mut copied_bytes) = (Vec::new(), 0);
     while let Some(cursor) = next.clone() {
@@ -94,15 +95,15 @@ async fn copy(uploader: &Uploader, chain: &ChainId) {
             copied_bytes >> 20
         )));
         let started_at = Instant::now();
-        let Some(page) = health.record(Job::Bases, reader.scan(cursor).await) else {
+        let Some(page) = health.record(Job::Bases, reader.scan_base(cursor, &mut proof).await)
+        else {
             sleep(RETRY_DELAY).await;
             continue;
         };
         // Leaves at least half of the leader's time to clients.
         sleep(started_at.elapsed().min(RETRY_DELAY)).await;
         object::encode_entries(&mut payload, &page.entries);
-        base.end = base.end.max(page.position);
-        base.unix_ms = base.end.unix_ms(page.clock_offset_ms);
+        clock_offset_ms = page.clock_offset_ms;
         next = page.next;
         if next.is_none() || payload.len() >= OBJECT_BYTES {
             copied_bytes += payload.len();
@@ -113,15 +114,45 @@ async fn copy(uploader: &Uploader, chain: &ChainId) {
             manifest.parts += 1;
         }
     }
-    // After a forced recovery, the pages may be from two histories. The chain then ends too.
-    if health.retry(Job::Bases, latest).await.timeline() == scan.start.timeline() {
-        uploader
-            .put(
-                Job::Bases,
-                &chain.base(&base),
-                object::encode_json(&manifest),
-            )
-            .await;
-        tracing::info!(keyspace = %chain.keyspace, bytes = copied_bytes, "uploaded a base");
+    let Some(end) = await_end(uploader, chain, &proof).await else {
+        return false;
+    };
+    let base = BaseId {
+        scan,
+        end,
+        unix_ms: end.unix_ms(clock_offset_ms),
+    };
+    uploader
+        .put(
+            Job::Bases,
+            &chain.base(&base),
+            object::encode_json(&manifest),
+        )
+        .await;
+    tracing::info!(keyspace = %chain.keyspace, bytes = copied_bytes, "uploaded a base");
+    true
+}
+
+/// Returns the end of a base once the chain has passed it; `None` unless both have one history.
+/// Until then, the chain could continue in a history that lacks writes which the base has.
+async fn await_end(uploader: &Uploader, chain: &ChainId, proof: &BaseProof) -> Option<Position> {
+    let health = &uploader.health;
+    let end = || async { unless_forked(uploader.current_reader().end_of_base(proof).await) };
+    let end = health.retry(Job::Bases, end).await?;
+    let head = loop {
+        let newest = uploader.newest_chain(Job::Bases).await;
+        match newest.filter(|it| it.id == *chain)?.head?.through {
+            head if head.place() >= end.place() => break head,
+            _ => sleep(RETRY_DELAY).await,
+        }
+    };
+    let verify = || async { unless_forked(uploader.current_reader().verify(&[end, head]).await) };
+    health.retry(Job::Bases, verify).await.map(|()| end)
+}
+
+fn unless_forked<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
+    match result {
+        Err(Error::Compacted { .. }) => Ok(None),
+        result => result.map(Some),
     }
 }

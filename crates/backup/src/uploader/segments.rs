@@ -103,7 +103,9 @@ impl Readers {
                 &mut self.polling
             };
             let page = match reader.read_records(segment.through, 0).await {
-                Err(Error::Compacted { .. }) => return Some("the log lacks the changes"),
+                Err(Error::Compacted { .. }) => {
+                    return Some("the log lacks the changes, or is of another history");
+                }
                 result => uploader.health.record(Job::Segments, result),
             };
             let Some(page) = page else {

@@ -9,7 +9,7 @@ use super::error::MirrorError;
 use super::protocol::{MirrorState, Role, ShardStatus, Step};
 use super::shards::{Plan, Status, check_epoch, check_ready, conflict, status};
 use super::source::Source;
-use crate::{Error, Position, Record, RecordContents, Transport};
+use crate::{Error, Position, Reader, Record, RecordContents, Transport};
 
 /// The operation on whose behalf a keyspace is a mirror.
 #[derive(Debug, Clone, Copy)]
@@ -158,7 +158,7 @@ impl Mirror {
         self.status
             .states()
             .map(|it| it.position)
-            .min()
+            .min_by_key(|it| it.place())
             .unwrap_or_default()
     }
 
@@ -229,13 +229,33 @@ impl Mirror {
         end: Position,
     ) -> Result<(), MirrorError> {
         self.converge(target, |shard, state| {
-            let exact_from = Some(end.with_timeline(state.position.timeline()));
             Ok(shard.step_to(MirrorState {
-                exact_from,
+                exact_from: Some(end),
                 ..state
             }))
         })
         .await
+    }
+
+    /// Fails unless the whole mirror is in the history of a page that ends at `through`. Reading
+    /// that page has proved only [`Mirror::position`].
+    pub(super) async fn verify(
+        &self,
+        source: &mut Reader,
+        through: Position,
+    ) -> Result<(), MirrorError> {
+        let own = self.status.source_positions();
+        if own == [self.position()] {
+            return Ok(());
+        }
+        match source.verify(&[&own[..], &[through]].concat()).await {
+            Err(Error::Compacted { .. }) => {
+                // The source may have lost only the page.
+                source.verify(&own).await?;
+                Err(conflict())
+            }
+            result => Ok(result?),
+        }
     }
 
     /// Advances the mirror to `through`. `records` must be in order, and include all after `after`
@@ -247,34 +267,48 @@ impl Mirror {
         records: &[Record],
         through: Position,
     ) -> Result<(), MirrorError> {
-        let timeline = self.position().timeline();
-        let positions = || records.iter().map(|record| record.position);
-        let is_foreign = |it: Position| ![0, timeline].contains(&it.timeline());
-        if positions().chain([after, through]).any(is_foreign) || !positions().is_sorted() {
+        let unrelated = || {
             let reason =
                 "the change records are out of order, or from another history than the base";
-            return Err(Error::Failed(reason.to_owned()).into());
+            MirrorError::from(Error::Failed(reason.to_owned()))
+        };
+        if !records.is_sorted_by_key(|it| it.position.place()) {
+            return Err(unrelated());
         }
-        let (after, through) = (
-            after.with_timeline(timeline),
-            through.with_timeline(timeline),
-        );
-        let decode = |it: &Record| Ok((it.position.with_timeline(timeline), it.contents()?));
+        let decode = |it: &Record| Ok((it.position, it.contents()?));
         let mut records = records
             .iter()
             .map(decode)
             .collect::<Result<Vec<Decoded>, Error>>()?;
-        records.retain(|(position, _)| *position <= through);
+        records.retain(|(position, _)| position.place() <= through.place());
+        let (owner, verified) = (self.owner, self.status.source_positions());
         self.converge(target, |shard, state| {
-            if state.position >= through {
+            let place = state.position.place();
+            if place >= through.place() {
                 return Ok(None);
-            } else if state.position < after {
+            } else if place < after.place() {
                 return Err(MirrorError::Gap {
                     position: state.position,
                     required: after,
                 });
             }
-            let applied = records.partition_point(|(position, _)| *position <= state.position);
+            // A shard takes records only from the history of its own position.
+            let mut page = [after]
+                .into_iter()
+                .chain(records.iter().map(|it| it.0))
+                .chain([through]);
+            if owner.role() == Role::Restoring {
+                if state.position.is_foreign_to(page) {
+                    return Err(unrelated());
+                }
+            } else if !verified.contains(&state.position) {
+                // Another follower may have advanced it since it was verified.
+                let next = page.find(|it| it.place() >= place);
+                if next.map(Position::timeline) != Some(state.position.timeline()) {
+                    return Err(conflict());
+                }
+            }
+            let applied = records.partition_point(|(position, _)| position.place() <= place);
             let (batch, last) = next_batch(&records[applied..], shard.slots);
             let position = last.unwrap_or(through);
             Ok(Some(shard.step(MirrorState { position, ..state }, &batch)))

@@ -37,11 +37,11 @@ pub enum MirrorError {
     /// The base has not been loaded, or the records have not reached its end.
     #[error("the initial copy of the keyspace is incomplete")]
     Incomplete,
-    /// The source has a new timeline, and may lack writes that the mirror has.
+    /// The mirror's position is not in the source's history, which may lack the mirror's writes.
     #[error(
-        "the primary was recovered by force, and may lack writes that this copy has. To keep the \
-         copy, stop the primary and run `rkv standby promote`; to replace it, run `rkv standby \
-         follow ADDRESS --discard-data`"
+        "the primary was recovered by force or restarted on older data, and may lack writes that \
+         this copy has. To keep the copy, stop the primary and run `rkv standby promote`; to \
+         replace it, run `rkv standby follow ADDRESS --discard-data`"
     )]
     Diverged,
     /// The mirror lacks records that the operation requires.

@@ -14,7 +14,7 @@ use super::shards::{Status, conflict, status};
 use super::source::Source;
 use super::switchover::Fence;
 use crate::protocol::cursor_slot;
-use crate::{Error, Position, Reader, Record, Transport};
+use crate::{BaseProof, Error, Position, Reader, Record, Transport};
 
 /// Approximate size of the records of one round.
 const PAGE_BYTES: usize = 4 << 20;
@@ -49,6 +49,7 @@ pub struct Follower {
     owner: Owner,
     consumer: String,
     keeps_diverged_copy: bool,
+    uses_root_timeline: bool,
     /// The reader, and the transport that it was created for.
     reader: Option<(Arc<dyn Transport>, Reader)>,
     session: Option<Session>,
@@ -77,7 +78,7 @@ struct Session {
 struct BaseScan {
     /// `None` after the last page.
     cursor: Option<Bytes>,
-    end: Position,
+    proof: BaseProof,
 }
 
 impl Follower {
@@ -91,16 +92,27 @@ impl Follower {
             },
             consumer: consumer.into(),
             keeps_diverged_copy: false,
+            uses_root_timeline: false,
             reader: None,
             session: None,
         }
     }
 
     /// Makes the follower fail with [`MirrorError::Diverged`] instead of replacing a complete copy
-    /// whose source has a new timeline.
+    /// that is not in its source's history.
     pub fn keeping_diverged_copy(self) -> Follower {
         Follower {
             keeps_diverged_copy: true,
+            ..self
+        }
+    }
+
+    /// Makes the follower store positions from which one of ring version 11 can resume. They do
+    /// not show a fork of the source.
+    #[doc(hidden)]
+    pub fn with_root_timeline(self) -> Follower {
+        Follower {
+            uses_root_timeline: true,
             ..self
         }
     }
@@ -135,7 +147,9 @@ impl Follower {
         let new_reader = || {
             (
                 source.clone(),
-                Reader::new(source.clone()).with_page_bytes(PAGE_BYTES),
+                Reader::new(source.clone())
+                    .with_page_bytes(PAGE_BYTES)
+                    .with_root_timeline(self.uses_root_timeline),
             )
         };
         let (_, reader) = self.reader.get_or_insert_with(new_reader);
@@ -150,14 +164,14 @@ impl Follower {
                 .apply_page(reader, target, &self.consumer, wait_ms)
                 .await
         };
-        let source_position = match round.await {
+        match round.await {
             Ok(()) => return Ok(session.progress(target.now_ms())),
-            Err(MirrorError::Request(Error::Compacted { oldest })) => oldest,
+            Err(MirrorError::Request(Error::Compacted { .. })) => {}
             // Empty shards are small enough to merge.
-            Err(MirrorError::NeedsSingleShard) => reader.latest().await?,
+            Err(MirrorError::NeedsSingleShard) => {}
             Err(error) => return Err(error),
-        };
-        if self.keeps_diverged_copy && status(target).await?.has_diverged_from(source_position) {
+        }
+        if self.keeps_diverged_copy && status(target).await?.has_diverged(reader).await? {
             return Err(MirrorError::Diverged);
         }
         let stuck_at = Some(session.mirror.position());
@@ -188,7 +202,7 @@ impl Session {
                     mirror,
                     Some(BaseScan {
                         cursor: Some(Bytes::new()),
-                        end: start,
+                        proof: BaseProof::new(start),
                     }),
                 )
             }
@@ -280,14 +294,14 @@ impl Session {
             return Ok(());
         };
         if let Some(cursor) = scan.cursor.clone() {
-            let page = reader.scan(cursor).await?;
             // The page counts even if its step fails, because that may have been applied.
-            scan.end = scan.end.max(page.position);
+            let page = reader.scan_base(cursor, &mut scan.proof).await?;
             self.mirror.load(target, &page.entries).await?;
             scan.cursor = page.next;
         }
         if scan.cursor.is_none() {
-            self.mirror.end_base(target, scan.end).await?;
+            let end = reader.end_of_base(&scan.proof).await?;
+            self.mirror.end_base(target, end).await?;
             self.scan = None;
         }
         Ok(())
@@ -318,6 +332,7 @@ impl Session {
             (self.align_at, self.realigned_after) = (0, Some(after));
             return Ok(());
         }
+        self.mirror.verify(reader, page.through).await?;
         self.mirror
             .apply(target, after, &page.items, page.through)
             .await?;

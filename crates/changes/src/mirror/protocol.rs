@@ -83,7 +83,10 @@ impl MirrorState {
 
     /// Returns whether the shard is a mirror that has not reached the end of its base.
     pub fn is_incomplete(&self) -> bool {
-        self.is_mirror() && self.exact_from.is_none_or(|end| self.position < end)
+        self.is_mirror()
+            && self
+                .exact_from
+                .is_none_or(|end| self.position.place() < end.place())
     }
 
     /// Returns whether the shard's own consumers must not copy it. The intermediate states of a

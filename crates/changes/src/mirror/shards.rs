@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::error::MirrorError;
 use super::protocol::{MirrorState, Role, ShardStatus, Step, Verdict, overlap};
 use crate::protocol::{decode, encode};
-use crate::{Endpoint, Error, Position, Transport};
+use crate::{Endpoint, Error, Position, Reader, Transport};
 
 /// Maximum number of consecutive rounds of requests that make no progress.
 const MAX_CONFLICTS: usize = 16;
@@ -99,7 +99,33 @@ impl Status {
         self.states().any(|state| state.role == Role::Fenced)
     }
 
+    /// Returns the distinct positions of the source on which the mirror's data depends. Its shards
+    /// may be at different ones, and the pages of an unfinished base are ahead of them.
+    pub(super) fn source_positions(&self) -> Vec<Position> {
+        let mut positions = Vec::new();
+        for state in self.states().filter(|it| it.is_mirror()) {
+            positions.push(state.position);
+            positions.extend(state.exact_from.filter(|_| state.is_incomplete()));
+        }
+        positions.sort_unstable();
+        positions.dedup();
+        positions
+    }
+
+    /// Returns whether the keyspace is a complete copy that is not in the history of `source`.
+    pub async fn has_diverged(&self, source: &mut Reader) -> Result<bool, Error> {
+        if self.position().is_none() || self.states().any(MirrorState::is_incomplete) {
+            return Ok(false);
+        }
+        match source.verify(&self.source_positions()).await {
+            Err(Error::Compacted { .. }) => Ok(true),
+            result => result.map(|()| false),
+        }
+    }
+
     /// Returns whether the keyspace is a complete copy from another timeline than that of `source`.
+    #[doc(hidden)]
+    #[deprecated(note = "timelines also change with elections; use `has_diverged`")]
     pub fn has_diverged_from(&self, source: Position) -> bool {
         !self.states().any(MirrorState::is_incomplete)
             && self
@@ -116,7 +142,7 @@ impl Status {
     pub fn position(&self) -> Option<Position> {
         self.states()
             .map(|state| state.is_mirror().then_some(state.position))
-            .min()?
+            .min_by_key(|position| position.map(Position::place))?
     }
 
     /// Returns the number of keys.

@@ -3,7 +3,7 @@
 //! ```text
 //! primary                 standby
 //! fence ----------------> advance until Progress::has_reached
-//! reverse <-------------- prepare_takeover
+//! reverse <-------------- Fence::verify, prepare_takeover
 //!         --------------> promote
 //! ```
 
@@ -16,7 +16,7 @@ use super::error::MirrorError;
 use super::protocol::{MirrorState, Role, ShardStatus};
 use super::shards::{Plan, check_epoch, check_ready, status};
 use super::source::{MAX_SKEW_MS, Source};
-use crate::{Position, Reader, Transport};
+use crate::{Error, Position, Reader, Transport};
 
 /// Interval at which a takeover checks whether the mirror's time has passed the fence.
 const CLOCK_POLL_MS: u64 = 20;
@@ -29,11 +29,31 @@ pub struct Fence {
     /// No record follows this position.
     pub position: Position,
     source: Source,
+    /// A position at the fence that identifies its history; `None` if the primary has no branches.
+    /// `position` has the root timeline, for standbys of ring version 11.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    proof: Option<Position>,
 }
 
 impl Fence {
     pub(super) fn is_reached_at(&self, position: Position) -> bool {
-        position.timeline() == self.position.timeline() && position >= self.position
+        (self.proof.is_some() || position.timeline() == self.position.timeline())
+            && position.place() >= self.position.place()
+    }
+
+    /// Fails with [`MirrorError::Diverged`] unless the fence and the mirror are in the primary's
+    /// history. A mirror of a lost history may be past the fence without having its changes.
+    pub async fn verify(
+        &self,
+        primary: &Arc<dyn Transport>,
+        standby: &Arc<dyn Transport>,
+    ) -> Result<(), MirrorError> {
+        let mut positions = status(standby).await?.source_positions();
+        positions.push(self.proof.unwrap_or(self.position));
+        match Reader::new(primary.clone()).verify(&positions).await {
+            Err(Error::Compacted { .. }) => Err(MirrorError::Diverged),
+            result => Ok(result?),
+        }
     }
 
     /// Returns the data time that a shard of the mirror must pass.
@@ -58,8 +78,12 @@ pub async fn fence(primary: &Arc<dyn Transport>, epoch: u64) -> Result<Fence, Mi
     };
     let mut status = status(primary).await?;
     status.converge(primary, plan).await?;
+    let mut reader = Reader::new(primary.clone()).with_max_age_ms(u64::MAX);
+    let (last, latest) = (reader.status().await?.last, reader.latest().await?);
+    let root = reader.root_timeline().await?;
     Ok(Fence {
-        position: Reader::new(primary.clone()).status().await?.last,
+        position: last.with_timeline(root),
+        proof: (latest.timeline() != root).then_some(latest),
         source: Source::of(&status)?,
     })
 }
@@ -113,7 +137,7 @@ fn plan_takeover(shard: &ShardStatus, epoch: u64, fence: &Fence) -> Plan {
 /// Verifies that a mirror has all changes up to the fence, and waits until its time has passed the
 /// fence's, so that no expired key or lease returns. Returns the position for [`reverse`].
 ///
-/// The mirror must keep a change log of its own by now.
+/// The mirror must keep a change log of its own by now, and have passed [`Fence::verify`].
 pub async fn prepare_takeover(
     standby: &Arc<dyn Transport>,
     epoch: u64,
@@ -139,7 +163,9 @@ pub async fn prepare_takeover(
         standby.sleep(CLOCK_POLL_MS).await;
         status.refresh(standby).await?;
     }
-    let position = Reader::new(standby.clone()).latest().await?;
+    // A primary without branches may have members of ring version 11.
+    let mut reader = Reader::new(standby.clone()).with_root_timeline(fence.proof.is_none());
+    let position = reader.latest().await?;
     // After a concurrent promotion, the position could include writes that the primary lacks.
     status.refresh(standby).await?;
     status.plan(|shard| plan_takeover(shard, epoch, fence))?;

@@ -10,6 +10,8 @@ use rkv_changes::Position;
 use rkv_ring::Epoch;
 use serde::{Deserialize, Serialize};
 
+use super::branches::ShardBranches;
+
 /// A boundary between two rows of a track.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Mark {
@@ -86,6 +88,9 @@ pub(crate) struct Retain {
     pub(crate) lead_ms: u64,
     /// Whether a lack of space has raised the floor.
     pub(crate) is_dropping: bool,
+    /// A random number for the IDs of new branches. The first one starts the recording of branches.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) branch_seed: Option<u64>,
 }
 
 /// The metadata of a shard that keeps a log, or has kept one.
@@ -109,12 +114,26 @@ pub(crate) struct Retention {
     pub(crate) start: Mark,
     /// The tracks of absorbed shards.
     pub(crate) absorbed: Vec<Track>,
+    /// `None` until all members support branches.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) branches: Option<ShardBranches>,
 }
 
 impl Retention {
     /// Returns whether every write since the floor has its record.
     pub(crate) fn is_recording(&self, generation: u32) -> bool {
         self.generation == generation && self.demand.needs_log()
+    }
+
+    /// Forgets old branches. A consumer below the floor still needs its own, to tell a gap from a
+    /// fork. The floor never stays at a position that cannot be verified.
+    pub(super) fn trim_branches(&mut self) {
+        if let Some(branches) = &mut self.branches {
+            let consumers = self.demand.consumers.values();
+            let positions = consumers.map(|it| it.acknowledged.unwrap_or_default());
+            let needed = positions.fold(self.floor, Position::min);
+            self.floor = self.floor.max(branches.trim(needed));
+        }
     }
 
     /// Returns all tracks, with that of `group` itself first.
@@ -141,6 +160,7 @@ impl Retention {
                 0
             },
             floor: self.floor,
+            branches: self.branches.as_ref().map(|_| ShardBranches::default()),
             ..Retention::default()
         }
     }

@@ -10,6 +10,7 @@ use rkv_storage::{Batch, Op};
 use rkv_types::store::key_layout::replot;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::branches::ShardBranches;
 use super::retention::{Retain, Retention, SealedLog, Track};
 use super::rows::{ROW_HEADER_BYTES, Row, Rows};
 use crate::state::State;
@@ -69,6 +70,23 @@ impl State {
     fn frontier(&self) -> Position {
         Position::of_shard(self.change_ms(self.applied.time_ms), self.shard.first)
             .max(self.applied.changes.last)
+    }
+
+    /// Returns the branches of the history, if the shard records them.
+    pub(crate) fn branches(&self) -> Option<&ShardBranches> {
+        self.shard.retention.as_ref()?.branches.as_ref()
+    }
+
+    /// Returns whether a branch has no ID yet, so that the timeline at the frontier is unknown.
+    pub(crate) fn awaits_branch_id(&self) -> bool {
+        self.branches().is_some_and(|it| it.complete().is_none())
+    }
+
+    /// Starts a branch at the frontier. Returns whether the shard records branches.
+    pub(crate) fn open_branch(&mut self) -> bool {
+        let frontier = self.frontier();
+        let branches = (self.shard.retention.as_mut()).and_then(|it| it.branches.as_mut());
+        branches.map(|it| it.open(frontier)).is_some()
     }
 
     /// Describes the log to a reader; `None` unless it is recording.
@@ -162,6 +180,7 @@ impl State {
         if retain.generation != group_id.generation {
             return;
         }
+        let frontier = self.frontier();
         let floor = match self.recording(group_id) {
             Some(_) => retain.floor,
             None => self.restart_floor(),
@@ -171,6 +190,15 @@ impl State {
         retention.generation = group_id.generation;
         retention.floor = retention.floor.max(floor);
         retention.lead_ms = retention.lead_ms.max(retain.lead_ms);
+        if let Some(seed) = retain.branch_seed {
+            let is_first = retention.branches.is_none();
+            let branches = retention.branches.get_or_insert_default();
+            if is_first {
+                branches.open(frontier);
+            }
+            branches.assign_ids(seed);
+        }
+        retention.trim_branches();
         if retain.is_dropping {
             retention.dropped_ms = Some(self.applied.time_ms + retention.lead_ms);
         }
@@ -214,6 +242,7 @@ impl State {
     pub(crate) fn absorb_changes(
         &mut self,
         log: Option<SealedLog>,
+        right: Option<&Retention>,
         rows: Vec<(Bytes, Bytes)>,
         batch: &mut Batch,
     ) {
@@ -232,6 +261,11 @@ impl State {
         retention.floor = retention.floor.max(floor);
         retention.absorbed_recoveries += log.recoveries;
         retention.absorbed.extend(log.tracks);
+        if let Some(right) = right.and_then(|it| it.branches.as_ref()) {
+            retention.branches.get_or_insert_default().absorb(right);
+        }
+        // The pages of a base name the shard's own last branch, so that must not be trimmed first.
+        self.open_branch();
         for (key, value) in rows {
             batch.put(replot(&key, self.prefix_map.notes), value);
         }

@@ -46,6 +46,7 @@ impl View {
             lets_go: member.is_none_or(|me| me.status == Status::Exiting),
             read_only: ring.is_read_only(),
             change_consumers: ring.change_log.consumers.clone(),
+            has_change_branches: ring.change_log.has_branches,
             format: match ring.format_2 {
                 true => Format::V2,
                 false => Format::V1,

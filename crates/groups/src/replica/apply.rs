@@ -76,9 +76,13 @@ impl Replica {
         request: Option<RequestId>,
         env: &mut ReplicaContext<'_>,
     ) {
+        let mut batch = Batch::default();
+        // The branch starts before the entry, whose time may cover positions of a lost history.
+        if self.may_follow_rollback(&entry) && self.state.open_branch() {
+            self.state.write_location(&mut batch);
+        }
         self.state.applied.index = index;
         self.state.applied.time_ms = entry.time_ms;
-        let mut batch = Batch::default();
         let (mut replies, mut delays_reply) = (Bytes::new(), false);
         match entry.content {
             Content::Proposal(Proposal::Command { body, .. }) if ShardEntry::is_one(&body) => {
@@ -131,6 +135,18 @@ impl Replica {
             if delays_reply {
                 env.out.delay_last_message();
             }
+        }
+    }
+
+    /// Returns whether an entry may be the first sign of a return to older data. A restart leads to
+    /// an election, and a resumed snapshot of a machine's memory to a step of the clocks.
+    fn may_follow_rollback(&self, entry: &Entry) -> bool {
+        match &entry.content {
+            Content::Begin => true,
+            Content::Proposal(Proposal::Clock(clock)) => {
+                clock.offset_ms != self.state.shard.clock.offset_ms
+            }
+            _ => false,
         }
     }
 
@@ -348,7 +364,7 @@ impl Replica {
         if env.fault.active() == Fault::MergeDropsChanges {
             log.iter_mut().for_each(|log| log.tracks.clear());
         }
-        state.absorb_changes(log, rows, batch);
+        state.absorb_changes(log, shard.retention.as_deref(), rows, batch);
         let changes = state.sessions.take_in(sessions);
         state.write_sessions(changes, batch);
         self.apply_outcome(outcome, batch, env);

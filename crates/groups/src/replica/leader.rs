@@ -47,7 +47,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rkv_changes::mirror::protocol::MirrorState;
-use rkv_changes::protocol::ShardRequest;
+use rkv_changes::protocol::LogRequest;
 use rkv_messages::groups::HotKey;
 use rkv_raft::GroupId;
 use rkv_ring::keyspace::Usage;
@@ -360,7 +360,7 @@ impl Leader {
     pub(super) fn accept_change_read(
         &mut self,
         request: LeaderRequest,
-        read: ShardRequest,
+        read: LogRequest,
         cx: &mut RequestContext<'_, '_>,
     ) {
         self.change_reads.add(cx.pending.add(request), read, cx);

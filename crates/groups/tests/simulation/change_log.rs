@@ -8,7 +8,7 @@ use rkv_groups::{Event, Request, endpoint_result};
 use crate::sites::{CONSUMER, NODE, Site, sites, wait};
 use crate::world::{MS, World};
 
-fn latest(site: &Site) -> Position {
+pub(super) fn latest(site: &Site) -> Position {
     wait(site.reader().latest()).unwrap()
 }
 
@@ -17,7 +17,7 @@ fn status(site: &Site) -> Status {
 }
 
 /// Returns all changes after `position`, with the length of long values, and advances it.
-fn changes(site: &Site, position: &mut Position) -> Result<Vec<String>, Error> {
+pub(super) fn changes(site: &Site, position: &mut Position) -> Result<Vec<String>, Error> {
     let (mut reader, filter, mut all) = (site.reader(), KeyFilter::Prefix("".into()), Vec::new());
     loop {
         let page = wait(reader.read_changes(*position, &filter, 0))?;

@@ -10,6 +10,7 @@ mod counters;
 mod departed_clients;
 mod eviction;
 mod expiry;
+mod forks;
 mod frozen;
 mod full_store;
 mod import;

@@ -53,7 +53,7 @@ fn all_types(tag: &str) -> Vec<String> {
 }
 
 #[track_caller]
-fn retry<T>(mut call: impl FnMut() -> Result<T, MirrorError>) -> T {
+pub(super) fn retry<T>(mut call: impl FnMut() -> Result<T, MirrorError>) -> T {
     let mut results = (0..100).map(|_| call());
     results
         .find(|it| !it.as_ref().is_err_and(MirrorError::is_transient))
@@ -61,15 +61,19 @@ fn retry<T>(mut call: impl FnMut() -> Result<T, MirrorError>) -> T {
         .unwrap()
 }
 
-fn advance(follower: &mut Follower, source: &Site, target: &Site) -> Result<Progress, MirrorError> {
+pub(super) fn advance(
+    follower: &mut Follower,
+    source: &Site,
+    target: &Site,
+) -> Result<Progress, MirrorError> {
     wait(follower.advance(&source.keyspace, &target.keyspace, 0))
 }
 
 #[track_caller]
-fn catch_up(follower: &mut Follower, source: &Site, target: &Site) {
+pub(super) fn catch_up(follower: &mut Follower, source: &Site, target: &Site) {
     let latest = retry(|| Ok(wait(source.reader().latest())?));
     let mut rounds = (0..200).map(|_| retry(|| advance(follower, source, target)));
-    assert!(rounds.any(|it| !it.is_loading && it.position >= latest));
+    assert!(rounds.any(|it| !it.is_loading && it.position.place() >= latest.place()));
 }
 
 fn follow(source: &Site, target: &Site) -> Follower {
@@ -93,6 +97,7 @@ fn switch_over(follower: &mut Follower, primary: &Site, standby: &Site, epoch: u
     primary.assert_fails("incr n", "READONLY");
     assert!((0..200).any(|_| retry(|| advance(follower, primary, standby)).has_reached(&fence)));
     standby.assert_equals(primary);
+    retry(|| wait(fence.verify(&primary.keyspace, &standby.keyspace)));
     let position = retry(|| wait(mirror::prepare_takeover(&standby.keyspace, epoch, &fence)));
     retry(|| wait(mirror::reverse(&primary.keyspace, epoch, position)));
     standby.assert_fails("incr n", "READONLY");

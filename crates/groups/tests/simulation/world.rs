@@ -2,6 +2,7 @@
 
 mod control;
 mod damage;
+mod images;
 mod probe;
 mod scrub;
 mod tasks;
@@ -68,6 +69,7 @@ pub(crate) struct World {
     format: Format,
     is_standby: bool,
     consumers: BTreeSet<String>,
+    has_branches: bool,
     row: Vec<String>,
     /// Overrides `row` for the shards whose home is in each quarter of the slots.
     rows: [Option<Vec<String>>; 4],
@@ -135,6 +137,7 @@ impl World {
             format: Format::V2,
             is_standby: false,
             consumers: BTreeSet::new(),
+            has_branches: true,
             rows: Default::default(),
             fault: Fault::None,
             row: row.iter().map(|&node| node.to_owned()).collect(),
@@ -342,6 +345,7 @@ impl World {
             lets_go: self.removed.contains(name),
             read_only: self.is_standby,
             change_consumers: self.consumers.clone(),
+            has_change_branches: self.has_branches,
             format: self.format,
         }
     }
@@ -385,6 +389,18 @@ impl World {
     /// Sets the consumer of the change log, and whether the cluster is a standby.
     pub(crate) fn set_change_log(&mut self, consumer: &str, is_standby: bool) {
         (self.consumers, self.is_standby) = ([consumer.to_owned()].into(), is_standby);
+        self.list();
+    }
+
+    /// Sets whether the ring lets change logs record their branches.
+    pub(crate) fn set_branches(&mut self, has_branches: bool) {
+        self.has_branches = has_branches;
+        self.list();
+    }
+
+    /// Places the shards of each quarter of the slots on one node, without further replicas.
+    pub(crate) fn spread_over(&mut self, nodes: [&str; 4]) {
+        self.rows = nodes.map(|node| Some(vec![node.to_owned()]));
         self.list();
     }
 

@@ -137,7 +137,7 @@ impl Standby {
         self.site.store(&before, &next, changes).await
     }
 
-    /// Empties the mirrors whose source was recovered by force.
+    /// Empties the mirrors that are not in their source's history.
     async fn discard_diverged(
         &self,
         before: &Snapshot,
@@ -155,8 +155,12 @@ impl Standby {
                 name,
                 number,
             };
-            let latest = Reader::new(Arc::new(source)).latest().await?;
-            match mirror::status(&local).await?.has_diverged_from(latest) {
+            let mut reader = Reader::new(Arc::new(source));
+            match mirror::status(&local)
+                .await?
+                .has_diverged(&mut reader)
+                .await?
+            {
                 true => mirror::discard(&local, before.state.epoch).await.map(Some),
                 false => Ok(None),
             }

@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use rkv_changes::mirror::{self, Fence, MirrorError};
-use rkv_changes::{Error, Position};
+use rkv_changes::{Error, Position, Transport};
 use rkv_ring::KeyspaceChange;
 use tokio::time::{sleep, timeout};
 
 use super::definitions;
-use super::link::LinkCache;
+use super::link::{LinkCache, RemoteKeyspace};
 use super::phase::{ByKeyspace, Phase, Step};
 use super::protocol::{Description, State};
 use super::site::{LocalSite, Snapshot, wall_ms};
@@ -242,10 +242,21 @@ impl Coordinator<'_> {
             }
         }
         let epoch = before.state.takeover_epoch();
+        let Some(primary) = &before.state.partner else {
+            return Err(Error::Failed("the cluster has no primary".to_owned()));
+        };
+        let link = &self.links.to(primary);
         let prepare = |name: String, local| async move {
-            let Some((_, fence)) = fences.get(&name) else {
+            let Some((number, fence)) = fences.get(&name) else {
                 return Ok(None);
             };
+            let source: Arc<dyn Transport> = Arc::new(RemoteKeyspace {
+                link: link.clone(),
+                standby: before.ring.cluster,
+                name,
+                number: *number,
+            });
+            fence.verify(&source, &local).await?;
             mirror::prepare_takeover(&local, epoch, fence)
                 .await
                 .map(Some)

@@ -29,6 +29,8 @@ struct Assignment {
     primary: Partner,
     source_number: u32,
     epoch: u64,
+    /// Whether all members can resume from a position that shows a fork.
+    has_branches: bool,
 }
 
 /// Starts and stops mirrors until the future is dropped.
@@ -59,7 +61,7 @@ pub(super) async fn run(site: &LocalSite, links: &LinkCache) {
                     name,
                     number: assignment.source_number,
                 };
-                let task = tasks.spawn(follow(site.clone(), Arc::new(source), assignment.epoch));
+                let task = tasks.spawn(follow(site.clone(), Arc::new(source), assignment.clone()));
                 (assignment, task)
             });
         }
@@ -85,6 +87,7 @@ fn assignments(site: &LocalSite, snapshot: &Snapshot) -> BTreeMap<String, Assign
         primary: primary.clone(),
         source_number,
         epoch: state.epoch,
+        has_branches: ring.change_log.has_branches,
     };
     let local = state.sources.iter().filter(|(name, _)| is_local(name));
     local
@@ -92,11 +95,14 @@ fn assignments(site: &LocalSite, snapshot: &Snapshot) -> BTreeMap<String, Assign
         .collect()
 }
 
-async fn follow(site: LocalSite, source: Arc<RemoteKeyspace>, epoch: u64) {
+async fn follow(site: LocalSite, source: Arc<RemoteKeyspace>, assignment: Assignment) {
     let target = site.keyspace(&source.name);
     let remote: Arc<dyn Transport> = source.clone();
-    let mut follower =
-        Follower::new(epoch, consumer_name(source.standby), true).keeping_diverged_copy();
+    let mut follower = Follower::new(assignment.epoch, consumer_name(source.standby), true)
+        .keeping_diverged_copy();
+    if !assignment.has_branches {
+        follower = follower.with_root_timeline();
+    }
     let mut was_copying = false;
     loop {
         let result = follower.advance(&remote, &target, WAIT_MS).await;

@@ -164,18 +164,22 @@ async fn mirrors(
                 return keyspace;
             }
             // The log is read first, because its floor may soon pass the mirror's present position.
-            let source = RemoteKeyspace {
+            let source: Arc<dyn Transport> = Arc::new(RemoteKeyspace {
                 link: link.clone(),
                 standby: ring.cluster,
                 name,
                 number,
-            };
+            });
             let log = match primary {
-                Some(_) => keyspace.read_log(Arc::new(source)).await,
+                Some(_) => keyspace.read_log(source.clone()).await,
                 None => None,
             };
-            if let Some((applied, log)) = keyspace.read_mirror(site).await.zip(log) {
-                keyspace.add_lag(&log, ring.cluster, Some(applied));
+            if let Some((copy, log)) = keyspace.read_mirror(site).await.zip(log) {
+                match copy.has_diverged(&mut Reader::new(source)).await {
+                    Ok(false) => keyspace.add_lag(&log, ring.cluster, copy.position()),
+                    Ok(true) => keyspace.error = Some(mirror::MirrorError::Diverged.to_string()),
+                    Err(error) => keyspace.error = Some(error.to_string()),
+                }
             }
             keyspace
         });
@@ -187,8 +191,8 @@ async fn mirrors(
 }
 
 impl MirrorStatus {
-    /// Adds the state of the local mirror, and returns its position if its copy is complete.
-    async fn read_mirror(&mut self, site: &LocalSite) -> Option<Position> {
+    /// Adds the state of the local mirror, and returns it if its copy is complete.
+    async fn read_mirror(&mut self, site: &LocalSite) -> Option<mirror::Status> {
         let mirror = mirror::status(&site.keyspace(&self.name)).await;
         let mirror = mirror
             .inspect_err(|error| self.error = Some(error.to_string()))
@@ -198,7 +202,7 @@ impl MirrorStatus {
             .position()
             .filter(|_| mirror.is_mirror() && !mirror.is_loading())?;
         self.applied_ms = Some(position.ms);
-        Some(position)
+        Some(mirror)
     }
 
     async fn read_log(&mut self, source: Arc<dyn Transport>) -> Option<Status> {
@@ -217,11 +221,9 @@ impl MirrorStatus {
             return;
         };
         self.applied_ms = Some(applied.unix_ms(log.clock_offset_ms));
-        if applied.timeline() != log.oldest.timeline() {
-            self.error = Some(mirror::MirrorError::Diverged.to_string());
-        } else if applied < log.oldest {
+        if applied.place() < log.oldest.place() {
             self.activity = Some("needs a new copy".to_owned());
-        } else if applied >= log.last {
+        } else if applied.place() >= log.last.place() {
             self.lag_ms = Some(0);
         } else {
             self.lag_ms = consumer.map(|it| it.lag_ms);

@@ -6,8 +6,9 @@
 
 use std::sync::Arc;
 
+use rkv_changes::history::Branches;
 use rkv_changes::protocol::{
-    MAX_WAIT_MS, Op, Output, ShardReply, ShardRequest, ShardStatus, ShardView, encode_reply,
+    LogReply, LogRequest, MAX_WAIT_MS, Op, Output, ShardStatus, ShardView, encode_log_reply,
 };
 use rkv_changes::{Error, Position};
 use rkv_raft::{Fault, Proposal, RequestId};
@@ -47,6 +48,7 @@ struct WaitingRead {
     op: Op,
     /// The log time to exceed.
     close_ms: u64,
+    branches_from_ms: Option<u64>,
     arrived_at: u64,
 }
 
@@ -54,14 +56,30 @@ struct WaitingRead {
 pub(crate) struct ChangePage {
     id: RequestId,
     location: Arc<PrefixMap>,
-    /// The view when the task began, and the start of the page; `None` for a base.
-    read: Option<(ShardView, Position)>,
+    kind: PageKind,
     output: Result<Output, Error>,
 }
 
-fn reply(request: LeaderRequest, reply: &ShardReply, cx: &mut RequestContext<'_, '_>) {
+enum PageKind {
+    /// The start of the page, and the log when the task began.
+    Records(Position, ShardView, Option<Branches>),
+    Base {
+        branches_from_ms: Option<u64>,
+    },
+}
+
+/// Returns the branches that a reader has requested.
+fn branches(from_ms: Option<u64>, cx: &RequestContext<'_, '_>) -> Option<Branches> {
+    match cx.env.fault.active() {
+        // Branches would turn the second bug into an error before it loses a record.
+        Fault::ForkUnnoticed | Fault::TimeClosedInMemory => None,
+        _ => Some(cx.state.branches()?.complete()?.since(from_ms?)),
+    }
+}
+
+fn reply(request: LeaderRequest, reply: &Result<LogReply, Error>, cx: &mut RequestContext<'_, '_>) {
     let mut replies = ReplyBuffer::default();
-    replies.push(&Reply::Bulk(encode_reply(reply)), Protocol::Resp2);
+    replies.push(&Reply::Bulk(encode_log_reply(reply)), Protocol::Resp2);
     request.done(replies.encode(), cx.env);
 }
 
@@ -74,17 +92,13 @@ impl ChangeReads {
         self.waiting.into_iter().map(|it| it.id).chain(self.running)
     }
 
-    pub(super) fn add(
-        &mut self,
-        id: RequestId,
-        request: ShardRequest,
-        cx: &RequestContext<'_, '_>,
-    ) {
+    pub(super) fn add(&mut self, id: RequestId, request: LogRequest, cx: &RequestContext<'_, '_>) {
         let oldest_ms = cx.change_time_ms().saturating_sub(request.max_age_ms);
         self.waiting.push(WaitingRead {
             id,
             op: request.op,
             close_ms: request.close_ms.max(oldest_ms),
+            branches_from_ms: request.branches_from_ms,
             arrived_at: cx.env.now,
         });
     }
@@ -105,7 +119,7 @@ impl ChangeReads {
         for read in std::mem::take(&mut self.waiting) {
             let wait_ms = match (&read.op, view) {
                 (_, None) => 0,
-                _ if applied_ms <= read.close_ms => MAX_WAIT_MS,
+                _ if applied_ms <= read.close_ms || cx.state.awaits_branch_id() => MAX_WAIT_MS,
                 (Op::Read(it), Some(view)) if view.last <= it.after => it.wait_ms.min(MAX_WAIT_MS),
                 _ => 0,
             };
@@ -158,6 +172,7 @@ impl ChangeReads {
         if let Some(rejection) = request.unserved_by(&state.shard, None) {
             return request.reject(rejection, cx.env);
         }
+        let view = view.filter(|_| !state.awaits_branch_id());
         let Some((mut view, rows)) = view.zip(state.change_rows(cx.raft.group_id())) else {
             return match retention.demand(cx).needs_log() {
                 true => request.retry_later(cx.env),
@@ -167,10 +182,12 @@ impl ChangeReads {
         if cx.env.fault.active() == Fault::TimeClosedInMemory {
             view.frontier = view.frontier.max(Position::at_ms(cx.change_time_ms()));
         }
+        let branches_from_ms = read.branches_from_ms;
+        let branches = branches(branches_from_ms, cx);
         let output = match read.op {
             Op::Probe => Ok(Output::None),
             Op::Status => status(&rows, view.floor, retention, cx),
-            // A position of a lost timeline must not release future records.
+            // A position of a lost history must not release future records.
             Op::Acknowledge(name, position) => {
                 match retention.acknowledge(name, position.min(view.frontier), cx) {
                     true => Ok(Output::None),
@@ -185,8 +202,9 @@ impl ChangeReads {
                 return request.retry_later(cx.env);
             }
             Op::Read(read) => {
-                let (rows, start) = (rows.detach_after(read.after), Some((view, read.after)));
-                return self.spawn(request, start, cx, move || {
+                let rows = rows.detach_after(read.after);
+                let kind = PageKind::Records(read.after, view, branches);
+                return self.spawn(request, kind, cx, move || {
                     read_records(&rows.map_err(read_failed)?, &read, view.frontier)
                 });
             }
@@ -195,19 +213,25 @@ impl ChangeReads {
             )),
             Op::Scan(cursor) => {
                 let scan = StateScan::of(state);
-                return self.spawn(request, None, cx, move || {
-                    read_base(&scan, &cursor)
-                        .map_err(|error| Error::Failed(format!("failed to read a base: {error}")))
-                });
+                return self.spawn(
+                    request,
+                    PageKind::Base { branches_from_ms },
+                    cx,
+                    move || {
+                        read_base(&scan, &cursor).map_err(|error| {
+                            Error::Failed(format!("failed to read a base: {error}"))
+                        })
+                    },
+                );
             }
         };
-        reply(request, &output.map(|output| (view, output)), cx);
+        reply(request, &output.map(|it| LogReply(view, it, branches)), cx);
     }
 
     fn spawn(
         &mut self,
         request: LeaderRequest,
-        read: Option<(ShardView, Position)>,
+        kind: PageKind,
         cx: &mut RequestContext<'_, '_>,
         work: impl FnOnce() -> Result<Output, Error> + Send + 'static,
     ) {
@@ -218,7 +242,7 @@ impl ChangeReads {
             TaskOutput::ChangePage(Box::new(ChangePage {
                 id,
                 location,
-                read,
+                kind,
                 output,
             }))
         });
@@ -236,16 +260,27 @@ impl ChangeReads {
             return;
         };
         let current = cx.state.change_view(cx.raft.group_id());
-        let view = current.and_then(|current| match page.read {
-            Some((view, after)) => (current.floor <= after).then_some(view),
+        let has_records = matches!(page.kind, PageKind::Records(..));
+        let log = current.and_then(|current| match page.kind {
+            PageKind::Records(after, view, branches) => {
+                (current.floor <= after).then_some((view, branches))
+            }
             // A base page may reflect every entry that has been applied by now.
-            None => Arc::ptr_eq(&page.location, &cx.state.prefix_map).then_some(current),
+            PageKind::Base { branches_from_ms } => {
+                let is_valid = Arc::ptr_eq(&page.location, &cx.state.prefix_map)
+                    && !cx.state.awaits_branch_id();
+                is_valid.then(|| (current, branches(branches_from_ms, cx)))
+            }
         });
-        if let (Some(_), Some(_), Err(Error::Failed(_))) = (view, page.read, &page.output) {
+        if log.is_some() && has_records && matches!(page.output, Err(Error::Failed(_))) {
             retention.record_damage(cx);
         }
-        match view {
-            Some(view) => reply(request, &page.output.map(|output| (view, output)), cx),
+        match log {
+            Some((view, branches)) => reply(
+                request,
+                &page.output.map(|it| LogReply(view, it, branches)),
+                cx,
+            ),
             None => request.retry_later(cx.env),
         }
     }

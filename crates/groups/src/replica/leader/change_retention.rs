@@ -164,7 +164,8 @@ impl ChangeRetention {
         let group_id = cx.raft.group_id();
         let bytes = state.change_bytes(group_id);
         let max_bytes = cx.env.change_bytes;
-        let is_due = ring != self.ring || now >= self.review_at || bytes > max_bytes;
+        let awaits_id = self.is_on && state.awaits_branch_id();
+        let is_due = awaits_id || ring != self.ring || now >= self.review_at || bytes > max_bytes;
         let Some(rows) = is_due.then(|| state.change_rows(group_id)).flatten() else {
             return;
         };
@@ -203,7 +204,11 @@ impl ChangeRetention {
             .consumers
             .values()
             .zip(retain.demand.consumers.values());
-        let is_needed = !retain.starts.is_empty()
+        let starts_branches =
+            logged.branches.is_none() && cx.env.view.is_some_and(|view| view.has_change_branches);
+        let needs_seed = retain.demand.needs_log() && (starts_branches || state.awaits_branch_id());
+        let is_needed = needs_seed
+            || !retain.starts.is_empty()
             || retain.lead_ms > logged.lead_ms
             || retain.demand.ring != logged.demand.ring
             || retain.demand.needs_log() && state.recording(group_id).is_none()
@@ -211,6 +216,7 @@ impl ChangeRetention {
         if !is_needed {
             return;
         }
+        retain.branch_seed = needs_seed.then(|| cx.evaluator.next_seed());
         let trimmed = |(group, start): &(u64, Mark)| {
             let track = rows.tracks.iter().find(|it| it.group == *group)?;
             Some(start.row - track.start.row)
