@@ -6,7 +6,7 @@ use rkv_resp::acl::Account;
 use rkv_server::access::users::LoginScope;
 
 use crate::listener_auth::is_loopback;
-use crate::{AuthClients, Config, SocketAccess, StoredUsers, TlsMode};
+use crate::{AuthClients, Config, SocketAccess, StoredUsers, TlsMode, User};
 
 impl Config {
     /// Returns a warning for each listener that is less protected than the rest of the
@@ -14,6 +14,15 @@ impl Config {
     pub fn security_warnings(&self) -> Vec<String> {
         let mut warnings = self.missing_secrets();
         warnings.extend(self.unchecked_certificates());
+        let default = self.redis.users.get("default").map(User::account);
+        let has_own_login = |it: Account| it.is_off || !it.needs_no_password;
+        if self.redis.password.is_some() && default.is_some_and(has_own_login) {
+            warnings.push(
+                "redis.password is accepted although the user `default` is `off` or has its own \
+                 password, unlike requirepass in Redis: remove redis.password if it was revoked"
+                    .to_owned(),
+            );
+        }
         if self.redis.stored_users == StoredUsers::Ignore {
             warnings.push(
                 "redis.stored_users is `ignore`, so this node accepts users and passwords that \
@@ -160,6 +169,16 @@ mod tests {
         assert_eq!(keys(&config), ["tls.redis", "tls.http"]);
         (config.tls.redis, config.tls.http) = (None, Some(TlsMode::Required));
         assert_eq!(keys(&config), [""; 0]);
+    }
+
+    #[test]
+    fn password_that_redis_would_ignore_is_reported() {
+        let mut config = Config::default();
+        config.redis.password = Some("old".into());
+        let is_reported = |it: &Config| it.security_warnings().concat().contains("revoked");
+        assert!(!is_reported(&config));
+        config.redis.users.insert("default".into(), "new".into());
+        assert!(is_reported(&config));
     }
 
     #[test]

@@ -10,7 +10,7 @@ use toml::Value;
 use super::{coerce, user};
 use crate::{backup, duration};
 
-/// The value of `listen.sentinel` that disables the listener.
+/// The value of `listen.redis` or `listen.sentinel` that disables the listener.
 pub(crate) const OFF: &str = "off";
 
 /// One key of the configuration.
@@ -88,7 +88,7 @@ pub const KEYS: &[Key] = &[
     required("ring.partitions", Kind::Partitions),
     required("ring.replicas", Kind::Number(1, 255)),
     required("ring.format", Kind::Number(1, 2)),
-    required("listen.redis", Kind::Address),
+    required("listen.redis", Kind::AddressOrOff),
     optional("listen.redis_socket", Kind::Path),
     required(
         "listen.redis_socket_access",

@@ -344,6 +344,9 @@ impl Layers {
                 return Err(ConfigError(self.errors));
             }
         };
+        if config.listen.redis == keys::OFF {
+            config.listen.redis.clear();
+        }
         self.apply_redis_mode(&mut config);
         read_secrets(&mut config, &mut self.errors, &mut self.notes);
         if self.errors.is_empty() {

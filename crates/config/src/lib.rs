@@ -627,9 +627,6 @@ impl Config {
         problems.extend(self.tls.contradiction());
         problems.extend(self.sentinel_contradiction());
         let listen = &self.listen;
-        if listen.redis_socket.is_some() && listen.redis.is_empty() {
-            problems.push("listen.redis_socket needs listen.redis: set both".to_owned());
-        }
         let sentinel = listen.sentinel.clone().unwrap_or_default();
         let listeners = [
             ("listen.redis", &listen.redis),

@@ -1,13 +1,17 @@
 //! Recognises the configuration files of Redis and Valkey, and converts them.
 //!
-//! **Invariant:** every directive is converted, or named in the result. Errors and notes quote no
-//! password.
+//! **Invariant:** the Redis listener admits no login and permits no command that the original
+//! denies to that user. A restriction without an equivalent becomes a stricter one, or an error.
+//! Every directive is converted, or named in the result. Errors and notes quote no password.
 //!
 //! - [`syntax`]: splits a file into directives
 //! - [`directives`]: the known directives, and why they have no equivalent
-//! - `includes`: reads a file and those that it includes
+//! - `includes`: reads a file and those that it includes; `acl_file` reads its `aclfile`
+//! - `rules`: rewrites the ACL rules of one user
 //! - `converter`: the state of a conversion, which `listener`, `users` and `server` fill
 
+#[cfg(feature = "from-redis")]
+mod acl_file;
 #[cfg(feature = "from-redis")]
 mod converter;
 pub mod directives;
@@ -15,6 +19,8 @@ pub mod directives;
 mod includes;
 #[cfg(feature = "from-redis")]
 mod listener;
+#[cfg(feature = "from-redis")]
+mod rules;
 #[cfg(feature = "from-redis")]
 mod server;
 pub mod syntax;
@@ -40,7 +46,7 @@ pub fn convert_file(path: &Path) -> Result<Conversion, String> {
     convert(includes::read(path)?)
 }
 
-/// Converts directives whose includes have been expanded.
+/// Converts directives whose includes have been expanded. Reads the file that `aclfile` names.
 #[cfg(feature = "from-redis")]
 pub fn convert(directives: Vec<syntax::Directive>) -> Result<Conversion, String> {
     let is_empty = directives.is_empty();
@@ -49,7 +55,7 @@ pub fn convert(directives: Vec<syntax::Directive>) -> Result<Conversion, String>
         converter.add_note("the file has no directives, so the defaults of Redis were converted");
     }
     server::convert(&mut converter)?;
-    let needs_password = users::convert(&mut converter)?;
-    listener::convert(&mut converter, needs_password)?;
+    let reach = users::convert(&mut converter)?;
+    listener::convert(&mut converter, reach)?;
     Ok(converter.finish())
 }

@@ -20,6 +20,9 @@ impl Loaded {
                     (value, _) if key.kind.is_secret() => {
                         (hidden(value), self.secret_origin(key.name))
                     }
+                    (value, origin) if key.name == "listen.redis" && value == "" => {
+                        (json!(crate::keys::OFF), origin.to_string())
+                    }
                     (value, origin) => (value, origin.to_string()),
                 };
                 (key.name, value, origin)

@@ -3,12 +3,31 @@
 //! Windows editors and PowerShell's `>` add a byte-order mark or write UTF-16. The first bytes of
 //! the file identify both.
 
-use std::io;
+use std::fs::File;
+use std::io::{self, Read};
 use std::path::Path;
+
+/// The maximum size of a configuration or a secret.
+const MAX_BYTES: usize = 64 << 20;
 
 /// Reads the file at `path` as text, without its byte-order mark.
 pub fn read(path: &Path) -> io::Result<String> {
-    from_bytes(&std::fs::read(path)?)
+    from_bytes(&read_bytes(path, MAX_BYTES)?)
+}
+
+/// Reads a file, a pipe or a device. Fails as soon as it exceeds `max_bytes`.
+pub(crate) fn read_bytes(path: &Path, max_bytes: usize) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    File::open(path)?
+        .take(max_bytes as u64 + 1)
+        .read_to_end(&mut bytes)?;
+    match bytes.len() > max_bytes {
+        true => Err(io::Error::other(format!(
+            "the file exceeds {} MiB",
+            max_bytes >> 20
+        ))),
+        false => Ok(bytes),
+    }
 }
 
 /// Like [`read`], for the contents of a file.
@@ -28,7 +47,7 @@ pub fn read_secret(path: &Path) -> io::Result<String> {
 
 /// Returns whether the file at `path` starts with a UTF-8 byte-order mark.
 pub fn has_mark(path: &Path) -> bool {
-    std::fs::read(path).is_ok_and(|bytes| bytes.starts_with(UTF_8))
+    read_bytes(path, MAX_BYTES).is_ok_and(|bytes| bytes.starts_with(UTF_8))
 }
 
 const UTF_8: &[u8] = b"\xef\xbb\xbf";

@@ -16,6 +16,11 @@ pub(crate) fn check(config: &Config) -> Result<(), NodeError> {
             !listen.redis.is_empty() && !cfg!(feature = "redis"),
         ),
         (
+            "listen.redis_socket",
+            "redis",
+            listen.redis_socket.is_some() && !cfg!(feature = "redis"),
+        ),
+        (
             "listen.http",
             "http",
             !listen.http.is_empty() && !cfg!(feature = "http"),

@@ -62,7 +62,7 @@ mod tracking;
 pub use config::RedisConfig;
 pub use custom::{CustomCommands, CustomHandler};
 pub use front_end::FrontEnd;
-pub use front_end::listener::{Listeners, serve};
+pub use front_end::listener::{Listeners, serve, serve_sockets};
 pub use front_end::threads::Runtimes;
 pub use handle::{LibraryState, RedisData, RedisHandle};
 pub use net::slow_clients::ClientTimeouts;

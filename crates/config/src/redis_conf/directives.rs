@@ -7,15 +7,17 @@ const REASONS: &[(&str, &str)] = &[
         "include port bind tls-port tls-cert-file tls-key-file tls-ca-cert-file tls-auth-clients \
          unixsocket unixsocketperm requirepass user aclfile dir databases maxclients loglevel \
          log-format maxmemory maxmemory-policy maxmemory-samples notify-keyspace-events \
-         proto-max-bulk-len *-announce-ip *-announce-port *-announce-tls-port",
+         proto-max-bulk-len *-announce-ip *-announce-port *-announce-tls-port rename-command \
+         protected-mode",
     ),
     (
-        "commands cannot be renamed or disabled: deny them with ACL rules such as `-flushall`",
-        "rename-command enable-*",
+        "no client can use DEBUG, load a module or set a path",
+        "enable-*",
     ),
     ("modules are not supported", "loadmodule"),
     (
-        "nodes replicate as a cluster: see cluster.seeds, and `rkv import --redis URL --follow`",
+        "nodes replicate as a cluster, and each accepts writes: see cluster.seeds, and \
+         `rkv import --redis URL --follow`",
         "replicaof slaveof masterauth masteruser primaryauth primaryuser repl-* replica-* slave-* \
          min-replicas-* min-slaves-* cluster-* dual-channel-* propagation-error-behavior",
     ),
@@ -29,10 +31,6 @@ const REASONS: &[(&str, &str)] = &[
         "daemonize supervised pidfile logfile log-timestamp-format syslog-* crash-* \
          always-show-logo set-proc-title proc-title-template oom-score-* shutdown-* \
          ignore-warnings hide-user-data-from-log",
-    ),
-    (
-        "a listener that other hosts can reach always needs a password",
-        "protected-mode",
     ),
     (
         "users get no channels by default: give them the rule `allchannels`",

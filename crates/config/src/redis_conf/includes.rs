@@ -1,13 +1,19 @@
 //! Reads a `redis.conf`, replacing each `include` with the directives of its files.
 
+use std::io;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
 use super::syntax::{self, Directive};
 use crate::text;
 
 /// The maximum number of files that one conversion reads.
 const MAX_FILES: usize = 256;
+/// The maximum size of a file together with those that it includes.
+const MAX_BYTES: usize = 8 << 20;
+/// The maximum size of a line. Parsing a user's rules takes time quadratic in their number.
+const MAX_LINE_BYTES: usize = 64 << 10;
+/// The maximum number of directives, and of users in an ACL file.
+pub(super) const MAX_DIRECTIVES: usize = 50_000;
 
 #[derive(Default)]
 struct Reader {
@@ -15,6 +21,8 @@ struct Reader {
     /// The canonical paths of the files that are being read, outermost first.
     open_files: Vec<PathBuf>,
     file_count: usize,
+    directive_count: usize,
+    total_bytes: usize,
     /// The working directory of Redis, which each `dir` changes immediately.
     working_dir: PathBuf,
 }
@@ -27,15 +35,44 @@ pub(super) fn read(path: &Path) -> Result<Vec<Directive>, String> {
 }
 
 /// Reads a file whose comments may be in a legacy encoding, which Redis does not notice.
-fn read_text(path: &Path) -> io::Result<String> {
-    let bytes = fs::read(path)?;
-    text::from_bytes(&bytes).or_else(|_| {
+pub(super) fn read_text(path: &Path) -> io::Result<String> {
+    let bytes = text::read_bytes(path, MAX_BYTES)?;
+    let text = text::from_bytes(&bytes).or_else(|_| {
         let lines = bytes.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
         // A bare CR ends a line too, so directives may follow it.
         let is_comment = |line: &[u8]| line.starts_with(b"#") && !line.contains(&b'\r');
         let lines = lines.map(|line| if is_comment(line) { &[] } else { line });
         text::from_bytes(&Vec::from_iter(lines).join(&b'\n'))
+    })?;
+    match text.lines().position(|line| line.len() > MAX_LINE_BYTES) {
+        Some(index) => Err(io::Error::other(format!(
+            "line {} exceeds {} KiB",
+            index + 1,
+            MAX_LINE_BYTES >> 10
+        ))),
+        None => Ok(text),
+    }
+}
+
+/// Returns the file that `directive` names.
+pub(super) fn locate(directive: &Directive, working_dir: &Path) -> Result<PathBuf, String> {
+    let name = directive.text()?;
+    let [first, second] = bases(directive, working_dir).map(|base| base.join(name));
+    // A file that is merely inaccessible must not be replaced by another.
+    Ok(if first.try_exists().unwrap_or(true) {
+        first
+    } else {
+        second
     })
+}
+
+/// Redis resolves a relative path against its working directory. That of this process may be
+/// another, so the directory of the directive's file is tried next.
+fn bases<'a>(directive: &'a Directive, working_dir: &'a Path) -> [&'a Path; 2] {
+    [
+        working_dir,
+        directive.file.parent().unwrap_or(Path::new("")),
+    ]
 }
 
 impl Reader {
@@ -57,9 +94,17 @@ impl Reader {
             return Err(error(&format!("more than {MAX_FILES} files are included")));
         }
         let text = read_text(path).map_err(|cause| error(&cause.to_string()))?;
+        self.total_bytes += text.len();
+        if self.total_bytes > MAX_BYTES {
+            return Err(error(&format!("the files exceed {} MiB", MAX_BYTES >> 20)));
+        }
         self.open_files.push(canonical);
         for directive in syntax::parse(&text, path) {
             let directive = directive?;
+            self.directive_count += 1;
+            if self.directive_count > MAX_DIRECTIVES {
+                return Err(error(&format!("more than {MAX_DIRECTIVES} directives")));
+            }
             if directive.name == "include" {
                 for included in self.resolve(&directive)? {
                     self.file(&included, Some(&directive))?;
@@ -76,22 +121,16 @@ impl Reader {
     }
 
     /// Returns the files of an `include`, sorted by name. A pattern may match none.
-    ///
-    /// Redis resolves a relative path against its working directory. That of this process may be
-    /// another, so the directory of the including file is tried next.
     fn resolve(&self, include: &Directive) -> Result<Vec<PathBuf>, String> {
         let pattern = include.text()?;
-        let beside = include.file.parent().unwrap_or(Path::new(""));
-        let bases = [&*self.working_dir, beside];
         if !pattern.contains(['*', '?', '[']) {
-            let [first, second] = bases.map(|base| base.join(pattern));
-            return Ok(vec![if first.exists() { first } else { second }]);
+            return Ok(vec![locate(include, &self.working_dir)?]);
         }
         let options = glob::MatchOptions {
             require_literal_leading_dot: true,
             ..glob::MatchOptions::new()
         };
-        for base in bases {
+        for base in bases(include, &self.working_dir) {
             let base = glob::Pattern::escape(&base.to_string_lossy());
             let paths = glob::glob_with(&Path::new(&base).join(pattern).to_string_lossy(), options)
                 .map_err(|cause| {

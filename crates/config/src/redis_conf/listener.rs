@@ -2,13 +2,26 @@
 
 use super::converter::Converter;
 use super::syntax::Directive;
+use crate::keys::OFF;
 use crate::listener_auth::{is_loopback, is_unspecified};
 
 const DEFAULT_PORT: u16 = 6379;
 const LOOPBACK: &str = "127.0.0.1";
 
-/// Unless `needs_password` is set, the listener is restricted to loopback.
-pub(super) fn convert(converter: &mut Converter, needs_password: bool) -> Result<(), String> {
+/// From where clients may connect.
+#[derive(Clone, Copy)]
+pub(super) enum Reach {
+    AnyHost,
+    /// Only from this host, for the given reason.
+    Loopback(&'static str),
+}
+
+pub(super) fn convert(converter: &mut Converter, reach: Reach) -> Result<(), String> {
+    converter.add_note(
+        "the restrictions of Redis do not cover listen.http and listen.peer, through which any \
+         local process can read and write all data: set http.token_file, cluster.secret_file and \
+         cluster.client_secret_file",
+    );
     unix_socket(converter)?;
     let plain_port = converter.parse("port", Directive::port)?;
     let plain_port = plain_port.unwrap_or(DEFAULT_PORT);
@@ -16,11 +29,17 @@ pub(super) fn convert(converter: &mut Converter, needs_password: bool) -> Result
     if tls_port != 0 {
         tls(converter, plain_port)?;
     }
-    let Some(port) = [tls_port, plain_port].into_iter().find(|it| *it != 0) else {
-        converter.add_note("port 0 has no equivalent: the node listens on 127.0.0.1:6379 too");
+    let hosts = converter.take("bind");
+    let has_host = hosts.as_ref().is_none_or(|it| it.args != [b""]);
+    let Some(port) = [tls_port, plain_port]
+        .into_iter()
+        .find(|it| *it != 0 && has_host)
+    else {
+        converter.set("listen.redis", OFF);
+        converter.add_note("as with `port 0`, Redis clients can connect only to a Unix socket");
         return Ok(());
     };
-    let address = bind(converter, port, needs_password)?;
+    let address = bind(converter, hosts, port, reach)?;
     advertise(converter, &address, port, tls_port != 0)
 }
 
@@ -35,28 +54,39 @@ fn address(host: &str, port: u16) -> String {
 }
 
 /// Sets `listen.redis` to the address of `bind` that reaches the most clients, and returns it.
-fn bind(converter: &mut Converter, port: u16, needs_password: bool) -> Result<String, String> {
-    let directive = converter.take("bind");
+fn bind(
+    converter: &mut Converter,
+    directive: Option<Directive>,
+    port: u16,
+    reach: Reach,
+) -> Result<String, String> {
     let hosts = match &directive {
         Some(bind) if bind.args.iter().any(|it| it.starts_with(b"#")) => {
             return Err(bind.error("is followed by a comment: give the comment its own line"));
         }
-        Some(bind) if bind.args == [b""] => vec![LOOPBACK],
         Some(bind) => bind.words()?,
         None => vec!["*"],
     };
     let addresses = Vec::from_iter(hosts.iter().map(|host| address(host, port)));
-    let external = addresses.iter().find(|it| !is_loopback(it));
-    let chosen = match external {
-        Some(external) if needs_password => external.clone(),
-        Some(external) => {
+    let has_ipv4_wildcard = addresses.contains(&address("*", port));
+    let adds_ipv4 = |it: &str| it.starts_with('[') && is_unspecified(it) && !has_ipv4_wildcard;
+    let external = addresses.iter().filter(|it| !is_loopback(it));
+    let chosen = match (external.min_by_key(|it| adds_ipv4(it)), reach) {
+        (Some(external), Reach::Loopback(reason)) => {
             converter.add_note(format!(
-                "the node listens on loopback instead of {external}, which needs a password for \
-                 every user: set redis.password_file, then listen.redis"
+                "the node listens on loopback instead of {external}, because {reason}"
             ));
             address(LOOPBACK, port)
         }
-        None => addresses[0].clone(),
+        (Some(external), Reach::AnyHost) if adds_ipv4(external) => {
+            converter.add_note(format!(
+                "the node listens on loopback instead of {external}, where it would accept IPv4 \
+                 too: set listen.redis"
+            ));
+            address("::1", port)
+        }
+        (Some(external), Reach::AnyHost) => external.clone(),
+        (None, _) => addresses[0].clone(),
     };
     if addresses.len() > 1 {
         converter.add_note(format!(
@@ -125,10 +155,10 @@ fn tls(converter: &mut Converter, plain_port: u16) -> Result<(), String> {
     // The HTTP listener stays on loopback, where the command line expects plaintext by default.
     converter.set("tls.http", "off");
     if plain_port != 0 {
-        converter.set("tls.redis", "optional");
+        // A firewall may expose only the TLS port, so plaintext must not move there.
         converter.add_note(format!(
-            "the node accepts TLS and plaintext on tls-port: move the clients of port {plain_port} \
-             there"
+            "the node listens only on tls-port: to accept the plaintext clients of port \
+             {plain_port} there, set tls.redis to `optional`"
         ));
     }
     Ok(())
@@ -141,10 +171,17 @@ fn unix_socket(converter: &mut Converter) -> Result<(), String> {
     let Some(permissions) = converter.take("unixsocketperm") else {
         return Ok(());
     };
+    let has_other_group = converter.take_unless_empty("unixsocketgroup").is_some();
+    if has_other_group {
+        converter.add_note(
+            "unixsocketgroup gets no access: run the node in that group, and set \
+             listen.redis_socket_access",
+        );
+    }
     // Connecting needs the permission to write.
     let access = match u32::from_str_radix(permissions.text()?, 8) {
-        Ok(mode) if mode & 0o002 != 0 => "all",
-        Ok(mode) if mode & 0o020 != 0 => "group",
+        Ok(mode) if mode & 0o022 == 0o022 => "all",
+        Ok(mode) if mode & 0o020 != 0 && !has_other_group => "group",
         Ok(_) => "owner",
         Err(_) => return Err(permissions.error("must be an octal mode such as 770")),
     };

@@ -24,11 +24,14 @@ pub(super) fn convert(converter: &mut Converter) -> Result<(), String> {
 }
 
 fn storage(converter: &mut Converter) -> Result<(), String> {
-    for dir in converter.take_all(&["dir"]) {
+    let dirs = converter.take_all(&["dir"]);
+    for dir in &dirs {
         converter.working_dir.push(dir.text()?);
+    }
+    if let Some(dir) = dirs.last() {
         // The files of Redis stay where they are.
         let path = converter.working_dir.join("rkv");
-        converter.set_from(&dir, "node.data_dir", &*path.to_string_lossy())?;
+        converter.set_from(dir, "node.data_dir", &*path.to_string_lossy())?;
     }
     let has_log = converter.parse("appendonly", Directive::flag)?;
     let policies = [("always", true), ("everysec", false), ("no", false)];
@@ -49,7 +52,10 @@ fn mode(converter: &mut Converter) -> Result<(), String> {
         converter.set("redis.mode", "standalone");
         let available = STANDALONE_DATABASES.len();
         let count = converter.parse("databases", Directive::number)?;
-        if let Some(count) = count.filter(|it| *it as usize > available) {
+        let count = count.map_or(available, |it| it.max(1) as usize);
+        if count < available {
+            converter.set("redis.databases", STANDALONE_DATABASES[..count].to_vec());
+        } else if count > available {
             converter.add_note(format!(
                 "databases is {count}, but standalone mode has {available}: for more, create strong \
                  keyspaces and list all databases in redis.databases"

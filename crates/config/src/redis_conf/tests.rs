@@ -10,6 +10,7 @@ use super::{Conversion, convert, convert_file, syntax};
 use crate::property::seeded;
 use crate::{AuthClients, Config, SocketAccess, Sources, TlsMode, redis_conf};
 
+mod access;
 #[path = "../../fuzz/entry.rs"]
 mod entry;
 
@@ -60,7 +61,7 @@ fn directives_become_keys_or_are_listed() {
         [
             (8, "masterauth"),
             (17, "save"),
-            (18, "rename-command"),
+            (18, "enable-debug-command"),
             (19, "no-such-directive")
         ]
     );
@@ -104,7 +105,14 @@ fn only_a_server_with_passwords_listens_beyond_loopback() {
         ("user default on nopass", "127.0.0.1:6379", "password"),
         ("requirepass x\nrequirepass ''", "127.0.0.1:6379", "needs"),
         ("requirepass x", "0.0.0.0:6379", "advertise.redis"),
-        ("requirepass x\nport 0", "127.0.0.1:6379", "port 0"),
+        ("requirepass x\nport 0\nunixsocket s", "", "port 0"),
+        ("bind ''\nunixsocket s", "", "Unix socket"),
+        ("user ann on >x", "127.0.0.1:6379", "protected mode"),
+        ("user default off nopass", "127.0.0.1:6379", "protected"),
+        ("user ann on >x\nprotected-mode no", "0.0.0.0:6379", ""),
+        ("user ann on >x\nuser default off", "0.0.0.0:6379", ""),
+        ("requirepass x\nbind ::*", "[::1]:6379", "IPv4"),
+        ("requirepass x\nbind ::* 10.0.0.5", "10.0.0.5:6379", ""),
         ("bind 127.0.0.1 -::1", "127.0.0.1:6379", "several"),
     ] {
         let (config, notes) = converted(text);
@@ -127,6 +135,10 @@ fn errors_name_the_line_and_the_cause_but_no_password() {
         ("requirepass \"hunter2\\xff\"", "not UTF-8"),
         ("user ann on \">hunter2 +@all\"", "rule with a space"),
         ("user ann on hunter2", "invalid rule"),
+        ("user ann \"(~a\u{a0}+@all)\"", "rule with a space"),
+        ("rename-command AUTH hunter2", "may send AUTH"),
+        ("rename-command config|set ''", "no subcommand"),
+        ("aclfile missing.acl", "cannot read missing.acl"),
         ("port 65536", "must be a port"),
         ("maxmemory 1.5gb", "must be a size"),
         ("maxmemory 99999999999gb", "must be a size"),
@@ -193,6 +205,29 @@ fn encodings_and_line_endings_do_not_change_the_result() {
     // The bytes of a password must not change.
     fs::write(&file, b"requirepass f\xfcr").unwrap();
     assert!(convert_file(file.path()).unwrap_err().contains("UTF-8"));
+}
+
+#[test]
+fn oversized_input_is_rejected() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let error = || convert_file(file.path()).unwrap_err();
+    file.as_file().set_len(2 << 30).unwrap();
+    assert!(error().contains("exceeds 8 MiB"));
+    let as_acl_file = convert_text(&format!("aclfile {:?}", file.path()));
+    assert!(as_acl_file.unwrap_err().contains("exceeds 8 MiB"));
+    for (part, cause) in [("a b\n", "50000 directives"), ("a b", "line 1 exceeds")] {
+        fs::write(&file, part.repeat(50_001)).unwrap();
+        assert!(error().contains(cause), "{cause}");
+    }
+}
+
+#[test]
+#[ignore = "system tier: bounds the wall time"]
+fn thousands_of_users_convert_quickly() {
+    let users = Vec::from_iter((0..4_000).map(|it| format!("user u{it} on >x ~a* +@read")));
+    let started = std::time::Instant::now();
+    assert_eq!(converted(&users.join("\n")).0.redis.users.len(), 4_000);
+    assert!(started.elapsed().as_secs() < 20);
 }
 
 #[test]

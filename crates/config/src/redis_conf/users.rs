@@ -1,76 +1,144 @@
-//! Converts `requirepass`, `user` and `aclfile`.
+//! Converts `requirepass`, `user`, `aclfile`, `rename-command` and `protected-mode`.
+//!
+//! The users of an ACL file are copied, because `redis.users_file` reads the same lines more
+//! permissively than Redis.
 
-use rkv_resp::acl;
+use rkv_resp::table;
 use toml::{Table, Value};
 
 use super::converter::Converter;
+use super::listener::Reach;
 use super::syntax::Directive;
+use super::{acl_file, includes, rules};
 
 const DEFAULT_USER: &str = "default";
 
-/// Returns whether every client of the converted configuration needs a password.
-pub(super) fn convert(converter: &mut Converter) -> Result<bool, String> {
+/// Returns from where the converted users may connect.
+pub(super) fn convert(converter: &mut Converter) -> Result<Reach, String> {
+    let disabled = disabled_commands(converter)?;
+    let password = converter.take_unless_empty("requirepass");
+    let acl_file = converter.take_unless_empty("aclfile");
+    // An ACL file resets the default user of Redis, even if it does not declare that user.
+    let mut default_has_nopass = password.is_none() || acl_file.is_some();
     let (mut users, mut has_open_user) = (Table::new(), false);
-    for directive in converter.take_all(&["user"]) {
-        let (name, rules, is_open) = user(&directive)?;
-        has_open_user |= is_open;
-        let user = Table::from_iter([("rules".to_owned(), Value::String(rules))]);
-        if users.insert(name.to_owned(), user.into()).is_some() {
-            return Err(directive.error(&format!("{name} is declared twice")));
+    for directive in declared_users(converter, acl_file)? {
+        let mut words = directive.words()?;
+        let name = words.remove(0);
+        let error = |problem: String| directive.error(&format!("{name} {problem}"));
+        let rules = rules::rewrite(&words, &disabled).map_err(error)?;
+        has_open_user |= rules.can_log_in && rules.has_nopass;
+        if name == DEFAULT_USER {
+            default_has_nopass = rules.has_nopass;
         }
-        converter.set_from(&directive, "redis.users", users.clone())?;
+        let user = user_table(&rules.text, None);
+        crate::user::check(&user).map_err(error)?;
+        if users.insert(name.to_owned(), user).is_some() {
+            return Err(error("is declared twice".to_owned()));
+        }
     }
-    let has_file = converter.path("aclfile", "redis.users_file")?;
-    if has_file && !users.is_empty() {
+    let has_secrets = password.is_some() || !users.is_empty();
+    default_user(converter, &mut users, password.as_ref(), &disabled)?;
+    if !users.is_empty() {
+        converter.set("redis.users", users);
+    }
+    if has_secrets {
+        converter.add_note("the output contains passwords: let only the node's user read it");
+    }
+    let is_protected = converter.parse("protected-mode", Directive::flag)? != Some(false);
+    Ok(if !has_secrets || has_open_user {
+        Reach::Loopback("that needs a password for every user: set these, then listen.redis")
+    } else if is_protected && default_has_nopass {
+        Reach::Loopback(
+            "the protected mode of Redis 7 rejects other hosts while its user `default` has no \
+             password: to admit them, set listen.redis",
+        )
+    } else {
+        Reach::AnyHost
+    })
+}
+
+fn declared_users(
+    converter: &mut Converter,
+    acl_file: Option<Directive>,
+) -> Result<Vec<Directive>, String> {
+    let users = converter.take_all(&["user"]);
+    let Some(directive) = acl_file else {
+        return Ok(users);
+    };
+    if !users.is_empty() {
         return Err("Redis does not accept both `user` and `aclfile`: remove one".to_owned());
     }
-    if has_file {
-        converter.add_note(
-            "a user in redis.users_file is enabled unless its rules say `off`, and clients without \
-             a password need a user `default` with `nopass`",
-        );
-    }
-    let password = converter.take_unless_empty("requirepass");
-    match (&password, users.contains_key(DEFAULT_USER)) {
+    let path = includes::locate(&directive, &converter.working_dir)?;
+    converter.add_note(format!(
+        "the users of {} were copied to redis.users: convert again if that file changes",
+        path.display()
+    ));
+    acl_file::read(&directive, &path)
+}
+
+/// Converts the default user, unless `users` declares it.
+fn default_user(
+    converter: &mut Converter,
+    users: &mut Table,
+    password: Option<&Directive>,
+    disabled: &[&str],
+) -> Result<(), String> {
+    match (password, users.contains_key(DEFAULT_USER)) {
         (Some(_), true) => converter.add_note("as in Redis, `user default` overrides requirepass"),
-        (Some(password), false) => {
-            converter.set_from(password, "redis.password", password.text()?)?;
-        }
         (None, false) if !users.is_empty() => converter.add_note(
             "every client must now authenticate: to admit local clients without a password, add a \
              user `default` with the rules `nopass ~* &* +@all`",
         ),
+        (_, false) if !disabled.is_empty() => {
+            let mut words = vec!["~*", "&*", "+@all"];
+            words.extend(password.is_none().then_some("nopass"));
+            let rules = rules::deny(&words.join(" "), disabled);
+            let password = password.map(Directive::text).transpose()?;
+            users.insert(DEFAULT_USER.to_owned(), user_table(&rules, password));
+        }
+        (Some(password), false) => {
+            converter.set_from(password, "redis.password", password.text()?)?;
+        }
         (None, _) => {}
     }
-    let has_secrets = password.is_some() || !users.is_empty();
-    if has_secrets {
-        converter.add_note("the output contains passwords: let only the node's user read it");
-    }
-    Ok((has_secrets || has_file) && !has_open_user)
+    Ok(())
 }
 
-/// Returns the name and the rules of a user, and whether it can log in with any password.
-fn user(directive: &Directive) -> Result<(&str, String, bool), String> {
-    let mut rules = directive.words()?;
-    let name = rules.remove(0);
-    // Rules are joined by spaces, so the rest of such a word would become a rule of its own.
-    let is_split = |rule: &&str| rule.contains(char::is_whitespace) && !rule.starts_with('(');
-    if rules.iter().any(is_split) {
-        return Err(directive.error(&format!(
-            "{name} has a rule with a space: give a password as `#` and its SHA-256, as ACL LIST \
-             prints it"
-        )));
+fn user_table(rules: &str, password: Option<&str>) -> Value {
+    let mut user = Table::from_iter(password.map(|it| ("password".to_owned(), it.into())));
+    user.insert("rules".to_owned(), rules.into());
+    user.into()
+}
+
+/// Returns the commands that lose their name by `rename-command`. A new name is a secret.
+fn disabled_commands(converter: &mut Converter) -> Result<Vec<&'static str>, String> {
+    let mut disabled = Vec::new();
+    for directive in converter.take_all(&["rename-command"]) {
+        let [old, new] = &directive.args[..] else {
+            return Err(directive.error("takes a command and its new name"));
+        };
+        // DEBUG is always rejected.
+        match table::command(old).filter(|it| it.text != "debug" && !old.eq_ignore_ascii_case(new))
+        {
+            Some(command) if command.is_free_of_auth() => {
+                return Err(directive.error(&format!(
+                    "cannot be converted, because every client may send {}: remove the line to \
+                     accept that",
+                    command.text.to_uppercase()
+                )));
+            }
+            Some(command) if !disabled.contains(&command.text) => disabled.push(command.text),
+            Some(_) => {}
+            None if old.contains(&b'|') => return Err(directive.error("takes no subcommand")),
+            None => converter.add_note(directive.error("changes no command that rkv serves")),
+        }
     }
-    let parsed = acl::User::parse(&rules.join(" "))
-        .map_err(|problem| directive.error(&format!("{name} has an invalid rule: {problem}")))?;
-    // Redis disables a user until `on`, whereas rkv enables it until `off`.
-    let mut latest_first = rules.iter().rev().map(|rule| rule.to_ascii_lowercase());
-    let switch = latest_first.find(|rule| ["on", "off", "reset"].contains(&rule.as_str()));
-    let can_log_in =
-        switch.as_deref() == Some("on") && (parsed.has_password() || parsed.needs_no_password);
-    if !can_log_in && !parsed.is_off {
-        rules.push("off");
+    if !disabled.is_empty() {
+        converter.add_note(format!(
+            "commands cannot be renamed, so all users are denied {}: to use these or ACL SETUSER, \
+             add a user without rules to redis.users",
+            disabled.join(", ").to_uppercase()
+        ));
     }
-    let is_open = can_log_in && parsed.needs_no_password;
-    Ok((name, rules.join(" "), is_open))
+    Ok(disabled)
 }

@@ -68,22 +68,20 @@ pub(crate) fn serve(
         node.node_core().host().note(warning);
     }
     let handles = (redis_config.figures.clone(), redis_config.handle.clone());
-    let Some(listener) = listener else {
+    if listener.is_none() && socket.is_none() {
         // Rust clients send Redis commands over their own connections.
         let front_end = FrontEnd::start(Arc::clone(node.node_core()), redis_config);
         tasks.spawn(front_end.run(context.stopped.clone()));
         return handles;
-    };
+    }
     let threads = Runtimes {
         calls: Handle::current(),
         pipelines: embedding.pipelines.to_vec(),
     };
     let (unix, socket_file) = socket.unzip();
-    let served = rkv_redis::serve(
-        rkv_redis::Listeners {
-            tcp: listener,
-            unix,
-        },
+    let served = rkv_redis::serve_sockets(
+        listener,
+        unix,
         Arc::clone(node.node_core()),
         redis_config,
         threads,

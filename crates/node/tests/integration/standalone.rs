@@ -223,3 +223,17 @@ async fn unix_socket_serves_authenticated_clients_and_replaces_only_a_stale_file
     node.shutdown().await.unwrap();
     assert!(!path.exists());
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unix_socket_needs_no_tcp_listener() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("redis.sock");
+    let config = config("a", dir.path()).listen_redis("off");
+    let config = config.set("listen.redis_socket", path.display());
+    let node = Node::default().start(config).await.unwrap();
+    assert_eq!(node.redis_address(), None);
+    let stream = UnixStream::connect(&path).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let mut redis = Redis(rkv_resp::client::Client::new(stream));
+    assert_eq!(redis.say("SET k v; GET k"), "OK; v");
+}

@@ -47,32 +47,38 @@ pub async fn serve(
     threads: Runtimes,
     shutdown: watch::Receiver<bool>,
 ) {
-    serve_boxed(listeners.into(), node_core, config, threads, shutdown).await;
+    let Listeners { tcp, unix } = listeners.into();
+    serve_sockets(Some(tcp), unix, node_core, config, threads, shutdown).await;
 }
 
+/// Like [`serve`], with an optional TCP listener.
+///
 /// Boxing makes this crate compile the connections' futures, instead of every calling crate.
-fn serve_boxed(
-    listeners: Listeners,
+#[doc(hidden)]
+pub fn serve_sockets(
+    tcp: Option<TcpListener>,
+    unix: Option<UnixListener>,
     node_core: Arc<NodeCore>,
     config: RedisConfig,
     threads: Runtimes,
     shutdown: watch::Receiver<bool>,
 ) -> BoxFuture<'static, ()> {
-    Box::pin(accept_loop(listeners, node_core, config, threads, shutdown))
+    Box::pin(accept_loop(tcp, unix, node_core, config, threads, shutdown))
 }
 
 async fn accept_loop(
-    listeners: Listeners,
+    tcp: Option<TcpListener>,
+    unix: Option<UnixListener>,
     node_core: Arc<NodeCore>,
     config: RedisConfig,
     threads: Runtimes,
     mut shutdown: watch::Receiver<bool>,
 ) {
-    let Listeners {
-        tcp: listener,
-        unix,
-    } = listeners;
-    let front_end = FrontEnd::start_at(node_core, config, listener.local_addr().ok());
+    let local = match &tcp {
+        Some(listener) => listener.local_addr().ok(),
+        None => Some(SocketAddr::from(([127, 0, 0, 1], 0))),
+    };
+    let front_end = FrontEnd::start_at(node_core, config, local);
     let server = &front_end.server;
     let mut connections = JoinSet::new();
     let mut sentinel = Box::pin(sentinel::run(server));
@@ -83,7 +89,7 @@ async fn accept_loop(
             () = async { drop(shutdown.wait_for(|stop| *stop).await) } => break,
             () = &mut sentinel => {}
             Some(exit) = connections.join_next() => handle_exit(exit, &threads, &mut connections),
-            accepted = after_loading(server, listener.accept()) => match accepted {
+            accepted = after_loading(server, accept_tcp(tcp.as_ref())) => match accepted {
                 Ok((stream, addr)) => {
                     let Some(connection) = admit(server, &stream, addr) else {
                         reject(stream, server.rejection());
@@ -109,7 +115,7 @@ async fn accept_loop(
             },
         }
     }
-    drop((listener, unix, sentinel));
+    drop((tcp, unix, sentinel));
     server.clients.stop();
     while let Some(exit) = connections.join_next().await {
         handle_exit(exit, &threads, &mut connections);
@@ -126,6 +132,14 @@ async fn accept_failed(error: &io::Error) {
 async fn after_loading<T>(server: &Server, accept: impl Future<Output = T>) -> T {
     server.await_settings().await;
     server.user_replication.after_users(accept).await
+}
+
+/// Never completes if there is no listener.
+async fn accept_tcp(listener: Option<&TcpListener>) -> io::Result<(TcpStream, SocketAddr)> {
+    match listener {
+        Some(listener) => listener.accept().await,
+        None => std::future::pending().await,
+    }
 }
 
 /// Never completes if there is no listener.
