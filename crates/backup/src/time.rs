@@ -2,10 +2,15 @@
 
 mod month_name;
 
-use chrono::{DateTime, NaiveDate, NaiveDateTime, NaiveTime, SecondsFormat};
+use chrono::{DateTime, NaiveDate, NaiveTime, SecondsFormat};
 
 const EXAMPLES: &str = "2026-12-27T09:30:00Z, \"2026-12-27 10:30 +01:00\" or \"10m ago\"";
-const FORMATS: [&str; 2] = ["%Y-%m-%d %H:%M:%S%.f", "%Y-%m-%d %H:%M"];
+/// The formats of a time of day. The first that matches applies.
+const FORMATS: [&str; 4] = ["%I:%M:%S%.f %p", "%I:%M %p", "%H:%M:%S%.f", "%H:%M"];
+const DAY_MS: i64 = 86_400_000;
+/// A time without a date may be this far ahead. It then fails as a future time, instead of
+/// selecting the previous day.
+const MAX_AHEAD_MS: i64 = 3_600_000;
 
 /// Prints a time as RFC 3339, which [`parse`] accepts.
 pub fn format(unix_ms: u64) -> String {
@@ -18,29 +23,37 @@ pub fn format(unix_ms: u64) -> String {
     )
 }
 
-/// Parses a date and time with an offset, `DURATION ago`, `now`, or a Unix time in seconds or
-/// milliseconds. Fails if the text could mean several times.
+/// Parses a time with an offset and an optional date, `DURATION ago`, `now`, a Unix time, or the ID
+/// of a change. Fails if the text could mean several times.
 pub fn parse(text: &str, now_ms: u64) -> Result<u64, String> {
     let text = text.trim();
     let lower = text.to_ascii_lowercase();
-    let digits = text.strip_prefix('@').unwrap_or(text);
     let result = if lower == "now" {
         Ok(now_ms)
     } else if let Some(duration) = lower.strip_suffix("ago") {
         parse_ago(text[..duration.len()].trim(), now_ms)
-    } else if let Ok(number) = digits.parse::<u64>() {
-        // The lengths differ from 2001 to 2286. A date without separators lies in the future.
-        match digits.len() {
-            10 => Ok(number * 1_000),
-            13 => Ok(number),
-            _ => Err("is ambiguous: a Unix time has 10 digits, or 13 with milliseconds"),
-        }
+    } else if let Some(result) = parse_unix(text.strip_prefix('@').unwrap_or(text)) {
+        result
     } else if let Some(numeric) = month_name::to_numeric(&lower, now_ms) {
-        numeric.and_then(|it| parse_absolute(&it))
+        numeric.and_then(|it| parse_absolute(&it, now_ms))
     } else {
-        parse_absolute(&lower)
+        parse_absolute(&lower, now_ms)
     };
     result.map_err(|problem| format!("the time {text:?} {problem}; examples: {EXAMPLES}"))
+}
+
+/// Parses a Unix time, or the `MILLISECONDS-SEQUENCE` of a watch. `None` if the text is neither.
+fn parse_unix(text: &str) -> Option<Result<u64, &'static str>> {
+    let (whole, rest) = text.split_once(['.', '-']).unwrap_or((text, "0"));
+    let is_number = |it: &str| !it.is_empty() && it.bytes().all(|byte| byte.is_ascii_digit());
+    if !is_number(whole) || !is_number(rest) || text.contains('-') && whole.len() != 13 {
+        return None;
+    }
+    // The lengths differ from 2001 to 2286. A date without separators lies in the future.
+    Some(match whole.len() {
+        10 | 13 | 16 | 19 => Ok(format!("{whole}{rest}00")[..13].parse().ok()?),
+        _ => Err("is ambiguous: a Unix time has 10 digits, or 13 with milliseconds"),
+    })
 }
 
 fn parse_ago(duration: &str, now_ms: u64) -> Result<u64, &'static str> {
@@ -51,33 +64,37 @@ fn parse_ago(duration: &str, now_ms: u64) -> Result<u64, &'static str> {
         return Err("is ambiguous: `M` could be minutes or months");
     }
     let duration = humantime::parse_duration(&duration.to_ascii_lowercase());
-    let duration = duration.map_err(|_| "needs a number and a unit (s, m, h or d) before `ago`")?;
+    let duration =
+        duration.map_err(|_| "needs a number and a unit (s, m, h, d or w) before `ago`")?;
     let ms = u64::try_from(duration.as_millis()).ok();
     ms.and_then(|ms| now_ms.checked_sub(ms))
         .ok_or("is before 1970")
 }
 
-fn parse_absolute(lower: &str) -> Result<u64, &'static str> {
-    let Ok((date, rest)) = NaiveDate::parse_and_remainder(lower, "%Y-%m-%d") else {
-        return Err(if NaiveTime::parse_and_remainder(lower, "%H:%M").is_ok() {
-            "is ambiguous without a date"
-        } else if humantime::parse_duration(lower.trim_start_matches('-')).is_ok() {
-            "is a duration: write it with `ago`"
-        } else {
-            "does not start with a valid date, as YEAR-MONTH-DAY"
-        });
+fn parse_absolute(lower: &str, now_ms: u64) -> Result<u64, &'static str> {
+    let (date, rest) = match NaiveDate::parse_and_remainder(lower, "%Y-%m-%d") {
+        Ok((_, "")) => return Err("is ambiguous without a time of day"),
+        Ok((date, rest)) => (Some(date), rest.trim_start_matches(['t', ' '])),
+        Err(_) if NaiveTime::parse_and_remainder(lower, "%H:%M").is_ok() => (None, lower),
+        Err(_) if humantime::parse_duration(lower.trim_start_matches('-')).is_ok() => {
+            return Err("is a duration: write it with `ago`");
+        }
+        Err(_) => return Err("does not start with a valid date, as YEAR-MONTH-DAY"),
     };
-    if rest.is_empty() {
-        return Err("is ambiguous without a time of day");
-    }
     // `date --iso-8601=ns` prints a decimal comma.
-    let text = format!("{date} {}", rest.trim_start_matches(['t', ' '])).replace(',', ".");
-    let parse = |format: &&str| NaiveDateTime::parse_and_remainder(&text, format).ok();
-    let (local, zone) = FORMATS
+    let text = rest.replace(',', ".");
+    let parse = |format: &&str| NaiveTime::parse_and_remainder(&text, format).ok();
+    let (time, zone) = FORMATS
         .iter()
         .find_map(parse)
+        .filter(|(_, zone)| !matches!(zone.split_whitespace().next(), Some("am" | "pm")))
         .ok_or("has no valid time of day")?;
-    let unix_ms = local.and_utc().timestamp_millis() - parse_offset_minutes(zone.trim())? * 60_000;
+    let local = date.unwrap_or_default().and_time(time).and_utc();
+    let mut unix_ms = local.timestamp_millis() - parse_offset_minutes(zone.trim())? * 60_000;
+    if date.is_none() {
+        let latest_ms = now_ms.cast_signed() + MAX_AHEAD_MS;
+        unix_ms = latest_ms - (latest_ms - unix_ms).rem_euclid(DAY_MS);
+    }
     u64::try_from(unix_ms).map_err(|_| "is before 1970")
 }
 
@@ -144,9 +161,23 @@ mod tests {
             "1 Hour 30 Minutes AGO",
             "@1798363800",
             "1798363800000",
+            "1798363800.000999",
+            "1798363800000999999",
+            "1798363800000-70368744177665",
+            "2026-12-27 9:30 PM +12",
+            "2026-12-27 12:30:00am -09",
+            "9:30 AM UTC",
+            "11:30 PM UTC-10",
+            "09:30Z",
         ] {
             assert_eq!(parse(text, NOW_MS), Ok(TIME_MS), "{text}");
         }
+    }
+
+    #[test]
+    fn time_without_a_date_is_in_the_past_unless_it_is_imminent() {
+        assert_eq!(parse("9:30 PM UTC", NOW_MS), Ok(TIME_MS - 12 * 3_600_000));
+        assert_eq!(parse("11:01 UTC", NOW_MS), Ok(NOW_MS + 60_000));
     }
 
     #[test]
@@ -159,6 +190,9 @@ mod tests {
             let now_ms = (unix_s + rng.below(300 * 86_400)) * 1_000;
             for format in [
                 "%+",
+                "%s%.6f",
+                "%s%3f-7",
+                "%F %r %z",
                 "%F %T UTC%:z",
                 "%a %b %e %T %z %Y",
                 "%a %b %e %r %z %Y",
@@ -176,7 +210,7 @@ mod tests {
         for (text, problem) in [
             ("2026-12-27 09:30:00", "ambiguous: end it with Z"),
             ("2026-12-27 09:30 CST", "ambiguous"),
-            ("2026-12-27 09:30 pm UTC", "ambiguous"),
+            ("2026-12-27 13:30 am UTC", "time of day"),
             ("Sun Dec 27 09:30:00 CST 2026", "abbreviation"),
             ("Mon Dec 27 09:30:00 UTC 2026", "weekday"),
             ("Dec 27 09:30", "end it with Z"),
@@ -185,7 +219,8 @@ mod tests {
             ("27 Dec 26 09:30 UTC", "valid date"),
             ("Feb 30 09:30 UTC", "valid date"),
             ("2026-12-27", "without a time of day"),
-            ("09:30Z", "without a date"),
+            ("9:30 PM", "end it with Z"),
+            ("1798363800-1", "valid date"),
             ("01/02/2026 09:30Z", "valid date"),
             ("2026-02-30T09:30Z", "valid date"),
             ("2026-12-27T25:30Z", "time of day"),

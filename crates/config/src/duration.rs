@@ -11,10 +11,11 @@ pub enum Unit {
     Seconds,
 }
 
-/// Parses `250ms`, `5s`, `1.5 s`, `2m`, `1h` or `1d`; the unit may be spelled out. A number without
-/// a suffix is in the unit `bare`. The error lists the accepted formats.
+/// Parses `250ms`, `5s`, `1.5 s`, `2m`, `1h`, `1d` or `2w`; the unit may be spelled out. A number
+/// without a suffix is in the unit `bare`. The error lists the accepted formats.
 pub fn parse(text: &str, bare: Unit) -> Result<Duration, String> {
     let text = text.trim();
+    reject_ambiguous(text)?;
     let split = text
         .find(|c: char| !c.is_ascii_digit() && c != '.')
         .unwrap_or(text.len());
@@ -25,6 +26,7 @@ pub fn parse(text: &str, bare: Unit) -> Result<Duration, String> {
         ("m" | "min" | "minute" | "minutes", _) => 60.0,
         ("h" | "hour" | "hours", _) => 3600.0,
         ("d" | "day" | "days", _) => 86_400.0,
+        ("w" | "week" | "weeks", _) => 604_800.0,
         _ => return Err(not_a_duration(text)),
     };
     let number: f64 = number.parse().map_err(|_| not_a_duration(text))?;
@@ -37,8 +39,18 @@ pub fn parse(text: &str, bare: Unit) -> Result<Duration, String> {
     }
 }
 
+/// Fails if the unit of `text` is `M`.
+pub(crate) fn reject_ambiguous(text: &str) -> Result<(), String> {
+    match text.trim_matches(|c: char| !c.is_alphabetic()) {
+        "M" => Err(format!(
+            "{text:?} is ambiguous: `M` could be minutes or months; use `m`, `d` or `w`"
+        )),
+        _ => Ok(()),
+    }
+}
+
 fn not_a_duration(text: &str) -> String {
-    format!("expected a duration such as `250ms`, `5s`, `2m`, `1h` or `1d`, not {text:?}")
+    format!("expected a duration such as `250ms`, `5s`, `2m`, `1h`, `1d` or `2w`, not {text:?}")
 }
 
 /// A clap value parser for durations that default to milliseconds.
@@ -69,6 +81,10 @@ mod tests {
             ("5 s", Unit::Millis, Some(millis(5000))),
             ("5 Seconds", Unit::Millis, Some(millis(5000))),
             ("1d", Unit::Millis, Some(millis(86_400_000))),
+            ("2w", Unit::Millis, Some(millis(14 * 86_400_000))),
+            ("3 MIN", Unit::Seconds, Some(millis(180_000))),
+            ("3M", Unit::Seconds, None),
+            ("1.5 M", Unit::Seconds, None),
             ("0", Unit::Seconds, Some(millis(0))),
             ("", Unit::Seconds, None),
             ("-1", Unit::Seconds, None),

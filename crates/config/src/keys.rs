@@ -217,6 +217,9 @@ impl Kind {
     }
 
     fn check(self, value: Value) -> Result<Value, String> {
+        if let (Kind::Millis(..) | Kind::Seconds(..), Value::String(text)) = (self, &value) {
+            duration::reject_ambiguous(text)?;
+        }
         match (self, value) {
             (Kind::Name, Value::String(it)) => node_name(&it).map(|()| Value::String(it)),
             (Kind::Text | Kind::Path | Kind::Secret, Value::String(it)) if !it.is_empty() => {
