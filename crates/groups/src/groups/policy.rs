@@ -198,6 +198,9 @@ impl Groups {
                 wait("it is too large, and there are as many shards as `shards` allows")
             } else if let Some(at) = leader.middle() {
                 Some(Ok(ShardChange::Split { group, at }))
+            } else if ring_group.shards.1 < policy.least() {
+                let at = leader.middle_of_slots()?;
+                Some(Ok(ShardChange::Split { group, at }))
             } else {
                 wait("it is too large, and all its keys share one slot")
             };

@@ -428,14 +428,15 @@ impl Leader {
         })
     }
 
-    /// Returns the split point. For an empty shard, that is the middle of its slot range.
+    /// Returns the slot that divides the keys most evenly; `None` if no slot divides them.
     pub(crate) fn middle(&self) -> Option<u16> {
+        self.stats.middle().filter(|_| self.keys() != 0)
+    }
+
+    /// Returns the middle of the shard's slot range; `None` if it has only one slot.
+    pub(crate) fn middle_of_slots(&self) -> Option<u16> {
         let slots = self.shard.slots();
-        let between = slots.start + (slots.end - slots.start) / 2;
-        match self.keys() {
-            0 => Some(between).filter(|at| *at > slots.start),
-            _ => self.stats.middle(),
-        }
+        Some(slots.start.midpoint(slots.end)).filter(|at| *at > slots.start)
     }
 }
 

@@ -426,6 +426,16 @@ fn keys_come_and_go(mut world: World, of: impl Fn(&str, bool) -> Request) {
 }
 
 #[test]
+fn fixed_number_of_shards_is_reached_with_one_key() {
+    let mut world = World::new(1, &["a", "b", "c"], 3);
+    world.pause();
+    world.answer(request(&["set", "k", "v"]));
+    world.set(&[("shards", "8"), ("cooldown_s", "1")]);
+    world.run(20_000 * MS);
+    assert_eq!(world.shards(), (8, 8));
+}
+
+#[test]
 fn blocking_pops_take_each_job_once_under_faults() {
     for seed in rkv_testkit::seeds(200, 2) {
         println!("seed {seed}");
