@@ -90,6 +90,9 @@ pub(crate) const TIMEOUT_MARGIN: Duration = Duration::from_secs(2);
 /// Maximum size of a response: enough for the largest value in base64 plus the replica list.
 const MAX_RESPONSE_BYTES: u64 = 1 << 30;
 
+const PEER_PORT_HINT: &str = ". If that is a peer port (`listen.peer`), set --node (or RKV_NODE) \
+    to the node's HTTP address (`listen.http`), by default http://127.0.0.1:8098";
+
 /// An HTTP client for one node.
 #[derive(Debug, Clone)]
 pub struct Node {
@@ -365,21 +368,23 @@ impl Node {
                 ),
                 json!({"maybe_applied": effect == Effect::Writes}),
             ),
-            _ => match port::describe_listener(base) {
-                Some(listener) => Failure::new(
+            _ => match port::identify(base) {
+                Some(port::Listener::Redis) => Failure::new(
                     Kind::Unreachable,
                     "connection",
                     format!(
-                        "{base} is {listener}: --node (or RKV_NODE) must be the node's HTTP \
-                         address (`listen.http`), by default \
-                         http://127.0.0.1:8098"
+                        "{base} is a Redis port (`listen.redis`): --node (or RKV_NODE) must be the \
+                         node's HTTP address (`listen.http`), by default http://127.0.0.1:8098"
                     ),
                 ),
                 // The connection broke while the request was in flight.
-                None => Failure::with(
+                listener => Failure::with(
                     Kind::Unreachable,
                     "connection",
-                    format!("lost the connection to {base}: {error}"),
+                    format!(
+                        "lost the connection to {base}: {error}{}",
+                        listener.map_or("", |_| PEER_PORT_HINT)
+                    ),
                     json!({"maybe_applied": effect == Effect::Writes}),
                 ),
             },

@@ -1,7 +1,7 @@
 //! Detects when `--node` points to the Redis or peer listener instead of the HTTP listener.
 //!
 //! An inline PING distinguishes them: the Redis listener replies in RESP, the HTTP listener returns
-//! an HTTP error, and the peer listener does not reply before authentication.
+//! an HTTP error, and the peer listener closes the connection without a reply.
 
 use std::io::{Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
@@ -10,9 +10,22 @@ use std::time::Duration;
 /// Timeout for connecting, and for the reply.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Describes the listener at the URL `base` for an error message. Returns `None` if it is an HTTP
-/// listener or unreachable.
-pub(crate) fn describe_listener(base: &str) -> Option<&'static str> {
+/// A listener that does not speak HTTP.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Listener {
+    Redis,
+    /// The peer listener, another program, or a proxy whose node is down.
+    Unknown,
+}
+
+/// Identifies the listener at the URL `base`. Returns `None` if it is an HTTP listener or
+/// unreachable.
+pub(crate) fn identify(base: &str) -> Option<Listener> {
+    // The socket of an exiting process may still accept a connection, and drops it as it closes.
+    probe(base).and_then(|_| probe(base))
+}
+
+fn probe(base: &str) -> Option<Listener> {
     let (_, authority) = base.split_once("://")?;
     let authority = authority.split('/').next()?;
     let addresses = authority.to_socket_addrs().ok()?;
@@ -23,27 +36,50 @@ pub(crate) fn describe_listener(base: &str) -> Option<&'static str> {
     stream.write_all(b"PING\r\n").ok()?;
     let mut start = [0; 4];
     let length = stream.read(&mut start).unwrap_or(0);
-    name(&start[..length])
+    classify(&start[..length])
 }
 
 /// Identifies a listener by the first bytes of its reply.
-fn name(greeting: &[u8]) -> Option<&'static str> {
+fn classify(greeting: &[u8]) -> Option<Listener> {
     match greeting {
-        [b'+' | b'-', ..] => Some("a Redis port (`listen.redis`)"),
+        [b'+' | b'-', ..] => Some(Listener::Redis),
         [b'H', b'T', ..] => None,
-        _ => Some("not an HTTP port, but possibly a peer port (`listen.peer`)"),
+        _ => Some(Listener::Unknown),
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::net::TcpListener;
+
     use super::*;
+
+    /// Identifies a silent listener that closes as soon as it has accepted `connections`.
+    fn identified(connections: usize) -> Option<Listener> {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let base = format!("http://{}", listener.local_addr().unwrap());
+        std::thread::spawn(move || {
+            let close = |(mut stream, _): (TcpStream, _)| {
+                stream.read_exact(&mut [0; 6]).unwrap();
+            };
+            (1..connections).for_each(|_| close(listener.accept().unwrap()));
+            let last = listener.accept().unwrap();
+            drop(listener);
+            close(last);
+        });
+        identify(&base)
+    }
+
+    #[test]
+    fn exiting_node_is_not_mistaken_for_another_listener() {
+        assert_eq!(identified(1), None);
+        assert_eq!(identified(2), Some(Listener::Unknown));
+    }
 
     #[test]
     fn listeners_are_identified_by_their_first_bytes() {
-        assert!(name(b"+PON").unwrap().contains("listen.redis"));
-        assert!(name(b"-NOA").unwrap().contains("listen.redis"));
-        assert!(name(b"").unwrap().contains("listen.peer"));
-        assert_eq!(name(b"HTTP"), None);
+        assert_eq!(classify(b"+PON"), Some(Listener::Redis));
+        assert_eq!(classify(b"-NOA"), Some(Listener::Redis));
+        assert_eq!(classify(b"HTTP"), None);
     }
 }
