@@ -131,7 +131,8 @@ impl Interpreter {
             None => Runtime::new(runner),
         };
         let mut runtime = runtime.map_err(|error| Aborted(format!("ERR {}", text_of(&error))))?;
-        runtime.meter.begin(runner.0.time);
+        let (limits, _, is_brief) = runner;
+        runtime.meter.begin(limits.time, is_brief);
         // mlua panics if it runs out of references. That must not fail the scripts of other
         // clients.
         let result = catch_unwind(AssertUnwindSafe(|| run(&mut runtime)));

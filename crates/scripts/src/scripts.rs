@@ -45,7 +45,7 @@ impl Scripts {
     }
 
     /// Creates a runner for inline attempts. The caller reruns a script elsewhere if it exceeds
-    /// `limits`.
+    /// `limits` or its stack budget.
     pub fn brief(limits: Limits, kill: Kill) -> Scripts {
         Scripts {
             is_brief: true,

@@ -215,3 +215,25 @@ fn similar_long_strings_cost_no_more_than_distinct_ones() {
     // A pause of this process may spoil a measurement, but not every one.
     assert!((0..3).any(|_| time(similar) < 5 * time(distinct)));
 }
+
+#[test]
+fn inline_scripts_are_aborted_at_their_stack_budget() {
+    let limits = Limits {
+        time: Duration::from_secs(600),
+        ..Limits::default()
+    };
+    let mut scripts = Scripts::brief(limits, Kill::default());
+    // Each level also recurses in code that does not check the stack.
+    for step in [
+        "",
+        "('a'):rep(190):find(('a?'):rep(190))",
+        "loadstring('return ' .. ('('):rep(190))",
+        "cjson.decode(('['):rep(900) .. (']'):rep(900))",
+    ] {
+        let source = format!("local function f(s) {step} s:gsub('.', f) end return pcall(f, 'a')");
+        let Aborted(reason) = run(&mut scripts, &source).unwrap_err();
+        assert!(reason.contains("larger stack"), "{step}: {reason}");
+    }
+    let shallow = "return #('ab'):gsub('.', function(s) return cjson.encode({{s}}) end)";
+    assert_eq!(run(&mut scripts, shallow).unwrap(), Reply::Integer(14));
+}

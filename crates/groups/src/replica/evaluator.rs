@@ -17,8 +17,8 @@ use super::context::ReplicaContext;
 use crate::evaluate::{Evaluated, budget};
 use crate::request::{Request, RequestTraits};
 
-/// The interpreter's limits. One of its steps is about 10 ns of computation. Their number also
-/// bounds the call depth to what any thread's stack can hold. Each attempt sets the time limit.
+/// The interpreter's limits. One of its steps is about 10 ns of computation. Each attempt sets the
+/// time limit.
 const SCRIPT_LIMITS: Limits = Limits {
     steps: 2_000,
     time: Duration::ZERO,

@@ -1,4 +1,4 @@
-//! Measures a script's steps, time and memory, and aborts it at its limits.
+//! Measures a script's steps, time, memory and stack, and aborts it at its limits.
 //!
 //! Memory has two limits. The meter enforces the script's limit wherever Rust code runs: in the
 //! instruction hook, and before and after each host function. The allocator's limit is twice as
@@ -21,6 +21,11 @@ use crate::kill::Kill;
 /// What the allocator grants beyond twice the memory in use, for error messages and small stacks.
 const SPARE_BYTES: usize = 1 << 20;
 
+/// The stack that an inline script may use at a check. Its thread may have only 2 MiB, which must
+/// also hold the caller and the recursion between two checks: up to 200 levels of Lua's C code or
+/// of a pattern.
+const INLINE_STACK_BYTES: usize = 256 << 10;
+
 /// The resource use of the running script.
 pub(crate) struct Meter {
     limits: Limits,
@@ -30,6 +35,8 @@ pub(crate) struct Meter {
     steps: Cell<u64>,
     /// When the script started, and how long it may run.
     timer: Cell<(Instant, Duration)>,
+    /// The stack address at which an inline script started.
+    stack_start: Cell<Option<usize>>,
     /// The bytes of all live reservations.
     reserved: Cell<usize>,
     /// The error message, once the script has been aborted.
@@ -46,6 +53,7 @@ impl Meter {
             has_begun: Cell::new(false),
             steps: Cell::new(0),
             timer: Cell::new((Instant::now(), limits.time)),
+            stack_start: Cell::new(None),
             reserved: Cell::new(0),
             abort_reason: RefCell::default(),
             heap: OnceCell::new(),
@@ -66,7 +74,8 @@ impl Meter {
     }
 
     /// Resets the meter for the next script, which may run for `time`.
-    pub(crate) fn begin(&self, time: Duration) {
+    pub(crate) fn begin(&self, time: Duration, is_inline: bool) {
+        self.stack_start.set(is_inline.then(stack_address));
         self.has_begun.set(true);
         self.steps.set(0);
         self.timer.set((Instant::now(), time));
@@ -144,8 +153,17 @@ impl Meter {
         self.reserved.get()
     }
 
+    /// Aborts an inline script that exceeds its stack budget.
+    fn limit_stack(&self) {
+        let is_exceeded = |start: usize| start.abs_diff(stack_address()) > INLINE_STACK_BYTES;
+        if self.stack_start.get().is_some_and(is_exceeded) {
+            self.abort("ERR the script needs a larger stack; none of its writes were applied");
+        }
+    }
+
     /// Runs a host function between two memory checks. An allocation failure aborts the script.
     pub(crate) fn guard<T>(&self, run: impl FnOnce() -> mlua::Result<T>) -> mlua::Result<T> {
+        self.limit_stack();
         self.check_memory()?;
         match run() {
             Err(error) if is_out_of_memory(&error) => Err(self.out_of_memory()),
@@ -153,8 +171,7 @@ impl Meter {
         }
     }
 
-    /// Charges a host function's recursion to level `depth`. Deeper levels cost more, so that a
-    /// small step limit also bounds the use of the thread's stack: 2,000 steps allow 130 levels.
+    /// Charges a host function's recursion to level `depth`, and checks all limits.
     pub(crate) fn descend(&self, depth: usize) -> mlua::Result<()> {
         self.check(depth as u64 / 4)
     }
@@ -164,6 +181,7 @@ impl Meter {
         if !self.has_begun.get() {
             return true;
         }
+        self.limit_stack();
         if self.check_memory().is_err() {
             return false;
         }
@@ -230,6 +248,12 @@ impl Drop for Reservation {
             .reserved
             .set(self.meter.reserved.get() - self.bytes);
     }
+}
+
+/// Returns an address near the top of the current thread's stack.
+fn stack_address() -> usize {
+    let marker = 0_u8;
+    std::ptr::from_ref(std::hint::black_box(&marker)).addr()
 }
 
 fn allocator_limit(bytes: usize) -> usize {
