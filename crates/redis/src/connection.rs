@@ -28,7 +28,8 @@ use crate::raft::watches::Watches;
 use crate::replication::wait::WaitContext;
 use crate::replies::output::{MAX_SLICES, Output};
 use crate::replies::queue::ReplyOptions;
-use crate::server::{Admitted, FREE_BYTES};
+use crate::server::Admitted;
+use crate::server::buffers::{BUFFERS_FULL, FREE_BYTES};
 use crate::session::{Continuation, Session};
 
 mod acl;
@@ -551,9 +552,7 @@ impl Connection {
             *READ_BYTES.start()
         };
         if self.input.len() > FREE_BYTES && self.admitted.server.is_over_buffer_budget() {
-            self.close_with_error(Reply::error(
-                "BUSY this node's connection buffers are full; nothing was applied",
-            ));
+            self.close_with_error(Reply::error(BUFFERS_FULL));
         }
     }
 
@@ -616,7 +615,20 @@ impl Connection {
         self.pipeline.unblocking.finish();
         self.report_drained();
         let queued = transaction.map_or(0, |(_, bytes)| bytes);
-        self.admitted.buffers(input + output + replies + queued);
+        self.record_buffers(input + queued, self.output.memory_bytes() + replies);
+    }
+
+    /// Counts the connection's requests and unread replies against the shared budget.
+    fn record_buffers(&mut self, request_bytes: usize, reply_bytes: usize) {
+        let (Admitted { server, client }, share) = (&self.admitted, &mut self.pipeline.buffers);
+        share.record(request_bytes + reply_bytes);
+        // One large message must not disconnect its subscribers, which have their own limit.
+        let unread = self.session.subscriber().map_or(reply_bytes, |_| 0);
+        let has_grown = unread > client.unread_bytes().max(FREE_BYTES);
+        client.set_unread_bytes(unread);
+        if has_grown {
+            share.evict(&server.clients);
+        }
     }
 
     /// Returns the time at which the connection closes unless it makes progress.

@@ -34,16 +34,17 @@ use crate::clients::unblock::{Unblock, Unblocking};
 use crate::quorum::collections::batch::WriteBatch;
 use crate::quorum::multi_key::{Each, MultiKeyRequest};
 use crate::quorum::operation::{KeyOp, Operation};
-use crate::raft::batch::{Batchable, Kind, PipelineBatch};
+use crate::raft::batch::{Batchable, Kind, PipelineBatch, take_replies};
 use crate::raft::feed::FeedRead;
 use crate::raft::queue::{self, Next, Queue};
 use crate::raft::request::StrongRequest;
 use crate::raft::send;
 use crate::replies::inbox::{Access, Inbox, OpResult, ReplyHandle, Ticket};
 use crate::replies::output::Output;
-use crate::replies::queue::{ReplyOptions, ReplyQueue};
+use crate::replies::queue::{ReplyOptions, ReplyQueue, weight};
 use crate::replies::{UNKNOWN_OUTCOME, is_unknown_outcome, text_of};
 use crate::server::Server;
+use crate::server::buffers::{BUFFERS_FULL, BufferShare, FREE_BYTES};
 use crate::server::scope::Scope;
 use crate::stats::{RequestCounts, TurnStats, slow_log};
 
@@ -86,6 +87,7 @@ pub(crate) struct Pipeline {
     scope: Arc<Scope>,
     inbox: Arc<Inbox>,
     reply_queue: ReplyQueue,
+    pub(crate) buffers: BufferShare,
     key_order: KeyOrder<Parked>,
     in_flight: usize,
     next: u64,
@@ -140,6 +142,14 @@ struct RequestRecord {
 }
 
 impl RequestRecord {
+    /// Returns whether the request is a read, or a transaction of reads.
+    fn is_read(&self) -> bool {
+        match self.raft_commands.iter().sum::<u32>() {
+            0 => self.name.is_some_and(|name| op_of(name) == Op::Get),
+            commands => commands == self.raft_commands[Op::Get as usize],
+        }
+    }
+
     /// Returns a record for a request that is counted elsewhere or is not a valid command.
     fn nothing(began: Instant) -> RequestRecord {
         RequestRecord {
@@ -169,6 +179,7 @@ impl Pipeline {
     pub(crate) fn new(server: Arc<Server>, client: Arc<Client>) -> Pipeline {
         let scope = Scope::new(&server, server.config.first_database());
         Pipeline {
+            buffers: server.buffer_share(),
             server,
             written_in: scope.clone(),
             scope,
@@ -244,7 +255,7 @@ impl Pipeline {
             || self.is_flushing()
             || self.in_flight >= MAX_IN_FLIGHT
             || self.reply_queue.len() >= MAX_IN_FLIGHT
-            || written + self.reply_queue.bytes() + expected_bytes >= self.server.output_bytes()
+            || written + self.reply_queue.bytes() + expected_bytes >= self.server.read_ahead_bytes()
     }
 
     /// Reads the clock at the start of a turn with requests.
@@ -388,6 +399,12 @@ impl Pipeline {
                 }
                 let live = object.filter(|o| o.version().is_live_by(|| node_core.wall_ms()));
                 let value = live.map(Object::into_body);
+                if !self
+                    .buffers
+                    .try_reserve(value.as_ref().map_or(0, Bytes::len))
+                {
+                    return false;
+                }
                 count_value(value.as_ref(), &mut self.value_bytes, &mut self.counted);
                 value.map_or(Reply::Null, Reply::Bulk)
             }
@@ -512,6 +529,11 @@ impl Pipeline {
             OpResult::Batch(Err(Failure::Refused(_))) if sent.batch.len() > 1 => {
                 return self.strong_queue.retry_in_halves(sent);
             }
+            OpResult::Batch(Ok(replies))
+                if !self.buffers.may_read_ahead(replies.len()) && sent.may_repeat_in_halves() =>
+            {
+                return self.strong_queue.retry_in_halves(sent);
+            }
             OpResult::Batch(Ok(replies)) => Ok(replies),
             OpResult::Batch(Err(failure)) => Err(text_of(&failure)),
             OpResult::Reply(Reply::Error(text)) => Err(text.into_owned()),
@@ -533,6 +555,7 @@ impl Pipeline {
             &mut self.replies.1,
             &mut self.counted,
             &mut requests,
+            &mut self.buffers,
         );
         requests.publish(&self.server.node_core, us);
         if let Some(reply) = reply {
@@ -629,7 +652,7 @@ impl Pipeline {
     /// Sends the next queued requests to their strong keyspace, unless some are in flight or the
     /// unsent output, `written` bytes, is at its limit.
     pub(crate) fn send_strong(&mut self, written: usize) {
-        let is_full = || written >= self.server.output_bytes();
+        let is_full = || written >= self.server.read_ahead_bytes();
         if self.strong_queue.is_empty() || is_full() || self.blocking.is_cancelled() {
             return;
         }
@@ -800,7 +823,7 @@ impl Pipeline {
             && first == *number
             && !replies.is_empty()
         {
-            let part = Reply::Written(replies.split().freeze());
+            let part = take_replies(replies);
             if !reply_options.is_silent {
                 output.push(&part, reply_options.protocol);
             }
@@ -949,6 +972,15 @@ impl Pipeline {
                     self.key_order
                         .complete(ticket.key, ticket.access, &mut self.begin);
                 }
+                let is_read = || {
+                    let index = ticket.slot.checked_sub(self.reply_queue.removed());
+                    let record = index.and_then(|it| self.records.get(it as usize));
+                    record.is_some_and(RequestRecord::is_read)
+                };
+                let bytes = reply_bytes(&result);
+                if bytes > FREE_BYTES && is_read() && !self.buffers.try_reserve(bytes) {
+                    result = OpResult::Reply(Reply::error(BUFFERS_FULL));
+                }
                 match result {
                     OpResult::Value(value) => {
                         count_value(value.as_ref(), &mut self.value_bytes, &mut self.counted);
@@ -996,6 +1028,15 @@ impl Pipeline {
         }
         batch.start(&scope);
         self.inbox.take(&mut self.results);
+    }
+}
+
+/// Returns the approximate size of the data that a result adds to its reply.
+fn reply_bytes(result: &OpResult) -> usize {
+    match result {
+        OpResult::Value(Some(value)) | OpResult::Part(Ok(Some(value))) => value.len(),
+        OpResult::Reply(reply) => weight(reply),
+        _ => 0,
     }
 }
 

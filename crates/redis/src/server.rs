@@ -1,10 +1,11 @@
-//! The components that all Redis connections share, the admission of clients, and the memory budget
-//! for their buffers.
+//! The components that all Redis connections share, and the admission of clients.
 //!
+//! - `buffers`: the memory budget for requests and replies.
 //! - `scope`: the server together with the keyspace of a request.
 //! - `minority`, `database_agreement`: the conditions under which the node rejects clients.
 //! - `visible_clients`, `client_counts`: find and count the connections of all nodes.
 
+pub(crate) mod buffers;
 pub(crate) mod client_counts;
 pub(crate) mod database_agreement;
 pub(crate) mod minority;
@@ -24,6 +25,7 @@ use rkv_resp::{Limits, Spec};
 use rkv_scripts::Flags;
 use xxhash_rust::xxh3::xxh3_64;
 
+use self::buffers::{BufferShare, FREE_BYTES, OUTPUT_BYTES};
 use self::database_agreement::DatabaseAgreement;
 use crate::acl::log::AclLog;
 use crate::acl::users::{UserReplication, Users};
@@ -50,12 +52,6 @@ use crate::tracking::Tracking;
 /// Lower bound on the parser's argument size limit. A value within that limit but above the store's
 /// gets the store's error and keeps its connection.
 const MIN_BULK_BYTES: usize = 1 << 20;
-/// The buffer size that a connection may always use. Once all connections together exceed their
-/// part of the memory budget, each may buffer only this much output, and larger requests are
-/// rejected.
-pub(crate) const FREE_BYTES: usize = 64 << 10;
-/// Limit on a connection's unread replies while the shared budget is not exhausted.
-const OUTPUT_BYTES: usize = 32 << 20;
 
 /// One listener and its connections.
 pub(crate) struct Server {
@@ -193,13 +189,26 @@ impl Server {
         Some(Admitted {
             server: self.clone(),
             client,
-            buffered: 0,
         })
     }
 
     /// Returns whether the shared buffer budget is exhausted.
     pub(crate) fn is_over_buffer_budget(&self) -> bool {
         self.stats.buffered.load(Ordering::Relaxed) >= self.config.memory.client_buffer_bytes
+    }
+
+    /// Returns an empty share of that budget.
+    pub(crate) fn buffer_share(&self) -> BufferShare {
+        BufferShare::new(self.stats.clone(), self.config.memory.client_buffer_bytes)
+    }
+
+    /// Returns the size of unread replies at which a connection starts no further request.
+    pub(crate) fn read_ahead_bytes(&self) -> usize {
+        let buffered = self.stats.buffered.load(Ordering::Relaxed);
+        match buffered >= self.config.memory.client_buffer_bytes / 2 {
+            true => FREE_BYTES,
+            false => OUTPUT_BYTES,
+        }
     }
 
     /// Returns the current limit on a connection's buffered replies.
@@ -230,26 +239,10 @@ impl Server {
 pub(crate) struct Admitted {
     pub(crate) server: Arc<Server>,
     pub(crate) client: Arc<Client>,
-    buffered: usize,
-}
-
-impl Admitted {
-    /// Records the size of the connection's buffers. The first [`FREE_BYTES`] are not counted, so
-    /// that typical connections never touch the shared counter.
-    pub(crate) fn buffers(&mut self, bytes: usize) {
-        let bytes = bytes.saturating_sub(FREE_BYTES);
-        if bytes != self.buffered {
-            let total = &self.server.stats.buffered;
-            total.fetch_add(bytes, Ordering::Relaxed);
-            total.fetch_sub(self.buffered, Ordering::Relaxed);
-            self.buffered = bytes;
-        }
-    }
 }
 
 impl Drop for Admitted {
     fn drop(&mut self) {
-        self.buffers(0);
         self.client.close();
         self.server.clients.remove(self.client.id);
         self.server.stats.open.fetch_sub(1, Ordering::Relaxed);

@@ -12,6 +12,7 @@ mod leadership;
 mod local_redis;
 mod names;
 mod raft_control;
+mod reply_memory;
 mod rolling_upgrade;
 mod standalone;
 mod storage;

@@ -56,6 +56,7 @@ struct Buffers {
     input_room: AtomicUsize,
     output: AtomicUsize,
     replies: AtomicUsize,
+    unread: AtomicUsize,
 }
 
 /// The mutable fields of CLIENT LIST.
@@ -288,6 +289,15 @@ impl Client {
         buffers.input_room.store(room, Ordering::Relaxed);
         buffers.output.store(output, Ordering::Relaxed);
         buffers.replies.store(replies, Ordering::Relaxed);
+    }
+
+    /// Returns the memory of the unread replies for which the client may be disconnected.
+    pub(crate) fn unread_bytes(&self) -> usize {
+        self.buffers.unread.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_unread_bytes(&self, bytes: usize) {
+        self.buffers.unread.store(bytes, Ordering::Relaxed);
     }
 
     /// Returns the size of the connection and its buffers in bytes, as of its last turn.

@@ -26,7 +26,7 @@ use crate::replies::command_reply;
 use crate::replies::inbox::{Access, ReplyHandle};
 use crate::replies::output::Output;
 use crate::replies::queue::ReplyOptions;
-use crate::server::FREE_BYTES;
+use crate::server::buffers::{BUFFERS_FULL, FREE_BYTES};
 use crate::server::scope::Scope;
 
 const WATCH_ELSEWHERE: &str = "EXECABORT Transaction discarded because a key in another database is \
@@ -109,9 +109,7 @@ impl Connection {
                 ));
             }
             if transaction.bytes() > FREE_BYTES && self.admitted.server.is_over_buffer_budget() {
-                return Err(Reply::error(
-                    "BUSY this node's connection buffers are full; nothing was applied",
-                ));
+                return Err(Reply::error(BUFFERS_FULL));
             }
             let max_bytes = self.admitted.server.node_core.bounds().request_bytes;
             transaction.push(spec.name, request, max_bytes)?;

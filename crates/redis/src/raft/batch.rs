@@ -17,6 +17,7 @@ use smallvec::SmallVec;
 
 use crate::replies::is_unknown_outcome;
 use crate::replies::queue::ReplyOptions;
+use crate::server::buffers::{BUFFERS_FULL, BufferShare, MAX_REUSED_BYTES};
 use crate::stats::{RequestCounts, TurnStats};
 
 /// A command that can be batched.
@@ -143,6 +144,12 @@ impl PipelineBatch {
 }
 
 impl InFlight {
+    /// Returns whether the batch has several commands, and executing them again has no effect.
+    pub(crate) fn may_repeat_in_halves(&self) -> bool {
+        // A script that writes nothing may still publish.
+        self.batch.len() > 1 && !self.request.is_write() && !self.request.is_long()
+    }
+
     /// Splits a rejected batch into two halves, to be sent in order. The commands may succeed
     /// separately even though the batch was rejected.
     pub(crate) fn halves(self) -> [PipelineBatch; 2] {
@@ -189,6 +196,7 @@ impl InFlight {
         before: &mut BytesMut,
         counted: &mut TurnStats,
         requests: &mut RequestCounts,
+        buffers: &mut BufferShare,
     ) -> Option<Reply> {
         let PipelineBatch {
             labels,
@@ -206,16 +214,23 @@ impl InFlight {
             counted.called.called(name, us, is_error);
             requests.add(op, result_of_reply(op, reply));
         };
+        let mut rejection = |&(_, op): &Label, reply: &[u8]| {
+            let is_rejected = op == Op::Get && !buffers.try_reserve(reply.len());
+            is_rejected.then(|| Bytes::from(format!("-{BUFFERS_FULL}\r\n")))
+        };
         match result {
             Ok(mut replies) if labels.len() == 1 && before.is_empty() && !has_next => {
                 // Avoid copying a single reply, which may be large.
                 let reply = Replies::take_first(&mut replies).unwrap_or_default();
+                let reply = rejection(&labels[0], &reply).unwrap_or(reply);
                 count(&labels[0], &reply);
                 return Some(Reply::Written(reply));
             }
             Ok(replies) => {
                 before.reserve(replies.len());
                 for (label, reply) in labels.iter().zip(Replies::each(&replies)) {
+                    let rejection = rejection(label, reply);
+                    let reply = rejection.as_deref().unwrap_or(reply);
                     count(label, reply);
                     before.extend_from_slice(reply);
                 }
@@ -235,6 +250,14 @@ impl InFlight {
                 }
             }
         }
-        (!has_next).then(|| Reply::Written(before.split().freeze()))
+        (!has_next).then(|| take_replies(before))
     }
+}
+
+/// Removes the encoded replies from `buffer`, which keeps its memory only if that is small.
+pub(crate) fn take_replies(buffer: &mut BytesMut) -> Reply {
+    Reply::Written(match buffer.capacity() > MAX_REUSED_BYTES {
+        true => std::mem::take(buffer).freeze(),
+        false => buffer.split().freeze(),
+    })
 }

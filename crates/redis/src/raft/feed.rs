@@ -145,7 +145,12 @@ impl FeedTask {
                 after,
                 through,
                 count,
-            } => self.cursor(&feed, count)?.range(after, through).await,
+            } => {
+                let cursor = self.cursor(&feed, count)?;
+                cursor
+                    .range(after, through, self.server.buffer_share())
+                    .await
+            }
             Query::Read { feeds, count } => {
                 let mut cursors = Vec::new();
                 for (feed, after) in &feeds {

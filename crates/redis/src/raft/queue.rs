@@ -120,7 +120,7 @@ impl Queue {
         self.batch_in_flight.take()
     }
 
-    /// Requeues a rejected batch in two halves. None of its commands was executed.
+    /// Requeues a batch in two halves. None of its commands may have had an effect.
     pub(crate) fn retry_in_halves(&mut self, rejected: InFlight) {
         for half in rejected.halves().into_iter().rev() {
             self.unsent += half.len();

@@ -9,6 +9,8 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use rkv_resp::reply::write_length;
 use rkv_resp::{Protocol, Reply};
 
+use crate::server::buffers::MAX_REUSED_BYTES;
+
 /// Minimum size of a value that is sent without copying. Below it, a copy is cheaper than a
 /// separate slice.
 const MIN_ZERO_COPY_BYTES: usize = 16 << 10;
@@ -26,6 +28,8 @@ pub(crate) struct Output {
     parts: VecDeque<Bytes>,
     tail: BytesMut,
     len: usize,
+    /// The sent bytes of the first chunk, which is freed only as a whole.
+    retained: usize,
     /// The offsets of OK replies for writes that are not flushed yet. No output is sent until they
     /// are.
     unflushed: Vec<usize>,
@@ -39,6 +43,11 @@ impl Output {
     /// Returns the number of unsent bytes.
     pub(crate) fn len(&self) -> usize {
         self.len
+    }
+
+    /// Returns the number of bytes that the unsent output keeps in memory.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.len + self.retained
     }
 
     /// Appends a reply.
@@ -60,6 +69,10 @@ impl Output {
             reply => {
                 reply.write(protocol, &mut self.tail);
                 self.len += self.tail.len() - before;
+                if self.tail.len() > MAX_REUSED_BYTES {
+                    self.parts
+                        .push_back(std::mem::take(&mut self.tail).freeze());
+                }
             }
         }
     }
@@ -93,7 +106,7 @@ impl Output {
             from = at + ok.len();
         }
         self.tail.put_slice(&unsent[from..]);
-        self.len = self.tail.len();
+        (self.len, self.retained) = (self.tail.len(), 0);
         let count = self.unflushed.len();
         self.mark_flushed();
         count
@@ -117,10 +130,12 @@ impl Output {
         while let Some(part) = self.parts.front_mut() {
             if part.len() > bytes {
                 part.advance(bytes);
+                self.retained += bytes;
                 return;
             }
             bytes -= part.len();
             self.parts.pop_front();
+            self.retained = 0;
         }
         self.tail.advance(bytes);
         if self.tail.is_empty() {
@@ -163,6 +178,21 @@ mod tests {
         output.mark_flushed();
         assert_eq!(output.fail_unflushed(&error), 0);
         assert!(all(&output).ends_with(b"+OK\r\n"));
+    }
+
+    #[test]
+    fn large_reply_counts_in_full_until_it_is_freed() {
+        let large = Bytes::from(vec![b'x'; 2 * MAX_REUSED_BYTES]);
+        for reply in [Reply::Written(large.clone()), Reply::bulks([large])] {
+            let mut output = Output::default();
+            output.push(&reply, Protocol::Resp2);
+            let bytes = output.len();
+            output.sent(bytes - 1);
+            assert_eq!(output.memory_bytes(), bytes);
+            output.sent(1);
+            assert_eq!(output.memory_bytes(), 0);
+            assert!(!output.tail.try_reclaim(MAX_REUSED_BYTES));
+        }
     }
 
     #[test]

@@ -310,12 +310,12 @@ impl Failures {
 }
 
 /// Returns the approximate size of a reply in bytes.
-fn weight(reply: &Reply) -> usize {
+pub(crate) fn weight(reply: &Reply) -> usize {
     const EACH: usize = 64;
     match reply {
         Reply::Bulk(bytes) | Reply::Verbatim(bytes) | Reply::Written(bytes) => EACH + bytes.len(),
         Reply::Array(items) | Reply::Set(items) => EACH + items.iter().map(weight).sum::<usize>(),
-        Reply::Map(pairs) => {
+        Reply::Map(pairs) | Reply::Keyed(pairs) | Reply::Pairs(pairs) => {
             let pair = |(key, value): &(Reply, Reply)| weight(key) + weight(value);
             EACH + pairs.iter().map(pair).sum::<usize>()
         }

@@ -8,6 +8,7 @@ use rkv_server::watch::{Watch, WatchError};
 
 use super::entries::{entry, error_reply, id, progress, restrict};
 use crate::raft::request::StrongRequest;
+use crate::server::buffers::{BUFFERS_FULL, BufferShare};
 
 /// How long XREAD skips the changes of other keys before it replies with its progress.
 const MAX_SKIP_TIME: Duration = Duration::from_secs(1);
@@ -100,6 +101,7 @@ impl<'a> Cursor<'a> {
         mut self,
         after: Option<Position>,
         through: Position,
+        mut buffers: BufferShare,
     ) -> Result<Reply, Reply> {
         let through = through.min(self.latest().await?.with_timeline(0));
         let (started, mut entries, mut bytes) = (Instant::now(), Vec::new(), 0);
@@ -120,6 +122,11 @@ impl<'a> Cursor<'a> {
             }
             if entries.len() == self.count || self.position.with_timeline(0) >= through {
                 return Ok(Reply::Array(entries));
+            }
+            // The entries so far count as a reply while the next page is read.
+            buffers.record(0);
+            if !buffers.try_reserve(bytes) {
+                return Err(Reply::error(BUFFERS_FULL));
             }
         }
         Err(Reply::error(
