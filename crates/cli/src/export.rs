@@ -1,14 +1,15 @@
 //! The command `rkv export`.
 //!
 //! - [`rdb`]: writes an RDB file instead of JSON lines
+//! - [`destination`]: replaces an earlier file once the new one is complete
 
+mod destination;
 pub(crate) mod rdb;
 
-use std::io::{self, BufWriter, Write};
+use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 
 use rkv_records::json;
-use rkv_server::data_dir::permissions;
 use serde_json::json;
 
 use crate::api::export_stream::{ExportItem, ExportStream};
@@ -42,16 +43,11 @@ fn write_lines(
     keyspace: &str,
     file: &Path,
 ) -> Result<Outcome, Failure> {
-    // The file may hold an earlier export: keep it if the node rejects the request.
     let mut next = stream.next_item()?;
     let cannot = |error| Failure::unwritable(file.display(), &error);
     let is_stdout = file == Path::new("-");
-    let mut out: Box<dyn Write> = match is_stdout {
-        true => Box::new(BufWriter::new(io::stdout().lock())),
-        false => Box::new(BufWriter::new(
-            permissions::create_file(file).map_err(cannot)?,
-        )),
-    };
+    let (out, replacement) = destination::create(file).map_err(cannot)?;
+    let mut out = BufWriter::new(out);
     let mut progress = Progress::of(global, format!("exported from {keyspace}"));
     let (mut keys, mut bytes) = (0, 0);
     loop {
@@ -70,6 +66,9 @@ fn write_lines(
     }
     out.flush().map_err(cannot)?;
     drop(out);
+    replacement
+        .map_or(Ok(()), |it| it.commit())
+        .map_err(cannot)?;
     let output = global.output();
     let text = format!(
         "exported {keys} keys, {} from keyspace {keyspace}",

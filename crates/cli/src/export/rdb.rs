@@ -10,10 +10,9 @@ use rkv_rdb::{Dialect, FileWriter};
 use rkv_records::rdb::{Assembler, SpooledKey};
 use rkv_ring::keyspace::is_created_on_first_use;
 use rkv_server::access::internal_keyspaces::is_internal;
-use rkv_server::data_dir::permissions;
 use serde_json::json;
-use tempfile::NamedTempFile;
 
+use super::destination::{Replacement, create};
 use crate::api::export_stream::{ExportItem, ExportStream};
 use crate::api::snapshot::{self, Source};
 use crate::api::target::Target;
@@ -249,40 +248,6 @@ impl Export<'_> {
             .output()
             .result(&document.to_string(), || text + "\n")
     }
-}
-
-/// A temporary file that replaces another when it is complete. Dropping it deletes it.
-struct Replacement {
-    temporary: NamedTempFile,
-    path: PathBuf,
-}
-
-impl Replacement {
-    fn commit(self) -> io::Result<()> {
-        self.temporary.as_file().sync_all()?;
-        self.temporary.persist(&self.path)?;
-        File::open(directory_of(&self.path))?.sync_all()
-    }
-}
-
-fn directory_of(path: &Path) -> &Path {
-    let parent = path.parent().filter(|it| !it.as_os_str().is_empty());
-    parent.unwrap_or(Path::new("."))
-}
-
-/// Opens the output. A regular file is written under a temporary name, so that a failed export
-/// leaves an earlier one intact.
-fn create(path: &Path) -> io::Result<(Box<dyn Write>, Option<Replacement>)> {
-    if path == Path::new("-") {
-        return Ok((Box::new(io::stdout().lock()), None));
-    } else if path.exists() && !path.is_file() {
-        return Ok((Box::new(permissions::create_file(path)?), None));
-    }
-    // A symbolic link keeps pointing to the file.
-    let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
-    let temporary = NamedTempFile::with_prefix_in(".rkv-export-", directory_of(&path))?;
-    let out = Box::new(temporary.as_file().try_clone()?);
-    Ok((out, Some(Replacement { temporary, path })))
 }
 
 /// Returns the key that `item` shows to be complete, if any.

@@ -1,0 +1,42 @@
+//! The file or pipe that an export writes.
+
+use std::fs::File;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use rkv_server::data_dir::permissions;
+use tempfile::NamedTempFile;
+
+/// A temporary file that replaces another when it is complete. Dropping it deletes it.
+pub(super) struct Replacement {
+    temporary: NamedTempFile,
+    path: PathBuf,
+}
+
+impl Replacement {
+    pub(super) fn commit(self) -> io::Result<()> {
+        self.temporary.as_file().sync_all()?;
+        self.temporary.persist(&self.path)?;
+        File::open(directory_of(&self.path))?.sync_all()
+    }
+}
+
+fn directory_of(path: &Path) -> &Path {
+    let parent = path.parent().filter(|it| !it.as_os_str().is_empty());
+    parent.unwrap_or(Path::new("."))
+}
+
+/// Opens the output. A regular file is written under a temporary name, so that a failed export
+/// leaves an earlier one intact.
+pub(super) fn create(path: &Path) -> io::Result<(Box<dyn Write>, Option<Replacement>)> {
+    if path == Path::new("-") {
+        return Ok((Box::new(io::stdout().lock()), None));
+    } else if path.exists() && !path.is_file() {
+        return Ok((Box::new(permissions::create_file(path)?), None));
+    }
+    // A symbolic link keeps pointing to the file.
+    let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
+    let temporary = NamedTempFile::with_prefix_in(".rkv-export-", directory_of(&path))?;
+    let out = Box::new(temporary.as_file().try_clone()?);
+    Ok((out, Some(Replacement { temporary, path })))
+}
