@@ -195,4 +195,9 @@ fn backup_deletes_old_backups_only_after_a_verified_new_one() {
     let (code, names) = back_up("1", "[[ $RKV_NODE != http://a:1 ]]");
     assert_eq!((code, names.len()), (Some(0), 2), "{names:?}");
     assert!(!before.contains(&names[0].as_str()) && names[1] == "notes");
+
+    let lost = dir.path().join(before[0]);
+    std::fs::rename(dir.path().join(&names[0]), &lost).unwrap();
+    std::fs::write(lost.join("manifest.jsonl"), r#"{"cluster":"0a"}"#).unwrap();
+    assert_eq!((back_up("1", "true").0, lost.exists()), (Some(0), true));
 }
