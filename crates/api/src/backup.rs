@@ -17,6 +17,9 @@ pub struct BackupStatus {
     pub keyspaces: Vec<KeyspaceSpan>,
     /// The quorum keyspaces and state machines, which are not covered.
     pub omitted: Vec<String>,
+    /// The reason why a restore of all keyspaces would fail, or yield another cluster's data.
+    #[serde(default)]
+    pub problem: Option<String>,
 }
 
 /// The Unix times of a keyspace's backup since its last gap. Both are null until it has a base.
@@ -28,6 +31,15 @@ pub struct KeyspaceSpan {
     pub from_ms: Option<u64>,
     /// The last restorable time.
     pub to_ms: Option<u64>,
+    /// The time of the base that a restore would use.
+    #[serde(default)]
+    pub base_ms: Option<u64>,
+    /// The damage that keeps the latest uploads from being restored.
+    #[serde(default)]
+    pub problem: Option<String>,
+    /// The number of needed objects that exist, but that the node has had no time to read.
+    #[serde(default)]
+    pub unread_objects: u64,
 }
 
 /// The response of `POST /v1/restore/prepare`.

@@ -76,6 +76,15 @@ impl Catalog {
         self.keyspaces.iter().find(|it| it.name == name)
     }
 
+    /// Returns the keyspaces that have a log.
+    pub(crate) fn used(&self) -> Vec<Definition> {
+        self.keyspaces
+            .iter()
+            .filter(|it| it.is_used)
+            .cloned()
+            .collect()
+    }
+
     /// Returns whether a keyspace is listed or newer than the catalog, rather than dropped.
     pub fn may_have(&self, number: u32) -> bool {
         number > self.highest_number || self.keyspaces.iter().any(|it| it.number == number)
@@ -83,7 +92,9 @@ impl Catalog {
 
     /// Stores this catalog as applying from `unix_ms` on, unless it equals the newest.
     pub(crate) async fn save(&self, store: &Store, cluster: ClusterId, unix_ms: u64) -> Result<()> {
-        let newest = check_owner(store, cluster).await?;
+        let Some(newest) = newest(store, cluster).await? else {
+            return self.append(store, cluster, unix_ms).await;
+        };
         match read(store, &newest).await {
             Ok(stored) if stored == *self => Ok(()),
             Err(error) if !error.is_damage() => Err(error),
@@ -137,7 +148,26 @@ pub async fn verify(store: &Store) -> Result<Vec<BackupError>> {
     Ok(problems)
 }
 
-pub(crate) async fn list(store: &Store) -> Result<Vec<CatalogId>> {
+/// Returns the names of the catalogs that an intact one had replaced by a time.
+pub(crate) async fn replaced_at(store: &Store, unix_ms: u64) -> Result<Vec<String>> {
+    let ids = list(store).await?;
+    let Some(kept @ 1..) = ids.iter().rposition(|it| it.unix_ms <= unix_ms) else {
+        return Ok(Vec::new());
+    };
+    match read(store, &ids[kept]).await {
+        Err(error) if error.is_damage() => Ok(Vec::new()),
+        result => result.map(|_| ids[..kept].iter().map(CatalogId::path).collect()),
+    }
+}
+
+pub(crate) fn other_cluster(store: &Store) -> BackupError {
+    BackupError::Refused(format!(
+        "{} contains the backup of another cluster: set another backup.url",
+        store.location()
+    ))
+}
+
+async fn list(store: &Store) -> Result<Vec<CatalogId>> {
     Ok(parse_all(
         &store.list(CATALOGS).await?.objects,
         CatalogId::parse,
@@ -152,10 +182,7 @@ async fn read(store: &Store, id: &CatalogId) -> Result<Catalog> {
 
 async fn newest(store: &Store, cluster: ClusterId) -> Result<Option<CatalogId>> {
     match list(store).await?.pop() {
-        Some(id) if id.cluster != cluster.0 => Err(BackupError::Refused(format!(
-            "{} contains the backup of another cluster: set another backup.url",
-            store.location()
-        ))),
+        Some(id) if id.cluster != cluster.0 => Err(other_cluster(store)),
         newest => Ok(newest),
     }
 }

@@ -2,16 +2,24 @@
 //!
 //! The state at a time has the records that were logged before that millisecond. A damaged object
 //! is set aside, so an overlapping segment or an older base can take its place.
+//!
+//! - `verifier`: reads the objects; `sample` limits that on a node
+//! - `forks`: compares their histories
 
-use std::collections::{BTreeMap, BTreeSet};
+mod forks;
+pub(crate) mod sample;
+mod verifier;
 
-use futures::future::join_all;
+use std::collections::BTreeSet;
 
-use crate::catalog::Definition;
-use crate::chain::{self, BaseManifest, CONCURRENT_READS, Chain};
+use crate::catalog::{Catalog, Definition};
+use crate::chain::{self, BaseManifest, Chain, Segments};
 use crate::error::{BackupError, Result};
-use crate::names::{BaseId, ChainId, SegmentId};
-use crate::{Store, object, time};
+use crate::heartbeat::Heartbeat;
+use crate::names::{BaseId, ChainId, SegmentId, hour_of};
+use crate::{Store, time};
+use sample::Sample;
+use verifier::{Listed, Verifier};
 
 /// Maximum number of damaged objects that one message names.
 const MAX_NAMED_PROBLEMS: usize = 10;
@@ -19,7 +27,7 @@ const MAX_NAMED_PROBLEMS: usize = 10;
 pub const MAX_AHEAD_MS: u64 = 60_000;
 
 /// Receives the size of each object that has been processed.
-pub type OnProgress<'a> = &'a mut dyn FnMut(u64);
+pub type OnProgress<'a> = &'a mut (dyn FnMut(u64) + Send);
 
 /// The verified objects that restore one time.
 #[derive(Debug)]
@@ -32,6 +40,10 @@ pub struct Plan {
     pub(crate) base: BaseId,
     pub(crate) manifest: BaseManifest,
     pub(crate) segments: Vec<SegmentId>,
+    /// The size of each segment.
+    pub(crate) segment_bytes: Vec<u64>,
+    /// The number of objects that a sample has left out.
+    pub(crate) unread_objects: u64,
 }
 
 impl Plan {
@@ -50,7 +62,7 @@ impl Plan {
 pub struct History<'a> {
     name: String,
     /// From the oldest to the newest, each with its segments.
-    chains: Vec<(Chain, Vec<SegmentId>)>,
+    chains: Vec<(Chain, Segments)>,
     verifier: Verifier<'a>,
 }
 
@@ -80,22 +92,70 @@ pub fn summarize(problems: &[BackupError]) -> String {
 impl<'a> History<'a> {
     /// Lists the objects of the keyspaces called `name`.
     pub async fn list(store: &'a Store, name: &str) -> Result<History<'a>> {
+        let heartbeat = Heartbeat::read(store).await?.unwrap_or_default();
         let mut ids = chain::list_ids(store).await?;
         ids.retain(|it| it.keyspace == name);
-        let mut chains = Vec::new();
-        for chain in Chain::read_all(store, ids).await? {
+        let (mut outlines, mut chains) =
+            (Chain::read_all(store, ids, &heartbeat).await?, Vec::new());
+        if let Some(number) = revived_number(store, name, &outlines).await? {
+            outlines.sort_by_key(|it| it.id.number == number);
+        }
+        for chain in outlines {
             let segments = chain.segments(store).await?;
             chains.push((chain, segments));
         }
-        let verifier = Verifier {
-            store,
-            intact: BTreeMap::new(),
-            damaged: BTreeMap::new(),
-        };
         Ok(History {
             name: name.to_owned(),
             chains,
-            verifier,
+            verifier: Verifier::new(store, None),
+        })
+    }
+
+    /// Lists one chain, of whose objects only a `sample` will be read.
+    pub(crate) async fn sampled(
+        store: &'a Store,
+        chain: Chain,
+        sample: Sample<'a>,
+    ) -> Result<History<'a>> {
+        let (name, segments) = (chain.id.keyspace.clone(), chain.segments(store).await?);
+        Ok(History {
+            name,
+            chains: vec![(chain, segments)],
+            verifier: Verifier::new(store, Some(sample)),
+        })
+    }
+
+    /// Informs the other nodes of the corrupt objects that this one has read.
+    pub(crate) async fn mark_corrupt_objects(&self) {
+        for name in self.verifier.new_markers.iter().take(MAX_NAMED_PROBLEMS) {
+            // The next inspection reads the object again, and retries.
+            if self.verifier.store.put(name, &[]).await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Returns the number of objects that have been set aside.
+    pub(crate) fn damaged_objects(&self) -> usize {
+        self.verifier.damaged.len()
+    }
+
+    /// Describes the damage if the `latest` plan lacks records that have been uploaded.
+    pub(crate) fn shortfall(&self, latest: Option<&Plan>) -> Option<String> {
+        let is_short = latest.map(|it| it.at_ms) < self.latest_ms() || self.lost_end().is_some();
+        is_short.then(|| summarize(&self.problems()))
+    }
+
+    /// Returns an error if the newest chain ends before a position that has been acknowledged.
+    fn lost_end(&self) -> Option<BackupError> {
+        let (chain, _) = self.chains.last()?;
+        let end = chain.head.map(|it| it.through).unwrap_or_default();
+        (end.place() < chain.acknowledged.place()).then(|| {
+            let url = self.verifier.store.url(&chain.id.path("log"));
+            BackupError::Missing(format!(
+                "the end of {url}, from {end} to {},",
+                chain.acknowledged
+            ))
         })
     }
 
@@ -186,16 +246,16 @@ impl<'a> History<'a> {
         })
     }
 
-    /// Returns the damaged objects found so far, and the segments that are missing within a chain.
+    /// Returns the damaged objects found so far, and the segments that are missing from a chain.
     pub fn problems(&self) -> Vec<BackupError> {
         let mut problems = Vec::from_iter(self.verifier.damaged.values().cloned());
         for (chain, segments) in &self.chains {
             let Some(mut position) = chain.bases.first().map(|it| it.scan.start) else {
                 continue;
             };
-            for SegmentId { after, through, .. } in segments {
+            for SegmentId { after, through, .. } in segments.keys() {
                 if *after > position {
-                    let name = format!("{}/*_{after}_*", chain.id.hour(*after));
+                    let name = format!("{}/*_{after}_*", chain.id.hour(hour_of(*after)));
                     let url = self.verifier.store.url(&name);
                     problems.push(BackupError::Missing(format!(
                         "the log from {position} up to the segment {url}"
@@ -204,6 +264,7 @@ impl<'a> History<'a> {
                 position = position.max(*through);
             }
         }
+        problems.extend(self.lost_end());
         problems
     }
 
@@ -224,15 +285,29 @@ impl<'a> History<'a> {
     /// Reads every object that some restore needs.
     pub async fn verify(&mut self, progress: OnProgress<'_>) -> Result<()> {
         for (chain, segments) in &self.chains {
+            let Some(first) = chain.bases.first() else {
+                continue;
+            };
+            let needed = Vec::from_iter(
+                segments
+                    .keys()
+                    .filter(|it| it.through > first.scan.start)
+                    .copied(),
+            );
             for base in &chain.bases {
-                self.verifier.base(&chain.id, base, progress).await?;
+                if let Some((_, parts)) = self.verifier.base(&chain.id, base).await? {
+                    self.verifier.objects(chain, &parts, progress).await?;
+                    forks::check_base(&mut self.verifier, &chain.id, base, &needed);
+                }
             }
-            if let Some(first) = chain.bases.first() {
-                let needed = segments.iter().filter(|it| it.through > first.scan.start);
-                self.verifier
-                    .segments(&chain.id, &Vec::from_iter(needed.copied()), progress)
-                    .await?;
-            }
+            self.verifier
+                .objects(
+                    chain,
+                    &Listed::segments(&chain.id, segments, &needed),
+                    progress,
+                )
+                .await?;
+            forks::check_log(&mut self.verifier, &chain.id, &needed).await?;
         }
         Ok(())
     }
@@ -271,67 +346,91 @@ impl<'a> History<'a> {
     }
 
     /// Returns a verified plan for the latest time up to `limit_ms`.
-    async fn latest_plan(
+    pub(crate) async fn latest_plan(
         &mut self,
         limit_ms: u64,
         progress: OnProgress<'_>,
     ) -> Result<Option<Plan>> {
         // Each further round has set aside at least one more object.
         loop {
-            let candidates = self.runs().filter_map(|(chain, base, run)| {
-                let (first_ms, last_ms) = self.range(base, &run)?;
-                (first_ms <= limit_ms).then(|| (last_ms.min(limit_ms), chain.clone(), *base, run))
-            });
-            // Among equals, this is the newest base of the newest chain.
-            let Some((at_ms, chain, base, mut segments)) = candidates.max_by_key(|it| it.0) else {
+            let Some((at_ms, index, base, run)) = self.latest_run(limit_ms) else {
                 return Ok(None);
             };
-            let last = segments
-                .iter()
-                .position(|it| it.unix_ms >= at_ms && it.through >= base.end);
-            segments.truncate(last.map_or(usize::MAX, |it| it + 1));
-            if let Some((manifest, base_bytes)) =
-                self.verifier.base(&chain, &base, progress).await?
-                && let Some(log_bytes) = self.verifier.segments(&chain, &segments, progress).await?
-            {
-                let bytes = base_bytes + log_bytes;
+            let ((chain, segments), verifier) = (&self.chains[index], &mut self.verifier);
+            let known_damage = verifier.damaged.len();
+            let Some((manifest, mut objects)) = verifier.base(&chain.id, &base).await? else {
+                continue;
+            };
+            objects.extend(Listed::segments(&chain.id, segments, &run));
+            let Some(bytes) = verifier.objects(chain, &objects, progress).await? else {
+                continue;
+            };
+            let start = run.first().map_or(base.scan.start, |it| it.after);
+            let end = run.last().map_or(base.end, |it| it.through);
+            let mut related = Vec::from_iter(segments.keys().copied());
+            related
+                .retain(|it| it.through.place() >= start.place() && it.after.place() < end.place());
+            forks::check_base(verifier, &chain.id, &base, &related);
+            forks::check_log(verifier, &chain.id, &related).await?;
+            if verifier.damaged.len() == known_damage {
                 return Ok(Some(Plan {
                     at_ms,
                     bytes,
-                    chain,
+                    chain: chain.id.clone(),
                     base,
                     manifest,
-                    segments,
+                    segment_bytes: run.iter().map(|it| segments[it].bytes).collect(),
+                    segments: run,
+                    unread_objects: verifier
+                        .sample
+                        .as_ref()
+                        .map_or(0, |it| it.count_unread(&objects)),
                 }));
             }
         }
     }
 
-    /// Returns each base with the unbroken run of segments after its start, avoiding known damage.
-    fn runs(&self) -> impl Iterator<Item = (&ChainId, &BaseId, Vec<SegmentId>)> {
-        let damaged = &self.verifier.damaged;
-        self.chains
+    /// Returns the latest time up to `limit_ms` without known damage, and the run that reaches it.
+    fn latest_run(&self, limit_ms: u64) -> Option<(u64, usize, BaseId, Vec<SegmentId>)> {
+        let candidates = self.runs().filter_map(|(index, base, run)| {
+            let (first_ms, last_ms) = self.range(base, &run)?;
+            (first_ms <= limit_ms).then(|| (last_ms.min(limit_ms), index, *base, run))
+        });
+        // Among equals, this is the newest base of the newest chain.
+        let (at_ms, index, base, mut run) = candidates.max_by_key(|it| it.0)?;
+        let last = run
             .iter()
-            .flat_map(move |(Chain { id, bases, .. }, segments)| {
-                let bases = bases.iter().filter(move |base| {
-                    // The names of the manifest and of the parts all start with this.
-                    let prefix = id.parts(base.scan);
-                    !damaged.keys().any(|name| name.starts_with(&prefix))
-                });
-                bases.map(move |base| {
-                    let (mut position, mut run) = (base.scan.start, Vec::new());
-                    for segment in segments {
-                        let continues = segment.after <= position && position < segment.through;
-                        if continues
-                            && (damaged.is_empty() || !damaged.contains_key(&id.segment(segment)))
-                        {
-                            position = segment.through;
-                            run.push(*segment);
-                        }
+            .position(|it| it.unix_ms >= at_ms && it.through >= base.end);
+        run.truncate(last.map_or(usize::MAX, |it| it + 1));
+        Some((at_ms, index, base, run))
+    }
+
+    /// Returns each base with the index of its chain, and the unbroken run of segments after its
+    /// start. It avoids known damage.
+    fn runs(&self) -> impl Iterator<Item = (usize, &BaseId, Vec<SegmentId>)> {
+        let damaged = &self.verifier.damaged;
+        let chains = self.chains.iter().enumerate();
+        chains.flat_map(move |(index, (Chain { id, bases, .. }, segments))| {
+            let bases = bases.iter().filter(move |base| {
+                let parts = id.parts(base.scan) + "/";
+                let next = damaged.range(parts.clone()..).next();
+                !damaged.contains_key(&id.base(base))
+                    && next.is_none_or(|it| !it.0.starts_with(&parts))
+            });
+            bases.map(move |base| {
+                let (mut position, mut run) = (base.scan.start, Vec::new());
+                for segment in segments.keys() {
+                    let continues = segment.after <= position && position < segment.through;
+                    if continues
+                        && (damaged.is_empty() || !damaged.contains_key(&id.segment(segment)))
+                    {
+                        position = segment.through;
+                        run.push(*segment);
                     }
-                    (id, base, run)
-                })
+                }
+                (index, base, run)
             })
+        })
     }
 
     fn range(&self, base: &BaseId, run: &[SegmentId]) -> Option<(u64, u64)> {
@@ -342,76 +441,20 @@ impl<'a> History<'a> {
     }
 }
 
-/// Reads objects and remembers the results. Its methods return the total size, or `None` if an
-/// object is damaged. They fail if the store does.
-struct Verifier<'a> {
-    store: &'a Store,
-    intact: BTreeMap<String, u64>,
-    damaged: BTreeMap<String, BackupError>,
-}
-
-impl Verifier<'_> {
-    async fn base(
-        &mut self,
-        chain: &ChainId,
-        base: &BaseId,
-        progress: OnProgress<'_>,
-    ) -> Result<Option<(BaseManifest, u64)>> {
-        let name = chain.base(base);
-        let result = object::read(self.store, &name, object::decode_json::<BaseManifest>).await;
-        let Some((manifest, _)) = self.record(&name, result)? else {
-            return Ok(None);
-        };
-        let parts = (0..manifest.parts).map(|index| chain.part(base.scan, index));
-        let bytes = self
-            .objects(parts.collect(), object::decode_entries, progress)
-            .await?;
-        Ok(bytes.map(|bytes| (manifest, bytes)))
+/// Returns the number of the current keyspace if a higher one has had its name. That happens when
+/// a cluster returns to disks from before the keyspace was replaced.
+async fn revived_number(store: &Store, name: &str, chains: &[Chain]) -> Result<Option<u32>> {
+    let latest = chains.iter().max_by_key(|it| it.head.map(|it| it.unix_ms));
+    let [latest, highest] = [latest, chains.last()].map(|it| it.map(|it| it.id.number));
+    if latest == highest {
+        return Ok(None);
     }
-
-    async fn segments(
-        &mut self,
-        chain: &ChainId,
-        segments: &[SegmentId],
-        progress: OnProgress<'_>,
-    ) -> Result<Option<u64>> {
-        // The name of an idle segment says everything, and the uploader may have replaced it.
-        let names = segments
-            .iter()
-            .filter(|it| !it.is_idle)
-            .map(|it| chain.segment(it));
-        self.objects(names.collect(), object::decode_records, progress)
-            .await
-    }
-
-    async fn objects<T>(
-        &mut self,
-        names: Vec<String>,
-        decode: fn(bytes::Bytes) -> Option<T>,
-        progress: OnProgress<'_>,
-    ) -> Result<Option<u64>> {
-        let unread = Vec::from_iter(names.iter().filter(|it| !self.intact.contains_key(*it)));
-        for batch in unread.chunks(CONCURRENT_READS) {
-            let results =
-                join_all(batch.iter().map(|it| object::read(self.store, it, decode))).await;
-            for (name, result) in batch.iter().zip(results) {
-                progress(self.record(name, result)?.map_or(0, |(_, bytes)| bytes));
-            }
-        }
-        Ok(names.iter().map(|it| self.intact.get(it)).sum())
-    }
-
-    fn record<T>(&mut self, name: &str, result: Result<(T, u64)>) -> Result<Option<(T, u64)>> {
-        match result {
-            Ok((value, bytes)) => {
-                self.intact.insert(name.to_owned(), bytes);
-                Ok(Some((value, bytes)))
-            }
-            Err(error) if error.is_damage() => {
-                self.damaged.insert(name.to_owned(), error);
-                Ok(None)
-            }
-            Err(error) => Err(error),
-        }
+    // A wrong clock has the same effect, so the catalog must agree.
+    match Catalog::at(store, u64::MAX).await {
+        Err(error) if error.is_damage() => Ok(None),
+        catalog => Ok(catalog?
+            .named(name)
+            .map(|it| it.number)
+            .filter(|it| Some(*it) == latest)),
     }
 }

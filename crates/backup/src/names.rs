@@ -5,6 +5,7 @@
 use std::fmt;
 
 use rkv_changes::Position;
+use serde::{Deserialize, Serialize};
 
 pub(crate) const CATALOGS: &str = "catalogs";
 pub(crate) const CHAINS: &str = "chains";
@@ -22,7 +23,7 @@ pub struct ChainId {
 }
 
 /// The records after one position and up to another.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct SegmentId {
     pub(crate) after: Position,
     pub(crate) through: Position,
@@ -58,6 +59,49 @@ pub(crate) struct CatalogId {
     pub(crate) cluster: u128,
 }
 
+/// An empty object beside the bases of a chain, by which any node informs the others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Marker {
+    /// The object with this fingerprint has failed a verification.
+    Corrupt(u64),
+    /// An operator has requested a base. The number is random.
+    Request(u64),
+}
+
+impl Marker {
+    pub(crate) fn parse(name: &str) -> Option<Marker> {
+        let number = name.split_once('.')?.0.parse().ok()?;
+        canonical(name, Marker::Corrupt(number))
+            .or_else(|| canonical(name, Marker::Request(number)))
+    }
+}
+
+impl fmt::Display for Marker {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Marker::Corrupt(number) => write!(f, "{number}.corrupt"),
+            Marker::Request(number) => write!(f, "{number}.request"),
+        }
+    }
+}
+
+/// Returns the number of the directory for the segments that end at `through`.
+pub(crate) fn hour_of(through: Position) -> u64 {
+    through.ms / HOUR_MS
+}
+
+/// Parses the number in the name of an hour or a part.
+pub(crate) fn parse_padded(name: &str) -> Option<u64> {
+    name.parse()
+        .ok()
+        .filter(|it: &u64| format!("{it:08}") == name)
+}
+
+/// Returns the index of a part.
+pub(crate) fn parse_part(name: &str) -> Option<u32> {
+    parse_padded(name.strip_suffix(".part")?)?.try_into().ok()
+}
+
 fn fields<const N: usize>(name: &str) -> Option<[&str; N]> {
     Vec::from_iter(name.splitn(N, '_')).try_into().ok()
 }
@@ -83,13 +127,16 @@ impl ChainId {
         format!("{CHAINS}/{self}/{child}")
     }
 
-    /// Returns the directory of the segments that end at `through`.
-    pub(crate) fn hour(&self, through: Position) -> String {
-        self.path(&format!("log/{:08}", through.ms / HOUR_MS))
+    pub(crate) fn hour(&self, hour: u64) -> String {
+        self.path(&format!("log/{hour:08}"))
+    }
+
+    pub(crate) fn marker(&self, marker: Marker) -> String {
+        self.path(&format!("bases/{marker}"))
     }
 
     pub(crate) fn segment(&self, segment: &SegmentId) -> String {
-        format!("{}/{segment}", self.hour(segment.through))
+        format!("{}/{segment}", self.hour(hour_of(segment.through)))
     }
 
     pub(crate) fn base(&self, base: &BaseId) -> String {
@@ -118,6 +165,14 @@ impl fmt::Display for ChainId {
 }
 
 impl SegmentId {
+    /// Returns how far the clocks were stepped between the ends of this segment and a later one.
+    pub(crate) fn clock_step_ms(&self, later: &SegmentId) -> u64 {
+        let elapsed_ms = later.through.ms.saturating_sub(self.through.ms);
+        later
+            .unix_ms
+            .abs_diff(self.unix_ms.saturating_add(elapsed_ms))
+    }
+
     /// Parses the name of a segment.
     pub fn parse(name: &str) -> Option<SegmentId> {
         let (stem, extension) = name.split_once('.')?;
@@ -153,6 +208,11 @@ impl BaseId {
             unix_ms: unix_ms.parse().ok()?,
         };
         canonical(name, id)
+    }
+
+    /// Returns whether a log that ends with `head` has passed its end.
+    pub(crate) fn is_exact_with(&self, head: &SegmentId) -> bool {
+        self.end <= head.through && self.unix_ms < head.unix_ms
     }
 
     /// Returns the earliest time that it can restore.

@@ -6,7 +6,7 @@ use futures::future::try_join_all;
 use rkv_changes::mirror::{Mirror, MirrorError};
 use rkv_changes::{Position, Record, Transport};
 
-use crate::chain::CONCURRENT_READS;
+use crate::chain::batch_length;
 use crate::history::{OnProgress, Plan};
 use crate::names::SegmentId;
 use crate::{BackupError, Store, object};
@@ -135,9 +135,8 @@ impl LogCursor<'_> {
 
     pub(crate) async fn next(&mut self, store: &Store) -> Result<Option<Batch>, BackupError> {
         let (plan, after) = (self.plan, self.position);
-        let (segments, remaining) = self
-            .remaining
-            .split_at(CONCURRENT_READS.min(self.remaining.len()));
+        let sizes = &plan.segment_bytes[plan.segments.len() - self.remaining.len()..];
+        let (segments, remaining) = self.remaining.split_at(batch_length(sizes.iter().copied()));
         let Some(mut through) = segments.last().map(|it| it.through) else {
             return Ok(None);
         };

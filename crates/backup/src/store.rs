@@ -1,13 +1,16 @@
-//! The objects at a [`Location`]. Writes are atomic and durable, and every request has a timeout.
+//! The objects at a [`Location`]. Writes are atomic and durable, and no request waits forever.
 
 mod directory;
+mod download;
 #[cfg(feature = "s3")]
 mod s3;
 
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::io::Read;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,11 +20,16 @@ use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 use object_store::{ObjectStore, ObjectStoreExt, PutMode, PutPayload, UpdateVersion};
 use rkv_config::backup::Location;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::error::{BackupError, Result};
+pub(crate) use download::Download;
+pub use download::max_buffer_bytes;
 
-/// Timeout of an operation with its retries. S3 requests time out earlier; a directory may hang.
+/// Timeout of an operation with its retries, unless it transfers an object to or from S3.
 const TIMEOUT: Duration = Duration::from_secs(300);
+/// The time without progress after which a transfer fails.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The size of the parts of a multipart upload.
 const UPLOAD_PART_BYTES: u64 = 8 << 20;
 /// The number of objects that one request deletes.
@@ -32,6 +40,7 @@ const DELETE_BATCH: usize = 1_000;
 pub struct Store {
     objects: Arc<dyn ObjectStore>,
     location: Location,
+    replies: Arc<AtomicU64>,
 }
 
 /// The version of an object, for conditional writes.
@@ -45,6 +54,46 @@ pub struct Listing {
     pub objects: Vec<String>,
     /// The prefixes of deeper objects.
     pub prefixes: Vec<String>,
+    /// In the order of `objects`.
+    stamps: Vec<Stamp>,
+}
+
+/// The attributes of an object that a listing shows.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Stamp {
+    pub(crate) bytes: u64,
+    pub(crate) modified_us: i64,
+    /// The hash of its ETag, or 0.
+    tag: u64,
+}
+
+impl Stamp {
+    pub(crate) fn hash(&self) -> u64 {
+        xxh3_64_with_seed(
+            [self.bytes.to_be_bytes(), self.modified_us.to_be_bytes()].as_flattened(),
+            self.tag,
+        )
+    }
+}
+
+impl Listing {
+    fn new(objects: BTreeMap<String, Stamp>, mut prefixes: Vec<String>) -> Listing {
+        let (objects, stamps) = objects.into_iter().unzip();
+        prefixes.sort_unstable();
+        Listing {
+            objects,
+            prefixes,
+            stamps,
+        }
+    }
+
+    /// Returns the objects whose names `parse` accepts.
+    pub(crate) fn parse<T: Ord>(&self, parse: fn(&str) -> Option<T>) -> BTreeMap<T, Stamp> {
+        let objects = self.objects.iter().zip(&self.stamps);
+        objects
+            .filter_map(|(name, stamp)| Some((parse(name)?, *stamp)))
+            .collect()
+    }
 }
 
 impl Store {
@@ -67,8 +116,24 @@ impl Store {
                 Arc::new(PrefixStore::new(bucket, prefix))
             }
         };
-        let location = location.clone();
-        Ok(Store { objects, location })
+        Ok(Store::new(objects, location.clone()))
+    }
+
+    pub(crate) fn new(objects: Arc<dyn ObjectStore>, location: Location) -> Store {
+        Store {
+            objects,
+            location,
+            replies: Arc::default(),
+        }
+    }
+
+    pub(crate) fn is_directory(&self) -> bool {
+        matches!(self.location, Location::Directory(_))
+    }
+
+    /// Returns a number that grows with each successful request.
+    pub(crate) fn replies(&self) -> u64 {
+        self.replies.load(Ordering::Relaxed)
     }
 
     /// Returns the location.
@@ -85,10 +150,11 @@ impl Store {
     pub async fn put(&self, name: &str, chunks: &[Bytes]) -> Result<()> {
         let payload = PutPayload::from_iter(chunks.iter().cloned());
         let request = async { self.objects.put(&Path::parse(name)?, payload).await };
-        self.run("write", name, request).await.map(drop)
+        self.transfer("write", name, request).await.map(drop)
     }
 
-    /// Replaces the `expected` version of an S3 object, or creates it if that is `None`.
+    /// Replaces the `expected` version of an S3 object, or creates it if that is `None`. No other
+    /// writer may use the same `bytes`.
     pub async fn put_if(
         &self,
         name: &str,
@@ -104,13 +170,20 @@ impl Store {
         let request = async {
             let path = Path::parse(name)?;
             self.objects
-                .put_opts(&path, bytes.into(), mode.into())
+                .put_opts(&path, bytes.clone().into(), mode.into())
                 .await
         };
-        Ok(Version(self.run("write", name, request).await?.e_tag))
+        match self.transfer("write", name, request).await {
+            Ok(result) => Ok(Version(result.e_tag)),
+            // If only the reply was lost, the retry conflicts with the first attempt.
+            Err(error) => match self.get(name, bytes.len() as u64).await {
+                Ok((stored, version)) if stored == bytes => Ok(version),
+                _ => Err(error),
+            },
+        }
     }
 
-    /// Writes an object of any size. Blocks while it reads `source`.
+    /// Creates an object of any size, under a new name. Blocks while it reads `source`.
     pub async fn upload(&self, name: &str, mut source: impl Read) -> Result<()> {
         let mut next_part = || {
             let mut part = Vec::new();
@@ -130,12 +203,18 @@ impl Store {
         let request = async { self.objects.put_multipart(&Path::parse(name)?).await };
         let mut upload = self.run("write", name, request).await?;
         let parts = async {
+            let mut total_bytes = 0;
             while !part.is_empty() {
-                self.run("write", name, upload.put_part(part.into()))
+                total_bytes += part.len() as u64;
+                self.transfer("write", name, upload.put_part(part.into()))
                     .await?;
                 part = next_part()?;
             }
-            self.run("write", name, upload.complete()).await.map(drop)
+            match self.run("write", name, upload.complete()).await {
+                // If only the reply was lost, the retry finds no such upload.
+                Err(_) if self.head(name).await.is_ok_and(|it| it.0 == total_bytes) => Ok(()),
+                result => result.map(drop),
+            }
         };
         let result = parts.await;
         if result.is_err() {
@@ -145,20 +224,31 @@ impl Store {
         result
     }
 
-    /// Reads an object.
-    pub async fn get(&self, name: &str) -> Result<(Bytes, Version)> {
-        let request = async {
-            let response = self.objects.get(&Path::parse(name)?).await?;
-            let version = Version(response.meta.e_tag.clone());
-            Ok((response.bytes().await?, version))
-        };
-        self.run(READ, name, request).await
+    /// Reads an object. One with more than `max_bytes` counts as corrupt.
+    pub async fn get(&self, name: &str, max_bytes: u64) -> Result<(Bytes, Version)> {
+        let download = self.download(name).await?;
+        if download.bytes > max_bytes {
+            let problem = format!("it is too large, with {} bytes", download.bytes);
+            return Err(BackupError::Corrupt(self.url(name), problem));
+        }
+        let version = download.version.clone();
+        Ok((download.collect().await?, version))
+    }
+
+    /// Starts to read an object.
+    pub(crate) async fn download<'a>(&'a self, name: &'a str) -> Result<Download<'a>> {
+        let request = async { self.objects.get(&Path::parse(name)?).await };
+        Ok(Download::new(
+            self,
+            name,
+            self.transfer(READ, name, request).await?,
+        ))
     }
 
     /// Reads a part of an object.
     pub async fn get_range(&self, name: &str, range: Range<u64>) -> Result<Bytes> {
         let request = async { self.objects.get_range(&Path::parse(name)?, range).await };
-        self.run(READ, name, request).await
+        self.transfer(READ, name, request).await
     }
 
     /// Returns the size of an object in bytes, and its version.
@@ -190,16 +280,19 @@ impl Store {
             self.objects.list_with_delimiter(Some(&path)).await
         };
         let children = self.run("list", prefix, request).await?;
-        let names = |paths: Vec<Path>| {
-            let names = paths.iter().filter_map(Path::filename);
-            let mut names = Vec::from_iter(names.map(str::to_owned));
-            names.sort_unstable();
-            names
-        };
-        Ok(Listing {
-            objects: names(children.objects.into_iter().map(|it| it.location).collect()),
-            prefixes: names(children.common_prefixes),
-        })
+        let objects = children.objects.iter().filter_map(|it| {
+            let stamp = Stamp {
+                bytes: it.size,
+                modified_us: it.last_modified.timestamp_micros(),
+                tag: it.e_tag.as_ref().map_or(0, |it| xxh3_64(it.as_bytes())),
+            };
+            Some((it.location.filename()?.to_owned(), stamp))
+        });
+        let prefixes = children.common_prefixes.iter().filter_map(Path::filename);
+        Ok(Listing::new(
+            objects.collect(),
+            prefixes.map(str::to_owned).collect(),
+        ))
     }
 
     /// Deletes objects. Those that do not exist are ignored.
@@ -223,9 +316,37 @@ impl Store {
         name: &str,
         request: impl Future<Output = object_store::Result<T>>,
     ) -> Result<T> {
+        self.run_within(TIMEOUT, operation, name, request).await
+    }
+
+    /// Like [`Store::run`], but leaves it to the S3 client to detect a stall.
+    async fn transfer<T>(
+        &self,
+        operation: &'static str,
+        name: &str,
+        request: impl Future<Output = object_store::Result<T>>,
+    ) -> Result<T> {
+        let timeout = if self.is_directory() {
+            TIMEOUT
+        } else {
+            Duration::MAX
+        };
+        self.run_within(timeout, operation, name, request).await
+    }
+
+    async fn run_within<T>(
+        &self,
+        timeout: Duration,
+        operation: &'static str,
+        name: &str,
+        request: impl Future<Output = object_store::Result<T>>,
+    ) -> Result<T> {
         use object_store::Error::{AlreadyExists, NotFound, Precondition};
-        match tokio::time::timeout(TIMEOUT, request).await {
-            Ok(Ok(value)) => Ok(value),
+        match tokio::time::timeout(timeout, request).await {
+            Ok(Ok(value)) => {
+                self.replies.fetch_add(1, Ordering::Relaxed);
+                Ok(value)
+            }
             Ok(Err(NotFound { .. })) if operation == READ => {
                 Err(BackupError::Missing(self.url(name)))
             }

@@ -4,6 +4,7 @@
 mod fuzz;
 
 use std::fs;
+use std::future::ready;
 
 use bytes::Bytes;
 use rkv_changes::{Position, Record, RecordContents, RecordHeader};
@@ -11,6 +12,7 @@ use rkv_config::backup::Location;
 use rkv_testkit::Rng;
 use tempfile::TempDir;
 
+use crate::catalog::{Catalog, Definition};
 use crate::chain::BaseManifest;
 use crate::history::History;
 use crate::names::{self, BaseId, ChainId, ScanId, SegmentId};
@@ -290,7 +292,7 @@ async fn retention_keeps_its_period_and_the_last_state_of_an_existing_keyspace()
     fixture.chain.generation += 1;
     fixture.segment(200, 210).await;
     let remaining = async |cutoff_ms, is_dropped| {
-        retention::enforce(&fixture.store, cutoff_ms, |_| is_dropped)
+        retention::enforce(&fixture.store, cutoff_ms, |_| is_dropped, || ready(Ok(())))
             .await
             .unwrap();
         let (ranges, problems) = fixture.check().await;
@@ -307,6 +309,99 @@ async fn retention_keeps_its_period_and_the_last_state_of_an_existing_keyspace()
     assert_eq!(remaining(999, false).await, [(202, 210)]);
     assert_eq!(remaining(999, true).await, []);
     assert_eq!(fs::read_dir(&fixture.dir).unwrap().count(), 0);
+}
+
+#[tokio::test]
+async fn retention_keeps_the_predecessors_of_a_corrupt_base() {
+    let (mut fixture, _) = Fixture::with_two_bases().await;
+    fs::write(fixture.base(62, 65).await, "corrupt").unwrap();
+    fixture.chain.generation += 1;
+    fixture.base(200, 201).await;
+    fs::write(fixture.segment(200, 210).await, "corrupt").unwrap();
+    retention::enforce(&fixture.store, 999, |_| false, || ready(Ok(())))
+        .await
+        .unwrap();
+    assert_eq!(fixture.replay(Some(100)).await, Ok(Vec::from_iter(0..100)));
+}
+
+#[tokio::test]
+async fn fork_is_found_by_a_predecessor_or_an_overlap() {
+    for ranges in [
+        [(100, 110, 9), (110, 120, 8)],
+        [(100, 110, 8), (110, 120, 9)],
+        [(100, 110, 0), (95, 120, 0)],
+    ] {
+        let (fixture, _) = Fixture::with_two_bases().await;
+        for (after_ms, unix_ms, timeline) in ranges {
+            let [after, through] = [after_ms, unix_ms]
+                .map(|ms| position(ms).with_timeline(if ms > 100 { timeline } else { 0 }));
+            let id = SegmentId {
+                after,
+                through,
+                unix_ms,
+                is_idle: true,
+            };
+            fixture
+                .write(&fixture.chain.segment(&id), Bytes::new())
+                .await;
+        }
+        assert!(fixture.replay(None).await.is_err());
+        assert_eq!(fixture.replay(Some(90)).await, Ok(Vec::from_iter(62..90)));
+        let mut history = History::list(&fixture.store, "orders").await.unwrap();
+        history.verify(&mut |_| {}).await.unwrap();
+        assert!(history.problems()[0].to_string().contains("the log forks"));
+    }
+}
+
+#[tokio::test]
+async fn forged_count_of_parts_and_a_huge_object_are_damage() {
+    let fixture = Fixture::empty();
+    let part = fixture.base(0, 5).await;
+    fixture.segment(0, 10).await;
+    let bases = fixture.chain.path("bases");
+    let name = format!(
+        "{bases}/{}",
+        fixture.store.list(&bases).await.unwrap().objects[0]
+    );
+    for (parts, expected) in [
+        (u32::MAX, "00000001.part is missing"),
+        (0, "too few parts"),
+        (1, "no valid header"),
+    ] {
+        let manifest = BaseManifest {
+            keyspace: Default::default(),
+            source: Default::default(),
+            parts,
+        };
+        fixture.write(&name, object::encode_json(&manifest)).await;
+        fs::File::create(&part).unwrap().set_len(1 << 40).unwrap();
+        let error = fixture.replay(None).await.unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn keyspace_that_older_disks_have_revived_is_the_latest_of_its_name() {
+    let (mut fixture, _) = Fixture::with_two_bases().await;
+    fixture.chain.number = 2;
+    fixture.base(20, 21).await;
+    fixture.segment(20, 30).await;
+    for (number, expected) in [(2, 20..30), (1, 62..100)] {
+        let keyspaces = vec![Definition {
+            name: "orders".to_owned(),
+            number,
+            ..Definition::default()
+        }];
+        let catalog = Catalog {
+            keyspaces,
+            ..Catalog::default()
+        };
+        catalog
+            .append(&fixture.store, rkv_ring::ClusterId(1), 0)
+            .await
+            .unwrap();
+        assert_eq!(fixture.replay(None).await, Ok(Vec::from_iter(expected)));
+    }
 }
 
 #[test]

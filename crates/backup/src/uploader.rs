@@ -4,32 +4,34 @@
 //! are immutable and named after their contents, so a deposed uploader only adds overlaps.
 //!
 //! - `segments`: ships the log
-//! - `bases`: copies a base meanwhile, whenever one is due
-//! - `health`: reports the errors of both
+//! - `audit`: verifies the chain meanwhile, and decides when it needs a base
+//! - `bases`: copies one
+//! - `health`: reports their errors
 
+mod audit;
 mod bases;
 pub(crate) mod health;
 mod segments;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use rkv_changes::mirror::{self, MirrorError};
-use rkv_changes::{Position, Reader, Transport};
-use rkv_config::backup::Location;
-use rkv_ring::ClusterId;
+use rkv_changes::{Error, Position, Reader, Transport};
 
-use crate::catalog::{self, Definition};
-use crate::chain::Chain;
+use crate::catalog::Definition;
+use crate::chain::{self, Chain};
+use crate::destination::{Destination, TICK_MS};
+use crate::heartbeat::Heartbeat;
 use crate::names::{ChainId, SegmentId};
-use crate::{Store, object, time};
+use crate::{BackupError, time};
 use health::{Health, Job};
+use segments::Shipping;
 
 /// The payload size at which a segment or a part of a base is complete.
 const OBJECT_BYTES: usize = 4 << 20;
 /// How far a position that should be current may trail the present.
-const MAX_AGE_MS: u64 = 200;
+pub(crate) const MAX_AGE_MS: u64 = 200;
 
 /// The reason for leaving a chain.
 enum Interruption {
@@ -37,53 +39,91 @@ enum Interruption {
     Gap(SegmentId, &'static str),
     /// The store has a newer chain, or has lost this one.
     Replaced,
+    /// New bases have not made the chain restorable.
+    Broken,
 }
 
 /// The uploader of one keyspace.
-pub(crate) struct Uploader {
-    pub(crate) store: Store,
-    pub(crate) cluster: ClusterId,
-    pub(crate) keyspace: Definition,
-    pub(crate) transport: Arc<dyn Transport>,
-    pub(crate) base_interval: Duration,
-    pub(crate) health: Arc<Health>,
+pub(crate) struct Uploader<'a> {
+    destination: &'a Destination,
+    keyspace: Definition,
+    transport: Arc<dyn Transport>,
+    health: &'a Health,
 }
 
-impl Uploader {
+impl<'a> Uploader<'a> {
+    pub(crate) fn new(
+        destination: &'a Destination,
+        keyspace: Definition,
+        health: &'a Health,
+    ) -> Uploader<'a> {
+        let transport = destination.host.transport(&keyspace.name);
+        Uploader {
+            destination,
+            keyspace,
+            transport,
+            health,
+        }
+    }
+
     /// Runs until it is dropped. Failed requests are reported and retried.
-    pub(crate) async fn run(&self) {
-        let mut ended = None;
+    pub(crate) async fn run(self) {
+        let (host, keyspace, mut ended) = (&self.destination.host, &self.keyspace.name, None);
         loop {
             let (chain, head) = self.open_chain(ended.take()).await;
+            let shipping = Shipping::after(head);
+            let audit = async {
+                // The first upload shows that the log continues an existing chain.
+                while head.after != head.through && shipping.head() == head {
+                    host.sleep(TICK_MS).await;
+                }
+                audit::run(&self, &chain, &shipping).await
+            };
             let interruption = tokio::select! {
-                interruption = segments::ship(self, &chain, head) => interruption,
-                interruption = bases::keep_recent(self, &chain) => interruption,
+                biased;
+                interruption = audit => interruption,
+                interruption = segments::ship(&self, &chain, &shipping) => interruption,
             };
             self.health.set_activity(None);
-            if let Interruption::Gap(last, cause) = interruption {
-                let (keyspace, after) = (&self.keyspace.name, time::format(last.unix_ms));
-                tracing::warn!(%keyspace, %after, "the continuous backup may have a gap: {cause}");
-                ended = Some((chain, last.through));
+            match interruption {
+                Interruption::Gap(last, cause) => {
+                    let after = time::format(last.unix_ms);
+                    tracing::warn!(%keyspace, %after, "the continuous backup may have a gap: {cause}");
+                    ended = Some((chain, last.through));
+                }
+                Interruption::Broken => ended = Some((chain, Position::at_ms(u64::MAX))),
+                Interruption::Replaced => {}
             }
-            tokio::time::sleep(health::RETRY_DELAY).await;
+            host.sleep(health::RETRY_DELAY_MS).await;
         }
     }
 
     /// Returns the newest chain with its last segment. Starts a chain if that one has `ended`,
     /// unless a deposed uploader has continued it beyond that position.
     async fn open_chain(&self, ended: Option<(ChainId, Position)>) -> (ChainId, SegmentId) {
-        let newest = self.newest_chain(Job::Segments).await;
-        let generation = match newest {
-            Some(Chain {
-                id,
-                head: Some(head),
-                ..
-            }) if ended.is_none_or(|(chain, last)| chain != id || head.through > last) => {
-                return (id, head);
-            }
-            Some(chain) => chain.id.generation.saturating_add(1),
-            None => 1,
+        let newest = || async {
+            self.destination.lease.confirm().await?;
+            let heartbeat = Heartbeat::read(&self.destination.store).await?;
+            self.newest_chain(&heartbeat.unwrap_or_default()).await
         };
+        let mut generation = 1;
+        if let Some(chain) = self.health.retry(Job::Segments, newest).await {
+            if let Some(last) = chain.last_segment
+                && ended.is_none_or(|(id, end)| id != chain.id || last.through > end)
+                && self
+                    .health
+                    .retry(Job::Segments, || self.continues(&chain, last))
+                    .await
+            {
+                return (chain.id, last);
+            }
+            // The heartbeat is about to forget the chain's last idle range.
+            if let Some(idle) = chain.head.filter(|_| chain.head != chain.last_segment) {
+                self.put(Job::Segments, &chain.id.segment(&idle), Bytes::new())
+                    .await;
+            }
+            generation = chain.id.generation.saturating_add(1);
+        }
         let present = || async {
             // Fails while a restore loads the keyspace, which would end each new chain.
             mirror::describe(&self.transport).await?;
@@ -110,12 +150,39 @@ impl Uploader {
         (chain, head)
     }
 
-    async fn newest_chain(&self, job: Job) -> Option<Chain> {
-        let read = || async {
-            catalog::check_owner(&self.store, self.cluster).await?;
-            Chain::newest(&self.store, self.keyspace.number).await
-        };
-        self.health.retry(job, read).await
+    /// Returns whether a chain's `last` segment and its newest base are in the keyspace's history.
+    async fn continues(&self, chain: &Chain, last: SegmentId) -> Result<bool, Error> {
+        let mut positions = vec![last.through];
+        positions.extend(
+            chain
+                .bases
+                .last()
+                .map(|it| it.end)
+                .filter(|it| *it > last.through),
+        );
+        let mut reader = self.current_reader();
+        // A stray object's name can lie in the future, and an upload would never pass it.
+        let is_past = last.through.place() <= reader.latest().await?.place();
+        match reader.verify(&positions).await {
+            Ok(()) if is_past && chain.id.keyspace == self.keyspace.name => return Ok(true),
+            Ok(()) | Err(Error::Compacted { .. }) => {}
+            Err(error) => return Err(error),
+        }
+        let (keyspace, after) = (&self.keyspace.name, time::format(last.unix_ms));
+        tracing::warn!(%keyspace, %after, "the continuous backup may have a gap: the log has another history");
+        Ok(false)
+    }
+
+    async fn newest_chain(&self, heartbeat: &Heartbeat) -> Result<Option<Chain>, BackupError> {
+        let Destination { store, lease, .. } = self.destination;
+        lease.confirm().await?;
+        Chain::newest(
+            store,
+            &chain::list_ids(store).await?,
+            self.keyspace.number,
+            heartbeat,
+        )
+        .await
     }
 
     /// Returns a reader that makes idle shards advance their log time.
@@ -124,13 +191,7 @@ impl Uploader {
     }
 
     async fn put(&self, job: Job, name: &str, payload: Bytes) {
-        let write = || async {
-            // A write below an unmounted directory would succeed, on the local disk.
-            if matches!(self.store.location(), Location::Directory(_)) {
-                catalog::check_owner(&self.store, self.cluster).await?;
-            }
-            object::write(&self.store, name, payload.clone()).await
-        };
+        let write = || self.destination.write(name, payload.clone());
         self.health.retry(job, write).await;
     }
 }

@@ -9,7 +9,8 @@
 //! - [`writer`]: writes a new layer
 //! - [`layers`]: reads all layers as one
 //! - [`digest`]: the count and the digest of the keys; [`contents`] verifies them
-//! - [`restorable`]: the checks before a restore
+//! - [`origin`]: the checks before a backup replaces another
+//! - [`restorable`]: the checks before a restore; [`server_state`]: its effect on users and settings
 //! - [`point_in_time`]: Raft keyspaces from one snapshot
 //! - [`user_state`]: machines and services
 //! - [`offline`]: writes a backup without a node
@@ -24,8 +25,10 @@ mod directory;
 mod layers;
 pub(crate) mod offline;
 mod omitted;
+mod origin;
 mod point_in_time;
 mod restorable;
+mod server_state;
 mod user_state;
 mod writer;
 
@@ -35,13 +38,13 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use rkv_api::databases::Databases;
-use rkv_api::documents::{Keyspace, KeyspaceRequest, Keyspaces};
+use rkv_api::documents::{Keyspace, KeyspaceRequest, Keyspaces, Members};
 use rkv_api::live_import::ImportPosition;
 use rkv_backup::time;
 use rkv_config::backup::Location;
 use rkv_records::RequiredLimits;
 use rkv_resp::acl::FUNCTIONS_KEYSPACE;
-use rkv_ring::keyspace::{Eviction, STRONG_NAME};
+use rkv_ring::keyspace::{Eviction, STRONG_NAME, USERS_NAME};
 use serde_json::{Value, json};
 
 use crate::api::export_stream::{ExportItem, ExportStream};
@@ -58,6 +61,7 @@ use continuous::restore::RestoreOptions;
 use directory::{BackupDir, KeyspaceBackup};
 use layers::{KeyOrder, Layers};
 use omitted::Omission;
+use server_state::{ServerState, StateChange};
 use user_state::is_user_state;
 use writer::{BackupWriter, CheckpointInterval};
 
@@ -71,7 +75,7 @@ pub(crate) struct BackupArgs {
     #[arg(required_unless_present = "continuous")]
     dir: Option<OsString>,
     /// Control the continuous backup to the nodes' backup.url
-    #[arg(long, value_name = "ACTION", ignore_case = true, conflicts_with_all = ["dir", "keyspace", "rate", "no_snapshot", "check"])]
+    #[arg(long, value_name = "ACTION", ignore_case = true, conflicts_with_all = ["dir", "keyspace", "rate", "no_snapshot", "replace", "check"])]
     continuous: Option<continuous::Action>,
     /// Back up only this keyspace [default: all]
     #[arg(long, value_name = "K")]
@@ -82,8 +86,11 @@ pub(crate) struct BackupArgs {
     /// Read the keys of Raft keyspaces separately: resumable, but not one point in time
     #[arg(long)]
     no_snapshot: bool,
+    /// Take a full backup that overwrites the one in DIR, even that of another cluster
+    #[arg(long)]
+    replace: bool,
     /// Only verify the checksums of an existing backup, without contacting a node
-    #[arg(long, conflicts_with_all = ["rate", "no_snapshot"])]
+    #[arg(long, conflicts_with_all = ["rate", "no_snapshot", "replace"])]
     check: bool,
 }
 
@@ -111,6 +118,9 @@ pub(crate) struct RestoreArgs {
     /// Restore only this keyspace [default: all]
     #[arg(long, value_name = "K")]
     keyspace: Option<String>,
+    /// Leave out this keyspace; may be repeated
+    #[arg(long, value_name = "K", conflicts_with_all = ["keyspace", "abandon"])]
+    skip: Vec<String>,
     /// Restore into the keyspace NAME, creating it if necessary
     #[arg(long = "as", value_name = "NAME")]
     name: Option<String>,
@@ -234,34 +244,40 @@ fn take_backup(
     if let Some(name) = args.keyspace.as_ref().filter(|_| keyspaces.is_empty()) {
         return Err(no_such_keyspace(name, "that could be backed up"));
     }
-    let mut dir = BackupDir::write_to(location)?;
-    if args.keyspace.is_none() {
-        dir.manifest.omitted.clone_from(&omitted);
+    let (cluster, mut dir) = (cluster_id(&node)?, BackupDir::write_to(location)?);
+    let mut previous = dir.manifest.keyspaces.clone();
+    previous.retain(|name, it| args.includes(name) && !it.layers.is_empty() && !args.replace);
+    for stored in previous.values() {
+        origin::check_cluster(&dir, stored, &cluster)?;
     }
-    let mut from_snapshot = match args.no_snapshot {
-        true => BTreeMap::new(),
-        false => point_in_time::backup(global, &node, args, &mut dir)?,
+    dir.cluster = Some(cluster);
+    // Data files without a manifest would count as damage.
+    dir.save()?;
+    let is_recreated = |(name, new): &(String, KeyspaceBackup)| {
+        previous.get(name).is_some_and(|old| old.rule != new.rule)
     };
-    let (mut rate, mut done) = (RateLimiter::of(args.rate), Vec::new());
-    for keyspace in keyspaces {
-        let name = keyspace.0.clone();
-        if let Some(written) = from_snapshot.remove(&name) {
-            done.push((name, written));
-        } else {
-            let written = backup_keyspace(global, &node, &mut dir, keyspace, &mut rate)?;
-            done.push((name, written));
+    let discards_layers = args.replace || keyspaces.iter().any(is_recreated);
+    previous.retain(|_, it| it.cluster().is_none());
+    let write = |dir: &mut BackupDir| {
+        if args.replace {
+            dir.manifest
+                .keyspaces
+                .retain(|name, _| !args.includes(name));
         }
-    }
-    // The snapshot may include keyspaces that were created after the listing.
-    done.extend(from_snapshot);
-    if args.keyspace.is_none() {
-        // Dropped keyspaces are removed last, so that a failed backup loses nothing.
-        dir.atomically(|dir| {
-            let exists = |name: &String| done.iter().any(|(it, _)| it == name);
-            dir.manifest.keyspaces.retain(|name, _| exists(name));
-            Ok(())
-        })?;
-    }
+        if args.keyspace.is_none() {
+            dir.manifest.omitted.clone_from(&omitted);
+        }
+        let done = backup_keyspaces(global, &node, args, dir, keyspaces)?;
+        for (name, stored) in &previous {
+            origin::check_keys(dir, (name, stored), now_ms())?;
+        }
+        Ok(done)
+    };
+    // The saved manifest lists the previous backup until the new one is complete and accepted.
+    let done = match discards_layers || !previous.is_empty() {
+        true => dir.atomically(write)?,
+        false => write(&mut dir)?,
+    };
     let (mut results, mut text) = (Vec::new(), String::new());
     for (name, (keys, written, taken_at_ms)) in done {
         let stored = dir.manifest.keyspaces.get(&name);
@@ -278,7 +294,51 @@ fn take_backup(
         ));
         results.push(json!({"name": name, "keys": keys, "taken_at_ms": taken_at_ms, "written_bytes": written, "point_in_time": is_point_in_time}));
     }
-    report(global, location, (results, text), &omitted)
+    report(
+        global,
+        location,
+        (json!({"keyspaces": results}), text),
+        &omitted,
+    )
+}
+
+fn cluster_id(node: &Node) -> Result<String, Failure> {
+    Ok(retry(|| node.get_json::<Members>("/v1/cluster/members"))?.cluster)
+}
+
+/// Backs up `keyspaces`, and removes those from the backup that have been dropped.
+fn backup_keyspaces(
+    global: &Global,
+    node: &Node,
+    args: &BackupArgs,
+    dir: &mut BackupDir,
+    keyspaces: Vec<(String, KeyspaceBackup)>,
+) -> Result<Vec<(String, Written)>, Failure> {
+    let mut from_snapshot = match args.no_snapshot {
+        true => BTreeMap::new(),
+        false => point_in_time::backup(global, node, args, dir)?,
+    };
+    let (mut rate, mut done) = (RateLimiter::of(args.rate), Vec::new());
+    for keyspace in keyspaces {
+        let name = keyspace.0.clone();
+        if let Some(written) = from_snapshot.remove(&name) {
+            done.push((name, written));
+        } else {
+            let written = backup_keyspace(global, node, dir, keyspace, &mut rate)?;
+            done.push((name, written));
+        }
+    }
+    // The snapshot may include keyspaces that were created after the listing.
+    done.extend(from_snapshot);
+    if args.keyspace.is_none() {
+        // Dropped keyspaces are removed last, so that a failed backup loses nothing.
+        dir.atomically(|dir| {
+            let exists = |name: &String| done.iter().any(|(it, _)| it == name);
+            dir.manifest.keyspaces.retain(|name, _| exists(name));
+            Ok(())
+        })?;
+    }
+    Ok(done)
 }
 
 /// Prints the result of a backup, check or restore: the keyspaces as JSON or text, then the
@@ -286,10 +346,12 @@ fn take_backup(
 fn report(
     global: &Global,
     location: &Location,
-    (keyspaces, text): (Vec<Value>, String),
+    (mut document, text): (Value, String),
     omitted: &[Omission],
 ) -> Result<Outcome, Failure> {
-    let document = json!({"ok": true, "folder": location.to_string(), "keyspaces": keyspaces, "omitted": omitted});
+    document["ok"] = true.into();
+    document["folder"] = location.to_string().into();
+    document["omitted"] = json!(omitted);
     let text = || text + &omitted::describe(omitted);
     global.output().result(&document.to_string(), text)?;
     Ok(Outcome::Done)
@@ -401,7 +463,12 @@ fn check(global: &Global, args: &BackupArgs, location: &Location) -> Result<Outc
         results.push(json!({"name": name, "taken_at_ms": taken_at_ms, "bytes": bytes, "point_in_time": stored.is_point_in_time(), "required_key_bytes": required.key_bytes, "required_value_bytes": required.value_bytes}));
     }
     let omitted = dir.omitted(args.keyspace.as_ref());
-    report(global, location, (results, text), omitted)
+    report(
+        global,
+        location,
+        (json!({"keyspaces": results}), text),
+        omitted,
+    )
 }
 
 /// `rkv restore DIR`.
@@ -421,6 +488,7 @@ pub(crate) fn restore(global: &Global, args: &RestoreArgs) -> Result<Outcome, Fa
     let options = RestoreOptions {
         at_ms,
         keyspace: args.keyspace.as_deref(),
+        skipped: &args.skip,
         new_name: args.name.as_deref(),
         replace: args.replace,
         bytes_per_s: args.rate,
@@ -440,7 +508,15 @@ fn restore_layers(
     }
     let node = global.node()?;
     let dir = BackupDir::read_from(location)?;
-    let keyspaces = selected_keyspaces(&dir, args.keyspace.as_ref())?;
+    let mut keyspaces = selected_keyspaces(&dir, args.keyspace.as_ref())?;
+    if let Some(name) = args
+        .skip
+        .iter()
+        .find(|it| !dir.manifest.keyspaces.contains_key(*it))
+    {
+        return Err(no_such_keyspace(name, "in this backup"));
+    }
+    keyspaces.retain(|(name, _)| !args.skip.contains(name));
     if args.name.is_some() && keyspaces.len() > 1 {
         let names: Vec<&str> = keyspaces.iter().map(|(name, _)| name.as_str()).collect();
         let text = format!(
@@ -461,6 +537,18 @@ fn restore_layers(
     }
     let to = |name: &String| args.name.clone().unwrap_or_else(|| name.clone());
     let catalog: Keyspaces = node.get_json("/v1/keyspaces")?;
+    let mut kept = Vec::new();
+    if let Some(index) = keyspaces.iter().position(|(name, _)| name == USERS_NAME)
+        && args.keyspace.is_none()
+        && args.name.is_none()
+    {
+        let has_users = catalog.keyspaces.iter().any(|it| it.name == USERS_NAME)
+            && !ExportStream::from(&node, USERS_NAME, 0).has_no_key()?;
+        let is_same_cluster = keyspaces[index].1.cluster() == Some(cluster_id(&node)?.as_str());
+        if server_state::keeps_users(has_users, is_same_cluster) {
+            kept.push(keyspaces.remove(index).0);
+        }
+    }
     for (name, _) in &keyspaces {
         ensure_not_importing(&node, &catalog, &to(name))?;
     }
@@ -479,10 +567,17 @@ fn restore_layers(
         user_state::register(&node, &catalog, (&to(name), stored))?;
     }
     let (mut rate, mut results, mut text) = (RateLimiter::of(args.rate), Vec::new(), String::new());
+    let mut changes = Vec::new();
     for (name, stored) in &keyspaces {
         let (to, taken_at_ms) = (to(name), stored.taken_at_ms().unwrap_or(0));
+        let before = (to == FUNCTIONS_KEYSPACE)
+            .then(|| ServerState::read(&node))
+            .transpose()?;
         let sent = restore_keyspace(global, &node, &dir, stored, &to, &mut rate)?;
-        restore_properties(&node, &to, &stored.properties)?;
+        if let Some(before) = before {
+            changes.extend(ServerState::read(&node)?.changes_since(&before));
+        }
+        changes.extend(restore_properties(&node, &to, &stored.properties)?);
         if sent.keys > 0 && catalog.keyspaces.iter().all(|it| it.name != to) {
             user_state::restore_policy(&node, &to, stored)?;
         }
@@ -497,7 +592,12 @@ fn restore_layers(
         );
     }
     let omitted = dir.omitted(args.keyspace.as_ref());
-    report(global, location, (results, text), omitted)
+    text += &server_state::describe(&changes);
+    if !kept.is_empty() {
+        text += &server_state::describe_kept_users("--overwrite");
+    }
+    let document = json!({"keyspaces": results, "kept": kept, "server_state": changes});
+    report(global, location, (document, text), omitted)
 }
 
 /// Creates the keyspace if it does not exist. Fails if it contains keys, unless `overwrite` is set.
@@ -565,10 +665,10 @@ fn restore_properties(
     node: &Node,
     name: &str,
     stored: &BTreeMap<String, String>,
-) -> Result<(), Failure> {
+) -> Result<Vec<StateChange>, Failure> {
     let all: Keyspaces = node.get_json("/v1/keyspaces")?;
     let Some(existing) = all.keyspaces.iter().find(|it| it.name == name) else {
-        return Ok(());
+        return Ok(Vec::new());
     };
     let names: &[&str] = match existing.rule == "strong" {
         true => &Eviction::PROPERTIES,
@@ -577,12 +677,17 @@ fn restore_properties(
     let mut properties = stored.clone();
     properties
         .retain(|it, _| names.contains(&it.as_str()) && !existing.properties.contains_key(it));
+    let changes = Vec::from_iter(
+        properties
+            .keys()
+            .map(|it| StateChange::of_property(name, it)),
+    );
     if !properties.is_empty() {
         let name = name.to_owned();
         let request = KeyspaceRequest { name, properties };
         node.post("/v1/keyspaces/set", &request, RESPONSE_TIMEOUT)?;
     }
-    Ok(())
+    Ok(changes)
 }
 
 fn restore_keyspace(

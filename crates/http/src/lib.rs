@@ -197,6 +197,7 @@ pub fn router(http: Arc<Http>, hosts: AllowedHosts) -> Router {
         )
         .route("/backup", get(backup::show))
         .route("/backup/start", post(backup::start))
+        .route("/backup/base", post(backup::request_bases))
         .route("/backup/stop", post(backup::stop))
         .route("/restore/prepare", post(backup::prepare_restore))
         .route("/restore/step", post(backup::restore_step))

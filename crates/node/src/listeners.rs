@@ -128,9 +128,9 @@ impl Listeners {
             &context,
             &mut tasks,
         );
-        http::run_backup(&context, &mut tasks);
+        let backup = http::run_backup(&context, &mut tasks);
         let http = self.http;
-        let health = http.map(|it| http::serve(it, &context, metrics, &mut tasks));
+        let health = http.map(|it| http::serve(it, &context, metrics, backup, &mut tasks));
         Serving {
             stop,
             tasks,

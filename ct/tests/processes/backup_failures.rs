@@ -72,3 +72,30 @@ fn failed_backup_keeps_a_keyspace_that_was_dropped() -> Result<()> {
     ensure!(node.cli_raw(&check)?.1["error"]["reason"] == "no_such_keyspace");
     Ok(())
 }
+
+#[test]
+fn backup_is_not_overwritten_by_another_cluster_or_an_older_state() -> Result<()> {
+    let (mut cluster, directory) = (Processes::start(2, "fjall", "batch")?, tempfile::tempdir()?);
+    let backup = directory.path().to_string_lossy();
+    strong(cluster.nodes[0].redis)?.call(&["INCR", "a"])?;
+    cluster.nodes[0].kill()?;
+    let mut older = cluster.copy_of(&cluster.nodes[0], "older")?;
+    cluster.nodes[0].start()?;
+    let mut redis = strong(cluster.nodes[0].redis)?;
+    (1..30).try_for_each(|_| redis.call(&["INCR", "a"]).map(drop))?;
+    cluster.nodes[0].cli(&["backup", &backup])?;
+    cluster.nodes[0].kill()?;
+    older.start()?;
+    let empty = &cluster.nodes[1];
+    for (node, reason) in [(empty, "other_cluster"), (&older, "newer_backup")] {
+        let (code, report) = node.cli_raw(&["backup", &backup])?;
+        ensure!(
+            code == Some(4) && report["error"]["reason"] == reason,
+            "{report}"
+        );
+    }
+    empty.cli(&["restore", &backup])?;
+    ensure!(strong(empty.redis)?.call(&["GET", "a"])?.text() == "30");
+    empty.cli(&["backup", &backup, "--replace"])?;
+    empty.cli(&["backup", &backup]).map(drop)
+}

@@ -35,7 +35,7 @@ fn backup_check_and_restore_list_machines_omitted_in_format_1() -> Result<()> {
     ] {
         ensure!(omitted(&document) == expected, "{document}");
     }
-    let complete = plain.cli(&["backup", &backup])?;
+    let complete = plain.cli(&["backup", &backup, "--replace"])?;
     ensure!(complete["omitted"] == json!([]), "{complete}");
     Ok(())
 }

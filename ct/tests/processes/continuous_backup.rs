@@ -1,6 +1,7 @@
 //! Continuous backup, and restores to a point in time.
 
 mod bank;
+mod repair;
 mod s3;
 mod sample;
 

@@ -94,7 +94,11 @@ fn restore_replaces_the_values_and_a_restart_has_them_at_once() -> Result<()> {
     let backup = dir.path().join("backup").display().to_string();
     node.cli(&["backup", &backup])?;
     expect_first(node, "CONFIG SET hz 30 timeout 900", "OK")?;
-    node.cli(&["restore", "--overwrite", &backup])?;
+    let changes = &node.cli(&["restore", "--overwrite", &backup])?["server_state"];
+    ensure!(
+        changes[0]["name"] == "hz" && changes[1]["change"] == "removed",
+        "{changes}"
+    );
     eventually("the restored values apply", || {
         let values = ["hz", "timeout"].map(|name| value(node, name).unwrap_or_default());
         values == ["20", "0"]

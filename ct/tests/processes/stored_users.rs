@@ -234,7 +234,15 @@ fn backup_includes_the_users() -> Result<()> {
         "CONFIG SET requirepass later",
         "OK",
     )?;
-    node.cli(&["restore", "--overwrite", &backup])?;
+    ensure!(node.cli(&["restore", "--overwrite", &backup])?["kept"][0] == "redis:users");
+    accepts("later")?;
+    node.cli(&[
+        "restore",
+        "--overwrite",
+        &backup,
+        "--keyspace",
+        "redis:users",
+    ])?;
     accepts("hunter2")
 }
 

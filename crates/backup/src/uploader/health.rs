@@ -3,14 +3,12 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::Arc;
-use std::time::Duration;
 
 use parking_lot::Mutex;
-use rkv_server::Strong;
 
-use crate::CONSUMER;
+use crate::host::Host;
 
-pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(1);
+pub(crate) const RETRY_DELAY_MS: u64 = 1_000;
 
 /// A job with its own error, which the success of another must not clear.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -18,6 +16,7 @@ pub(crate) enum Job {
     Segments,
     Acknowledgements,
     Bases,
+    Heartbeat,
     Catalogs,
     Retention,
     /// Having a recent base. Its lack is normal for a while, so it is not logged.
@@ -26,19 +25,18 @@ pub(crate) enum Job {
 
 /// The errors of one keyspace's jobs.
 pub(crate) struct Health {
-    strong: Arc<Strong>,
+    host: Arc<dyn Host>,
     keyspace: String,
     errors: Mutex<BTreeMap<Job, String>>,
 }
 
 impl Health {
     /// Also clears the report of an earlier uploader.
-    pub(crate) fn new(strong: Arc<Strong>, keyspace: String) -> Health {
-        strong
-            .consumer_health()
-            .update(CONSUMER, &keyspace, |it| *it = Default::default());
+    pub(crate) fn new(host: Arc<dyn Host>, keyspace: String) -> Health {
+        host.report_error(&keyspace, None);
+        host.report_activity(&keyspace, None);
         Health {
-            strong,
+            host,
             keyspace,
             errors: Mutex::default(),
         }
@@ -55,11 +53,14 @@ impl Health {
                 }
             }
         }
-        let first = errors.values().next().cloned();
-        self.strong
-            .consumer_health()
-            .update(CONSUMER, keyspace, |it| it.error = first);
+        self.host
+            .report_error(keyspace, errors.values().next().cloned());
         result.ok()
+    }
+
+    /// Forgets the error of a job that has ended.
+    pub(crate) fn clear(&self, job: Job) {
+        self.record(job, Ok::<_, &str>(()));
     }
 
     /// Repeats a request until it succeeds.
@@ -72,13 +73,11 @@ impl Health {
             if let Some(value) = self.record(job, request().await) {
                 return value;
             }
-            tokio::time::sleep(RETRY_DELAY).await;
+            self.host.sleep(RETRY_DELAY_MS).await;
         }
     }
 
     pub(crate) fn set_activity(&self, activity: Option<String>) {
-        self.strong
-            .consumer_health()
-            .update(CONSUMER, &self.keyspace, |it| it.activity = activity);
+        self.host.report_activity(&self.keyspace, activity);
     }
 }

@@ -1,60 +1,117 @@
 //! Collects a keyspace's records into segments, uploads them, and then acknowledges them.
+//!
+//! An idle keyspace uploads nothing. The heartbeat extends its chain instead.
 
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rkv_changes::{Error, Reader};
-use tokio::time::{Instant, sleep, sleep_until};
 
-use super::health::{Job, RETRY_DELAY};
+use super::health::{Job, RETRY_DELAY_MS};
 use super::{Interruption, OBJECT_BYTES, Uploader};
-use crate::names::{ChainId, SegmentId};
+use crate::chain::MAX_CLOCK_STEP_MS;
+use crate::host::Host;
+use crate::names::{BaseId, ChainId, SegmentId};
 use crate::{CONSUMER, object};
 
-/// Maximum time between two segments.
-const INTERVAL: Duration = Duration::from_secs(5);
+/// Maximum time for which records are collected.
+const INTERVAL_MS: u64 = 5_000;
 /// The time until an uploader's first segment. Its predecessor's last records are still to ship.
-const FIRST_INTERVAL: Duration = Duration::from_millis(500);
+const FIRST_INTERVAL_MS: u64 = 500;
 /// The pause between reads. Waiting for records instead would cost a read for every write.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const POLL_INTERVAL_MS: u64 = 500;
 /// The pause after a small page that has left records behind, and while the keyspace is busy. Records
 /// that are released promptly never leave the store's memtables.
-const CATCH_UP_INTERVAL: Duration = Duration::from_millis(50);
+const CATCH_UP_INTERVAL_MS: u64 = 50;
 /// The size of a page after which the next one is read immediately.
 const LARGE_PAGE_BYTES: usize = 100 << 10;
-/// A larger step of the clocks ends a chain, which would otherwise claim times that it lacks.
-const MAX_CLOCK_STEP_MS: u64 = 2_000;
 
-/// Continues a chain after `head`.
+/// The progress of [`ship`], which the audit and the copy of a base follow.
+pub(super) struct Shipping {
+    head: Mutex<SegmentId>,
+    log_ms: AtomicU64,
+    uploads: AtomicU64,
+    is_requested: AtomicBool,
+}
+
+impl Shipping {
+    pub(super) fn after(head: SegmentId) -> Shipping {
+        Shipping {
+            head: head.into(),
+            log_ms: head.through.ms.into(),
+            uploads: 0.into(),
+            is_requested: false.into(),
+        }
+    }
+
+    /// Returns the last segment that the store has accepted.
+    pub(super) fn head(&self) -> SegmentId {
+        *self.head.lock()
+    }
+
+    /// Returns the time up to which the log has been read.
+    pub(super) fn log_ms(&self) -> u64 {
+        self.log_ms.load(Ordering::Relaxed)
+    }
+
+    /// Returns the number of uploaded segments that have records.
+    pub(super) fn uploads(&self) -> u64 {
+        self.uploads.load(Ordering::Relaxed)
+    }
+
+    /// Has the current segment uploaded promptly, even if it is idle.
+    pub(super) fn request_segment(&self) {
+        self.is_requested.store(true, Ordering::Relaxed);
+    }
+
+    /// Waits until the store has the records that make a base exact.
+    pub(super) async fn pass(&self, host: &dyn Host, base: &BaseId) {
+        while !base.is_exact_with(&self.head()) {
+            self.request_segment();
+            host.sleep(CATCH_UP_INTERVAL_MS).await;
+        }
+    }
+}
+
+/// Continues a chain after the head of `shipping`.
 pub(super) async fn ship(
-    uploader: &Uploader,
+    uploader: &Uploader<'_>,
     chain: &ChainId,
-    mut head: SegmentId,
+    shipping: &Shipping,
 ) -> Interruption {
+    let (host, first) = (&uploader.destination.host, shipping.head());
     let mut readers = Readers {
         polling: Reader::new(uploader.transport.clone()).with_max_age_ms(u64::MAX),
         closing: uploader.current_reader(),
         bytes_since_pause: 0,
     };
-    let mut deadline = Instant::now() + FIRST_INTERVAL;
-    let mut spare_buffer = Vec::new();
+    let mut deadline_ms = host.now_ms() + FIRST_INTERVAL_MS;
+    let (mut head, mut segment, mut spare_buffer) = (first, first, Vec::new());
     loop {
-        let mut segment = SegmentId {
-            after: head.through,
-            ..head
-        };
         let mut payload = std::mem::take(&mut spare_buffer);
         let gap = readers
-            .collect(uploader, &mut segment, &mut payload, deadline)
+            .collect(uploader, shipping, &mut segment, &mut payload, deadline_ms)
             .await;
-        deadline = Instant::now() + INTERVAL;
-        if segment.through > head.through {
-            segment.is_idle = payload.is_empty();
+        deadline_ms = host.now_ms() + INTERVAL_MS;
+        shipping.log_ms.store(segment.through.ms, Ordering::Relaxed);
+        segment.is_idle = payload.is_empty();
+        let is_needed = shipping.is_requested.load(Ordering::Relaxed)
+            || !segment.is_idle
+            || head == first
+            || gap.is_some()
+            // The source can verify a position only for a limited number of elections.
+            || head.through.timeline() != segment.through.timeline()
+            || head.clock_step_ms(&segment) > MAX_CLOCK_STEP_MS / 2
+            || !host.supports_heartbeat();
+        if is_needed && segment.through > head.through {
             // An idle period keeps one object, however long it lasts.
             let replaces_head = segment.is_idle && head.is_idle;
-            if replaces_head {
-                segment.after = head.after;
-            }
+            segment.after = if replaces_head {
+                head.after
+            } else {
+                head.through
+            };
             let payload = Bytes::from(payload);
             uploader
                 .put(Job::Segments, &chain.segment(&segment), payload.clone())
@@ -66,10 +123,19 @@ pub(super) async fn ship(
             }
             if replaces_head {
                 // A leftover is harmless, and retention reports it if deletes keep failing.
-                let _ = uploader.store.delete(&[chain.segment(&head)]).await;
+                let _ = uploader
+                    .destination
+                    .store
+                    .delete(&[chain.segment(&head)])
+                    .await;
             }
             head = segment;
+            *shipping.head.lock() = head;
+            shipping
+                .uploads
+                .fetch_add(u64::from(!head.is_idle), Ordering::Relaxed);
         }
+        shipping.is_requested.store(false, Ordering::Relaxed);
         if let Some(cause) = gap {
             return Interruption::Gap(head, cause);
         }
@@ -90,13 +156,16 @@ impl Readers {
     /// Extends a segment until it is full or due. Returns the cause if the chain ends with it.
     async fn collect(
         &mut self,
-        uploader: &Uploader,
+        uploader: &Uploader<'_>,
+        shipping: &Shipping,
         segment: &mut SegmentId,
         payload: &mut Vec<u8>,
-        deadline: Instant,
+        deadline_ms: u64,
     ) -> Option<&'static str> {
+        let host = &uploader.destination.host;
         loop {
-            let is_due = Instant::now() >= deadline;
+            let is_due =
+                host.now_ms() >= deadline_ms || shipping.is_requested.load(Ordering::Relaxed);
             let reader = if is_due {
                 &mut self.closing
             } else {
@@ -112,7 +181,7 @@ impl Readers {
                 if !payload.is_empty() {
                     return None;
                 }
-                sleep(RETRY_DELAY).await;
+                host.sleep(RETRY_DELAY_MS).await;
                 continue;
             };
             // A page of a backlog may be older than the current clock offset.
@@ -121,25 +190,30 @@ impl Readers {
             let unix_ms = page
                 .through
                 .unix_ms(header.map_or(page.clock_offset_ms, |it| it.clock_offset_ms));
-            let elapsed_ms = page.through.ms.saturating_sub(segment.through.ms);
-            if unix_ms.abs_diff(segment.unix_ms.saturating_add(elapsed_ms)) > MAX_CLOCK_STEP_MS {
+            let extended = SegmentId {
+                through: page.through,
+                unix_ms,
+                ..*segment
+            };
+            if segment.clock_step_ms(&extended) > MAX_CLOCK_STEP_MS {
                 return Some("the clocks were stepped");
             }
             let length = payload.len();
             object::encode_records(payload, &page.items);
             let page_bytes = payload.len() - length;
             self.bytes_since_pause += page_bytes;
-            (segment.through, segment.unix_ms) = (page.through, unix_ms);
+            *segment = extended;
             if is_due || payload.len() >= OBJECT_BYTES {
                 return None;
             }
-            let pause = match page.has_more {
+            let pause_ms = match page.has_more {
                 true if page_bytes >= LARGE_PAGE_BYTES => continue,
-                false if self.bytes_since_pause < LARGE_PAGE_BYTES => POLL_INTERVAL,
-                _ => CATCH_UP_INTERVAL,
+                false if self.bytes_since_pause < LARGE_PAGE_BYTES => POLL_INTERVAL_MS,
+                _ => CATCH_UP_INTERVAL_MS,
             };
             self.bytes_since_pause = 0;
-            sleep_until(deadline.min(Instant::now() + pause)).await;
+            host.sleep(pause_ms.min(deadline_ms.saturating_sub(host.now_ms())))
+                .await;
         }
     }
 }

@@ -14,6 +14,7 @@ use rkv_backup::{BackupError, Listing, Store, Version};
 use rkv_config::backup::Location;
 use tokio::runtime::Runtime;
 
+use super::directory::MAX_MANIFEST_BYTES;
 use crate::failure::{Failure, Kind};
 
 /// The size of one read. A merge has a reader for each layer.
@@ -64,7 +65,10 @@ impl Bucket {
 
     /// Returns the manifest, or `None` if it does not exist.
     pub(super) fn read_manifest(&self, name: &str) -> Result<Option<Bytes>, Failure> {
-        let (bytes, version) = match self.runtime.block_on(self.store.get(name)) {
+        let (bytes, version) = match self
+            .runtime
+            .block_on(self.store.get(name, MAX_MANIFEST_BYTES))
+        {
             Err(BackupError::Missing(_)) => return Ok(None),
             result => result?,
         };
@@ -121,7 +125,7 @@ pub(super) struct ObjectReader {
     name: String,
     /// The offset of the first byte after `buffer`.
     offset: u64,
-    length: u64,
+    pub(super) length: u64,
     buffer: Bytes,
 }
 

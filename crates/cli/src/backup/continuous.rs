@@ -35,6 +35,7 @@ pub(super) enum Action {
     Start,
     Stop,
     Status,
+    Base,
 }
 
 /// A continuous backup, with the runtime for its requests.
@@ -62,6 +63,7 @@ pub(super) fn control(global: &Global, action: Action) -> Result<Outcome, Failur
     let response = match action {
         Action::Start => node.post("/v1/backup/start", &json!({}), TIMEOUT),
         Action::Stop => node.post("/v1/backup/stop", &json!({}), TIMEOUT),
+        Action::Base => node.post("/v1/backup/base", &json!({}), TIMEOUT),
         Action::Status => node.get_within("/v1/backup", TIMEOUT),
     };
     let status = response?.print(global.output(), |status| describe(status, action))?;
@@ -69,10 +71,11 @@ pub(super) fn control(global: &Global, action: Action) -> Result<Outcome, Failur
         status.now_ms.saturating_sub(to_ms) < MAX_AGE_MS && to_ms <= status.now_ms + MAX_AHEAD_MS
     };
     let is_current = status.enabled
+        && status.problem.is_none()
         && status
             .keyspaces
             .iter()
-            .all(|it| it.to_ms.is_some_and(is_recent));
+            .all(|it| it.to_ms.is_some_and(is_recent) && it.problem.is_none());
     Ok(if is_current || action != Action::Status {
         Outcome::Done
     } else {
@@ -89,8 +92,11 @@ fn describe(status: &BackupStatus, action: Action) -> String {
         status.url.as_deref().unwrap_or_default(),
         time_format::span(status.retention_s * 1_000)
     );
+    if let Some(problem) = &status.problem {
+        text += &format!("NOT RESTORABLE: {problem}\n");
+    }
     for keyspace in &status.keyspaces {
-        let state = match keyspace.from_ms.zip(keyspace.to_ms) {
+        let mut state = match keyspace.from_ms.zip(keyspace.to_ms) {
             Some(range) if range.1 > status.now_ms + MAX_AHEAD_MS => {
                 format!(
                     "{} (ahead of the clock: see `rkv status`)",
@@ -101,11 +107,25 @@ fn describe(status: &BackupStatus, action: Action) -> String {
                 let age = time_format::span(status.now_ms.saturating_sub(range.1));
                 format!("{} ({age} ago)", describe_range(range))
             }
+            None if keyspace.problem.is_some() => "not restorable".to_owned(),
             None => "no complete base yet; `rkv status` shows its progress or error".to_owned(),
         };
+        if let Some(problem) = &keyspace.problem {
+            state = format!("DAMAGED until a new base is complete: {problem}; {state}");
+        } else if let Some(base_ms) = keyspace.base_ms {
+            let age = time_format::span(status.now_ms.saturating_sub(base_ms));
+            state += &format!("; its base is {age} old");
+        }
+        if keyspace.unread_objects > 0 {
+            let count = keyspace.unread_objects;
+            state += &format!("; {count} objects are listed but unread, see --check");
+        }
         text += &format!("{}: {state}\n", keyspace.name);
     }
-    if action == Action::Start {
+    if action == Action::Base {
+        text += "a new base of each keyspace has been requested\n";
+    }
+    if action != Action::Status {
         text += "`rkv backup --continuous status` shows when the keyspaces can be restored\n";
     }
     text + &describe_omitted(&status.omitted)

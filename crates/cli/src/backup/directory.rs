@@ -31,6 +31,10 @@ const LOCK: &str = "lock";
 pub(super) const SERVICE_RULE: &str = "service";
 /// The format version that this program writes, and the highest that it reads.
 const FORMAT: u32 = 1;
+/// Maximum size of a manifest, which is enough for 400,000 files.
+pub(super) const MAX_MANIFEST_BYTES: u64 = 64 << 20;
+/// The number of layers at which the next backup is a full one.
+pub(super) const MAX_LAYERS: usize = 16;
 
 /// The table of contents of a backup directory.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
@@ -64,6 +68,9 @@ pub(super) struct Layer {
     /// Unix time in milliseconds. This layer and the earlier ones together contain every write
     /// acknowledged before it.
     pub(super) taken_at_ms: u64,
+    /// The ID of the source cluster. `None` from a salvage or an earlier release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) cluster: Option<String>,
     /// In key order.
     pub(super) files: Vec<DataFile>,
     /// The position of each shard, if the layer was read from a snapshot.
@@ -100,11 +107,28 @@ pub(super) struct Checkpoint {
 
 impl Layer {
     pub(super) fn bytes(&self) -> u64 {
-        self.files.iter().map(|file| file.bytes).sum()
+        self.files
+            .iter()
+            .map(|file| file.bytes)
+            .fold(0, u64::saturating_add)
     }
 }
 
 impl KeyspaceBackup {
+    /// Returns the source cluster of the latest completed backup, if it is recorded.
+    pub(super) fn cluster(&self) -> Option<&str> {
+        self.layers.last()?.cluster.as_deref()
+    }
+
+    /// Returns the files of all layers, including an incomplete one.
+    fn files(&self) -> impl Iterator<Item = &DataFile> {
+        let layers = self
+            .layers
+            .iter()
+            .chain(self.begun.iter().map(|it| &it.layer));
+        layers.flat_map(|it| &it.files)
+    }
+
     /// Returns whether the latest completed backup was read from a snapshot.
     pub(super) fn is_point_in_time(&self) -> bool {
         self.layers.last().is_some_and(|it| it.snapshot.is_some())
@@ -124,6 +148,8 @@ pub(super) struct BackupDir {
     bucket: Option<Arc<Bucket>>,
     staging: Option<Staging>,
     pub(super) manifest: Manifest,
+    /// The ID of the cluster that new layers are read from.
+    pub(super) cluster: Option<String>,
     /// Whether changes to the manifest stay in memory. See [`BackupDir::atomically`].
     is_deferred: bool,
     _lock: Option<Lock>,
@@ -141,15 +167,48 @@ struct Staging {
 pub(super) struct FileSource {
     /// Its path or URL.
     pub(super) path: PathBuf,
-    object: Option<(Arc<Bucket>, String)>,
+    bucket: Option<Arc<Bucket>>,
+    expected: DataFile,
 }
 
 impl FileSource {
-    pub(super) fn open(&self) -> io::Result<Box<dyn Read>> {
-        Ok(match &self.object {
-            Some((bucket, name)) => Box::new(bucket.reader(name)?),
-            None => Box::new(File::open(&self.path)?),
-        })
+    /// Fails unless the file has the length that the manifest records.
+    pub(super) fn open(&self) -> Result<Box<dyn Read>, Failure> {
+        let open = || -> io::Result<(u64, Box<dyn Read>)> {
+            if let Some(bucket) = &self.bucket {
+                let reader = bucket.reader(&self.expected.name)?;
+                return Ok((reader.length, Box::new(reader)));
+            }
+            let file = open_regular(&self.path)?;
+            Ok((file.metadata()?.len(), Box::new(file)))
+        };
+        match open() {
+            Ok((bytes, file)) if bytes == self.expected.bytes => Ok(file),
+            Ok((bytes, _)) => {
+                let problem = format!("found {bytes} bytes, expected {}", self.expected.bytes);
+                Err(corrupt(&self.path, &problem))
+            }
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                Err(corrupt(&self.path, "the file is missing"))
+            }
+            Err(error) => Err(io_failure(&self.path, &error)),
+        }
+    }
+
+    /// Fails unless `blake3` is the hash that the manifest records.
+    pub(super) fn check_hash(&self, blake3: &str) -> Result<(), Failure> {
+        match blake3 == self.expected.blake3 {
+            true => Ok(()),
+            false => Err(corrupt(&self.path, "checksum mismatch")),
+        }
+    }
+}
+
+/// Opens a file, unless it is a pipe or a device, which could block or never end.
+fn open_regular(path: &Path) -> io::Result<File> {
+    match path.metadata()?.is_file() {
+        true => File::open(path),
+        false => Err(io::Error::other("not a regular file")),
     }
 }
 
@@ -253,6 +312,7 @@ impl BackupDir {
             bucket: Some(bucket),
             staging: None,
             manifest,
+            cluster: None,
             is_deferred: false,
             _lock: None,
         })
@@ -283,6 +343,13 @@ impl BackupDir {
         }
         let manifest = match path.join(MANIFEST).exists() {
             true => read(path)?,
+            // They may be all that is left of the data, and `rkv import` reads them.
+            false if !data_files(path)?.is_empty() => {
+                return Err(corrupt(
+                    path,
+                    &format!("it has data files, but {MANIFEST} is missing"),
+                ));
+            }
             false => Manifest {
                 format: FORMAT,
                 ..Manifest::default()
@@ -293,6 +360,7 @@ impl BackupDir {
             bucket: None,
             staging: None,
             manifest,
+            cluster: None,
             is_deferred: false,
             _lock: Some(Lock(file)),
         };
@@ -310,6 +378,7 @@ impl BackupDir {
             bucket: None,
             staging: None,
             manifest: read(path)?,
+            cluster: None,
             is_deferred: false,
             _lock: None,
         })
@@ -323,14 +392,19 @@ impl BackupDir {
         }
     }
 
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
     pub(super) fn path_of(&self, name: &str) -> PathBuf {
         self.path.join(name)
     }
 
-    pub(super) fn source(&self, name: &str) -> FileSource {
+    pub(super) fn source(&self, file: &DataFile) -> FileSource {
         FileSource {
-            path: self.path_of(name),
-            object: self.bucket.clone().map(|bucket| (bucket, name.to_owned())),
+            path: self.path_of(&file.name),
+            bucket: self.bucket.clone(),
+            expected: file.clone(),
         }
     }
 
@@ -364,9 +438,9 @@ impl BackupDir {
         change: impl FnOnce(&mut BackupDir) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
         let before = self.manifest.clone();
-        self.is_deferred = true;
+        let was_deferred = std::mem::replace(&mut self.is_deferred, true);
         let result = change(self);
-        self.is_deferred = false;
+        self.is_deferred = was_deferred;
         if result.is_err() {
             self.manifest = before;
         }
@@ -382,6 +456,10 @@ impl BackupDir {
         let mut text = serde_json::to_string(&self.manifest)
             .map_err(|error| Failure::internal(error.to_string()))?;
         text.push('\n');
+        if text.len() as u64 > MAX_MANIFEST_BYTES - 1_000 {
+            let text = "the backup has too many files: back up each keyspace to its own location";
+            return Err(failure("too_large", text.to_owned()));
+        }
         let mut trailer = json!({"blake3": blake3::hash(text.as_bytes()).to_hex().as_str()});
         if let (Some(bucket), Some(staging)) = (&self.bucket, &self.staging) {
             // An object's version is a hash of its contents.
@@ -406,27 +484,15 @@ impl BackupDir {
             return Ok(());
         }
         let all = self.manifest.keyspaces.values();
-        let layers = all.flat_map(|stored| {
-            stored
-                .layers
-                .iter()
-                .chain(stored.begun.iter().map(|it| &it.layer))
-        });
-        let named: BTreeSet<&str> = layers
-            .flat_map(|it| &it.files)
-            .map(|it| it.name.as_str())
-            .collect();
+        let named = BTreeSet::from_iter(all.flat_map(KeyspaceBackup::files).map(|it| &*it.name));
         if let Some(bucket) = &self.bucket {
             let mut names = bucket.list()?.objects;
             names.retain(|name| is_data_file(name) && !named.contains(name.as_str()));
             return bucket.delete(MANIFEST, &names);
         }
-        let entries = fs::read_dir(&self.path).map_err(|error| io_failure(&self.path, &error))?;
-        for entry in entries.flatten() {
-            let name = entry.file_name();
-            let name = name.to_string_lossy();
-            if is_data_file(&name) && !named.contains(&*name) {
-                let path = entry.path();
+        for name in data_files(&self.path)? {
+            if !named.contains(&*name) {
+                let path = self.path_of(&name);
                 fs::remove_file(&path).map_err(|error| io_failure(&path, &error))?;
             }
         }
@@ -441,32 +507,23 @@ impl BackupDir {
         on_verified: &mut dyn FnMut(u64),
     ) -> Result<(), Failure> {
         let stored = self.manifest.keyspaces.get(keyspace);
-        let stored = stored.into_iter();
-        let layers = stored.flat_map(|stored| {
-            stored
-                .layers
-                .iter()
-                .chain(stored.begun.iter().map(|it| &it.layer))
-        });
-        for data_file in layers.flat_map(|layer| &layer.files) {
-            let path = self.path_of(&data_file.name);
-            match self.source(&data_file.name).open().and_then(hash) {
-                Ok((bytes, _)) if bytes != data_file.bytes => {
-                    let problem = format!("found {bytes} bytes, expected {}", data_file.bytes);
-                    return Err(corrupt(&path, &problem));
-                }
-                Ok((_, checksum)) if checksum != data_file.blake3 => {
-                    return Err(corrupt(&path, "checksum mismatch"));
-                }
-                Ok(_) => on_verified(data_file.bytes),
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                    return Err(corrupt(&path, "the file is missing"));
-                }
-                Err(error) => return Err(io_failure(&path, &error)),
-            }
+        for data_file in stored.into_iter().flat_map(KeyspaceBackup::files) {
+            let source = self.source(data_file);
+            let hashed = hash(source.open()?).map_err(|error| io_failure(&source.path, &error));
+            source.check_hash(&hashed?.1)?;
+            on_verified(data_file.bytes);
         }
         Ok(())
     }
+}
+
+/// Returns the names of the data files in a directory.
+fn data_files(dir: &Path) -> Result<Vec<String>, Failure> {
+    let entries = fs::read_dir(dir).map_err(|error| io_failure(dir, &error))?;
+    let names = entries
+        .flatten()
+        .filter_map(|it| it.file_name().into_string().ok());
+    Ok(names.filter(|it| is_data_file(it)).collect())
 }
 
 /// Returns the name of a data file.
@@ -509,7 +566,12 @@ fn hash(mut file: impl Read) -> io::Result<(u64, String)> {
 
 fn read(dir: &Path) -> Result<Manifest, Failure> {
     let path = dir.join(MANIFEST);
-    let text = fs::read(&path).map_err(|error| io_failure(&path, &error))?;
+    let (failed, mut text) = (|error| io_failure(&path, &error), Vec::new());
+    let mut file = open_regular(&path).map_err(failed)?;
+    if file.metadata().map_err(failed)?.len() > MAX_MANIFEST_BYTES {
+        return Err(corrupt(&path, "it is too large for a manifest"));
+    }
+    file.read_to_end(&mut text).map_err(failed)?;
     parse(path, &text)
 }
 
@@ -541,18 +603,19 @@ fn parse(path: PathBuf, text: &[u8]) -> Result<Manifest, Failure> {
     }
     let manifest: Manifest =
         serde_json::from_slice(text).map_err(|error| corrupt(&path, &error.to_string()))?;
-    let all = manifest
-        .keyspaces
-        .values()
-        .flat_map(|stored| &stored.layers);
-    let mut files = all.flat_map(|layer| &layer.files);
-    match files.find(|data_file| !is_data_file(&data_file.name) || data_file.name.contains('/')) {
-        Some(data_file) => Err(corrupt(
-            &path,
-            &format!("invalid file name {:?}", data_file.name),
-        )),
-        None => Ok(manifest),
+    let mut names = BTreeSet::new();
+    for (keyspace, stored) in &manifest.keyspaces {
+        // A merge has a buffer for each layer.
+        if stored.layers.len() > 2 * MAX_LAYERS {
+            return Err(corrupt(&path, &format!("{keyspace:?} has too many layers")));
+        }
+        for DataFile { name, .. } in stored.files() {
+            if !is_data_file(name) || name.contains('/') || !names.insert(name) {
+                return Err(corrupt(&path, &format!("invalid file name {name:?}")));
+            }
+        }
     }
+    Ok(manifest)
 }
 
 #[cfg(test)]

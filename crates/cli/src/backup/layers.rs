@@ -1,16 +1,20 @@
 //! Merges the layers of a keyspace into one stream, in which the newest layer wins for each key.
 //!
-//! All layers are in the same [`KeyOrder`], so only one line per layer is kept in memory.
+//! All layers are in the same [`KeyOrder`], so only one line per layer is kept in memory. Each
+//! file is verified at its end, so no incremental backup is completed on top of a damaged one.
 
 use std::collections::VecDeque;
-use std::io::{BufRead, BufReader, Read};
-use std::path::PathBuf;
+use std::io::{self, BufRead, BufReader, Read};
 
 use bytes::Bytes;
-use rkv_records::{json, position, service};
+use rkv_backup::max_buffer_bytes;
+use rkv_records::{MAX_STATE_BYTES, json, position, service};
 
-use super::directory::{BackupDir, DataFile, FileSource, Layer, SERVICE_RULE, io_failure};
+use super::directory::{BackupDir, DataFile, FileSource, Layer, SERVICE_RULE, corrupt, io_failure};
 use crate::failure::Failure;
+
+/// The amount by which a line's buffer grows at least.
+const LINE_STEP_BYTES: usize = 1 << 20;
 
 /// Converts between the keys of an export and the sort keys that it is ordered by.
 #[derive(Clone, Copy)]
@@ -90,7 +94,7 @@ impl Layers {
 pub(super) struct Lines {
     /// The files that have not been opened yet.
     files: VecDeque<FileSource>,
-    file: Option<(PathBuf, BufReader<Box<dyn Read>>)>,
+    file: Option<(FileSource, BufReader<HashingReader>)>,
     line: Vec<u8>,
     /// The sort key of `line`, or `None` at the end of the layer.
     sort_key: Option<Bytes>,
@@ -102,7 +106,7 @@ impl Lines {
         let is_before = |data_file: &&DataFile| data_file.until.is_some_and(|until| until <= from);
         let files = layer.files.iter().skip_while(is_before);
         let mut lines = Lines {
-            files: files.map(|data_file| dir.source(&data_file.name)).collect(),
+            files: files.map(|data_file| dir.source(data_file)).collect(),
             file: None,
             line: Vec::new(),
             sort_key: None,
@@ -121,32 +125,57 @@ impl Lines {
 
     fn advance(&mut self) -> Result<(), Failure> {
         loop {
-            let (path, file) = match &mut self.file {
+            let (source, file) = match &mut self.file {
                 Some(file) => file,
                 None => {
                     let Some(source) = self.files.pop_front() else {
                         self.sort_key = None;
                         return Ok(());
                     };
-                    let file = source
-                        .open()
-                        .map_err(|error| io_failure(&source.path, &error))?;
+                    let file = HashingReader(source.open()?, blake3::Hasher::new());
                     self.file
-                        .insert((source.path, BufReader::with_capacity(256 << 10, file)))
+                        .insert((source, BufReader::with_capacity(256 << 10, file)))
                 }
             };
-            self.line.clear();
-            let read = file.read_until(b'\n', &mut self.line);
-            if read.map_err(|error| io_failure(path, &error))? == 0 {
+            read_line(file, &mut self.line).map_err(|error| io_failure(&source.path, &error))?;
+            if self.line.is_empty() {
+                source.check_hash(&file.get_ref().1.finalize().to_hex())?;
                 self.file = None;
                 continue;
             }
             let Some(sort_key) = json::with_key(&self.line, self.order.sort_key) else {
-                let text = format!("{} contains a line without a key", path.display());
-                return Err(Failure::internal(text));
+                return Err(corrupt(&source.path, "it has a line without a key"));
             };
             self.sort_key = Some(sort_key);
             return Ok(());
+        }
+    }
+}
+
+struct HashingReader(Box<dyn Read>, blake3::Hasher);
+
+impl Read for HashingReader {
+    fn read(&mut self, target: &mut [u8]) -> io::Result<usize> {
+        let length = self.0.read(target)?;
+        self.1.update(&target[..length]);
+        Ok(length)
+    }
+}
+
+/// Replaces `line` with the next one, which is empty at the end. Fails if it does not fit in memory.
+fn read_line(file: &mut impl BufRead, line: &mut Vec<u8>) -> io::Result<()> {
+    line.clear();
+    loop {
+        let length = file.take(LINE_STEP_BYTES as u64).read_until(b'\n', line)?;
+        if length < LINE_STEP_BYTES || line.ends_with(b"\n") {
+            return Ok(());
+        }
+        let max_bytes = max_buffer_bytes().min(2 * MAX_STATE_BYTES as u64);
+        if line.len() as u64 > max_bytes || line.try_reserve(LINE_STEP_BYTES).is_err() {
+            return Err(io::Error::other(format!(
+                "a line has more than {} bytes: the file is corrupt, or needs a host with more memory",
+                line.len()
+            )));
         }
     }
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use super::directory::{BackupDir, KeyspaceBackup};
 use super::writer::{BackupWriter, CheckpointInterval};
-use super::{BackupArgs, RateLimiter, Written, now_ms, user_state, write_keyspace};
+use super::{BackupArgs, RateLimiter, Written, now_ms, origin, user_state, write_keyspace};
 use crate::Global;
 use crate::api::Node;
 use crate::api::snapshot::{Retries, Source, has_snapshots};
@@ -65,6 +65,7 @@ fn attempt(
     }
     let mut rate = RateLimiter::of(args.rate);
     for (name, stored) in &keyspaces {
+        origin::check_progress(dir, name, &source.positions(name).unwrap_or_default())?;
         if let Some(existing) = dir.manifest.keyspaces.get_mut(name) {
             existing.begun = None;
         }

@@ -16,7 +16,7 @@ use rkv_server::data_dir::permissions;
 
 use super::digest::{Contents, KeyDigest};
 use super::directory::{
-    BackupDir, Checkpoint, DataFile, KeyspaceBackup, Layer, checksum, io_failure,
+    BackupDir, Checkpoint, DataFile, KeyspaceBackup, Layer, MAX_LAYERS, checksum, io_failure,
 };
 use super::layers::{KeyOrder, Layers};
 use crate::failure::Failure;
@@ -42,8 +42,6 @@ impl Default for CheckpointInterval {
 /// An incomplete backup older than this is restarted instead of resumed, because its data would be
 /// older than the operator expects.
 const MAX_RESUME_AGE_MS: u64 = 24 * 3_600_000;
-/// The number of layers at which the next backup is a full one.
-const MAX_LAYERS: usize = 16;
 /// Size of the write buffer.
 const BUFFER_BYTES: usize = 1 << 20;
 
@@ -90,21 +88,33 @@ impl<'a> BackupWriter<'a> {
         interval: CheckpointInterval,
     ) -> Result<BackupWriter<'a>, Failure> {
         let order = KeyOrder::of(&stored.rule);
+        let previous = dir.manifest.keyspaces.get(keyspace);
+        if previous.is_some_and(|it| it.begun.is_some()) {
+            // Nothing else reads the files of the checkpoint before they replace the old layers.
+            dir.verify(keyspace, &mut |_| {})?;
+        }
         let entry = dir
             .manifest
             .keyspaces
             .entry(keyspace.to_owned())
             .or_default();
         if entry.rule != stored.rule {
-            // The keyspace was dropped and recreated under the same name.
+            // The keyspace was dropped and recreated under the same name. The caller defers saving.
             *entry = KeyspaceBackup::default();
         }
         (entry.rule, entry.properties) = (stored.rule, stored.properties);
         entry.machine = stored.machine;
-        let is_fresh = |begun: &Checkpoint| begun.layer.taken_at_ms + MAX_RESUME_AGE_MS > now_ms;
+        let is_fresh = |begun: &Checkpoint| {
+            now_ms.saturating_sub(begun.layer.taken_at_ms) < MAX_RESUME_AGE_MS
+                && begun.layer.cluster == dir.cluster
+        };
         let begun = entry.begun.take().filter(is_fresh).unwrap_or_else(|| {
-            let incremental_bytes: u64 =
-                entry.layers.iter().skip(1).map(|layer| layer.bytes()).sum();
+            let incremental_bytes: u64 = entry
+                .layers
+                .iter()
+                .skip(1)
+                .map(Layer::bytes)
+                .fold(0, u64::saturating_add);
             let full_bytes = entry.layers.first().map_or(0, |layer| layer.bytes());
             let mut begun = Checkpoint {
                 is_whole: entry.layers.is_empty()
@@ -113,6 +123,7 @@ impl<'a> BackupWriter<'a> {
                 ..Checkpoint::default()
             };
             begun.layer.taken_at_ms = now_ms;
+            begun.layer.cluster.clone_from(&dir.cluster);
             begun.layer.contents = Some(Contents::default());
             begun
         });
@@ -422,7 +433,8 @@ mod tests {
 
     use rkv_records::sort_key;
 
-    use super::super::contents;
+    use super::super::directory::MANIFEST;
+    use super::super::{contents, origin};
     use super::*;
 
     type Keys = BTreeMap<String, String>;
@@ -499,6 +511,58 @@ mod tests {
             layers.take(&mut visit).unwrap();
         }
         keys
+    }
+
+    fn numbered(numbers: std::ops::Range<u32>) -> Keys {
+        numbers
+            .map(|it| (format!("key{it}"), "old".to_owned()))
+            .collect()
+    }
+
+    #[test]
+    fn backup_without_a_cluster_is_recognised_by_its_keys() {
+        for (numbers, is_same) in [(10..70, true), (30..90, false), (0..0, false)] {
+            let path = tempfile::tempdir().unwrap();
+            let open = || BackupDir::open_for_reading(path.path()).unwrap();
+            take(path.path(), &numbered(0..50), 1, usize::MAX).unwrap();
+            let previous = open().manifest.keyspaces["default"].clone();
+            take(path.path(), &numbered(numbers), 2, usize::MAX).unwrap();
+            let result = origin::check_keys(&open(), ("default", &previous), 2);
+            assert_eq!(result.is_ok(), is_same, "{result:?}");
+        }
+    }
+
+    #[test]
+    fn damaged_backup_is_neither_extended_nor_deleted() {
+        let path = tempfile::tempdir().unwrap();
+        take(path.path(), &numbered(0..5), 1, usize::MAX).unwrap();
+        let mut dir = BackupDir::open_for_writing(path.path()).unwrap();
+        let stored = dir.manifest.keyspaces["default"].clone();
+        let file = dir.path_of(&stored.layers[0].files[0].name);
+        let damaged = std::fs::read_to_string(&file)
+            .unwrap()
+            .replace("old", "odd");
+        std::fs::write(&file, damaged).unwrap();
+        let writer = BackupWriter::begin(&mut dir, "default", stored, 2, Default::default());
+        assert!(
+            writer
+                .unwrap()
+                .mark(None)
+                .unwrap_err()
+                .has_reason("damaged")
+        );
+        drop(dir);
+
+        let manifest = path.path().join(MANIFEST);
+        let error = || {
+            BackupDir::open_for_writing(path.path())
+                .unwrap_err()
+                .message
+        };
+        File::create(&manifest).unwrap().set_len(2 << 30).unwrap();
+        assert!(error().contains("too large"));
+        std::fs::remove_file(manifest).unwrap();
+        assert!(error().contains("is missing") && file.exists());
     }
 
     #[test]

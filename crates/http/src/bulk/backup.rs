@@ -69,6 +69,7 @@ fn status(http: &Http, service: &BackupService, enabled: bool) -> Json<BackupSta
         now_ms: http.node_core.wall_ms(),
         keyspaces: Vec::new(),
         omitted: Catalog::of(http.node_core.view().ring()).omitted,
+        problem: None,
     })
 }
 
@@ -77,12 +78,17 @@ pub(crate) async fn show(State(http): State<Arc<Http>>) -> Result<Json<BackupSta
     let service = service(&http)?;
     let mut status = status(&http, service, service.is_enabled());
     if status.enabled {
-        for (name, span) in within_timeout(service.spans()).await? {
-            let (from_ms, to_ms) = span.unzip();
+        let report = within_timeout(service.status()).await?;
+        status.problem = report.problem;
+        for (name, coverage) in report.keyspaces {
+            let (from_ms, to_ms) = coverage.span.unzip();
             status.keyspaces.push(KeyspaceSpan {
                 name,
                 from_ms,
                 to_ms,
+                base_ms: coverage.base_ms,
+                problem: coverage.problem,
+                unread_objects: coverage.unread_objects,
             });
         }
     }
@@ -94,6 +100,15 @@ pub(crate) async fn start(State(http): State<Arc<Http>>) -> Result<Json<BackupSt
     let service = service(&http)?;
     within_timeout(service.claim_location()).await?;
     change_ring(&http, ChangeLogChange::AddConsumer(CONSUMER.to_owned())).await?;
+    Ok(status(&http, service, true))
+}
+
+/// `POST /v1/backup/base`
+pub(crate) async fn request_bases(
+    State(http): State<Arc<Http>>,
+) -> Result<Json<BackupStatus>, ApiError> {
+    let service = service(&http)?;
+    within_timeout(service.request_bases()).await?;
     Ok(status(&http, service, true))
 }
 

@@ -18,12 +18,17 @@ impl NodeState {
     pub(crate) fn set_let_go(&self) {}
 }
 
-pub(crate) fn run_backup(_: &ListenerContext<'_>, _: &mut JoinSet<()>) {}
+pub(crate) struct NoBackup;
+
+pub(crate) fn run_backup(_: &ListenerContext<'_>, _: &mut JoinSet<()>) -> NoBackup {
+    NoBackup
+}
 
 pub(crate) fn serve<RedisMetrics>(
     _: TcpListener,
     _: &ListenerContext<'_>,
     _: RedisMetrics,
+    _: NoBackup,
     _: &mut JoinSet<()>,
 ) -> Arc<NodeState> {
     Arc::default()

@@ -12,24 +12,21 @@ use tokio::task::JoinSet;
 use crate::listeners::ListenerContext;
 use crate::tls;
 
-fn backup_service(context: &ListenerContext<'_>) -> Arc<BackupService> {
-    let (node_core, strong) = (context.node.node_core(), context.node.strong());
-    BackupService::new(
-        context.config.backup.clone(),
-        node_core.clone(),
-        strong.clone(),
-    )
-}
-
 /// Adds the task of continuous backup to `tasks`. It also runs if the listener is disabled.
-pub(crate) fn run_backup(context: &ListenerContext<'_>, tasks: &mut JoinSet<()>) {
-    let (service, mut stopped) = (backup_service(context), context.stopped.clone());
+pub(crate) fn run_backup(
+    context: &ListenerContext<'_>,
+    tasks: &mut JoinSet<()>,
+) -> Arc<BackupService> {
+    let settings = context.config.backup.clone();
+    let service = BackupService::new(settings, context.node, &context.settings.data_dir);
+    let (running, mut stopped) = (service.clone().run(), context.stopped.clone());
     tasks.spawn(async move {
         tokio::select! {
-            () = service.run() => {}
+            () = running => {}
             _ = stopped.wait_for(|stop| *stop) => {}
         }
     });
+    service
 }
 
 /// Adds the listener's task to `tasks`, and returns the state that its health checks report.
@@ -37,6 +34,7 @@ pub(crate) fn serve(
     listener: TcpListener,
     context: &ListenerContext<'_>,
     (redis, redis_handle): (RedisMetrics, RedisHandle),
+    backup: Arc<BackupService>,
     tasks: &mut JoinSet<()>,
 ) -> Arc<NodeState> {
     let (config, node) = (context.config, context.node);
@@ -48,7 +46,7 @@ pub(crate) fn serve(
         redis_handle,
         strong: Some(node.strong().clone()),
         memory: config.memory_budget(),
-        backup: Some(backup_service(context)),
+        backup: Some(backup),
         compactor: Some(node.compactor().clone()),
         standby: Some(node.standby().clone()),
         scrubber: Some(node.scrubber().clone()),

@@ -1,4 +1,5 @@
 //! Passes the dashboard's history and slow logs between the HTTP listeners of a cluster.
+//! Continuous backup shares the channel.
 
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -10,10 +11,14 @@ use tokio::sync::mpsc;
 
 use crate::env::NodeEnv;
 
+/// Starts the messages of continuous backup. An older release ignores them as undecodable.
+const BACKUP_TAG: &[u8] = b"\xc1backup";
+
 /// An HTTP listener's channel to those of the other nodes. Delivery is at most once.
 pub struct TelemetryPeers {
     env: Weak<NodeEnv>,
     inbox: OnceLock<mpsc::Sender<(NodeName, Bytes)>>,
+    backup_inbox: OnceLock<mpsc::Sender<(NodeName, Bytes)>>,
 }
 
 impl TelemetryPeers {
@@ -21,6 +26,7 @@ impl TelemetryPeers {
         TelemetryPeers {
             env: Arc::downgrade(env),
             inbox: OnceLock::new(),
+            backup_inbox: OnceLock::new(),
         }
     }
 
@@ -45,8 +51,24 @@ impl TelemetryPeers {
         }
     }
 
+    /// Like [`TelemetryPeers::listen`], for continuous backup.
+    #[doc(hidden)]
+    pub fn listen_for_backup(&self, inbox: mpsc::Sender<(NodeName, Bytes)>) {
+        let _ = self.backup_inbox.set(inbox);
+    }
+
+    /// Like [`TelemetryPeers::send`], for continuous backup.
+    #[doc(hidden)]
+    pub fn send_for_backup(&self, to: &NodeName, body: &[u8]) {
+        self.send(to, [BACKUP_TAG, body].concat().into());
+    }
+
     pub(crate) fn receive(&self, from: &NodeName, body: Bytes) {
-        if let Some(inbox) = self.inbox.get() {
+        let (inbox, body) = match body.starts_with(BACKUP_TAG) {
+            true => (&self.backup_inbox, body.slice(BACKUP_TAG.len()..)),
+            false => (&self.inbox, body),
+        };
+        if let Some(inbox) = inbox.get() {
             let _ = inbox.try_send((from.clone(), body));
         }
     }

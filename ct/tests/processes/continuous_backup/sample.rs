@@ -81,7 +81,7 @@ fn verify_keys(node: &Node, prefixes: &[&str]) -> Result<()> {
 }
 
 /// Returns the last entry of a directory whose name ends with `suffix`.
-fn last_entry(dir: &Path, suffix: &str) -> Result<PathBuf> {
+pub(super) fn last_entry(dir: &Path, suffix: &str) -> Result<PathBuf> {
     let paths = fs::read_dir(dir)?.flatten().map(|it| it.path());
     let last = paths
         .filter(|it| it.to_string_lossy().ends_with(suffix))

@@ -5,17 +5,19 @@
 use rkv_api::backup::RestorePrepared;
 use rkv_api::documents::{KeyspaceRequest, Keyspaces};
 use rkv_backup::catalog::{self, Definition};
-use rkv_backup::history::{History, Plan};
+use rkv_backup::history::{self, History, Plan};
 use rkv_backup::replay::{self, ReplayError};
 use rkv_backup::{BackupError, Store, time};
 use rkv_changes::mirror::{self, MirrorError};
 use rkv_resp::acl::FUNCTIONS_KEYSPACE;
+use rkv_ring::keyspace::USERS_NAME;
 use rkv_server::access::internal_keyspaces::is_internal;
 use serde::Serialize;
 use serde_json::json;
 
 use super::{ContinuousBackup, describe_omitted, progress, selection, transport};
 use crate::api::{Node, RESPONSE_TIMEOUT, libraries};
+use crate::backup::server_state::{self, ServerState, StateChange};
 use crate::backup::{RateLimiter, bucket, ensure_not_importing, restore_properties};
 use crate::failure::{Failure, Kind};
 use crate::output::Output;
@@ -30,6 +32,7 @@ pub(crate) struct RestoreOptions<'a> {
     /// `None` restores each keyspace to its latest time.
     pub(crate) at_ms: Option<u64>,
     pub(crate) keyspace: Option<&'a str>,
+    pub(crate) skipped: &'a [String],
     pub(crate) new_name: Option<&'a str>,
     pub(crate) replace: bool,
     pub(crate) bytes_per_s: Option<u64>,
@@ -42,6 +45,7 @@ pub(crate) struct RestoreReport {
     keyspaces: Vec<RestoredKeyspace>,
     /// The internal keyspaces that were left as they are.
     kept: Vec<String>,
+    server_state: Vec<StateChange>,
     absent: Vec<String>,
     omitted: Vec<String>,
     /// Whether the backup's cluster was not the primary at that time.
@@ -126,10 +130,12 @@ impl Restore<'_> {
             at_ms,
             keyspace,
             new_name,
+            skipped,
             ..
         } = self.options;
         self.node.check_reachable()?;
-        let mut selection = selection::select(self.output, self.store, at_ms, keyspace).await?;
+        let mut selection =
+            selection::select(self.output, self.store, at_ms, keyspace, skipped).await?;
         if new_name.is_some() && selection.keyspaces.len() > 1 {
             return Err(Failure::usage(
                 "the backup contains several keyspaces: select one with --keyspace",
@@ -140,14 +146,13 @@ impl Restore<'_> {
             return Err(Failure::new(Kind::Refused, "not_restorable", text));
         }
         // Preparing prevents a downgrade, which a mistyped time should not.
-        for (name, history) in &mut selection.keyspaces {
-            let covers =
-                |range: &(u64, u64)| at_ms.is_none_or(|it| (range.0..=range.1).contains(&it));
-            if let Some(history) = history
-                && !is_internal(name)
-                && !history.ranges().iter().any(covers)
-            {
-                self.plan(name, history).await?;
+        let covers = |range: &(u64, u64)| at_ms.is_none_or(|it| (range.0..=range.1).contains(&it));
+        let mut histories = selection.keyspaces.iter().filter_map(|it| it.1.as_ref());
+        if !histories.any(|it| it.ranges().iter().any(covers)) {
+            for (name, history) in &mut selection.keyspaces {
+                if let Some(history) = history {
+                    self.plan(name, history).await?;
+                }
             }
         }
         let mut prepared: RestorePrepared = self
@@ -176,10 +181,17 @@ impl Restore<'_> {
                 treatment => targets.push((name, history, treatment)),
             }
         }
+        let mut unrestorable = Vec::new();
         for (name, history, treatment) in targets {
             let mut plan = None;
             if let Some(mut history) = history {
-                let plan = plan.insert(self.plan(&name, &mut history).await?);
+                let plan = match self.plan(&name, &mut history).await {
+                    Err(error @ BackupError::Refused(_)) => {
+                        unrestorable.push((name, error));
+                        continue;
+                    }
+                    result => plan.insert(result?),
+                };
                 self.check_fit(
                     (new_name.unwrap_or(&name), treatment),
                     &history,
@@ -197,6 +209,9 @@ impl Restore<'_> {
                 ..in_catalog.or(in_base).cloned().unwrap_or_default()
             };
             jobs.push((definition, plan, treatment));
+        }
+        if !unrestorable.is_empty() {
+            return Err(self.refusal(unrestorable, jobs.iter().any(|it| it.1.is_some())));
         }
         for (definition, plan, _) in jobs.iter().filter(|it| it.2 == Treatment::Create) {
             let Definition {
@@ -216,7 +231,10 @@ impl Restore<'_> {
             )?;
         }
         for (definition, plan, treatment) in jobs {
-            let result = self.write(&definition, plan.as_ref(), treatment).await;
+            let changes = &mut report.server_state;
+            let result = self
+                .write_and_compare(&definition, plan.as_ref(), treatment, changes)
+                .await;
             let name = definition.name;
             let remedy =
                 format!("run the restore again with --replace, or `rkv restore --abandon {name}`");
@@ -234,13 +252,73 @@ impl Restore<'_> {
         })
     }
 
+    /// Returns the error for keyspaces that cannot be restored, with the command for the others.
+    fn refusal(&self, unrestorable: Vec<(String, BackupError)>, has_others: bool) -> Failure {
+        let (mut names, errors): (Vec<_>, Vec<_>) = unrestorable.into_iter().unzip();
+        let mut text = history::summarize(&errors);
+        names.extend_from_slice(self.options.skipped);
+        if has_others {
+            let mut command = format!("rkv restore {}", quote(&self.store.location().to_string()));
+            if let Some(at_ms) = self.options.at_ms {
+                command += &format!(" --at {}", time::format(at_ms));
+            }
+            if self.options.replace {
+                command += " --replace";
+            }
+            command.extend(names.iter().map(|it| format!(" --skip {}", quote(it))));
+            // Without the node, the command could reach another cluster.
+            let node = quote(self.node.url());
+            text += &format!("; to restore the other keyspaces, run `{command} --node {node}`");
+        }
+        Failure::with(
+            Kind::Refused,
+            "not_restorable",
+            text,
+            json!({"skip": names}),
+        )
+    }
+
+    /// Like [`Restore::write`], and adds the libraries and settings that it changes to `changes`.
+    async fn write_and_compare(
+        &self,
+        keyspace: &Definition,
+        plan: Option<&Plan>,
+        treatment: Treatment,
+        changes: &mut Vec<StateChange>,
+    ) -> Result<u64, Failure> {
+        let name = &keyspace.name;
+        let before = match name == FUNCTIONS_KEYSPACE {
+            true if self.status(name).await?.is_mirror() => Some(ServerState::default()),
+            true => Some(ServerState::read(self.node)?),
+            false => None,
+        };
+        let keys = self.write(keyspace, plan, treatment).await?;
+        if let Some(before) = before {
+            changes.extend(ServerState::read(self.node)?.changes_since(&before));
+        }
+        changes.extend(restore_properties(self.node, name, &keyspace.properties)?);
+        Ok(keys)
+    }
+
     async fn treatment(
         &self,
         existing: &Keyspaces,
         name: &str,
         is_same_cluster: bool,
     ) -> Result<Treatment, Failure> {
-        let Some(keyspace) = existing.keyspaces.iter().find(|it| it.name == name) else {
+        let keyspace = existing.keyspaces.iter().find(|it| it.name == name);
+        if name == USERS_NAME && self.options.keyspace.or(self.options.new_name).is_none() {
+            let status = match keyspace {
+                Some(_) => self.status(name).await?,
+                None => mirror::Status::default(),
+            };
+            // An interrupted restore of the users must be completed.
+            if !status.is_mirror() && server_state::keeps_users(status.keys() > 0, is_same_cluster)
+            {
+                return Ok(Treatment::Keep);
+            }
+        }
+        let Some(keyspace) = keyspace else {
             return Ok(Treatment::Create);
         };
         if keyspace.rule != "strong" {
@@ -327,15 +405,9 @@ impl Restore<'_> {
         replay::retry(&target, async || mirror::status(&target).await).await
     }
 
-    async fn plan(&self, name: &str, history: &mut History<'_>) -> Result<Plan, Failure> {
+    async fn plan(&self, name: &str, history: &mut History<'_>) -> Result<Plan, BackupError> {
         let mut progress = progress(self.output, format!("checked {name}"), None);
-        let plan = match history.plan(self.options.at_ms, &mut progress).await {
-            Err(BackupError::Refused(text)) if self.options.keyspace.is_none() => {
-                let text = format!("{text}; --keyspace restores any other keyspace alone");
-                return Err(BackupError::Refused(text).into());
-            }
-            result => result?,
-        };
+        let plan = history.plan(self.options.at_ms, &mut progress).await?;
         for problem in history.problems().into_iter().chain(history.missing_base()) {
             self.output.warn(&format!(
                 "{problem}; restoring {} without it",
@@ -374,7 +446,6 @@ impl Restore<'_> {
                 }
             }
         };
-        restore_properties(self.node, name, &keyspace.properties)?;
         let mut properties = keyspace.properties.clone();
         properties.retain(|property, _| property == SHARDS && treatment == Treatment::Create);
         if !properties.is_empty() {
@@ -389,6 +460,17 @@ impl Restore<'_> {
     }
 }
 
+/// Quotes a word for a shell, if necessary.
+fn quote(word: &str) -> String {
+    match word
+        .chars()
+        .all(|c| c.is_ascii_alphanumeric() || "/:._-".contains(c))
+    {
+        true => word.to_owned(),
+        false => format!("'{}'", word.replace('\'', "'\\''")),
+    }
+}
+
 impl RestoreReport {
     pub(crate) fn print(&self, output: Output) -> Result<Outcome, Failure> {
         let mut text = String::new();
@@ -398,10 +480,14 @@ impl RestoreReport {
                 None => format!("{name}: empty, because it had not been used\n"),
             };
         }
+        text += &server_state::describe(&self.server_state);
         for name in &self.kept {
-            text += &format!(
-                "{name}: not empty, so left unchanged; --keyspace {name} --replace restores it\n"
-            );
+            text += &match name.as_str() {
+                USERS_NAME => server_state::describe_kept_users("--replace"),
+                _ => format!(
+                    "{name}: not empty, so left unchanged; --keyspace {name} --replace restores it\n"
+                ),
+            };
         }
         if !self.absent.is_empty() {
             text += &format!(

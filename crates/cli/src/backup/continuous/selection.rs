@@ -12,7 +12,7 @@ use crate::now_ms;
 use crate::output::Output;
 
 /// For this long after a time, a restore waits for the segments that cover it.
-const UPLOAD_WAIT_MS: u64 = 30_000;
+const UPLOAD_WAIT_MS: u64 = 40_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// The keyspaces at the time of a restore.
@@ -24,12 +24,13 @@ pub(super) struct Selection<'a> {
     pub(super) absent: Vec<String>,
 }
 
-/// Selects the keyspace `only`, or all that existed at the time.
+/// Selects the keyspace `only`, or all that existed at the time and are not `skipped`.
 pub(super) async fn select<'a>(
     output: Output,
     store: &'a Store,
     at_ms: Option<u64>,
     only: Option<&str>,
+    skipped: &[String],
 ) -> Result<Selection<'a>, Failure> {
     let catalog = match Catalog::at(store, at_ms.unwrap_or(u64::MAX)).await {
         // A base has its keyspace's definition too.
@@ -44,7 +45,8 @@ pub(super) async fn select<'a>(
     };
     let mut names = history::keyspace_names(store).await?;
     names.extend(catalog.keyspaces.iter().map(|it| it.name.clone()));
-    if let Some(name) = only.filter(|it| !names.contains(*it)) {
+    let mut given = skipped.iter().map(String::as_str).chain(only);
+    if let Some(name) = given.find(|it| !names.contains(*it)) {
         let names = Vec::from_iter(names).join(", ");
         let among =
             format!("in this continuous backup, which covers only Raft keyspaces ({names})");
@@ -53,7 +55,7 @@ pub(super) async fn select<'a>(
     let (mut keyspaces, mut absent) = (Vec::new(), Vec::new());
     for name in names
         .into_iter()
-        .filter(|name| only.is_none_or(|it| it == name))
+        .filter(|name| only.is_none_or(|it| it == name) && !skipped.contains(name))
     {
         let (history, definition) = (History::list(store, &name).await?, catalog.named(&name));
         // The catalog may trail the chains.

@@ -1,0 +1,95 @@
+//! Keeps a backup from overwriting one that has data which its source never had, or has lost.
+//!
+//! **Invariant:** without `--replace`, a keyspace's backup is replaced only by a later state of the
+//! same cluster. If an earlier release has not recorded the cluster, the keys are the evidence.
+
+use rkv_api::snapshot::ShardPosition;
+use rkv_records::Record;
+
+use super::directory::{BackupDir, KeyspaceBackup};
+use super::layers::{KeyOrder, Layers};
+use crate::failure::{Failure, Kind};
+
+fn refusal(dir: &BackupDir, reason: &str, problem: &str) -> Failure {
+    let text = format!(
+        "{} {problem}. It is unchanged: restore it or specify another location. If it is no longer \
+         needed, --replace overwrites it",
+        dir.path().display()
+    );
+    Failure::new(Kind::Refused, reason, text)
+}
+
+/// Fails if `previous` is known to be from another cluster.
+pub(super) fn check_cluster(
+    dir: &BackupDir,
+    previous: &KeyspaceBackup,
+    cluster: &str,
+) -> Result<(), Failure> {
+    match previous.cluster().filter(|it| *it != cluster) {
+        Some(other) => {
+            let problem = format!("contains the backup of another cluster ({other})");
+            Err(refusal(dir, "other_cluster", &problem))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Fails if a shard's log is shorter than in the last backup, as after a return to older disks.
+pub(super) fn check_progress(
+    dir: &BackupDir,
+    name: &str,
+    shards: &[ShardPosition],
+) -> Result<(), Failure> {
+    let previous = dir.manifest.keyspaces.get(name);
+    let previous = previous.and_then(|it| it.layers.last()?.snapshot.as_ref());
+    let has_gone_back = |old: &ShardPosition| {
+        let is_same =
+            |it: &&ShardPosition| (it.group, it.generation) == (old.group, old.generation);
+        shards.iter().filter(is_same).any(|it| it.index < old.index)
+    };
+    if !previous.into_iter().flatten().any(has_gone_back) {
+        return Ok(());
+    }
+    let problem = format!(
+        "has a later state of keyspace {name} than the cluster, which has lost writes or is another \
+         cluster"
+    );
+    Err(refusal(dir, "newer_backup", &problem))
+}
+
+/// Fails if the unsaved backup in `dir` lacks half of the unexpired keys of `previous`.
+pub(super) fn check_keys(
+    dir: &BackupDir,
+    (name, previous): (&str, &KeyspaceBackup),
+    now_ms: u64,
+) -> Result<(), Failure> {
+    let order = KeyOrder::of(&previous.rule);
+    let current = dir.manifest.keyspaces.get(name);
+    let mut new = Layers::open(dir, current.map_or(&[][..], |it| &it.layers), 0, order)?;
+    let mut old = Layers::open(dir, &previous.layers, 0, order)?;
+    let (mut total, mut lost) = (0_u64, 0_u64);
+    while let Some(key) = old.next_sort_key().cloned() {
+        let (mut is_kept, mut has_expired) = (false, false);
+        while let Some(next) = new.next_sort_key().filter(|it| **it <= key).cloned() {
+            is_kept = new.take(&mut |_| Ok(()))? && next == key;
+        }
+        let existed = old.take(&mut |line| {
+            if !is_kept && let Ok(record) = Record::read_line(line.trim_ascii_end()) {
+                has_expired |= record.ends_ms.is_some_and(|it| it <= now_ms);
+            }
+            Ok(())
+        })?;
+        if existed && !has_expired {
+            total += 1;
+            lost += u64::from(!is_kept);
+        }
+    }
+    if lost == 0 || 2 * lost < total {
+        return Ok(());
+    }
+    let problem = format!(
+        "may contain the backup of another cluster: it does not name its cluster, and this one \
+         lacks {lost} of its {total} keys in keyspace {name}"
+    );
+    Err(refusal(dir, "other_cluster", &problem))
+}
