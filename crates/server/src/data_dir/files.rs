@@ -7,6 +7,9 @@
 //! A *mirrored* file has a second copy, `NAME.copy`, so that damage to either is harmless. The copy
 //! is written second and read only if the original is unusable, because earlier versions update the
 //! original alone.
+//!
+//! **Invariant:** a file replaces its second copy only if its content is valid for its name. All
+//! files share one format, so a checksum does not reveal a misdirected write.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -129,6 +132,24 @@ pub fn read(path: &Path) -> Result<Option<Vec<u8>>, FileError> {
     Ok(Some(content))
 }
 
+/// Returns whether some content belongs in a file.
+pub(crate) type Validator<'a> = &'a dyn Fn(&[u8]) -> bool;
+
+/// A [`Validator`] for files that hold a `T`.
+pub(crate) fn decodes_as<T: serde::de::DeserializeOwned>(content: &[u8]) -> bool {
+    rkv_ring::msgpack::from_slice::<T>(content).is_ok()
+}
+
+/// Like [`read`], but invalid content is damage too.
+fn read_valid(path: &Path, is_valid: Validator<'_>) -> Result<Option<Vec<u8>>, FileError> {
+    match read(path)? {
+        Some(content) if !is_valid(&content) => Err(FileError::Damaged {
+            path: path.to_owned(),
+        }),
+        content => Ok(content),
+    }
+}
+
 /// Returns the path of the second copy of a mirrored file.
 pub fn copy_of(path: &Path) -> PathBuf {
     path.with_extension("copy")
@@ -141,7 +162,11 @@ pub(crate) fn write_mirrored(path: &Path, content: &[u8]) -> Result<(), FileErro
 }
 
 /// Like [`read`], for a mirrored file. Fails only if neither copy is usable. Changes nothing.
-pub(crate) fn read_mirrored(path: &Path) -> Result<Option<Vec<u8>>, FileError> {
+pub(crate) fn read_mirrored(
+    path: &Path,
+    is_valid: Validator<'_>,
+) -> Result<Option<Vec<u8>>, FileError> {
+    let read = |path: &Path| read_valid(path, is_valid);
     match read(path) {
         Ok(None) => read(&copy_of(path)),
         Err(error) if error.is_damage() => match read(&copy_of(path)) {
@@ -153,12 +178,15 @@ pub(crate) fn read_mirrored(path: &Path) -> Result<Option<Vec<u8>>, FileError> {
 }
 
 /// Like [`read_mirrored`], but also rewrites a copy that is damaged, missing or outdated.
-pub(crate) fn heal_mirrored(path: &Path) -> Result<Option<Vec<u8>>, FileError> {
-    let Some(content) = read_mirrored(path)? else {
+pub(crate) fn heal_mirrored(
+    path: &Path,
+    is_valid: Validator<'_>,
+) -> Result<Option<Vec<u8>>, FileError> {
+    let Some(content) = read_mirrored(path, is_valid)? else {
         return Ok(None);
     };
     for file in [path, &copy_of(path)] {
-        match read(file) {
+        match read_valid(file, is_valid) {
             Ok(Some(existing)) if existing == content => continue,
             // Both are normal after an earlier version has run.
             Ok(_) if file != path => tracing::info!(
@@ -174,8 +202,11 @@ pub(crate) fn heal_mirrored(path: &Path) -> Result<Option<Vec<u8>>, FileError> {
 
 /// Restores one of two copies if it is damaged or missing, while their owner may be writing them.
 /// Returns the restored copy, if any. Fails if neither is usable, unless neither exists.
-pub(crate) fn restore_pair(paths: [&Path; 2]) -> Result<Option<&Path>, FileError> {
-    let plan = || match paths.map(read) {
+pub(crate) fn restore_pair<'a>(
+    paths: [&'a Path; 2],
+    is_valid: Validator<'_>,
+) -> Result<Option<&'a Path>, FileError> {
+    let plan = || match paths.map(|path| read_valid(path, is_valid)) {
         [Ok(Some(_)), Ok(Some(_))] | [Ok(None), Ok(None)] => Ok(None),
         [Err(error), _] | [_, Err(error)] if !error.is_damage() => Err(error),
         [Ok(Some(content)), _] => Ok(Some((paths[1], content))),
@@ -221,6 +252,7 @@ pub(crate) mod tests {
     fn mirrored_file_survives_damage_to_either_copy() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("f");
+        let heal_mirrored = |path| heal_mirrored(path, &|_| true);
         assert_eq!(heal_mirrored(&path).unwrap(), None);
         write_mirrored(&path, b"old").unwrap();
         // As an earlier version does.

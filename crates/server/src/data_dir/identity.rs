@@ -122,7 +122,17 @@ impl Identity {
         }
         let path = dir.join(FILE);
         let machine = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-        let before: Option<Record> = match files::heal_mirrored(&path)? {
+        let content = files::heal_mirrored(&path, &|content| belongs_to(name, content));
+        if content.is_err()
+            && let Some(holds) = name_in(dir).filter(|holds| holds != name)
+        {
+            return Err(IdentityError::OtherNode {
+                dir: dir.to_owned(),
+                holds,
+                wanted: name.clone(),
+            });
+        }
+        let before: Option<Record> = match content? {
             None if has_data(dir) => {
                 return Err(IdentityError::DataWithoutIdentity(dir.to_owned()));
             }
@@ -132,13 +142,6 @@ impl Identity {
                     .map_err(|_| FileError::Damaged { path: path.clone() })?,
             ),
         };
-        if let Some(record) = before.as_ref().filter(|record| record.name != *name) {
-            return Err(IdentityError::OtherNode {
-                dir: dir.to_owned(),
-                holds: record.name.clone(),
-                wanted: name.clone(),
-            });
-        }
         let unclean = before.as_ref().filter(|record| !record.clean);
         let may_lack_writes = unclean.is_some_and(|record| {
             !record.synced && (machine.is_empty() || record.machine != machine)
@@ -330,8 +333,15 @@ pub(crate) fn has_older_version_run(dir: &Path) -> bool {
     record_in(dir).is_some_and(|record| !record.is_ring_mirrored)
 }
 
+/// Returns whether `content` is an identity of the node `name`.
+pub(crate) fn belongs_to(name: &NodeName, content: &[u8]) -> bool {
+    rkv_ring::msgpack::from_slice::<Record>(content).is_ok_and(|record| record.name == *name)
+}
+
 fn record_in(dir: &Path) -> Option<Record> {
-    let content = files::read_mirrored(&dir.join(FILE)).ok().flatten()?;
+    let content = files::read_mirrored(&dir.join(FILE), &files::decodes_as::<Record>)
+        .ok()
+        .flatten()?;
     rkv_ring::msgpack::from_slice(&content).ok()
 }
 
@@ -490,6 +500,23 @@ mod tests {
             assert_eq!(identity.may_lack_writes(), lacks);
             assert_eq!(identity.incarnation(), Incarnation(7));
             assert!(!identity.has_had_store() && has_older_version_run(temp.path()));
+        }
+    }
+
+    #[test]
+    fn file_with_foreign_content_is_restored_from_its_copy() {
+        let (dir, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let open = || {
+            Identity::open(dir.path(), &"a".into())
+                .unwrap()
+                .incarnation()
+        };
+        let incarnation = open();
+        Identity::open(other.path(), &"b".into()).unwrap();
+        let of_other_node = files::read(&other.path().join(FILE)).unwrap().unwrap();
+        for content in [&b"a ring"[..], &of_other_node] {
+            files::write(&dir.path().join(FILE), content).unwrap();
+            assert_eq!(open(), incarnation);
         }
     }
 }

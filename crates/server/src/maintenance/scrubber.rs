@@ -65,6 +65,7 @@ impl Scrubber {
         let worker = Worker {
             schedule: Schedule::new(settings.scrub, checkpoint, stagger, now(node_core)),
             data_dir: settings.data_dir.clone(),
+            node: settings.name.clone(),
             node_core: Arc::downgrade(node_core),
             strong: Arc::downgrade(strong),
         };
@@ -126,6 +127,7 @@ fn now(node_core: &NodeCore) -> Now {
 struct Worker {
     schedule: Schedule,
     data_dir: PathBuf,
+    node: rkv_ring::NodeName,
     node_core: Weak<NodeCore>,
     strong: Weak<Strong>,
 }
@@ -160,7 +162,7 @@ impl Worker {
                 let losses = node_core.host().store().losses();
                 let losses = losses.iter().flat_map(|it| it.unresolved());
                 let mut corrupt = BTreeSet::from_iter(losses.map(|loss| loss.cause));
-                corrupt.extend(small_files::verify(&self.data_dir));
+                corrupt.extend(small_files::verify(&self.data_dir, &self.node));
                 self.schedule.files_verified(Vec::from_iter(corrupt));
             }
             Action::Verify { cursor, max_bytes } => {

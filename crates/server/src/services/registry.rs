@@ -45,7 +45,7 @@ impl ServiceRegistry {
         services: &mut Services,
     ) -> anyhow::Result<ServiceRegistry> {
         let path = data_dir.join(FILE);
-        let loaded = files::heal_mirrored(&path)?;
+        let loaded = files::heal_mirrored(&path, &files::decodes_as::<Numbers>)?;
         let loaded = loaded.map(|bytes| rkv_ring::msgpack::from_slice::<Numbers>(&bytes));
         let loaded = loaded.transpose();
         let loaded = loaded.with_context(|| format!("failed to decode {}", path.display()))?;
