@@ -7,7 +7,7 @@ use rkv_ring::{AdminError, NodeName};
 use rkv_server::data_dir::files::FileError;
 use rkv_server::data_dir::identity::IdentityError;
 use rkv_server::gossip::GossipError;
-use rkv_server::{CloneDetected, InvalidProgram};
+use rkv_server::{CloneDetected, InvalidProgram, OtherCluster};
 use rkv_storage::OpenError;
 use tokio::task::JoinError;
 
@@ -107,7 +107,10 @@ impl NodeError {
             NodeError::DataDirLocked(dir.clone())
         } else if error.is::<InvalidProgram>() {
             NodeError::Program(message)
-        } else if error.is::<IdentityError>() || error.is::<FileError>() {
+        } else if error.is::<IdentityError>()
+            || error.is::<FileError>()
+            || error.is::<OtherCluster>()
+        {
             NodeError::DataDir(message)
         } else if let Some(error) = error.downcast_ref::<OpenError>() {
             match error {

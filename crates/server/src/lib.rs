@@ -65,7 +65,7 @@ pub use maintenance::change_monitor::logged_keyspaces;
 pub use maintenance::compaction::Compactor;
 pub use maintenance::scrubber::Scrubber;
 pub use node::Node;
-pub use node::startup::InvalidProgram;
+pub use node::startup::{InvalidProgram, OtherCluster};
 pub use peers::redis::RedisPeers;
 pub use peers::telemetry::TelemetryPeers;
 pub use raft::join_data::LIBRARIES_KEY;

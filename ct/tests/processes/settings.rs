@@ -61,8 +61,7 @@ fn settings_that_the_ring_overrides_are_reported_with_their_commands() -> Result
     )?;
     await_warning(first, "ring.format is 1, but the cluster uses 2: it cannot")?;
 
-    restart_with(&mut cluster.nodes[1], &["cluster.name=other"])?;
-    await_warning(&cluster.nodes[1], "cluster.name is other")?;
+    restart_with(&mut cluster.nodes[1], &[])?;
     await_warning(&cluster.nodes[1], "`rkv cluster zone node2 --none`").map(drop)
 }
 
@@ -90,5 +89,18 @@ fn settings_that_differ_between_members_are_reported() -> Result<()> {
     cluster.settle()?;
     let remaining = warnings(&cluster.nodes[0]);
     ensure!(remaining.is_empty(), "{remaining:?}");
+    Ok(())
+}
+
+#[test]
+fn node_refuses_to_start_under_another_cluster_name() -> Result<()> {
+    let mut cluster = Processes::start_with(1, "fjall", "batch", &[])?;
+    let node = &mut cluster.nodes[0];
+    ensure!(node.stop()?.success());
+    node.sets.push("cluster.name=other".to_owned());
+    let refusal = rkv_ct::damage::operator::start_or_refusal(node)?;
+    ensure!(refusal.is_some_and(|log| log.contains("cannot be renamed")));
+    node.sets.pop();
+    node.start()?;
     Ok(())
 }

@@ -57,6 +57,18 @@ pub(crate) const RING_DRIVER_EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 #[error(transparent)]
 pub struct InvalidProgram(anyhow::Error);
 
+/// The data directory belongs to a cluster with another name.
+#[doc(hidden)]
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "cluster.name is {configured:?}, but node.data_dir belongs to the cluster {stored:?}, which \
+     cannot be renamed; set cluster.name to {stored:?}, or use another directory"
+)]
+pub struct OtherCluster {
+    configured: String,
+    stored: String,
+}
+
 /// The open components of a node, kept so that they can be closed in order.
 pub(crate) struct Components {
     pub(crate) identity: Arc<Mutex<Identity>>,
@@ -131,6 +143,12 @@ pub(crate) async fn open(
     };
     let is_founded_now = stored.is_none();
     let stored = match stored {
+        // Gossip uses the configured name and joins the stored one, so no node could join.
+        Some(stored) if stored.ring.cluster_name != settings.cluster => {
+            identity.revert()?;
+            let (configured, stored) = (settings.cluster.clone(), stored.ring.cluster_name.clone());
+            return Err(OtherCluster { configured, stored }.into());
+        }
         Some(stored) => stored,
         None => {
             identity.check_foundable(&storage_dir)?;
