@@ -455,6 +455,8 @@ impl Backend for Lsm {
                 .deleted_bytes
                 .fetch_max(peak - live, Ordering::Relaxed);
         }
+        self.shared
+            .retry_if_full(std::time::Instant::now(), prepare)?;
         self.shared.compactions.check_garbage();
         Ok(())
     }

@@ -205,3 +205,26 @@ fn compaction_without_room_leaves_no_files_and_a_usable_tree() {
     lsm.shared.merge_at_once().unwrap();
     assert_eq!(lsm.scan(&[1], &[2]).count(), 4_000);
 }
+
+#[test]
+fn unmeasured_garbage_is_reclaimed_after_another_file_has_taken_the_reserve() {
+    let dir = temp_dir();
+    let disk = Disk::mount(dir.path(), DISK_BYTES);
+    let mut lsm = Lsm::create(&dir.path().join("lsm"), MemoryLimits::default()).unwrap();
+    compact_inline(&mut lsm);
+    for value_bytes in [LARGE, 1] {
+        apply(
+            &lsm,
+            (0..200).map(|n| Op::Put(key(1, n), noise(n, value_bytes))),
+        );
+        lsm.sync().unwrap();
+    }
+    (disk.foreign_bytes).store(disk.free() - DISK_BYTES / 64, Ordering::Relaxed);
+    let start = std::time::Instant::now();
+    for (seconds, is_full) in [(0, true), (5, false)] {
+        let now = start + std::time::Duration::from_secs(seconds);
+        lsm.shared.retry_if_full(now, &|| Ok(())).unwrap();
+        lsm.shared.collect_garbage().unwrap();
+        assert_eq!(lsm.shared.headroom().is_full(), is_full);
+    }
+}

@@ -2,7 +2,9 @@
 //!
 //! A full compaction rewrites all tables. It runs only when a fixed fraction of the tree is
 //! garbage, so its cost per deleted entry is constant at any size. On a low disk that fraction is
-//! small.
+//! small. These estimates can miss garbage, so a full disk is also compacted with a backoff.
+
+use std::time::{Duration, Instant};
 
 use crate::backend::discard::Amount;
 use crate::disk::headroom::Headroom;
@@ -27,6 +29,13 @@ const LOW_RESERVE_SHARE: u64 = 16;
 
 /// Filtering one part in this many costs about as much as writing and compacting its tombstones.
 const FILTER_SHARE: u64 = 8;
+
+/// Limits of the delay between compactions of a disk that stays full. It doubles with each.
+const MIN_RETRY_DELAY: Duration = Duration::from_secs(5);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(600);
+
+/// The delay is also at least this many times the duration of the last full compaction.
+const RETRY_PAUSE_FACTOR: u32 = 20;
 
 /// The contents of a tree.
 #[derive(Debug, Clone, Copy, Default)]
@@ -89,6 +98,34 @@ pub(super) struct Garbage {
     kept_blob_bytes: u64,
     /// The room that the last full compaction had, if that was too little.
     failed_room: Option<u64>,
+    pub(super) retry: Retry,
+}
+
+/// Schedules full compactions while the disk is full, whatever the estimates say.
+#[derive(Debug, Default)]
+pub(super) struct Retry {
+    /// The start and the length of the current delay. `None` while the disk has space.
+    delay: Option<(Instant, Duration)>,
+    /// The duration of the last full compaction.
+    pub(super) last_duration: Duration,
+    /// Whether the next check starts a compaction.
+    pub(super) is_requested: bool,
+}
+
+impl Retry {
+    /// Returns whether a delay has ended, and then starts the next.
+    pub(super) fn poll(&mut self, now: Instant, is_full: bool) -> bool {
+        if !is_full {
+            (self.delay, self.is_requested) = (None, false);
+            return false;
+        }
+        let (since, delay) = *self.delay.get_or_insert((now, MIN_RETRY_DELAY));
+        let is_due = now >= since + delay.max(self.last_duration * RETRY_PAUSE_FACTOR);
+        if is_due {
+            self.delay = Some((now, MAX_RETRY_DELAY.min(2 * delay)));
+        }
+        is_due
+    }
 }
 
 impl Garbage {
@@ -100,6 +137,7 @@ impl Garbage {
     /// Records the start of a full compaction.
     pub(super) fn begin(&mut self) {
         self.is_measured = true;
+        self.retry.is_requested = false;
     }
 
     /// Records the end of a full compaction, and whether all its steps fitted on the disk.
@@ -111,6 +149,9 @@ impl Garbage {
     /// Returns whether to start a full compaction. `is_stuck` is whether level 0 is filling up
     /// because ordinary compactions do not fit.
     pub(super) fn is_due(&self, usage: Usage, headroom: Headroom, is_stuck: bool) -> bool {
+        if self.retry.is_requested {
+            return true;
+        }
         let new_blob_bytes = usage.stale_blob_bytes.saturating_sub(self.kept_blob_bytes);
         let least_bytes = crate::disk::headroom::reserve(headroom.total) / LOW_RESERVE_SHARE;
         let new_bytes = usage.deleted_bytes.max(new_blob_bytes);
@@ -119,6 +160,7 @@ impl Garbage {
             return has_new_garbage || headroom.room() / 2 > room;
         }
         // Something else has taken the reserve, and a mere search would give it the ballast too.
+        // That is left to the retries.
         let is_exhausted = headroom.free < headroom.reserve / 2;
         let may_have_garbage = headroom.is_full() && !self.is_measured && !is_exhausted;
         let is_tight = usage.deleted_bytes.max(usage.stale_blob_bytes) >= headroom.spare()
@@ -201,5 +243,15 @@ mod tests {
         garbage.end(usage, disk(4), false);
         assert!(!garbage.is_due(usage, disk(5), true));
         assert!(garbage.is_due(usage, disk(10), false));
+    }
+
+    #[test]
+    fn retries_back_off_until_the_disk_has_space() {
+        let (mut retry, start) = (Retry::default(), Instant::now());
+        let is_due = |second: &u64| retry.poll(start + Duration::from_secs(*second), *second != 99);
+        assert_eq!(
+            Vec::from_iter((0..120).filter(is_due)),
+            [5, 15, 35, 75, 105, 115]
+        );
     }
 }

@@ -51,6 +51,23 @@ impl Shared {
         }
     }
 
+    /// Requests a full compaction if the disk has stayed full for another delay. `prepare` flushes
+    /// the WAL, whose deletes would otherwise wait for puts to fill their segment.
+    pub(super) fn retry_if_full(
+        &self,
+        now: Instant,
+        prepare: &dyn Fn() -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let (compactions, is_full) = (&self.compactions, self.headroom().is_full());
+        let is_running = compactions.is_reclaiming.load(Ordering::Relaxed);
+        let is_due = !is_running && compactions.garbage.lock().retry.poll(now, is_full);
+        if is_due {
+            prepare()?;
+            compactions.garbage.lock().retry.is_requested = true;
+        }
+        Ok(())
+    }
+
     /// Runs a full compaction that also drops the entries of `discard`. Fails with [`Error::Full`]
     /// if not even its smallest step fits.
     pub(super) fn compact_all(&self, discard: Option<&Arc<Discard>>) -> Result<(), Error> {
@@ -85,6 +102,7 @@ impl Shared {
         (self.compactions.garbage.lock()).end(usage, headroom, has_fitted);
         self.compactions.tables_changed();
         let (after, took) = (usage.disk_bytes(), began.elapsed());
+        self.compactions.garbage.lock().retry.last_duration = took;
         tracing::debug!(before, after, ?took, ?result, "full compaction ended");
         result
     }
