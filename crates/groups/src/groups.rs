@@ -14,11 +14,13 @@
 //! - `log_memory`: the limit on all logs together.
 //! - `space`: full stores.
 //! - `losses`: data that the store has lost.
+//! - `peer_repairs` and `consent`: the damage of other nodes, and when a store may be discarded.
 //! - `digests`: comparisons of state machine replicas.
 //! - `status`: reports for operators.
 //! - `versions`: the state machine versions that all members support.
 
 mod balance;
+mod consent;
 mod digests;
 mod force_recovery;
 mod large_messages;
@@ -26,6 +28,7 @@ mod local_reads;
 mod log_memory;
 mod losses;
 mod missed_resharding;
+mod peer_repairs;
 mod policy;
 mod reconcile;
 mod relay;
@@ -236,7 +239,7 @@ impl Groups {
                 store: id,
             },
             coordinator: Coordinator::new(identity.life.clone(), identity.boot, options.fault),
-            loss_watch: LossWatch::new(&*store),
+            loss_watch: LossWatch::new(&*store, identity.seed),
             store,
             replicas: BTreeMap::new(),
             tombstones: BTreeMap::new(),
@@ -284,6 +287,9 @@ impl Groups {
         };
         for (group_id, stored) in stored {
             groups.reopen(group_id, stored, now)?;
+        }
+        if let Some(losses) = &groups.loss_watch.losses {
+            losses.attach_groups();
         }
         Ok(groups)
     }
@@ -367,7 +373,7 @@ impl Groups {
         let prefix = self.prefixes.allocate();
         let opening = self.opening(
             group_id,
-            ReplicaRecord { id, prefix },
+            ReplicaRecord::new(id, prefix),
             PersistentState::default(),
         );
         match Replica::create(self.store.clone(), opening, now) {
@@ -999,11 +1005,12 @@ impl Groups {
     fn run_maintenance(&mut self, now: u64, effects: &mut Vec<Effect>) {
         self.send_hellos(false);
         self.announce_groups();
+        self.announce_repairs(now);
         self.update_versions();
         self.poll_removed_nodes(now);
         self.test_direct_links();
         self.review_space(now);
-        self.step_down_if_full(now);
+        self.step_down_if_unfit(now);
         self.review_log_limits();
         self.review_change_space();
         let before = std::mem::replace(&mut self.maintained_at, now);
@@ -1020,6 +1027,8 @@ impl Groups {
             self.with(now, group_id, |replica, env| replica.maintain(env));
         }
         if let Some(view) = self.view.clone() {
+            // An earlier attempt may have met a lost range.
+            self.bootstrap_assigned_groups(now, &view);
             self.remove_obsolete_replicas(now, &view);
             effects.extend(self.recover_lost_groups(now, &view));
             effects.extend(self.apply_policies(now, &view));

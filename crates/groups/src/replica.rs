@@ -15,6 +15,7 @@
 //! - `apply` and `apply_machine`: apply committed entries.
 //! - `control`: messages from other replicas, comparisons and shard changes.
 //! - `lifecycle`: loses, replaces and removes the state.
+//! - `restore`: writes records again that the store has lost.
 //! - `status`: reports.
 //!
 //! Each component owns its state and borrows what else it needs. None refers to the replica.
@@ -69,6 +70,7 @@ mod raft_node;
 pub(crate) mod reads;
 pub(crate) mod request_context;
 mod requests;
+pub(crate) mod restore;
 mod settle;
 mod shard_changes;
 mod snapshot;
@@ -112,6 +114,7 @@ use pending::PendingRequests;
 use raft_node::RaftNode;
 use reads::ReadPath;
 use request_context::RequestContext;
+use restore::Restores;
 use shard_changes::ShardChanges;
 use shard_changes::merge::SealedRead;
 use snapshot::receiver::SnapshotReceiver;
@@ -135,6 +138,7 @@ pub(crate) struct Replica {
     apply_queue: ApplyQueue,
     write_queue: WriteQueue,
     progress: StoreProgress,
+    restores: Restores,
     space: Space,
     /// Set while it is the leader and has applied all entries committed by earlier leaders.
     leader: Option<Leader>,
@@ -226,6 +230,7 @@ impl Replica {
             state,
             apply_queue: ApplyQueue::default(),
             write_queue: WriteQueue::default(),
+            restores: Restores::default(),
             space: Space::default(),
             leader: None,
             pending: PendingRequests::default(),
@@ -242,6 +247,15 @@ impl Replica {
         replica
             .progress
             .find_partly_applied(&replica.state, &replica.log);
+        replica
+            .raft
+            .group_mut()
+            .set_lost_through(record.lost_through.unwrap_or_default());
+        if replica.raft.lost_through().is_some()
+            && replica.raft.last() == replica.state.applied.index
+        {
+            replica.progress.assume_partly_applied(&replica.state);
+        }
         if let Some(stop) = replica.state.lacks.clone() {
             replica.record_and_stop(stop);
         }

@@ -13,7 +13,7 @@ pub(crate) mod scan;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rkv_raft::{Change, CommandId, Sessions};
+use rkv_raft::{Change, CommandId, Sessions, SnapshotMeta};
 use rkv_storage::{Batch, Error, Op, Store};
 use rkv_types::{ClockOffset, Format};
 use serde::de::DeserializeOwned;
@@ -50,6 +50,27 @@ pub(crate) struct Applied {
     /// The end of the change log.
     #[serde(default, skip_serializing_if = "Tail::is_unused")]
     pub(crate) changes: Tail,
+    /// `None` from a write by an older release until the next election.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) anchor: Option<Anchor>,
+}
+
+/// The term and a hash of the configuration at the applied index. With these, a log can be compacted
+/// past entries that it has [lost](crate::store::log_gaps).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Anchor(u64, u64);
+
+impl Anchor {
+    pub(crate) fn of(head: &SnapshotMeta) -> Anchor {
+        Anchor(
+            head.at.term,
+            xxhash_rust::xxh3::xxh3_64(&to_msgpack(&head.members)),
+        )
+    }
+
+    pub(crate) fn term(self) -> u64 {
+        self.0
+    }
 }
 
 /// The cause of a loss that is no sign of corruption.

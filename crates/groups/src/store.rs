@@ -1,6 +1,7 @@
 //! How a node's groups are laid out in its store, and how replicas read and write it.
 //!
 //! - `layout`: the keys of logs and states. `opening` reads the logs at startup.
+//! - `log_gaps`: repairs logs that have lost entries, at startup.
 //! - `prefixes` and `prefix_map`: allocate key prefixes, and map a replica's slots to them.
 //! - `entry_chunks`: large log entries.
 //! - `write_queue`: a replica's writes, in order. `space` describes full stores.
@@ -10,6 +11,7 @@
 
 pub(crate) mod entry_chunks;
 pub(crate) mod layout;
+pub(crate) mod log_gaps;
 pub(crate) mod opening;
 pub(crate) mod overlay;
 pub(crate) mod prefix_map;

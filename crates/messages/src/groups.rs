@@ -303,6 +303,25 @@ pub struct Hello {
     /// Whether the node's replicas send a [`GroupMessage::Digest`] for a scrub.
     #[serde(default)]
     pub scrubs: bool,
+    /// The node's repairs. Older releases omit it.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub repairs: Option<Box<Repairs>>,
+}
+
+/// The part of a [`Hello`] with which nodes coordinate their repairs.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Repairs {
+    /// Whether the node's store is beyond repair, and waits for its replacement.
+    pub is_store_lost: bool,
+    /// The ID of the node's request for consent to discard a store.
+    pub request: Option<u64>,
+    /// The ID of the receiver's request, and whether the node consents.
+    pub reply: Option<(u64, bool)>,
+    /// The replicas that have lost log entries, each with the position that its log may have reached.
+    pub lost_entries: Vec<(GroupId, Position)>,
 }
 
 /// A non-empty replica, in a [`Hello`].

@@ -23,6 +23,7 @@
 //! - `disk`: holding back messages until the state that they depend on is durable
 //! - `output`: emitting committed entries and compacting the log
 //! - `archive`: compacted entries that stay on disk for lagging followers
+//! - `lost_entries`: a replica whose disk has lost a part of its log
 //! - `lost_state`: a replica that votes without an applied state
 //! - `quiesce`: suspending idle groups
 //! - `min_majority`: a write quorum above the majority
@@ -36,6 +37,7 @@ mod follower;
 mod inspect;
 mod leader;
 mod lease;
+mod lost_entries;
 mod lost_state;
 mod membership;
 mod min_majority;
@@ -114,6 +116,8 @@ pub struct Group {
     is_store_full: bool,
     /// See [`Group::set_log_limit`].
     log_limit: usize,
+    /// See [`Group::set_lost_through`].
+    lost_through: Position,
     /// See [`Group::set_disk_allowance_ms`].
     disk_allowance_ms: u64,
     /// See [`Group::lose_state`].
@@ -230,6 +234,7 @@ impl Group {
             is_asleep: false,
             is_store_full: false,
             log_limit: usize::MAX,
+            lost_through: Position::default(),
             disk_allowance_ms: 0,
             has_lost_state: false,
             has_ended: false,

@@ -11,16 +11,19 @@
 //!
 //! - `inspect`: searches for damage.
 //! - `damage`: responds to it.
+//! - `logs`: removes damaged entries from the Raft logs.
 //! - `custom`: opens an engine that a program supplies.
 
 mod custom;
 mod damage;
 #[cfg(feature = "fjall")]
 mod inspect;
+mod logs;
 
 use std::any::Any;
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -136,7 +139,8 @@ fn open_builtin(
             lost: None,
         });
     }
-    let (damage, mut survey) = inspect(kind, dir, &contents)?;
+    let repairs_logs = on_damage == OnDamage::Rebuild && contents.is_upgraded;
+    let (damage, mut survey) = inspect(kind, dir, &contents, repairs_logs)?;
     let recovery = Recovery::new(dir, kind.as_str(), contents.clone(), on_damage);
     let recovery = Arc::new(recovery);
     let opened = recovery.run(damage, |is_emptied| {
@@ -147,7 +151,12 @@ fn open_builtin(
         }
         let survey = survey.take().filter(|_| !is_emptied);
         let expects_data = contents.is_complete && !is_emptied;
-        Ok(open_engine(layers, &recovery, survey, expects_data)?)
+        let losses = Arc::clone(layers.corruption.losses());
+        let (backend, is_fresh) = open_engine(layers, &recovery, survey, expects_data)?;
+        if repairs_logs {
+            logs::repair(&*backend, &losses)?;
+        }
+        Ok((backend, is_fresh))
     })?;
     #[cfg(feature = "fjall")]
     if kind == BackendKind::Fjall {
@@ -158,15 +167,17 @@ fn open_builtin(
 }
 
 /// Returns the damage that can be found without opening the engine, and the WAL if it was read.
+/// With `repairs_logs`, the Raft logs of an engine that repairs itself are not read.
 #[cfg_attr(not(feature = "fjall"), allow(unused_variables))]
 fn inspect(
     kind: BackendKind,
     dir: &Path,
     contents: &DirContents,
+    repairs_logs: bool,
 ) -> Result<(Vec<Damage>, Option<Survey>), Error> {
     #[cfg(feature = "fjall")]
     if kind == BackendKind::Fjall {
-        let inspection = inspect::inspect(dir, contents)?;
+        let inspection = inspect::inspect(dir, contents, repairs_logs)?;
         return Ok((inspection.damage, inspection.survey));
     }
     // sled would start an empty database.
@@ -225,16 +236,26 @@ fn open_engine(
 /// Reads the entries of [`METADATA_RANGES`] from `start` onwards, so that corruption there is found
 /// before a replica relies on them. `dir` names the engine.
 pub(crate) fn check_metadata(engine: &dyn Backend, dir: &Path, start: &[u8]) -> Result<(), Error> {
+    check_ranges(
+        engine,
+        dir,
+        &METADATA_RANGES.map(|it| it.start.max(start)..it.end),
+    )
+}
+
+/// Like [`check_metadata`], for the given `ranges`.
+fn check_ranges(engine: &dyn Backend, dir: &Path, ranges: &[Range<&[u8]>]) -> Result<(), Error> {
     let check = || {
-        for range in METADATA_RANGES {
-            let mut from = Bytes::copy_from_slice(range.start.max(start));
+        for range in ranges {
+            let mut from = Bytes::copy_from_slice(range.start);
             while *from < *range.end {
                 let page = engine.page(&from, range.end, PAGE_ENTRIES, PAGE_BYTES)?;
                 // Point reads also use the filters, but log entries are only read in ranges.
                 for (key, _) in page.iter().filter(|(key, _)| !StoreKey::is_log(key)) {
                     engine.get(key)?;
                 }
-                from = page.last().map_or(range.end.into(), |(key, _)| after(key));
+                let Some((last, _)) = page.last() else { break };
+                from = after(last);
             }
         }
         Ok(())
@@ -360,7 +381,7 @@ impl Layers {
                 // The disk may be unmounted, and return.
                 return Err(dir_error(&self.dir, "it is missing or empty"));
             }
-            let (damage, survey) = inspect(self.kind, &self.dir, &contents)?;
+            let (damage, survey) = inspect(self.kind, &self.dir, &contents, true)?;
             if let Some(Damage::Writes(cause) | Damage::Engine(cause)) = damage.into_iter().next() {
                 return Err(Error::Corrupt(cause));
             }
@@ -376,7 +397,7 @@ impl Layers {
         };
         let reopened = reopen();
         match &reopened {
-            Err(Error::Corrupt(cause)) => self.corruption.lose_store(cause),
+            Err(Error::Corrupt(cause)) => self.corruption.lose_engine(cause),
             Ok(_) if self.kind == BackendKind::Sled => {
                 record_unsynced(self.corruption.losses(), &self.engine_dir());
             }

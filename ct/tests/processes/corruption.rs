@@ -326,3 +326,51 @@ fn raft_keyspace_fails_instead_of_restarting_empty_if_every_wal_is_corrupt() -> 
     }
     Ok(())
 }
+
+#[test]
+fn damaged_log_entries_on_two_nodes_cost_no_store() -> Result<()> {
+    let mut cluster = start_cluster(3, Vec::new())?;
+    fill(&cluster, "strong")?;
+    let mut rng = rkv_testkit::Rng(1);
+    for is_running in [true, false] {
+        // It is incompressible, and large enough for a blob file.
+        let value: String = (0..20_000)
+            .map(|_| char::from(b'0' + rng.below(75) as u8))
+            .collect();
+        let find_blob = |node: &Node| {
+            let mut blobs = files::list(&node.data().join("storage/lsm/blobs"))?.into_iter();
+            anyhow::Ok(blobs.find(|blob| files::contains(blob, &value[10_000..10_016])))
+        };
+        let mut redis = cluster.nodes[0].keyspace("strong")?;
+        for node in &cluster.nodes[1..] {
+            retry(|| {
+                // An idle group compacts its log, possibly before the store is flushed.
+                redis.call(&["SET", "dead", &value])?;
+                redis.call(&["DEL", "dead"])?;
+                compact(node)?;
+                pending_unless!(find_blob(node)?.is_some(), "no blob file has the entry");
+                Ok(())
+            })?;
+        }
+        for node in &mut cluster.nodes[1..] {
+            if !is_running {
+                node.kill()?;
+            }
+            let blob = &find_blob(node)?.context("no blob file has the entry")?;
+            // Logs sort after the data.
+            files::flip_bit(blob, blob.metadata()?.len() as usize - 10_000)?;
+        }
+        for node in cluster.nodes[1..].iter_mut().filter(|_| !is_running) {
+            node.start()?;
+        }
+        await_whole(&cluster.nodes, &["strong"], &quorum_keys())?;
+        expect_entries(&cluster, "strong")?;
+    }
+    for node in &cluster.nodes[1..] {
+        let log = std::fs::read_to_string(node.log())?;
+        ensure!(
+            log.contains("replaced it with its readable data") && !log.contains("was set aside")
+        );
+    }
+    Ok(())
+}

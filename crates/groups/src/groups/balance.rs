@@ -111,7 +111,7 @@ impl Groups {
         let leads = |group_id| self.replicas.get(&group_id).is_some_and(is_movable);
         let excess = self.balance.excess(now, view, &self.me.node, leads);
         for (group_id, to) in excess {
-            if self.is_node_full(&to) {
+            if self.shuns_leadership(&to) {
                 continue;
             }
             self.with(now, group_id, |it, _| it.raft.transfer_leadership(now, &to));

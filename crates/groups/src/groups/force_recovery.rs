@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use rkv_messages::groups::HostedReplica;
-use rkv_raft::{Content, Entry, GroupId, Proposal, ReplicaId};
+use rkv_raft::{Content, Entry, GroupId, Position, Proposal, ReplicaId};
 use rkv_ring::NodeName;
 use rkv_ring::keyspace::ShardChange;
 use rkv_storage::Error;
@@ -68,7 +68,9 @@ impl Groups {
         };
         let is_gone = |id: &&ReplicaId| {
             let store = self.store_on(&id.site.node);
-            is_removed(id) || store.is_some_and(|store| store != id.site.store)
+            is_removed(id)
+                || store.is_some_and(|store| store != id.site.store)
+                || self.cannot_vote(group_id, &id.site.node)
         };
         let members = replica.raft.members();
         let halves = [&members.voters, &members.incoming];
@@ -80,7 +82,8 @@ impl Groups {
                 continue;
             }
             let removed = voters.iter().filter(is_removed).count();
-            let is_safe = gone <= max;
+            // A log is of no use without its state, and the next best may lack writes.
+            let is_safe = gone <= max && !replica.has_lost_state();
             let is_accepted = voters.len() - removed <= max || self.accepted.contains(&group_id);
             if !is_safe && !is_accepted {
                 return Majority::Lost;
@@ -88,6 +91,20 @@ impl Groups {
             result = Majority::Recoverable;
         }
         result
+    }
+
+    /// Returns the position by which a local replica competes to be the source of a recovery.
+    ///
+    /// The other survivors are deleted afterwards, so one without a state ranks last. Its log counts
+    /// until an operator has accepted the loss of the writes that only it may have.
+    pub(super) fn recovery_rank(&self, replica: &Replica) -> Position {
+        let (group_id, view) = (replica.raft.group_id(), self.view.as_deref());
+        let is_recoverable =
+            |view| self.majority_of(group_id, replica, view) == Majority::Recoverable;
+        match replica.has_lost_state() && view.is_some_and(is_recoverable) {
+            true => Position::default(),
+            false => replica.raft.recovery_rank(replica.state().applied.index),
+        }
     }
 
     /// Returns the replica to recover from, and its node: the most up-to-date one of the latest
@@ -257,7 +274,7 @@ impl Groups {
         let first = stored.saved.base.at.index + 1;
         let saved = stored.saved.succeeded_by(id.clone()).map_err(corrupt)?;
         let prefix = record.prefix;
-        let opening = self.opening(next, ReplicaRecord { id, prefix }, saved.clone());
+        let opening = self.opening(next, ReplicaRecord::new(id, prefix), saved.clone());
         let mut replica = Replica::open(self.store.clone(), opening, now)?;
         let tombstone = self.tombstones.entry(old).or_default();
         tombstone.is_over = true;

@@ -131,6 +131,10 @@ impl Groups {
         for (group_id, timeline) in ready {
             if let Err(error) = self.open_one(group_id, timeline, now) {
                 tracing::error!(group = group_id.number, %error, "failed to open a new shard");
+                if self.loss_watch.give_up_on(&error) {
+                    // An empty replica must not take its place, because it may have voted.
+                    continue;
+                }
             }
             let letters = self.shards.founded.remove(&group_id);
             for letter in letters.unwrap_or_default() {

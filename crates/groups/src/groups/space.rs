@@ -87,15 +87,20 @@ impl Groups {
         }
     }
 
-    /// Transfers leadership away from this node while it is full and the group can go on without
-    /// it.
-    pub(super) fn step_down_if_full(&mut self, now: u64) {
-        if !self.is_full {
+    /// Transfers leadership away from this node while its store is full or lost, and the group can
+    /// go on without it.
+    pub(super) fn step_down_if_unfit(&mut self, now: u64) {
+        if !self.shuns_leadership(&self.me.node) {
             return;
         }
         let led = self.replicas.iter().filter(|(_, it)| it.leads());
         let transfers = led.filter_map(|(group_id, replica)| {
-            let mut voters = replica.raft.members().voters.iter();
+            let mut voters = replica
+                .raft
+                .members()
+                .voters
+                .iter()
+                .filter(|id| !self.shuns_leadership(&id.site.node));
             let to = voters.find(|id| self.has_space(id) && replica.raft.has_caught_up(id))?;
             let is_needed = !replica.space().is_exhausted();
             is_needed.then(|| (*group_id, to.site.node.clone()))

@@ -27,7 +27,7 @@ impl Groups {
             .filter(|(_, replica)| replica.raft.has_data());
         holds.map(|(group_id, replica)| HostedReplica {
             group: *group_id,
-            last: replica.raft.recovery_rank(replica.state().applied.index),
+            last: self.recovery_rank(replica),
             is_led: !replica.raft.is_leaderless(),
         })
     }
@@ -53,23 +53,31 @@ impl Groups {
             large_messages: true,
             awaits_rebuild: self.loss_watch.awaits_rebuild,
             scrubs: true,
+            repairs: Some(Box::new(self.repairs())),
         })
     }
 
     /// Sends a hello to all live nodes, or only to those whose own hello is missing.
     pub(super) fn send_hellos(&mut self, all: bool) {
-        let is_needed = |view: &&Arc<View>| !view.groups.is_empty() || self.is_data_set_aside();
+        let is_needed = |view: &&Arc<View>| {
+            !view.groups.is_empty() || self.is_data_set_aside() || self.loss_watch.is_store_lost()
+        };
         let Some(view) = self.view.as_ref().filter(is_needed) else {
             return;
         };
         let others = view.others.iter().filter(|(_, is_up)| **is_up);
         let others = others.map(|(node, _)| node);
         // A hello may be lost, so a full store is announced and polled until it has space again,
-        // and a store that awaits its rebuild is polled until that is complete.
+        // and a store or log that awaits its rebuild is polled until that is complete.
         let is_due = |node: &NodeName| {
-            self.hellos
-                .get(node)
-                .is_none_or(|hello| hello.is_full || hello.awaits_rebuild)
+            self.hellos.get(node).is_none_or(|hello| {
+                hello.is_full
+                    || hello.awaits_rebuild
+                    || hello
+                        .repairs
+                        .as_ref()
+                        .is_some_and(|it| !it.lost_entries.is_empty())
+            })
         };
         let recipients = others.filter(|node| all || self.is_full || is_due(node));
         let recipients = recipients.cloned().collect::<Vec<NodeName>>();
@@ -103,8 +111,16 @@ impl Groups {
             // It replies to a hello of this node, so the link works in both directions.
             self.relays.link_works(&from);
         }
+        let consent = self.exchange_consent(now, &from, &hello);
         if hello.asks {
-            let reply = self.hello(&view, false);
+            let mut reply = self.hello(&view, false);
+            if let GroupMessage::Hello(Hello {
+                repairs: Some(repairs),
+                ..
+            }) = &mut reply
+            {
+                repairs.reply = consent;
+            }
             self.out.send(from.clone(), reply, Bytes::new());
         }
         if !view.others.contains_key(&from) {

@@ -18,6 +18,7 @@ use crate::evaluate::notifications;
 use crate::evaluate::outcome::Outcome;
 use crate::request::client_writes;
 use crate::shard::entry::ShardEntry;
+use crate::state::Anchor;
 use crate::store::detached;
 use crate::store::write_queue::{has_shareable_value, store_ops};
 
@@ -83,6 +84,9 @@ impl Replica {
         }
         self.state.applied.index = index;
         self.state.applied.time_ms = entry.time_ms;
+        if matches!(entry.content, Content::Begin | Content::Members(_)) {
+            self.state.applied.anchor = self.raft.head(index).as_ref().map(Anchor::of);
+        }
         let (mut replies, mut delays_reply) = (Bytes::new(), false);
         match entry.content {
             Content::Proposal(Proposal::Command { body, .. }) if ShardEntry::is_one(&body) => {

@@ -41,6 +41,9 @@ impl Replica {
     /// Gives up the state if `loss` may have removed some of its entries. Returns whether a restart
     /// would find that done.
     pub(crate) fn handle_loss(&mut self, loss: &Loss, env: &mut ReplicaContext<'_>) -> bool {
+        if loss.is_within_logs() {
+            return true;
+        }
         if self.snapshot_receiver.is_installing(&self.raft) {
             return false;
         }
@@ -48,7 +51,7 @@ impl Replica {
         let map = &self.state.prefix_map;
         let has_lost_changes =
             self.state.change_bytes(self.raft.group_id()) > 0 && map.overlaps_changes(loss);
-        // A single state is stored with the metadata, whose loss is that of the whole store.
+        // A single state is stored with the metadata, which is restored from memory.
         if self.raft.last() == 0
             || self.state.is_in_memory()
             || !(map.overlaps(loss) || has_lost_changes)
@@ -127,24 +130,16 @@ impl Replica {
         self.checkpointer.discard(&mut self.write_queue);
         self.state.release(&mut self.write_queue);
         self.apply_queue.reset(&mut self.pending, env);
-        match received {
-            Ok(state) => {
-                if self.has_lost_state() {
-                    let group = self.raft.group_id().number;
-                    tracing::info!(
-                        target: "rkv_groups::replica::snapshot",
-                        group, "replaced a lost state with a snapshot"
-                    );
-                }
-                self.raft.set_guard(state.guard.clone());
-                // Freeing a state machine's state takes as long as it is large.
-                env.free(std::mem::replace(&mut self.state, state));
-            }
-            Err(error) => {
-                let reason = format!("failed to read a received snapshot: {error}");
-                self.raft.stop(Stop::new(reason));
-            }
+        if self.has_lost_state() {
+            let group = self.raft.group_id().number;
+            tracing::info!(
+                target: "rkv_groups::replica::snapshot",
+                group, "replaced a lost state with a snapshot"
+            );
         }
+        self.raft.set_guard(received.guard.clone());
+        // Freeing a state machine's state takes as long as it is large.
+        env.free(std::mem::replace(&mut self.state, received));
         // The recorded index may be lower if the last entries changed nothing.
         self.state.applied.index = index;
         self.frozen_reads.record_change(index);

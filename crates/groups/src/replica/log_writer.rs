@@ -37,6 +37,32 @@ impl LogWriter {
         self.chunks.has(index)
     }
 
+    /// Returns the records of `saved` of which `is_lost` selects any key.
+    pub(super) fn lost_records(
+        &self,
+        saved: PersistentState,
+        is_lost: impl Fn(&[u8]) -> bool,
+    ) -> Vec<Record> {
+        let (group_id, base_index) = (self.group_id, saved.base.at.index);
+        let mut records = Vec::new();
+        if is_lost(&layout::row(group_id, Row::Vote)) {
+            records.push(Record::Vote(saved.vote));
+        }
+        if base_index > 0 && is_lost(&layout::row(group_id, Row::Base)) {
+            records.push(Record::Base(saved.base));
+        }
+        for (index, bytes) in (base_index + 1..).zip(saved.entries) {
+            let mut chunks = self
+                .chunks
+                .numbers(index)
+                .map(|it| layout::chunk(group_id, it));
+            if is_lost(&layout::entry(group_id, index)) || chunks.any(|key| is_lost(&key)) {
+                records.push(Record::Entry { index, bytes });
+            }
+        }
+        records
+    }
+
     /// Queues a record. [`Record::Install`] concerns the state and is ignored.
     pub(super) fn write(
         &mut self,

@@ -81,6 +81,12 @@ impl RaftNode {
         now: u64,
     ) -> Result<RaftNode, Error> {
         saved.applied = state.applied.index;
+        if state.condition == Condition::Lost {
+            // The log may have lost applied entries.
+            saved.applied = saved
+                .applied
+                .min(saved.base.at.index + saved.entries.len() as u64);
+        }
         let progress = Progress::at_open(state, &saved);
         let mut group = Group::open(id.clone(), saved, seed, now, options).map_err(corrupt)?;
         if state.condition == Condition::Lost {
@@ -119,7 +125,15 @@ impl RaftNode {
     pub(super) fn record(&self, prefix: u32) -> Op {
         let id = self.id.clone();
         let key = layout::row(self.group_id, Row::Replica);
-        Op::Put(key, to_msgpack(&ReplicaRecord { id, prefix }))
+        let lost_through = self.lost_through();
+        Op::Put(
+            key,
+            to_msgpack(&ReplicaRecord {
+                id,
+                prefix,
+                lost_through,
+            }),
+        )
     }
 
     // ---- events ---------------------------------------------------------------------------------

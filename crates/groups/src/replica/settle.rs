@@ -261,6 +261,7 @@ impl Replica {
                         state.condition = Condition::Lost;
                     }
                 }
+                After::Restored(loss_id) => self.restores.finish(loss_id),
                 After::ChildWritten(group) => {
                     let timeline = self.timeline.for_child(now, self.log_state(now));
                     env.ready_children.push((group, timeline));
@@ -305,7 +306,8 @@ impl Replica {
             TaskOutput::Archive(entries, read) => raft.finish_archive_read(&read, entries),
             TaskOutput::SnapshotPage(read) => self.snapshot_sender.page_read(read, raft, env),
             TaskOutput::SnapshotOpened(prefix, last_page, opened) => {
-                self.snapshot_receiver.set_state(prefix, *opened);
+                self.snapshot_receiver
+                    .set_state(prefix, *opened, &mut self.write_queue);
                 self.snapshot_receiver
                     .page_written(prefix, last_page, state, raft, env);
             }

@@ -31,6 +31,9 @@ pub struct ReplicaStatus {
     pub shown: u64,
     /// Whether the state is lost, so that it reflects no index.
     pub has_lost_state: bool,
+    /// Whether its log lacks entries that it may have acknowledged.
+    #[doc(hidden)]
+    pub has_lost_entries: bool,
 }
 
 impl Replica {
@@ -42,6 +45,7 @@ impl Replica {
             status: self.raft.status(),
             shown: self.progress.stored_index(),
             has_lost_state: self.has_lost_state(),
+            has_lost_entries: self.raft.lost_through().is_some(),
         })
     }
 

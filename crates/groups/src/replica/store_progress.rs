@@ -58,6 +58,11 @@ impl StoreProgress {
         self.partly_applied = if log.is_chunked(next) { next } else { 0 };
     }
 
+    /// Assumes that it has, because the next entry is lost.
+    pub(super) fn assume_partly_applied(&mut self, state: &State) {
+        self.partly_applied = state.applied.index + 1;
+    }
+
     /// Returns whether the state at `index` has no writes of a later, partly applied entry.
     pub(super) fn is_consistent_at(&self, index: u64) -> bool {
         index >= self.partly_applied

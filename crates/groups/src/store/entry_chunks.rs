@@ -79,6 +79,11 @@ impl EntryChunks {
         self.by_index.contains_key(&index)
     }
 
+    /// Returns the chunk numbers of the entry at `index`.
+    pub(crate) fn numbers(&self, index: u64) -> Range<u64> {
+        self.by_index.get(&index).cloned().unwrap_or_default()
+    }
+
     /// Splits the entry at `index`. Returns the puts of its chunks, and the value of its record.
     pub(crate) fn split(
         &mut self,

@@ -126,6 +126,24 @@ pub(crate) fn read(key: &[u8]) -> Option<(GroupId, Row, u64)> {
     Some((id, row, index))
 }
 
+/// Returns the group of a key or range bound; `None` if it is outside the log space.
+pub(crate) fn group_of(key: &[u8]) -> Option<GroupId> {
+    let id = key
+        .get(..GROUP_BYTES)
+        .filter(|id| id[0] == Space::Log as u8)?;
+    read(&[id, &[Row::Stone as u8]].concat()).map(|(group_id, ..)| group_id)
+}
+
+/// Returns an upper bound on the indexes of a group's entries whose keys precede `end`.
+pub(crate) fn last_entry_before(id: GroupId, end: &[u8]) -> u64 {
+    match end.get(..GROUP_BYTES + 9).and_then(read) {
+        Some((group_id, Row::Entry, index)) if group_id == id => {
+            index.saturating_sub(u64::from(entry(id, index) == end))
+        }
+        _ => u64::MAX,
+    }
+}
+
 /// Returns the key of a metadata record under a prefix.
 pub(crate) fn note(prefix: u32, note: Note, rest: &[u8]) -> Bytes {
     let key_prefix = KeyPrefix::default();
@@ -205,6 +223,9 @@ pub(crate) fn slot_cursor(slot: u16) -> Bytes {
 
 #[cfg(test)]
 mod tests {
+    use rkv_storage::LossExtent;
+    use rkv_storage::key_encoding::after;
+
     use super::*;
 
     #[test]
@@ -222,6 +243,14 @@ mod tests {
         }
         assert!(row(id, Row::Base) < start);
         assert_eq!(read(&[4]), None);
+        // The store tells entries from the other records.
+        let is_fatal = |start| LossExtent::of_range(start..chunk(id, 1)) == LossExtent::Store;
+        assert!(is_fatal(row(id, Row::Base)) && !is_fatal(after(&row(id, Row::Base))));
+        let ends = [entry(id, 9), after(&entry(id, 9)), chunk(id, 1)];
+        assert_eq!(
+            ends.map(|end| last_entry_before(id, &end)),
+            [8, 9, u64::MAX]
+        );
     }
 
     #[test]

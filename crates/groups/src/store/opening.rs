@@ -1,20 +1,22 @@
 //! Reads a node's groups from the store at startup.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rkv_raft::{GroupId, PersistentState, ReplicaId, ReplicaTombstone, StoreId};
+use rkv_raft::{GroupId, PersistentState, Position, ReplicaId, ReplicaTombstone, StoreId};
+use rkv_storage::integrity::loss::intact_parts;
 use rkv_storage::{Batch, Error, Store, StoreKey};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::corrupt;
 use super::entry_chunks::{self, EntryChunks};
 use super::layout::{self, Row};
+use super::{corrupt, log_gaps};
 
 /// Maximum size of one read. Archived entries are skipped, and may be larger than the memory.
-const PAGE_BYTES: usize = 4 << 20;
+pub(super) const PAGE_BYTES: usize = 4 << 20;
 
 /// The stored identity of a replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,6 +25,19 @@ pub(crate) struct ReplicaRecord {
     /// The prefix of its state's metadata.
     #[serde(rename = "plot")]
     pub(crate) prefix: u32,
+    /// How far its log may have reached before it lost entries.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) lost_through: Option<Position>,
+}
+
+impl ReplicaRecord {
+    pub(crate) fn new(id: ReplicaId, prefix: u32) -> ReplicaRecord {
+        ReplicaRecord {
+            id,
+            prefix,
+            lost_through: None,
+        }
+    }
 }
 
 /// The stored records of one group.
@@ -77,30 +92,31 @@ impl StoredGroup {
     }
 }
 
-fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
+pub(super) fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
     rkv_ring::msgpack::from_slice(bytes).map_err(corrupt)
 }
 
-/// Reads all groups that have any records.
+/// Reads all groups that have any records, after repairing the logs that have lost entries.
 pub(crate) fn groups(store: &Arc<dyn Store>) -> Result<BTreeMap<GroupId, StoredGroup>, Error> {
-    between(store, layout::logs())
+    between(store, layout::logs(), &log_gaps::close_all(&**store)?)
 }
 
 /// Reads the records of one group.
 pub(crate) fn group(store: &Arc<dyn Store>, group_id: GroupId) -> Result<StoredGroup, Error> {
-    let stored = between(store, layout::rows(group_id))?.remove(&group_id);
+    let stored = between(store, layout::rows(group_id), &[])?.remove(&group_id);
     Ok(stored.unwrap_or_default())
 }
 
 fn between(
     store: &Arc<dyn Store>,
     (mut from, to): (Bytes, Bytes),
+    skipped: &[Range<Bytes>],
 ) -> Result<BTreeMap<GroupId, StoredGroup>, Error> {
     let mut all: BTreeMap<GroupId, StoredGroup> = BTreeMap::new();
-    loop {
-        let page = store.page(&from, &to, usize::MAX, PAGE_BYTES)?;
+    while let Some(part) = intact_parts(from.clone()..to.clone(), skipped).first() {
+        let page = store.page(&part.start, &part.end, usize::MAX, PAGE_BYTES)?;
         if page.is_empty() {
-            break;
+            from = part.end.clone();
         }
         for (key, value) in page {
             if key < from {

@@ -67,6 +67,8 @@ pub(crate) enum After {
     Abandoned(PrefixRange),
     /// The state whose metadata is under this prefix is durably marked as lost.
     MarkedLost(u32),
+    /// The records that the loss with this ID has removed are stored again.
+    Restored(u64),
     /// A group created by a split can be opened.
     ChildWritten(GroupId),
 }

@@ -6,11 +6,11 @@ use rkv_ring::Slot;
 use crate::counters::MACHINE;
 use crate::world::{MS, World};
 
-const NODES: [&str; 3] = ["a", "b", "c"];
+pub(crate) const NODES: [&str; 3] = ["a", "b", "c"];
 const ALL_SLOTS: std::ops::RangeInclusive<u16> = 0..=16_383;
 
 /// Returns an idle cluster in which `n` is 1000, and its nodes with the leader first.
-fn cluster(seed: u64) -> (World, [&'static str; 3]) {
+pub(crate) fn cluster(seed: u64) -> (World, [&'static str; 3]) {
     let mut world = World::new(seed, &NODES, 3).with_bad_disks();
     world.pause();
     assert_eq!(world.call("a", "set n 1000"), "+OK");
@@ -26,7 +26,7 @@ fn has_lost_state(world: &World, name: &str) -> bool {
 }
 
 /// Checks that every replica has the same state, in which `n` has this value.
-fn assert_repaired(world: &mut World, n: u32) {
+pub(crate) fn assert_repaired(world: &mut World, n: u32) {
     world.await_repair();
     world.run(3_000 * MS);
     assert_eq!(world.call("a", "get n"), format!("$4 {n}"));
@@ -244,4 +244,24 @@ fn increments_take_effect_once_under_corruption_crashes_and_resharding() {
         }
         world.finish();
     }
+}
+
+#[test]
+fn forced_recovery_prefers_an_intact_state_to_a_longer_log() {
+    let mut world = World::new(7, &["a", "b", "c", "d"], 4).with_bad_disks();
+    world.pause();
+    assert_eq!(world.call("a", "set n 1000"), "+OK");
+    world.run(5_000 * MS);
+    world.crash("b");
+    assert_eq!(world.call("a", "incr n"), ":1001");
+    for name in ["c", "d"] {
+        world.crash(name);
+    }
+    world.corrupt("a", ALL_SLOTS);
+    world.scrub();
+    world.run(5_000 * MS);
+    world.start("b");
+    world.remove(&["c", "d"]);
+    world.run(15_000 * MS);
+    assert_eq!(world.call("b", "get n"), "$4 1000");
 }

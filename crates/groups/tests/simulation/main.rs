@@ -18,6 +18,7 @@ mod interrupted_resharding;
 mod jobs;
 mod large;
 mod local_reads;
+mod log_damage;
 mod machine_keys;
 mod machine_states;
 mod mirror;

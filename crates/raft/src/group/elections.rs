@@ -70,6 +70,14 @@ impl Group {
     pub(super) fn campaign(&mut self) {
         self.reset_election_timer();
         self.inquire_if_due();
+        if self.lost_through().is_some() {
+            // A quiesced leader would never send the lost entries.
+            for to in self.other_voters() {
+                let message = Message::Wake;
+                self.out.push(Effect::Send { to, message });
+            }
+            return;
+        }
         let (me, members) = (&self.me, self.log.members());
         if !members.is_voter(me) {
             return;
@@ -96,9 +104,16 @@ impl Group {
         }
     }
 
+    /// Returns whether this replica is a voter that has its state and its whole log.
+    fn can_lead(&self) -> bool {
+        self.log.members().is_voter(&self.me)
+            && !self.has_lost_state
+            && self.lost_through().is_none()
+    }
+
     /// Starts an election without a pre-vote.
     pub(super) fn force_election(&mut self) {
-        if self.leading.is_none() && self.log.members().is_voter(&self.me) && !self.has_lost_state {
+        if self.leading.is_none() && self.can_lead() {
             self.wake();
             self.lose_leader();
             self.pre_vote = None;
@@ -134,7 +149,7 @@ impl Group {
         }
         if self.leading.is_some() || self.has_recent_leader() {
             // There is a live leader. The sender was partitioned or will hear from it soon.
-        } else if last >= self.core.last() {
+        } else if self.rank_candidate(last) >= self.core.last() {
             let message = Message::PreVoted { term };
             self.out.push(Effect::Send { to: from, message });
         } else {
@@ -161,7 +176,8 @@ impl Group {
     pub(super) fn handle_vote_request(&mut self, from: ReplicaId, term: u64, last: Position) {
         self.wake();
         let was_leader = self.leading.is_some();
-        self.core.handle_vote_request(from.number, term, last);
+        self.core
+            .handle_vote_request(from.number, term, self.rank_candidate(last));
         if let Some(is_granted) = self.handle_core_actions() {
             self.reply_to_candidate(from, is_granted);
         }
@@ -191,8 +207,7 @@ impl Group {
 
     /// Handles TimeoutNow: the leader is transferring leadership to this replica.
     pub(super) fn handle_timeout_now(&mut self, term: u64) {
-        if term == self.core.term() && self.log.members().is_voter(&self.me) && !self.has_lost_state
-        {
+        if term == self.core.term() && self.can_lead() {
             self.core.start_election();
         }
     }

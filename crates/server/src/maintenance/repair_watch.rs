@@ -24,6 +24,8 @@ const REPAIR_REMEDY: &str = "the node repairs itself from the other nodes; keep 
     check this node's disk. If no node has an intact replica, see `rkv salvage --help`";
 const SALVAGE_REMEDY: &str = "this node has the only replica of some data, so it cannot repair \
     itself: stop it, and recover the readable data with `rkv salvage`";
+const CONSENT_REMEDY: &str = "the node replaces its store as soon as all other members are up and \
+    intact: start, repair or remove those that are not, and check this node's disk";
 const INSPECT_REMEDY: &str = "another node has lost its store too, so acknowledged writes may be \
     missing: recover them with `rkv salvage` if necessary, then delete the directory \
     storage.set-aside-N in node.data_dir";
@@ -34,11 +36,13 @@ struct Observation {
     /// The cause of a loss that the replicas have not recorded.
     unresolved: Option<String>,
     is_repairable: bool,
+    /// Whether the store waits for its replacement.
+    is_store_lost: bool,
     /// Whether a whole store is set aside and still complete.
     awaits_rebuild: bool,
     rebuilding_vnodes: usize,
     groups: RebuildStatus,
-    /// Whether the disk is full, while all other members are up and all shards have a leader.
+    /// Whether the disk is full, while all other members consent and all shards have a leader.
     is_full_beside_majority: bool,
 }
 
@@ -95,6 +99,7 @@ impl Repair {
         let remedy = match seen.is_repairable {
             false => SALVAGE_REMEDY,
             true if seen.awaits_rebuild && seen.groups.has_peer_set_aside => INSPECT_REMEDY,
+            true if seen.is_store_lost => CONSENT_REMEDY,
             true => REPAIR_REMEDY,
         };
         Verdict {
@@ -158,9 +163,21 @@ impl RepairWatch {
         let is_repairable = is_repairable(&node_core, self.default_n);
         losses.set_repairable(is_repairable);
         // Read before the replicas, which are marked before a loss is resolved.
-        let unresolved = losses.unresolved().into_iter().next().map(|it| it.cause);
+        // The groups restore their logs within moments, also those of a sole copy.
+        let mut unresolved = losses.unresolved().into_iter();
+        let unresolved = unresolved
+            .find(|it| is_repairable || !it.is_within_logs())
+            .map(|it| it.cause);
         let (groups, has_all_leaders) = strong.rebuild_status();
         let is_quiet = repair.cause.is_none() && !awaits_rebuild;
+        // Vnodes lose writes only at startup or through damage, so a healthy node need not visit them.
+        let may_rebuild = !is_quiet || unresolved.is_some() || losses.is_rebuilding();
+        let rebuilding_vnodes = if may_rebuild {
+            node_core.host().rebuilding()
+        } else {
+            0
+        };
+        losses.set_rebuilding(rebuilding_vnodes > 0 || !losses.lost_ranges().is_empty());
         if is_quiet && unresolved.is_none() && groups.corrupt.is_empty() {
             return Some(false);
         }
@@ -169,9 +186,11 @@ impl RepairWatch {
             unresolved,
             is_repairable,
             awaits_rebuild,
-            rebuilding_vnodes: host.rebuilding(),
+            is_store_lost: losses.is_store_lost(),
+            rebuilding_vnodes,
             groups,
             is_full_beside_majority: store.refusal().is_some()
+                && losses.is_spared()
                 && has_all_leaders
                 && view.peers().all(|node| view.is_up(node)),
         });

@@ -241,6 +241,8 @@ pub(crate) async fn open(
     let may_lack = opened.lost.is_some() || rejoin.is_some();
     if let Some(losses) = opened.backend.losses() {
         losses.set_repairable(is_replicated);
+        // Until the repair watch has checked the vnodes.
+        losses.set_rebuilding(true);
         losses.restart_on_unsynced();
     }
     let store = rkv_storage::start_within(

@@ -18,7 +18,7 @@
 //! - `manifest`, `view`: verify and read a closed tree.
 //! - `files`, `read`: access to single files, and reads that name a corrupt one.
 //! - `span`: range reads that pass a bounded number of tombstones.
-//! - `repair`, `scrub`: remove corruption, and search for it.
+//! - `repair`, `scrub`: remove corruption, and search for it. `pinned` restores metadata.
 
 mod blobs;
 mod bursts;
@@ -29,6 +29,7 @@ mod flush;
 mod garbage;
 pub(crate) mod manifest;
 mod partial_files;
+mod pinned;
 mod read;
 mod reclaim;
 mod repair;
@@ -71,6 +72,7 @@ use crate::memory_limits::{MemoryLimits, MemoryUse};
 use compaction::Compactions;
 use filter::Filters;
 use garbage::Usage;
+use pinned::Pinned;
 use read::Entries;
 use repair::Repairs;
 
@@ -111,6 +113,7 @@ struct Shared {
     filters: Arc<Filters>,
     compactions: Compactions,
     repairs: Repairs,
+    pinned: Pinned,
     scrubbed: Mutex<Option<scrub::PartialHash>>,
     /// Size of the entries that the memtable's tombstones hide.
     unflushed_deleted_bytes: AtomicU64,
@@ -205,6 +208,7 @@ impl Lsm {
         next_seqno.fetch_max(first_seqno);
         visible_seqno.fetch_max(first_seqno);
         let shared = Arc::new(Shared {
+            pinned: Pinned::load(&tree),
             tree,
             dir: dir.to_owned(),
             memtable_bytes: limits.sizes.memtable_bytes,
@@ -361,7 +365,12 @@ impl Backend for Lsm {
         let _writing = shared.writing.lock();
         let seqno = *shared.inserting.write().insert(shared.next_seqno.next());
         for op in last_ops(batch) {
-            if shared.prepare_write(op.key(), matches!(op, Op::Delete(_))) {
+            let value = match op {
+                Op::Put(_, value) => Some(&value[..]),
+                Op::Delete(_) => None,
+            };
+            if shared.prepare_write(op.key(), value.is_none()) {
+                shared.pinned.record(op.key(), value);
                 match op {
                     Op::Put(key, value) => shared.tree.insert(&**key, &**value, seqno),
                     Op::Delete(key) => shared.tree.remove(&**key, seqno),

@@ -12,7 +12,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -48,6 +48,8 @@ pub struct CorruptionLog {
     persisted: Mutex<u64>,
     /// Number of removals that have ended.
     removals: AtomicU64,
+    /// See [`CorruptionLog::lose_engine`].
+    is_engine_lost: AtomicBool,
     /// The fault because of which the store accepts no more writes.
     write_rejection: OnceLock<String>,
     /// The last thread that has searched a failed engine for corruption.
@@ -80,7 +82,10 @@ impl CorruptionLog {
     pub(crate) fn open(dir: &Path) -> Result<Arc<CorruptionLog>, Error> {
         let losses = Arc::new(Losses::default());
         for (extent, cause) in loss_file::read(dir)? {
-            losses.record(extent, cause);
+            losses.record(
+                extent,
+                cause.trim_start_matches(loss_file::DEFERRED).to_owned(),
+            );
         }
         Ok(Arc::new(CorruptionLog {
             dir: Some(dir.to_owned()),
@@ -140,6 +145,15 @@ impl CorruptionLog {
         }
     }
 
+    /// Records that the engine has failed to reopen. It must never be used again, because the attempt
+    /// may have destroyed the evidence of lost writes.
+    pub(crate) fn lose_engine(&self, cause: &str) {
+        self.is_engine_lost.store(true, Ordering::SeqCst);
+        self.lose_store(cause);
+        // The file may have an earlier, deferred loss.
+        *self.persisted.lock() = u64::MAX;
+    }
+
     /// Makes the store reject all further writes, so that it stays readable although the fault
     /// `cause` has stopped its compactions.
     pub(crate) fn reject_writes(&self, cause: &str) {
@@ -157,7 +171,7 @@ impl CorruptionLog {
     /// Returns whether a loss of these ranges of engine keys is a loss of the whole store.
     pub(crate) fn is_fatal(&self, ranges: &[Range<Bytes>]) -> bool {
         !ranges.is_empty()
-            && (extents(ranges).contains(&LossExtent::Store)
+            && (extents(&self.losses, ranges).contains(&LossExtent::Store)
                 || self.losses.unresolved().len() >= MAX_LOSSES)
     }
 
@@ -168,13 +182,14 @@ impl CorruptionLog {
         ranges: &[Range<Bytes>],
         cause: &str,
     ) -> Result<Option<Removal<'_>>, Error> {
-        if self.is_fatal(ranges) {
+        let extents = extents(&self.losses, ranges);
+        if extents.contains(&LossExtent::Store) || self.is_fatal(ranges) {
             self.lose_store(cause);
             return Ok(None);
         }
         self.losses.begin_removal();
         let removal = Removal(self);
-        for extent in extents(ranges) {
+        for extent in extents {
             self.losses.record(extent, cause.to_owned());
         }
         self.persist()?;
@@ -187,7 +202,14 @@ impl CorruptionLog {
         let changes = self.losses.changes();
         if let Some(dir) = self.dir().filter(|_| changes != *persisted) {
             let losses = self.losses.unresolved().into_iter();
-            let records: Vec<_> = losses.map(|loss| (loss.extent, loss.cause)).collect();
+            let is_deferred =
+                self.losses.defers_replacement() && !self.is_engine_lost.load(Ordering::SeqCst);
+            let records = Vec::from_iter(losses.map(|loss| match loss.extent {
+                LossExtent::Store if is_deferred => {
+                    (loss.extent, [loss_file::DEFERRED, &loss.cause].concat())
+                }
+                extent => (extent, loss.cause),
+            }));
             loss_file::write(dir, &records)?;
             *persisted = changes;
         }
@@ -196,11 +218,11 @@ impl CorruptionLog {
 }
 
 /// Returns the extents of a loss of the sorted `ranges` of engine keys.
-fn extents(ranges: &[Range<Bytes>]) -> Vec<LossExtent> {
+fn extents(losses: &Losses, ranges: &[Range<Bytes>]) -> Vec<LossExtent> {
     // The engines keep their own records after all spaces.
     let extent = |range: &Range<Bytes>| match range.end[..] > [0xff][..] {
         true => LossExtent::Store,
-        false => LossExtent::of_range(store_range(range)),
+        false => losses.extent_of(store_range(range)),
     };
     match ranges {
         [first, .., last] if ranges.len() > MAX_REMOVAL_RANGES => {

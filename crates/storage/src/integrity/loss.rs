@@ -6,7 +6,9 @@
 //! ```
 //!
 //! **Invariant:** a read never takes lost data for absent data. It fails until every owner has
-//! durably recorded that its replicas in the range are incomplete.
+//! durably recorded that its replicas in the range are incomplete, or has written the data again.
+//!
+//! **Invariant:** a running node gives up its whole store only once its peers can spare it.
 //!
 //! This module does no I/O, so the simulator's disk uses it too.
 
@@ -27,6 +29,27 @@ pub const METADATA_RANGES: [Range<&[u8]>; 3] = [
     &[Space::Log as u8]..&[0xff, 0xff],
 ];
 
+/// The keys of all Raft logs, with their votes and replica records.
+#[doc(hidden)]
+pub const LOGS: Range<&[u8]> = &[Space::Log as u8]..&[Space::Log as u8 + 1];
+
+/// The keys between the node's metadata and the engines' own records.
+pub(crate) const REPLICA_KEYS: Range<&[u8]> = &[Space::Data as u8]..&[0xff];
+
+/// Length of the prefix that all keys of one Raft log share.
+const LOG_PREFIX_BYTES: usize = 29;
+
+/// Follows that prefix in the key of the last record before the log's entries.
+const LOG_BASE: &[u8] = &[3];
+
+/// Returns whether `range` has nothing but entries of one Raft log.
+fn has_only_log_entries(range: &Range<Bytes>) -> bool {
+    let start = range.start.split_at_checked(LOG_PREFIX_BYTES);
+    start.is_some_and(|(log, rest)| {
+        log.starts_with(LOGS.start) && rest > LOG_BASE && range.end.starts_with(log)
+    })
+}
+
 /// A component of a node that keeps replicas in the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Owner {
@@ -44,16 +67,18 @@ pub enum LossExtent {
     /// The writes since the last successful sync may be missing, although they were visible. State
     /// in memory no longer matches the store, so the node must restart.
     Unsynced,
-    /// The store cannot be repaired in place. Intact entries can still be read, and the next open
-    /// replaces or rejects the store.
+    /// The store cannot be repaired in place. Intact entries can still be read. The next open
+    /// rejects a sole copy, and replaces a store that is unusable or that its peers can spare.
     Store,
 }
 
 impl LossExtent {
-    /// Returns the extent of a loss in `range`: the whole store if the range has metadata.
+    /// Returns the extent of a loss in `range`, for a node that has nothing in memory: the whole
+    /// store if the range has any metadata other than log entries.
     pub fn of_range(range: Range<Bytes>) -> LossExtent {
         let mut metadata = METADATA_RANGES.iter();
-        match metadata.any(|it| overlaps(&range, it.start, it.end)) {
+        match metadata.any(|it| overlaps(&range, it.start, it.end)) && !has_only_log_entries(&range)
+        {
             true => LossExtent::Store,
             false => LossExtent::Range(range),
         }
@@ -73,6 +98,19 @@ fn overlaps(range: &Range<Bytes>, start: &[u8], end: &[u8]) -> bool {
     *start < range.end[..] && range.start[..] < *end
 }
 
+/// Returns the parts of `keys` outside the ranges `lost`, which must be ordered by their starts.
+#[doc(hidden)]
+pub fn intact_parts(mut keys: Range<Bytes>, lost: &[Range<Bytes>]) -> Vec<Range<Bytes>> {
+    let mut parts = Vec::new();
+    for range in lost {
+        parts.push(keys.start.clone()..range.start.clone().min(keys.end.clone()));
+        keys.start = keys.start.max(range.end.clone());
+    }
+    parts.push(keys);
+    parts.retain(|part| !part.is_empty());
+    parts
+}
+
 /// One loss.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Loss {
@@ -85,6 +123,12 @@ pub struct Loss {
 }
 
 impl Loss {
+    /// Returns whether only records of Raft logs are lost, which a running node restores by itself.
+    #[doc(hidden)]
+    pub fn is_within_logs(&self) -> bool {
+        matches!(&self.extent, LossExtent::Range(range) if *range.start >= *LOGS.start)
+    }
+
     /// Returns whether entries of `start..end` may be missing because of a lost range.
     pub fn overlaps(&self, start: &[u8], end: &[u8]) -> bool {
         matches!(&self.extent, LossExtent::Range(range) if overlaps(range, start, end))
@@ -108,13 +152,18 @@ struct State {
     unresolved: Vec<(Loss, Vec<Owner>)>,
     is_repairable: bool,
     restarts_on_unsynced: bool,
+    /// See [`Losses::attach_groups`].
+    has_groups: bool,
+    is_spared: bool,
+    is_rebuilding: bool,
     /// Number of removals of damaged data that are in progress.
     removals: usize,
 }
 
 impl Losses {
     /// Sets whether other nodes have replicas of all data in the store. While they do not, which is
-    /// the initial state, no loss is offered to the owners and lost ranges stay unreadable.
+    /// the initial state, lost ranges outside the Raft logs are not offered to the owners, and
+    /// stay unreadable.
     pub fn set_repairable(&self, is_repairable: bool) {
         self.state.lock().is_repairable = is_repairable;
     }
@@ -124,18 +173,99 @@ impl Losses {
         self.state.lock().is_repairable
     }
 
+    /// Declares that the Raft groups have their logs and metadata in memory, and write them again if
+    /// they are lost. From now on, a lost store is replaced only after [`Losses::set_spared`].
+    #[doc(hidden)]
+    pub fn attach_groups(&self) {
+        self.state.lock().has_groups = true;
+    }
+
+    /// Sets whether all peers have agreed that this node may discard a store.
+    #[doc(hidden)]
+    pub fn set_spared(&self, is_spared: bool) {
+        if std::mem::replace(&mut self.state.lock().is_spared, is_spared) != is_spared {
+            // The loss file records it.
+            self.changes.fetch_add(1, Ordering::SeqCst);
+        }
+    }
+
+    /// Returns whether a lost store stays in use, because its peers have not agreed to its replacement.
+    pub(crate) fn defers_replacement(&self) -> bool {
+        let state = self.state.lock();
+        state.is_repairable && state.has_groups && !state.is_spared
+    }
+
+    /// See [`Losses::set_spared`].
+    #[doc(hidden)]
+    pub fn is_spared(&self) -> bool {
+        self.state.lock().is_spared
+    }
+
+    /// Sets whether some vnodes lack acknowledged writes, and so depend on their peers' stores.
+    #[doc(hidden)]
+    pub fn set_rebuilding(&self, is_rebuilding: bool) {
+        self.state.lock().is_rebuilding = is_rebuilding;
+    }
+
+    /// See [`Losses::set_rebuilding`].
+    #[doc(hidden)]
+    pub fn is_rebuilding(&self) -> bool {
+        self.state.lock().is_rebuilding
+    }
+
+    /// Like [`LossExtent::of_range`], but takes into account what the Raft groups can restore.
+    #[doc(hidden)]
+    pub fn extent_of(&self, range: Range<Bytes>) -> LossExtent {
+        let state = self.state.lock();
+        let first = if state.is_repairable {
+            REPLICA_KEYS.start
+        } else {
+            LOGS.start
+        };
+        match state.has_groups && *first <= *range.start && *range.end <= *REPLICA_KEYS.end {
+            true => LossExtent::Range(range),
+            false => LossExtent::of_range(range),
+        }
+    }
+
+    /// Returns whether the store cannot be repaired in place.
+    #[doc(hidden)]
+    pub fn is_store_lost(&self) -> bool {
+        !self.is_empty()
+            && (self.state.lock().unresolved.iter()).any(|it| it.0.extent == LossExtent::Store)
+    }
+
+    /// Returns the unresolved lost ranges, ordered by their starts.
+    #[doc(hidden)]
+    pub fn lost_ranges(&self) -> Vec<Range<Bytes>> {
+        let ranges = self
+            .unresolved()
+            .into_iter()
+            .filter_map(|loss| match loss.extent {
+                LossExtent::Range(range) => Some(range),
+                LossExtent::Unsynced | LossExtent::Store => None,
+            });
+        let mut ranges = Vec::from_iter(ranges);
+        ranges.sort_by(|a, b| a.start.cmp(&b.start));
+        ranges
+    }
+
     /// Declares that the store's user reopens it after [`LossExtent::Unsynced`]. All reads and
     /// writes then fail from such a loss onwards. Without this call, those losses are ignored.
     pub fn restart_on_unsynced(&self) {
         self.state.lock().restarts_on_unsynced = true;
     }
 
-    /// Records a loss, unless the same extent is already unresolved and unacknowledged. The store
+    /// Records a loss, once for each extent that is unresolved and unacknowledged. The store
     /// must call this before any read can miss the data.
     pub fn record(&self, extent: LossExtent, cause: String) {
         let state = &mut *self.state.lock();
         let owners = vec![Owner::Vnodes, Owner::Groups];
         let is_known = |it: &(Loss, Vec<Owner>)| it.0.extent == extent && it.1 == owners;
+        if matches!(extent, LossExtent::Range(_)) {
+            // It needs a new ID: what an owner has restored in the meantime is lost again.
+            state.unresolved.retain(|it| !is_known(it));
+        }
         if state.unresolved.iter().any(is_known)
             || extent == LossExtent::Unsynced && !state.restarts_on_unsynced
         {
@@ -183,7 +313,7 @@ impl Losses {
         }
         let state = self.state.lock();
         let pending = state.unresolved.iter().filter(|(loss, owners)| {
-            state.is_repairable
+            (state.is_repairable || loss.is_within_logs())
                 && state.removals == 0
                 && matches!(loss.extent, LossExtent::Range(_))
                 && owners.contains(&owner)
@@ -222,7 +352,7 @@ impl Losses {
         let loss = losses.find(|loss| match loss.extent {
             LossExtent::Range(_) => false,
             LossExtent::Unsynced => true,
-            LossExtent::Store => state.is_repairable,
+            LossExtent::Store => state.is_repairable && (state.is_spared || !state.has_groups),
         });
         loss.cloned()
     }
@@ -321,5 +451,37 @@ mod tests {
         losses.record(LossExtent::Unsynced, "sync failed".to_owned());
         assert!(losses.check_write().is_err() && losses.check_key(b"k").is_err());
         assert!(losses.needs_restart().is_some());
+    }
+
+    #[test]
+    fn running_groups_narrow_a_loss_and_delay_the_replacement_of_the_store() {
+        let losses = Losses::default();
+        let are_fatal = || {
+            [range(&[0], &[2]), range(&[1], &[5]), range(&[4], &[5])]
+                .map(|it| losses.extent_of(it) == LossExtent::Store)
+        };
+        assert_eq!(are_fatal(), [true, true, true]);
+        losses.attach_groups();
+        assert_eq!(are_fatal(), [true, true, false]);
+        losses.set_repairable(true);
+        assert_eq!(are_fatal(), [true, false, false]);
+        losses.record(LossExtent::Store, "manifest".to_owned());
+        assert_eq!(losses.needs_restart(), None);
+        losses.set_spared(true);
+        assert!(losses.needs_restart().is_some());
+    }
+
+    #[test]
+    fn intact_parts_exclude_nested_and_outlying_losses() {
+        let lost = [
+            range(b"a", b"c"),
+            range(b"e", b"k"),
+            range(b"f", b"g"),
+            range(b"x", b"z"),
+        ];
+        assert_eq!(
+            intact_parts(range(b"b", b"m"), &lost),
+            [range(b"c", b"e"), range(b"k", b"m")]
+        );
     }
 }

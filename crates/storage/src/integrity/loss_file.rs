@@ -19,6 +19,9 @@ use crate::integrity::loss::LossExtent;
 /// The name of the file.
 pub const NAME: &str = "LOSSES";
 
+/// Precedes the cause of a lost store that must stay in use, if it opens, until its peers can spare it.
+pub(crate) const DEFERRED: &str = "awaiting replacement: ";
+
 const MAGIC: &[u8] = b"rkv-losses 1\n";
 
 const RANGE: u8 = 1;

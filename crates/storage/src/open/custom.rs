@@ -115,7 +115,7 @@ impl CustomBackend {
             if has_failed {
                 if engine.get(MARK)?.is_none() {
                     let cause = format!("{name} has lost its data in {}", dir.display());
-                    damage.lose_store(&cause);
+                    damage.lose_engine(&cause);
                     return Err(Error::Corrupt(cause));
                 }
                 record_unsynced(damage.losses(), &dir);

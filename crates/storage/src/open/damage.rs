@@ -127,9 +127,11 @@ impl Recovery {
             losses => losses?,
         };
         // The owners of a lost range rebuild it while the store is open, if they can.
-        let losses = losses.into_iter();
-        let losses =
-            losses.filter(|it| it.0 == LossExtent::Store || self.on_damage == OnDamage::Refuse);
+        let losses = losses.into_iter().filter(|(extent, cause)| match extent {
+            _ if self.on_damage == OnDamage::Refuse => true,
+            LossExtent::Range(range) => LossExtent::of_range(range.clone()) == LossExtent::Store,
+            _ => !cause.starts_with(loss_file::DEFERRED),
+        });
         damage.extend(losses.map(|(_, cause)| Damage::Engine(cause)));
         Ok(damage)
     }

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 
 use super::damage::Damage;
-use super::{check_metadata, panicked};
+use super::{check_metadata, check_ranges, panicked};
 use crate::backend::Backend;
 use crate::backend_kind::BackendKind;
 use crate::disk::marker::DirContents;
@@ -22,6 +22,7 @@ use crate::engines::lsm::view::View;
 use crate::engines::memory::Memory;
 use crate::engines::upgrade;
 use crate::error::{Error, in_file};
+use crate::integrity::loss::{LOGS, METADATA_RANGES};
 use crate::key_encoding::MARK;
 use crate::layers::checksum::Checksummed;
 use crate::wal::{self, Survey};
@@ -54,11 +55,17 @@ impl Progress {
 }
 
 /// Inspects the store in `dir`. Fails if a file cannot be read for a reason other than damage.
-pub(super) fn inspect(dir: &Path, contents: &DirContents) -> Result<Inspection, Error> {
+pub(super) fn inspect(
+    dir: &Path,
+    contents: &DirContents,
+    repairs_logs: bool,
+) -> Result<Inspection, Error> {
     check_unused(dir)?;
     let mut inspection = Inspection::default();
     let damage = &mut inspection.damage;
-    let engine = catch_unwind(AssertUnwindSafe(|| inspect_engine(dir, contents, damage)));
+    let engine = catch_unwind(AssertUnwindSafe(|| {
+        inspect_engine(dir, contents, repairs_logs, damage)
+    }));
     let engine = engine.unwrap_or_else(|panic| Err(panicked(BackendKind::Fjall, dir, &*panic)));
     let progress = match engine {
         Err(Error::Corrupt(cause)) => {
@@ -126,6 +133,7 @@ fn missing(path: &Path) -> Error {
 fn inspect_engine(
     dir: &Path,
     contents: &DirContents,
+    repairs_logs: bool,
     damage: &mut Vec<Damage>,
 ) -> Result<Option<Progress>, Error> {
     let database = dir.join(BackendKind::Fjall.as_str());
@@ -143,7 +151,15 @@ fn inspect_engine(
             return Ok(None);
         };
         cursor = upgrade::read_progress(&view, &tree)?.1;
-        check_metadata(&Checksummed::new(view.clone()), &tree, &[])?;
+        let [node, states, mut rest] = METADATA_RANGES;
+        if repairs_logs && cursor == upgrade::END {
+            rest.start = LOGS.end;
+        }
+        check_ranges(
+            &Checksummed::new(view.clone()),
+            &tree,
+            &[node, states, rest],
+        )?;
         progress.newest_file = tree.join("current");
         progress.add(view)?;
     }

@@ -160,3 +160,90 @@ fn scrub_verifies_the_wal() {
     assert_eq!(scrub(&*backend).len(), 1);
     assert!(scrub(&*backend).is_empty());
 }
+
+fn log_entry(index: u16) -> Bytes {
+    [
+        &[Space::Log as u8][..],
+        &[7; 28],
+        &[4],
+        &u64::from(index).to_be_bytes(),
+    ]
+    .concat()
+    .into()
+}
+
+/// Returns a store in layout 2 whose files have node metadata and a Raft log.
+fn with_log(dir: &Path, entries: u16, entry_bytes: usize) -> Arc<dyn Backend> {
+    let backend = open(dir);
+    backend.upgrade_layout().unwrap();
+    let (mut batch, mut rng) = (Batch::default(), rkv_testkit::Rng(1));
+    batch.put(StoreKey::meta(b"phase"), "serving".into());
+    for index in 0..entries {
+        batch.put(
+            log_entry(index),
+            (0..entry_bytes).map(|_| rng.draw() as u8).collect(),
+        );
+    }
+    backend.apply(&batch).unwrap();
+    backend.compact().unwrap();
+    backend
+}
+
+#[test]
+fn damaged_log_entries_do_not_cost_the_store_at_startup() {
+    for (files, entries, entry_bytes) in [("blobs", 3, 20_000), ("tables", 60, 1_000)] {
+        let dir = tempfile::tempdir().unwrap();
+        drop(with_log(dir.path(), entries, entry_bytes));
+        let file = largest_file(&dir.path().join("storage/lsm").join(files));
+        flip(&file, 30_000);
+        // The second start finds the record of the loss instead of the damage.
+        for _ in 0..2 {
+            let backend = open(dir.path());
+            let lost = backend.losses().unwrap().lost_ranges();
+            assert!(lost.len() == 1 && !lost[0].contains(&log_entry(0)));
+            for key in (0..entries).map(log_entry) {
+                let found = backend.get(&key).ok().map(|it| it.is_some());
+                assert_eq!(found, (!lost[0].contains(&key)).then_some(true));
+            }
+        }
+    }
+}
+
+#[test]
+fn block_with_all_metadata_costs_the_store_only_if_the_node_stops_before_its_repair() {
+    for is_repaired in [true, false] {
+        let dir = tempfile::tempdir().unwrap();
+        let backend = with_log(dir.path(), 3, 100);
+        let losses = backend.losses().unwrap();
+        losses.attach_groups();
+        flip(&largest_file(&dir.path().join("storage/lsm/tables")), 100);
+        assert_eq!(scrub(&*backend).len(), 1);
+        eventually(|| !losses.pending(Owner::Groups).is_empty());
+        for owner in [Owner::Groups, Owner::Vnodes]
+            .into_iter()
+            .filter(|_| is_repaired)
+        {
+            losses.acknowledge(owner, losses.pending(owner)[0].id);
+        }
+        drop(backend);
+        let opened = rkv_storage::open(BackendKind::Fjall, &dir.path().join("storage")).unwrap();
+        assert_eq!(opened.lost.is_none(), is_repaired);
+        let phase = opened.backend.get(&StoreKey::meta(b"phase")).unwrap();
+        assert_eq!(phase, is_repaired.then(|| "serving".into()));
+    }
+}
+
+#[test]
+fn lost_store_survives_restarts_until_its_peers_can_spare_it() {
+    let dir = tempfile::tempdir().unwrap();
+    for start in 0..3 {
+        let backend = open(dir.path());
+        let losses = backend.losses().unwrap();
+        assert_eq!(losses.is_store_lost(), start > 0);
+        losses.attach_groups();
+        losses.record(LossExtent::Store, "table 4".to_owned());
+        losses.set_spared(start == 2);
+    }
+    let opened = rkv_storage::open(BackendKind::Fjall, &dir.path().join("storage")).unwrap();
+    assert!(opened.fresh && opened.set_aside.is_some());
+}

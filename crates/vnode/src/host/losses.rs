@@ -74,6 +74,8 @@ impl Host {
             self.mailbox(*id).is_none_or(|it| recorded(it) == *before)
         });
         if marking.replicas.is_empty() {
+            // The server clears this once no replica is being rebuilt.
+            losses.set_rebuilding(true);
             losses.acknowledge(Owner::Vnodes, loss.id);
         } else if is_new || now_ms >= marking.notified_ms + RETRY_MS {
             marking.notified_ms = now_ms;

@@ -100,6 +100,7 @@ impl ShardChanges {
                 prefix_map: Arc::new(child_map),
                 applied: Applied {
                     index: 1,
+                    anchor: None,
                     keys,
                     changes: Tail::default(),
                     ..state.applied
@@ -136,7 +137,7 @@ impl SplitChild {
         let prefix = state.prefix_map.notes;
         let mut batch = Batch::default();
         // Keep the vote: the replica may have voted before the split was applied here.
-        let record = to_msgpack(&ReplicaRecord { id, prefix });
+        let record = to_msgpack(&ReplicaRecord::new(id, prefix));
         batch.put(layout::row(group, Row::Replica), record);
         batch.put(layout::row(group, Row::Base), to_msgpack(&base));
         if fault.active() == Fault::VoteOverwritten {

@@ -12,7 +12,6 @@ use crate::replica::TaskOutput;
 use crate::replica::context::ReplicaContext;
 use crate::replica::raft_node::RaftNode;
 use crate::state::State;
-use crate::store::corrupt;
 use crate::store::prefix_map::PrefixRange;
 use crate::store::write_queue::{After, WriteQueue};
 use crate::task::TaskLength;
@@ -45,7 +44,7 @@ struct Incoming {
     /// Whether the leader has a healthy majority without this replica.
     is_expendable: bool,
     /// The received state, once a task has opened it.
-    state: Option<Result<State, Error>>,
+    state: Option<State>,
 }
 
 fn acknowledge(
@@ -120,6 +119,10 @@ impl SnapshotReceiver {
             return;
         }
         if !continues {
+            if self.is_installing(raft) {
+                // Raft may already have moved its log to the complete one.
+                return;
+            }
             self.discard(queue);
         }
         let incoming = self.incoming.get_or_insert_with(|| Incoming {
@@ -175,21 +178,34 @@ impl SnapshotReceiver {
         }
     }
 
-    /// Keeps the state that a task has opened under `prefix`.
-    pub(crate) fn set_state(&mut self, prefix: u32, state: Result<State, Error>) {
-        if let Some(incoming) = self.incoming.as_mut().filter(|it| it.prefix == prefix) {
-            incoming.state = Some(state);
+    /// Keeps the state that a task has opened under `prefix`. A snapshot that cannot be read back must
+    /// not replace the current state, so it is discarded, and the leader sends another.
+    pub(crate) fn set_state(
+        &mut self,
+        prefix: u32,
+        state: Result<State, Error>,
+        queue: &mut WriteQueue,
+    ) {
+        match (
+            self.incoming.as_mut().filter(|it| it.prefix == prefix),
+            state,
+        ) {
+            (Some(incoming), Ok(state)) => incoming.state = Some(state),
+            (Some(_), Err(error)) => {
+                tracing::warn!(%error, "failed to read a received snapshot; waiting for another");
+                self.discard(queue);
+            }
+            (None, _) => {}
         }
     }
 
     /// Takes the snapshot that Raft installs at `index`, and returns its prefix and its state.
-    pub(crate) fn take(&mut self, index: u64) -> Option<(u32, Result<State, Error>)> {
+    pub(crate) fn take(&mut self, index: u64) -> Option<(u32, State)> {
         let incoming = self
             .incoming
             .take()
             .filter(|it| it.base.at.index == index)?;
-        let incomplete = || Err(corrupt("the snapshot is incomplete"));
-        Some((incoming.prefix, incoming.state.unwrap_or_else(incomplete)))
+        Some((incoming.prefix, incoming.state?))
     }
 
     /// Deletes the snapshot if it is the one at `index`.
@@ -251,9 +267,33 @@ mod tests {
         let TaskOutput::SnapshotOpened(_, _, opened) = node.run_task() else {
             panic!("the state is not opened")
         };
-        receiver.set_state(prefix, *opened);
+        receiver.set_state(prefix, *opened, &mut queue);
         receiver.page_written(prefix, 1, &state, &mut raft, &mut node.env());
         assert!(node.messages().len() == 1 && receiver.is_installing(&raft));
-        assert!(matches!(receiver.take(base.at.index), Some((_, Ok(_)))));
+        assert!(receiver.take(base.at.index).is_some());
+    }
+
+    #[test]
+    fn unreadable_snapshot_is_not_offered_to_raft() {
+        let Serving {
+            mut node,
+            mut raft,
+            state,
+            ..
+        } = Serving::new();
+        let (mut receiver, mut queue) = (SnapshotReceiver::default(), WriteQueue::default());
+        let header = PageHeader {
+            from: replica_id("b"),
+            base: Box::new(raft.head(raft.last()).unwrap()),
+            number: 0,
+            is_last: true,
+            is_expendable: false,
+        };
+        let body = rkv_messages::items::ItemsWriter::new().finish();
+        receiver.receive(header, body, 1, &raft, &mut queue, &mut node.env());
+        let prefix = receiver.incoming.as_ref().unwrap().prefix;
+        receiver.set_state(prefix, Err(Error::Closed), &mut queue);
+        receiver.page_written(prefix, 0, &state, &mut raft, &mut node.env());
+        assert!(!receiver.is_receiving() && node.messages().is_empty());
     }
 }

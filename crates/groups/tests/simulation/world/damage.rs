@@ -1,6 +1,6 @@
 //! Stores whose blocks a test can corrupt.
 
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
@@ -13,8 +13,7 @@ use rkv_storage::engines::memory::Memory;
 use rkv_storage::key_encoding::after;
 use rkv_storage::store::direct::Direct;
 use rkv_storage::{
-    Backend, BadBlocks, Batch, Error, Faults, LossExtent, Losses, Owner, Scan, Space, Stats,
-    StoreKey,
+    Backend, BadBlocks, Batch, Error, Faults, Losses, Owner, Scan, Space, Stats, StoreKey,
 };
 
 use super::{MS, World};
@@ -68,6 +67,10 @@ impl Backend for Disk {
         self.memory.apply(batch)
     }
 
+    fn drop_range(&self, start: &[u8], end: &[u8]) -> Result<u64, Error> {
+        self.memory.drop_range(start, end)
+    }
+
     fn push(&self) -> Result<(), Error> {
         Ok(())
     }
@@ -106,6 +109,23 @@ impl World {
         self.disks[name].blocks.add(start..end);
     }
 
+    pub(crate) fn corrupt_keys(&mut self, name: &str, keys: Range<Bytes>) {
+        self.disks[name].blocks.add(keys);
+    }
+
+    /// Returns the stored records in `keys`, whether or not they are damaged.
+    pub(crate) fn records(&self, name: &str, keys: &Range<Bytes>) -> Vec<(Bytes, Bytes)> {
+        self.disks[name]
+            .memory
+            .scan(&keys.start, &keys.end)
+            .flatten()
+            .collect()
+    }
+
+    pub(crate) fn losses(&self, name: &str) -> Arc<Losses> {
+        self.disks[name].losses.clone()
+    }
+
     /// Makes one read of a node's store fail, after `successes` others.
     pub(crate) fn fail_read(&mut self, name: &str, successes: u32) {
         let reads = &self.disks[name].reads_until_error;
@@ -125,12 +145,14 @@ impl World {
             for keys in disk.blocks.take(true) {
                 disk.memory.drop_range(&keys.start, &keys.end).unwrap();
                 let cause = BadBlocks::CAUSE.to_owned();
-                disk.losses.record(LossExtent::of_range(keys), cause);
+                disk.losses.record(disk.losses.extent_of(keys), cause);
             }
             for loss in disk.losses.pending(Owner::Vnodes) {
                 disk.losses.acknowledge(Owner::Vnodes, loss.id);
             }
-            self.flush(&name);
+            if self.nodes[&name].groups.is_some() {
+                self.flush(&name);
+            }
         }
     }
 

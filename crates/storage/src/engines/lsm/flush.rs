@@ -96,7 +96,13 @@ impl Shared {
         let seqno = self.next_seqno.next();
         let writes = (ingest.writes)();
         let writes = writes.filter(|(key, value)| self.prepare_write(key, value.is_none()));
-        let mut entries = writes.map(|write| to_entry(write, seqno)).peekable();
+        let pin = |entry: &InternalValue| {
+            let value = (!entry.is_tombstone()).then_some(&*entry.value);
+            self.pinned.record(&entry.key.user_key, value);
+        };
+        let mut entries = writes
+            .map(|write| to_entry(write, seqno).inspect(pin))
+            .peekable();
         match entries.peek() {
             Some(_) => self.add_run(entries, file_bytes, &[]),
             None => Ok(()),

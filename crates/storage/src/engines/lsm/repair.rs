@@ -69,7 +69,7 @@ struct State {
 
 /// The reason why a repair has not replaced its file.
 enum Obstacle {
-    /// The loss would include metadata.
+    /// The loss would include metadata of which there is no copy in memory.
     Fatal,
     /// The repair needs this file, which is damaged too.
     Needs(TreeFile),

@@ -76,10 +76,12 @@ impl Repair<'_> {
                 )
             };
             let table = replacement.writer.finish()?.map(open).transpose()?;
-            let removal = self.begin_removal(&replacement.lost)?;
+            let lost = self.shared.pinned.uncovered(&replacement.lost);
+            let removal = self.begin_removal(&lost)?;
+            self.shared.restore_pinned(&replacement.lost)?;
             (self.shared).exchange_table(damaged, table.as_ref(), garbage)?;
             drop(removal);
-            Ok(replacement.lost.len())
+            Ok(lost.len())
         };
         let result = write();
         match &result {
@@ -235,11 +237,9 @@ impl<'a> Replacement<'a> {
             return Ok(());
         }
         let range = start.clone()..after(through);
-        if self
-            .repair
-            .corruption
-            .is_fatal(std::slice::from_ref(&range))
-        {
+        let pinned = &self.repair.shared.pinned;
+        let uncovered = pinned.uncovered(std::slice::from_ref(&range));
+        if self.repair.corruption.is_fatal(&uncovered) {
             return Err(Obstacle::Fatal);
         }
         self.add_lost(range);

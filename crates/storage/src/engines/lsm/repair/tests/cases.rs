@@ -262,11 +262,12 @@ fn damaged_list_of_blob_files_does_not_reach_a_compaction() {
 }
 
 #[test]
-fn damaged_metadata_loses_the_store_but_leaves_it_readable() {
+fn metadata_damaged_before_opening_loses_the_store_but_leaves_it_readable() {
     let mut subject = Subject::build(7, true);
     subject.reopen().unwrap();
     let paths = subject.paths();
     flip(&paths[0], 100, 0);
+    subject.reopen().unwrap();
     assert!(matches!(
         subject.backend().compact(),
         Err(Error::Corrupt(_))

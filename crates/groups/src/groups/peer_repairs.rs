@@ -1,0 +1,147 @@
+//! Exchanges [`Repairs`] with the other nodes, and drives the [consent](super::consent) with them.
+
+use rkv_messages::groups::{Hello, Repairs};
+use rkv_raft::{GroupId, Position};
+use rkv_ring::NodeName;
+use rkv_storage::Error;
+
+use super::Groups;
+use crate::store::layout;
+
+impl Groups {
+    /// Returns the local replicas that have lost log entries, and how far their logs may have reached.
+    pub(super) fn lost_entries(&self) -> impl Iterator<Item = (GroupId, Position)> {
+        self.replicas
+            .iter()
+            .filter_map(|(id, it)| Some((*id, it.raft.lost_through()?)))
+    }
+
+    pub(super) fn repairs(&self) -> Repairs {
+        Repairs {
+            is_store_lost: self.loss_watch.is_store_lost(),
+            request: self.loss_watch.consent.request(),
+            reply: None,
+            lost_entries: self.lost_entries().collect(),
+        }
+    }
+
+    fn repairs_on(&self, node: &NodeName) -> Option<&Repairs> {
+        self.hellos.get(node)?.repairs.as_deref()
+    }
+
+    /// Returns whether a node should not lead: its store is full, or may fail to send a snapshot.
+    pub(super) fn shuns_leadership(&self, node: &NodeName) -> bool {
+        self.is_node_full(node)
+            || match *node == self.me.node {
+                true => self.loss_watch.is_store_lost(),
+                false => self.repairs_on(node).is_some_and(|it| it.is_store_lost),
+            }
+    }
+
+    /// Returns whether the replica on `node` can vote for no live replica, because each may lack
+    /// the entries that it has lost.
+    pub(super) fn cannot_vote(&self, group_id: GroupId, node: &NodeName) -> bool {
+        let local = self.replicas.get(&group_id);
+        let lost_on = |node: &NodeName| match *node == self.me.node {
+            true => local?.raft.lost_through(),
+            false => self
+                .repairs_on(node)?
+                .lost_entries
+                .iter()
+                .find(|it| it.0 == group_id)
+                .map(|it| it.1),
+        };
+        let remote = self.hellos.iter().filter_map(|(node, hello)| {
+            Some((
+                node,
+                hello.holds.iter().find(|it| it.group == group_id)?.last,
+            ))
+        });
+        let mut logs = remote.chain(local.map(|it| (&self.me.node, it.raft.last_position())));
+        lost_on(node)
+            .is_some_and(|lost| logs.all(|(node, last)| last < lost || lost_on(node).is_some()))
+    }
+
+    /// Announces this node's repairs. Asks for consent while its store is lost, or while one that
+    /// was set aside takes the space for the rebuild.
+    pub(super) fn announce_repairs(&mut self, now: u64) {
+        let is_needed =
+            self.loss_watch.is_store_lost() || self.loss_watch.awaits_rebuild && self.is_full;
+        let may_ask = is_needed && !self.has_sole_replica();
+        match self.view.as_ref().filter(|_| may_ask) {
+            Some(view) => self
+                .loss_watch
+                .consent
+                .ask(now, view.others.keys().cloned()),
+            None => self.loss_watch.consent.withdraw(now),
+        }
+        self.publish_consent();
+        // The rank of a replica without a state changes when its group may recover.
+        let is_stranded = self
+            .replicas
+            .values()
+            .any(|it| it.has_lost_state() && it.raft.is_leaderless());
+        if is_needed || is_stranded || self.lost_entries().next().is_some() {
+            self.send_hellos(true);
+        }
+    }
+
+    /// Returns whether this node is the only voter of a group with data.
+    fn has_sole_replica(&self) -> bool {
+        self.replicas.values().any(|it| {
+            it.state().applied.keys > 0 && it.raft.votes() && it.raft.members().voters.len() == 1
+        })
+    }
+
+    /// Handles the repairs in a peer's hello, and returns the reply to its request.
+    pub(super) fn exchange_consent(
+        &mut self,
+        now: u64,
+        from: &NodeName,
+        hello: &Hello,
+    ) -> Option<(u64, bool)> {
+        let consent = &mut self.loss_watch.consent;
+        let reply = match &hello.repairs {
+            Some(repairs) => repairs.reply,
+            // An older release reports only whether it has set a store aside.
+            None => consent.request().map(|id| (id, !hello.awaits_rebuild)),
+        };
+        if let Some(reply) = reply {
+            consent.record_reply(now, from, reply);
+            self.publish_consent();
+        }
+        let id = hello.repairs.as_ref()?.request.filter(|_| hello.asks)?;
+        Some((
+            id,
+            self.can_spare(hello) && self.loss_watch.consent.answer(now, *from < self.me.node),
+        ))
+    }
+
+    fn publish_consent(&self) {
+        if let Some(losses) = &self.loss_watch.losses {
+            losses.set_spared(self.loss_watch.consent.is_granted());
+        }
+    }
+
+    /// Returns whether this node needs nothing from the store of the sender of `hello`. Its own store
+    /// may be waiting for its replacement too, as long as it works.
+    fn can_spare(&self, hello: &Hello) -> bool {
+        // A store that was set aside may have any group.
+        let is_held = |group_id: GroupId| {
+            hello.awaits_rebuild
+                || hello
+                    .holds
+                    .iter()
+                    .any(|it| it.group.number == group_id.number)
+        };
+        !self.loss_watch.awaits_rebuild
+            && self
+                .view
+                .as_ref()
+                .is_some_and(|view| view.ring == hello.ring)
+            && (self.loss_watch.losses.as_ref())
+                .is_none_or(|it| !it.is_rebuilding() && it.lost_ranges().is_empty())
+            && !matches!(self.store.get(&layout::logs().0), Err(Error::Broken(_)))
+            && self.has_intact_voters(is_held)
+    }
+}
