@@ -120,7 +120,13 @@ const SERVICE: [&str; 31] = [
 ];
 
 /// The events of runs with storage faults.
-pub const STORAGE: [&str; 9] = [
+pub const STORAGE: [&str; 15] = [
+    "corrupt applied entry",
+    "corrupt dead entry",
+    "corrupt live entry",
+    "crash during a repair",
+    "damage on two nodes",
+    "store beyond repair",
     "corrupt Raft state",
     "corrupt metadata",
     "corrupt vnode",

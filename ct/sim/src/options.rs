@@ -129,14 +129,20 @@ pub enum StorageBug {
     SoleCopyDiscarded,
     /// A node keeps its state in memory after a failed sync has lost writes.
     FailedSyncIgnored,
+    /// Any damage to a Raft log makes a node replace its store at once.
+    LogDamageLosesStore,
+    /// A node replaces a store that is beyond repair without its peers' consent.
+    StoreReplacedAtOnce,
 }
 
 impl StorageBug {
     /// All bugs.
-    pub const ALL: [StorageBug; 3] = [
+    pub const ALL: [StorageBug; 5] = [
         StorageBug::CorruptionReadAsMissing,
         StorageBug::SoleCopyDiscarded,
         StorageBug::FailedSyncIgnored,
+        StorageBug::LogDamageLosesStore,
+        StorageBug::StoreReplacedAtOnce,
     ];
 }
 

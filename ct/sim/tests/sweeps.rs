@@ -86,6 +86,8 @@ fn every_known_bug_of_storage_faults_is_caught() {
             StorageBug::CorruptionReadAsMissing => 0,
             StorageBug::SoleCopyDiscarded => 0,
             StorageBug::FailedSyncIgnored => 100,
+            StorageBug::LogDamageLosesStore => 22,
+            StorageBug::StoreReplacedAtOnce => 58,
         };
         let seeds = std::iter::once(last_seen).chain(0..CAUGHT_WITHIN);
         let runs = seeds.map(|seed| Options::of_seed(seed).with_storage_faults());

@@ -96,10 +96,14 @@ impl Committed {
         Ok(())
     }
 
-    /// Fails if a reopened replica has lost a committed entry that it had acknowledged.
+    /// Fails if a reopened replica has lost a committed entry that it had acknowledged, and does not
+    /// know of the loss.
     pub fn opened(&mut self, glance: &ReplicaStatus) -> Result<(), String> {
         let known = self.known.get(&(glance.group, glance.id.clone()));
-        let log = self.logs.get(&glance.group);
+        let log = self
+            .logs
+            .get(&glance.group)
+            .filter(|_| !glance.has_lost_entries);
         let (Some(known), Some(log)) = (known, log) else {
             return Ok(());
         };

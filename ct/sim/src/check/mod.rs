@@ -32,6 +32,7 @@
 //! | [`departed`] | 26: no element is consumed for a client that has gone |
 //! | [`replica_changes`] | 27: reads see acknowledged writes while n changes |
 //! | [`round_trips`] | 28: a node that cannot reach a majority stops reporting one |
+//! | [`last_copy`] | a node discards its store only if its groups keep a majority and a state |
 //! | [`one_cluster`] | nodes that list each other as seeds never serve as two clusters |
 //! | `change_log` | 30 to 34: readers and mirrors get exactly the committed changes |
 //!
@@ -68,6 +69,7 @@ pub mod expiry;
 pub mod fallbacks;
 pub mod flushed;
 pub mod full;
+pub mod last_copy;
 pub mod linearizability;
 pub mod no_lost_writes;
 pub mod one_cluster;

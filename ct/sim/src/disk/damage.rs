@@ -49,6 +49,11 @@ impl SimDisk {
         damage.was_damaged = true;
     }
 
+    /// Makes all writes durable, as they are once their block has been written.
+    pub fn flush(&self) {
+        sync(&mut self.state.lock());
+    }
+
     /// Durably deletes `keys` without any record.
     pub fn erase(&self, keys: &Range<Bytes>) {
         let state = &mut *self.state.lock();
@@ -59,11 +64,11 @@ impl SimDisk {
     }
 
     /// Records the loss of the corrupt blocks that reads have met, or of all for a scrub. Returns the
-    /// ranges that were removed; a block with metadata stays.
+    /// ranges that were removed; a block that costs the store stays.
     pub fn remove_bad_blocks(&self, is_scrub: bool) -> Vec<Range<Bytes>> {
         let mut found = self.state.lock().damage.blocks.take(is_scrub);
         found.retain(|keys| {
-            let extent = LossExtent::of_range(keys.clone());
+            let extent = self.current_losses().extent_of(keys.clone());
             let is_removed = extent != LossExtent::Store;
             (self.current_losses()).record(extent, BadBlocks::CAUSE.to_owned());
             match is_removed {
@@ -75,10 +80,26 @@ impl SimDisk {
         found
     }
 
-    /// Reads the metadata, as opening a store does, and returns whether it is corrupt.
-    pub fn has_corrupt_metadata(&self) -> bool {
-        let blocks = &self.state.lock().damage.blocks;
-        (METADATA_RANGES.iter()).any(|it| blocks.check(it.start, it.end).is_err())
+    /// Does what opening a store does: removes the corrupt blocks of log entries, and returns whether
+    /// the store must be replaced.
+    pub fn must_be_replaced(&self) -> bool {
+        let (losses, blocks) = (
+            self.current_losses(),
+            self.state.lock().damage.blocks.take(true),
+        );
+        for keys in blocks {
+            if METADATA_RANGES
+                .iter()
+                .any(|it| *it.start < *keys.end && *keys.start < *it.end)
+            {
+                self.erase(&keys);
+                losses.record(LossExtent::Range(keys), BadBlocks::CAUSE.to_owned());
+            } else {
+                self.corrupt(keys);
+            }
+        }
+        let mut extents = losses.lost_ranges().into_iter().map(LossExtent::of_range);
+        extents.any(|it| it == LossExtent::Store) || losses.is_store_lost() && losses.is_spared()
     }
 
     /// Fails a sync so that all unsynced writes are lost, and reopens the engine.

@@ -5,15 +5,18 @@
 //! engine that work on files: it removes a corrupt block once a read or a scrub has found it, and
 //! decides at startup whether a damaged store is replaced or rejected.
 
+mod double_faults;
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use rand::RngExt;
 use rkv_ring::Ring;
 use rkv_ring::slot::SLOTS;
-use rkv_storage::{Owner, Space, StoreKey};
+use rkv_storage::{LossExtent, Owner, Space, StoreKey};
 
 use super::{SimEvent, World};
+use crate::check::last_copy::LastCopy;
 use crate::disk::Crash;
 use crate::options::StorageBug;
 
@@ -33,6 +36,8 @@ const RAFT_SERVICE: u8 = 2;
 pub(super) enum StorageEvent {
     Inject,
     Scrub(usize),
+    /// The node is killed before or during its repair.
+    Interrupt(usize),
     /// The first node's WAL is damaged before any other node has joined it.
     DamageSoleCopy,
     /// The node is killed, and the writes since `before` cannot be read from its WAL.
@@ -52,6 +57,7 @@ pub(super) struct Damage {
     /// The node that is about to lose, or has lost, more than Raft states.
     losing: Option<usize>,
     is_tearing: bool,
+    last_copy: LastCopy,
 }
 
 impl World {
@@ -73,10 +79,13 @@ impl World {
             StorageEvent::Inject if self.healed => {}
             StorageEvent::Inject => {
                 self.inject_storage_fault();
-                let after = self.rng.random_range(50..MAX_INTERVAL_MS);
+                // Most attempts meet another fault, and a damaged log is repaired quickly.
+                let max_ms = MAX_INTERVAL_MS / if self.has_double_faults() { 10 } else { 1 };
+                let after = self.rng.random_range(50..max_ms);
                 self.push(after, SimEvent::Storage(StorageEvent::Inject));
             }
             StorageEvent::Scrub(node) => self.remove_bad_blocks(node, true),
+            StorageEvent::Interrupt(node) => self.interrupt_repair(node),
             StorageEvent::DamageSoleCopy if self.nodes[0].running.is_none() => {}
             StorageEvent::DamageSoleCopy => {
                 let before = self.nodes[0].disk.entries();
@@ -102,11 +111,13 @@ impl World {
         }
     }
 
-    /// Returns whether a node has unreadable data or a Raft replica without its state.
+    /// Returns whether a node has unreadable data or a Raft replica without its state or log.
     fn is_damaged(&self, node: usize) -> bool {
         let sim = &self.nodes[node];
         let has_lost_state = match sim.groups() {
-            Some(groups) => groups.glances().any(|it| it.has_lost_state),
+            Some(groups) => groups
+                .glances()
+                .any(|it| it.has_lost_state || it.has_lost_entries),
             // It cannot be ruled out.
             None => self.options.strong && sim.disk.was_damaged(),
         };
@@ -124,6 +135,10 @@ impl World {
     /// Returns whether a node has lost entries of quorum keyspaces, and they are not rebuilt yet.
     pub(super) fn is_losing_entries(&self) -> bool {
         self.damage.losing.is_some()
+            || self
+                .nodes
+                .iter()
+                .any(|it| !it.left && it.disk.current_losses().is_store_lost())
     }
 
     fn is_replicated(&self, node: usize, ring: &Ring) -> bool {
@@ -146,7 +161,14 @@ impl World {
         let may_lose_entries = self.may_forget()
             && !self.catches_up()
             && self.observer.is_redundant(&self.nodes[node]);
-        match self.rng.random_range(0..9) {
+        let kinds = if self.has_double_faults() {
+            8..13
+        } else {
+            0..9
+        };
+        match self.rng.random_range(kinds) {
+            9..12 if self.damaged_nodes() == 0 => self.corrupt_logs(node, is_stable),
+            9..12 => {}
             // One intact state is enough for a Raft group.
             0..3 if self.options.strong && self.damaged_nodes() <= usize::from(is_stable) => {
                 self.corrupt(node, Space::Data, RAFT_SERVICE, "corrupt Raft state");
@@ -160,6 +182,7 @@ impl World {
             }
             4..7 => self.lose_unsynced(node),
             7 => self.tear_wal(node),
+            12 => self.lose_stores(node, is_stable),
             _ => {
                 self.damage.losing = Some(node);
                 self.corrupt(node, Space::Log, 0, "corrupt metadata");
@@ -224,7 +247,14 @@ impl World {
                 false => "corruption found by a read",
             });
             self.log(|| format!("{} removes a corrupt block", self.nodes[node].name));
-            if range.start[1] == QUORUM_SERVICE {
+            if range.start[0] == Space::Log as u8 {
+                if self.options.storage_bug == Some(StorageBug::LogDamageLosesStore) {
+                    self.nodes[node]
+                        .disk
+                        .current_losses()
+                        .record(LossExtent::Store, "a Raft log".to_owned());
+                }
+            } else if range.start[1] == QUORUM_SERVICE {
                 self.note_lost_entries(node);
             }
         }
@@ -252,6 +282,9 @@ impl World {
             self.damage.losing = None;
         }
         losses.set_repairable(self.is_replicated(node, running.engine.view().ring()));
+        if losses.is_rebuilding() {
+            losses.set_rebuilding(running.engine.host().rebuilding() > 0);
+        }
         if !self.options.strong {
             for loss in losses.pending(Owner::Groups) {
                 losses.acknowledge(Owner::Groups, loss.id);
@@ -266,7 +299,19 @@ impl World {
             self.disturb();
         }
         self.remove_bad_blocks(node, false);
-        if losses.needs_restart().is_some() {
+        let skips_consent = matches!(
+            self.options.storage_bug,
+            Some(StorageBug::LogDamageLosesStore | StorageBug::StoreReplacedAtOnce)
+        );
+        if skips_consent || !self.options.strong {
+            losses.set_spared(true);
+        }
+        if let Some(loss) = losses.needs_restart() {
+            if loss.extent == LossExtent::Store {
+                self.damage.losing = Some(node);
+                let checked = self.damage.last_copy.discards(&self.nodes, node);
+                self.observer.report_groups("last good copy", checked);
+            }
             self.count("restart after a storage fault");
             self.crash(node, Crash::Kill);
             self.push(20, SimEvent::Start { node });
@@ -280,7 +325,7 @@ impl World {
         let saved = self.nodes[node].ring_file.lock().clone();
         let is_replicated = saved.is_some_and(|it| self.is_replicated(node, &it.ring));
         let has_hole = self.damage.wal_holes.contains_key(&node);
-        let has_lost = has_hole || disk.has_corrupt_metadata();
+        let has_lost = has_hole || disk.must_be_replaced();
         let bug = self.options.storage_bug;
         if has_hole && !is_replicated && bug != Some(StorageBug::SoleCopyDiscarded) {
             self.damage.losing = None;
@@ -299,6 +344,7 @@ impl World {
         self.nodes[node].power_cut |= disk.reopen() || has_lost;
         let losses = disk.current_losses();
         losses.set_repairable(is_replicated);
+        losses.set_rebuilding(true);
         if bug != Some(StorageBug::FailedSyncIgnored) {
             losses.restart_on_unsynced();
         }
