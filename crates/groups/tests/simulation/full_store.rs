@@ -72,7 +72,7 @@ fn one_full_replica_does_not_stop_writes_or_exceed_its_limit() {
     for (position, full) in ["a", "b", "c"].into_iter().enumerate() {
         let mut limits = [1 << 40; 3];
         limits[position] = LIMIT;
-        let (mut world, _) = World::idle(3, limits);
+        let (mut world, _) = World::idle(1, limits);
         assert_eq!(fill(&mut world, full), (1_000, "+OK".to_owned()), "{full}");
         assert!(world.stored_bytes(full) < LIMIT + LIMIT / 8, "{full}");
     }

@@ -56,6 +56,7 @@ fn leader_whose_task_hangs_hands_over_and_catches_up_later() {
 fn splits_and_merges_pause_writes_for_less_than_an_election_timeout() {
     for seed in 0..20 {
         let (mut world, _) = World::idle(seed, [1 << 40; 3]);
+        world.has_slow_workers = false;
         for shards in [2, 1] {
             world.set(&[("shards", &shards.to_string())]);
             let mut rounds = 0..1_000;

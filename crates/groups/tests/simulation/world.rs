@@ -100,6 +100,8 @@ pub(crate) struct World {
     chunk_bytes: usize,
     /// The minimum limit on log archives. In every other seed it is too small to avoid snapshots.
     pub(crate) archive_bytes: usize,
+    /// Whether a worker occasionally takes seconds to evaluate a request.
+    pub(crate) has_slow_workers: bool,
     /// Whether there are clients with jobs.
     pub(crate) has_jobs: bool,
     pub(crate) jobs: Jobs,
@@ -163,6 +165,7 @@ impl World {
                 _ => Limits::default().chunk_bytes,
             },
             archive_bytes: (seed as usize + 1) % 2 * (256 << 10),
+            has_slow_workers: true,
             has_jobs: false,
             votes: Default::default(),
             jobs: Jobs::default(),
@@ -709,7 +712,7 @@ impl World {
             }
             Effect::Evaluate { by, job } => {
                 // The job reads the store as it is by then. A few take long enough for an election.
-                let max_us = if self.rng.random_ratio(1, 2_000) {
+                let max_us = if self.rng.random_ratio(1, 2_000) && self.has_slow_workers {
                     2_000 * MS
                 } else {
                     MS
