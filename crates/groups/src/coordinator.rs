@@ -41,6 +41,10 @@ use routing::Destination;
 
 pub use blocking::CLIENT_DISCONNECTED;
 
+/// The rejection of a request whose session has a later boot ID. Nodes compare this text.
+pub(crate) const LATER_BOOT: &str =
+    "TRYAGAIN this node runs on an older copy of its data directory";
+
 /// Timeout of one attempt, after which the request is sent to the same or another node.
 pub(crate) const ATTEMPT_TIMEOUT_MS: u64 = 1_000;
 /// Extra time allowed for a request that runs a script.
@@ -56,6 +60,8 @@ const MAX_QUIET_MS: u64 = 250;
 pub(crate) struct Coordinator {
     life: NodeName,
     boot: u64,
+    /// The session name that replaces `life` after a [`LATER_BOOT`]. No other boot uses it.
+    boot_session: Option<NodeName>,
     last: u64,
     /// Requests that arrived since the last settle.
     new_requests: Vec<PendingRequest>,
@@ -88,6 +94,8 @@ struct OpenRequest {
     keyspace: String,
     body: Bytes,
     is_write: bool,
+    /// Whether its ID has the name [`Coordinator::boot_session`].
+    is_in_boot_session: bool,
     client_writes: ClientWrites,
     until_ms: u64,
     /// Until this time, the latest attempt or its reply may be in transit. See `transfer`.
@@ -184,6 +192,7 @@ impl Coordinator {
         Coordinator {
             life,
             boot,
+            boot_session: None,
             last: 0,
             new_requests: Vec::new(),
             open: BTreeMap::new(),
@@ -279,7 +288,8 @@ impl Coordinator {
     }
 
     /// Opens a request, and returns its number.
-    fn insert(&mut self, open: OpenRequest) -> u64 {
+    fn insert(&mut self, mut open: OpenRequest) -> u64 {
+        open.is_in_boot_session = self.boot_session.is_some();
         self.last += 1;
         self.dues.insert((open.due, self.last));
         if open.waits.is_some() {
@@ -377,11 +387,18 @@ impl Coordinator {
     }
 
     fn id(&self, number: u64, waits: Option<Waits>) -> CommandId {
+        let has_switched = || {
+            self.open
+                .get(&number)
+                .is_some_and(|it| it.is_in_boot_session)
+        };
+        let session = self.boot_session.as_ref().filter(|_| has_switched());
+        let session = session.unwrap_or(&self.life);
         let (node, lowest_open) = match waits {
-            Some(Waits { lane, .. }) => (format!("{}~{lane}", self.life).as_str().into(), number),
+            Some(Waits { lane, .. }) => (format!("{session}~{lane}").as_str().into(), number),
             None => {
                 let lowest = self.in_session.first().copied().unwrap_or(number);
-                (self.life.clone(), lowest)
+                (session.clone(), lowest)
             }
         };
         CommandId {

@@ -4,8 +4,9 @@
 //! - `reconcile`: creates, moves and removes replicas to match the ring.
 //! - `balance`: spreads leaders over the nodes.
 //! - `stores`: exchanges store IDs between nodes.
+//! - `witnesses`: the peers' evidence of what this node may have forgotten.
 //! - `removed_nodes`: force-removed nodes that still run.
-//! - `stale_generation`: replicas of superseded generations.
+//! - `stale_generation`: replicas of superseded generations and of abandoned branches.
 //! - `shards` and `policy`: how and when shards are split and merged.
 //! - `force_recovery`: groups that have permanently lost their majority.
 //! - `local_reads`: reads that bypass the coordinator.
@@ -39,6 +40,7 @@ mod stale_generation;
 mod status;
 mod stores;
 mod versions;
+mod witnesses;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -82,6 +84,7 @@ use relay::Relays;
 use removed_nodes::RemovedNodes;
 use shards::Shards;
 use stale_generation::ExportState;
+use witnesses::Witnesses;
 
 pub use losses::RebuildStatus;
 pub use policy::MAX_MERGE_BYTES;
@@ -143,6 +146,7 @@ pub struct Groups {
     view: Option<Arc<View>>,
     /// The latest hello from each node.
     hellos: BTreeMap<NodeName, Hello>,
+    witnesses: Witnesses,
     removed_nodes: RemovedNodes,
     shards: Shards,
     policy: Policies,
@@ -247,6 +251,7 @@ impl Groups {
             frozen: FrozenStates::new(usize::MAX),
             view: None,
             hellos: BTreeMap::new(),
+            witnesses: Witnesses::default(),
             removed_nodes: RemovedNodes::default(),
             shards: Shards::default(),
             policy: Policies::default(),
@@ -355,6 +360,8 @@ impl Groups {
 
     fn add(&mut self, mut replica: Replica, now: u64) {
         replica.set_clock(now, self.clock);
+        let guard = self.vote_guard(&replica);
+        replica.raft.set_vote_guard(guard);
         for (node, is_up) in self.view.iter().flat_map(|view| &view.others) {
             if !is_up {
                 let (node, is_up) = (node.clone(), false);
@@ -963,6 +970,9 @@ impl Groups {
         self.log_memory.record(group_id, replica.raft.log_bytes());
         self.log_archives
             .record(group_id, replica.raft.archive_bytes());
+        if replica.raft.has_diverged() && !replica.raft.has_ended() {
+            self.maintenance_at = now;
+        }
         let due = replica.due();
         if let Some(&next) = self
             .successions
@@ -1030,6 +1040,7 @@ impl Groups {
             // An earlier attempt may have met a lost range.
             self.bootstrap_assigned_groups(now, &view);
             self.remove_obsolete_replicas(now, &view);
+            self.replace_diverged_replicas(now, &view);
             effects.extend(self.recover_lost_groups(now, &view));
             effects.extend(self.apply_policies(now, &view));
             self.balance_leaders(now, &view);

@@ -275,7 +275,7 @@ impl Replica {
     }
 
     /// Bootstraps the group with this replica as its only member. If `others_are_up`, requests wait
-    /// briefly for a second voter.
+    /// until they vote too.
     pub(crate) fn bootstrap(&mut self, now: u64, slots: Range<u16>, others_are_up: bool) {
         if self.state.shard.slots() != slots {
             let prefix = self.state.prefix_map.notes;

@@ -55,10 +55,14 @@ pub(crate) fn health(
     troubles: &[NodeAlarm],
 ) -> Health {
     let mut replicas = cluster_report.reports.values().flat_map(|it| &it.groups);
-    let is_rebuilding = replicas.any(|it| it.has_lost_state);
+    let mut leaders = replicas.clone().filter(|it| it.led.is_some());
+    let commits_nothing = leaders.any(|it| it.raft.as_ref().is_some_and(|raft| raft.is_stalled));
+    let is_rebuilding = replicas
+        .any(|it| it.has_lost_state || it.led.as_ref().is_some_and(|led| !led.lagging.is_empty()));
     match partitions {
         Partitions { no_quorum: 1.., .. } => Health::NoQuorum,
         _ if troubles.iter().any(|alarm| alarm.is(AlarmKind::NoLeader)) => Health::NoQuorum,
+        _ if commits_nothing => Health::NoQuorum,
         Partitions { degraded: 1.., .. } => Health::Degraded,
         _ if is_rebuilding || !troubles.is_empty() => Health::Degraded,
         _ => Health::Ok,

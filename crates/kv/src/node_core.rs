@@ -302,8 +302,18 @@ impl NodeCore {
                 self.queries
                     .repair_received(from, id, RepairStatus { begun, copies });
             }
-            Message::AskHints { id: PROBE_ID } => self.node.env().send(from, probe_reply()),
-            Message::HintsAre { id: PROBE_ID, .. } => self.peers.probe_replied(from),
+            Message::AskHints { id: PROBE_ID } => {
+                let reply = probe_reply(self.host().history_report(from));
+                self.node.env().send(from, reply);
+            }
+            Message::HintsAre {
+                id: PROBE_ID,
+                history,
+                ..
+            } => {
+                self.host().receive_history(from, history);
+                self.peers.probe_replied(from);
+            }
             message => self.host().message(from, message),
         }
     }

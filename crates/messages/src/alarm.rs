@@ -38,6 +38,8 @@ pub enum AlarmKind {
     /// A replica of a strong keyspace or state machine has stopped, because it cannot decode or
     /// apply its data.
     ReplicaStopped,
+    /// A Raft replica is in contact with its group, but stores or commits no entries.
+    ReplicaStalled,
     /// The node holds a replica of a state machine that its program does not have.
     MachineMissing,
     /// The replicas of a shard have different states at the same log position.
@@ -69,7 +71,7 @@ pub enum AlarmKind {
 
 impl AlarmKind {
     /// All causes known to this version, most urgent first.
-    pub const ALL: [AlarmKind; 27] = [
+    pub const ALL: [AlarmKind; 28] = [
         AlarmKind::NoLeader,
         AlarmKind::NoMajority,
         AlarmKind::ReplicaStopped,
@@ -90,6 +92,7 @@ impl AlarmKind {
         AlarmKind::RingNotSaved,
         AlarmKind::CutLinks,
         AlarmKind::DiskSlow,
+        AlarmKind::ReplicaStalled,
         AlarmKind::Restoring,
         AlarmKind::ChangesDropped,
         AlarmKind::BackupLag,
@@ -117,6 +120,7 @@ impl AlarmKind {
             AlarmKind::NoMajority => "no_majority",
             AlarmKind::NoLeader => "no_leader",
             AlarmKind::ReplicaStopped => "replica_stopped",
+            AlarmKind::ReplicaStalled => "replica_stalled",
             AlarmKind::MachineMissing => "machine_missing",
             AlarmKind::StateDiverged => "state_diverged",
             AlarmKind::ServiceConflict => "service_conflict",

@@ -334,6 +334,12 @@ pub struct HostedReplica {
     /// Whether it knows of a leader.
     #[serde(default)]
     pub is_led: bool,
+    /// Its last committed entry, if it could become the leader. `None` from older releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub committed: Option<Position>,
+    /// Its current term. 0 from older releases.
+    #[serde(default)]
+    pub term: u64,
 }
 
 /// The status of a Raft replica, for operators.
@@ -412,6 +418,9 @@ pub struct RaftReport {
     pub last_term: u64,
     /// Its latest configuration, committed or not.
     pub members: Vec<MemberReport>,
+    /// Whether it leads and commits nothing, or follows and stores nothing, although entries wait.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_stalled: bool,
 }
 
 /// A member of a group, as one replica sees it.
@@ -434,6 +443,9 @@ pub struct LeaderReport {
     pub learners: BTreeSet<NodeName>,
     /// The nodes whose individual loss would leave the group without a majority.
     pub needs: BTreeSet<NodeName>,
+    /// The voters that are up and lack entries, and have acknowledged none for some seconds.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub lagging: BTreeSet<NodeName>,
     /// Whether the replicas are on the nodes that the ring assigns.
     pub is_placed: bool,
     /// Number of keys with an expiry time. In format 1, as of the last full scan.

@@ -19,6 +19,7 @@
 //! - [`redis`]: messages between the Redis listeners of different nodes
 //! - [`alarm`]: the alarms that a node reports
 //! - [`clock`]: a wall clock reading and the evidence for it
+//! - `history`: the marks that reveal an older copy of a store
 //! - [`scrub`]: the state of a node's scrubber
 //! - [`change_report`]: the state of a change log and of its consumers
 //! - [`codec`]: framing; `compact` is a fixed layout for the most frequent messages
@@ -33,6 +34,8 @@ mod compat;
 pub mod coverage;
 pub mod groups;
 pub mod handler;
+#[doc(hidden)]
+pub mod history;
 pub mod items;
 mod lane;
 pub mod machine;

@@ -570,6 +570,10 @@ pub enum Message {
         numbered: u16,
         /// The matching replicas.
         counted: Vec<VnodeId>,
+        /// `None` from older releases. A node also sends it unasked, with the ID 0.
+        #[doc(hidden)]
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        history: Option<crate::history::HistoryReport>,
     },
 
     // ---- Cluster ----

@@ -217,6 +217,7 @@ mod tests {
                 ..LeaderReport::default()
             }),
             raft: Some(RaftReport {
+                is_stalled: false,
                 role,
                 term,
                 commit_index: 5,

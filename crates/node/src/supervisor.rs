@@ -127,6 +127,7 @@ async fn run(
             cause = node.let_go() => Interruption::Cluster(cause),
             () = node.services_renumbered() => Interruption::Renumbered,
             cause = node.store_needs_restart() => Interruption::StoreLoss(cause),
+            cause = node.store_is_obsolete() => Interruption::StoreLoss(cause),
             part = node.broken() => Interruption::Broken(part),
         };
         state.send_replace(State::Stopping);

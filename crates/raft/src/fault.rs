@@ -17,6 +17,9 @@ pub enum Fault {
     ReadWithoutBarrier,
     /// A new leader does not wait for its predecessor's lease to expire.
     LeaseNotAwaited,
+    /// A leader ignores all replies below the match index, and a restarted replica votes without
+    /// consulting its peers.
+    RollbackUnnoticed,
     /// The driver keeps no tombstone of a removed replica, so the next message recreates it.
     NoStones,
     /// A store that is added again gets its previous replica number.

@@ -25,6 +25,8 @@
 //! - `archive`: compacted entries that stay on disk for lagging followers
 //! - `lost_entries`: a replica whose disk has lost a part of its log
 //! - `lost_state`: a replica that votes without an applied state
+//! - `rollback`: a replica that was opened from an older copy of its disk
+//! - `stalls`: replicas that make no progress
 //! - `quiesce`: suspending idle groups
 //! - `min_majority`: a write quorum above the majority
 //! - `step_down`: the reasons why a leader steps down
@@ -44,6 +46,8 @@ mod min_majority;
 mod output;
 mod quiesce;
 mod reads;
+mod rollback;
+mod stalls;
 mod step_down;
 
 use std::collections::BTreeSet;
@@ -59,6 +63,7 @@ use crate::id::{Position, ReplicaId, RequestId, StoreAddress};
 use crate::log::Log;
 use crate::members::Members;
 use crate::message::Message;
+use crate::progress::StallTimer;
 use crate::record::{PersistentState, SnapshotMeta, Vote};
 use crate::rng::Rng;
 
@@ -70,6 +75,8 @@ pub use inspect::ReplicaRole;
 use leader::LeaderState;
 use lease::Promises;
 use output::Backlog;
+use rollback::Rollback;
+pub use rollback::VoteGuard;
 pub use step_down::StepDown;
 
 /// One replica of a Raft group.
@@ -103,6 +110,9 @@ pub struct Group {
     /// The latest read round received from the leader.
     read_round: u64,
     promises: Promises,
+    rollback: Rollback,
+    /// Follows a follower's last stored index.
+    catch_up: StallTimer,
     /// When this follower starts an election, unless it hears from a leader first.
     election_at: u64,
     /// When it last asked whether it is still a member, or had that confirmed.
@@ -122,7 +132,7 @@ pub struct Group {
     disk_allowance_ms: u64,
     /// See [`Group::lose_state`].
     has_lost_state: bool,
-    /// Whether it was removed, or stopped at an unreadable entry.
+    /// Whether it was removed, has diverged, or stopped at an unreadable entry.
     has_ended: bool,
     role: Role,
     out: Vec<Effect>,
@@ -225,6 +235,8 @@ impl Group {
             last_contact_at: None,
             read_round: 0,
             promises: Promises::default(),
+            rollback: Rollback::default(),
+            catch_up: StallTimer::default(),
             election_at: 0,
             inquired_at: now,
             pre_vote: None,
@@ -441,7 +453,9 @@ impl Group {
         self.down.remove(&from.site.node);
         match message {
             Message::PreVote { term, last } => self.handle_pre_vote_request(from, term, last),
-            Message::PreVoted { term } => self.handle_pre_vote_reply(from, term),
+            Message::PreVoted { term, used_term } => {
+                self.handle_pre_vote_reply(from, term, used_term)
+            }
             Message::Vote { term, last } => self.handle_vote_request(from, term, last),
             Message::Voted {
                 term,

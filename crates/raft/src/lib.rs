@@ -42,7 +42,7 @@ pub use compat::*;
 pub use entry::{CommandId, Content, Entry, EntryError, Proposal};
 pub use event::{Effect, Event, Options, Rejection, Role};
 pub use fault::Fault;
-pub use group::{ArchiveRead, Group, OpenError, ReplicaRole, Status, StepDown};
+pub use group::{ArchiveRead, Group, OpenError, ReplicaRole, Status, StepDown, VoteGuard};
 pub use id::{GroupId, Position, ReplicaId, RequestId, StoreAddress, StoreId};
 pub use members::Members;
 pub use message::{Append, Message, TrafficClass};

@@ -12,6 +12,11 @@ use crate::record::SnapshotMeta;
 /// Slices below this size are copied before they are retained.
 const MIN_SHARED_BYTES: usize = 32 << 10;
 
+/// Minimum number of terms that an election skips if it may fork the log.
+pub(crate) const MIN_SKIPPED_TERMS: u64 = 1_000;
+/// Maximum length of [`SnapshotMeta::forks`].
+const MAX_FORKS: usize = 16;
+
 /// Returns `bytes` for retention. A small slice is copied, because it would keep alive a much larger
 /// receive buffer or log entry that no limit accounts for.
 pub(crate) fn detach(bytes: &Bytes) -> Bytes {
@@ -110,7 +115,24 @@ impl Log {
             at,
             time_ms: self.time_at(at.index),
             members: self.members_at(at.index).clone(),
+            forks: self.forks_through(at),
         }
+    }
+
+    fn forks_through(&self, at: Position) -> Vec<Position> {
+        let mut forks = self.base.forks.clone();
+        let mut previous = self.base.at.term;
+        for (index, bytes) in (self.base.at.index + 1..=at.index).zip(&self.entries) {
+            if at.term < previous + MIN_SKIPPED_TERMS {
+                break;
+            }
+            let term = Header::read(bytes).map_or(previous, |header| header.term);
+            if term >= previous + MIN_SKIPPED_TERMS {
+                forks.push(Position { term, index });
+            }
+            previous = term;
+        }
+        forks.split_off(forks.len().saturating_sub(MAX_FORKS))
     }
 
     /// Deletes the entries up to and including `base`.

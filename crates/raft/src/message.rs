@@ -43,6 +43,10 @@ pub enum Message {
     PreVoted {
         /// The term from the request.
         term: u64,
+        /// The election must be in a later term than this, because the voter may have forgotten
+        /// earlier ones.
+        #[serde(default, skip_serializing_if = "is_zero")]
+        used_term: u64,
     },
     /// RequestVote.
     Vote {

@@ -33,6 +33,34 @@ pub(crate) enum ProgressState {
     Snapshot { keep: u64, has_ended: bool },
 }
 
+/// Measures how long an index has stood still below its goal.
+#[derive(Debug, Default)]
+pub(crate) struct StallTimer {
+    /// The index, and when it was first seen below the goal.
+    behind: Option<(u64, u64)>,
+}
+
+impl StallTimer {
+    pub(crate) fn observe(&mut self, now: u64, index: u64, goal: u64) {
+        let unchanged = self.behind.filter(|(seen, _)| *seen == index);
+        self.behind = (index < goal).then_some(unchanged.unwrap_or((index, now)));
+    }
+
+    pub(crate) fn stalled_ms(&self, now: u64, index: u64) -> u64 {
+        let unchanged = self.behind.filter(|(seen, _)| *seen == index);
+        unchanged.map_or(0, |(_, since)| now.saturating_sub(since))
+    }
+}
+
+/// A reply below the match index. Either it was delayed, or the follower has lost entries.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Regression {
+    since: u64,
+    /// The match index at that time.
+    pub(crate) matched: u64,
+    pub(crate) is_probe_due: bool,
+}
+
 /// The leader's view of one follower.
 #[derive(Debug)]
 pub(crate) struct Progress {
@@ -67,6 +95,10 @@ pub(crate) struct Progress {
     pub(crate) has_lost_state: bool,
     /// The earliest time at which such a report starts a snapshot. `u64::MAX` while one is sent.
     pub(crate) supply_state_at: u64,
+    /// Set while the latest reply is below the match index.
+    pub(crate) regression: Option<Regression>,
+    /// Follows the match index.
+    pub(crate) matches: StallTimer,
 }
 
 impl Progress {
@@ -90,6 +122,8 @@ impl Progress {
             is_asleep: false,
             has_lost_state: false,
             supply_state_at: 0,
+            regression: None,
+            matches: StallTimer::default(),
         }
     }
 
@@ -113,6 +147,30 @@ impl Progress {
 
     pub(crate) fn has_entries_in_flight(&self) -> bool {
         !self.in_flight.is_empty()
+    }
+
+    pub(crate) fn oldest_bytes_in_flight(&self) -> usize {
+        self.in_flight.front().map_or(0, |it| it.bytes)
+    }
+
+    /// Records where a reply says that the follower's log ends. Returns whether that proves a loss
+    /// of acknowledged entries: it answers a probe that was sent after their acknowledgement.
+    pub(crate) fn proves_loss(
+        &mut self,
+        now: u64,
+        (last, matched): (u64, u64),
+        failed_probe: Option<u64>,
+    ) -> bool {
+        if last >= matched {
+            self.regression = None;
+            return false;
+        }
+        let regression = self.regression.get_or_insert(Regression {
+            since: now,
+            matched,
+            is_probe_due: false,
+        });
+        last < regression.matched && failed_probe > Some(regression.since)
     }
 
     /// Records an append with the entries from `next` to `last`, and selects its connection.
@@ -193,6 +251,9 @@ impl Progress {
     /// Schedules a loss probe if no append was acknowledged for `resend_ms`. For a follower that
     /// does not reply to probes, retransmits once a slow link would have delivered the oldest.
     pub(crate) fn check_overdue(&mut self, now: u64, resend_ms: u64, matched: u64) {
+        if let Some(regression) = &mut self.regression {
+            regression.is_probe_due = self.answers_loss_probes;
+        }
         let Some(oldest) = self.in_flight.front() else {
             return;
         };

@@ -29,6 +29,11 @@ pub struct SnapshotMeta {
     pub time_ms: u64,
     /// The configuration at that position.
     pub members: Members,
+    /// The first entries of the latest terms that followed skipped ones. The log may have forked
+    /// there.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub forks: Vec<Position>,
 }
 
 /// A change to the persistent state.

@@ -76,6 +76,13 @@ impl Sessions {
         reply.map_or(DedupResult::Open, |reply| DedupResult::Done(reply.clone()))
     }
 
+    /// Returns whether a command is closed because its session has a later boot ID.
+    #[doc(hidden)]
+    pub fn has_later_boot(&self, id: &CommandId) -> bool {
+        let session = self.by_node.get(&id.node);
+        session.is_some_and(|session| session.boot > id.boot)
+    }
+
     /// Records the reply of an executed command, and drops the replies that the coordinator no
     /// longer waits for. Returns the rows to write, in order, together with the command's own
     /// changes.

@@ -31,6 +31,7 @@ use crate::maintenance::repair_watch::RepairWatch;
 use crate::maintenance::scrubber::Scrubber;
 use crate::membership::confirmation::confirm_membership;
 use crate::membership::reachability::probe_members;
+use crate::membership::rejoin::review_obsolete_store;
 use crate::membership::seeds::SeedDriver;
 use crate::node::inbox::Inbox;
 use crate::node::startup::{Components, open};
@@ -313,6 +314,24 @@ impl Node {
         loop {
             if let Some(loss) = losses.needs_restart() {
                 return loss.cause;
+            }
+            tokio::time::sleep(HEALTH_CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Resolves with the cause when the node must restart to set an older copy of its store aside.
+    /// Stays pending otherwise.
+    #[doc(hidden)]
+    pub async fn store_is_obsolete(&self) -> String {
+        let Components {
+            node_core,
+            identity,
+            default_n,
+            ..
+        } = &self.components;
+        loop {
+            if let Some(cause) = review_obsolete_store(node_core, identity, *default_n) {
+                return cause;
             }
             tokio::time::sleep(HEALTH_CHECK_INTERVAL).await;
         }

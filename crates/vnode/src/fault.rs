@@ -54,7 +54,7 @@ pub enum Fault {
     /// Entries from other replicas are discarded if their timestamp is too far ahead of the local
     /// clock.
     DriftCheckOnMerges,
-    /// A node restored from an old disk image keeps its previous identity.
+    /// A node restored from an old disk image keeps its previous identity, and trusts its replicas.
     DeadIdentityReused,
     /// A starting node treats every peer as down until it receives a message from it.
     UntriedTakenForDead,

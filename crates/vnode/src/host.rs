@@ -24,6 +24,7 @@
 //! - `store_watch`: raises alarms for storage problems.
 //! - `repair`: anti-entropy on request.
 //! - `losses`: entries that the store has lost.
+//! - `rollback`: a store that is an older copy of itself.
 //! - `resize`: changes of the partition count.
 
 mod alarms;
@@ -37,6 +38,7 @@ mod peer_hints;
 mod repair;
 mod report;
 mod resize;
+mod rollback;
 mod store_watch;
 
 use std::collections::BTreeSet;
@@ -105,6 +107,7 @@ pub struct Host {
     /// The offset added to the wall clock if peers have found it to be wrong.
     correction_ms: AtomicI64,
     loss_watch: losses::LossWatch,
+    rollback: rollback::RollbackWatch,
     /// Storage warnings for the operator.
     notes: Mutex<Vec<String>>,
     /// The change of the partition count in progress, if any.
@@ -178,6 +181,7 @@ impl Host {
             .map(|service| opening.service(service))
             .collect();
         let services = running?;
+        let rollback = rollback::RollbackWatch::open(&opening)?;
         Ok(Arc::new_cyclic(|this| Host {
             this: this.clone(),
             env,
@@ -200,6 +204,7 @@ impl Host {
             clock_fits: AtomicBool::new(false),
             correction_ms: AtomicI64::new(0),
             loss_watch: losses::LossWatch::default(),
+            rollback,
             notes: Mutex::default(),
             resize_state: ResizeState::default(),
             alarms: alarms::Alarms::default(),
@@ -386,6 +391,7 @@ impl Host {
                     id,
                     numbered: self.view.load().numbered(),
                     counted: self.counted_hints(),
+                    history: Some(self.history_report(from)),
                 };
                 self.env.send(from, message);
             }
@@ -393,12 +399,16 @@ impl Host {
                 id,
                 numbered,
                 counted,
+                history,
             } => {
+                // This comes first, because the hints may complete a catch-up.
+                self.receive_history(from, history);
                 if numbered == self.view.load().numbered() {
                     self.record_peer_hints(from, id, counted);
                 }
             }
             Message::AskUnsettled { id } => {
+                self.record_reaping();
                 let ring = self.view.load().id();
                 let copies = self.unsettled();
                 self.env
@@ -496,6 +506,7 @@ impl Host {
         self.recount_next_estimate();
         self.watch_store();
         self.watch_losses();
+        self.watch_history();
         self.poll_hints();
         self.poll_gc_barrier();
         self.notify_active(|| Event::Tick);

@@ -22,6 +22,7 @@
 //! - [`repair`]: anti-entropy and catch-up.
 //! - [`handoff`]: ownership handoff and hinted handoff.
 //! - `gc`: frees expired, deleted and flushed data.
+//! - `history`: recognises an older copy of the store.
 //! - [`actor`]: the state machine of one replica, which sequences all of the above.
 //! - [`host`]: runs the actors of this node.
 //! - [`router`]: sends a command to a local or remote vnode.
@@ -52,6 +53,7 @@ pub mod fault;
 mod fixtures;
 mod gc;
 pub mod handoff;
+mod history;
 pub mod host;
 mod ids;
 pub mod metrics;

@@ -75,6 +75,7 @@ mod replies;
 mod resize;
 mod restart;
 mod resume;
+mod rollback;
 mod rolling;
 mod salvage;
 mod scripts;

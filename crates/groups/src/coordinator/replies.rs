@@ -4,7 +4,7 @@ use bytes::Bytes;
 use rkv_messages::groups::{GroupReply, SlotOwner};
 use rkv_ring::NodeName;
 
-use super::{ATTEMPT_TIMEOUT_MS, Coordinator, RETRY_MS, Silence};
+use super::{ATTEMPT_TIMEOUT_MS, Coordinator, LATER_BOOT, RETRY_MS, Silence};
 use crate::event::Failure;
 use crate::request::client_writes::NO_SESSION_CODE;
 
@@ -37,6 +37,15 @@ impl Coordinator {
             GroupReply::Done => self.end(number, Ok(body)),
             // The failure of an earlier attempt says nothing about the latest one.
             _ if !is_latest || open.at.is_none() => {}
+            GroupReply::Refused { text } if text == LATER_BOOT => {
+                self.boot_session = Some(format!("{}@{}", self.life, self.boot).into());
+                (open.at, open.is_in_boot_session) = (None, true);
+                match open.may_have_written() {
+                    // The new session would not recognise an earlier attempt.
+                    true => self.end(number, Err(Failure::Unknown)),
+                    false => self.wake(number, now),
+                }
+            }
             // A rejection is not logged, so it says nothing about an attempt at another node.
             GroupReply::Refused { .. } if open.is_write && open.has_moved => {
                 self.end(number, Err(Failure::Unknown));

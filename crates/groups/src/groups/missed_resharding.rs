@@ -77,6 +77,8 @@ impl Groups {
                     },
                     last: Position::default(),
                     is_led: false,
+                    committed: None,
+                    term: 0,
                 }),
         );
         sources

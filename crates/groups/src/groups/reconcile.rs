@@ -16,6 +16,8 @@ impl Groups {
         let view = Arc::new(view);
         let before = self.view.replace(view.clone());
         self.removed_nodes.are(now, &view, &self.me.node);
+        self.witnesses.set_members(now, &view.others);
+        self.guard_all_votes();
         // A former member counts as down, since its liveness is no longer reported. Only
         // force-removed nodes are polled directly.
         let gone = before.iter().flat_map(|before| before.others.keys());

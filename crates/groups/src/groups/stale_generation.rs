@@ -1,4 +1,5 @@
-//! Removes replicas of a stale generation after exporting the writes they may have acknowledged.
+//! Removes replicas of a stale generation, or of an abandoned branch of the log, after exporting
+//! the writes that they may have acknowledged.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -31,6 +32,9 @@ impl Groups {
         if replica.state().applied.keys == 0 || replica.has_lost_state() {
             return Disposal::Delete;
         }
+        if replica.raft.has_diverged() {
+            return Disposal::Export;
+        }
         if view.retired.contains(&group_id.number) {
             return self.disposal_after_merge(group_id, shard, view);
         }
@@ -55,6 +59,28 @@ impl Groups {
         };
         self.asides.contains_key(&group_id)
             || !matches!(self.disposal(group_id, replica, view), Disposal::Delete)
+    }
+
+    /// Removes the replicas whose committed entries conflict with their leader's, but only once
+    /// their exports are durable. The leader's next message recreates them empty.
+    pub(super) fn replace_diverged_replicas(&mut self, now: u64, view: &View) {
+        let replicas = self.replicas.iter();
+        let diverged = replicas.filter(|(_, it)| it.raft.has_diverged() && !it.raft.has_left());
+        for group_id in Vec::from_iter(diverged.map(|(group_id, _)| *group_id)) {
+            if !self.replicas[&group_id].raft.has_ended() {
+                tracing::error!(
+                    group = group_id.number,
+                    "a replica has committed entries that its leader lacks, because another node \
+                     ran on an older copy of its data directory; exporting and rebuilding it"
+                );
+                self.with(now, group_id, Replica::end_for_successor);
+            }
+            if self.is_kept(now, group_id, view) {
+                self.with(now, group_id, Replica::leave);
+                // The replies guard the votes of the empty replica.
+                self.send_hellos(true);
+            }
+        }
     }
 
     /// Advances the export of an obsolete replica. Returns whether the replica may be deleted.

@@ -29,6 +29,8 @@ impl Groups {
             group: *group_id,
             last: self.recovery_rank(replica),
             is_led: !replica.raft.is_leaderless(),
+            committed: replica.raft.electable_commit(),
+            term: replica.raft.status().term,
         })
     }
 
@@ -60,7 +62,10 @@ impl Groups {
     /// Sends a hello to all live nodes, or only to those whose own hello is missing.
     pub(super) fn send_hellos(&mut self, all: bool) {
         let is_needed = |view: &&Arc<View>| {
-            !view.groups.is_empty() || self.is_data_set_aside() || self.loss_watch.is_store_lost()
+            !view.groups.is_empty()
+                || self.is_data_set_aside()
+                || self.loss_watch.is_store_lost()
+                || self.witnesses.awaits_any()
         };
         let Some(view) = self.view.as_ref().filter(is_needed) else {
             return;
@@ -127,6 +132,7 @@ impl Groups {
             self.removed_nodes.record_hello(&from, &hello);
             return;
         }
+        self.record_witness(now, &from, &hello.holds);
         if hello.ring == view.ring {
             let mut is_news = false;
             for answered in self.suspected.values_mut() {

@@ -193,10 +193,12 @@ impl Replica {
         self.raft.stop(stop);
     }
 
-    /// Deletes this replica because it was removed or its group is obsolete.
+    /// Deletes this replica because it was removed, has diverged, or its group is obsolete.
     pub(crate) fn leave(&mut self, env: &mut ReplicaContext<'_>) {
         let queue = &mut self.write_queue;
-        self.log.remove(self.raft.id().number, queue, env);
+        // A diverged replica is still a member, and is rebuilt under its number.
+        let retired = (!self.raft.has_diverged()).then_some(self.raft.id().number);
+        self.log.remove(retired, queue, env);
         self.snapshot_receiver.discard(queue);
         self.checkpointer.discard(queue);
         self.state.release(queue);

@@ -137,9 +137,14 @@ impl LogWriter {
     }
 
     /// Replaces the records of the replica with this number by a tombstone. Its entries remain.
-    pub(super) fn remove(&self, number: u64, queue: &mut WriteQueue, env: &mut ReplicaContext<'_>) {
+    pub(super) fn remove(
+        &self,
+        number: Option<u64>,
+        queue: &mut WriteQueue,
+        env: &mut ReplicaContext<'_>,
+    ) {
         let tombstone = env.tombstones.entry(self.group_id).or_default();
-        tombstone.left.insert(number);
+        tombstone.left.extend(number);
         match env.fault.active() {
             Fault::NoStones => drop(env.tombstones.remove(&self.group_id)),
             _ => queue.write([put(self.group_id, Row::Stone, tombstone)], false),

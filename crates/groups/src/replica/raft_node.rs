@@ -3,9 +3,11 @@
 //! All events pass through [`RaftNode::take`], which drops them once the replica has ended.
 //!
 //! - `archive`: reads compacted entries for lagging followers.
+//! - `first_placement`: defers requests until a new group has its voters.
 //! - `stop`: halts the replica at data that it cannot apply.
 
 mod archive;
+mod first_placement;
 mod stop;
 
 use std::collections::BTreeSet;
@@ -16,7 +18,7 @@ use bytes::Bytes;
 use rkv_messages::groups::{MemberReport, RaftReport};
 use rkv_raft::{
     Effect, Event, Group, GroupId, Members, Options, PersistentState, Position, Proposal,
-    ReplicaId, ReplicaRole, RequestId, Role, Status, StoreAddress,
+    ReplicaId, ReplicaRole, RequestId, Role, Status, StoreAddress, VoteGuard,
 };
 use rkv_ring::NodeName;
 use rkv_storage::{Error, Op};
@@ -29,13 +31,12 @@ use crate::store::layout::{self, Row};
 use crate::store::opening::ReplicaRecord;
 use crate::store::read_guard::ReadGuard;
 use crate::store::{corrupt, to_msgpack};
+use first_placement::PlacementWait;
 use stop::Progress;
 
 /// The ID of a proposal or read barrier for which no client waits.
 pub(super) const NO_REQUEST: RequestId = RequestId(0);
 
-/// How long a new group waits for its second replica before it serves with one.
-const SECOND_VOTER_TIMEOUT_MS: u64 = 3_000;
 /// Duration for which the balancer leaves a leader in place that a client has chosen.
 const PIN_MS: u64 = 15 * 60 * 1_000;
 
@@ -51,9 +52,7 @@ pub(crate) struct RaftNode {
     /// See [`RaftNode::take_new_leader`].
     new_leader: Option<NodeName>,
     leaderless_since: Option<u64>,
-    /// After bootstrapping the group, it defers requests until this time or until there is a second
-    /// voter.
-    waits_until: u64,
+    placement_wait: PlacementWait,
     /// Until this time, the balancer does not move leadership away from this replica.
     pinned_until: u64,
     observer: ReplicaObserver,
@@ -100,7 +99,7 @@ impl RaftNode {
             leader_node: None,
             new_leader: None,
             leaderless_since: Some(now),
-            waits_until: 0,
+            placement_wait: PlacementWait::default(),
             pinned_until: 0,
             observer: ReplicaObserver::default(),
             progress,
@@ -173,11 +172,22 @@ impl RaftNode {
         );
     }
 
-    /// Makes this replica the group's only member. If `others_are_up`, requests wait briefly for a
-    /// second voter.
+    /// Wakes a quiesced leader if the log on `node` ends at `last`, before its own. Returns whether
+    /// it did.
+    pub(crate) fn wake_if_behind(&mut self, now: u64, node: &NodeName, last: u64) -> bool {
+        let is_quiesced_leader = self.replica_role() == ReplicaRole::Leader && self.due().is_none();
+        let is_behind = is_quiesced_leader && last < self.last() && self.has_voter_on(node);
+        if is_behind {
+            self.contact_followers(now);
+        }
+        is_behind
+    }
+
+    /// Makes this replica the group's only member. If `others_are_up`, requests wait until they
+    /// vote too.
     pub(super) fn bootstrap(&mut self, now: u64, others_are_up: bool) {
         if others_are_up {
-            self.waits_until = now + SECOND_VOTER_TIMEOUT_MS;
+            self.placement_wait = PlacementWait::starting(now);
         }
         self.take(now, Event::Found(Members::of([self.id.clone()])));
     }
@@ -185,6 +195,14 @@ impl RaftNode {
     /// Appends the effects of all events so far, and updates the metrics.
     pub(super) fn settle(&mut self, effects: &mut Vec<Effect>, env: &mut ReplicaContext<'_>) {
         self.group.settle(env.now, effects);
+        self.review_placement(env);
+        if let Some(follower) = self.group.take_outdated_follower() {
+            tracing::warn!(
+                group = self.group_id.number, node = %follower.site.node,
+                "a replica has lost acknowledged entries, as on an older copy of its data \
+                 directory; sending them again"
+            );
+        }
         let (last, commit) = (self.last(), self.commit());
         self.observer.advance(last, commit, env.recorder);
     }
@@ -196,6 +214,10 @@ impl RaftNode {
 
     pub(crate) fn set_options(&mut self, now: u64, options: Options) {
         self.group.set_options(now, options);
+    }
+
+    pub(crate) fn set_vote_guard(&mut self, guard: VoteGuard) {
+        self.group.set_vote_guard(guard);
     }
 
     pub(crate) fn set_log_limit(&mut self, bytes: usize) {
@@ -249,9 +271,12 @@ impl RaftNode {
         self.members().voters.iter().any(|id| id.site.node == *node)
     }
 
-    /// Returns whether requests should wait, because this new group is about to get a second voter.
-    pub(super) fn awaits_second_voter(&self, now: u64) -> bool {
-        now < self.waits_until && self.members().voters.len() < 2
+    /// Returns the last committed position if this replica could be elected. Otherwise voters that
+    /// waited for a log with that entry might never get a leader.
+    pub(crate) fn electable_commit(&self) -> Option<Position> {
+        let is_electable =
+            !self.has_ended && self.members().is_voter(&self.id) && self.lost_through().is_none();
+        is_electable.then(|| self.committed_position())
     }
 
     /// Returns the store address of the member on `node`, in the latest configuration.
@@ -405,8 +430,8 @@ impl RaftNode {
         now < self.pinned_until
     }
 
-    /// Returns the Raft state for operators.
-    pub(super) fn report(&self, applied_index: u64) -> RaftReport {
+    /// Returns the Raft state for operators. `has_snapshot` says that one is arriving.
+    pub(super) fn report(&self, applied_index: u64, has_snapshot: bool) -> RaftReport {
         let status = self.status();
         let member = |id: &ReplicaId| MemberReport {
             node: id.site.node.clone(),
@@ -424,6 +449,7 @@ impl RaftNode {
             last_index: status.last,
             last_term: self.last_position().term,
             members: status.members.all().map(member).collect(),
+            is_stalled: !self.has_ended && !has_snapshot && self.is_stalled(),
         }
     }
 }

@@ -116,7 +116,7 @@ pub(crate) fn read_locally(
     let (now, state) = (cx.env.now, cx.state);
     if !cx.raft.may_read_locally(now)
         || cx.raft.has_ended()
-        || cx.raft.awaits_second_voter(now)
+        || cx.raft.awaits_placement(now)
         || cx.timeline.awaits_clock()
         || state.applied.index < cx.raft.commit()
         || state.shard.sealed.is_some()

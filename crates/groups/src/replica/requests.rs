@@ -64,7 +64,7 @@ impl Replica {
             request.reject(reply, env);
         } else if traits.is_stale {
             self.serve_stale(request, env);
-        } else if self.raft.awaits_second_voter(env.now) {
+        } else if self.raft.awaits_placement(env.now) {
             request.retry_later(env);
         } else if let Some(leader) = self.leader.as_mut().filter(|_| traits.is_logged) {
             match writes > 0 && leader.proposal_batch().waits() {

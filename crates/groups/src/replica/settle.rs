@@ -377,6 +377,10 @@ impl Replica {
 
     /// Passes the node's clock. Returns whether the replica must be settled.
     pub(crate) fn set_clock(&mut self, now: u64, reading: Option<ClockReading>) -> bool {
+        if let Some(reading) = reading {
+            let unix_ms = reading.unix_ms_at(now);
+            self.raft.group_mut().set_wall_clock(now, unix_ms);
+        }
         self.timeline.set_reading(reading);
         self.step_timeline(now);
         self.timeline.unlogged().is_some()

@@ -64,11 +64,16 @@ impl Replica {
             let (members, node) = (raft.members(), |id: &ReplicaId| id.site.node.clone());
             let voters = BTreeSet::from_iter(members.voters.union(&members.incoming).map(node));
             let is_needed = |node: &&NodeName| {
-                !members.has_majority(|id| id.site.node != **node && raft.has_caught_up(id))
+                !members.has_majority(|id| id.site.node != **node && raft.is_keeping_up(id))
             };
+            let lagging = members
+                .voters
+                .iter()
+                .filter(|id| raft.is_member_stalled(id));
             let offset = self.timeline.clock_offset(self.state.shard.clock);
             LeaderReport {
                 needs: voters.iter().filter(is_needed).cloned().collect(),
+                lagging: lagging.map(node).collect(),
                 learners: members.learners.iter().map(node).collect(),
                 voters,
                 is_placed: raft.is_placed(),
@@ -91,7 +96,7 @@ impl Replica {
             is_lost,
             is_stopped: raft.stop_reason(applied.index).is_some(),
             has_lost_state: self.has_lost_state(),
-            raft: Some(raft.report(applied.index)),
+            raft: Some(raft.report(applied.index, self.snapshot_receiver.is_receiving())),
             memory,
             led,
         }

@@ -85,6 +85,7 @@ fn fails_requests(cause: AlarmKind) -> bool {
         AlarmKind::ClockOff
             | AlarmKind::RingNotSaved
             | AlarmKind::NoLeader
+            | AlarmKind::ReplicaStalled
             | AlarmKind::DatabaseConflict
     )
 }

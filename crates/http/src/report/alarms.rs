@@ -80,6 +80,10 @@ pub(crate) fn alarms(cluster_report: &ClusterReport) -> Vec<NodeAlarm> {
             halted_shard(cluster_report).map(|alarm| (severity_rank(AlarmKind::NoLeader), alarm)),
         );
     }
+    if all.is_empty() {
+        let rank = severity_rank(AlarmKind::ReplicaStalled);
+        all.extend(stalled_voter(cluster_report).map(|alarm| (rank, alarm)));
+    }
     all.sort_by(|(a, x), (b, y)| {
         let since = |alarm: &NodeAlarm| alarm.since_ms.unwrap_or(u64::MAX);
         (a, since(x), &x.node).cmp(&(b, since(y), &y.node))
@@ -129,6 +133,27 @@ fn halted_shard(cluster_report: &ClusterReport) -> Option<NodeAlarm> {
         cause: AlarmKind::NoLeader.as_str(),
         what: format!("keyspace {} has no leader", shard.label),
         remedy: "recover its stopped replicas; see their alarms for instructions".to_owned(),
+        since_ms: None,
+    })
+}
+
+/// Returns the alarm for a voter that its leader finds stalled. It may not know that itself.
+fn stalled_voter(cluster_report: &ClusterReport) -> Option<NodeAlarm> {
+    let mut reports = cluster_report.reports.values().flat_map(|it| &it.groups);
+    let (group, node) = reports.find_map(|report| {
+        let led = report.led.as_ref()?;
+        let has_no_snapshot = |node: &&NodeName| led.snapshots.iter().all(|it| it.to != **node);
+        Some((
+            report.group.number,
+            led.lagging.iter().find(has_no_snapshot)?,
+        ))
+    })?;
+    let label = cluster_report.strong().find(|it| it.group == group)?.label;
+    Some(NodeAlarm {
+        node: node.clone(),
+        cause: AlarmKind::ReplicaStalled.as_str(),
+        what: format!("the replica of keyspace {label} is behind and makes no progress"),
+        remedy: "check its disk, its log and its link to the leader".to_owned(),
         since_ms: None,
     })
 }

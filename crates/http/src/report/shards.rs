@@ -289,6 +289,20 @@ mod tests {
     }
 
     #[test]
+    fn voter_without_progress_degrades_the_cluster() {
+        let led = LeaderReport {
+            voters: nodes(&["node1", "node2", "node3"]),
+            lagging: nodes(&["node3"]),
+            ..LeaderReport::default()
+        };
+        let report = used(&[], Some(led));
+        let alarms = crate::report::alarms::alarms(&report);
+        assert!(alarms[0].is(AlarmKind::ReplicaStalled) && alarms[0].node.as_str() == "node3");
+        let health = status::health(&report, &status::partitions(&report), &[]);
+        assert_eq!(health, status::Health::Degraded);
+    }
+
+    #[test]
     fn machine_replicas_are_placed_on_nodes_that_run_it() {
         let mut ring = cluster(5);
         let begin = KeyspaceChange::Begin {
@@ -397,6 +411,7 @@ mod tests {
                 match_index: None,
             };
             Some(RaftReport {
+                is_stalled: false,
                 role,
                 term: 1,
                 commit_index: 1,

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use rkv_messages::history::HistoryReport;
 use rkv_messages::message::{Message, RequestId};
 use rkv_ring::NodeName;
 use rkv_storage::stall_factor;
@@ -26,12 +27,13 @@ pub(super) fn probe() -> Message {
     Message::AskHints { id: PROBE_ID }
 }
 
-/// Returns the reply to a probe. Only its ID is read.
-pub(crate) fn probe_reply() -> Message {
+/// Returns the reply to a probe. It lists no hints.
+pub(crate) fn probe_reply(history: HistoryReport) -> Message {
     Message::HintsAre {
         id: PROBE_ID,
         numbered: 0,
         counted: Vec::new(),
+        history: Some(history),
     }
 }
 

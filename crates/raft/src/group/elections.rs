@@ -15,6 +15,8 @@ use crate::message::Message;
 pub(super) struct PreVoteRound {
     term: u64,
     granted: BTreeSet<ReplicaId>,
+    /// The highest term that a supporter may have used and forgotten.
+    used_term: u64,
 }
 
 impl Group {
@@ -78,17 +80,23 @@ impl Group {
             }
             return;
         }
+        if self.awaits_evidence() {
+            self.election_at = self.now + self.options.heartbeat_ms;
+        }
         let (me, members) = (&self.me, self.log.members());
         if !members.is_voter(me) {
             return;
         }
         if members.has_majority(|replica| replica == me) {
-            self.core.start_election();
-            return;
+            return self.start_election_above(0);
         }
         let (term, last) = (self.core.term() + 1, self.core.last());
         let granted = BTreeSet::from([me.clone()]);
-        self.pre_vote = Some(PreVoteRound { term, granted });
+        self.pre_vote = Some(PreVoteRound {
+            term,
+            granted,
+            used_term: 0,
+        });
         for to in self.other_voters() {
             let message = Message::PreVote { term, last };
             self.out.push(Effect::Send { to, message });
@@ -117,7 +125,7 @@ impl Group {
             self.wake();
             self.lose_leader();
             self.pre_vote = None;
-            self.core.start_election();
+            self.start_election_above(0);
         }
     }
 
@@ -149,15 +157,16 @@ impl Group {
         }
         if self.leading.is_some() || self.has_recent_leader() {
             // There is a live leader. The sender was partitioned or will hear from it soon.
-        } else if self.rank_candidate(last) >= self.core.last() {
-            let message = Message::PreVoted { term };
-            self.out.push(Effect::Send { to: from, message });
-        } else {
+        } else if last < self.core.last() || self.awaits_evidence() {
             self.campaign_soon();
+        } else if self.may_elect(last) {
+            let used_term = self.used_term();
+            let message = Message::PreVoted { term, used_term };
+            self.out.push(Effect::Send { to: from, message });
         }
     }
 
-    pub(super) fn handle_pre_vote_reply(&mut self, from: ReplicaId, term: u64) {
+    pub(super) fn handle_pre_vote_reply(&mut self, from: ReplicaId, term: u64, used_term: u64) {
         let next = self.core.term() + 1;
         let Some(pre_vote) = &mut self.pre_vote else {
             return;
@@ -166,18 +175,21 @@ impl Group {
             return;
         }
         pre_vote.granted.insert(from);
-        let granted = &pre_vote.granted;
+        pre_vote.used_term = pre_vote.used_term.max(used_term);
+        let (granted, used_term) = (&pre_vote.granted, pre_vote.used_term);
         if self.log.members().has_majority(|id| granted.contains(id)) {
             self.pre_vote = None;
-            self.core.start_election();
+            self.start_election_above(used_term);
         }
     }
 
     pub(super) fn handle_vote_request(&mut self, from: ReplicaId, term: u64, last: Position) {
         self.wake();
+        if !self.may_elect(last) || self.may_have_voted_in(term) {
+            return;
+        }
         let was_leader = self.leading.is_some();
-        self.core
-            .handle_vote_request(from.number, term, self.rank_candidate(last));
+        self.core.handle_vote_request(from.number, term, last);
         if let Some(is_granted) = self.handle_core_actions() {
             self.reply_to_candidate(from, is_granted);
         }
@@ -208,7 +220,7 @@ impl Group {
     /// Handles TimeoutNow: the leader is transferring leadership to this replica.
     pub(super) fn handle_timeout_now(&mut self, term: u64) {
         if term == self.core.term() && self.can_lead() {
-            self.core.start_election();
+            self.start_election_above(0);
         }
     }
 

@@ -10,10 +10,12 @@ use crate::id::{Position, ReplicaId};
 use crate::log::detach;
 use crate::members::Members;
 use crate::message::{Append, Message};
+use crate::progress::StallTimer;
 use crate::record::{Record, SnapshotMeta};
 
 impl Group {
     pub(super) fn handle_append(&mut self, from: ReplicaId, mut append: Append) {
+        self.recall_later_leader(append.term);
         if append.term < self.core.term() {
             // The reply tells a stale leader the newer term.
             return self.acknowledge(from);
@@ -32,6 +34,9 @@ impl Group {
                 Err(error) => return self.stop(index, error),
             }
         }
+        if self.conflicts_with_append(&append, &core_entries) {
+            return self.diverge();
+        }
         let Append {
             term, commit, prev, ..
         } = append;
@@ -44,6 +49,11 @@ impl Group {
         let has_appended = self.mirror_core_log(first, &append.entries);
         self.handle_core_actions();
         self.follow(&from);
+        self.verify_by(&append);
+        if !has_appended {
+            let written = self.written_index();
+            self.catch_up.observe(self.now, written, commit);
+        }
         self.promise(append.promise_ms);
         self.released = self.released.max(commit.min(self.core.commit()));
         self.everywhere = self.everywhere.max(append.everywhere);
@@ -64,6 +74,7 @@ impl Group {
     fn follow(&mut self, leader: &ReplicaId) {
         if self.leader.as_ref() != Some(leader) {
             self.leader = Some(leader.clone());
+            self.catch_up = StallTimer::default();
         }
         self.pre_vote = None;
         self.last_contact_at = Some(self.now);
@@ -125,6 +136,7 @@ impl Group {
                 at,
                 time_ms: 0,
                 members,
+                forks: Vec::new(),
             };
             let is_installed = self.core.install(&base);
             assert!(is_installed, "an empty log accepts any base");
@@ -138,6 +150,10 @@ impl Group {
     /// obsolete.
     pub(super) fn install(&mut self, base: SnapshotMeta) {
         let index = base.at.index;
+        if self.conflicts_with_snapshot(&base) {
+            self.out.push(Effect::Discard { index });
+            return self.diverge();
+        }
         let is_needed = match self.has_lost_state {
             // An earlier one would make the driver apply entries twice.
             true => index >= self.last_applied,

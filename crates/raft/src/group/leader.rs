@@ -8,9 +8,10 @@ use super::lease::Lease;
 use super::reads::Reads;
 use super::{Group, StepDown};
 use crate::event::{Effect, Rejection};
+use crate::fault::Fault;
 use crate::id::{Position, ReplicaId, RequestId};
 use crate::message::{Append, Message};
-use crate::progress::{Progress, ProgressState};
+use crate::progress::{Progress, ProgressState, StallTimer};
 
 /// Maximum time for which a leadership transfer blocks proposals, however long elections take.
 const MAX_TRANSFER_MS: u64 = 3_000;
@@ -36,6 +37,8 @@ pub(super) struct LeaderState {
     pub(super) busy_at: u64,
     /// Whether the configuration needs to be compared with the target placement.
     pub(super) must_review: bool,
+    /// Follows the commit index.
+    pub(super) commits: StallTimer,
 }
 
 /// A leadership transfer in progress.
@@ -63,7 +66,9 @@ impl Group {
             abdication: None,
             busy_at: self.now,
             must_review: true,
+            commits: StallTimer::default(),
         });
+        self.rollback.set_verified();
         self.await_earlier_leases();
         self.sync_progress();
     }
@@ -129,9 +134,13 @@ impl Group {
         leading
             .transfer
             .take_if(|transfer| now >= transfer.until + grace_ms(&transfer.to));
+        let last = self.log.last();
+        leading.commits.observe(now, self.core.commit(), last);
         for (id, progress) in &mut leading.followers {
+            let matched = self.core.matched(id.number);
             progress.is_due = true;
-            progress.check_overdue(now, self.options.resend_ms, self.core.matched(id.number));
+            progress.check_overdue(now, self.options.resend_ms, matched);
+            progress.matches.observe(now, matched, last);
         }
         let followers = &leading.followers;
 
@@ -172,8 +181,13 @@ impl Group {
         progress.round = progress.round.max(round);
         progress.is_asleep = is_asleep;
         let matched = self.core.matched(from.number);
+        if progress.proves_loss(now, (last.index, matched), failed_probe)
+            && self.options.fault.active() != Fault::RollbackUnnoticed
+        {
+            return self.restart_term(from);
+        }
         if last.index < matched {
-            // A stale reply.
+            // A stale reply, unless a probe proves otherwise.
         } else if self.core.contains(last) {
             progress.on_match(now, matched);
         } else if let Some(common) = self.core.common(last) {
@@ -278,6 +292,17 @@ impl Group {
                 loss_probe: Some(self.now),
                 is_bulk: progress.is_bulk,
                 ..self.heartbeat(progress, template)
+            };
+            self.send_append(to, probe);
+        }
+        if let Some(regression) = &mut progress.regression
+            && std::mem::take(&mut regression.is_probe_due)
+        {
+            let prev = self.core.at(regression.matched);
+            let probe = Append {
+                prev: prev.unwrap_or_else(|| self.core.last()),
+                loss_probe: Some(self.now),
+                ..template.clone()
             };
             self.send_append(to, probe);
         }

@@ -34,14 +34,4 @@ impl Group {
     pub fn lost_through(&self) -> Option<Position> {
         Some(self.lost_through).filter(|last| *last > self.core.last())
     }
-
-    /// Returns the position by which to judge a candidate whose log ends at `last`: that of an empty
-    /// log if it may lack the lost entries.
-    pub(super) fn rank_candidate(&self, last: Position) -> Position {
-        if last < self.lost_through {
-            Position::default()
-        } else {
-            last
-        }
-    }
 }

@@ -24,6 +24,9 @@ pub enum StepDown {
     /// A message carried a later term.
     #[error("another replica has started a later term")]
     LaterTerm,
+    /// A follower lacks entries that it had acknowledged. The leader stands again.
+    #[error("a follower has lost acknowledged entries")]
+    FollowerOutdated,
 }
 
 impl Group {

@@ -72,6 +72,7 @@ impl Cluster<Delayed> {
                 at: Position { term, index },
                 time_ms: 0,
                 members: Members::of([0, 1, 2].map(id)),
+                forks: Vec::new(),
             },
             entries: Vec::new(),
             applied: index,

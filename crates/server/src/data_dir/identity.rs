@@ -92,6 +92,9 @@ struct Record {
     /// last run.
     #[serde(default)]
     is_ring_mirrored: bool,
+    /// Whether the next boot must set the store aside. Older versions omit it.
+    #[serde(default)]
+    is_store_obsolete: bool,
 }
 
 /// A locked data directory and the current boot. Dropping it releases the lock.
@@ -167,6 +170,7 @@ impl Identity {
             peer,
             former,
             member_ms,
+            is_store_obsolete: before.as_ref().is_some_and(|it| it.is_store_obsolete),
             has_had_store: before.as_ref().is_some_and(|record| record.has_had_store),
             is_ring_mirrored: before.as_ref().is_none_or(|record| record.is_ring_mirrored),
         };
@@ -299,6 +303,17 @@ impl Identity {
     /// data.
     pub fn is_member_at(&mut self, now_ms: u64) -> Result<(), FileError> {
         self.record.member_ms = now_ms;
+        self.save()
+    }
+
+    /// Returns whether the store was found to be too old to merge with the cluster's data.
+    pub(crate) fn is_store_obsolete(&self) -> bool {
+        self.record.is_store_obsolete
+    }
+
+    /// Records whether the next boot must set the store aside.
+    pub(crate) fn set_store_obsolete(&mut self, is_obsolete: bool) -> Result<(), FileError> {
+        self.record.is_store_obsolete = is_obsolete;
         self.save()
     }
 

@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use anyhow::Context as _;
+use parking_lot::Mutex;
+use rkv_kv::NodeCore;
 use rkv_ring::cluster::Rejoin;
 use rkv_ring::{Incarnation, Ring};
 use rkv_wire::tcp::TcpTransport;
@@ -64,6 +66,10 @@ pub(crate) fn prepare_rejoin(
     ring: &Ring,
     storage_dir: &Path,
 ) -> anyhow::Result<Option<Rejoin>> {
+    if identity.is_store_obsolete() {
+        quarantine(storage_dir)?;
+        identity.set_store_obsolete(false)?;
+    }
     let me = ring.members.get(&settings.name);
     let is_listed = |former: &Incarnation| me.is_some_and(|it| it.incarnation == *former);
     let Some(from) = identity.former().filter(is_listed) else {
@@ -72,16 +78,44 @@ pub(crate) fn prepare_rejoin(
     let now = UNIX_EPOCH.elapsed().unwrap_or_default();
     let now_ms = now.as_millis() as u64;
     if now_ms >= identity.merges_until_ms(merge_grace_ms(settings)) {
-        if storage_dir.exists() {
-            let aside = set_aside(storage_dir)?;
-            tracing::warn!(target: LOG_TARGET, folder = %aside.display(), "the data is too old to merge under `delete.grace_s` and was set aside; rebuilding the replicas from the other nodes");
-        }
+        quarantine(storage_dir)?;
         identity.is_member_at(now_ms)?;
     }
     Ok(Some(Rejoin {
         from,
         until_ms: identity.merges_until_ms(merge_grace_ms(settings)),
     }))
+}
+
+/// Returns why the node must restart if its store is an older copy that would resurrect deleted
+/// keys. A store with the only replica of some data is never set aside.
+pub(crate) fn review_obsolete_store(
+    node_core: &NodeCore,
+    identity: &Mutex<Identity>,
+    default_n: Option<u8>,
+) -> Option<String> {
+    let host = node_core.host();
+    if !host.is_store_obsolete() {
+        return None;
+    }
+    if !rkv_vnode::is_replicated(host.view().ring(), node_core.me(), default_n) {
+        host.keep_obsolete_store();
+        return None;
+    }
+    if let Err(error) = identity.lock().set_store_obsolete(true) {
+        tracing::warn!(target: LOG_TARGET, %error, "failed to mark the store as obsolete; retrying");
+        return None;
+    }
+    Some("the store is an older copy, which would resurrect deleted keys".to_owned())
+}
+
+/// Sets a closed store aside. Only an operator deletes it.
+fn quarantine(storage_dir: &Path) -> anyhow::Result<()> {
+    if storage_dir.exists() {
+        let aside = set_aside(storage_dir)?;
+        tracing::warn!(target: LOG_TARGET, folder = %aside.display(), "the data is too old to merge under `delete.grace_s` and was set aside; rebuilding the replicas from the other nodes");
+    }
+    Ok(())
 }
 
 /// Quarantines a closed store by renaming its directory with the first unused number.

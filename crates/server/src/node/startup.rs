@@ -86,6 +86,8 @@ pub(crate) struct Components {
     pub(crate) is_volatile: bool,
     /// Whether this node is waiting to reclaim its identity from a clone.
     pub(crate) is_rejoining: bool,
+    /// The n of keyspaces that do not set it.
+    pub(crate) default_n: Option<u8>,
     /// Why the store has lost data, if it had when it was opened.
     pub(crate) lost_at_open: Option<String>,
 }
@@ -397,6 +399,7 @@ pub(crate) async fn open(
         env,
         is_volatile: volatile,
         is_rejoining: rejoin.is_some(),
+        default_n: settings.defaults.n,
         lost_at_open: opened.lost,
     })
 }

@@ -77,6 +77,29 @@ pub(super) fn report_stopped(host: &Host, stopped: &[(Option<String>, Stop)]) {
     }
 }
 
+/// Raises or clears the alarm for a replica that makes no progress, given the reports of all local
+/// replicas. An alarm of the store takes its place, because that names the cause.
+pub(super) fn report_stalled(node_core: &NodeCore, reports: &[GroupReport]) {
+    let host = node_core.host();
+    let problem = reports.iter().find_map(|report| {
+        report.raft.as_ref().filter(|raft| raft.is_stalled)?;
+        let mut groups = seen_by_groups(&node_core.view()).groups.into_iter();
+        let name = groups.find(|it| it.group == report.group)?.keyspace;
+        Some(match report.led {
+            Some(_) => format!("the leader of keyspace {name} commits no writes"),
+            None => format!("the replica of keyspace {name} is behind and makes no progress"),
+        })
+    });
+    let is_of_store = |cause: AlarmKind| {
+        cause.refuses_writes() || matches!(cause, AlarmKind::DiskSlow | AlarmKind::DataCorrupt)
+    };
+    let remedy = "check the disks and links of the members that `rkv raft status` shows behind";
+    match problem.filter(|_| !host.troubles().iter().any(|it| is_of_store(it.cause))) {
+        Some(problem) => host.troubled(AlarmKind::ReplicaStalled, problem, remedy),
+        None => host.recovered(AlarmKind::ReplicaStalled),
+    };
+}
+
 const DIVERGED_MACHINE_REMEDY: &str = "make the machine's `apply` deterministic and deploy it; \
     then stop its writers, and copy the leader's state to all replicas with `rkv export` and \
     `rkv import`";

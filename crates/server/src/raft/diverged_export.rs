@@ -1,5 +1,5 @@
 //! Exports the diverged writes of a strong keyspace: those acknowledged by a replica whose
-//! generation was superseded by a forced recovery.
+//! generation was superseded by a forced recovery, or whose peers were rolled back.
 
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write as _};
@@ -46,9 +46,19 @@ fn write(dir: &Path, aside: &DivergedExport) -> io::Result<PathBuf> {
     let (keyspace, group) = (&aside.keyspace, aside.group);
     let shard = group.number & u64::from(u32::MAX);
     let kind = if aside.is_machine() { STATES } else { "resp" };
-    let name = format!("{keyspace}-{shard}-{}.{kind}", group.generation);
-    let path = dir.join(name);
+    let stem = format!("{keyspace}-{shard}-{}", group.generation);
+    let path = unused_path(dir, &stem, kind)?;
     write_atomically(&path, |out| aside.write(out).map(drop))?;
+    Ok(path)
+}
+
+/// Returns a path that has no earlier export. A generation can diverge more than once.
+fn unused_path(dir: &Path, stem: &str, extension: &str) -> io::Result<PathBuf> {
+    let (mut path, mut number) = (dir.join(format!("{stem}.{extension}")), 1);
+    while path.try_exists()? {
+        number += 1;
+        path = dir.join(format!("{stem}.{number}.{extension}"));
+    }
     Ok(path)
 }
 
@@ -123,6 +133,8 @@ mod tests {
         write_atomically(&path, |out| out.write_all(b"whole")).unwrap();
         assert_eq!(fs::read(&path).unwrap(), b"whole");
         assert_eq!(all(data_dir.path()).len(), 1);
+        let next = unused_path(&directory, "strong-0-1", "resp").unwrap();
+        assert!(next != path && status_note(&next).contains("RKV.USE strong;"));
     }
 
     #[test]

@@ -43,8 +43,8 @@ impl Actor {
         self.enter(cx, Phase::Serving, Continuation::Nothing, effects);
     }
 
-    /// Handles the loss of entries to corruption. The replica may have acknowledged them, so it does
-    /// not count towards read quorums until it has been rebuilt from its peers.
+    /// Handles the loss of entries to corruption or a rollback. The replica may have acknowledged
+    /// them, so it does not count towards read quorums until it has been rebuilt from its peers.
     pub(super) fn damaged(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
         self.replica.doubt(cx.store, &*self.vnode);
         let phase = match self.phase.clone() {
@@ -64,9 +64,9 @@ impl Actor {
         }
         let partition = self.id.partition;
         effects.push(Effect::Warn(format!(
-            "partition {partition} has lost entries to corruption; rebuilding it from the other owners"
+            "partition {partition} may have lost entries; rebuilding it from the other owners"
         )));
-        let reason = "its replica has corrupt entries";
+        let reason = "its replica has lost entries";
         self.abort_handoff(cx, reason.to_owned(), effects);
         if let Some(incoming) = self.incoming.take() {
             effects.push(session_broken(

@@ -95,6 +95,7 @@ impl Host {
             gc_barrier.last = None;
             return;
         }
+        self.record_reaping();
         let mut round = Round {
             ring: view.id(),
             began: BarrierTime { now_ms, wall_ms },

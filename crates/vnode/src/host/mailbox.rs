@@ -94,6 +94,22 @@ fn vnode_id_of(number: u64) -> VnodeId {
     }
 }
 
+/// Removes an event that could make a quarantined replica reveal its entries.
+fn withhold(view: &View, event: &mut Option<Event>, outbox: &mut Outbox) {
+    match event {
+        Some(Event::Command(request)) => {
+            if let Some(reply) = Host::quarantine_reply(view, request) {
+                outbox.push_reply(request.to.clone(), reply, Bytes::new());
+                *event = None;
+            }
+        }
+        Some(Event::Message { .. }) => *event = None,
+        // It would start transfers, whose messages are dropped.
+        Some(Event::Tick) if view.peers_up().next().is_some() => *event = None,
+        _ => {}
+    }
+}
+
 /// Guards a step, and marks the host as broken if the step panics.
 struct PanicGuard<'a> {
     is_broken: &'a AtomicBool,
@@ -347,6 +363,7 @@ impl Host {
             && view.id() == ring
             && actor.can_execute_inline(&view, store, &command, is_landed_by_caller)
             && mailbox.queue.lock().is_empty()
+            && !self.is_quarantined()
             && !self.is_broken();
         if !is_inline {
             return Err((command, body));
@@ -389,6 +406,9 @@ impl Host {
         waiting: &mut Option<Event>,
         outbox: &mut Outbox,
     ) {
+        if self.is_quarantined() {
+            withhold(view, waiting, outbox);
+        }
         let Some(event) = waiting.as_ref().filter(|_| !self.is_broken()) else {
             // The node is about to exit, and the replica's state may be inconsistent.
             *waiting = None;
@@ -487,6 +507,9 @@ impl Host {
         outbox: &mut Outbox,
     ) -> Option<(u64, Result<(), Error>)> {
         let volatile = self.store.is_volatile();
+        if matches!(effect, Effect::Write { .. }) {
+            self.record_write();
+        }
         match effect {
             Effect::Write { token, batch, .. } if volatile => {
                 return Some((token, self.store.apply(&batch)));
@@ -521,6 +544,7 @@ impl Host {
                 answer: reply,
                 body,
             } => outbox.push_reply(to, reply, body),
+            Effect::Send { .. } if self.is_quarantined() => {}
             Effect::Send { to, message } => {
                 self.counters.count_outgoing(&message);
                 self.env.send(&to, *message);

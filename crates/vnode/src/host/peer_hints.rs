@@ -47,7 +47,8 @@ impl Host {
 
     /// Polls the peers if a replica is catching up and the interval has passed.
     pub(super) fn poll_hints(&self) {
-        let catching_up = self.catches_up();
+        // The replies also carry the evidence that ends a quarantine.
+        let catching_up = self.is_quarantined() || self.catches_up();
         let now_ms = self.env.now_ms();
         let mut hints = self.hints.lock();
         if !catching_up || now_ms.saturating_sub(hints.polled_ms) < POLL_INTERVAL_MS {
@@ -77,8 +78,10 @@ impl Host {
     /// [`Host::catches_up`] it inspects all replicas, also those that have not seen the ring yet.
     pub fn is_caught_up(&self) -> bool {
         let view = self.view();
-        self.mailboxes()
-            .all(|mailbox| !self.look(mailbox, |actor| actor.needs_catch_up(&view)))
+        !self.is_quarantined()
+            && self
+                .mailboxes()
+                .all(|mailbox| !self.look(mailbox, |actor| actor.needs_catch_up(&view)))
     }
 
     pub(super) fn record_peer_hints(&self, from: &NodeName, id: RequestId, counted: Vec<VnodeId>) {

@@ -356,6 +356,7 @@ fn samples() -> Vec<(&'static str, Message)> {
                 id,
                 numbered: 0,
                 counted: vec![copy],
+                history: None,
             },
         ),
         (

@@ -12,6 +12,7 @@ use rkv_raft::{CLIENT_SESSION_TTL_MS, DedupResult, Fault, Proposal, Sessions, Wr
 use rkv_types::Format;
 
 use super::{LeaderRequest, PendingRequests};
+use crate::coordinator::LATER_BOOT;
 use crate::replica::context::ReplicaContext;
 use crate::replica::timeline::Timeline;
 use crate::request::client_writes::{self, no_session};
@@ -49,6 +50,11 @@ impl LeaderRequest {
             _ if env.fault.active() == Fault::SessionForgotten => {}
             DedupResult::Done(replies) => {
                 self.reply(GroupReply::Done, replies, env);
+                return None;
+            }
+            DedupResult::Closed if sessions.has_later_boot(&self.id) => {
+                let text = LATER_BOOT.to_owned();
+                self.reply(GroupReply::Refused { text }, Bytes::new(), env);
                 return None;
             }
             // The coordinator has already completed the request.

@@ -133,6 +133,7 @@ impl SplitChild {
             at: Position { term: 1, index: 1 },
             time_ms: state.applied.time_ms,
             members,
+            forks: Vec::new(),
         };
         let prefix = state.prefix_map.notes;
         let mut batch = Batch::default();

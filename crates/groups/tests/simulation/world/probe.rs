@@ -216,6 +216,18 @@ impl World {
         }
     }
 
+    /// Like [`World::delay_disks`], for one node.
+    pub(crate) fn delay_disk(&mut self, name: &str, time: u64) {
+        self.nodes.get_mut(name).unwrap().lands_at = self.now + time;
+    }
+
+    /// Restarts a node with the boot ID of its first start.
+    pub(crate) fn repeat_first_boot(&mut self, name: &str) {
+        self.crash(name);
+        self.nodes.get_mut(name).unwrap().boot = 0;
+        self.start(name);
+    }
+
     /// Makes a node announce that it supports none of large messages, scrubs and wake-ups.
     pub(crate) fn run_as_older_release(&mut self, name: &str) {
         self.probe.older_release = Some(name.to_owned());

@@ -1,0 +1,394 @@
+//! Recognises a store that is an older copy of itself.
+//!
+//! While its replicas are written, a node adds a *mark* to its store several times a second, and
+//! then announces it. Its peers store the latest mark and report it back. A store that lacks a mark
+//! that it has announced was rolled back, and may lack acknowledged writes.
+//!
+//! **Invariants:**
+//!
+//! - A peer keeps the evidence of a rollback until the replicas are rebuilt, because no new mark is
+//!   announced before then. A crash during the rebuild therefore cannot hide the rollback.
+//! - A store so old that tombstones for its values may have been reaped reveals no entry before the
+//!   peers have reported.
+//! - A store is obsolete only by the first reports after a start, and only if none comes from an
+//!   equally old store. Otherwise it may have the last copy of acknowledged writes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rkv_messages::history::{HistoryMark, HistoryReport};
+use rkv_ring::NodeName;
+use serde::{Deserialize, Serialize};
+
+use crate::settings::Settings;
+use crate::view::View;
+
+/// Minimum interval between two marks. A shorter rollback can go unnoticed.
+const MARK_INTERVAL_MS: u64 = 200;
+/// The number of marks that an idle store gets per delete grace period.
+const IDLE_MARKS: u64 = 16;
+/// How long the survey waits for further peers after the first report.
+const SURVEY_TIMEOUT_MS: u64 = 1_000;
+/// Maximum number of boots whose marks are kept.
+const MAX_BOOTS: usize = 8;
+
+/// The stored part of a [`History`].
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct HistoryRecord {
+    /// The last mark of each recent boot, oldest first.
+    marks: Vec<HistoryMark>,
+    /// Marks up to this time are not missed: they were pruned, or a rebuild has followed.
+    settled_ms: u64,
+    /// The latest mark of each peer.
+    peers: BTreeMap<NodeName, HistoryMark>,
+    /// See [`HistoryReport::reaping_ms`].
+    reaping_ms: u64,
+}
+
+impl HistoryRecord {
+    pub(crate) fn last_mark(&self) -> Option<HistoryMark> {
+        self.marks.last().copied()
+    }
+
+    fn contains(&self, mark: HistoryMark) -> bool {
+        let covers = |it: &HistoryMark| it.boot == mark.boot && it.time_ms >= mark.time_ms;
+        mark.time_ms <= self.settled_ms || self.marks.iter().any(covers)
+    }
+
+    fn add_mark(&mut self, boot: u64, wall_ms: u64) {
+        let last_ms = self.last_mark().map_or(0, |it| it.time_ms);
+        let time_ms = wall_ms.max(last_ms.max(self.settled_ms).saturating_add(1));
+        self.marks.pop_if(|it| it.boot == boot);
+        self.marks.push(HistoryMark { boot, time_ms });
+        if self.marks.len() > MAX_BOOTS {
+            self.settled_ms = self.settled_ms.max(self.marks.remove(0).time_ms);
+        }
+    }
+}
+
+/// The progress of a store's verification.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Stage {
+    /// The peers' first reports are being collected.
+    Surveying,
+    /// The store would resurrect deleted keys, and must be replaced.
+    Obsolete,
+    /// The store is in use.
+    Accepted,
+}
+
+/// The evidence of a rollback, until the replicas are rebuilt.
+#[derive(Debug, Clone, Copy, Default)]
+struct Gap {
+    /// The time of the latest missing mark.
+    until_ms: u64,
+    /// Whether tombstones that the store lacks may have been reaped.
+    has_reaping: bool,
+}
+
+/// The history of this node's store, and its knowledge of the peers' stores.
+#[derive(Debug)]
+pub(crate) struct History {
+    record: HistoryRecord,
+    boot: u64,
+    grace_ms: u64,
+    stage: Stage,
+    /// Whether the replicas were opened for a rebuild.
+    is_lossy: bool,
+    /// Whether tombstones may have been written and reaped since the last mark.
+    is_old: bool,
+    /// The time from which on a reaping may have removed tombstones that the opened store lacks.
+    merges_until_ms: u64,
+    reported: BTreeSet<NodeName>,
+    first_report_ms: Option<u64>,
+    /// Whether a peer remembers a mark that the store has.
+    has_contemporary: bool,
+    gap: Option<Gap>,
+    /// The latest mark of this boot that is in the store.
+    stored: Option<HistoryMark>,
+    marked_ms: Option<u64>,
+    saved_ms: u64,
+    is_dirty: bool,
+    is_saving: bool,
+}
+
+impl History {
+    /// Continues `record` in a new boot. `is_lossy` says that all replicas are rebuilt anyway.
+    pub(crate) fn open(
+        record: HistoryRecord,
+        settings: &Settings,
+        is_lossy: bool,
+        wall_ms: u64,
+    ) -> History {
+        let grace_ms = settings.delete_grace_ms;
+        let last_ms = record.last_mark().map_or(u64::MAX, |it| it.time_ms);
+        let merges_until_ms = last_ms.saturating_add(grace_ms / 2);
+        History {
+            record,
+            boot: settings.boot,
+            grace_ms,
+            stage: Stage::Surveying,
+            is_lossy,
+            is_old: wall_ms.saturating_sub(settings.void_after_ms) >= merges_until_ms,
+            merges_until_ms,
+            reported: BTreeSet::new(),
+            first_report_ms: None,
+            has_contemporary: false,
+            gap: None,
+            stored: None,
+            marked_ms: None,
+            saved_ms: 0,
+            is_dirty: false,
+            is_saving: false,
+        }
+    }
+
+    pub(crate) fn stage(&self) -> Stage {
+        self.stage
+    }
+
+    /// Returns whether the replicas must not reveal their entries to other nodes.
+    pub(crate) fn is_quarantined(&self) -> bool {
+        self.stage != Stage::Accepted && (self.is_old || self.has_reaping_in_gap())
+    }
+
+    fn has_reaping_in_gap(&self) -> bool {
+        self.gap.is_some_and(|gap| gap.has_reaping)
+    }
+
+    /// Returns the report for `peer`.
+    pub(crate) fn report(&self, peer: &NodeName) -> HistoryReport {
+        let may_announce = self.gap.is_none() && self.reported.contains(peer);
+        HistoryReport {
+            sender: self.stored.filter(|_| may_announce),
+            receiver: self.record.peers.get(peer).copied(),
+            reaping_ms: self.record.reaping_ms,
+        }
+    }
+
+    /// Handles the report of a member. Returns whether the replicas must now start a rebuild.
+    pub(crate) fn receive(&mut self, now_ms: u64, from: &NodeName, report: HistoryReport) -> bool {
+        self.reported.insert(from.clone());
+        self.first_report_ms.get_or_insert(now_ms);
+        if let Some(mark) = report.sender {
+            let known = self.record.peers.get(from);
+            if known.is_none_or(|it| it.boot != mark.boot || it.time_ms < mark.time_ms) {
+                self.record.peers.insert(from.clone(), mark);
+                self.is_dirty = true;
+            }
+        }
+        let Some(mark) = report.receiver else {
+            return false;
+        };
+        if self.record.contains(mark) {
+            self.has_contemporary = true;
+            return false;
+        }
+        let is_news = self.gap.is_none();
+        let gap = self.gap.get_or_insert_default();
+        gap.until_ms = gap.until_ms.max(mark.time_ms);
+        gap.has_reaping |= mark.time_ms.min(report.reaping_ms) >= self.merges_until_ms;
+        is_news && !self.is_lossy
+    }
+
+    /// Ends the survey if every peer that may be up has reported, or has had the time to.
+    pub(crate) fn review(&mut self, now_ms: u64, wall_ms: u64, view: &View) {
+        if self.stage != Stage::Surveying {
+            return;
+        }
+        let is_awaited = |peer: &NodeName| match self.first_report_ms {
+            Some(first_ms) if now_ms >= first_ms + SURVEY_TIMEOUT_MS => false,
+            Some(_) => !view.is_down(peer) && !self.reported.contains(peer),
+            None => true,
+        };
+        if view.peers().any(is_awaited) {
+            return;
+        }
+        match self.has_reaping_in_gap() && !self.has_contemporary {
+            true => self.stage = Stage::Obsolete,
+            false => self.accept(wall_ms),
+        }
+    }
+
+    /// Puts the store into use.
+    pub(crate) fn accept(&mut self, wall_ms: u64) {
+        self.stage = Stage::Accepted;
+        if self.is_lossy {
+            self.record.settled_ms = self.record.settled_ms.max(wall_ms);
+        }
+    }
+
+    /// Returns whether [`History::rebuilt`] is due once no replica is being rebuilt.
+    pub(crate) fn awaits_rebuild(&self) -> bool {
+        self.stage == Stage::Accepted && self.gap.is_some()
+    }
+
+    /// Closes the gap. Returns whether deleted keys may have returned.
+    pub(crate) fn rebuilt(&mut self, wall_ms: u64) -> bool {
+        let gap = self.gap.take().unwrap_or_default();
+        self.record.settled_ms = self.record.settled_ms.max(gap.until_ms).max(wall_ms);
+        self.marked_ms = None;
+        gap.has_reaping
+    }
+
+    /// Records that the cluster prepares to reap tombstones.
+    pub(crate) fn record_reaping(&mut self, wall_ms: u64) {
+        (self.record.reaping_ms, self.is_dirty) = (wall_ms, true);
+    }
+
+    /// Returns the record if it is due for storing, and whether it has a new mark. `has_writes`
+    /// says that a replica was written since the last one.
+    pub(crate) fn next_save(
+        &mut self,
+        (now_ms, wall_ms): (u64, u64),
+        has_writes: bool,
+        view: &View,
+    ) -> Option<(HistoryRecord, bool)> {
+        if self.is_saving || self.stage != Stage::Accepted || self.reported.is_empty() {
+            return None;
+        }
+        let interval_ms = match has_writes {
+            true => MARK_INTERVAL_MS,
+            false => MARK_INTERVAL_MS.max(self.grace_ms / IDLE_MARKS),
+        };
+        let has_mark = self.marked_ms.is_none_or(|at| now_ms >= at + interval_ms);
+        if has_mark {
+            self.record.add_mark(self.boot, wall_ms);
+            self.marked_ms = Some(now_ms);
+        } else if !self.is_dirty || now_ms < self.saved_ms + MARK_INTERVAL_MS {
+            return None;
+        }
+        let members = &view.ring().members;
+        self.record
+            .peers
+            .retain(|node, _| members.contains_key(node));
+        (self.saved_ms, self.is_dirty, self.is_saving) = (now_ms, false, true);
+        Some((self.record.clone(), has_mark))
+    }
+
+    /// Handles the result of storing the record. Returns whether there is a new mark to announce.
+    pub(crate) fn saved(&mut self, is_stored: bool) -> bool {
+        self.is_saving = false;
+        self.is_dirty |= !is_stored;
+        let mark = self.record.last_mark();
+        is_stored && std::mem::replace(&mut self.stored, mark) != mark
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::Fixture;
+
+    const GRACE_MS: u64 = 100_000;
+
+    /// The node `a` of three. Both of its clocks read `now_ms`.
+    struct Node {
+        history: History,
+        view: View,
+        now_ms: u64,
+    }
+
+    impl Node {
+        fn boot(record: &HistoryRecord, now_ms: u64) -> Node {
+            let fixture = Fixture::new(&["a", "b", "c"]);
+            let settings = Settings {
+                boot: now_ms,
+                delete_grace_ms: GRACE_MS,
+                ..fixture.settings
+            };
+            let history = History::open(record.clone(), &settings, false, now_ms);
+            Node {
+                history,
+                view: fixture.view,
+                now_ms,
+            }
+        }
+
+        /// Passes the report of a peer that last saw `record`. Returns whether a rebuild starts.
+        fn hear(&mut self, peer: &str, record: &HistoryRecord, reaping_ms: u64) -> bool {
+            let report = HistoryReport {
+                sender: None,
+                receiver: record.last_mark(),
+                reaping_ms,
+            };
+            let must_rebuild = self.history.receive(self.now_ms, &peer.into(), report);
+            self.history.review(self.now_ms, self.now_ms, &self.view);
+            must_rebuild
+        }
+
+        fn hear_all(&mut self, record: &HistoryRecord) -> bool {
+            self.hear("b", record, 0) | self.hear("c", record, 0)
+        }
+
+        fn write_after(&mut self, ms: u64) -> HistoryRecord {
+            self.now_ms += ms;
+            let save = self
+                .history
+                .next_save((self.now_ms, self.now_ms), true, &self.view);
+            assert!(self.history.saved(true));
+            save.unwrap().0
+        }
+    }
+
+    /// Returns two records of one boot.
+    fn copies(apart_ms: u64) -> (HistoryRecord, HistoryRecord) {
+        let mut node = Node::boot(&HistoryRecord::default(), 1);
+        node.hear_all(&HistoryRecord::default());
+        (node.write_after(0), node.write_after(apart_ms))
+    }
+
+    #[test]
+    fn restarts_are_not_rollbacks() {
+        let (first, mut latest) = copies(1_000);
+        for boot in 1..3 * MAX_BOOTS as u64 {
+            let mut node = Node::boot(&latest, boot * GRACE_MS);
+            assert!(!node.hear("b", &latest, u64::MAX) && !node.hear("c", &first, u64::MAX));
+            latest = node.write_after(0);
+        }
+    }
+
+    #[test]
+    fn rollback_is_recognised_at_every_start_until_the_rebuild_is_complete() {
+        let (mut copy, latest) = copies(MARK_INTERVAL_MS);
+        for (now_ms, is_rebuilt) in [(2_000, false), (3_000, true)] {
+            let mut node = Node::boot(&copy, now_ms);
+            assert!(node.hear_all(&latest));
+            if is_rebuilt {
+                assert!(!node.history.rebuilt(now_ms));
+            }
+            copy = node.write_after(0);
+            assert_eq!(
+                node.history.report(&"b".into()).sender.is_some(),
+                is_rebuilt
+            );
+        }
+        assert!(!Node::boot(&copy, 4_000).hear_all(&latest));
+    }
+
+    #[test]
+    fn old_copy_is_obsolete_only_after_a_reaping_and_without_an_equally_old_peer() {
+        let (copy, latest) = copies(GRACE_MS);
+        for (other, reaping_ms, stage) in [
+            (&latest, GRACE_MS, Stage::Obsolete),
+            (&latest, 0, Stage::Accepted),
+            (&copy, GRACE_MS, Stage::Accepted),
+        ] {
+            let mut node = Node::boot(&copy, 2 * GRACE_MS);
+            assert!(node.history.is_quarantined());
+            node.hear("b", &latest, reaping_ms);
+            node.hear("c", other, 0);
+            assert_eq!(node.history.stage(), stage);
+            assert_eq!(node.history.is_quarantined(), stage == Stage::Obsolete);
+        }
+    }
+
+    #[test]
+    fn late_evidence_does_not_discard_a_store_that_is_in_use() {
+        let (copy, latest) = copies(GRACE_MS);
+        let mut node = Node::boot(&copy, 2 * GRACE_MS);
+        node.hear_all(&HistoryRecord::default());
+        assert!(node.hear("c", &latest, GRACE_MS));
+        assert!(node.history.awaits_rebuild() && node.history.rebuilt(node.now_ms));
+    }
+}

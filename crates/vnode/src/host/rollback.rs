@@ -1,0 +1,217 @@
+//! Drives the store's [`History`]: writes and announces its marks, and acts on a rollback.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rkv_messages::history::HistoryReport;
+use rkv_messages::message::{Answer, Command, Message, RequestId, Role};
+use rkv_ring::NodeName;
+use rkv_storage::{Batch, Error, Job, StoreKey};
+
+use super::mailbox::Outbox;
+use super::opening::Opening;
+use super::{BootKind, Host};
+use crate::actor::{Event, Request};
+use crate::effect::ReplyTo;
+use crate::fault::Fault;
+use crate::history::{History, Stage};
+use crate::view::View;
+
+/// The number of peers that get each mark at once. The others get it with their next probe.
+const PROMPT_WITNESSES: usize = 2;
+
+const MERGED_NOTE: &str = "this node started on a copy of its data directory that was older than \
+    half of `delete.grace_s`, and had to keep it; keys of quorum keyspaces that were deleted since \
+    may have returned";
+
+fn record_key() -> Bytes {
+    StoreKey::meta(b"history")
+}
+
+/// The [`History`], and the flags that the request path reads without its lock.
+pub(super) struct RollbackWatch {
+    history: Mutex<History>,
+    /// See [`History::is_quarantined`].
+    is_quarantined: AtomicBool,
+    /// Whether a replica was written since the last mark.
+    has_writes: AtomicBool,
+    /// Held while the replicas are told to rebuild, so that they do not seem to have finished.
+    marking: Mutex<()>,
+}
+
+impl RollbackWatch {
+    /// Reads the record. Without a readable one, any mark that a peer reports causes a rebuild.
+    pub(super) fn open(opening: &Opening<'_>) -> Result<RollbackWatch, Error> {
+        let stored = match opening.store.get(&record_key()) {
+            Err(Error::Corrupt(_)) => None,
+            stored => stored?,
+        };
+        let record = stored.and_then(|bytes| rkv_ring::msgpack::from_slice(&bytes).ok());
+        let is_lossy = opening.boot_kind != BootKind::Intact;
+        let history = History::open(
+            record.unwrap_or_default(),
+            opening.settings,
+            is_lossy,
+            opening.wall_ms,
+        );
+        Ok(RollbackWatch {
+            is_quarantined: history.is_quarantined().into(),
+            history: Mutex::new(history),
+            has_writes: AtomicBool::new(false),
+            marking: Mutex::new(()),
+        })
+    }
+
+    fn update<T>(&self, change: impl FnOnce(&mut History) -> T) -> T {
+        let mut history = self.history.lock();
+        let result = change(&mut history);
+        self.is_quarantined
+            .store(history.is_quarantined(), Ordering::Relaxed);
+        result
+    }
+}
+
+impl Host {
+    /// Returns whether the replicas withhold their entries, which may have been deleted long ago.
+    #[doc(hidden)]
+    pub fn is_quarantined(&self) -> bool {
+        self.rollback.is_quarantined.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the store is an older copy that would resurrect deleted keys. The node must
+    /// restart with an empty one, or call [`Host::keep_obsolete_store`].
+    #[doc(hidden)]
+    pub fn is_store_obsolete(&self) -> bool {
+        self.rollback.history.lock().stage() == Stage::Obsolete
+    }
+
+    /// Merges an obsolete store with the other nodes' data.
+    #[doc(hidden)]
+    pub fn keep_obsolete_store(&self) {
+        self.rollback.update(|it| it.accept(self.wall_ms()));
+    }
+
+    /// Returns the report to include in a [`Message::HintsAre`] for `peer`.
+    #[doc(hidden)]
+    pub fn history_report(&self, peer: &NodeName) -> HistoryReport {
+        self.rollback.history.lock().report(peer)
+    }
+
+    /// Handles the report in a [`Message::HintsAre`].
+    #[doc(hidden)]
+    pub fn receive_history(&self, from: &NodeName, report: Option<HistoryReport>) {
+        let (view, now_ms) = (self.view(), self.env.now_ms());
+        if !view.ring().members.contains_key(from) {
+            return;
+        }
+        let report = report.filter(|_| self.fault() != Fault::DeadIdentityReused);
+        let (marking, mut outbox) = (self.rollback.marking.lock(), Outbox::default());
+        if self
+            .rollback
+            .update(|it| it.receive(now_ms, from, report.unwrap_or_default()))
+        {
+            self.events().warn(format!(
+                "this node runs on an older copy of its store: {from} has seen later writes; \
+                 rebuilding its replicas from the other nodes"
+            ));
+            for mailbox in self.repairable(None) {
+                self.deliver(mailbox, Event::Damaged, &mut outbox);
+            }
+        }
+        drop(marking);
+        self.dispatch(outbox);
+        self.rollback
+            .update(|it| it.review(now_ms, self.wall_ms(), &view));
+    }
+
+    /// Returns the reply of a quarantined replica to a request that could reveal its entries.
+    pub(super) fn quarantine_reply(view: &View, request: &Request) -> Option<Answer> {
+        // A node without peers serves its own clients, as it could not be verified otherwise.
+        let is_local = matches!(request.to, ReplyTo::Local(_));
+        match request.command {
+            _ if is_local && view.peers().all(|peer| view.is_down(peer)) => None,
+            Command::Put { .. } | Command::Repair { .. } | Command::Hint { .. } => None,
+            Command::Get { .. } if request.role == Role::Owner => Some(Answer::CatchingUp),
+            _ => Some(Answer::Busy),
+        }
+    }
+
+    /// Records that the cluster prepares to reap tombstones.
+    pub(super) fn record_reaping(&self) {
+        self.rollback.history.lock().record_reaping(self.wall_ms());
+    }
+
+    /// Records that a replica is about to be written.
+    pub(super) fn record_write(&self) {
+        if !self.rollback.has_writes.load(Ordering::Relaxed) {
+            self.rollback.has_writes.store(true, Ordering::Relaxed);
+            self.save_history();
+        }
+    }
+
+    pub(super) fn watch_history(&self) {
+        let (now_ms, wall_ms) = (self.env.now_ms(), self.wall_ms());
+        let awaits_rebuild = self.rollback.update(|history| {
+            history.review(now_ms, wall_ms, &self.view.load());
+            history.awaits_rebuild()
+        });
+        let is_rebuilt =
+            awaits_rebuild && !self.rollback.marking.is_locked() && self.rebuilding() == 0;
+        if is_rebuilt && self.rollback.update(|it| it.rebuilt(wall_ms)) {
+            self.events().warn(MERGED_NOTE.to_owned());
+            self.note(MERGED_NOTE.to_owned());
+        }
+        self.save_history();
+    }
+
+    /// Stores the record if it is due. It needs no sync: a node that loses unsynced writes rebuilds
+    /// its replicas anyway.
+    fn save_history(&self) {
+        if self.store.is_volatile() {
+            return;
+        }
+        let clocks = (self.env.now_ms(), self.wall_ms());
+        let has_writes = self.rollback.has_writes.load(Ordering::Relaxed);
+        let save = (self.rollback.history.lock()).next_save(clocks, has_writes, &self.view.load());
+        let Some((record, has_mark)) = save else {
+            return;
+        };
+        if has_mark {
+            self.rollback.has_writes.store(false, Ordering::Relaxed);
+        }
+        let bytes = rmp_serde::to_vec_named(&record).expect("a record is encodable as MessagePack");
+        let mut batch = Batch::default();
+        batch.put(record_key(), bytes.into());
+        batch.without_values = true;
+        let host = self.this.clone();
+        let done = Box::new(move |result: Result<(), Error>| {
+            if let Some(host) = host.upgrade()
+                && host.rollback.update(|it| it.saved(result.is_ok()))
+            {
+                host.announce_mark();
+            }
+        });
+        self.store.submit(Job {
+            batch,
+            sync: false,
+            done,
+        });
+    }
+
+    /// Sends the latest mark to the live peers that follow this node by name.
+    fn announce_mark(&self) {
+        let view = self.view();
+        let later = view.peers_up().filter(|peer| *peer > view.me());
+        let earlier = view.peers_up().filter(|peer| *peer < view.me());
+        for peer in later.chain(earlier).take(PROMPT_WITNESSES) {
+            let message = Message::HintsAre {
+                id: RequestId(0),
+                numbered: 0,
+                counted: Vec::new(),
+                history: Some(self.history_report(peer)),
+            };
+            self.env.send(peer, message);
+        }
+    }
+}
