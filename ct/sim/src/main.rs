@@ -63,7 +63,10 @@ fn main() -> ExitCode {
     let mut exemptions = ExemptionCounts::default();
     let may_show = |run: &Options| {
         run.may_show(run.fault)
-            && (run.outages || run.changes || run.group_fault == rkv_raft::Fault::None)
+            && (run.outages
+                || run.changes
+                || run.rollback.is_some()
+                || run.group_fault == rkv_raft::Fault::None)
     };
     let runs = (from..from + count).map(|seed| options(seed, faults, &args));
     for (seed, outcome) in in_parallel(runs.filter(may_show).collect()) {
@@ -106,7 +109,7 @@ fn main() -> ExitCode {
     let is_exempt = count < ENOUGH_SEEDS
         || args
             .iter()
-            .any(|arg| arg == "--splits" || arg == "--changes");
+            .any(|arg| arg == "--splits" || arg == "--rollbacks" || arg == "--changes");
     let is_enough = is_exempt || check_coverage(&occurred, amid_fault * 3 >= acknowledged);
     ExitCode::from(u8::from(broken > 0 || !is_enough || waives_too_often))
 }
@@ -138,6 +141,7 @@ fn faults(name: Option<String>) -> Option<Faults> {
     }
     let mut of_groups = OUTAGE_FAULTS
         .into_iter()
+        .chain([rkv_raft::Fault::RollbackUnnoticed])
         .chain(CHANGE_FAULTS.map(|it| it.0));
     match of_groups.find(|fault| format!("{fault:?}") == name) {
         Some(fault) => Some((Fault::None, fault, None)),
@@ -158,6 +162,9 @@ fn options(seed: u64, faults: Faults, args: &[String]) -> Options {
     }
     if has("--paused-purging") || has(READS_RELY_ON_PURGING) {
         options = options.with_paused_purging();
+    }
+    if has("--rollbacks") || options.group_fault == rkv_raft::Fault::RollbackUnnoticed {
+        options = options.with_rollbacks();
     }
     if has("--splits") {
         options = options.with_splits();

@@ -74,6 +74,8 @@ pub struct Options {
     pub leaves: bool,
     /// The membership fault of this run, if any.
     pub upheaval: Option<MembershipFault>,
+    /// The rollback that replaces the usual faults, if any.
+    pub rollback: Option<Rollback>,
     /// In runs with seeds, whether `cluster.expect` forms the cluster.
     pub expects_nodes: bool,
     /// A deliberately injected bug in the use of seeds.
@@ -144,6 +146,17 @@ impl StorageBug {
         StorageBug::LogDamageLosesStore,
         StorageBug::StoreReplacedAtOnce,
     ];
+}
+
+/// A restart on an older copy of a data directory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Rollback {
+    /// One node loses about a second.
+    Recent,
+    /// One node returns to a state from before the reaping of tombstones.
+    Old,
+    /// All nodes return to copies from slightly different moments.
+    All,
 }
 
 /// The data format in which a run starts and ends.
@@ -307,6 +320,7 @@ impl Options {
             splits: false,
             leaves,
             upheaval,
+            rollback: None,
             expects_nodes: (seed + seed / 48) % 2 == 1,
             discovery_fault: discovery::Fault::None,
             fidgets,
@@ -453,6 +467,55 @@ impl Options {
         }
     }
 
+    /// Returns the same run with a rollback and a second fault in place of the usual faults.
+    pub fn with_rollbacks(self) -> Options {
+        let rollback = match self.seed % 13 {
+            2 => Rollback::All,
+            1 | 5 | 9 => Rollback::Old,
+            _ => Rollback::Recent,
+        };
+        // A change of the ring restarts reaping, and the copies of all nodes must not straddle one.
+        let may_change_ring = rollback == Rollback::Recent;
+        Options {
+            rollback: Some(rollback),
+            nodes: self.nodes.min(4),
+            trouble_ms: if rollback == Rollback::Old {
+                28_000
+            } else {
+                14_000
+            },
+            shards: self.shards && may_change_ring,
+            keyspaces: self.keyspaces && may_change_ring,
+            flush_one_in: if may_change_ring {
+                self.flush_one_in
+            } else {
+                0
+            },
+            format: if may_change_ring {
+                self.format
+            } else {
+                FormatPlan::V2
+            },
+            counters: self.counters || self.seed.is_multiple_of(3),
+            // A rollback is recognised only if a peer that has seen later writes can be reached.
+            late_one_in: u32::MAX,
+            council: ConsensusOptions {
+                dies_within: u64::MAX,
+                ..ConsensusOptions::CALM
+            },
+            delete_grace_ms: DELETE_GRACE_MS,
+            own_keys: 0,
+            lone_clock: false,
+            volatile: false,
+            leaves: false,
+            fidgets: false,
+            pauses: false,
+            resizes: false,
+            replica_changes: false,
+            ..self.with_clock_faults()
+        }
+    }
+
     /// Returns the same run with changes of n, and without the faults that destroy a member's data.
     pub fn with_replica_changes(self) -> Options {
         Options {
@@ -545,7 +608,9 @@ impl Options {
     pub fn may_show(&self, fault: Fault) -> bool {
         match fault {
             Fault::PromiseNotPersisted => self.is_stormy(),
-            Fault::DeadIdentityReused => self.upheaval == Some(MembershipFault::OldDisk),
+            Fault::DeadIdentityReused => {
+                self.upheaval == Some(MembershipFault::OldDisk) || self.rollback.is_some()
+            }
             Fault::ReapDespiteHints => self.long_absence,
             Fault::OwnClockAlone => self.lone_clock,
             Fault::FirstClockTrusted => self.lone_clock && self.strong,

@@ -16,6 +16,7 @@
 //! - `network`: message delivery and gossip
 //! - `batching`: the timing of disk writes
 //! - `nemesis`, `disks`, `outages`: random faults, disk faults and long faults
+//! - `rollbacks`: restarts on older copies of the data directories
 //! - `splits`: long network partitions
 //! - `operator`, `membership_faults`: joins and leaves; forced removals, replacements, restores
 //! - `client`, `collections`, `counters`, `siblings`, `keyspaces`: clients of quorum keyspaces
@@ -57,6 +58,7 @@ mod network;
 mod operator;
 mod outages;
 mod replica_changes;
+mod rollbacks;
 mod scans;
 mod service;
 mod shards;
@@ -199,6 +201,7 @@ enum SimEvent {
     RestoreBackup {
         node: usize,
     },
+    Rollback(rollbacks::RollbackEvent),
     Client,
     /// A client uses a hash.
     Collection,
@@ -355,7 +358,9 @@ pub struct World {
     backed_up_ms: u64,
     /// The node whose data directory was restored.
     restored_node: Option<usize>,
-    /// The start and end of the run's long absence, once it has begun.
+    /// The number of queued steps of the run's rollback.
+    rollback_steps: usize,
+    /// The start and end of the run's long absence or old rollback, once it has begun.
     absence: Option<(u64, u64)>,
 }
 
@@ -424,6 +429,7 @@ impl World {
             backup: None,
             backed_up_ms: 0,
             restored_node: None,
+            rollback_steps: 0,
             absence: None,
             options,
         };
@@ -488,6 +494,8 @@ impl World {
         world.push(500 + alone_ms, SimEvent::Operator);
         if world.options.outages {
             world.plan_outage(outages::FIRST_OUTAGE_MS);
+        } else if world.options.rollback.is_some() {
+            world.await_rollback();
         } else if world.options.paused_purging {
             world.set_all_clocks_behind();
         } else {
@@ -605,6 +613,9 @@ impl World {
         }
         if self.departures.has_shutdown() {
             return self.not_yet("a shutdown never ended".to_owned());
+        }
+        if self.rollback_steps > 0 {
+            return Ok(false);
         }
         if !self.membership_fault_is_over() {
             return self.not_yet(format!("{:?} never ended", self.options.upheaval));
@@ -738,6 +749,7 @@ impl World {
                     self.update_groups(node);
                     self.push(TICK_MS, SimEvent::Tick { node, boot });
                     self.watch_store(node);
+                    self.replace_obsolete_store(node);
                 }
             }
             SimEvent::DiskJob { node, boot } => {
@@ -786,6 +798,7 @@ impl World {
             SimEvent::Resume { node } => self.resume(node),
             SimEvent::OwnKey { node, number } => self.own_key(node, number),
             SimEvent::RestoreBackup { node } => self.put_back(node),
+            SimEvent::Rollback(event) => self.rollback_event(event),
             SimEvent::Client => self.client(),
             SimEvent::Collection => self.use_collection(),
             SimEvent::Counter => self.use_counter(),

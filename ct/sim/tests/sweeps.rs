@@ -128,6 +128,29 @@ fn every_known_fault_of_the_change_log_is_caught() {
 }
 
 #[test]
+fn runs_with_rollbacks_satisfy_the_invariants() {
+    assert_invariants_hold((0..8).map(|seed| Options::of_seed(seed).with_rollbacks()));
+}
+
+#[test]
+fn unnoticed_rollback_is_caught_in_both_kinds_of_keyspace() {
+    for (fault, group_fault, last_seen) in [
+        (Fault::None, GroupFault::RollbackUnnoticed, 3),
+        (Fault::DeadIdentityReused, GroupFault::None, 1),
+    ] {
+        let caught = (last_seen..SEEDS).find(|seed| {
+            let run = Options {
+                fault,
+                group_fault,
+                ..Options::of_seed(*seed).with_rollbacks()
+            };
+            World::new(run).live().violation.is_some()
+        });
+        assert!(caught.is_some(), "{fault:?} {group_fault:?} goes unnoticed");
+    }
+}
+
+#[test]
 fn runs_with_an_empty_restart_satisfy_the_invariants() {
     assert_invariants_hold((0..8).map(|seed| Options::of_seed(seed).with_empty_restart()));
 }

@@ -218,6 +218,19 @@ impl Observer {
         self.committed.put_back(&nodes[at].name);
     }
 
+    /// Records that a node's store was replaced by an older copy.
+    pub fn rolled_back(&mut self, nodes: &[SimNode], at: usize, history: &History) {
+        self.crashed(nodes, at, Crash::Wiped, history);
+        self.put_back(nodes, at);
+        self.reaped.rolled_back(&nodes[at].name);
+    }
+
+    /// Forgets the chosen rings, leaders and entries, because all nodes are rolled back.
+    pub fn forget_consensus(&mut self) {
+        (self.one_ring, self.one_leader, self.committed) = Default::default();
+        self.excuse_groups();
+    }
+
     /// Checks the Raft replicas that a node has reopened.
     pub fn groups_opened(&mut self, replicas: &[ReplicaStatus]) {
         for glance in replicas {

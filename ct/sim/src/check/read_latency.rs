@@ -168,5 +168,5 @@ fn answers(owner: &SimNode, ring: RingId, partition: Partition) -> bool {
     let view = running.engine.view();
     let host = running.engine.host();
     let answers = host.inspect(copy, |_, actor| actor.serves_by_itself(&view));
-    view.id() == ring && answers == Some(true) && !owner.disk.is_damaged()
+    view.id() == ring && answers == Some(true) && !owner.disk.is_damaged() && !host.is_quarantined()
 }

@@ -1,7 +1,7 @@
 //! Invariant 8: when a tombstone is reaped, no replica or hint on any node that may still return
-//! has an older value of its key.
+//! has an older value of its key. A store that was rolled back is exempt until it has caught up.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -31,6 +31,7 @@ pub struct Reaped {
     /// The highest reaped timestamp of each key.
     dropped: BTreeMap<Bytes, Timestamp>,
     count: u64,
+    rolled_back: BTreeSet<NodeName>,
 }
 
 impl Reaped {
@@ -47,6 +48,13 @@ impl Reaped {
             return Ok(());
         }
         for node in nodes {
+            let running = node
+                .running
+                .as_ref()
+                .filter(|_| self.rolled_back.contains(&node.name));
+            if running.is_some_and(|it| it.engine.host().is_caught_up()) {
+                self.rolled_back.remove(&node.name);
+            }
             let now = tombstones(node);
             let before = self.tombstones.remove(&node.name);
             let before = before.filter(|(boot, _)| *boot == node.boot);
@@ -64,6 +72,11 @@ impl Reaped {
             self.tombstones.insert(node.name.clone(), (node.boot, now));
         }
         Ok(())
+    }
+
+    /// Records that a node's store was replaced by an older copy.
+    pub fn rolled_back(&mut self, node: &NodeName) {
+        self.rolled_back.insert(node.clone());
     }
 
     /// Discards the last scan of a node whose disk has lost entries.
@@ -105,7 +118,9 @@ impl Reaped {
         flushed: &Flushed,
     ) -> Result<(), String> {
         let hint_key = StoreKey::respace(key, Space::Hint);
-        let may_bring_back = |node: &&SimNode| !node.left && !is_removed(by, node);
+        let may_bring_back = |node: &&SimNode| {
+            !node.left && !is_removed(by, node) && !self.rolled_back.contains(&node.name)
+        };
         for node in nodes.iter().filter(may_bring_back) {
             let hint = node.disk.entry(&hint_key).and_then(Hint::decode);
             let held = [node.disk.entry(key), hint.and_then(|hint| hint.entry)];

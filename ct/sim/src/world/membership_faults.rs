@@ -14,7 +14,7 @@ use rkv_vnode::Fault;
 
 use super::{SimEvent, World};
 use crate::disk::Crash;
-use crate::node::WALL_START_MS;
+use crate::node::{SimNode, WALL_START_MS};
 use crate::options::MembershipFault;
 
 /// The earliest start, shortly after the cluster has formed.
@@ -28,10 +28,21 @@ const RESTORE_AFTER_MS: (u64, u64) = (1_500, 4_000);
 const RESTORE_RETRY_MS: u64 = 300;
 
 /// A backup of a data directory.
+#[derive(Default)]
 pub(super) struct Backup {
-    entries: BTreeMap<Bytes, Bytes>,
-    ring: Option<Stored>,
-    boot: u64,
+    pub(super) entries: BTreeMap<Bytes, Bytes>,
+    pub(super) ring: Option<Stored>,
+    pub(super) boot: u64,
+}
+
+impl Backup {
+    pub(super) fn of(node: &SimNode) -> Backup {
+        Backup {
+            entries: node.disk.entries(),
+            ring: node.ring_file.lock().clone(),
+            boot: node.folder_boot,
+        }
+    }
 }
 
 /// The progress of the membership fault.
@@ -121,12 +132,7 @@ impl World {
             MembershipFault::EmptyRestart => self.restart_empty(victim),
             MembershipFault::OldDisk => {
                 self.backed_up_ms = WALL_START_MS + self.now();
-                let node = &self.nodes[victim];
-                self.backup = Some(Backup {
-                    entries: node.disk.entries(),
-                    ring: node.ring_file.lock().clone(),
-                    boot: node.folder_boot,
-                });
+                self.backup = Some(Backup::of(&self.nodes[victim]));
                 self.crash(victim, Crash::Kill);
                 self.push(dead_ms / 4, SimEvent::Start { node: victim });
                 let after = self
@@ -192,7 +198,7 @@ impl World {
 
     /// Returns whether the guarantees tolerate the loss of a disk now, and no replica is catching
     /// up that may need it.
-    fn may_lose(&self) -> bool {
+    pub(super) fn may_lose(&self) -> bool {
         let excused = self.observer.is_excused();
         excused || (self.may_forget() && !self.catches_up())
     }

@@ -405,7 +405,8 @@ impl World {
     /// Fails unless all replicas are placed as the ring specifies and have equal states, and no
     /// blocked request has an element waiting.
     pub(super) fn groups_have_settled(&self) -> Result<(), String> {
-        match self.options.strong && !self.observer.groups_are_excused() {
+        match self.options.strong && self.groups_must_recover() {
+            true if self.observer.groups_are_excused() => placement::settled(&self.nodes),
             true => placement::settled(&self.nodes).and_then(|()| self.blocked_are_served()),
             false => Ok(()),
         }
@@ -414,7 +415,7 @@ impl World {
     /// Starts the final read of every key at every node.
     pub(super) fn read_groups_back(&mut self) {
         self.commands_before = self.commands.all.len();
-        if !self.options.strong || self.options.changes || self.observer.groups_are_excused() {
+        if !self.options.strong || self.options.changes || !self.groups_must_recover() {
             return;
         }
         for node in 0..self.nodes.len() {
@@ -429,7 +430,7 @@ impl World {
 
     /// Returns whether all final reads have completed. Fails if one found no leader.
     pub(super) fn groups_are_read(&self) -> Result<bool, String> {
-        if self.observer.groups_are_excused() {
+        if !self.groups_must_recover() {
             return Ok(true);
         }
         let last = &self.commands.all[self.commands_before..];
