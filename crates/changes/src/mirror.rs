@@ -23,6 +23,7 @@
 //! - `batch`: selects the writes of a shard's next step.
 //! - `applier`: loads a base and applies records.
 //! - `follower`: feeds the applier from a running keyspace.
+//! - `staging`: takes a new copy beside the old one.
 //! - `merge_wait`: pauses a follower while the mirror's shards merge.
 //! - `switchover`: fences, promotion and the exchange of roles.
 
@@ -34,6 +35,7 @@ mod merge_wait;
 pub mod protocol;
 mod shards;
 mod source;
+mod staging;
 mod switchover;
 
 pub use applier::{Mirror, abandon};
@@ -41,4 +43,6 @@ pub use error::MirrorError;
 pub use follower::{Follower, Progress};
 pub use shards::{Status, status};
 pub use source::{Source, describe};
+#[doc(hidden)]
+pub use staging::{Round, StagingFollower, Target};
 pub use switchover::{Fence, discard, fence, prepare_takeover, promote, reverse, unfence};

@@ -131,6 +131,7 @@ impl ChangeLog {
             KeyspaceChange::Set { name, .. } | KeyspaceChange::Drop { name } => {
                 keyspaces.named(name).map(|(_, keyspace)| keyspace.rule)
             }
+            KeyspaceChange::Stage { .. } | KeyspaceChange::Swap { .. } => Some(Rule::Strong),
             _ => None,
         };
         match rule {

@@ -12,7 +12,7 @@ use crate::error::{AdminError, bad_property};
 use crate::member::NodeName;
 use crate::ring::{
     WITH_CHANGE_LOG, WITH_COUNTERS, WITH_EVICTION, WITH_RAFT_CONTROL, WITH_REGISTERED_KEYSPACES,
-    WITH_REPLICA_CHANGES, WITH_SERVER_STATE, WITH_STRICT_QUORUMS,
+    WITH_REPLICA_CHANGES, WITH_SERVER_STATE, WITH_STAGING, WITH_STRICT_QUORUMS,
 };
 
 mod eviction;
@@ -25,6 +25,8 @@ pub mod properties;
 mod raft_options;
 mod replica_change;
 pub mod shards;
+#[doc(hidden)]
+pub mod staging;
 
 pub use eviction::{Eviction, EvictionPolicy};
 pub use floors::{DROPPED, FlushWatermarks};
@@ -210,6 +212,20 @@ pub enum KeyspaceChange {
         /// The change whose stage is complete.
         change: ReplicaChange,
     },
+    /// Creates an empty staged keyspace for a strong keyspace, and drops any earlier one.
+    #[doc(hidden)]
+    Stage {
+        /// The name of the keyspace to replace.
+        name: String,
+        /// The properties that differ from its own until the swap.
+        settings: Settings,
+    },
+    /// Gives a staged keyspace the name and the properties of its target, and drops that.
+    #[doc(hidden)]
+    Swap {
+        /// The name of the staged keyspace.
+        staged: String,
+    },
 }
 
 impl KeyspaceChange {
@@ -221,6 +237,7 @@ impl KeyspaceChange {
             {
                 WITH_CHANGE_LOG
             }
+            KeyspaceChange::Stage { .. } | KeyspaceChange::Swap { .. } => WITH_STAGING,
             KeyspaceChange::EndStage { .. } => WITH_REPLICA_CHANGES,
             KeyspaceChange::Create { name, .. } if name == USERS_NAME => WITH_SERVER_STATE,
             KeyspaceChange::Members { .. } => WITH_RAFT_CONTROL,
@@ -309,6 +326,7 @@ impl Keyspaces {
         let is_changing = |keyspace: &Keyspace| keyspace.replica_change.is_some();
         match self.is_plain() {
             true => 1,
+            false if self.staged().next().is_some() => WITH_STAGING,
             false if self.retains_changes() => WITH_CHANGE_LOG,
             false if self.has_users() => WITH_SERVER_STATE,
             false if self.0.values().any(is_changing) => WITH_REPLICA_CHANGES,
@@ -411,7 +429,12 @@ impl Keyspaces {
                 expected,
                 members,
             } => next.choose_members(name, (expected, members))?,
-            KeyspaceChange::Drop { name } => next.remove(self.existing(name)?.0)?,
+            KeyspaceChange::Drop { name } => {
+                next.unstage(name)?;
+                next.remove(self.existing(name)?.0)?;
+            }
+            KeyspaceChange::Stage { name, settings } => next.stage(name, settings)?,
+            KeyspaceChange::Swap { staged } => next.swap(staged)?,
             KeyspaceChange::EndStage { name, change } => next.end_stage(name, *change)?,
         }
         for (_, keyspace) in next.all() {

@@ -41,10 +41,13 @@ pub use crate::compat::ring_names::*;
 /// 10. Changes of a keyspace's n in stages ([`WITH_REPLICA_CHANGES`]); stored Redis users
 ///     ([`WITH_SERVER_STATE`]).
 /// 11. The change log, its consumers and standbys ([`WITH_CHANGE_LOG`]).
-/// 12. Positions of the change log that show a fork ([`WITH_BRANCHES`]).
+/// 12. Positions of the change log that show a fork ([`WITH_BRANCHES`]); staged keyspaces
+///     ([`WITH_STAGING`]).
 pub const RING_VERSION: u16 = WITH_BRANCHES;
 /// The first version whose shards record the branches of their history.
 pub const WITH_BRANCHES: u16 = 12;
+/// The first version that can replace a keyspace by a staged one.
+pub const WITH_STAGING: u16 = 12;
 /// The first version that keeps a change log, and can mirror or fence a keyspace.
 pub const WITH_CHANGE_LOG: u16 = 11;
 /// The first version that stores Redis users in the cluster. Older releases would admit revoked
@@ -331,7 +334,7 @@ impl Ring {
             return WITH_BRANCHES;
         }
         if !self.change_log.is_default() {
-            return WITH_CHANGE_LOG;
+            return WITH_CHANGE_LOG.max(self.keyspaces.version());
         }
         if self.format_2 {
             return WITH_FORMAT_2.max(self.keyspaces.version());

@@ -14,8 +14,15 @@ use crate::{Error, Position, Reader, Record, RecordContents, Transport};
 /// The operation on whose behalf a keyspace is a mirror.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Owner {
-    Restore { replaces_data: bool },
-    Follower { epoch: u64, replaces_data: bool },
+    Restore {
+        replaces_data: bool,
+    },
+    Follower {
+        epoch: u64,
+        replaces_data: bool,
+        /// The number of the keyspace, if a complete copy in it must be kept.
+        protected: Option<u32>,
+    },
 }
 
 impl Owner {
@@ -97,7 +104,17 @@ impl Mirror {
         if owner.role() == Role::Restoring && source.needs_single_shard && status.shards.len() > 1 {
             return Err(MirrorError::NeedsSingleShard);
         }
-        let base = status.base() + 1;
+        let base = match owner {
+            Owner::Follower {
+                protected: Some(number),
+                ..
+            } => {
+                invalidate_partial_copy(owner, &mut status, target).await?;
+                // Bases rise with the keyspace's number, so that shards reject steps for its predecessor.
+                (status.base().max(u64::from(number) << 32) + 1).next_multiple_of(2)
+            }
+            _ => status.base() + 1,
+        };
         let plan = |shard: &ShardStatus| {
             let epoch = owner.epoch(&shard.state)?;
             if (shard.state.base, shard.state.role) == (base, owner.role()) {
@@ -322,6 +339,35 @@ impl Mirror {
         self.status
             .converge(target, |shard| plan_finish(shard, base))
             .await
+    }
+}
+
+/// Fails with [`MirrorError::NotEmpty`] if the keyspace has a complete copy.
+///
+/// **Invariant:** otherwise no other applier can complete the copy without a step of the first
+/// shard, which makes the first step of a new base fail.
+async fn invalidate_partial_copy(
+    owner: Owner,
+    status: &mut Status,
+    target: &Arc<dyn Transport>,
+) -> Result<(), MirrorError> {
+    if status.has_complete_copy() {
+        return Err(MirrorError::NotEmpty);
+    }
+    let partial = status.shards.iter().find(|it| it.state.is_incomplete());
+    let Some(shard) = partial.filter(|it| it.slots.0 > 0) else {
+        return Ok(());
+    };
+    let step = shard.step_to(MirrorState {
+        epoch: owner.epoch(&shard.state)?,
+        // The followers that call this begin only even bases.
+        base: (status.base() + 1) | 1,
+        exact_from: None,
+        ..shard.state
+    });
+    match status.send(target, Vec::from_iter(step)).await? {
+        true => Ok(()),
+        false => Err(conflict()),
     }
 }
 

@@ -89,6 +89,7 @@ impl Follower {
             owner: Owner::Follower {
                 epoch,
                 replaces_data,
+                protected: None,
             },
             consumer: consumer.into(),
             keeps_diverged_copy: false,
@@ -105,6 +106,15 @@ impl Follower {
             keeps_diverged_copy: true,
             ..self
         }
+    }
+
+    /// Makes the follower fail with [`MirrorError::NotEmpty`] instead of replacing any complete copy.
+    /// `keyspace` is the number of its target.
+    pub(super) fn keeping_complete_copy(mut self, keyspace: u32) -> Follower {
+        if let Owner::Follower { protected, .. } = &mut self.owner {
+            *protected = Some(keyspace);
+        }
+        self
     }
 
     /// Makes the follower store positions from which one of ring version 11 can resume. They do

@@ -133,6 +133,13 @@ impl Status {
                 .is_some_and(|it| it.timeline() != source.timeline())
     }
 
+    /// Returns whether the keyspace is a standby's copy that a promotion would keep.
+    #[doc(hidden)]
+    pub fn has_complete_copy(&self) -> bool {
+        self.states().any(|it| it.role == Role::Following)
+            && !self.states().any(MirrorState::is_partial)
+    }
+
     /// Returns whether any shard rejects reads.
     pub fn is_loading(&self) -> bool {
         self.states().any(MirrorState::is_loading)

@@ -167,7 +167,9 @@ fn is_expected(step: &Step, status: &ShardStatus, fault: Fault) -> bool {
     let is_current = step.state.revision == status.state.revision
         || fault.active() == Fault::MirrorPositionIgnored;
     let is_ready = step.state.is_writable() || status.is_upgraded && !status.is_importing;
+    // A step for a keyspace that has since been replaced has a lower base, but any revision.
     step.slots == status.slots
+        && step.state.base >= status.state.base
         && is_current
         && is_ready
         && !(step.requires_empty && status.keys > 0)

@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 use rkv_changes::mirror::protocol::{Role, Step};
-use rkv_changes::mirror::{self, Follower, Mirror, MirrorError, Progress, Source};
+use rkv_changes::mirror::{
+    self, Follower, Mirror, MirrorError, Progress, Round, Source, StagingFollower,
+};
 use rkv_changes::{Endpoint, Error, KeyFilter, Position, RecordContents};
 use rkv_groups::{Replies, Request, endpoint_result};
 use rkv_testkit::{Rng, seeds};
@@ -493,6 +495,63 @@ fn follower_copies_again_after_a_gap_but_not_after_its_promotion() {
     assert_eq!(error, Err(MirrorError::NotEmpty));
     catch_up(&mut Follower::new(2, CONSUMER, true), &source, &target);
     target.assert_equals(&source);
+}
+
+#[test]
+fn complete_copy_is_kept_until_a_staged_one_of_its_history_is_complete() {
+    let [source, other, target, staged] = sites(3, [None; 4]);
+    let new_follower = |is_outdated| {
+        StagingFollower::new((1, target.keyspace.clone()), is_outdated, || {
+            Follower::new(1, CONSUMER, true)
+        })
+    };
+    source.write("set old 1");
+    follow(&source, &target);
+    source.write("rename old new");
+    let latest = wait(source.reader().latest()).unwrap();
+    wait(source.reader().acknowledge(CONSUMER, latest)).unwrap();
+    source.run(3_000);
+    let mut follower = new_follower(false);
+    assert_eq!(
+        wait(follower.advance(&source.keyspace, None, 0)),
+        Ok(Round::Stage)
+    );
+    let copy = |follower: &mut StagingFollower, source: &Site| {
+        let staged = (2, staged.keyspace.clone());
+        let mut rounds =
+            (0..20).map(|_| wait(follower.advance(&source.keyspace, Some(&staged), 0)));
+        let last = rounds.find(|it| !matches!(it, Ok(Round::Staged(_))));
+        assert_eq!(target.call("get old"), "$1 1");
+        last.unwrap()
+    };
+    // The source returns with another history before the copy begins.
+    other.write("set other 1");
+    assert_eq!(copy(&mut follower, &other), Err(MirrorError::Diverged));
+    assert_eq!(copy(&mut new_follower(true), &other), Ok(Round::Swap));
+    assert_eq!(copy(&mut follower, &source), Ok(Round::Unstage));
+
+    // A late step for the replaced keyspace has the right revision by chance.
+    let [old, new] =
+        [&target, &staged].map(|it| wait(mirror::status(&it.keyspace)).unwrap().shards.remove(0));
+    let mut step = Step {
+        slots: old.slots,
+        state: old.state,
+        requires_empty: false,
+        contents: RecordContents::default().encode(),
+        flush_cursor: Bytes::new(),
+    };
+    step.state.revision = new.state.revision;
+    wait(staged.keyspace.call(
+        Endpoint::MirrorWrite,
+        0,
+        rkv_changes::protocol::encode(&step),
+    ))
+    .unwrap();
+    assert_eq!(
+        wait(mirror::status(&staged.keyspace)).unwrap().shards[0].state,
+        new.state
+    );
+    staged.assert_equals(&other);
 }
 
 #[test]

@@ -5,7 +5,7 @@
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Keyspace, Keyspaces, Rule, Shard, Shards};
+use super::{Keyspace, Keyspaces, Rule, Shard};
 use crate::error::{AdminError, bad_property};
 use crate::member::NodeName;
 use crate::slot::{SLOTS, Slot};
@@ -105,7 +105,7 @@ impl Keyspaces {
             // The keyspace is empty, so it can start with its minimum shard count without
             // splitting.
             let least = u16::try_from(keyspace.policy.least()).unwrap_or(1);
-            keyspace.shards = Shards::evenly(least, founder, store);
+            keyspace.shards = keyspace.shards.evenly(least, founder, store);
         }
         Ok(())
     }

@@ -37,6 +37,8 @@ pub struct Shards {
 
 /// Maximum length of [`Shards::retired`].
 const MAX_RETIRED: usize = 64;
+/// Count of group numbers between a keyspace and the staged one that replaces it.
+const SUCCESSOR_GAP: u32 = 100_000;
 
 /// A shard other than the first.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,13 +53,27 @@ pub struct Shard {
 }
 
 impl Shards {
+    /// Returns the state of a staged keyspace. Leaders report to the ring by keyspace name, so only
+    /// the group numbers distinguish a late report about the replaced keyspace.
+    pub(super) fn of_successor(&self) -> Shards {
+        Shards {
+            last: self.last % (u32::MAX / 2) + SUCCESSOR_GAP,
+            ..Shards::default()
+        }
+    }
+
+    /// Returns whether an unlisted group belongs to a keyspace that this one has replaced.
+    fn is_of_predecessor(&self, group: u32) -> bool {
+        self.last.abs_diff(group) > SUCCESSOR_GAP / 2 && !self.wishes.contains_key(&group)
+    }
+
     /// Creates `count` equal shards, including the first, all bootstrapped by the given store.
-    pub(super) fn evenly(count: u16, founder: &NodeName, store: u64) -> Shards {
+    pub(super) fn evenly(&self, count: u16, founder: &NodeName, store: u64) -> Shards {
         let shard = |group: u16| {
             let first = u32::from(SLOTS) * u32::from(group) / u32::from(count);
             let first = u16::try_from(first).expect("below the number of slots");
             let shard = Shard {
-                group: group.into(),
+                group: self.last + u32::from(group),
                 generation: 1,
                 founder: Some((founder.clone(), store)),
             };
@@ -65,7 +81,7 @@ impl Shards {
         };
         Shards {
             beside: (1..count).map(shard).collect(),
-            last: count.saturating_sub(1).into(),
+            last: self.last + u32::from(count.saturating_sub(1)),
             ..Shards::default()
         }
     }
@@ -281,7 +297,9 @@ impl Keyspaces {
             }
             ShardChange::IsSplit { group, at } => {
                 let is_known = index_of(*group).is_some() || shards.beside.contains_key(at);
-                if is_known || *at == 0 || shards.retired.contains(group) {
+                let is_obsolete =
+                    shards.retired.contains(group) || shards.is_of_predecessor(*group);
+                if is_known || *at == 0 || is_obsolete {
                     return Err(bad_property("this split is already recorded or obsolete"));
                 }
                 let shard = Shard {
