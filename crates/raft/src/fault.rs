@@ -59,6 +59,8 @@ pub enum Fault {
     FenceIgnored,
     /// A leader hides the branches of its history from readers of the change log.
     ForkUnnoticed,
+    /// A standby deletes its copy of a keyspace before it takes the next.
+    CopyReplacedInPlace,
 }
 
 rkv_ring::gate_injected_bugs!(Fault);

@@ -6,8 +6,10 @@
 //! - `runtime`: their requests and timers.
 //! - `clients`: the writers and the readers of both logs.
 //! - `standby`: mirrors one site into the other, and switches over.
+//! - `recopy`: makes a third keyspace take new copies.
 
 mod clients;
+pub(crate) mod recopy;
 pub(crate) mod runtime;
 mod standby;
 
@@ -39,6 +41,8 @@ pub(crate) struct Scenario {
     pub(crate) max_bytes: Option<u64>,
     /// Whether a group of each site was recovered, which starts a new timeline.
     pub(crate) is_recovered: [Cell<bool>; 2],
+    /// `None` in runs without new copies.
+    pub(crate) spare: Option<recopy::Spare>,
     sites: [Arc<dyn Transport>; 2],
     /// When the writers stop.
     until_ms: u64,
@@ -51,7 +55,7 @@ pub(crate) struct Scenario {
 }
 
 impl Scenario {
-    pub(crate) fn new(seed: u64, until_ms: u64) -> Rc<Scenario> {
+    pub(crate) fn new(seed: u64, until_ms: u64, fault: rkv_raft::Fault) -> Rc<Scenario> {
         let runtime = Runtime::new(seed);
         Rc::new(Scenario {
             sites: [0, 1].map(|site| runtime.transport(site)),
@@ -59,6 +63,7 @@ impl Scenario {
             history: RefCell::default(),
             max_bytes: (seed % 7 == 3).then_some(8 << 10),
             is_recovered: Default::default(),
+            spare: (seed % 5 >= 3).then(|| recopy::Spare::new(fault)),
             until_ms,
             has_flushes: seed % 13 < 4,
             is_closed: Default::default(),
@@ -79,6 +84,7 @@ impl Scenario {
                 clients.push(clients::watch(&self, site).boxed_local());
                 clients.extend((0..3).map(|_| clients::write(&self, site).boxed_local()));
             }
+            clients.extend(self.spare.iter().map(|it| it.run(&self).boxed_local()));
             join_all(clients).await;
         })
     }

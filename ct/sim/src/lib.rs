@@ -85,12 +85,13 @@ pub const OUTAGE_FAULTS: [rkv_raft::Fault; 6] = [
 ];
 
 /// Faults of the change log, each with the invariant that must catch it in runs with `--changes`.
-pub const CHANGE_FAULTS: [(rkv_raft::Fault, &str); 5] = [
+pub const CHANGE_FAULTS: [(rkv_raft::Fault, &str); 6] = [
     (rkv_raft::Fault::MergeDropsChanges, "30 changes"),
     (rkv_raft::Fault::TimeClosedInMemory, "31 closed time"),
     (rkv_raft::Fault::UnacknowledgedTrimmed, "32 retained"),
     (rkv_raft::Fault::MirrorPositionIgnored, "33 mirror"),
     (rkv_raft::Fault::FenceIgnored, "34 switchover"),
+    (rkv_raft::Fault::CopyReplacedInPlace, "35 last copy"),
 ];
 
 /// Faults that show in less than one run in fifty, which is too slow for the system tier.

@@ -111,7 +111,7 @@ fn runs_with_a_change_log_satisfy_the_invariants() {
 #[test]
 fn every_known_fault_of_the_change_log_is_caught() {
     // The seed that showed the fault last is tried first.
-    for ((group_fault, check), last_seen) in CHANGE_FAULTS.into_iter().zip([0, 2, 0, 0, 1]) {
+    for ((group_fault, check), last_seen) in CHANGE_FAULTS.into_iter().zip([0, 2, 0, 0, 1, 3]) {
         let caught = std::iter::once(last_seen).chain(0..SEEDS).find(|seed| {
             let run = Options {
                 group_fault,

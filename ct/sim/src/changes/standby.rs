@@ -29,10 +29,11 @@ async fn scan(site: &Arc<dyn Transport>) -> Result<Entries, Error> {
 }
 
 /// Records the contents of the mirror's shards that do not change meanwhile.
-async fn sample(
+pub(super) async fn sample(
     scenario: &Scenario,
     source: usize,
     target: &Arc<dyn Transport>,
+    is_same_keyspace: impl Fn() -> bool,
 ) -> Result<(), MirrorError> {
     let before = mirror::status(target).await?;
     let entries = scan(target).await?;
@@ -43,6 +44,7 @@ async fn sample(
     {
         let (slots, state) = (after.slots, after.state);
         if (before.slots, before.state) == (slots, state)
+            && is_same_keyspace()
             && state.is_mirror()
             && !state.is_loading()
         {
@@ -92,7 +94,7 @@ pub(super) async fn operate(scenario: &Scenario) {
             scenario.is_closed[to].set(Some(true));
             if runtime.below(4) == 0 {
                 // A failure only costs a sample.
-                let _ = sample(scenario, from, standby).await;
+                let _ = sample(scenario, from, standby, || true).await;
             }
             runtime.pause(300).await;
         }

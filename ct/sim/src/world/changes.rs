@@ -13,7 +13,7 @@ use rkv_ring::keyspace::{KeyspaceChange, Settings};
 
 use super::{SimEvent, World};
 use crate::changes::runtime::TIMEOUT_MS;
-use crate::changes::{AUDITOR, DEAD, FOLLOWER, SITES, Scenario};
+use crate::changes::{AUDITOR, DEAD, FOLLOWER, SITES, Scenario, recopy};
 use crate::options::Options;
 
 const POLL_MS: u64 = 4;
@@ -35,7 +35,11 @@ pub(super) struct ChangeClients {
 
 impl ChangeClients {
     pub(super) fn new(options: &Options) -> ChangeClients {
-        let scenario = Scenario::new(options.seed, options.trouble_ms + 1_000);
+        let scenario = Scenario::new(
+            options.seed,
+            options.trouble_ms + 1_000,
+            options.group_fault,
+        );
         ChangeClients {
             future: options.changes.then(|| scenario.clone().run()),
             scenario,
@@ -111,6 +115,9 @@ impl World {
         }
         let scenario = self.changes.scenario.clone();
         scenario.runtime.set_time(self.now());
+        if let Some(spare) = &scenario.spare {
+            self.serve_spare(spare);
+        }
         let mut context = Context::from_waker(Waker::noop());
         self.changes
             .future
@@ -122,7 +129,7 @@ impl World {
             };
             let event = Event::Ask {
                 ask: RequestId(call.id),
-                keyspace: SITES[call.site].to_owned(),
+                keyspace: recopy::keyspace_of(call.site),
                 request: call.request.into(),
                 until_ms: self.now() + TIMEOUT_MS,
             };
@@ -134,6 +141,25 @@ impl World {
             }
             self.log(|| event.to_owned());
             self.count(event);
+        }
+    }
+
+    /// Shows the spare mirror the nodes' rings, and performs the ring changes and crashes that it wants.
+    fn serve_spare(&mut self, spare: &recopy::Spare) {
+        let members = self.nodes.iter().filter(|it| !it.left);
+        let rings = members.map(|it| Some(it.running.as_ref()?.engine.view().ring().clone()));
+        spare.observe(rings.collect(), self.now());
+        for request in spare.requests.take() {
+            if let Some(node) = self.random_coordinator() {
+                self.with(node, |engine| engine.admin(request, Box::new(|_| ())));
+            }
+        }
+        if spare.wants_crash.take()
+            && self.faults_are_active()
+            && !self.options.lone_clock
+            && let Some(node) = self.random_coordinator()
+        {
+            self.crash_one(node);
         }
     }
 

@@ -120,7 +120,7 @@ impl World {
     }
 
     /// Crashes or shuts down `node`, unless another node is down or paused.
-    fn crash_one(&mut self, node: usize) {
+    pub(super) fn crash_one(&mut self, node: usize) {
         if !self.all_run() || self.nodes[node].left || !self.may_crash() {
             return;
         }

@@ -232,6 +232,9 @@ impl World {
                 over,
                 store,
             } => {
+                if let Some(spare) = over.and(self.changes.scenario.spare.as_ref()) {
+                    spare.record_recovery(&keyspace);
+                }
                 if let Some(site) = over.and(SITES.iter().position(|it| *it == keyspace)) {
                     self.changes.scenario.is_recovered[site].set(true);
                 }
