@@ -53,6 +53,26 @@ pub struct RestorePrepared {
     pub expiring_before_ms: Option<u64>,
 }
 
+/// The body of `POST /v1/restore/stage` and `/v1/restore/unstage`.
+#[doc(hidden)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct StageRequest {
+    /// The keyspace to replace.
+    pub keyspace: String,
+    /// Whether the staged keyspace must have one shard.
+    #[serde(default)]
+    pub single_shard: bool,
+}
+
+/// The response of those routes, and the body of `POST /v1/restore/swap`.
+#[doc(hidden)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct StagedKeyspace {
+    /// The name of the staged keyspace.
+    pub staged: String,
+}
+
 /// The response of `POST /v1/restore/step`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreStepReply {

@@ -924,6 +924,9 @@ pub struct Status {
     /// The change log of each keyspace that has one.
     #[serde(default)]
     pub change_logs: Vec<rkv_messages::change_report::ChangeLogReport>,
+    /// `primary`, `standby`, `deposed` or `changing`. `None` without a standby or a primary.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standby_role: Option<String>,
     /// Conditions to check, such as quarantined directories, a configuration that differs from the
     /// ring, or a full disk.
     #[serde(default)]

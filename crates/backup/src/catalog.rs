@@ -45,7 +45,7 @@ impl Catalog {
             is_read_only: ring.is_read_only(),
             ..Catalog::default()
         };
-        for (number, keyspace) in ring.keyspaces.all() {
+        for (number, keyspace) in ring.keyspaces.visible() {
             let name = keyspace.name.clone();
             match keyspace.rule {
                 Rule::Strong => catalog.keyspaces.push(Definition {

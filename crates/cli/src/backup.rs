@@ -11,6 +11,7 @@
 //! - [`digest`]: the count and the digest of the keys; [`contents`] verifies them
 //! - [`origin`]: the checks before a backup replaces another
 //! - [`restorable`]: the checks before a restore; [`server_state`]: its effect on users and settings
+//! - [`staging`]: replaces a keyspace atomically
 //! - [`point_in_time`]: Raft keyspaces from one snapshot
 //! - [`user_state`]: machines and services
 //! - [`offline`]: writes a backup without a node
@@ -29,6 +30,7 @@ mod origin;
 mod point_in_time;
 mod restorable;
 mod server_state;
+mod staging;
 mod user_state;
 mod writer;
 

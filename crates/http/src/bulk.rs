@@ -3,6 +3,7 @@
 //! - `export`, `import`: all keys of a keyspace, read and written through `records`
 //! - `live_import`: the replication stream of a Redis server
 //! - `backup`: continuous backup, and the steps of its restore
+//! - `staging`: the keyspace that a restore fills before it replaces another
 //! - `databases`: the keyspaces of the Redis databases, and the function libraries
 //! - `rdb_export`: a snapshot of the Redis databases as an RDB file, for the Redis listener
 
@@ -12,3 +13,4 @@ pub(crate) mod export;
 pub(crate) mod import;
 pub(crate) mod live_import;
 pub(crate) mod rdb_export;
+pub(crate) mod staging;

@@ -105,7 +105,7 @@ fn shard(strong: &ShardStatus<'_>) -> Shard {
 /// Describes all keyspaces of the report's ring.
 pub(crate) fn documents(report: &ClusterReport) -> Vec<KeyspaceInfo> {
     let counts = KeyCounts::of(&report.view, &report.reports, 0);
-    let all = report.ring().keyspaces.all();
+    let all = report.ring().keyspaces.visible();
     all.map(|(number, keyspace)| document(report, &counts, number, keyspace))
         .collect()
 }

@@ -8,7 +8,7 @@ use rkv_changes::Error;
 use rkv_messages::change_report::ConsumerReport;
 use rkv_server::membership::await_ring_adoption;
 use rkv_server::standby::{MirrorStatus, Role, Standby, StandbyStatus};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::Http;
@@ -38,18 +38,37 @@ pub(crate) struct PromoteRequest {
 #[serde(deny_unknown_fields)]
 pub(crate) struct EmptyRequest {}
 
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct SwitchoverRequest {
+    #[serde(default)]
+    leave_unmirrored: bool,
+}
+
+#[derive(Serialize)]
+pub(crate) struct StatusResponse {
+    #[serde(flatten)]
+    status: StandbyStatus,
+    in_sync: bool,
+}
+
 type Accepted = Result<Json<Value>, ApiError>;
 
 /// `GET /v1/standby`
-pub(crate) async fn status(State(http): State<Arc<Http>>) -> Result<Json<StandbyStatus>, ApiError> {
+pub(crate) async fn status(
+    State(http): State<Arc<Http>>,
+) -> Result<Json<StatusResponse>, ApiError> {
     let mut status = standby(&http)?.status().await.map_err(convert)?;
     if status.role.awaits_adoption() {
         await_ring_adoption(&http.node_core).await;
     }
     if status.role == Role::Standby {
-        add_activity(&mut status, &ClusterReport::take(&http).await?);
+        let report = ClusterReport::take(&http).await?;
+        add_activity(&mut status, &report);
+        status.error = status.error.or(check_stores(&report).err());
     }
-    Ok(Json(status))
+    let in_sync = status.is_in_sync();
+    Ok(Json(StatusResponse { status, in_sync }))
 }
 
 /// Adds the progress and the errors that only the node of each mirror knows.
@@ -99,16 +118,24 @@ pub(crate) async fn follow(
 }
 
 /// `POST /v1/standby/switchover`
-pub(crate) async fn switchover(State(http): State<Arc<Http>>, _: Body<EmptyRequest>) -> Accepted {
+pub(crate) async fn switchover(
+    State(http): State<Arc<Http>>,
+    Body(request): Body<SwitchoverRequest>,
+) -> Accepted {
     let standby = standby(&http)?;
     if http.node_core.view().ring().is_read_only() {
-        check_stores(&ClusterReport::take(&http).await?)?;
+        check_stores(&ClusterReport::take(&http).await?)
+            .map_err(|text| ApiError::refused("standby", text))?;
     }
-    accepted(&http, standby.switch_over().await).await
+    accepted(
+        &http,
+        standby.switch_over_with(request.leave_unmirrored).await,
+    )
+    .await
 }
 
 /// Fails if at least half of the reporting members reject writes, which idle mirrors do not reveal.
-fn check_stores(report: &ClusterReport) -> Result<(), ApiError> {
+fn check_stores(report: &ClusterReport) -> Result<(), String> {
     let problems = Vec::from_iter(report.reports.keys().filter_map(|node| {
         let alarm = report
             .alarms_of(node)
@@ -119,10 +146,10 @@ fn check_stores(report: &ClusterReport) -> Result<(), ApiError> {
         return Ok(());
     }
     let text = format!(
-        "this cluster could not accept writes after a switchover: {}",
+        "this cluster could not accept writes as the primary: {}",
         problems.join("; ")
     );
-    Err(ApiError::refused("standby", text))
+    Err(text)
 }
 
 /// `POST /v1/standby/promote`
@@ -132,7 +159,7 @@ pub(crate) async fn promote(
 ) -> Accepted {
     if !request.accept_data_loss {
         let text = "a promotion loses the writes that have not been applied, and empties keyspaces \
-                    with an incomplete copy; emptying redis:users restores the configured \
+                    without a complete copy; emptying redis:users restores the configured \
                     users and passwords. Make sure that the primary is stopped, and retry with \
                     --accept-data-loss";
         return Err(ApiError::refused("data_loss", text));

@@ -133,6 +133,9 @@ pub(crate) struct Overview {
     /// The members that are rebuilding replicas.
     rebuilding: Vec<Rebuilding>,
     change_logs: Vec<ChangeLogReport>,
+    /// The role of a cluster that has a standby or a primary.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    standby_role: Option<rkv_server::standby::Role>,
     /// The partitions with the highest request rates.
     busiest: Vec<PartitionRate>,
     /// The keys of quorum keyspaces with the most Redis commands.
@@ -188,6 +191,7 @@ fn overview(cluster_report: &ClusterReport) -> Overview {
             .collect(),
         scrubs,
         change_logs: change_logs::all(cluster_report),
+        standby_role: rkv_server::standby::role_of(ring),
         rebuilding: scrub::rebuilding(cluster_report),
     }
 }

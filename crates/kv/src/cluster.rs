@@ -4,6 +4,7 @@
 //! - `queries`: queries all members, using `gather` to collect the replies.
 //! - [`repair`]: anti-entropy requests and their status.
 //! - `joining`: restricts requests while this node joins another cluster.
+//! - `role_gate`: restricts requests on a standby or a deposed primary.
 //! - [`flush`]: the FLUSHALL command.
 //! - `replica_change`: ends the stages of a change of n.
 
@@ -14,9 +15,12 @@ mod queries;
 pub mod repair;
 mod replica_change;
 mod ring_requests;
+mod role_gate;
 
 pub use flush::Flusher;
 pub use joining::JoinGate;
 pub use queries::ClusterQueries;
 pub(crate) use replica_change::ReplicaChangeDriver;
 pub(crate) use ring_requests::RingRequests;
+#[doc(hidden)]
+pub use role_gate::RoleGate;

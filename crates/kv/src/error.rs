@@ -83,6 +83,9 @@ pub enum KvError {
     /// Usage: writes must go to the primary cluster.
     #[error("this cluster is a read-only standby; write to its primary")]
     ReadOnly,
+    /// Usage: only the primary cluster has this keyspace's data.
+    #[error("this cluster is a standby, and keyspace '{0}' is not mirrored; use the primary")]
+    NotMirrored(String),
     /// Retryable on another node: this node is no longer a full member.
     #[error("this node is no longer a member of its cluster; use another node")]
     NotServing,
@@ -134,7 +137,7 @@ impl KvError {
         match self {
             KvError::Policy(_) | KvError::Key { .. } | KvError::Value { .. } => "usage",
             KvError::Collection { .. } => "usage",
-            KvError::NoCollections { .. } => "refused",
+            KvError::NoCollections { .. } | KvError::NotMirrored(_) => "refused",
             KvError::Keyspace(_) | KvError::NotCounted(_) | KvError::Siblings => "usage",
             KvError::NotServing | KvError::Drift { .. } | KvError::Joins(_) => "refused",
             KvError::AwaitsJoin | KvError::Counting | KvError::ReadOnly => "refused",
@@ -155,6 +158,7 @@ impl KvError {
             KvError::Siblings => "too_many_siblings",
             KvError::Keyspace(_) => "no_such_keyspace",
             KvError::ReadOnly => "read_only",
+            KvError::NotMirrored(_) => "not_mirrored",
             KvError::NotServing => "not_member",
             KvError::Joins(_) | KvError::AwaitsJoin => "joining",
             KvError::Drift { .. } => "clock_drift",

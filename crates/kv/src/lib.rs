@@ -47,6 +47,8 @@ pub mod test_node;
 pub use clock::ClockGuard;
 pub use cluster::JoinGate;
 #[doc(hidden)]
+pub use cluster::RoleGate;
+#[doc(hidden)]
 pub use compat::*;
 pub use environment::{Done, Environment};
 pub use error::KvError;

@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 use rkv_ring::{NodeName, Preflist, Slot};
 use rkv_vnode::{Host, View};
 
+use crate::cluster::RoleGate;
 use crate::coordinate::Now;
 use crate::environment::Environment;
 use crate::limits::NodeLimits;
@@ -17,6 +18,7 @@ pub(crate) struct LocalNode {
     host: Arc<Host>,
     env: Arc<dyn Environment>,
     limits: NodeLimits,
+    role_gate: Arc<RoleGate>,
     /// The tasks for the next tick, in the order in which they were deferred.
     deferred: Mutex<Vec<Box<dyn FnOnce() + Send>>>,
 }
@@ -32,6 +34,7 @@ impl LocalNode {
             host,
             env,
             limits,
+            role_gate: Arc::default(),
             deferred: Mutex::default(),
         })
     }
@@ -50,6 +53,10 @@ impl LocalNode {
 
     pub(crate) fn limits(&self) -> NodeLimits {
         self.limits
+    }
+
+    pub(crate) fn role_gate(&self) -> &Arc<RoleGate> {
+        &self.role_gate
     }
 
     pub(crate) fn view(&self) -> Arc<View> {

@@ -30,7 +30,9 @@ use rkv_vnode::{Host, HostEvents, Router, View};
 
 use crate::clock::ClockGuard;
 use crate::cluster::repair::RepairStatus;
-use crate::cluster::{ClusterQueries, Flusher, JoinGate, ReplicaChangeDriver, RingRequests};
+use crate::cluster::{
+    ClusterQueries, Flusher, JoinGate, ReplicaChangeDriver, RingRequests, RoleGate,
+};
 use crate::collections::{CollectionReader, CollectionWriter, CounterStore, SiblingStore};
 use crate::coordinate::Coordinator;
 use crate::expire::KeyExpiry;
@@ -167,6 +169,13 @@ impl NodeCore {
     /// Returns the queries to all members.
     pub fn queries(&self) -> &Arc<ClusterQueries> {
         &self.queries
+    }
+
+    /// Returns the restrictions of a standby or a deposed primary.
+    #[doc(hidden)]
+    #[inline]
+    pub fn role_gate(&self) -> &Arc<RoleGate> {
+        self.node.role_gate()
     }
 
     /// Returns the state of a join to another cluster.

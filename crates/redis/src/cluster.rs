@@ -40,7 +40,8 @@ impl ClusterAccess {
     /// Returns the master of the primary cluster, or `None` if this cluster accepts writes.
     pub(crate) fn remote_master(&self) -> Option<RemoteMaster> {
         let strong = self.config.strong.as_ref()?;
-        let is_standby = self.node_core.view().ring().is_read_only();
+        let view = self.node_core.view();
+        let is_standby = self.node_core.role_gate().is_read_only(view.ring());
         is_standby.then(|| strong.redis_masters().remote())
     }
 

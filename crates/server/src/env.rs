@@ -332,7 +332,7 @@ impl Environment for NodeEnv {
     fn adopted(&self, ring: &Arc<Ring>) {
         self.record_ring_addresses(ring);
         if let Some(strong) = self.strong() {
-            strong.adopt(ring);
+            strong.adopt(ring, crate::standby::is_standby(ring));
         }
         if let Some(gossip) = self.gossip() {
             gossip.ring_is(&self.me, ring);

@@ -144,7 +144,7 @@ impl Node {
             components.watchdog.clone(),
         ));
         let standby = Arc::new(Standby::new(settings, node_core.clone(), strong.clone()));
-        let standby_task = task::spawn(standby.clone().run());
+        let standby_task = task::spawn(standby.clone().run(components.first_contact.clone()));
         let seed_driver = SeedDriver {
             seeds: settings.seeds.clone(),
             expect: settings.expect,

@@ -38,7 +38,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rkv_groups::{Driver, Groups, Identity, Machines, ReplicaCounts, RequestId, View};
-use rkv_kv::NodeCore;
+use rkv_kv::{NodeCore, RoleGate};
 use rkv_messages::clock::ClockReading;
 use rkv_messages::groups::{GroupMessage, GroupReport};
 use rkv_raft::{GroupId, Options};
@@ -73,6 +73,7 @@ pub struct Strong {
     machines: Machines,
     /// Locked until the driver has its output, so that views arrive in order.
     view_feed: Mutex<ViewFeed>,
+    role_gate: Arc<RoleGate>,
     /// The last clock reading that was passed to the groups.
     clock: Mutex<Option<ClockReading>>,
     alarms_updated_at: AtomicU64,
@@ -145,6 +146,7 @@ impl Strong {
             driver,
             machines,
             view_feed: Mutex::default(),
+            role_gate: node_core.role_gate().clone(),
             clock: Mutex::new(None),
             alarms_updated_at: AtomicU64::new(0),
             listener: OnceLock::new(),
@@ -193,9 +195,19 @@ impl Strong {
         }
     }
 
+    /// Starts or stops rejecting the writes to all keyspaces because another cluster has taken over.
+    pub(crate) fn set_deposed(&self, is_deposed: bool) {
+        let mut feed = self.view_feed.lock();
+        self.role_gate.set_deposed(is_deposed);
+        if let Some(view) = feed.set_deposed(is_deposed) {
+            self.driver.sees(view);
+        }
+    }
+
     /// Passes `ring` to the groups if it changes the cluster's role. Call it before the node routes
     /// by that ring or announces it.
-    pub(crate) fn adopt(&self, ring: &Arc<Ring>) {
+    pub(crate) fn adopt(&self, ring: &Arc<Ring>, is_standby: bool) {
+        self.role_gate.set_standby(is_standby);
         let mut feed = self.view_feed.lock();
         if let Some(view) = feed.adopt(ring) {
             self.driver.sees(view);

@@ -4,7 +4,7 @@
 //! can therefore continue a switchover, and no command has to stay connected.
 //!
 //! **Invariant:** unless an operator forces a promotion, at most one site accepts writes, and it
-//! has all acknowledged ones.
+//! has all acknowledged ones. If two claim the primary's role, one yields when it reaches the other.
 //!
 //! - `phase`: the stored state, and the pure decisions about it.
 //! - `definitions`: compares the keyspace tables of the sites.
@@ -12,18 +12,27 @@
 //! - `site`: access to the local ring and keyspaces.
 //! - `coordinator`: executes the decisions.
 //! - `followers`: runs the mirror of each keyspace.
-//! - `commands`, `status`: the operator's interface.
+//! - `first_contact`: asks the partner before a restarted primary serves.
+//! - `unmirrored`: the settings and the data that a standby does not receive.
+//! - `commands`, `status`, `progress`: the operator's interface.
 
 mod commands;
 mod coordinator;
 mod definitions;
+mod first_contact;
 mod followers;
 mod link;
 mod phase;
+mod progress;
 mod protocol;
 pub(crate) mod service;
 mod site;
 mod status;
+mod unmirrored;
 
 pub use commands::Standby;
+pub(crate) use first_contact::FirstContact;
+pub(crate) use protocol::is_standby;
+#[doc(hidden)]
+pub use status::role_of;
 pub use status::{MirrorStatus, Role, StandbyStatus};

@@ -3,6 +3,7 @@
 //! The slow scenarios run with `scripts/system --ignored standby::slow`.
 
 mod lag;
+mod second_copy;
 mod slow;
 mod switchover;
 
@@ -143,8 +144,10 @@ fn old_primary_keeps_unreplicated_writes_after_a_promotion_until_they_are_discar
     expect(new, "0", &["INCRBY", "replicated", "41"], "42")?;
 
     old.start()?;
+    for database in ["1", "0"] {
+        expect(old, database, &["SET", "k", "v"], "READONLY ")?;
+    }
     await_phase(old, "deposed")?;
-    expect(old, "0", &["SET", "k", "v"], "READONLY ")?;
     let follow = ["standby", "follow", &new.peer_address(), "--discard-data"];
     expect_failure(old, &follow[..3], "possibly unreplicated")?;
     await_reply(old, "0", &["GET", "straggler"], "2")?;
@@ -187,4 +190,74 @@ fn unused_standalone_database_takes_properties_and_its_standby_rejects_flushall(
         "{reply}"
     );
     Ok(())
+}
+
+#[test]
+fn switchover_needs_equal_settings_and_consent_to_leave_unmirrored_keys() -> Result<()> {
+    let mut sites = [start("a", "shared")?, start("b", "shared")?];
+    let [primary, standby] = sites.each_mut().map(|it| &mut it.nodes[0]);
+    let follow = ["standby", "follow", &primary.peer_address()];
+    let switchover = ["standby", "switchover", "--leave-unmirrored"];
+    expect(primary, "1", &["SET", "k", "v"], "OK")?;
+    ensure!(standby.cli(&follow)?["in_sync"] == true);
+    ensure!(primary.cli(&["standby", "status"])?["in_sync"] == true);
+    ensure!(standby.document("status")?["standby_role"] == "standby");
+    for (key, value) in [
+        ("redis.mode", "standalone"),
+        ("limits.value_bytes", "99999"),
+    ] {
+        standby.kill()?;
+        standby.sets.push(format!("{key}={value}"));
+        standby.start()?;
+        standby.sets.pop();
+        for command in [&follow[..], &switchover, &["standby", "status"]] {
+            expect_failure(standby, command, &format!("{key} is {value}"))?;
+        }
+    }
+    standby.kill()?;
+    standby.start()?;
+    for read in [
+        &["GET", "k"][..],
+        &["HLEN", "h"],
+        &["DBSIZE"],
+        &["SCAN", "0"],
+        &["RKV.GET", "k"],
+    ] {
+        expect(standby, "1", read, "is not mirrored")?;
+    }
+    expect_failure(standby, &["get", "k"], "not_mirrored")?;
+    standby.cli(&follow)?;
+    expect_failure(standby, &switchover[..2], "default (keys: 1)")?;
+    standby.cli(&switchover)?;
+    expect(primary, "1", &["GET", "k"], "is not mirrored")?;
+    let backup = tempfile::tempdir()?;
+    primary.cli(&["backup", &backup.path().to_string_lossy()])?;
+    primary.cli(&switchover[..2])?;
+    await_reply(primary, "1", &["GET", "k"], "v")
+}
+
+#[test]
+fn primary_that_has_forgotten_a_switchover_accepts_no_write() -> Result<()> {
+    let mut sites = [start("a", "shared")?, start("b", "shared")?];
+    let [old, new] = sites.each_mut().map(|it| &mut it.nodes[0]);
+    let follow = ["standby", "follow", &old.peer_address()];
+    new.cli(&follow)?;
+    let saved = old.data().with_extension("saved");
+    old.kill()?;
+    second_copy::copy_dir(old.data(), &saved)?;
+    old.start()?;
+    new.cli(&follow)?;
+    new.cli(&["standby", "switchover"])?;
+    old.kill()?;
+    second_copy::copy_dir(&saved, old.data())?;
+    old.start()?;
+    for database in ["1", "0"] {
+        expect(old, database, &["SET", "k", "v"], "READONLY ")?;
+        expect(new, database, &["SET", "k", "v"], "OK")?;
+    }
+    await_phase(old, "deposed")?;
+    expect_failure(old, &["standby", "status"], "has taken over")?;
+    expect_failure(new, &["standby", "status"], "is deposed")?;
+    old.cli(&["standby", "follow", &new.peer_address(), "--discard-data"])?;
+    await_reply(old, "0", &["GET", "k"], "v")
 }

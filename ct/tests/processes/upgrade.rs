@@ -1,6 +1,8 @@
 //! Rolling upgrade from an earlier version, and rollback. `scripts/upgrade` provides the earlier
 //! binaries and runs this test.
 
+mod consumers;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -41,10 +41,16 @@ Example:
         #[arg(long, value_name = "T", default_value = "1h", value_parser = rkv_config::duration::parse_seconds)]
         timeout: Duration,
     },
-    /// Show this cluster's role and the lag of each keyspace; exit with 1 if replication fails
+    /// Show this cluster's role and the lag of each keyspace; exit with 1 if it is not in sync
     Status,
     /// Make this standby the primary, and the primary its standby, without losing a write
-    Switchover(Wait),
+    Switchover {
+        /// Leave the data of quorum keyspaces, state machines and services on the old primary
+        #[arg(long)]
+        leave_unmirrored: bool,
+        #[command(flatten)]
+        wait: Wait,
+    },
     /// Make this standby writable after the loss of its primary
     Promote {
         /// Accept the loss of the writes that have not been replicated
@@ -75,7 +81,10 @@ pub(crate) fn run(global: &Global, command: Command) -> Result<Outcome, Failure>
     let (role, timeout) = match command {
         Command::Status => {
             let status = response()?.print(global.output(), render)?;
-            return Ok(first_error(&status).map_or(Outcome::Done, |_| Outcome::Failed));
+            return Ok(match is_alone(&status) || status.is_in_sync() {
+                true => Outcome::Done,
+                false => Outcome::Failed,
+            });
         }
         Command::Follow {
             address,
@@ -88,9 +97,17 @@ pub(crate) fn run(global: &Global, command: Command) -> Result<Outcome, Failure>
             )?;
             (Role::Standby, timeout)
         }
-        Command::Switchover(wait) => {
+        Command::Switchover {
+            leave_unmirrored,
+            wait,
+        } => {
             let role = response()?.read::<StandbyStatus>()?.role;
-            post("switchover", json!({}))?;
+            // Older nodes reject the field.
+            let body = match leave_unmirrored {
+                true => json!({ "leave_unmirrored": true }),
+                false => json!({}),
+            };
+            post("switchover", body)?;
             if role == Role::Primary {
                 global.output().warn(
                     "this cluster is already the primary; to exchange the roles, use the standby",
@@ -166,8 +183,7 @@ fn is_complete(status: &StandbyStatus, role: Role) -> Result<bool, Failure> {
         (Role::Changing, _) => return Ok(false),
         (Role::Primary, Role::Primary) => return Ok(status.partner_role != Some(Role::Changing)),
         (Role::Standby, Role::Standby) => {
-            return Ok(first_error(status).is_none()
-                && status.keyspaces.iter().all(|it| it.lag_ms.is_some()));
+            return Ok(status.is_in_sync());
         }
         (_, Role::Standby) => {
             "this cluster does not follow, because of a concurrent write or import"
@@ -179,6 +195,10 @@ fn is_complete(status: &StandbyStatus, role: Role) -> Result<bool, Failure> {
         }
     };
     Err(Failure::new(Kind::Refused, "abandoned", text))
+}
+
+fn is_alone(status: &StandbyStatus) -> bool {
+    status.role == Role::Primary && status.partner.is_empty()
 }
 
 fn first_error(status: &StandbyStatus) -> Option<String> {
@@ -216,7 +236,7 @@ fn render(status: &StandbyStatus) -> String {
         }
         Role::Primary => format!("This cluster is the primary of {partner}\n"),
         Role::Standby => format!("This cluster is the read-only standby of {partner}\n"),
-        Role::Deposed => format!("This cluster is read-only, because {partner} was promoted\n"),
+        Role::Deposed => format!("This cluster is read-only, because {partner} has taken over\n"),
         Role::Changing => format!("This cluster's role is changing: {}\n", status.phase),
     };
     if let Some(error) = &status.error {
@@ -239,9 +259,11 @@ fn render(status: &StandbyStatus) -> String {
             state(keyspace)
         );
     }
-    if status.role == Role::Primary && !partner.is_empty() {
-        text +=
-            "Only the status of the standby shows whether its copies are complete and advancing\n";
+    match status.obstacle() {
+        None => text += "In sync: the standby can take over\n",
+        Some(_) if is_alone(status) => {}
+        Some(_) if first_error(status).is_some() => text += "Not in sync\n",
+        Some(cause) => text += &format!("Not in sync: {cause}\n"),
     }
     let omitted = status.omitted.join(", ");
     text + &format!("Quorum keyspaces and state machines are not mirrored: {omitted}\n")

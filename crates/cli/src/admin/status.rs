@@ -55,6 +55,13 @@ pub(crate) fn status(status: &Status, health: &str, alarm: impl Fn(&str) -> Stri
         let seen_by = status.node.as_deref().unwrap_or("this node");
         row("Cluster", format!("{cluster}, as seen by {seen_by}"));
     }
+    if let Some(role) = &status.standby_role {
+        let effect = match role.as_str() {
+            "standby" | "deposed" => ", read-only",
+            _ => "",
+        };
+        row("Role", format!("{role}{effect}; see `rkv standby status`"));
+    }
     if let Some(epoch) = status.epoch {
         let claimant = status.claimant.as_deref().unwrap_or("none");
         row("Epoch", format!("{epoch}, claimant {claimant}"));
@@ -332,6 +339,13 @@ mod tests {
         let text = status(&document, "degraded", plain);
         let row = "Storage:      fjall on 2 nodes, log on 1 node\n";
         assert!(text.contains(row), "{text}");
+    }
+
+    #[test]
+    fn standby_role_is_shown() {
+        let mut document = degraded_status();
+        document.standby_role = Some("deposed".to_owned());
+        assert!(status(&document, "ok", plain).contains("Role:         deposed, read-only"));
     }
 
     #[test]

@@ -34,7 +34,7 @@ fn max_step_bytes(http: &Http) -> usize {
     2 * http.node_core.bounds().request_bytes + STEP_MARGIN_BYTES
 }
 
-fn unsupported() -> ApiError {
+pub(super) fn unsupported() -> ApiError {
     ApiError::refused("no_raft", "this node has no Raft keyspaces")
 }
 

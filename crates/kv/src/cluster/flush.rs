@@ -100,7 +100,7 @@ impl Flusher {
         if let Err(error) = self.join_gate.check_joined() {
             return done(Err(error));
         }
-        if self.node.view().ring().is_read_only() {
+        if self.node.role_gate().is_read_only(self.node.view().ring()) {
             return done(Err(KvError::ReadOnly));
         }
         let n = self.node.view().ring().replicas;

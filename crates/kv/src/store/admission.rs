@@ -67,7 +67,7 @@ impl RecordStore {
         length: usize,
     ) -> Result<(), KvError> {
         self.may_read(view, keyspace, key)?;
-        if view.ring().is_read_only() {
+        if self.node.role_gate().is_read_only(view.ring()) {
             return Err(KvError::ReadOnly);
         }
         if keyspace.id != DEFAULT_KEYSPACE {

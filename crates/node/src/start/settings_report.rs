@@ -21,6 +21,17 @@ pub(crate) fn publish(config: &Config, settings: &Settings, node_core: &NodeCore
     let (url, retention_s) = (config.backup.url.as_deref(), config.backup.retention_s);
     values.insert("backup.url".to_owned(), url.unwrap_or("unset").to_owned());
     values.insert("backup.retention_s".to_owned(), retention_s.to_string());
+    let mode = format!("{:?}", config.redis.mode).to_lowercase();
+    values.insert("redis.mode".to_owned(), mode);
+    values.insert(
+        "redis.databases".to_owned(),
+        config.redis.databases.join(","),
+    );
+    let request_bytes = config
+        .limits
+        .request_bytes
+        .map_or("unset".to_owned(), |it| it.to_string());
+    values.insert("limits.request_bytes".to_owned(), request_bytes);
     let view = node_core.view();
     for warning in drift::ignored_values(view.ring(), view.me(), &values) {
         tracing::warn!("{warning}");

@@ -302,6 +302,13 @@ impl Connection {
         request: Request,
         located: Option<Located>,
     ) {
+        if self.pipeline.scope().node_core.role_gate().is_standby()
+            && let Err(error) = self.check_mirrored(name)
+        {
+            return self
+                .pipeline
+                .answered(reply_options, Reply::error(error.redis_text()));
+        }
         let args = &request.args;
         let output = &mut self.output;
         let pipeline = &mut self.pipeline;
@@ -311,6 +318,20 @@ impl Connection {
         self.pipeline.record_command(name, args);
         if let Err(reply) = self.call_handler(reply_options, Arguments::new(name, request)) {
             self.pipeline.answered(reply_options, reply);
+        }
+    }
+
+    /// Fails if the command reads a quorum keyspace of a standby.
+    #[cold]
+    fn check_mirrored(&self, name: Name) -> Result<(), KvError> {
+        let scope = self.pipeline.scope();
+        let is_read = |spec: &Spec| !spec.has_flag("write") && spec.is_about_keys();
+        match commands::handler(name) {
+            Some(Handler::Quorum(_)) if is_read(name.spec()) => scope
+                .node_core
+                .role_gate()
+                .check_unmirrored_read(&scope.keyspace.name),
+            _ => Ok(()),
         }
     }
 

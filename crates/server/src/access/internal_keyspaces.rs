@@ -5,13 +5,13 @@
 //! keyspaces, and backups include them.
 
 use rkv_resp::acl::FUNCTIONS_KEYSPACE;
-use rkv_ring::keyspace::USERS_NAME;
+use rkv_ring::keyspace::{USERS_NAME, staging};
 
 use crate::reply::{self, Rejection};
 
-/// Returns whether `name` is that of an internal keyspace, whether or not it exists.
+/// Returns whether `name` is that of an internal or a staged keyspace, whether or not it exists.
 pub fn is_internal(name: &str) -> bool {
-    name == FUNCTIONS_KEYSPACE || name == USERS_NAME
+    name == FUNCTIONS_KEYSPACE || name == USERS_NAME || staging::target_of(name).is_some()
 }
 
 /// Returns the error text for a client that has named an internal keyspace.

@@ -121,7 +121,7 @@ pub(super) fn set_policy(
 pub(super) fn describe(ring: &Ring, name: Option<&str>) -> Result<Action, Rejection> {
     let keyspaces = match name {
         Some(name) => vec![raft_keyspace(ring, name)?],
-        None => ring.keyspaces.all().map(|(_, it)| it).collect(),
+        None => ring.keyspaces.visible().map(|(_, it)| it).collect(),
     };
     let described = keyspaces.into_iter().map(|keyspace| {
         let policy = (!keyspace.rule.is_eventual()).then(|| keyspace.policy.set());

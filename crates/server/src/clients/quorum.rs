@@ -114,6 +114,9 @@ fn get(
         Ok(keyspace) => keyspace,
         Err(error) => return done(reply::from_kv_error(&error), Bytes::new()),
     };
+    if let Err(error) = node_core.role_gate().check_unmirrored_read(&keyspace.name) {
+        return done(reply::from_kv_error(&error), Bytes::new());
+    }
     // The node core stores this callback, so a strong reference would form a cycle.
     let clock = Arc::downgrade(node_core);
     let callback = Box::new(move |got: Result<GetOutcome, KvError>| match got {

@@ -31,7 +31,7 @@ const STANDBY: &str = "standby";
 /// Returns the name and `change_retention_s` of each keyspace that keeps or follows a change log.
 pub fn logged_keyspaces(ring: &Ring) -> impl Iterator<Item = (&str, u64)> {
     let includes_all = !ring.change_log.consumers.is_empty() || ring.is_read_only();
-    ring.keyspaces.all().filter_map(move |(_, keyspace)| {
+    ring.keyspaces.visible().filter_map(move |(_, keyspace)| {
         let retention_s = u64::from(keyspace.policy.change_retention_s.unwrap_or(0));
         let is_logged = keyspace.rule == Rule::Strong && (includes_all || retention_s > 0);
         is_logged.then_some((keyspace.name.as_str(), retention_s))

@@ -40,6 +40,7 @@ use crate::raft::Strong;
 use crate::services::registry::ServiceRegistry;
 use crate::services::{all_services, check, check_machines, check_names};
 use crate::settings::{FaultSwitches, Settings};
+use crate::standby::FirstContact;
 use crate::stop_reason::StopReason;
 
 /// Log filters refer to this target, so it does not follow the module name.
@@ -90,6 +91,7 @@ pub(crate) struct Components {
     pub(crate) default_n: Option<u8>,
     /// Why the store has lost data, if it had when it was opened.
     pub(crate) lost_at_open: Option<String>,
+    pub(crate) first_contact: FirstContact,
 }
 
 impl Components {
@@ -184,6 +186,7 @@ pub(crate) async fn open(
     let memory = settings.memory;
     let transport = Arc::new(TcpTransport::with_queue_limit(tcp, memory.peer_queue_bytes));
     await_earlier_process(settings, &identity, &stored.ring, &transport, listener).await?;
+    let first_contact = FirstContact::attempt(settings, &stored.ring).await;
     identity.moves_to(&settings.addresses.peer)?;
     let rejoin = prepare_rejoin(settings, &mut identity, &stored.ring, &storage_dir)?;
     let custom = settings.services.backend.as_ref();
@@ -338,6 +341,7 @@ pub(crate) async fn open(
         &memory,
     )?;
     env.attach_strong(&strong);
+    first_contact.restrict(&node_core, &strong);
     // The new Raft store ID must be durable too. Under the old ID, the node could vote again in a
     // term whose vote it has forgotten.
     sync_store(&*store)?;
@@ -401,6 +405,7 @@ pub(crate) async fn open(
         is_rejoining: rejoin.is_some(),
         default_n: settings.defaults.n,
         lost_at_open: opened.lost,
+        first_contact,
     })
 }
 

@@ -81,6 +81,16 @@ impl Admission<'_> {
         self.check_key(&key)?;
         self.check_value(encoded_bytes)?;
         let call = call?;
+        if !matches!(
+            call,
+            MachineCall::Write(_)
+                | MachineCall::Keys(KeysRequest::WriteAll { .. })
+                | MachineCall::Leader
+                | MachineCall::HandOver(_)
+        ) && let Err(error) = self.node_core.role_gate().check_unmirrored_read(keyspace)
+        {
+            return Err(reply::from_kv_error(&error).into());
+        }
         if matches!(call, MachineCall::Keys(_)) && !self.node_core.view().ring().format_2 {
             // An older leader would not know the request, nor an older replica its log entry.
             let text =

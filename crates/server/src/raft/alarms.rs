@@ -138,8 +138,12 @@ pub(super) fn report_restoring(node_core: &NodeCore, reports: &[GroupReport]) {
         node_core.host().recovered(AlarmKind::Restoring);
         return;
     };
-    let problem = format!("keyspace {name} is being restored and rejects writes");
-    let remedy = restoring_remedy(&name, node_core.view().ring().is_read_only());
+    let (name, effect) = match rkv_ring::keyspace::staging::target_of(&name) {
+        Some(target) => (target, "keeps its old keys meanwhile"),
+        None => (name.as_str(), "rejects writes"),
+    };
+    let problem = format!("keyspace {name} is being restored and {effect}");
+    let remedy = restoring_remedy(name, node_core.view().ring().is_read_only());
     (node_core.host()).troubled(AlarmKind::Restoring, problem, &remedy);
 }
 

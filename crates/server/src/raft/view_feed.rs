@@ -20,6 +20,8 @@ pub(crate) struct ViewFeed {
     view: Option<Arc<View>>,
     /// The groups' ring while it is newer than that of `view`.
     ring_ahead: Option<Arc<Ring>>,
+    /// See [`rkv_kv::RoleGate::set_deposed`].
+    is_deposed: bool,
 }
 
 impl ViewFeed {
@@ -35,20 +37,34 @@ impl ViewFeed {
 
     /// Handles a ring that the node is about to adopt. Returns `None` if it can wait for a refresh.
     pub(crate) fn adopt(&mut self, ring: &Arc<Ring>) -> Option<rkv_groups::View> {
-        let has_new_role = self.view.as_ref()?.ring().is_read_only() != ring.is_read_only();
+        let current = self.view.as_ref()?.ring();
+        let has_new_role = current.is_read_only() != ring.is_read_only();
+        // After a swap, the replaced keyspace must not acknowledge another write.
+        let may_swap = current.keyspaces.staged().next().is_some();
         // A refresh may skip rings, so only the latest one is certain to clear `ring_ahead`.
-        if !has_new_role && self.ring_ahead.is_none() {
+        if !has_new_role && !may_swap && self.ring_ahead.is_none() {
             return None;
         }
         self.ring_ahead = Some(ring.clone());
         self.groups_view()
     }
 
+    /// Makes the groups read-only whatever their ring says, or ends that. Returns `None` if nothing
+    /// has changed.
+    pub(crate) fn set_deposed(&mut self, is_deposed: bool) -> Option<rkv_groups::View> {
+        if std::mem::replace(&mut self.is_deposed, is_deposed) == is_deposed {
+            return None;
+        }
+        self.groups_view()
+    }
+
     fn groups_view(&self) -> Option<rkv_groups::View> {
         let view = self.view.as_ref()?;
-        Some(match &self.ring_ahead {
+        let mut seen = match &self.ring_ahead {
             Some(ring) => seen_by_groups(&view.with_ring(ring.clone())),
             None => seen_by_groups(view),
-        })
+        };
+        seen.read_only |= self.is_deposed;
+        Some(seen)
     }
 }

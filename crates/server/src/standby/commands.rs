@@ -10,17 +10,16 @@ use rkv_ring::keyspace::Settings as KeyspaceSettings;
 use rkv_ring::{ChangeLogChange, ClusterId};
 
 use super::coordinator::Coordinator;
+use super::first_contact::FirstContact;
 use super::link::{Connection, LinkCache, RemoteKeyspace};
 use super::phase::{ByKeyspace, Partner, Phase};
 use super::protocol::{Description, SiteRequest, State, consumer_name, decode};
 use super::site::{LocalSite, Snapshot, wall_ms};
-use super::status::{self, Role, StandbyStatus};
-use super::{definitions, followers};
+use super::status::{self, StandbyStatus};
+use super::{definitions, followers, unmirrored};
 use crate::raft::Strong;
 use crate::settings::Settings;
 
-/// Maximum lag at which a switchover starts. Writes fail while the standby catches up.
-const MAX_SWITCHOVER_LAG_MS: u64 = 10_000;
 /// Maximum number of unreplicated keys that an error names for each keyspace.
 const MAX_NAMED_KEYS: usize = 10;
 /// Maximum length of each of them.
@@ -52,9 +51,12 @@ impl Standby {
     }
 
     /// Runs the background work until the future is dropped.
-    pub(crate) async fn run(self: Arc<Self>) {
+    pub(crate) async fn run(self: Arc<Self>, first_contact: FirstContact) {
         let (site, links) = (&self.site, &self.links);
-        tokio::join!(Coordinator::run(site, links), followers::run(site, links));
+        tokio::join!(
+            Coordinator::run(site, links, first_contact),
+            followers::run(site, links)
+        );
     }
 
     /// Returns the cluster's role and the standby's progress.
@@ -82,9 +84,13 @@ impl Standby {
         let before = self.site.snapshot()?;
         let state = &before.state;
         check_may_follow(&before, primary.site.cluster)?;
+        let settings = unmirrored::shared_settings(&self.site.node_core);
+        if let Some(text) = unmirrored::difference(&settings, &primary.settings) {
+            return refuse(text);
+        }
         let partner = Partner {
             seed: Some(address.to_owned()),
-            ..primary.site
+            ..primary.site.clone()
         };
         let (mut next, mut changes) = (
             State {
@@ -107,7 +113,7 @@ impl Standby {
                 Some((partner.clone(), primary.state.stamp)),
                 wall_ms(),
             );
-            next.partner_ring = primary.ring;
+            (next.partner_ring, next.term) = (primary.ring, primary.state.term);
         }
         // During a switchover, the command only corrects the partner's address.
         if state.phase.is_steady() {
@@ -120,32 +126,62 @@ impl Standby {
                 .await
                 .map_err(failed)?;
         }
-        if discards_data && state.phase == Phase::Following {
-            let discarded = self
-                .discard_diverged(&before, &partner, &primary.keyspaces)
-                .await;
-            next.partner_ring = primary.ring;
-            changes = definitions::oversplit_removals(&before.ring.keyspaces);
-            // Followers need a new epoch to copy into the emptied keyspaces.
-            next = next.enter(Phase::Following, None, wall_ms());
-            return self
-                .site
-                .store(&before, &next, changes)
-                .await
-                .and(discarded);
+        match state.phase {
+            Phase::Following => {
+                self.follow_again(&before, partner, &primary, discards_data)
+                    .await
+            }
+            _ => self.site.store(&before, &next, changes).await,
         }
-        self.site.store(&before, &next, changes).await
     }
 
-    /// Empties the mirrors that are not in their source's history.
-    async fn discard_diverged(
+    /// Stores the primary's address, and retries the copies that lacked room. With `discards_data`, it
+    /// deletes their old copies first, and lets new copies replace the diverged ones.
+    async fn follow_again(
+        &self,
+        before: &Snapshot,
+        partner: Partner,
+        primary: &Description,
+        discards_data: bool,
+    ) -> Result<(), Error> {
+        let diverged = match discards_data {
+            true => self.diverged(before, &partner, &primary.keyspaces).await?,
+            false => ByKeyspace::new(),
+        };
+        let change = |now: &Snapshot| {
+            let (table, mut next, mut changes) =
+                (&now.ring.keyspaces, now.state.clone(), Vec::new());
+            next.partner = Some(partner.clone());
+            next.lacks_room.clear();
+            if discards_data {
+                let plan = self.site.plan(now, primary);
+                changes = [
+                    definitions::discards(table, &before.state.lacks_room),
+                    plan.changes,
+                ]
+                .concat();
+                (next.sources, next.partner_ring) = (plan.sources, primary.ring);
+                next.outdated.extend(plan.outdated);
+                next.outdated.extend(diverged.values().map(|it| it.0));
+                // A new copy saves waiting for their merges.
+                next.outdated.extend(definitions::oversplit(table));
+            } else if !primary.has_lost_source_of(&next) {
+                next.partner_ring = primary.ring;
+            }
+            (next.stamp == before.state.stamp).then_some((next, changes))
+        };
+        self.site.update(change).await
+    }
+
+    /// Returns the mirrors that may have writes which their source lacks.
+    async fn diverged(
         &self,
         before: &Snapshot,
         primary: &Partner,
         keyspaces: &ByKeyspace<KeyspaceSettings>,
-    ) -> Result<(), Error> {
+    ) -> Result<ByKeyspace<()>, Error> {
         let (link, standby) = (&self.links.to(primary), before.ring.cluster);
-        let discard = |name: String, local| async move {
+        let check = |name: String, local| async move {
             let Some(&(number, _)) = keyspaces.get(&name) else {
                 return Ok(None);
             };
@@ -155,20 +191,13 @@ impl Standby {
                 name,
                 number,
             };
-            let mut reader = Reader::new(Arc::new(source));
-            match mirror::status(&local)
-                .await?
-                .has_diverged(&mut reader)
-                .await?
-            {
-                true => mirror::discard(&local, before.state.epoch).await.map(Some),
-                false => Ok(None),
-            }
+            let (mut source, mirror) =
+                (Reader::new(Arc::new(source)), mirror::status(&local).await?);
+            // A later epoch belongs to a phase that this site's ring has lost.
+            let is_ahead = mirror.epoch() > before.state.epoch;
+            Ok((is_ahead || mirror.has_diverged(&mut source).await?).then_some(()))
         };
-        self.site
-            .on_keyspaces(&before.ring, discard)
-            .await
-            .map(drop)
+        self.site.on_keyspaces(&before.ring, check).await
     }
 
     async fn check_empty(&self, before: &Snapshot) -> Result<(), Error> {
@@ -200,12 +229,18 @@ impl Standby {
     }
 
     /// Requests that this standby and its primary exchange roles. Does nothing if this cluster is
-    /// the primary already, or about to be.
+    /// the primary already, or about to be. Fails if the primary has data that is not mirrored.
     pub async fn switch_over(&self) -> Result<(), Error> {
+        self.switch_over_with(false).await
+    }
+
+    /// Like [`Standby::switch_over`]. With `leaves_unmirrored`, such data stays on the old primary.
+    #[doc(hidden)]
+    pub async fn switch_over_with(&self, leaves_unmirrored: bool) -> Result<(), Error> {
         let before = self.site.snapshot()?;
         let state = &before.state;
         match state.phase {
-            Phase::Following => check_caught_up(&self.status().await?)?,
+            Phase::Following => self.check_in_sync().await?,
             _ if state.partner.is_none() => return refuse("this cluster is not a standby"),
             Phase::Deposed => {
                 return refuse("this cluster is not a standby: run `rkv standby follow`");
@@ -214,6 +249,9 @@ impl Standby {
                 return Ok(());
             }
             _ => return refuse(IS_CHANGING),
+        }
+        if let Some(primary) = state.partner.as_ref().filter(|_| !leaves_unmirrored) {
+            self.check_all_mirrored(primary).await?;
         }
         let before = self.site.snapshot()?;
         if before.state.stamp != state.stamp {
@@ -232,8 +270,37 @@ impl Standby {
             .await
     }
 
+    async fn check_in_sync(&self) -> Result<(), Error> {
+        let status = self.status().await?;
+        match (status.obstacle(), status.partner_role) {
+            (None, _) => Ok(()),
+            (Some(cause), None) => refuse(format!(
+                "{cause}; if the primary is lost, use `rkv standby promote`"
+            )),
+            (Some(cause), _) => refuse(format!("not ready for a switchover: {cause}")),
+        }
+    }
+
+    async fn check_all_mirrored(&self, primary: &Partner) -> Result<(), Error> {
+        let link = self.links.to(primary);
+        let primary = link.describe().await?;
+        let unknown = |name| format!("{name} (keys: unknown, until the primary is upgraded)");
+        let data: Vec<String> = match primary.is_of_older_release() {
+            true => primary.omitted.into_iter().map(unknown).collect(),
+            false => decode(&link.call(&SiteRequest::Unmirrored, Bytes::new()).await?)?,
+        };
+        if data.is_empty() {
+            return Ok(());
+        }
+        refuse(format!(
+            "the new primary would lack the data that is not mirrored: {}. To leave it on the old \
+             primary, where `rkv backup` and `rkv export` can read it, retry with --leave-unmirrored",
+            data.join(", ")
+        ))
+    }
+
     /// Makes this standby writable without its primary. Unreplicated writes are lost, and
-    /// incomplete copies emptied. Fails while a switchover is possible instead.
+    /// incomplete first copies emptied. Fails while a switchover is possible instead.
     pub async fn promote(&self) -> Result<(), Error> {
         let before = self.site.snapshot()?;
         let state = &before.state;
@@ -254,7 +321,8 @@ impl Standby {
             ));
         }
         if let Ok(primary) = description
-            && primary.state.consumer() == Some(before.ring.cluster)
+            && primary.state.is_paired_with(before.ring.cluster)
+            && primary.state.may_become_primary(state)
         {
             return refuse(
                 "the primary is running: use `rkv standby switchover`, which loses nothing, or \
@@ -305,34 +373,6 @@ fn check_may_follow(local: &Snapshot, primary: ClusterId) -> Result<(), Error> {
         Phase::Following | Phase::Joining | Phase::Ready { .. } => Ok(()),
         _ => refuse(IS_CHANGING),
     }
-}
-
-fn check_caught_up(status: &StandbyStatus) -> Result<(), Error> {
-    if let Some(error) = &status.error {
-        return refuse(format!(
-            "{error}; if the primary is lost, use `rkv standby promote`"
-        ));
-    }
-    if status.partner_role != Some(Role::Primary) {
-        return refuse(
-            "the other cluster is not a primary at the moment: see `rkv standby status`",
-        );
-    }
-    for keyspace in &status.keyspaces {
-        let cause = match (&keyspace.error, keyspace.lag_ms) {
-            (Some(error), _) => error.clone(),
-            (None, None) => "its copy is incomplete".to_owned(),
-            (None, Some(lag_ms)) if lag_ms > MAX_SWITCHOVER_LAG_MS => {
-                format!("it lags by {lag_ms} ms")
-            }
-            (None, Some(_)) => continue,
-        };
-        return refuse(format!(
-            "keyspace {} is not ready for a switchover: {cause}",
-            keyspace.name
-        ));
-    }
-    Ok(())
 }
 
 /// Names the first keys whose changes a former standby has not acknowledged, if there are any.

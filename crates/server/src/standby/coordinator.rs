@@ -13,6 +13,7 @@ use rkv_ring::KeyspaceChange;
 use tokio::time::{sleep, timeout};
 
 use super::definitions;
+use super::first_contact::FirstContact;
 use super::link::{LinkCache, RemoteKeyspace};
 use super::phase::{ByKeyspace, Phase, Step};
 use super::protocol::{Description, State};
@@ -32,17 +33,17 @@ const LOG_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) struct Coordinator<'a> {
     site: &'a LocalSite,
     links: &'a LinkCache,
-    /// The result of the last poll.
+    /// The result of the last poll. One that deposes this site outlasts failed polls.
     observed: Mutex<Option<Arc<Description>>>,
 }
 
 impl Coordinator<'_> {
     /// Runs until the future is dropped. A partner that hangs delays no local step.
-    pub(super) async fn run(site: &LocalSite, links: &LinkCache) {
+    pub(super) async fn run(site: &LocalSite, links: &LinkCache, first_contact: FirstContact) {
         let coordinator = Coordinator {
             site,
             links,
-            observed: Mutex::default(),
+            observed: Mutex::new(first_contact.0),
         };
         tokio::join!(coordinator.poll_partner(), coordinator.coordinate());
     }
@@ -65,8 +66,9 @@ impl Coordinator<'_> {
     async fn poll_partner(&self) {
         loop {
             let snapshot = self.site.snapshot().ok();
+            let gate = self.site.node_core.role_gate();
             let snapshot =
-                snapshot.filter(|it| it.ring.is_read_only() || self.site.is_coordinator());
+                snapshot.filter(|it| gate.is_read_only(&it.ring) || self.site.is_coordinator());
             let partner = snapshot.and_then(|it| it.state.partner);
             let description = match &partner {
                 Some(partner) => self.links.to(partner).describe().await.ok(),
@@ -78,7 +80,9 @@ impl Coordinator<'_> {
             let master = description.as_ref().and_then(|it| it.redis_master.clone());
             self.site.strong.redis_masters().set_remote(master);
             let has_failed = partner.is_some() && description.is_none();
-            *self.observed.lock() = description.map(Arc::new);
+            if !(has_failed && gate.is_deposed()) {
+                *self.observed.lock() = description.map(Arc::new);
+            }
             match has_failed {
                 true => sleep(RETRY_INTERVAL).await,
                 false => self.pause().await,
@@ -108,14 +112,18 @@ impl Coordinator<'_> {
         if attempt.0 != state.phase.attempt() {
             *attempt = (state.phase.attempt(), Instant::now());
         }
-        if !self.site.is_coordinator() {
-            return Ok(());
-        }
         let partner = self.observed.lock().clone();
         let partner = partner
             .as_deref()
-            .filter(|it| state.is_paired_with(it.site.cluster) && it.ring >= state.partner_ring);
+            .filter(|it| state.is_paired_with(it.site.cluster));
         let observed = partner.map(|it| &it.state);
+        // Storing the phase needs a majority, which quorum writes do not.
+        let is_deposed = observed.is_some_and(|it| state.must_yield(before.ring.cluster, it));
+        self.site.strong.set_deposed(is_deposed);
+        if !self.site.is_coordinator() {
+            return Ok(());
+        }
+        let partner = partner.filter(|it| it.ring >= state.partner_ring);
         let step = state.decide(
             before.ring.cluster,
             observed,
@@ -189,14 +197,27 @@ impl Coordinator<'_> {
                     let Some((_, position)) = positions.get(&name) else {
                         return Ok(None);
                     };
-                    mirror::reverse(&local, epoch, *position).await.map(Some)
+                    match mirror::reverse(&local, epoch, *position).await {
+                        // A forced recovery has lost the fence, and perhaps writes before it.
+                        Err(MirrorError::WrongRole(role)) => Ok(Some(role)),
+                        result => result.map(|()| None),
+                    }
                 };
-                site.on_keyspaces(ring, reverse).await?;
-                Phase::Following
+                match site.on_keyspaces(ring, reverse).await?.is_empty() {
+                    true => Phase::Following,
+                    false => Phase::Deposed,
+                }
             }
             Step::Unfence => {
-                let unfence =
-                    |_, local| async move { mirror::unfence(&local, epoch).await.map(Some) };
+                let unfence = |_, local| async move {
+                    match mirror::unfence(&local, epoch).await {
+                        // The site was deposed while its role changed, and an operator has reopened it.
+                        Err(MirrorError::WrongRole(_)) if before.state.partner.is_none() => {
+                            mirror::promote(&local, epoch).await
+                        }
+                        result => result.map(|()| None),
+                    }
+                };
                 site.on_keyspaces(ring, unfence).await?;
                 Phase::Primary
             }
@@ -271,7 +292,7 @@ fn adoption(
     before: &Snapshot,
     partner: &Description,
 ) -> Option<(State, Vec<KeyspaceChange>)> {
-    if before.has_orphaned_mirror(partner) {
+    if partner.has_lost_source_of(&before.state) {
         return None;
     }
     let Snapshot { ring, state } = before;
@@ -286,6 +307,7 @@ fn adoption(
     {
         let plan = site.plan(before, partner);
         (next.sources, changes) = (plan.sources, plan.changes);
+        next.outdated.extend(plan.outdated);
     }
     let has_changed =
         next.partner != state.partner || next.sources != state.sources || !changes.is_empty();

@@ -1,7 +1,8 @@
 //! Computes the changes that give a standby the keyspaces of its primary.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use rkv_ring::keyspace::staging::staged_name;
 use rkv_ring::keyspace::{Keyspace, Rule, STRONG_NAME, Settings};
 use rkv_ring::{KeyspaceChange, Keyspaces};
 
@@ -9,7 +10,7 @@ use super::phase::ByKeyspace;
 
 /// Returns the keyspaces that have a change log.
 pub(super) fn covered(table: &Keyspaces) -> impl Iterator<Item = (u32, &Keyspace)> {
-    table.all().filter(|(_, it)| it.rule == Rule::Strong)
+    table.visible().filter(|(_, it)| it.rule == Rule::Strong)
 }
 
 /// Returns the names of all other keyspaces.
@@ -48,12 +49,40 @@ pub(super) fn removals(table: &Keyspaces) -> Vec<KeyspaceChange> {
         .collect()
 }
 
-/// Returns the changes that drop the mirrors that must have one shard but have several. That saves
-/// waiting for their merges.
-pub(super) fn oversplit_removals(table: &Keyspaces) -> Vec<KeyspaceChange> {
+/// Returns the changes that drop the staged keyspaces.
+pub(super) fn staged_removals(table: &Keyspaces) -> impl Iterator<Item = KeyspaceChange> {
+    table.staged().filter_map(|(_, it)| removal(&it.name))
+}
+
+/// Returns the change that creates the staged keyspace for a mirror's next copy.
+pub(super) fn staging(name: &str) -> KeyspaceChange {
+    KeyspaceChange::Stage {
+        name: name.to_owned(),
+        settings: Settings::default(),
+    }
+}
+
+/// Returns the changes that replace the mirrors with these numbers by empty keyspaces.
+pub(super) fn discards(table: &Keyspaces, mirrors: &BTreeSet<u32>) -> Vec<KeyspaceChange> {
+    let discarded = covered(table).filter(|(number, _)| mirrors.contains(number));
+    let changes = discarded
+        .zip(table.highest() + 1..)
+        .flat_map(|((_, it), number)| {
+            [
+                staging(&it.name),
+                KeyspaceChange::Swap {
+                    staged: staged_name(&it.name, number),
+                },
+            ]
+        });
+    changes.collect()
+}
+
+/// Returns the numbers of the mirrors that must have one shard but have several.
+pub(super) fn oversplit(table: &Keyspaces) -> impl Iterator<Item = u32> {
     let oversplit =
         covered(table).filter(|(_, it)| it.policy.most() == 1 && !it.shards.beside.is_empty());
-    oversplit.filter_map(|(_, it)| removal(&it.name)).collect()
+    oversplit.map(|(number, _)| number)
 }
 
 /// The difference between the keyspaces of two sites.
@@ -62,6 +91,8 @@ pub(super) struct Plan {
     pub(super) changes: Vec<KeyspaceChange>,
     /// The primary's number of each keyspace that is mirrored after the changes.
     pub(super) sources: BTreeMap<String, u32>,
+    /// The local numbers of the mirrors whose source has been replaced.
+    pub(super) outdated: BTreeSet<u32>,
     /// Why the standby cannot adopt a definition, by keyspace.
     pub(super) errors: BTreeMap<String, String>,
 }
@@ -75,11 +106,21 @@ pub(super) fn plan(
 ) -> Plan {
     let (mut plan, mut table) = (Plan::default(), table.clone());
     for (name, number) in sources {
-        if primary.get(name).is_none_or(|it| it.0 != *number) {
-            plan.apply(&mut table, replicas, name, removal(name));
+        match primary.get(name) {
+            None => plan.apply(&mut table, replicas, name, removal(name)),
+            Some(source) if source.0 == *number => {}
+            Some(_) => {
+                plan.outdated.extend(table.named(name).map(|it| it.0));
+                let unstage = table.staged_for(name).and_then(|(_, it)| removal(&it.name));
+                plan.apply(&mut table, replicas, name, unstage);
+            }
         }
     }
     for (name, (number, settings)) in primary {
+        let staged = table
+            .staged_for(name)
+            .and_then(|(_, it)| update(it, settings));
+        plan.apply(&mut table, replicas, name, staged);
         let change = match table.named(name) {
             None => Some(creation(name, settings.clone())),
             Some((_, local)) if local.rule == Rule::Strong => update(local, settings),
@@ -179,6 +220,19 @@ mod tests {
                 .for_each(|(name, it)| it.0 = sources[name]);
             assert_eq!(mirrored, describe(&primary));
         }
+    }
+
+    #[test]
+    fn mirror_of_a_replaced_keyspace_is_kept() {
+        let standby = Keyspaces::default()
+            .after(&creation("a", Settings::default()), 3)
+            .unwrap();
+        let primary = [("a".to_owned(), (8, Settings::default()))].into();
+        let plan = plan(&standby, 3, &[("a".to_owned(), 7)].into(), &primary);
+        assert_eq!(
+            (plan.changes, plan.outdated, plan.sources["a"]),
+            (vec![], [1].into(), 8)
+        );
     }
 
     #[test]

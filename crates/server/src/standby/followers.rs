@@ -4,13 +4,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rkv_changes::Transport;
-use rkv_changes::mirror::Follower;
+use rkv_changes::mirror::{Follower, MirrorError, Round, StagingFollower, Target};
+use rkv_changes::{Error, Transport};
+use rkv_ring::KeyspaceChange;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep;
 
+use super::definitions;
 use super::link::{LinkCache, RemoteKeyspace};
 use super::phase::Partner;
+use super::progress::NO_ROOM;
 use super::protocol::consumer_name;
 use super::site::{LocalSite, Snapshot};
 
@@ -31,6 +34,25 @@ struct Assignment {
     epoch: u64,
     /// Whether all members can resume from a position that shows a fork.
     has_branches: bool,
+    local_number: u32,
+    is_outdated: bool,
+    lacks_room: bool,
+}
+
+impl Assignment {
+    /// Returns `None` unless the site follows the keyspace.
+    fn of(Snapshot { ring, state }: &Snapshot, name: &str) -> Option<Assignment> {
+        let (local_number, _) = ring.keyspaces.named(name)?;
+        Some(Assignment {
+            primary: state.partner.clone().filter(|_| state.phase.follows())?,
+            source_number: *state.sources.get(name)?,
+            epoch: state.epoch,
+            has_branches: ring.change_log.has_branches,
+            local_number,
+            is_outdated: state.outdated.contains(&local_number),
+            lacks_room: state.lacks_room.contains(&local_number),
+        })
+    }
 }
 
 /// Starts and stops mirrors until the future is dropped.
@@ -72,9 +94,9 @@ pub(super) async fn run(site: &LocalSite, links: &LinkCache) {
 
 fn assignments(site: &LocalSite, snapshot: &Snapshot) -> BTreeMap<String, Assignment> {
     let Snapshot { ring, state } = snapshot;
-    let Some(primary) = state.partner.as_ref().filter(|_| state.phase.follows()) else {
+    if !state.phase.follows() {
         return BTreeMap::new();
-    };
+    }
     let me = site.node_core.me();
     let mut roles = site.strong.local_roles(&site.node_core);
     roles.retain(|it| it.slots.0 == 0 && it.leader.as_ref() == Some(me));
@@ -83,44 +105,55 @@ fn assignments(site: &LocalSite, snapshot: &Snapshot) -> BTreeMap<String, Assign
         Some((_, keyspace)) if keyspace.group.is_none() => site.is_coordinator(),
         _ => roles.iter().any(|it| it.keyspace == name),
     };
-    let assign = |source_number| Assignment {
-        primary: primary.clone(),
-        source_number,
-        epoch: state.epoch,
-        has_branches: ring.change_log.has_branches,
-    };
-    let local = state.sources.iter().filter(|(name, _)| is_local(name));
+    let local = state.sources.keys().filter(|name| is_local(name));
     local
-        .map(|(name, number)| (name.clone(), assign(*number)))
+        .filter_map(|name| Some((name.clone(), Assignment::of(snapshot, name)?)))
         .collect()
 }
 
 async fn follow(site: LocalSite, source: Arc<RemoteKeyspace>, assignment: Assignment) {
-    let target = site.keyspace(&source.name);
+    let (name, consumer) = (source.name.as_str(), consumer_name(source.standby));
     let remote: Arc<dyn Transport> = source.clone();
-    let mut follower = Follower::new(assignment.epoch, consumer_name(source.standby), true)
-        .keeping_diverged_copy();
-    if !assignment.has_branches {
-        follower = follower.with_root_timeline();
-    }
+    let Assignment {
+        epoch,
+        has_branches,
+        ..
+    } = assignment;
+    let new_follower = move || match Follower::new(epoch, &consumer, true) {
+        follower if has_branches => follower,
+        follower => follower.with_root_timeline(),
+    };
+    let target = (assignment.local_number, site.keyspace(name));
+    let mut mirror = RunningMirror {
+        follower: StagingFollower::new(target, assignment.is_outdated, new_follower),
+        site: &site,
+        name,
+        assignment,
+        staged: None,
+    };
     let mut was_copying = false;
     loop {
-        let result = follower.advance(&remote, &target, WAIT_MS).await;
-        if let Ok(progress) = &result {
+        let result = mirror.advance(&remote).await;
+        let (progress, effect) = match result {
+            Ok(Round::Followed(progress)) => (Some(progress), "reads fail"),
+            Ok(Round::Staged(progress)) => (Some(progress), "the old copy is kept"),
+            _ => (None, ""),
+        };
+        if let Some(progress) = progress {
             let is_copying = progress.copied_percent.is_some();
             if is_copying && !was_copying {
                 tracing::warn!(
-                    keyspace = source.name,
-                    "copying from the primary; reads fail until the copy is complete"
+                    keyspace = name,
+                    "copying from the primary; {effect} until the copy is complete"
                 );
             }
             was_copying = is_copying;
         }
         site.strong
             .consumer_health()
-            .update(HEALTH_NAME, &source.name, |health| {
+            .update(HEALTH_NAME, name, |health| {
                 health.error = result.as_ref().err().map(ToString::to_string);
-                let Ok(progress) = &result else { return };
+                let Some(progress) = progress else { return };
                 let percent = progress.copied_percent.unwrap_or(100);
                 health.activity = progress.is_loading.then(|| format!("copying, {percent} %"));
                 if !progress.is_loading {
@@ -128,8 +161,68 @@ async fn follow(site: LocalSite, source: Arc<RemoteKeyspace>, assignment: Assign
                         Some(site.node_core.now_ms().saturating_sub(progress.lag_ms));
                 }
             });
-        if result.is_err() {
-            sleep(RETRY_INTERVAL).await;
+        match result {
+            // The next assignment is for the new keyspace, or awaits the operator.
+            Ok(Round::Swap | Round::NoRoom) => return,
+            Ok(_) => {}
+            Err(_) => sleep(RETRY_INTERVAL).await,
         }
+    }
+}
+
+/// Connects the follower of one keyspace to the ring.
+struct RunningMirror<'a> {
+    site: &'a LocalSite,
+    name: &'a str,
+    assignment: Assignment,
+    follower: StagingFollower,
+    /// Kept between rounds, because each transport has its own clock.
+    staged: Option<Target>,
+}
+
+impl RunningMirror<'_> {
+    /// Runs a round, and makes the ring change that it requests.
+    async fn advance(&mut self, source: &Arc<dyn Transport>) -> Result<Round, MirrorError> {
+        if self.assignment.lacks_room {
+            return Err(Error::Failed(NO_ROOM.to_owned()).into());
+        }
+        let (site, name, view) = (self.site, self.name, self.site.node_core.view());
+        let staged = view.ring().keyspaces.staged_for(name);
+        let number = staged.map(|it| it.0);
+        if number != self.staged.as_ref().map(|it| it.0) {
+            self.staged = staged.map(|(number, it)| (number, site.keyspace(&it.name)));
+        }
+        let round = self
+            .follower
+            .advance(source, self.staged.as_ref(), WAIT_MS)
+            .await?;
+        let change = match (round, staged.map(|(_, it)| it.name.clone())) {
+            (Round::Stage, _) => definitions::staging(name),
+            (Round::Swap, Some(staged)) => KeyspaceChange::Swap { staged },
+            (Round::Unstage | Round::NoRoom, Some(name)) => KeyspaceChange::Drop { name },
+            _ => return Ok(round),
+        };
+        // The change fails after a promotion, or if another node has made it.
+        let assignment = &self.assignment;
+        let update = |now: &Snapshot| {
+            let is_current = Assignment::of(now, name).as_ref() == Some(assignment)
+                && now.ring.keyspaces.staged_for(name).map(|it| it.0) == number;
+            let mut next = now.state.clone();
+            next.lacks_room
+                .extend((round == Round::NoRoom).then_some(assignment.local_number));
+            is_current.then(|| (next, vec![change.clone()]))
+        };
+        let failed = |error| {
+            Error::Failed(format!(
+                "failed to take a new copy; keeping the old one: {error}"
+            ))
+        };
+        site.update(update).await.map_err(failed)?;
+        match round {
+            Round::Swap => tracing::info!(keyspace = name, "the new copy has replaced the old one"),
+            Round::NoRoom => tracing::warn!(keyspace = name, "{NO_ROOM}"),
+            _ => {}
+        }
+        Ok(round)
     }
 }

@@ -220,7 +220,7 @@ impl Link {
         Ok(route.connection.insert(Arc::new(opened)).clone())
     }
 
-    async fn call(&self, request: &SiteRequest, body: Bytes) -> Result<Bytes, Error> {
+    pub(super) async fn call(&self, request: &SiteRequest, body: Bytes) -> Result<Bytes, Error> {
         let connection = self.connection().await?;
         let result = connection.call(request, body).await;
         if let Err(Error::Unavailable(_)) = result {
@@ -236,6 +236,11 @@ impl Link {
         if let Ok(reply) = self.call(&SiteRequest::Describe, Bytes::new()).await {
             return decode(&reply);
         }
+        self.describe_through_any().await
+    }
+
+    /// Returns the first description that any of the partner's nodes sends over a new connection.
+    pub(super) async fn describe_through_any(&self) -> Result<Description, Error> {
         let describe = |address: String| {
             Box::pin(async move {
                 let connection =
@@ -265,7 +270,7 @@ fn no_address() -> Error {
     Error::Failed("the other cluster has no address".to_owned())
 }
 
-/// A keyspace of the primary.
+/// A keyspace of the other site.
 pub(super) struct RemoteKeyspace {
     pub(super) link: Arc<Link>,
     /// This cluster.

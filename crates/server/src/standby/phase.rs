@@ -9,8 +9,11 @@
 //!
 //! The primary alone decides a switchover, by leaving `Fenced` for `Reversing` or `Reopening`. The
 //! other site's state may be arbitrarily stale, so every decision checks the attempt or the stamp.
+//!
+//! A forced recovery or a disk snapshot can return a site to any earlier phase. Of two sites that
+//! then claim the primary's role, one enters `Deposed`. If neither does, an operator chooses.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rkv_changes::Position;
 use rkv_ring::ClusterId;
@@ -48,7 +51,7 @@ pub(super) enum Phase<F> {
     Reopening,
     /// Has given up its role, and turns its keyspaces into mirrors at the new primary's positions.
     Reversing { positions: ByKeyspace<Position> },
-    /// Keeps its data but rejects writes, because its standby was promoted.
+    /// Keeps its data but rejects writes, because its partner has taken over.
     Deposed,
     /// Stops writes, to verify that following overwrites no data.
     Joining,
@@ -104,6 +107,16 @@ impl<F> Phase<F> {
         self.is_writable() || matches!(self, Phase::Fencing { .. } | Phase::Fenced { .. })
     }
 
+    /// Returns whether the site accepts writes, or will without another word from its partner.
+    pub(super) fn claims_primary(&self) -> bool {
+        self.is_source() || matches!(self, Phase::Promoting)
+    }
+
+    /// Returns whether the site's data is a copy of its partner's.
+    pub(super) fn is_standby(&self) -> bool {
+        !self.is_source() && !matches!(self, Phase::Deposed | Phase::Joining)
+    }
+
     /// Returns whether the site applies the changes of its partner.
     pub(super) fn follows(&self) -> bool {
         matches!(self, Phase::Following | Phase::Requesting { .. })
@@ -135,6 +148,20 @@ pub(super) struct SiteState<F> {
     pub(super) sources: BTreeMap<String, u32>,
     /// The lineage and epoch of the partner's ring from which this site last copied anything.
     pub(super) partner_ring: (u64, u64),
+    /// The number of switchovers that this site knows of. Older releases reset this field and the
+    /// following ones.
+    #[serde(default)]
+    pub(super) term: u64,
+    /// The primary that this site last succeeded in a switchover.
+    #[serde(default)]
+    pub(super) predecessor: Option<ClusterId>,
+    /// The local numbers of the mirrors that a new copy replaces whatever their history: the primary
+    /// has replaced their source, or an operator has agreed.
+    #[serde(default)]
+    pub(super) outdated: BTreeSet<u32>,
+    /// The local numbers of the mirrors that await an operator, because their new copy did not fit.
+    #[serde(default)]
+    pub(super) lacks_room: BTreeSet<u32>,
 }
 
 /// The next action of a site's coordinator. Work on the keyspaces is idempotent.
@@ -175,6 +202,10 @@ impl<F: Clone> SiteState<F> {
             deposed: None,
             sources: BTreeMap::new(),
             partner_ring: (0, 0),
+            term: 0,
+            predecessor: None,
+            outdated: BTreeSet::new(),
+            lacks_room: BTreeSet::new(),
         }
     }
 
@@ -205,12 +236,21 @@ impl<F: Clone> SiteState<F> {
     /// Returns the state in `phase`. `observed` is the partner's state that led to it.
     pub(super) fn enter(&self, phase: Phase<F>, observed: Option<&Self>, wall_ms: u64) -> Self {
         let mut next = self.clone();
-        next.stamp = self.next_stamp(wall_ms);
+        // The partner may have seen a later stamp than this site has kept.
+        next.stamp = self
+            .next_stamp(wall_ms)
+            .max(observed.map_or(0, |it| it.partner_stamp + 1));
         match &phase {
             Phase::Reversing { positions } => {
                 next.handed_over = self.phase.attempt();
+                next.term = self.term.max(observed.map_or(0, |it| it.term)) + 1;
                 let numbers = positions.iter().map(|(name, it)| (name.clone(), it.0));
                 next.sources = numbers.collect();
+            }
+            Phase::Promoting => {
+                next.epoch = next.stamp;
+                next.term = observed.map_or(0, |it| it.term).max(self.term + 1);
+                next.predecessor = self.partner.as_ref().map(|it| it.cluster);
             }
             Phase::Primary => next.sources.clear(),
             Phase::Fenced { .. } | Phase::Requesting { .. } | Phase::Ready { .. } => {}
@@ -241,8 +281,50 @@ impl<F: Clone> SiteState<F> {
             partner,
             partner_stamp: partner_stamp.unwrap_or(0),
             deposed,
+            term: self.term,
+            predecessor: self.predecessor,
             ..Self::initial()
         }
+    }
+
+    /// Returns whether this site claims the primary's role, or `other` has handed it over.
+    pub(super) fn may_become_primary(&self, other: &Self) -> bool {
+        match self.phase {
+            Phase::Ready { attempt, .. } => {
+                other.handed_over == Some(attempt) && other.stamp > self.partner_stamp
+            }
+            _ => self.phase.claims_primary(),
+        }
+    }
+
+    /// Returns whether the cluster `me` must give up its claim to the primary's role, given a past
+    /// state of its partner.
+    ///
+    /// **Invariant:** of two partners that both claim the role, this holds for exactly one.
+    pub(super) fn must_yield(&self, me: ClusterId, other: &Self) -> bool {
+        let Some(partner) = self
+            .partner
+            .as_ref()
+            .filter(|_| self.phase.claims_primary())
+        else {
+            return false;
+        };
+        let is_news = other.stamp > self.partner_stamp;
+        if !other.is_paired_with(me) {
+            let has_succeeded = other.predecessor == Some(me) && other.term > self.term;
+            return is_news && (other.deposed == Some(me) || has_succeeded);
+        }
+        // A site that has acted on the other's present state, or on a later one, claimed the role
+        // after it. The stamps decide between the states of older releases, which have no term.
+        let rank = |it: &Self, rival: &Self, cluster| {
+            (
+                it.partner_stamp >= rival.stamp,
+                it.term,
+                it.partner_stamp,
+                cluster,
+            )
+        };
+        other.phase.claims_primary() && rank(other, self, partner.cluster) > rank(self, other, me)
     }
 
     /// Returns the next step of the cluster `me`. `observed` is a past state of the partner, and
@@ -253,17 +335,21 @@ impl<F: Clone> SiteState<F> {
         observed: Option<&'a Self>,
         attempt_ms: u64,
     ) -> Step<'a, F> {
+        if observed.is_some_and(|it| self.must_yield(me, it)) {
+            return Step::Enter(Phase::Deposed);
+        }
         let is_news = |it: &&Self| self.partner.is_some() && it.stamp > self.partner_stamp;
         match (&self.phase, observed.filter(is_news)) {
             (Phase::Joining, _) => Step::VerifyEmpty,
             (Phase::Reversing { positions }, _) => Step::Reverse(positions),
             (Phase::Promoting, _) => Step::Promote,
-            (phase, Some(standby)) if phase.is_source() && standby.deposed == Some(me) => {
-                Step::Enter(Phase::Deposed)
-            }
             (Phase::Reopening, _) => Step::Unfence,
             (Phase::Primary, Some(standby)) if standby.is_paired_with(me) => match standby.phase {
                 Phase::Requesting { attempt } => Step::Enter(Phase::Fencing { attempt }),
+                // The standby awaits a decision on fences that this site has lost.
+                Phase::Ready { .. } if standby.partner_stamp >= self.stamp => {
+                    Step::Enter(Phase::Reopening)
+                }
                 _ => Step::Wait,
             },
             (Phase::Fencing { attempt } | Phase::Fenced { attempt, .. }, Some(standby)) => {
@@ -296,7 +382,8 @@ impl<F: Clone> SiteState<F> {
                 }
             }
             (&Phase::Ready { attempt, .. }, Some(primary)) => {
-                match primary.is_paired_with(me) && primary.handed_over == Some(attempt) {
+                let is_vacant = primary.is_paired_with(me) && !primary.phase.claims_primary();
+                match is_vacant && primary.handed_over == Some(attempt) {
                     true => Step::Enter(Phase::Promoting),
                     false => Step::Enter(Phase::Following),
                 }

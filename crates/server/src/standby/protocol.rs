@@ -3,12 +3,13 @@
 use bytes::Bytes;
 use rkv_changes::mirror::Fence;
 use rkv_changes::{Endpoint, Error};
-use rkv_ring::ClusterId;
 use rkv_ring::keyspace::Settings;
+use rkv_ring::{ClusterId, Ring};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::phase::{ByKeyspace, Partner, SiteState};
+use crate::settings::drift::Values;
 
 /// The service name of the requests.
 pub(super) const SERVICE: &str = "rkv.standby";
@@ -22,7 +23,9 @@ pub(super) enum SiteRequest {
     Describe,
     /// Makes the sender, whose state has this stamp, the receiver's standby.
     Register { standby: Partner, stamp: u64 },
-    /// Passes the body to a shard.
+    /// Returns a text for each part of the data that is not mirrored.
+    Unmirrored,
+    /// Passes the body to a shard. A primary sends its own ID, and reads only a mirror's state.
     Read {
         standby: ClusterId,
         keyspace: String,
@@ -44,6 +47,46 @@ pub(super) struct Description {
     pub(super) omitted: Vec<String>,
     /// The Redis address for clients.
     pub(super) redis_master: Option<String>,
+    /// The settings that both sites must share.
+    #[serde(default)]
+    pub(super) settings: Values,
+    /// The highest keyspace number ever assigned.
+    #[serde(default)]
+    pub(super) highest_keyspace: Option<u32>,
+}
+
+impl Description {
+    /// Returns whether the node's release lacks [`SiteRequest::Unmirrored`] and a primary's reads.
+    pub(super) fn is_of_older_release(&self) -> bool {
+        self.highest_keyspace.is_none()
+    }
+
+    /// Returns whether this primary may have lost, rather than dropped or replaced, a keyspace that
+    /// `standby` mirrors. Within one history, numbers only increase and are never reused.
+    pub(super) fn has_lost_source_of(&self, standby: &State) -> bool {
+        standby.sources.iter().any(|(name, &number)| {
+            let current = self.keyspaces.get(name).map(|it| it.0);
+            current != Some(number)
+                && (self.ring.0 != standby.partner_ring.0
+                    || current
+                        .or(self.highest_keyspace)
+                        .is_some_and(|it| it < number)
+                    || self.keyspaces.values().any(|it| it.0 == number))
+        })
+    }
+}
+
+/// Returns the state that `ring` stores.
+pub(super) fn state_of(ring: &Ring) -> Result<State, Error> {
+    match &ring.change_log.standby.state[..] {
+        [] => Ok(State::initial()),
+        bytes => decode(bytes),
+    }
+}
+
+/// Returns whether the cluster's data is a copy of another cluster's, or may be.
+pub(crate) fn is_standby(ring: &Ring) -> bool {
+    ring.is_read_only() && !state_of(ring).is_ok_and(|it| !it.phase.is_standby())
 }
 
 /// Returns the name under which a primary retains changes for `standby`.
@@ -63,4 +106,42 @@ pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
             "failed to decode standby state ({error}); upgrade this node"
         ))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lost_keyspace_is_distinguished_from_a_dropped_or_replaced_one() {
+        let standby = State {
+            sources: [("a".to_owned(), 5)].into(),
+            ..State::initial()
+        };
+        for (lineage, name, number, highest, is_lost) in [
+            (1, "a", 5, 5, false),
+            (0, "a", 6, 6, false),
+            (0, "b", 1, 5, false),
+            (1, "b", 1, 5, true),
+            (0, "b", 1, 4, true),
+            (0, "b", 5, 5, true),
+            (0, "a", 4, 9, true),
+        ] {
+            let primary = Description {
+                site: Partner {
+                    cluster: ClusterId(0),
+                    seed: None,
+                    members: Vec::new(),
+                },
+                ring: (lineage, 9),
+                state: State::initial(),
+                keyspaces: [(name.to_owned(), (number, Settings::default()))].into(),
+                omitted: Vec::new(),
+                redis_master: None,
+                settings: Values::new(),
+                highest_keyspace: Some(highest),
+            };
+            assert_eq!(primary.has_lost_source_of(&standby), is_lost, "{primary:?}");
+        }
+    }
 }

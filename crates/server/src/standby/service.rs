@@ -11,10 +11,10 @@ use rkv_ring::keyspace::{STRONG_NAME, Settings};
 use rkv_wire::handshake::PeerInfo;
 use rkv_wire::login::STANDBY_USER;
 
-use super::definitions;
 use super::phase::{Partner, Phase};
 use super::protocol::{Description, SERVICE, SiteRequest, consumer_name, decode, encode};
 use super::site::{LocalSite, Snapshot, wall_ms};
+use super::{definitions, unmirrored};
 use crate::membership::await_ring_adoption;
 use crate::raft::Strong;
 use crate::reply::{self, Done};
@@ -62,6 +62,9 @@ pub(crate) fn begin(
 async fn execute(site: &LocalSite, command: &[u8], body: Bytes) -> Result<Bytes, Error> {
     match decode(command)? {
         SiteRequest::Describe => describe(site).map(|it| encode(&it)),
+        SiteRequest::Unmirrored => unmirrored::data(&site.node_core)
+            .await
+            .map(|it| encode(&it)),
         SiteRequest::Register { standby, stamp } => {
             register(site, standby, stamp).await.map(|()| Bytes::new())
         }
@@ -75,14 +78,17 @@ async fn execute(site: &LocalSite, command: &[u8], body: Bytes) -> Result<Bytes,
             let ring = site.node_core.view().ring().clone();
             let error = if endpoint == Endpoint::MirrorWrite {
                 "a standby cannot write to its primary"
-            } else if !ring.change_log.consumers.contains(&consumer_name(standby)) {
+            } else if !ring.change_log.consumers.contains(&consumer_name(standby))
+                && !(endpoint == Endpoint::MirrorRead
+                    && site.snapshot()?.state.is_paired_with(standby))
+            {
                 "the primary does not list this standby: run `rkv standby follow` again"
             } else if ring
                 .keyspaces
                 .named(&keyspace)
                 .is_none_or(|it| it.0 != number)
             {
-                "the primary has dropped the keyspace"
+                "the other cluster has dropped or replaced the keyspace"
             } else {
                 return site.keyspace(&keyspace).call(endpoint, slot, body).await;
             };
@@ -100,8 +106,7 @@ fn describe(site: &LocalSite) -> Result<Description, Error> {
         )));
     }
     let snapshot = site.snapshot()?;
-    let as_partner = snapshot.as_partner();
-    let Snapshot { ring, state } = snapshot;
+    let Snapshot { ring, state } = &snapshot;
     // Any node serves any command, so this one stands in while no master is known.
     let local_address = ring
         .members
@@ -109,12 +114,8 @@ fn describe(site: &LocalSite) -> Result<Description, Error> {
         .map(|it| it.addresses.redis.clone());
     let master = site.strong.redis_masters().local().or(local_address);
     Ok(Description {
-        site: as_partner,
-        ring: (ring.lineage, ring.epoch.0),
-        keyspaces: definitions::describe(&ring.keyspaces),
-        omitted: definitions::omitted(&ring.keyspaces),
         redis_master: master.filter(|it| !it.is_empty() && state.phase.is_writable()),
-        state,
+        ..site.describe(&snapshot)
     })
 }
 

@@ -12,16 +12,21 @@ use rkv_ring::cluster::AdminRequest;
 use rkv_ring::keyspace::USERS_NAME;
 use rkv_ring::{AdminError, ChangeLogChange, KeyspaceChange, Ring};
 use tokio::sync::oneshot;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
-use super::definitions;
 use super::phase::{ByKeyspace, Partner};
-use super::protocol::{Description, State, consumer_name, decode, encode};
+use super::protocol::{Description, State, consumer_name, encode, state_of};
+use super::{definitions, unmirrored};
 use crate::changes::LocalTransport;
+use crate::membership::retry_while_unreachable;
 use crate::raft::Strong;
 
 /// Timeout of a ring change. It expires only if the ring driver hangs.
 const RING_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum number of attempts at an update that competes with others.
+const MAX_UPDATE_ATTEMPTS: usize = 50;
+/// The pause between them, in which this node receives the competing ring.
+const UPDATE_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum number of addresses that a site stores of its partner.
 const MAX_ADDRESSES: usize = 16;
 /// Maximum number of keyspaces that one operation works on concurrently.
@@ -41,14 +46,6 @@ pub(super) struct Snapshot {
 }
 
 impl Snapshot {
-    /// Returns whether a forced recovery of the primary may have lost a mirrored keyspace.
-    pub(super) fn has_orphaned_mirror(&self, primary: &Description) -> bool {
-        let is_gone = |(name, number): (&String, &u32)| {
-            primary.keyspaces.get(name).is_none_or(|it| it.0 != *number)
-        };
-        primary.ring.0 != self.state.partner_ring.0 && self.state.sources.iter().any(is_gone)
-    }
-
     /// Returns this site as its partner stores it.
     pub(super) fn as_partner(&self) -> Partner {
         let voters = self.ring.members.values().filter(|it| it.status.votes());
@@ -76,11 +73,23 @@ impl LocalSite {
     pub(super) fn snapshot(&self) -> Result<Snapshot, Error> {
         let ring = self.node_core.view().ring().clone();
         self.strong.pass_view(&self.node_core);
-        let state = match &ring.change_log.standby.state[..] {
-            [] => State::initial(),
-            bytes => decode(bytes)?,
-        };
+        let state = state_of(&ring)?;
         Ok(Snapshot { ring, state })
+    }
+
+    /// Describes this site, without its Redis master.
+    pub(super) fn describe(&self, snapshot: &Snapshot) -> Description {
+        let Snapshot { ring, state } = snapshot;
+        Description {
+            site: snapshot.as_partner(),
+            ring: (ring.lineage, ring.epoch.0),
+            state: state.clone(),
+            keyspaces: definitions::describe(&ring.keyspaces),
+            omitted: definitions::omitted(&ring.keyspaces),
+            redis_master: None,
+            settings: unmirrored::shared_settings(&self.node_core),
+            highest_keyspace: Some(ring.keyspaces.highest()),
+        }
     }
 
     /// Returns the changes that adopt the primary's definitions, as far as the ring accepts them.
@@ -104,13 +113,21 @@ impl LocalSite {
         &self,
         before: &Snapshot,
         next: &State,
-        keyspaces: Vec<KeyspaceChange>,
+        mut keyspaces: Vec<KeyspaceChange>,
     ) -> Result<(), Error> {
+        let (table, mut next) = (&before.ring.keyspaces, next.clone());
+        // Neither a follower's nor a restore's staged keyspace can be completed in the other role.
+        if before.state.phase.is_standby() != next.phase.is_standby() {
+            keyspaces.splice(..0, definitions::staged_removals(table));
+        }
+        for mirrors in [&mut next.outdated, &mut next.lacks_room] {
+            mirrors.retain(|number| next.phase.follows() && table.0.contains_key(number));
+        }
         let change = StandbyChange {
             record: StandbyRecord {
                 version: before.ring.change_log.standby.version + 1,
                 read_only: !next.phase.is_writable(),
-                state: encode(next).into(),
+                state: encode(&next).into(),
             },
             removed_consumers: Vec::from_iter(before.state.consumer().map(consumer_name)),
             added_consumers: Vec::from_iter(next.consumer().map(consumer_name)),
@@ -120,13 +137,43 @@ impl LocalSite {
             .await
     }
 
+    /// Stores the result of `change`, and derives it again if another update came first. Fails if
+    /// it returns `None`.
+    pub(super) async fn update(
+        &self,
+        change: impl Fn(&Snapshot) -> Option<(State, Vec<KeyspaceChange>)>,
+    ) -> Result<(), Error> {
+        let conflict = Err(Error::Failed(AdminError::RoleChanged.message()));
+        for _ in 0..MAX_UPDATE_ATTEMPTS {
+            let before = self.snapshot()?;
+            let Some((next, keyspaces)) = change(&before) else {
+                break;
+            };
+            let result = self.store(&before, &next, keyspaces).await;
+            if result != conflict {
+                return result;
+            }
+            sleep(UPDATE_RETRY_INTERVAL).await;
+        }
+        conflict
+    }
+
     pub(super) async fn change_ring(&self, change: ChangeLogChange) -> Result<(), Error> {
-        let (sender, receiver) = oneshot::channel();
-        let done = Box::new(move |result| drop(sender.send(result)));
-        self.node_core.admin(AdminRequest::ChangeLog(change), done);
-        match timeout(RING_TIMEOUT, receiver).await {
-            Ok(Ok(Ok(_))) => Ok(()),
-            Ok(Ok(Err(error))) if error != AdminError::NoMajority => {
+        let attempt = || {
+            let (sender, receiver) = oneshot::channel();
+            let done = Box::new(move |result| drop(sender.send(result)));
+            self.node_core
+                .admin(AdminRequest::ChangeLog(change.clone()), done);
+            async {
+                timeout(RING_TIMEOUT, receiver)
+                    .await
+                    .map_err(drop)?
+                    .map_err(drop)
+            }
+        };
+        match retry_while_unreachable(attempt).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(error)) if error != AdminError::NoMajority => {
                 Err(Error::Failed(error.message()))
             }
             _ => Err(Error::Unavailable(AdminError::NoMajority.message())),

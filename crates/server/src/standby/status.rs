@@ -2,16 +2,19 @@
 
 use std::sync::Arc;
 
-use futures::{StreamExt, stream};
-use rkv_changes::{Error, Position, Reader, Status, Transport, mirror};
-use rkv_ring::ClusterId;
+use rkv_changes::mirror::MirrorError;
+use rkv_changes::{Error, Transport};
+use rkv_ring::{ClusterId, Ring};
 use serde::{Deserialize, Serialize};
 
-use super::definitions;
-use super::link::{Link, LinkCache, RemoteKeyspace};
-use super::phase::Phase;
-use super::protocol::{Description, consumer_name};
-use super::site::{LocalSite, MAX_CONCURRENT_KEYSPACES, Snapshot};
+use super::link::{LinkCache, RemoteKeyspace};
+use super::phase::{Phase, SiteState};
+use super::protocol::{Description, state_of};
+use super::site::{LocalSite, Snapshot};
+use super::{progress, unmirrored};
+
+/// Maximum lag of a standby that is in sync. In a switchover, writes fail while it catches up.
+const MAX_LAG_MS: u64 = 10_000;
 
 /// The role of a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,7 +50,7 @@ pub struct StandbyStatus {
     pub partner: Vec<String>,
     /// The role of the other cluster, if it replied.
     pub partner_role: Option<Role>,
-    /// Why nothing is replicated.
+    /// Why nothing is replicated, or the standby could not take over.
     pub error: Option<String>,
     /// The mirrored keyspaces.
     pub keyspaces: Vec<MirrorStatus>,
@@ -60,10 +63,10 @@ pub struct StandbyStatus {
 pub struct MirrorStatus {
     /// The keyspace's name.
     pub name: String,
-    /// Its number of keys in this cluster.
+    /// Its number of keys on the standby, or on a primary that cannot examine that.
     pub keys: Option<u64>,
     /// The primary's log time, in Unix milliseconds, up to which the standby has all changes. `None`
-    /// without a complete copy. A primary reports the last acknowledgement instead.
+    /// without a complete copy. Such a primary reports the last acknowledgement instead.
     pub applied_ms: Option<u64>,
     /// The age of the oldest change that the standby has not acknowledged, or 0 if it has all.
     pub lag_ms: Option<u64>,
@@ -82,9 +85,86 @@ pub(super) fn role<F>(phase: &Phase<F>) -> Role {
     }
 }
 
+/// Returns the role that `ring` stores, or `None` if the cluster has no partner.
+pub fn role_of(ring: &Ring) -> Option<Role> {
+    match state_of(ring) {
+        Ok(state) => (state.partner.is_some() || ring.is_read_only()).then(|| role(&state.phase)),
+        Err(_) => Some(Role::Changing),
+    }
+}
+
+impl StandbyStatus {
+    /// Returns whether a promotion would succeed now, and keep a recent copy of every keyspace.
+    #[doc(hidden)]
+    pub fn is_in_sync(&self) -> bool {
+        self.obstacle().is_none()
+    }
+
+    /// Returns the first reason why the standby is not [in sync](StandbyStatus::is_in_sync).
+    #[doc(hidden)]
+    pub fn obstacle(&self) -> Option<String> {
+        let text = match (&self.error, self.role, self.partner_role) {
+            (Some(error), ..) => error.as_str(),
+            (_, Role::Primary, Some(Role::Standby)) | (_, Role::Standby, Some(Role::Primary)) => {
+                return self.keyspaces.iter().find_map(MirrorStatus::obstacle);
+            }
+            (_, Role::Primary, None) => "there is no standby",
+            _ => "the clusters are not a primary and its standby at the moment",
+        };
+        Some(text.to_owned())
+    }
+}
+
+impl MirrorStatus {
+    fn obstacle(&self) -> Option<String> {
+        let cause = match (&self.error, self.lag_ms) {
+            (Some(error), _) => error.clone(),
+            (None, Some(..=MAX_LAG_MS)) => return None,
+            (None, Some(lag_ms)) => format!("it lags by {lag_ms} ms"),
+            (None, None) if self.applied_ms.is_none() => "its copy is incomplete".to_owned(),
+            (None, None) => "a promotion would keep its old copy".to_owned(),
+        };
+        Some(format!("keyspace {}: {cause}", self.name))
+    }
+}
+
+/// Returns the problem and the remedy if the phases of `me` and its partner do not fit together.
+pub(super) fn disagreement<F: Clone>(
+    me: ClusterId,
+    local: &SiteState<F>,
+    other: &SiteState<F>,
+) -> Option<&'static str> {
+    let is_ready = |it: &SiteState<F>| matches!(it.phase, Phase::Ready { .. });
+    let is_deposed = |it: &SiteState<F>| matches!(it.phase, Phase::Deposed);
+    Some(
+        if local.must_yield(me, other) || is_deposed(local) && other.phase.claims_primary() {
+            "the other cluster has taken over: run `rkv standby follow` here"
+        } else if !other.is_paired_with(me) {
+            match local.phase.is_source() {
+                true => "the other cluster does not follow this one: run `rkv standby drop`",
+                false => "the primary does not list this cluster: run `rkv standby follow`",
+            }
+        } else if !local.may_become_primary(other) && !other.may_become_primary(local) {
+            "neither cluster is the primary: on the one with the later data, run `rkv standby promote`, \
+         or `rkv standby drop` if it is deposed"
+        } else if local.phase.claims_primary() && other.phase.claims_primary() {
+            "the other cluster also claims to be the primary, until it reaches this one: keep clients \
+         away from it"
+        } else if is_deposed(other) {
+            "the other cluster is deposed and mirrors nothing: run `rkv standby follow` there"
+        } else if is_ready(other) && local.phase.is_writable()
+            || is_ready(local) && other.phase.is_writable()
+        {
+            "the standby awaits a switchover that the primary has abandoned"
+        } else {
+            return None;
+        },
+    )
+}
+
 pub(super) async fn collect(site: &LocalSite, links: &LinkCache) -> Result<StandbyStatus, Error> {
     let snapshot = site.snapshot()?;
-    let Snapshot { ring, state } = &snapshot;
+    let (Snapshot { ring, state }, local) = (&snapshot, site.describe(&snapshot));
     let mut status = StandbyStatus {
         role: role(&state.phase),
         phase: state.phase.name().to_owned(),
@@ -92,141 +172,97 @@ pub(super) async fn collect(site: &LocalSite, links: &LinkCache) -> Result<Stand
         partner_role: None,
         error: None,
         keyspaces: Vec::new(),
-        omitted: definitions::omitted(&ring.keyspaces),
+        omitted: local.omitted.clone(),
     };
     let Some(partner) = &state.partner else {
         return Ok(status);
     };
     let link = links.to(partner);
-    let description = link.describe().await;
+    let other = link.describe().await;
     status.partner.clone_from(&partner.members);
-    status.partner_role = description.as_ref().ok().map(|it| role(&it.state.phase));
-    status.error = match &description {
+    status.partner_role = other.as_ref().ok().map(|it| role(&it.state.phase));
+    status.error = match &other {
         Err(error) => Some(format!("failed to reach the other cluster: {error}")),
-        Ok(other) if snapshot.has_orphaned_mirror(other) => {
-            Some(mirror::MirrorError::Diverged.to_string())
-        }
-        Ok(other) if other.state.is_paired_with(ring.cluster) => None,
-        Ok(_) if state.phase.is_source() => {
-            Some("the other cluster does not follow this one: run `rkv standby drop`".to_owned())
-        }
-        Ok(_) => {
-            Some("the primary does not list this cluster: run `rkv standby follow`".to_owned())
-        }
+        Ok(other) => pairing_error(&local, other),
     };
-    if matches!(status.role, Role::Primary | Role::Deposed) {
-        let progress = |name, local| async move {
-            let mut keyspace = MirrorStatus {
-                name,
-                ..MirrorStatus::default()
-            };
-            if let Some(log) = keyspace.read_log(local).await {
-                keyspace.add_lag(&log, partner.cluster, None);
-            }
-            Ok(Some(keyspace))
-        };
-        let keyspaces = site.on_keyspaces(ring, progress).await?;
-        status.keyspaces = keyspaces.into_values().map(|(_, it)| it).collect();
-    } else if state.phase.follows() || status.error.is_some() {
-        let primary = description.ok().filter(|_| status.error.is_none());
-        status.keyspaces = mirrors(site, &snapshot, &link, primary.as_ref()).await;
-        status.omitted = primary.map_or(status.omitted, |it| it.omitted);
+    let other = other.ok().filter(|_| status.error.is_none());
+    let here = |name: &str, _| site.keyspace(name);
+    let there = |name: &str, number| -> Arc<dyn Transport> {
+        Arc::new(RemoteKeyspace {
+            link: link.clone(),
+            standby: ring.cluster,
+            name: name.to_owned(),
+            number,
+        })
+    };
+    status.keyspaces = match (status.role, other.as_ref()) {
+        (Role::Primary, Some(standby)) if standby.state.phase.follows() => {
+            progress::of_mirrors((standby, &there), (Some(&local), &here)).await
+        }
+        (Role::Primary | Role::Deposed, _) => {
+            progress::acknowledged(site, &snapshot, partner.cluster).await?
+        }
+        (_, Some(_)) if !state.phase.follows() => Vec::new(),
+        (_, primary) => progress::of_mirrors((&local, &here), (primary, &there)).await,
+    };
+    let Some(other) = other else {
+        return Ok(status);
+    };
+    status.error = match site.node_core.view().hears_majority() {
+        true => unmirrored::difference(&local.settings, &other.settings),
+        false => Some("this node cannot reach a majority of its cluster".to_owned()),
+    };
+    if state.phase.follows() {
+        let mut errors = site.plan(&snapshot, &other).errors;
+        for keyspace in &mut status.keyspaces {
+            keyspace.error = keyspace.error.take().or(errors.remove(&keyspace.name));
+        }
+        status.omitted = other.omitted;
     }
     Ok(status)
 }
 
-/// Lists the keyspaces of a reachable primary, or else those that were last known.
-async fn mirrors(
-    site: &LocalSite,
-    snapshot: &Snapshot,
-    link: &Arc<Link>,
-    primary: Option<&Description>,
-) -> Vec<MirrorStatus> {
-    let Snapshot { ring, state } = snapshot;
-    let (mut sources, mut plan) = (state.sources.clone(), definitions::Plan::default());
-    if let Some(primary) = primary {
-        plan = site.plan(snapshot, primary);
-        sources = primary
-            .keyspaces
-            .iter()
-            .map(|(name, it)| (name.clone(), it.0))
-            .collect();
+/// Returns the reason why the mirrors of one site cannot be compared with the other's keyspaces.
+fn pairing_error(local: &Description, other: &Description) -> Option<String> {
+    if let Some(text) = disagreement(local.site.cluster, &local.state, &other.state) {
+        Some(text.to_owned())
+    } else if other.has_lost_source_of(&local.state) || local.has_lost_source_of(&other.state) {
+        Some(MirrorError::Diverged.to_string())
+    } else {
+        let text =
+            "the standby's version cannot show its copies here: upgrade it, or use its own status";
+        (local.state.phase.is_source() && other.is_of_older_release()).then(|| text.to_owned())
     }
-    let mut tasks = Vec::new();
-    for (name, number) in sources {
-        let mut keyspace = MirrorStatus {
-            name: name.clone(),
-            error: plan.errors.remove(&name),
-            ..MirrorStatus::default()
-        };
-        tasks.push(async move {
-            if state.sources.get(&name) != Some(&number) {
-                return keyspace;
-            }
-            // The log is read first, because its floor may soon pass the mirror's present position.
-            let source: Arc<dyn Transport> = Arc::new(RemoteKeyspace {
-                link: link.clone(),
-                standby: ring.cluster,
-                name,
-                number,
-            });
-            let log = match primary {
-                Some(_) => keyspace.read_log(source.clone()).await,
-                None => None,
-            };
-            if let Some((copy, log)) = keyspace.read_mirror(site).await.zip(log) {
-                match copy.has_diverged(&mut Reader::new(source)).await {
-                    Ok(false) => keyspace.add_lag(&log, ring.cluster, copy.position()),
-                    Ok(true) => keyspace.error = Some(mirror::MirrorError::Diverged.to_string()),
-                    Err(error) => keyspace.error = Some(error.to_string()),
-                }
-            }
-            keyspace
-        });
-    }
-    stream::iter(tasks)
-        .buffered(MAX_CONCURRENT_KEYSPACES)
-        .collect()
-        .await
 }
 
-impl MirrorStatus {
-    /// Adds the state of the local mirror, and returns it if its copy is complete.
-    async fn read_mirror(&mut self, site: &LocalSite) -> Option<mirror::Status> {
-        let mirror = mirror::status(&site.keyspace(&self.name)).await;
-        let mirror = mirror
-            .inspect_err(|error| self.error = Some(error.to_string()))
-            .ok()?;
-        self.keys = Some(mirror.keys());
-        let position = mirror
-            .position()
-            .filter(|_| mirror.is_mirror() && !mirror.is_loading())?;
-        self.applied_ms = Some(position.ms);
-        Some(mirror)
-    }
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-    async fn read_log(&mut self, source: Arc<dyn Transport>) -> Option<Status> {
-        let log = Reader::new(source).status().await;
-        log.inspect_err(|error| self.error = Some(error.to_string()))
-            .ok()
-    }
-
-    /// Adds the lag according to the primary's log. `applied` defaults to the acknowledged position.
-    fn add_lag(&mut self, log: &Status, standby: ClusterId, applied: Option<Position>) {
-        self.keys = self.keys.or(Some(log.keys));
-        let name = consumer_name(standby);
-        let consumer = log.consumers.iter().find(|it| it.name == name);
-        let Some(applied) = applied.or(consumer.and_then(|it| it.acknowledged)) else {
-            self.activity = Some("not acknowledged yet".to_owned());
-            return;
-        };
-        self.applied_ms = Some(applied.unix_ms(log.clock_offset_ms));
-        if applied.place() < log.oldest.place() {
-            self.activity = Some("needs a new copy".to_owned());
-        } else if applied.place() >= log.last.place() {
-            self.lag_ms = Some(0);
-        } else {
-            self.lag_ms = consumer.map(|it| it.lag_ms);
+    #[test]
+    fn only_a_complete_and_recent_copy_of_a_primary_is_in_sync() {
+        for (partner_role, applied_ms, lag_ms, is_in_sync) in [
+            (Role::Primary, Some(1), Some(MAX_LAG_MS), true),
+            (Role::Primary, Some(1), Some(MAX_LAG_MS + 1), false),
+            (Role::Primary, Some(1), None, false),
+            (Role::Primary, None, None, false),
+            (Role::Standby, Some(1), Some(0), false),
+            (Role::Deposed, Some(1), Some(0), false),
+        ] {
+            let status = StandbyStatus {
+                role: Role::Standby,
+                phase: String::new(),
+                partner: Vec::new(),
+                partner_role: Some(partner_role),
+                error: None,
+                keyspaces: vec![MirrorStatus {
+                    applied_ms,
+                    lag_ms,
+                    ..MirrorStatus::default()
+                }],
+                omitted: Vec::new(),
+            };
+            assert_eq!(status.is_in_sync(), is_in_sync, "{status:?}");
         }
     }
 }

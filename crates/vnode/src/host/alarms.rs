@@ -134,7 +134,9 @@ impl Host {
         self.alarms.settings.get_or_init(|| settings);
     }
 
-    pub(super) fn settings_report(&self) -> BTreeMap<String, String> {
+    /// Returns the configuration values of this node's reports.
+    #[doc(hidden)]
+    pub fn settings_report(&self) -> BTreeMap<String, String> {
         self.alarms.settings.get().cloned().unwrap_or_default()
     }
 

@@ -89,9 +89,11 @@ pub(super) fn last_entry(dir: &Path, suffix: &str) -> Result<PathBuf> {
     last.with_context(|| format!("no *{suffix} in {}", dir.display()))
 }
 
-/// Kills a slow restore once it has made `orders` read-only.
+/// Kills a slow restore once it has begun to fill its staged keyspace.
 fn interrupt_restore(node: &Node, url: &str) -> Result<()> {
-    let mut redis = node.keyspace("orders")?;
+    eventually("the end of the last restore", || {
+        !super::has_alarm(node, "restoring")
+    })?;
     let mut command = Command::new(binary());
     command.args([
         "restore",
@@ -105,9 +107,7 @@ fn interrupt_restore(node: &Node, url: &str) -> Result<()> {
     let mut child = command
         .env("RKV_NODE", format!("127.0.0.1:{}", node.http))
         .spawn()?;
-    let result = eventually("the restore", || {
-        expect(&mut redis, "DEL absent", "READONLY").is_ok()
-    });
+    let result = eventually("the restore", || super::has_alarm(node, "restoring"));
     child.kill()?;
     child.wait()?;
     result
@@ -137,9 +137,8 @@ fn verify_archive(archive: &str) -> Result<()> {
     write_keys(node, "new:")?;
     verify_keys(node, &["base:", "log:", "new:"])?;
     interrupt_restore(node, url)?;
-    node.cli(&["restore", "--abandon", "orders"])?;
-    verify_keys(node, &[])?;
-    write_keys(node, "new:")?;
+    ensure!(node.cli(&["restore", "--abandon", "orders"])?["abandoned"] == true);
+    verify_keys(node, &["base:", "log:", "new:"])?;
     interrupt_restore(node, url)?;
     node.cli(&["restore", url, "--replace"])?;
     verify_keys(node, &["last:"])?;

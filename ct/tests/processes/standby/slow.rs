@@ -80,3 +80,20 @@ fn primary_accepts_writes_again_if_the_standby_hangs_during_a_switchover() -> Re
     standby.cli(&["standby", "switchover"])?;
     expect(standby, "1", &["GETDEL", "k"], "v")
 }
+
+#[test]
+#[ignore = "waits for the failure detector"]
+fn follow_waits_for_a_suspected_member() -> Result<()> {
+    run_alone();
+    let site = Processes::cluster(3, "memory")?;
+    let primary = site.another("primary")?;
+    site.nodes[2].pause()?;
+    std::thread::sleep(std::time::Duration::from_secs(5));
+    let (standby, address) = (site.nodes[0].asked(), primary.peer_address());
+    let command = std::thread::spawn(move || standby.cli_raw(&["standby", "follow", &address]));
+    std::thread::sleep(std::time::Duration::from_secs(2));
+    site.nodes[2].resume()?;
+    let (code, document) = command.join().expect("the command does not panic")?;
+    assert_eq!(code, Some(0), "{document}");
+    Ok(())
+}

@@ -18,7 +18,7 @@ use serde_json::json;
 use super::{ContinuousBackup, describe_omitted, progress, selection, transport};
 use crate::api::{Node, RESPONSE_TIMEOUT, libraries};
 use crate::backup::server_state::{self, ServerState, StateChange};
-use crate::backup::{RateLimiter, bucket, ensure_not_importing, restore_properties};
+use crate::backup::{RateLimiter, bucket, ensure_not_importing, restore_properties, staging};
 use crate::failure::{Failure, Kind};
 use crate::output::Output;
 use crate::{Global, Outcome, now_ms};
@@ -114,11 +114,13 @@ pub(crate) fn abandon(global: &Global, keyspace: &str) -> Result<Outcome, Failur
     runtime.block_on(replay::retry(&target, async || {
         mirror::abandon(&target).await
     }))?;
-    let document = json!({"ok": true, "abandoned": was_unfinished});
+    let was_staged = staging::discard(&global.node()?, keyspace)?;
+    let document = json!({"ok": true, "abandoned": was_unfinished || was_staged});
     global
         .output()
         .result(&document.to_string(), || match was_unfinished {
             true => format!("{keyspace} accepts writes again\n"),
+            false if was_staged => format!("{keyspace} keeps its old keys\n"),
             false => format!("{keyspace} has no unfinished restore\n"),
         })?;
     Ok(Outcome::Done)
@@ -375,12 +377,10 @@ impl Restore<'_> {
             );
         }
         if plan.needs_single_shard()
-            && treatment != Treatment::Create
+            && treatment == Treatment::Fill
             && self.status(name).await?.shards.len() > 1
         {
-            return refuse(
-                "the backup of that time needs one shard: use --as, or drop the keyspace first",
-            );
+            return refuse("the backup of that time needs one shard: use --as or --replace");
         }
         let (at_ms, replaces) = (self.options.at_ms, treatment == Treatment::Replace);
         if replaces && at_ms.is_some() && at_ms < target.expiring_before_ms {
@@ -425,7 +425,6 @@ impl Restore<'_> {
         treatment: Treatment,
     ) -> Result<u64, Failure> {
         let (name, replaces) = (&keyspace.name, treatment == Treatment::Replace);
-        let target = transport::to(self.node, name);
         let mut rate = RateLimiter::of(self.options.bytes_per_s);
         let mut report = progress(
             self.output,
@@ -439,10 +438,19 @@ impl Restore<'_> {
         let keys = match plan {
             None => 0,
             Some(plan) => {
-                match replay::restore(self.store, plan, &target, replaces, &mut on_progress).await {
-                    Ok(keys) => keys,
-                    Err(ReplayError::Backup(error)) => return Err(error.into()),
-                    Err(ReplayError::Target(error)) => return Err(error.into()),
+                let fill = async |name: &str| {
+                    let target = transport::to(self.node, name);
+                    match replay::restore(self.store, plan, &target, false, &mut on_progress).await
+                    {
+                        Ok(keys) => Ok(keys),
+                        Err(ReplayError::Backup(error)) => Err(error.into()),
+                        Err(ReplayError::Target(error)) => Err(error.into()),
+                    }
+                };
+                let (status, single_shard) = (self.status(name).await?, plan.needs_single_shard());
+                match replaces && (status.keys() > 0 || single_shard && status.shards.len() > 1) {
+                    true => staging::replace(self.node, name, single_shard, fill).await?,
+                    false => staging::fill_in_place(self.node, name, fill).await?,
                 }
             }
         };

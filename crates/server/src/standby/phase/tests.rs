@@ -1,5 +1,6 @@
 //! Runs two sites whose coordinators crash, time out and act on stale states.
 
+mod pairs;
 mod roles;
 
 use rkv_testkit::Rng;

@@ -1,0 +1,89 @@
+//! Creates, swaps in and drops the [staged keyspace](rkv_ring::keyspace::staging) of a restore.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use rkv_api::backup::{StageRequest, StagedKeyspace};
+use rkv_changes::{Transport, mirror};
+use rkv_ring::KeyspaceChange;
+use rkv_ring::cluster::AdminRequest;
+use rkv_ring::keyspace::Settings;
+use rkv_ring::keyspace::staging::target_of;
+use rkv_server::changes::LocalTransport;
+use rkv_server::membership::await_ring_adoption;
+
+use crate::Http;
+use crate::awaited::change;
+use crate::error::ApiError;
+use crate::input::Body;
+
+async fn change_ring(http: &Http, request: KeyspaceChange) -> Result<(), ApiError> {
+    http.node_core.join_gate().check_joined()?;
+    change(&http.node_core, AdminRequest::Keyspace(request)).await?;
+    await_ring_adoption(&http.node_core).await;
+    Ok(())
+}
+
+fn staged_for(http: &Http, keyspace: &str) -> Option<StagedKeyspace> {
+    let view = http.node_core.view();
+    let staged = view.ring().keyspaces.staged_for(keyspace)?.1.name.clone();
+    Some(StagedKeyspace { staged })
+}
+
+/// `POST /v1/restore/stage`
+pub(crate) async fn stage(
+    State(http): State<Arc<Http>>,
+    Body(request): Body<StageRequest>,
+) -> Result<Json<StagedKeyspace>, ApiError> {
+    let settings = match request.single_shard {
+        true => Settings::of(&[("shards", "1")]),
+        false => Settings::default(),
+    };
+    let name = request.keyspace.clone();
+    change_ring(&http, KeyspaceChange::Stage { name, settings }).await?;
+    let missing = || ApiError::busy("unavailable", "the keyspace is being changed concurrently");
+    staged_for(&http, &request.keyspace)
+        .map(Json)
+        .ok_or_else(missing)
+}
+
+/// `POST /v1/restore/swap`. Fails unless every shard has finished a restore.
+pub(crate) async fn swap(
+    State(http): State<Arc<Http>>,
+    Body(request): Body<StagedKeyspace>,
+) -> Result<Json<StagedKeyspace>, ApiError> {
+    let strong = http
+        .parts
+        .strong
+        .clone()
+        .ok_or_else(super::backup::unsupported)?;
+    let staged = request.staged.clone();
+    let transport: Arc<dyn Transport> = Arc::new(LocalTransport::new(strong, &staged));
+    let status = mirror::status(&transport).await;
+    let status = status.map_err(|error| ApiError::busy("unavailable", error.to_string()))?;
+    if !status.is_writable() || status.shards.iter().any(|it| it.state.exact_from.is_none()) {
+        return Err(ApiError::refused(
+            "rejected",
+            format!("{staged} has no complete restore"),
+        ));
+    }
+    change_ring(&http, KeyspaceChange::Swap { staged }).await?;
+    Ok(Json(request))
+}
+
+/// `POST /v1/restore/unstage`, with the name of a staged keyspace or of its target. Returns the
+/// dropped keyspace, or null if there was none.
+pub(crate) async fn unstage(
+    State(http): State<Arc<Http>>,
+    Body(request): Body<StageRequest>,
+) -> Result<Json<Option<StagedKeyspace>>, ApiError> {
+    let dropped = match target_of(&request.keyspace) {
+        Some(target) => staged_for(&http, target).filter(|it| it.staged == request.keyspace),
+        None => staged_for(&http, &request.keyspace),
+    };
+    if let Some(name) = dropped.as_ref().map(|it| it.staged.clone()) {
+        change_ring(&http, KeyspaceChange::Drop { name }).await?;
+    }
+    Ok(Json(dropped))
+}

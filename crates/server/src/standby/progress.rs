@@ -1,0 +1,137 @@
+//! Compares each mirror with its source. Either site can do so, and gets the same result.
+
+use std::sync::Arc;
+
+use futures::{StreamExt, stream};
+use rkv_changes::mirror::{self, MirrorError};
+use rkv_changes::{Error, Position, Reader, Status, Transport};
+use rkv_ring::ClusterId;
+
+use super::protocol::{Description, consumer_name};
+use super::site::{LocalSite, MAX_CONCURRENT_KEYSPACES, Snapshot};
+use super::status::MirrorStatus;
+
+/// The error of a mirror in [`SiteState::lacks_room`](super::phase::SiteState::lacks_room).
+pub(super) const NO_ROOM: &str = "the standby needs a new copy, and has no room for it beside the \
+    old one, which it keeps. Free space there and repeat `rkv standby follow ADDRESS`, or add \
+    --discard-data to delete the old copy first";
+const NEEDS_COPY: &str = "needs a new copy";
+
+/// Returns the transport to the keyspace with a name and a number.
+pub(super) type Connect<'a> = &'a (dyn Fn(&str, u32) -> Arc<dyn Transport> + Sync);
+
+/// Returns the progress of each keyspace of the primary, or without one of those last known.
+pub(super) async fn of_mirrors(
+    (standby, to_mirror): (&Description, Connect<'_>),
+    (primary, to_source): (Option<&Description>, Connect<'_>),
+) -> Vec<MirrorStatus> {
+    let (state, mut tasks) = (&standby.state, Vec::new());
+    let sources = match primary {
+        Some(primary) => primary
+            .keyspaces
+            .iter()
+            .map(|(name, it)| (name.clone(), it.0))
+            .collect(),
+        None => state.sources.clone(),
+    };
+    for (name, source_number) in sources {
+        tasks.push(async move {
+            let mut keyspace = MirrorStatus {
+                name: name.clone(),
+                ..MirrorStatus::default()
+            };
+            let Some((&(number, _), &copied)) =
+                standby.keyspaces.get(&name).zip(state.sources.get(&name))
+            else {
+                return keyspace;
+            };
+            let is_outdated = copied != source_number || state.outdated.contains(&number);
+            keyspace.activity = is_outdated.then(|| NEEDS_COPY.to_owned());
+            let source =
+                (primary.is_some() && !is_outdated).then(|| to_source(&name, source_number));
+            let result = keyspace
+                .compare(source, to_mirror(&name, number), standby.site.cluster)
+                .await;
+            let no_room = state
+                .lacks_room
+                .contains(&number)
+                .then(|| NO_ROOM.to_owned());
+            keyspace.error = result.err().map(|it| it.to_string()).or(no_room);
+            keyspace
+        });
+    }
+    stream::iter(tasks)
+        .buffered(MAX_CONCURRENT_KEYSPACES)
+        .collect()
+        .await
+}
+
+/// Returns the positions that a standby has acknowledged, for a primary that cannot examine it.
+pub(super) async fn acknowledged(
+    site: &LocalSite,
+    snapshot: &Snapshot,
+    standby: ClusterId,
+) -> Result<Vec<MirrorStatus>, Error> {
+    let progress = |name, local| async move {
+        let mut keyspace = MirrorStatus {
+            name,
+            ..MirrorStatus::default()
+        };
+        match Reader::new(local).status().await {
+            Ok(log) => keyspace.add_lag(&log, standby, None),
+            Err(error) => keyspace.error = Some(error.to_string()),
+        }
+        Ok(Some(keyspace))
+    };
+    let keyspaces = site.on_keyspaces(&snapshot.ring, progress).await?;
+    Ok(keyspaces.into_values().map(|(_, it)| it).collect())
+}
+
+impl MirrorStatus {
+    async fn compare(
+        &mut self,
+        source: Option<Arc<dyn Transport>>,
+        mirror: Arc<dyn Transport>,
+        standby: ClusterId,
+    ) -> Result<(), MirrorError> {
+        // The log is read first, because its floor may soon pass the mirror's present position.
+        let source = match source.map(Reader::new) {
+            Some(mut reader) => Some((reader.status().await, reader)),
+            None => None,
+        };
+        let mirror = mirror::status(&mirror).await?;
+        let applied = mirror.position().filter(|_| mirror.has_complete_copy());
+        (self.keys, self.applied_ms) = (Some(mirror.keys()), applied.map(|it| it.ms));
+        if let Some((log, mut reader)) = source {
+            let log = log?;
+            if mirror.has_diverged(&mut reader).await? {
+                return Err(MirrorError::Diverged);
+            } else if applied.is_some() {
+                self.add_lag(&log, standby, applied);
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the lag according to the primary's log. `applied` defaults to the acknowledged position.
+    fn add_lag(&mut self, log: &Status, standby: ClusterId, applied: Option<Position>) {
+        self.keys = self.keys.or(Some(log.keys));
+        let name = consumer_name(standby);
+        let consumer = log.consumers.iter().find(|it| it.name == name);
+        let acknowledged = consumer.and_then(|it| it.acknowledged);
+        let Some(applied) = applied.or(acknowledged) else {
+            self.activity = Some("not acknowledged yet".to_owned());
+            return;
+        };
+        self.applied_ms = Some(applied.unix_ms(log.clock_offset_ms));
+        if applied.place() < log.oldest.place() {
+            self.activity = Some(NEEDS_COPY.to_owned());
+        } else if applied.place() >= log.last.place() {
+            self.lag_ms = Some(0);
+        } else {
+            // A staged copy also acknowledges, but a promotion would not keep it.
+            let ahead_ms = acknowledged.map_or(0, |it| it.ms.saturating_sub(applied.ms));
+            self.lag_ms = consumer.map(|it| it.lag_ms + ahead_ms);
+        }
+    }
+}
