@@ -63,6 +63,7 @@ mod pubsub_order;
 mod quorum_requests;
 mod raft_control;
 mod rdb_transfer;
+mod recovery;
 mod redis_conf;
 mod redis_replicas;
 mod redis_semantics;
