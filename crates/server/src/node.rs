@@ -460,6 +460,25 @@ mod tests {
     use crate::node::startup::RING_DRIVER_EXIT_TIMEOUT;
 
     #[tokio::test]
+    async fn restart_waits_for_the_killed_node_to_close_its_engine() {
+        let dir = tempfile::tempdir().unwrap();
+        let start = async || {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let peer = listener.local_addr().unwrap().to_string();
+            let mut settings = Settings::in_memory("node1".into(), dir.path().to_owned(), peer);
+            settings.backend = rkv_storage::BackendKind::Fjall;
+            Node::start(&settings, listener, FaultSwitches::default())
+                .await
+                .unwrap()
+        };
+        let node = start().await;
+        let store = node.node_core().host().store().clone();
+        node.kill().await.unwrap();
+        let (node, ()) = tokio::join!(start(), async { drop(store) });
+        node.kill().await.unwrap();
+    }
+
+    #[tokio::test]
     async fn broken_reports_a_failed_component_and_nothing_else() {
         let dir = tempfile::tempdir().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

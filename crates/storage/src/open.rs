@@ -31,6 +31,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+#[doc(hidden)]
+pub use self::inspect::check_unused;
 use crate::backend::{Backend, Batch};
 use crate::backend_kind::BackendKind;
 use crate::disk::files::sync_dir;

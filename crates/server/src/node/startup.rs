@@ -50,6 +50,8 @@ const LOG_TARGET: &str = "rkv_server::opening";
 const ANTI_ENTROPY_MS: u64 = 10_000;
 /// Upper bound on the lifetime of a request: twice the usual timeout.
 const VOID_AFTER_MS: u64 = 10_000;
+/// How long startup waits for the previous run in this process to close its engine.
+const ENGINE_CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long shutdown waits for the ring driver to finish saving a ring.
 pub(crate) const RING_DRIVER_EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -113,6 +115,15 @@ impl Components {
     }
 }
 
+/// Waits for a killed node of this process to close its engine, which its last tasks can keep open
+/// after the directory was unlocked. Opening the store reports any error that remains.
+async fn await_previous_engine(storage_dir: &Path) {
+    let until = Instant::now() + stall_factor::scale(ENGINE_CLOSE_TIMEOUT);
+    while rkv_storage::open::check_unused(storage_dir).is_err() && Instant::now() < until {
+        tokio::time::sleep(TICK).await;
+    }
+}
+
 /// Opens the data directory and assembles the components. Gossip binds to the address of
 /// `listener`.
 pub(crate) async fn open(
@@ -136,6 +147,7 @@ pub(crate) async fn open(
     let storage_dir = dir.join("storage");
     rkv_storage::disk::ballast::make_room_to_start(&storage_dir);
     let mut identity = Identity::open(dir, me)?;
+    await_previous_engine(&storage_dir).await;
     let (mut ring_file, stored) = RingFile::open(dir)?;
     let member = cluster::Identity {
         name: me.clone(),

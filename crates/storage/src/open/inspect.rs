@@ -98,7 +98,8 @@ pub(super) fn inspect(
 }
 
 /// Fails if the engine is open, because its files would then change while they are read.
-fn check_unused(dir: &Path) -> Result<(), Error> {
+#[doc(hidden)]
+pub fn check_unused(dir: &Path) -> Result<(), Error> {
     for path in [dir.join(TREE), dir.join("fjall/lock")] {
         let Ok(file) = File::open(&path) else {
             continue;
