@@ -33,6 +33,7 @@ pub use crate::compat::test_cluster_names::*;
 
 /// Timeout for convergence, admin requests and graceful stops.
 const TIMEOUT: Duration = Duration::from_secs(60);
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum wait for the other nodes to detect a killed node.
 const DETECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Polling interval during those waits.
@@ -221,9 +222,12 @@ impl TestCluster {
         addresses.collect()
     }
 
-    /// Connects a client to this cluster, using the secret if there is one.
+    /// Connects a client to this cluster, using the secret if there is one. Its timeout is 30 s,
+    /// which tolerates a busy host.
     pub async fn client(&self) -> std::result::Result<Client, Error> {
-        let builder = Client::builder().seeds(self.seeds());
+        let builder = Client::builder()
+            .seeds(self.seeds())
+            .timeout(CLIENT_TIMEOUT);
         match &self.secret {
             Some(secret) => builder.secret(secret).build().await,
             None => builder.build().await,
