@@ -21,7 +21,7 @@ mod inspect;
 mod logs;
 
 use std::any::Any;
-use std::fs::File;
+use std::fs::{File, TryLockError};
 use std::io;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -31,19 +31,18 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-#[doc(hidden)]
-pub use self::inspect::check_unused;
 use crate::backend::{Backend, Batch};
 use crate::backend_kind::BackendKind;
 use crate::disk::files::sync_dir;
 use crate::disk::headroom::{self, Headroom};
 use crate::disk::marker::{DirContents, check_marker, write_marker};
+use crate::disk::names::TREE;
 #[cfg(feature = "fjall")]
 use crate::disk::names::WAL;
 use crate::disk::strays;
 use crate::engines::custom::CustomBackend;
 use crate::engines::memory::Memory;
-use crate::error::{Error, OpenError, data_dir, dir_error, panic_message};
+use crate::error::{Error, OpenError, data_dir, dir_error, in_file, panic_message};
 use crate::integrity::loss::{
     DataLossCallback, LossExtent, Losses, METADATA_RANGES, fail_on_missing,
 };
@@ -166,6 +165,26 @@ fn open_builtin(
         crate::engines::fjall::journal::remove_torn(&dir.join(kind.as_str()));
     }
     Ok(opened)
+}
+
+/// Fails if a fjall engine is open in `dir`, because its files would then change while they are read.
+#[doc(hidden)]
+pub fn check_unused(dir: &Path) -> Result<(), Error> {
+    for path in [dir.join(TREE), dir.join("fjall/lock")] {
+        let Ok(file) = File::open(&path) else {
+            continue;
+        };
+        match file.try_lock() {
+            // Closing is not enough while a process that has just been forked shares the descriptor.
+            Ok(()) => drop(file.unlock()),
+            Err(TryLockError::Error(error)) => return Err(in_file(&path)(error)),
+            Err(TryLockError::WouldBlock) => {
+                let message = "fjall: the directory is locked by another process";
+                return Err(Error::Broken(message.to_owned()));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Returns the damage that can be found without opening the engine, and the WAL if it was read.

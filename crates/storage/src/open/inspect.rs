@@ -3,7 +3,7 @@
 //! It reads the manifests, a few blocks of each table and blob file, the metadata of the replicas,
 //! the journals and the WAL. Corruption in other data is left to reads and the scrubber.
 
-use std::fs::{self, File, TryLockError};
+use std::fs;
 use std::io::ErrorKind;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 
 use super::damage::Damage;
-use super::{check_metadata, check_ranges, panicked};
+use super::{check_metadata, check_ranges, check_unused, panicked};
 use crate::backend::Backend;
 use crate::backend_kind::BackendKind;
 use crate::disk::marker::DirContents;
@@ -95,26 +95,6 @@ pub(super) fn inspect(
         damage.push(Damage::Engine(cause));
     }
     Ok(inspection)
-}
-
-/// Fails if the engine is open, because its files would then change while they are read.
-#[doc(hidden)]
-pub fn check_unused(dir: &Path) -> Result<(), Error> {
-    for path in [dir.join(TREE), dir.join("fjall/lock")] {
-        let Ok(file) = File::open(&path) else {
-            continue;
-        };
-        match file.try_lock() {
-            // Closing is not enough while a process that has just been forked shares the descriptor.
-            Ok(()) => drop(file.unlock()),
-            Err(TryLockError::Error(error)) => return Err(in_file(&path)(error)),
-            Err(TryLockError::WouldBlock) => {
-                let message = "fjall: the directory is locked by another process";
-                return Err(Error::Broken(message.to_owned()));
-            }
-        }
-    }
-    Ok(())
 }
 
 /// Returns whether `path` is a directory. A link to a disk that is not mounted is an error.
