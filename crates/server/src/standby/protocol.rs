@@ -53,6 +53,9 @@ pub(super) struct Description {
     /// The highest keyspace number ever assigned.
     #[serde(default)]
     pub(super) highest_keyspace: Option<u32>,
+    /// The numbers of all keyspaces, including omitted and staged ones.
+    #[serde(default)]
+    pub(super) used_numbers: Vec<u32>,
 }
 
 impl Description {
@@ -71,6 +74,7 @@ impl Description {
                     || current
                         .or(self.highest_keyspace)
                         .is_some_and(|it| it < number)
+                    || self.used_numbers.contains(&number)
                     || self.keyspaces.values().any(|it| it.0 == number))
         })
     }
@@ -127,7 +131,7 @@ mod tests {
             (0, "b", 5, 5, true),
             (0, "a", 4, 9, true),
         ] {
-            let primary = Description {
+            let mut primary = Description {
                 site: Partner {
                     cluster: ClusterId(0),
                     seed: None,
@@ -140,8 +144,13 @@ mod tests {
                 redis_master: None,
                 settings: Values::new(),
                 highest_keyspace: Some(highest),
+                used_numbers: vec![number],
             };
             assert_eq!(primary.has_lost_source_of(&standby), is_lost, "{primary:?}");
+            // A quorum keyspace or a staged one has taken the number.
+            primary.keyspaces.retain(|_, it| it.0 != 5);
+            primary.used_numbers.push(5);
+            assert!(primary.has_lost_source_of(&standby), "{primary:?}");
         }
     }
 }

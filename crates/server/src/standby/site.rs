@@ -89,6 +89,7 @@ impl LocalSite {
             redis_master: None,
             settings: unmirrored::shared_settings(&self.node_core),
             highest_keyspace: Some(ring.keyspaces.highest()),
+            used_numbers: ring.keyspaces.all().map(|it| it.0).collect(),
         }
     }
 
