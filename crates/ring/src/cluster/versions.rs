@@ -194,6 +194,10 @@ fn version_of(request: &AdminRequest, ring: &Ring) -> Option<u16> {
     match request {
         AdminRequest::Keyspace(change) => Some(change.version()),
         AdminRequest::Resize { .. } => Some(WITH_RESIZE),
+        AdminRequest::ChangeLog(ChangeLogChange::Standby(change)) => {
+            let versions = change.keyspaces.iter().map(KeyspaceChange::version);
+            Some(versions.fold(WITH_CHANGE_LOG, u16::max))
+        }
         AdminRequest::ChangeLog(_) => Some(WITH_CHANGE_LOG),
         AdminRequest::Upgrade if ring.change_log.enabled => Some(WITH_BRANCHES),
         AdminRequest::Upgrade => Some(WITH_FORMAT_2),

@@ -95,6 +95,23 @@ fn only_the_standby_protocol_redefines_keyspaces_of_a_read_only_cluster() {
 }
 
 #[test]
+fn standby_stages_no_keyspace_beside_a_member_of_version_11() {
+    let mut network = started();
+    (network.old, network.old_version) = ([name("b")].into(), WITH_CHANGE_LOG);
+    network.run(2_000);
+    // The claimant would reject the record's version first.
+    let change = ChangeLogChange::Standby(Box::new(StandbyChange {
+        keyspaces: vec![KeyspaceChange::Stage {
+            name: "orders".to_owned(),
+            settings: Settings::default(),
+        }],
+        ..StandbyChange::default()
+    }));
+    let rejected = network.answer("a", AdminRequest::ChangeLog(change));
+    assert_eq!(rejected, Err(AdminError::TooOld { node: name("b") }));
+}
+
+#[test]
 fn consumers_are_bounded() {
     let add = |number: usize| ChangeLogChange::AddConsumer(number.to_string());
     let full = (0..MAX_CONSUMERS).fold(ChangeLog::default(), |log, number| {
