@@ -78,8 +78,8 @@ async fn execute(site: &LocalSite, command: &[u8], body: Bytes) -> Result<Bytes,
             let ring = site.node_core.view().ring().clone();
             let error = if endpoint == Endpoint::MirrorWrite {
                 "a standby cannot write to its primary"
-            } else if !ring.change_log.consumers.contains(&consumer_name(standby))
-                && !(endpoint == Endpoint::MirrorRead
+            } else if !(ring.change_log.consumers.contains(&consumer_name(standby))
+                || endpoint == Endpoint::MirrorRead
                     && site.snapshot()?.state.is_paired_with(standby))
             {
                 "the primary does not list this standby: run `rkv standby follow` again"

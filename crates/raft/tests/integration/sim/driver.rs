@@ -367,7 +367,8 @@ impl World {
             let event = match landed {
                 Landed::Write(write) => Event::Landed { write },
                 Landed::Synced(index) => Event::Synced { index },
-                Landed::Staged(base, state) => {
+                Landed::Staged(staged) => {
+                    let (base, state) = *staged;
                     replica.staged.insert(base.at.index, state);
                     Event::Received(base)
                 }

@@ -74,7 +74,7 @@ pub(crate) struct OnDisk {
 pub(crate) enum Landed {
     Write(u64),
     Synced(u64),
-    Staged(SnapshotMeta, State),
+    Staged(Box<(SnapshotMeta, State)>),
 }
 
 impl Store {
@@ -121,7 +121,7 @@ impl Disk {
             }
             Op::Stage(_, base, state) => {
                 replica.staged.insert(base.at.index, state.clone());
-                Landed::Staged(base, state)
+                Landed::Staged(Box::new((base, state)))
             }
             Op::Leave(_, number) => {
                 self.stone.insert(number);
