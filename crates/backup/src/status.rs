@@ -1,6 +1,7 @@
 //! Determines which times a restore would reach now, by planning one.
 
 use futures::future::try_join_all;
+use rkv_changes::{Error, Reader};
 
 use crate::catalog::{self, Catalog, Definition};
 use crate::chain::{self, CONCURRENT_READS, Chain};
@@ -16,6 +17,8 @@ const MAX_LAG_MS: u64 = 35_000;
 /// The time without any reply after which a store counts as hung.
 const SILENCE_MS: u64 = 8_000;
 const POLL_INTERVAL_MS: u64 = 250;
+/// The time to wait for a keyspace's leaders. It is below [`SILENCE_MS`], which blames the store.
+const VERIFY_MS: u64 = 7_000;
 /// The time that one status spends on reading parts and segments.
 const READ_MS: u64 = 3_000;
 /// The limits of those reads for each keyspace.
@@ -34,7 +37,8 @@ pub struct Status {
 /// The state of a keyspace's newest chain.
 #[derive(Debug, Default)]
 pub struct Coverage {
-    /// The first and last time of its last restorable range; `None` without an intact base.
+    /// The first and last time of its last restorable range; `None` without an intact base
+    /// from the keyspace's history.
     pub span: Option<(u64, u64)>,
     /// The time of the base that restores the last time.
     pub base_ms: Option<u64>,
@@ -137,6 +141,19 @@ async fn cover(
     let Some(chain) = chain.filter(|it| it.id.keyspace == keyspace.name) else {
         return Ok(Coverage::default());
     };
+    let mut reader = Reader::new(host.transport(&keyspace.name));
+    let head = Vec::from_iter(chain.last_segment.map(|it| it.through));
+    let unverified = tokio::select! {
+        biased;
+        result = reader.verify(&head) => match result {
+            // After a rollback, a restore would yield writes that the keyspace has lost.
+            Err(Error::Compacted { .. }) => return Ok(Coverage::default()),
+            result => result.err().map(|it| it.to_string()),
+        },
+        () = host.sleep(VERIFY_MS) => Some("no reply in time".to_owned()),
+    };
+    let unverified =
+        unverified.map(|it| format!("failed to compare the backup with the keyspace: {it}"));
     let mut history =
         History::sampled(store, chain, Sample::within(budget, reads, &**host)).await?;
     // The latest time has the first claim on the budget.
@@ -150,7 +167,7 @@ async fn cover(
     Ok(Coverage {
         span: history.ranges().pop(),
         base_ms: plan.as_ref().map(|it| it.base.unix_ms),
-        problem: history.shortfall(plan.as_ref()),
+        problem: history.shortfall(plan.as_ref()).or(unverified),
         unread_objects: plan.map_or(0, |it| it.unread_objects),
     })
 }
