@@ -85,9 +85,9 @@ fn every_known_bug_of_storage_faults_is_caught() {
         let last_seen = match bug {
             StorageBug::CorruptionReadAsMissing => 0,
             StorageBug::SoleCopyDiscarded => 0,
-            StorageBug::FailedSyncIgnored => 100,
+            StorageBug::FailedSyncIgnored => 0,
             StorageBug::LogDamageLosesStore => 22,
-            StorageBug::StoreReplacedAtOnce => 58,
+            StorageBug::StoreReplacedAtOnce => 12,
         };
         let seeds = std::iter::once(last_seen).chain(0..CAUGHT_WITHIN);
         let runs = seeds.map(|seed| Options::of_seed(seed).with_storage_faults());
@@ -111,7 +111,7 @@ fn runs_with_a_change_log_satisfy_the_invariants() {
 #[test]
 fn every_known_fault_of_the_change_log_is_caught() {
     // The seed that showed the fault last is tried first.
-    for ((group_fault, check), last_seen) in CHANGE_FAULTS.into_iter().zip([0, 2, 0, 0, 1, 3]) {
+    for ((group_fault, check), last_seen) in CHANGE_FAULTS.into_iter().zip([0, 0, 0, 13, 0, 3]) {
         let caught = std::iter::once(last_seen).chain(0..SEEDS).find(|seed| {
             let run = Options {
                 group_fault,
@@ -180,27 +180,27 @@ fn simulation_is_deterministic() {
 fn last_seen(fault: Fault) -> u64 {
     match fault {
         Fault::OverwriteInsteadOfMerge => 2,
-        Fault::AckBeforeForward => 2,
-        Fault::DeleteSourceEarly => 13,
+        Fault::AckBeforeForward => 7,
+        Fault::DeleteSourceEarly => 53,
         Fault::HintToOldOwner => 7,
         Fault::ExpireRewritesValue => 24,
-        Fault::FloorNotAppliedAtOpening => 8,
-        Fault::MajoritySkipped => 2,
+        Fault::FloorNotAppliedAtOpening => 15,
+        Fault::MajoritySkipped => 8,
         Fault::HintAckedBeforeSync => 23,
         Fault::ReapByAgeAlone => 3,
-        Fault::FallbackAbsenceVotes => 6,
+        Fault::FallbackAbsenceVotes => 8,
         Fault::MergeIntoLeftover => 4,
         Fault::DeadIdentityReused => 23,
-        Fault::ReapDespiteHints => 52,
-        Fault::UntriedTakenForDead => 7,
+        Fault::ReapDespiteHints => 28,
+        Fault::UntriedTakenForDead => 6,
         Fault::OwnClockAlone => 40,
-        Fault::ReadyByGossip => 26,
-        Fault::FirstClockTrusted => 16,
+        Fault::ReadyByGossip => 5,
+        Fault::FirstClockTrusted => 0,
         Fault::PartsOutliveDelete => 40,
         Fault::NewReplicasCountAtOnce => 18,
         Fault::NumberReused => 3,
-        Fault::EntryNotSynced => 253,
-        Fault::NoStones => 12,
+        Fault::EntryNotSynced => 121,
+        Fault::NoStones => 11,
         _ => 0,
     }
 }
@@ -243,11 +243,11 @@ fn every_known_fault_of_outages_is_caught() {
     for group_fault in OUTAGE_FAULTS {
         // The seed that showed the fault last is tried first.
         let (last_seen, check) = match group_fault {
-            GroupFault::LocalReadWithoutLease => (70, "14 linear"),
-            GroupFault::EmptyWaitWithoutBarrier => (158, "14 linear"),
-            GroupFault::BlockedStayWithOldLeader => (81, "23 unblocked"),
+            GroupFault::LocalReadWithoutLease => (302, "14 linear"),
+            GroupFault::EmptyWaitWithoutBarrier => (81, "14 linear"),
+            GroupFault::BlockedStayWithOldLeader => (93, "23 unblocked"),
             GroupFault::PopWithoutClaim => (26, "26 departed"),
-            GroupFault::FullStoreBlocksGroup => (37, "22 available"),
+            GroupFault::FullStoreBlocksGroup => (48, "22 available"),
             _ => (26, "22 available"),
         };
         let seeds = std::iter::once(last_seen).chain(0..CAUGHT_WITHIN);
