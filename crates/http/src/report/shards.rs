@@ -150,7 +150,11 @@ impl ShardStatus<'_> {
             let min_majority = self.keyspace.policy.raft.min_majority.unwrap_or(0);
             let others = healthy().filter(|it| *it != node && self.is_up(it));
             let is_required = led.voters.contains(node) && (others.count() as u64) < min_majority;
-            is_last_of_majority || is_required || led.needs.contains(node)
+            // The learners may have become voters since the leader's report.
+            let may_be_promoted = led.learners.contains(node)
+                && !self.is_impaired(node)
+                && healthy().count() <= (led.voters.len() + led.learners.len()) / 2;
+            is_last_of_majority || is_required || may_be_promoted || led.needs.contains(node)
         })
     }
 
