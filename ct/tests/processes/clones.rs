@@ -111,12 +111,14 @@ fn check_clones_are_rejected(backend: &str, which: &[usize], after: Duration) ->
 
 #[test]
 fn clone_of_a_running_node_is_rejected() -> Result<()> {
+    run_alone();
     check_clones_are_rejected("fjall", &[2], Duration::ZERO)
 }
 
 /// Verifies that no original is mistaken for an older state of its clone.
 #[test]
 fn clones_of_all_nodes_are_rejected() -> Result<()> {
+    run_alone();
     check_clones_are_rejected("sled", &[0, 1, 2], Duration::ZERO)
 }
 

@@ -12,6 +12,9 @@ use rkv_server::gossip::{Gossip, GossipConfig, GossipEvent, MAX_CHITCHAT_MEMBERS
 
 const TIMEOUT: Duration = Duration::from_secs(300);
 
+/// Runs one cluster at a time. The threads of a large one starve the failure detector of another.
+static EXCLUSIVE: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+
 /// Returns facts as large as those of a real node.
 fn facts(epoch: u64) -> GossipState {
     GossipState {
@@ -149,6 +152,7 @@ impl Nodes {
 #[test]
 #[ignore = "system tier: waits for real timers"]
 fn idle_traffic_per_node_is_low_in_a_large_cluster() {
+    let _guard = EXCLUSIVE.lock();
     let mut nodes = Nodes::start(80, MAX_CHITCHAT_MEMBERS, Duration::from_millis(200));
     nodes.until_all_are_up();
     // Updates from startup are still forwarded for a while.
@@ -176,6 +180,7 @@ fn idle_traffic_per_node_is_low_in_a_large_cluster() {
 #[test]
 #[ignore = "system tier: waits for real timers"]
 fn protocol_switch_keeps_failure_detection_accurate() {
+    let _guard = EXCLUSIVE.lock();
     let mut nodes = Nodes::start(8, 8, Duration::from_millis(100));
     nodes.until_all_are_up();
     let in_chitchat = nodes.bytes_a_round(5);
