@@ -4,7 +4,7 @@
 //! - `reconcile`: creates, moves and removes replicas to match the ring.
 //! - `balance`: spreads leaders over the nodes.
 //! - `stores`: exchanges store IDs between nodes.
-//! - `witnesses`: the peers' evidence of what this node may have forgotten.
+//! - `witnesses`: the peers' evidence of entries and votes that this node may have lost.
 //! - `removed_nodes`: force-removed nodes that still run.
 //! - `stale_generation`: replicas of superseded generations and of abandoned branches.
 //! - `shards` and `policy`: how and when shards are split and merged.

@@ -131,7 +131,7 @@ pub enum StorageBug {
     SoleCopyDiscarded,
     /// A node keeps its state in memory after a failed sync has lost writes.
     FailedSyncIgnored,
-    /// Any damage to a Raft log makes a node replace its store at once.
+    /// Any damage to a Raft log makes a node replace its store immediately.
     LogDamageLosesStore,
     /// A node replaces a store that is beyond repair without its peers' consent.
     StoreReplacedAtOnce,

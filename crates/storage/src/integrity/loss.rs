@@ -263,7 +263,7 @@ impl Losses {
         let owners = vec![Owner::Vnodes, Owner::Groups];
         let is_known = |it: &(Loss, Vec<Owner>)| it.0.extent == extent && it.1 == owners;
         if matches!(extent, LossExtent::Range(_)) {
-            // It needs a new ID: what an owner has restored in the meantime is lost again.
+            // It needs a new ID: any data that an owner has since restored is lost again.
             state.unresolved.retain(|it| !is_known(it));
         }
         if state.unresolved.iter().any(is_known)

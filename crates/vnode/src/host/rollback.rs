@@ -36,7 +36,7 @@ pub(super) struct RollbackWatch {
     is_quarantined: AtomicBool,
     /// Whether a replica was written since the last mark.
     has_writes: AtomicBool,
-    /// Held while the replicas are told to rebuild, so that they do not seem to have finished.
+    /// Locked while the rebuilds are being requested, so that they do not appear complete.
     marking: Mutex<()>,
 }
 
