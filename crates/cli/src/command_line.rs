@@ -518,8 +518,8 @@ enum Configuration {
     },
     /// Convert a redis.conf, and list the directives that have no equivalent
     #[command(after_help = "\
-Prints the configuration, including its passwords, to stdout. The list and the steps that remain go
-to stderr.
+Prints the configuration, including its passwords and generated secrets, to stdout. The list and the
+steps that remain go to stderr.
 
 Example:
   rkv config from-redis /etc/redis/redis.conf > rkv.toml")]

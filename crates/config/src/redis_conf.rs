@@ -2,13 +2,14 @@
 //!
 //! **Invariant:** the Redis listener admits no login and permits no command that the original
 //! denies to that user. A restriction without an equivalent becomes a stricter one, or an error.
+//! If the original restricts local processes, the other listeners get random secrets.
 //! Every directive is converted, or named in the result. Errors and notes quote no password.
 //!
 //! - [`syntax`]: splits a file into directives
 //! - [`directives`]: the known directives, and why they have no equivalent
 //! - `includes`: reads a file and those that it includes; `acl_file` reads its `aclfile`
 //! - `rules`: rewrites the ACL rules of one user
-//! - `converter`: the state of a conversion, which `listener`, `users` and `server` fill
+//! - `converter`: the state of a conversion, which `listener`, `users`, `server` and `secrets` fill
 
 #[cfg(feature = "from-redis")]
 mod acl_file;
@@ -21,6 +22,8 @@ mod includes;
 mod listener;
 #[cfg(feature = "from-redis")]
 mod rules;
+#[cfg(feature = "from-redis")]
+mod secrets;
 #[cfg(feature = "from-redis")]
 mod server;
 pub mod syntax;
@@ -57,5 +60,6 @@ pub fn convert(directives: Vec<syntax::Directive>) -> Result<Conversion, String>
     server::convert(&mut converter)?;
     let reach = users::convert(&mut converter)?;
     listener::convert(&mut converter, reach)?;
+    secrets::convert(&mut converter)?;
     Ok(converter.finish())
 }

@@ -24,6 +24,10 @@ fn redis_conf_is_recognised_and_converts_to_a_valid_configuration() -> Result<()
     let (code, toml, report) = run("config from-redis redis.conf")?;
     let is_listed = report.contains("hz (redis.conf:4)") && !report.contains("hunter2");
     ensure!(code == Some(0) && is_listed, "{report}");
+    ensure!(
+        toml.contains("token = ") && report.contains("RKV_TOKEN"),
+        "{report}"
+    );
     std::fs::write(directory.path().join("rkv.toml"), toml)?;
     let (code, _, error) = run("config check --config rkv.toml")?;
     ensure!(code == Some(0), "{error}");

@@ -12,7 +12,7 @@ use crate::keys;
 /// A converted configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Conversion {
-    /// The configuration file, which contains any passwords of the original.
+    /// The configuration file, which contains any passwords of the original, and random secrets.
     pub toml: String,
     /// Steps that remain for the operator, and directives that were converted only in part.
     pub notes: Vec<String>,
@@ -74,6 +74,12 @@ impl Converter {
     /// Like [`Converter::take`], for a directive that the empty string unsets.
     pub(super) fn take_unless_empty(&mut self, name: &str) -> Option<Directive> {
         self.take(name).filter(|it| it.args != [b""])
+    }
+
+    /// Returns the value of a key that has been set.
+    pub(super) fn get(&self, key: &str) -> Option<&Value> {
+        let (section, name) = key.split_once('.')?;
+        self.sections.get(section)?.get(name)
     }
 
     /// Sets a key to a value that is known to be valid.

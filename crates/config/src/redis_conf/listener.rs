@@ -17,11 +17,6 @@ pub(super) enum Reach {
 }
 
 pub(super) fn convert(converter: &mut Converter, reach: Reach) -> Result<(), String> {
-    converter.add_note(
-        "the restrictions of Redis do not cover listen.http and listen.peer, through which any \
-         local process can read and write all data: set http.token_file, cluster.secret_file and \
-         cluster.client_secret_file",
-    );
     unix_socket(converter)?;
     let plain_port = converter.parse("port", Directive::port)?;
     let plain_port = plain_port.unwrap_or(DEFAULT_PORT);

@@ -188,7 +188,15 @@ fn encodings_and_line_endings_do_not_change_the_result() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let convert = |bytes: &[u8]| {
         fs::write(&file, bytes).unwrap();
-        convert_file(file.path()).unwrap()
+        let conversion = convert_file(file.path()).unwrap();
+        let mut config = load(&conversion.toml).unwrap();
+        // These are random.
+        (
+            config.http.token,
+            config.cluster.secret,
+            config.cluster.client_secret,
+        ) = (None, None, None);
+        (config, conversion.notes, conversion.omitted)
     };
     let windows = format!("\u{feff}{}", SERVER.replace('\n', " \r\n\t"));
     let utf_16 = Vec::from_iter(windows.encode_utf16().flat_map(u16::to_le_bytes));

@@ -41,9 +41,6 @@ pub(super) fn convert(converter: &mut Converter) -> Result<Reach, String> {
     if !users.is_empty() {
         converter.set("redis.users", users);
     }
-    if has_secrets {
-        converter.add_note("the output contains passwords: let only the node's user read it");
-    }
     let is_protected = converter.parse("protected-mode", Directive::flag)? != Some(false);
     Ok(if !has_secrets || has_open_user {
         Reach::Loopback("that needs a password for every user: set these, then listen.redis")

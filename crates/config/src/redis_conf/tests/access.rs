@@ -105,6 +105,32 @@ fn restrictions_of_databases_ports_and_sockets_are_kept() {
     }
 }
 
+#[test]
+fn any_restriction_of_local_processes_gives_the_other_listeners_random_secrets() {
+    let mut seen = std::collections::BTreeSet::new();
+    for (text, is_restricted) in [
+        ("requirepass x", true),
+        ("user default on nopass ~* +get", true),
+        ("rename-command FLUSHALL ''", true),
+        ("port 0\nunixsocket s", true),
+        (
+            "tls-port 1\ntls-cert-file c\ntls-key-file k\ntls-ca-cert-file a",
+            true,
+        ),
+        ("port 7000", false),
+    ] {
+        let (Config { http, cluster, .. }, notes) = converted(text);
+        for secret in [http.token, cluster.secret, cluster.client_secret] {
+            assert_eq!(secret.is_some(), is_restricted, "{text}");
+            if let Some(secret) = secret {
+                assert!(
+                    seen.insert(secret.expose().to_owned()) && !notes.contains(secret.expose())
+                );
+            }
+        }
+    }
+}
+
 proptest! {
     #![proptest_config(seeded(100))]
 
