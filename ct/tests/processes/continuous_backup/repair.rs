@@ -94,3 +94,18 @@ fn clone_is_refused_and_a_restore_skips_a_keyspace_and_keeps_the_users() -> Resu
     expect(&mut node.redis()?, "AUTH app sample-password", "WRONGPASS")?;
     expect(&mut node.keyspace("strong")?, "GET owner", "original")
 }
+
+#[test]
+fn check_reports_the_lost_chain_of_a_replaced_keyspace() -> Result<()> {
+    let mut site = Site::start(1, &[])?;
+    let (node, url) = (&mut site.cluster.nodes[0], site.url.as_str());
+    expect(&mut node.keyspace("strong")?, "SET a 1", "OK")?;
+    eventually("a base", || base_ms(node).is_some())?;
+    node.cli(&["restore", url, "--keyspace", "strong", "--replace"])?;
+    await_backup(node)?;
+    node.kill()?;
+    let check = ["backup", "--check", url];
+    node.cli(&check)?;
+    fs::remove_dir_all(last_entry(&Path::new(url).join("chains"), "_strong")?)?;
+    expect_refusal(node, &check, "before it was replaced").map(drop)
+}

@@ -5,7 +5,7 @@ use rkv_backup::history::{self, History};
 use rkv_backup::{Store, time};
 use serde_json::json;
 
-use super::{ContinuousBackup, describe_omitted, describe_range, progress};
+use super::{ContinuousBackup, describe_omitted, describe_range, progress, selection};
 use crate::Outcome;
 use crate::backup::no_such_keyspace;
 use crate::failure::{Failure, Kind};
@@ -55,6 +55,7 @@ async fn check(output: Output, store: &Store, keyspace: Option<&str>) -> Result<
             .await?;
         problems.extend(history.problems());
         problems.extend(catalog.named(&name).and_then(|_| history.missing_base()));
+        problems.extend(selection::missing_chain(store, &catalog, &name, &history));
         let ranges = history.ranges();
         text += &describe(&name, &ranges);
         let ranges = Vec::from_iter(

@@ -163,6 +163,11 @@ impl Restore<'_> {
             .read()?;
         let owner = catalog::owner(self.store).await?;
         let is_same_cluster = owner.is_some_and(|it| it.to_string() == prepared.cluster);
+        if let Some(owner) = owner.filter(|_| self.options.replace && !is_same_cluster) {
+            self.output.warn(&format!(
+                "replacing keys with the backup of another cluster ({owner})"
+            ));
+        }
         prepared.expiring_before_ms.take_if(|_| !is_same_cluster);
         let existing: Keyspaces = self.node.get_json("/v1/keyspaces")?;
         let (mut report, mut targets, mut jobs) =

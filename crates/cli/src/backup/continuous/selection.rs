@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use rkv_backup::catalog::Catalog;
 use rkv_backup::history::{self, History};
-use rkv_backup::{Store, time};
+use rkv_backup::{BackupError, Store, time};
 
 use crate::backup::no_such_keyspace;
 use crate::failure::Failure;
@@ -68,6 +68,11 @@ pub(super) async fn select<'a>(
             None if only.is_none() && !has_chain => absent.push(name),
             _ => {
                 let history = await_upload(output, store, (&name, history), at_ms).await?;
+                if at_ms.is_none()
+                    && let Some(problem) = missing_chain(store, &catalog, &name, &history)
+                {
+                    output.warn(&problem.to_string());
+                }
                 keyspaces.push((name, Some(history)));
             }
         }
@@ -76,6 +81,24 @@ pub(super) async fn select<'a>(
         catalog,
         keyspaces,
         absent,
+    })
+}
+
+/// Returns an error if the keyspace `name` of the newest `catalog` has no chain, and `history` has
+/// only those of the keyspaces that it has replaced.
+pub(super) fn missing_chain(
+    store: &Store,
+    catalog: &Catalog,
+    name: &str,
+    history: &History<'_>,
+) -> Option<BackupError> {
+    let current = catalog.named(name).filter(|it| it.is_used)?.number;
+    (history.number()? < current).then(|| {
+        BackupError::Refused(format!(
+            "chains/{current}_* of {} is missing or has not been uploaded yet, so the backup has \
+             {name} only from before it was replaced",
+            store.location()
+        ))
     })
 }
 
