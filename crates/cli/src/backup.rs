@@ -9,7 +9,7 @@
 //! - [`writer`]: writes a new layer
 //! - [`layers`]: reads all layers as one
 //! - [`digest`]: the count and the digest of the keys; [`contents`] verifies them
-//! - [`origin`]: the checks before a backup replaces another
+//! - [`origin`]: the checks before a backup replaces another; [`ring_history`] detects a rollback
 //! - [`restorable`]: the checks before a restore; [`server_state`]: its effect on users and settings
 //! - [`staging`]: replaces a keyspace atomically
 //! - [`point_in_time`]: Raft keyspaces from one snapshot
@@ -29,6 +29,7 @@ mod omitted;
 mod origin;
 mod point_in_time;
 mod restorable;
+mod ring_history;
 mod server_state;
 mod staging;
 mod user_state;
@@ -114,7 +115,7 @@ pub(crate) struct RestoreArgs {
     /// Delete the current keys of the keyspaces that a continuous backup restores
     #[arg(long)]
     replace: bool,
-    /// End the interrupted restore of a continuous backup, leaving keyspace K empty and writable
+    /// End the interrupted restore of a continuous backup, deleting its partial data in keyspace K
     #[arg(long, value_name = "K", conflicts_with_all = ["dir", "at", "replace", "keyspace", "name", "overwrite", "rate"])]
     abandon: Option<String>,
     /// Restore only this keyspace [default: all]
@@ -236,7 +237,8 @@ fn take_backup(
     location: &Location,
 ) -> Result<Outcome, Failure> {
     let node = global.node()?;
-    let all: Keyspaces = node.get_json("/v1/keyspaces")?;
+    let listing = node.get("/v1/keyspaces", &[])?;
+    let all: Keyspaces = listing.read()?;
     let omitted = match args.keyspace {
         Some(_) => Vec::new(),
         None => omitted::find(&all),
@@ -247,10 +249,12 @@ fn take_backup(
         return Err(no_such_keyspace(name, "that could be backed up"));
     }
     let (cluster, mut dir) = (cluster_id(&node)?, BackupDir::write_to(location)?);
+    dir.ring = listing.read()?;
     let mut previous = dir.manifest.keyspaces.clone();
     previous.retain(|name, it| args.includes(name) && !it.layers.is_empty() && !args.replace);
-    for stored in previous.values() {
+    for (name, stored) in &previous {
         origin::check_cluster(&dir, stored, &cluster)?;
+        origin::check_ring(&dir, name, stored)?;
     }
     dir.cluster = Some(cluster);
     // Data files without a manifest would count as damage.

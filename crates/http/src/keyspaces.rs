@@ -157,12 +157,27 @@ fn typed(text: String) -> Value {
 pub(crate) struct KeyspaceList {
     keyspaces: Vec<KeyspaceInfo>,
     custom: Custom,
+    ring: ListedRing,
+}
+
+/// The ring of a listing, by which a backup distinguishes a lost keyspace from a dropped one.
+#[derive(Debug, Serialize)]
+struct ListedRing {
+    lineage: u64,
+    epoch: u64,
+    highest_keyspace: u32,
 }
 
 /// `GET /v1/keyspaces`
 pub(crate) async fn list(State(http): State<Arc<Http>>) -> Result<Json<KeyspaceList>, ApiError> {
     http.node_core.join_gate().check_joined()?;
-    let keyspaces = documents(&ClusterReport::take(&http).await?);
+    let report = ClusterReport::take(&http).await?;
+    let (keyspaces, ring) = (documents(&report), report.ring());
+    let ring = ListedRing {
+        lineage: ring.lineage,
+        epoch: ring.epoch.0,
+        highest_keyspace: ring.keyspaces.highest(),
+    };
     let (machines, services) = rkv_server::custom_names(&http.node_core.view());
     let exportable = crate::records::user_state::exportable(&http.node_core);
     let custom = Custom {
@@ -170,7 +185,11 @@ pub(crate) async fn list(State(http): State<Arc<Http>>) -> Result<Json<KeyspaceL
         services,
         exportable,
     };
-    Ok(Json(KeyspaceList { keyspaces, custom }))
+    Ok(Json(KeyspaceList {
+        keyspaces,
+        custom,
+        ring,
+    }))
 }
 
 /// `GET /v1/keyspaces/NAME`

@@ -99,3 +99,42 @@ fn backup_is_not_overwritten_by_another_cluster_or_an_older_state() -> Result<()
     empty.cli(&["backup", &backup, "--replace"])?;
     empty.cli(&["backup", &backup]).map(drop)
 }
+
+#[test]
+fn backup_keeps_a_keyspace_that_a_rollback_has_lost() -> Result<()> {
+    let (mut cluster, directory) = (Processes::start(1, "fjall", "batch")?, tempfile::tempdir()?);
+    let backup = directory.path().to_string_lossy();
+    cluster.nodes[0].kill()?;
+    let mut older = cluster.copy_of(&cluster.nodes[0], "older")?;
+    let (node, create) = (
+        &mut cluster.nodes[0],
+        ["keyspace", "create", "late", "rule=strong"],
+    );
+    node.start()?;
+    node.cli(&create)?;
+    ensure!(node.keyspace("late")?.call(&["SET", "k", "v"])?.text() == "OK");
+    node.cli(&["backup", &backup])?;
+    node.kill()?;
+    older.start()?;
+    let expect_refusal = || {
+        let (_, report) = older.cli_raw(&["backup", &backup])?;
+        ensure!(report["error"]["reason"] == "newer_backup", "{report}");
+        Ok(())
+    };
+    // The ring's epoch passes that of the backup.
+    for minutes in 1..6 {
+        older.cli(&[
+            "keyspace",
+            "set",
+            "default",
+            &format!("ttl_ms={}", minutes * 60_000),
+        ])?;
+        expect_refusal()?;
+    }
+    older.cli(&create)?;
+    expect_refusal()?;
+    older.cli(&["restore", &backup, "--keyspace", "late"])?;
+    ensure!(older.keyspace("late")?.call(&["GET", "k"])?.text() == "v");
+    older.cli(&["backup", &backup, "--replace"])?;
+    older.cli(&["backup", &backup]).map(drop)
+}

@@ -50,6 +50,13 @@ fn lost_majority_continues_from_the_survivor() -> Result<()> {
     // A leader has every committed write.
     cluster.settle()?;
     cluster.nodes[0].cli(&["raft", "elect", "strong", "node1"])?;
+    let directory = tempfile::tempdir()?;
+    let backup = [
+        "backup",
+        &directory.path().to_string_lossy(),
+        "--no-snapshot",
+    ];
+    cluster.nodes[0].cli(&backup)?;
     cluster.nodes[1..].iter_mut().try_for_each(Node::kill)?;
     let (survivor, new) = (&cluster.nodes[0], cluster.another("node4")?);
     eventually("the loss to be detected", || {
@@ -64,6 +71,8 @@ fn lost_majority_continues_from_the_survivor() -> Result<()> {
     procedure.run(5, survivor)?;
     expect(&new, "key", "first")?;
     set(&new, "key", "second")?;
+    let (_, report) = new.cli_raw(&backup)?;
+    ensure!(report["error"]["reason"] == "newer_backup", "{report}");
     procedure.finish()
 }
 

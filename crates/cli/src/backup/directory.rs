@@ -23,6 +23,7 @@ use tempfile::TempDir;
 use super::bucket::Bucket;
 use super::digest::Contents;
 use super::omitted::Omission;
+use super::ring_history::{RingPosition, RingState};
 use crate::failure::{Failure, Kind};
 
 pub(super) const MANIFEST: &str = "manifest.jsonl";
@@ -71,6 +72,9 @@ pub(super) struct Layer {
     /// The ID of the source cluster. `None` from a salvage or an earlier release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) cluster: Option<String>,
+    /// `None` from a salvage or an earlier release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) ring: Option<RingPosition>,
     /// In key order.
     pub(super) files: Vec<DataFile>,
     /// The position of each shard, if the layer was read from a snapshot.
@@ -150,6 +154,8 @@ pub(super) struct BackupDir {
     pub(super) manifest: Manifest,
     /// The ID of the cluster that new layers are read from.
     pub(super) cluster: Option<String>,
+    /// Its ring at the start of the backup.
+    pub(super) ring: RingState,
     /// Whether changes to the manifest stay in memory. See [`BackupDir::atomically`].
     is_deferred: bool,
     _lock: Option<Lock>,
@@ -313,6 +319,7 @@ impl BackupDir {
             staging: None,
             manifest,
             cluster: None,
+            ring: RingState::default(),
             is_deferred: false,
             _lock: None,
         })
@@ -361,6 +368,7 @@ impl BackupDir {
             staging: None,
             manifest,
             cluster: None,
+            ring: RingState::default(),
             is_deferred: false,
             _lock: Some(Lock(file)),
         };
@@ -379,6 +387,7 @@ impl BackupDir {
             staging: None,
             manifest: read(path)?,
             cluster: None,
+            ring: RingState::default(),
             is_deferred: false,
             _lock: None,
         })

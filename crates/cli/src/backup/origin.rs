@@ -34,18 +34,36 @@ pub(super) fn check_cluster(
     }
 }
 
-/// Fails if a shard's log is shorter than in the last backup, as after a return to older disks.
+/// Fails if the cluster's ring shows a rollback or a forced recovery since `previous`.
+pub(super) fn check_ring(
+    dir: &BackupDir,
+    name: &str,
+    previous: &KeyspaceBackup,
+) -> Result<(), Failure> {
+    let position = previous.layers.last().and_then(|it| it.ring);
+    let Some(cause) = position.and_then(|it| dir.ring.loss_since(name, it)) else {
+        return Ok(());
+    };
+    let problem =
+        format!("may have a later state of keyspace {name} than the cluster, which {cause}");
+    Err(refusal(dir, "newer_backup", &problem))
+}
+
+/// Fails if a shard's log is shorter than in the last backup, as after a return to older disks, or
+/// has been recovered by force.
 pub(super) fn check_progress(
     dir: &BackupDir,
     name: &str,
     shards: &[ShardPosition],
 ) -> Result<(), Failure> {
     let previous = dir.manifest.keyspaces.get(name);
-    let previous = previous.and_then(|it| it.layers.last()?.snapshot.as_ref());
+    let layer = previous.and_then(|it| it.layers.last());
+    let number = layer.and_then(|it| it.ring?.number);
+    let has_lost_all = shards.is_empty() && number.is_some() && number == dir.ring.number(name);
+    let previous = layer.and_then(|it| it.snapshot.as_ref());
     let has_gone_back = |old: &ShardPosition| {
-        let is_same =
-            |it: &&ShardPosition| (it.group, it.generation) == (old.group, old.generation);
-        shards.iter().filter(is_same).any(|it| it.index < old.index)
+        let mut same = shards.iter().filter(|it| it.group == old.group);
+        has_lost_all || same.any(|it| it.generation != old.generation || it.index < old.index)
     };
     if !previous.into_iter().flatten().any(has_gone_back) {
         return Ok(());

@@ -107,6 +107,10 @@ impl<'a> BackupWriter<'a> {
         let is_fresh = |begun: &Checkpoint| {
             now_ms.saturating_sub(begun.layer.taken_at_ms) < MAX_RESUME_AGE_MS
                 && begun.layer.cluster == dir.cluster
+                && begun
+                    .layer
+                    .ring
+                    .is_none_or(|it| dir.ring.loss_since(keyspace, it).is_none())
         };
         let begun = entry.begun.take().filter(is_fresh).unwrap_or_else(|| {
             let incremental_bytes: u64 = entry
@@ -124,6 +128,7 @@ impl<'a> BackupWriter<'a> {
             };
             begun.layer.taken_at_ms = now_ms;
             begun.layer.cluster.clone_from(&dir.cluster);
+            begun.layer.ring = dir.ring.position(keyspace);
             begun.layer.contents = Some(Contents::default());
             begun
         });
