@@ -10,6 +10,7 @@
 //! - `definitions`: compares the keyspace tables of the sites.
 //! - `protocol`, `link`, `service`: the requests between the sites, their client and their server.
 //! - `site`: access to the local ring and keyspaces.
+//! - `divergence`: decides whether the primary has lost writes that the standby has.
 //! - `coordinator`: executes the decisions.
 //! - `followers`: runs the mirror of each keyspace.
 //! - `first_contact`: asks the partner before a restarted primary serves.
@@ -19,6 +20,7 @@
 mod commands;
 mod coordinator;
 mod definitions;
+mod divergence;
 mod first_contact;
 mod followers;
 mod link;

@@ -89,6 +89,13 @@ fn consumers_never_mix_a_lost_transfer_with_its_replacement() -> Result<()> {
     })?;
     await_backup(primary)?;
     ensure!(has_only(standby, "bank", "a"));
+    let started = std::time::Instant::now();
+    eventually("the alarm", || {
+        standby
+            .document("status")
+            .is_ok_and(|it| it.to_string().contains("standby_lag"))
+    })?;
+    ensure!(started.elapsed().as_secs() < 20, "the alarm was delayed");
     standby.cli(&follow)?;
     eventually("the new copy", || has_only(standby, "bank", "b"))?;
 

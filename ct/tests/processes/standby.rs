@@ -3,6 +3,7 @@
 //! The slow scenarios run with `scripts/system --ignored standby::slow`.
 
 mod lag;
+mod rollback;
 mod second_copy;
 mod slow;
 mod switchover;
@@ -136,12 +137,14 @@ fn old_primary_keeps_unreplicated_writes_after_a_promotion_until_they_are_discar
     expect_failure(new, &promote, "the primary is running")?;
     new.kill()?;
     expect(old, "0", &["SET", "straggler", "2"], "OK")?;
+    expect(old, "0", &["ACL", "SETUSER", "app", "on", ">old"], "OK")?;
     old.kill()?;
     new.start()?;
     expect_failure(new, &["standby", "switchover"], "failed to reach")?;
     expect_failure(new, &promote[..2], "--accept-data-loss")?;
     new.cli(&promote)?;
     expect(new, "0", &["INCRBY", "replicated", "41"], "42")?;
+    expect(new, "0", &["ACL", "SETUSER", "app", "on", ">new"], "OK")?;
 
     old.start()?;
     for database in ["1", "0"] {
@@ -154,6 +157,8 @@ fn old_primary_keeps_unreplicated_writes_after_a_promotion_until_they_are_discar
     let backup = tempfile::tempdir()?;
     old.cli(&["backup", &backup.path().to_string_lossy()])?;
     old.cli(&follow)?;
+    await_reply(old, "0", &["AUTH", "app", "new"], "OK")?;
+    expect(old, "0", &["AUTH", "app", "old"], "WRONGPASS")?;
     old.cli(&["standby", "switchover"])?;
     expect(old, "0", &["INCR", "replicated"], "43")?;
     for node in [old, new] {

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use rkv_changes::{ChangeKind, Error, KeyFilter, Reader, mirror};
 use rkv_kv::NodeCore;
 use rkv_ring::keyspace::Settings as KeyspaceSettings;
+use rkv_ring::ring::WITH_STAGING;
 use rkv_ring::{ChangeLogChange, ClusterId};
 
 use super::coordinator::Coordinator;
@@ -16,7 +17,7 @@ use super::phase::{ByKeyspace, Partner, Phase};
 use super::protocol::{Description, SiteRequest, State, consumer_name, decode};
 use super::site::{LocalSite, Snapshot, wall_ms};
 use super::status::{self, StandbyStatus};
-use super::{definitions, followers, unmirrored};
+use super::{definitions, divergence, followers, unmirrored};
 use crate::raft::Strong;
 use crate::settings::Settings;
 
@@ -102,7 +103,6 @@ impl Standby {
         if matches!(state.phase, Phase::Primary | Phase::Deposed) {
             self.site.change_ring(ChangeLogChange::Enable).await?;
             let phase = if discards_data {
-                changes = definitions::removals(&before.ring.keyspaces);
                 Phase::Following
             } else {
                 self.check_empty(&before).await?;
@@ -114,6 +114,13 @@ impl Standby {
                 wall_ms(),
             );
             (next.partner_ring, next.term) = (primary.ring, primary.state.term);
+            if discards_data {
+                for (name, (number, source)) in self.replaceable(&before, &primary).await? {
+                    next.outdated.insert(number);
+                    next.sources.insert(name, source);
+                }
+                changes = definitions::removals(&before.ring.keyspaces, &next.outdated);
+            }
         }
         // During a switchover, the command only corrects the partner's address.
         if state.phase.is_steady() {
@@ -135,8 +142,30 @@ impl Standby {
         }
     }
 
+    /// Returns the keyspaces whose data stays until a staged copy replaces it, each with the number
+    /// of its source.
+    async fn replaceable(
+        &self,
+        before: &Snapshot,
+        primary: &Description,
+    ) -> Result<ByKeyspace<u32>, Error> {
+        let can_stage = self.site.snapshot()?.ring.version() >= WITH_STAGING;
+        let source = |name: String, local| async move {
+            let Some(&(number, _)) = primary.keyspaces.get(&name).filter(|_| can_stage) else {
+                return Ok(None);
+            };
+            // An unfinished restore would block a promotion. An unavailable keyspace may have data.
+            let is_useless = mirror::status(&local)
+                .await
+                .is_ok_and(|it| it.keys() == 0 || it.is_mirror() && !it.has_complete_copy());
+            Ok((!is_useless).then_some(number))
+        };
+        self.site.on_keyspaces(&before.ring, source).await
+    }
+
     /// Stores the primary's address, and retries the copies that lacked room. With `discards_data`, it
-    /// deletes their old copies first, and lets new copies replace the diverged ones.
+    /// deletes their old copies first, and lets new copies replace the diverged ones. Otherwise it
+    /// then fails if the standby has diverged.
     async fn follow_again(
         &self,
         before: &Snapshot,
@@ -161,6 +190,7 @@ impl Standby {
                 ]
                 .concat();
                 (next.sources, next.partner_ring) = (plan.sources, primary.ring);
+                next.has_diverged = false;
                 next.outdated.extend(plan.outdated);
                 next.outdated.extend(diverged.values().map(|it| it.0));
                 // A new copy saves waiting for their merges.
@@ -170,7 +200,15 @@ impl Standby {
             }
             (next.stamp == before.state.stamp).then_some((next, changes))
         };
-        self.site.update(change).await
+        self.site.update(change).await?;
+        // The status reports a mirror that cannot be examined.
+        if !discards_data
+            && divergence::examine(&self.site, &self.links, &self.site.snapshot()?).await
+                == Ok(true)
+        {
+            return refuse(divergence::message());
+        }
+        Ok(())
     }
 
     /// Returns the mirrors that may have writes which their source lacks.
@@ -367,9 +405,10 @@ fn check_may_follow(local: &Snapshot, primary: ClusterId) -> Result<(), Error> {
             refuse("this cluster has a standby: run `rkv standby drop` first")
         }
         Phase::Primary | Phase::Deposed => Ok(()),
-        _ if has_other_partner => {
-            refuse("this cluster follows another primary: run `rkv standby promote` first")
-        }
+        _ if has_other_partner => refuse(
+            "this cluster follows another primary: check the address. To change the primary, \
+                 run `rkv standby promote` first",
+        ),
         Phase::Following | Phase::Joining | Phase::Ready { .. } => Ok(()),
         _ => refuse(IS_CHANGING),
     }

@@ -3,6 +3,7 @@
 //! The first live member by name coordinates. Several may do so for a while: the ring accepts only
 //! one successor of a state, and the shards reject the work of earlier epochs.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -12,12 +13,12 @@ use rkv_changes::{Error, Position, Transport};
 use rkv_ring::KeyspaceChange;
 use tokio::time::{sleep, timeout};
 
-use super::definitions;
 use super::first_contact::FirstContact;
 use super::link::{LinkCache, RemoteKeyspace};
 use super::phase::{ByKeyspace, Phase, Step};
 use super::protocol::{Description, State};
 use super::site::{LocalSite, Snapshot, wall_ms};
+use super::{definitions, divergence};
 
 /// Interval between rounds while the phase is steady.
 const STEADY_INTERVAL: Duration = Duration::from_millis(250);
@@ -123,13 +124,25 @@ impl Coordinator<'_> {
         if !self.site.is_coordinator() {
             return Ok(());
         }
+        let needs_verdict = partner.is_some_and(|it| divergence::is_in_question(state, it));
         let partner = partner.filter(|it| it.ring >= state.partner_ring);
         let step = state.decide(
             before.ring.cluster,
             observed,
             attempt.1.elapsed().as_millis() as u64,
         );
-        if matches!(step, Step::Wait | Step::Drain { .. })
+        let may_adopt = matches!(step, Step::Wait | Step::Drain { .. });
+        if may_adopt && needs_verdict {
+            let has_diverged = divergence::examine(self.site, self.links, &before).await?;
+            if has_diverged != state.has_diverged {
+                let next = State {
+                    has_diverged,
+                    ..state.clone()
+                };
+                return self.site.store(&before, &next, Vec::new()).await;
+            }
+        }
+        if may_adopt
             && let Some((next, changes)) = partner.and_then(|it| adoption(self.site, &before, it))
         {
             return self.site.store(&before, &next, changes).await;
@@ -158,7 +171,7 @@ impl Coordinator<'_> {
         let mut changes = Vec::new();
         match (&state.phase, &next.phase) {
             (Phase::Joining, Phase::Following) => {
-                changes = definitions::removals(&before.ring.keyspaces)
+                changes = definitions::removals(&before.ring.keyspaces, &BTreeSet::new())
             }
             (Phase::Joining, _) => next = state.pair(next.phase, None, wall_ms()),
             _ => {}
@@ -292,15 +305,15 @@ fn adoption(
     before: &Snapshot,
     partner: &Description,
 ) -> Option<(State, Vec<KeyspaceChange>)> {
-    if partner.has_lost_source_of(&before.state) {
-        return None;
-    }
     let Snapshot { ring, state } = before;
     let (mut next, mut changes) = (state.clone(), Vec::new());
     next.partner
         .as_mut()?
         .members
         .clone_from(&partner.site.members);
+    if state.has_diverged || partner.has_lost_source_of(state) {
+        return (next.partner != state.partner).then_some((next, changes));
+    }
     if state.phase.follows()
         && partner.state.phase.is_source()
         && partner.state.is_paired_with(ring.cluster)

@@ -42,9 +42,10 @@ fn removal(name: &str) -> Option<KeyspaceChange> {
     })
 }
 
-/// Returns the changes that drop the covered keyspaces.
-pub(super) fn removals(table: &Keyspaces) -> Vec<KeyspaceChange> {
+/// Returns the changes that drop the covered keyspaces, except those with the numbers in `kept`.
+pub(super) fn removals(table: &Keyspaces, kept: &BTreeSet<u32>) -> Vec<KeyspaceChange> {
     covered(table)
+        .filter(|(number, _)| !kept.contains(number))
         .filter_map(|(_, it)| removal(&it.name))
         .collect()
 }

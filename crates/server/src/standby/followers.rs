@@ -10,12 +10,12 @@ use rkv_ring::KeyspaceChange;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep;
 
-use super::definitions;
 use super::link::{LinkCache, RemoteKeyspace};
 use super::phase::Partner;
 use super::progress::NO_ROOM;
-use super::protocol::consumer_name;
+use super::protocol::{State, consumer_name};
 use super::site::{LocalSite, Snapshot};
+use super::{definitions, divergence};
 
 /// Interval at which the running mirrors are compared with the ring and the leaders.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -131,9 +131,19 @@ async fn follow(site: LocalSite, source: Arc<RemoteKeyspace>, assignment: Assign
         assignment,
         staged: None,
     };
-    let mut was_copying = false;
+    let (mut was_copying, mut is_verified) = (false, false);
     loop {
         let result = mirror.advance(&remote).await;
+        // A staged copy does not verify the old one, and each error may be a restart of the primary.
+        is_verified = match &result {
+            Ok(Round::Staged(_)) => is_verified || mirror.store_divergence(&remote).await.is_ok(),
+            Err(error) if *error == MirrorError::Diverged || mirror.assignment.lacks_room => {
+                // The round's error is reported, and the next round tries again.
+                let _ = mirror.store_divergence(&remote).await;
+                false
+            }
+            _ => false,
+        };
         let (progress, effect) = match result {
             Ok(Round::Followed(progress)) => (Some(progress), "reads fail"),
             Ok(Round::Staged(progress)) => (Some(progress), "the old copy is kept"),
@@ -181,6 +191,24 @@ struct RunningMirror<'a> {
 }
 
 impl RunningMirror<'_> {
+    /// Stores the divergence of the mirror in the ring, if it has diverged and is to be kept.
+    async fn store_divergence(&self, source: &Arc<dyn Transport>) -> Result<(), MirrorError> {
+        let (site, name, assignment) = (self.site, self.name, &self.assignment);
+        let before = site.snapshot()?;
+        if !before.state.has_diverged
+            && !assignment.is_outdated
+            && Assignment::of(&before, name).as_ref() == Some(assignment)
+            && divergence::has_diverged(&site.keyspace(name), source.clone()).await?
+        {
+            let next = State {
+                has_diverged: true,
+                ..before.state.clone()
+            };
+            site.store(&before, &next, Vec::new()).await?;
+        }
+        Ok(())
+    }
+
     /// Runs a round, and makes the ring change that it requests.
     async fn advance(&mut self, source: &Arc<dyn Transport>) -> Result<Round, MirrorError> {
         if self.assignment.lacks_room {

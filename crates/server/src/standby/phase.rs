@@ -162,6 +162,9 @@ pub(super) struct SiteState<F> {
     /// The local numbers of the mirrors that await an operator, because their new copy did not fit.
     #[serde(default)]
     pub(super) lacks_room: BTreeSet<u32>,
+    /// Whether the primary has lost writes that this standby has. It then adopts no definitions.
+    #[serde(default)]
+    pub(super) has_diverged: bool,
 }
 
 /// The next action of a site's coordinator. Work on the keyspaces is idempotent.
@@ -206,6 +209,7 @@ impl<F: Clone> SiteState<F> {
             predecessor: None,
             outdated: BTreeSet::new(),
             lacks_room: BTreeSet::new(),
+            has_diverged: false,
         }
     }
 

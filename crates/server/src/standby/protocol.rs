@@ -64,6 +64,12 @@ impl Description {
         self.highest_keyspace.is_none()
     }
 
+    /// Returns whether this primary has dropped, replaced or lost a keyspace that `standby` mirrors.
+    pub(super) fn lacks_source_of(&self, standby: &State) -> bool {
+        let mut sources = standby.sources.iter();
+        sources.any(|(name, number)| self.keyspaces.get(name).is_none_or(|it| it.0 != *number))
+    }
+
     /// Returns whether this primary may have lost, rather than dropped or replaced, a keyspace that
     /// `standby` mirrors. Within one history, numbers only increase and are never reused.
     pub(super) fn has_lost_source_of(&self, standby: &State) -> bool {
@@ -71,6 +77,7 @@ impl Description {
             let current = self.keyspaces.get(name).map(|it| it.0);
             current != Some(number)
                 && (self.ring.0 != standby.partner_ring.0
+                    || self.ring < standby.partner_ring
                     || current
                         .or(self.highest_keyspace)
                         .is_some_and(|it| it < number)

@@ -124,6 +124,7 @@ impl LocalSite {
         for mirrors in [&mut next.outdated, &mut next.lacks_room] {
             mirrors.retain(|number| next.phase.follows() && table.0.contains_key(number));
         }
+        next.has_diverged &= next.phase.follows();
         let change = StandbyChange {
             record: StandbyRecord {
                 version: before.ring.change_log.standby.version + 1,

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use rkv_changes::mirror::MirrorError;
 use rkv_changes::{Error, Transport};
 use rkv_ring::{ClusterId, Ring};
 use serde::{Deserialize, Serialize};
@@ -11,7 +10,7 @@ use super::link::{LinkCache, RemoteKeyspace};
 use super::phase::{Phase, SiteState};
 use super::protocol::{Description, state_of};
 use super::site::{LocalSite, Snapshot};
-use super::{progress, unmirrored};
+use super::{divergence, progress, unmirrored};
 
 /// Maximum lag of a standby that is in sync. In a switchover, writes fail while it catches up.
 const MAX_LAG_MS: u64 = 10_000;
@@ -209,7 +208,9 @@ pub(super) async fn collect(site: &LocalSite, links: &LinkCache) -> Result<Stand
         return Ok(status);
     };
     status.error = match site.node_core.view().hears_majority() {
-        true => unmirrored::difference(&local.settings, &other.settings),
+        true => adoption_error(&local, &other)
+            .or_else(|| adoption_error(&other, &local))
+            .or_else(|| unmirrored::difference(&local.settings, &other.settings)),
         false => Some("this node cannot reach a majority of its cluster".to_owned()),
     };
     if state.phase.follows() {
@@ -222,12 +223,25 @@ pub(super) async fn collect(site: &LocalSite, links: &LinkCache) -> Result<Stand
     Ok(status)
 }
 
+/// Returns the reason why `standby`, if it is one, does not adopt the definitions of `primary`.
+fn adoption_error(standby: &Description, primary: &Description) -> Option<String> {
+    let state = &standby.state;
+    if state.has_diverged {
+        return Some(divergence::message());
+    }
+    let text = "the primary's ring has gone back, as after a restart on older data, so the standby \
+                adopts no keyspace definitions: repeat `rkv standby follow ADDRESS` on the standby";
+    (state.phase.follows() && primary.ring < state.partner_ring).then(|| text.to_owned())
+}
+
 /// Returns the reason why the mirrors of one site cannot be compared with the other's keyspaces.
 fn pairing_error(local: &Description, other: &Description) -> Option<String> {
     if let Some(text) = disagreement(local.site.cluster, &local.state, &other.state) {
         Some(text.to_owned())
-    } else if other.has_lost_source_of(&local.state) || local.has_lost_source_of(&other.state) {
-        Some(MirrorError::Diverged.to_string())
+    } else if divergence::keeps_missing_source(&local.state, other)
+        || divergence::keeps_missing_source(&other.state, local)
+    {
+        Some(divergence::message())
     } else {
         let text =
             "the standby's version cannot show its copies here: upgrade it, or use its own status";

@@ -142,3 +142,32 @@ fn standby_without_room_keeps_its_copy_until_the_operator_discards_it() -> Resul
     standby.cli(&follow)?;
     expect_all(&mut standby.redis()?, generation("b"))
 }
+
+#[test]
+fn former_primary_keeps_its_data_until_the_first_copy_is_complete() -> Result<()> {
+    let sites = start("memory", &[("RKV_LIMITS__MEMORY_BYTES", "10485760")])?;
+    let [primary, standby] = sites.each_ref().map(|it| &it.nodes[0]);
+    let promote = ["standby", "promote", "--accept-data-loss"];
+    primary.cli(&["standby", "drop"])?;
+    standby.cli(&promote)?;
+    set_all(&mut primary.redis()?, generation("b"))?;
+    let address = primary.peer_address();
+    standby.cli_raw(&[
+        "standby",
+        "follow",
+        &address,
+        "--discard-data",
+        "--timeout",
+        "1ms",
+    ])?;
+    eventually("the end of the copy", || {
+        let status = standby.cli_raw(&["standby", "status"]);
+        status.is_ok_and(|(code, it)| code == Some(0) || it.to_string().contains("no room"))
+    })?;
+    expect(standby, "0", &["DEL", "0"], "READONLY ")?;
+    primary.cli(&["standby", "drop"])?;
+    standby.cli(&promote)?;
+    expect(standby, "0", &GENERATION, "a")?;
+    expect_all(&mut standby.redis()?, generation("a"))?;
+    expect(standby, "0", &["DEL", "0"], "1")
+}

@@ -1,5 +1,6 @@
 //! Raises and clears the alarms about change logs and their consumers.
 
+use rkv_changes::mirror::MirrorError;
 use rkv_messages::alarm::AlarmKind;
 use rkv_messages::change_report::ChangeLogReport;
 use rkv_vnode::Host;
@@ -45,12 +46,15 @@ fn dropped(logs: &[ChangeLogReport]) -> Option<String> {
     })
 }
 
-/// Describes the largest lag of the backup or of the standbys, if it is too large.
+/// Describes the largest lag of the backup or of the standbys, if it is too large or cannot end.
 fn lagging(logs: &[ChangeLogReport], is_backup: bool) -> Option<String> {
+    let diverged = Some(MirrorError::Diverged.to_string());
     let (log, consumer) = logs
         .iter()
         .flat_map(|log| log.consumers.iter().map(move |it| (log, it)))
-        .filter(|(_, it)| it.is_backup() == is_backup && it.lag_ms >= MAX_LAG_MS)
+        .filter(|(_, it)| {
+            it.is_backup() == is_backup && (it.lag_ms >= MAX_LAG_MS || it.error == diverged)
+        })
         .max_by_key(|(_, it)| it.lag_ms)?;
     let causes = [&consumer.error, &log.error, &consumer.activity];
     let cause = causes.into_iter().flatten().next();

@@ -1,0 +1,92 @@
+//! Decides whether the primary has lost writes that its standby has.
+//!
+//! A keyspace's history is deleted with it, so the standby stores the verdict in its ring.
+//!
+//! **Invariant:** a standby follows a drop or a replacement only if no divergence is stored, and its
+//! other mirrors are in the primary's history. A stored divergence ends only if that holds for all
+//! mirrors again, or an operator agrees to the loss.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rkv_changes::mirror::{self, MirrorError};
+use rkv_changes::{Error, Reader, Transport};
+use tokio::time::timeout;
+
+use super::link::{LinkCache, RemoteKeyspace};
+use super::protocol::{Description, State};
+use super::site::{LocalSite, Snapshot};
+
+/// Timeout of the comparison of all mirrors, which delays the coordinator.
+const COMPARE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Returns the error of a standby that has diverged.
+pub(super) fn message() -> String {
+    format!(
+        "{}. Until then, the standby adopts no keyspace definitions",
+        MirrorError::Diverged
+    )
+}
+
+/// Returns whether the standby has diverged, and the primary lacks a keyspace that it mirrors.
+pub(super) fn keeps_missing_source(standby: &State, primary: &Description) -> bool {
+    primary.has_lost_source_of(standby) || standby.has_diverged && primary.lacks_source_of(standby)
+}
+
+/// Returns whether the standby must call [`examine`] before it adopts the primary's definitions.
+pub(super) fn is_in_question(standby: &State, primary: &Description) -> bool {
+    standby.phase.follows()
+        && primary.state.phase.is_source()
+        && (standby.has_diverged || primary.lacks_source_of(standby))
+}
+
+/// Returns the value that `has_diverged` must have now, according to the primary.
+pub(super) async fn examine(
+    site: &LocalSite,
+    links: &LinkCache,
+    Snapshot { ring, state }: &Snapshot,
+) -> Result<bool, Error> {
+    let Some(partner) = &state.partner else {
+        return Ok(false);
+    };
+    let link = &links.to(partner);
+    let primary = &link.describe().await?;
+    if keeps_missing_source(state, primary) {
+        return Ok(true);
+    } else if !primary.state.is_paired_with(ring.cluster) {
+        return Ok(state.has_diverged);
+    }
+    let compare = |name: String, local| async move {
+        let is_outdated = ring
+            .keyspaces
+            .named(&name)
+            .is_some_and(|it| state.outdated.contains(&it.0));
+        let number = primary.keyspaces.get(&name).map(|it| it.0);
+        let Some(number) = number.filter(|it| !is_outdated && state.sources.get(&name) == Some(it))
+        else {
+            return Ok(None);
+        };
+        let source = RemoteKeyspace {
+            link: link.clone(),
+            standby: ring.cluster,
+            name,
+            number,
+        };
+        Ok(has_diverged(&local, Arc::new(source)).await?.then_some(()))
+    };
+    match timeout(COMPARE_TIMEOUT, site.on_keyspaces(ring, compare)).await {
+        Ok(diverged) => Ok(!diverged?.is_empty()),
+        Err(_) => Err(Error::Unavailable(
+            "failed to verify the primary's history: a keyspace did not respond in time".to_owned(),
+        )),
+    }
+}
+
+/// Returns whether `local` is a complete copy that is not in the history of `source`.
+pub(super) async fn has_diverged(
+    local: &Arc<dyn Transport>,
+    source: Arc<dyn Transport>,
+) -> Result<bool, MirrorError> {
+    let status = mirror::status(local).await?;
+    Ok(status.has_diverged(&mut Reader::new(source)).await?)
+}

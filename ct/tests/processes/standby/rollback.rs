@@ -1,0 +1,120 @@
+//! A standby whose primary returns to an older data directory, and then changes its keyspaces.
+
+use anyhow::{Result, ensure};
+use rkv_ct::processes::{Node, Processes, eventually};
+
+use super::second_copy::copy_dir;
+use super::{await_reply, expect, expect_failure, start};
+
+const CREATE: [&str; 4] = ["keyspace", "create", "orders", "rule=strong"];
+const DROP: [&str; 4] = ["keyspace", "drop", "orders", "--yes"];
+const FROZEN: &str = "adopts no keyspace definitions";
+
+/// Starts a primary with the keyspace `orders` and its standby, and saves the primary's directory.
+fn sites() -> Result<[Processes; 2]> {
+    let mut sites = [start("a", "shared")?, start("b", "shared")?];
+    let [primary, standby] = sites.each_mut().map(|it| &mut it.nodes[0]);
+    primary.cli(&CREATE)?;
+    standby.cli(&["standby", "follow", &primary.peer_address()])?;
+    primary.kill()?;
+    copy_dir(primary.data(), &primary.data().with_extension("older"))?;
+    primary.start()?;
+    Ok(sites)
+}
+
+/// Restarts a node on a saved directory, and saves the present one as `replaced`.
+fn restart_on(node: &mut Node, saved: &str, replaced: &str) -> Result<()> {
+    node.kill()?;
+    std::fs::rename(node.data(), node.data().with_extension(replaced))?;
+    std::fs::rename(node.data().with_extension(saved), node.data())?;
+    node.start()
+}
+
+fn write(primary: &Node, standby: &Node, database: &str) -> Result<()> {
+    await_reply(primary, database, &["SET", "k", "lost"], "OK")?;
+    await_reply(standby, database, &["GET", "k"], "lost")
+}
+
+fn await_error(node: &Node, part: &str) -> Result<()> {
+    eventually(part, || {
+        expect_failure(node, &["standby", "status"], part).is_ok()
+    })
+}
+
+#[test]
+fn diverged_copy_outlasts_a_drop_and_a_replacement_of_its_source() -> Result<()> {
+    let mut sites = sites()?;
+    let [primary, standby] = sites.each_mut().map(|it| &mut it.nodes[0]);
+    let follow = [
+        "standby",
+        "follow",
+        &primary.peer_address(),
+        "--discard-data",
+    ];
+    write(primary, standby, "2")?;
+    let epoch = || {
+        standby
+            .document("cluster/members")
+            .map(|it| it["epoch"].as_u64())
+    };
+    let before = epoch()?;
+    restart_on(primary, "older", "newer")?;
+    eventually("the stored divergence", || {
+        epoch().is_ok_and(|it| it > before)
+    })?;
+    for change in [DROP, CREATE] {
+        standby.kill()?;
+        primary.cli(&change)?;
+        standby.start()?;
+        let (code, report) = standby.cli_raw(&follow[..3])?;
+        ensure!(
+            code == Some(4) && report.to_string().contains(FROZEN),
+            "{report}"
+        );
+        await_error(primary, FROZEN)?;
+        await_reply(standby, "2", &["GET", "k"], "lost")?;
+    }
+    standby.cli(&follow)?;
+    expect(standby, "2", &["DBSIZE"], "0")
+}
+
+#[test]
+fn other_mirror_reveals_a_rollback_until_it_is_undone() -> Result<()> {
+    let mut sites = sites()?;
+    let [primary, standby] = sites.each_mut().map(|it| &mut it.nodes[0]);
+    write(primary, standby, "0")?;
+    write(primary, standby, "2")?;
+    standby.kill()?;
+    restart_on(primary, "older", "newer")?;
+    primary.cli(&DROP)?;
+    standby.start()?;
+    await_error(standby, FROZEN)?;
+    await_reply(standby, "2", &["GET", "k"], "lost")?;
+    restart_on(primary, "newer", "older")?;
+    eventually("the end of the divergence", || {
+        standby.cli(&["standby", "status"]).is_ok()
+    })
+}
+
+#[test]
+fn status_reports_a_primary_whose_ring_has_gone_back() -> Result<()> {
+    let mut sites = sites()?;
+    let [primary, standby] = sites.each_mut().map(|it| &mut it.nodes[0]);
+    let has_property = || {
+        let keyspace = standby.document("keyspaces/orders").unwrap_or_default();
+        keyspace["properties"]["merge_ratio"] == 0.3
+    };
+    primary.cli(&["keyspace", "set", "orders", "merge_ratio=0.3"])?;
+    eventually("the property", has_property)?;
+    restart_on(primary, "older", "newer")?;
+    await_error(standby, FROZEN)?;
+    await_error(primary, FROZEN)?;
+    standby.cli(&[
+        "standby",
+        "follow",
+        &primary.peer_address(),
+        "--discard-data",
+    ])?;
+    ensure!(!has_property());
+    Ok(())
+}
