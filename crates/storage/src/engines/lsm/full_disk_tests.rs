@@ -220,11 +220,12 @@ fn unmeasured_garbage_is_reclaimed_after_another_file_has_taken_the_reserve() {
         lsm.sync().unwrap();
     }
     (disk.foreign_bytes).store(disk.free() - DISK_BYTES / 64, Ordering::Relaxed);
-    let start = std::time::Instant::now();
-    for (seconds, is_full) in [(0, true), (5, false)] {
-        let now = start + std::time::Duration::from_secs(seconds);
-        lsm.shared.retry_if_full(now, &|| Ok(())).unwrap();
-        lsm.shared.collect_garbage().unwrap();
-        assert_eq!(lsm.shared.headroom().is_full(), is_full);
-    }
+    // The node's periodic call starts the delay.
+    lsm.tidy(0, &|| Ok(())).unwrap();
+    lsm.shared.collect_garbage().unwrap();
+    assert!(lsm.shared.headroom().is_full());
+    let later = std::time::Instant::now() + std::time::Duration::from_secs(5);
+    lsm.shared.retry_if_full(later, &|| Ok(())).unwrap();
+    lsm.shared.collect_garbage().unwrap();
+    assert!(!lsm.shared.headroom().is_full());
 }
