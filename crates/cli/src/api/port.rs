@@ -53,6 +53,7 @@ mod tests {
     use std::net::TcpListener;
 
     use super::*;
+    use crate::api::Node;
 
     /// Identifies a silent listener that closes as soon as it has accepted `connections`.
     fn identified(connections: usize) -> Option<Listener> {
@@ -74,6 +75,23 @@ mod tests {
     fn exiting_node_is_not_mistaken_for_another_listener() {
         assert_eq!(identified(1), None);
         assert_eq!(identified(2), Some(Listener::Unknown));
+    }
+
+    #[test]
+    fn write_whose_connection_closes_may_have_been_applied() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let node = Node::plain(&listener.local_addr().unwrap().to_string(), None);
+        // It closes the request's connection, and those of both probes.
+        std::thread::spawn(move || {
+            for stream in listener.incoming().take(3) {
+                stream.unwrap().read_exact(&mut [0; 6]).unwrap();
+            }
+        });
+        let failure = node.post("/", &(), Duration::from_secs(60)).unwrap_err();
+        assert!(
+            failure.message.starts_with("lost the connection") && failure.maybe_applied,
+            "{failure:?}"
+        );
     }
 
     #[test]
