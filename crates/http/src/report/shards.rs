@@ -307,6 +307,28 @@ mod tests {
     }
 
     #[test]
+    fn leader_that_commits_nothing_has_no_quorum() {
+        let led = LeaderReport {
+            voters: nodes(&["node1", "node2", "node3"]),
+            ..LeaderReport::default()
+        };
+        let report = with_report(used(&[], Some(led)), "node2", |it| {
+            it.groups[0].raft = Some(RaftReport {
+                is_stalled: true,
+                role: ReplicaRole::Leader,
+                term: 1,
+                commit_index: 1,
+                applied_index: 1,
+                last_index: 2,
+                last_term: 1,
+                members: Vec::new(),
+            });
+        });
+        let health = status::health(&report, &status::partitions(&report), &[]);
+        assert_eq!(health, status::Health::NoQuorum);
+    }
+
+    #[test]
     fn machine_replicas_are_placed_on_nodes_that_run_it() {
         let mut ring = cluster(5);
         let begin = KeyspaceChange::Begin {
