@@ -29,6 +29,22 @@ fn replies(mut stream: TcpStream) -> String {
     text
 }
 
+fn retain_changes(node: &NodeHandle) {
+    let address = node.http_address().unwrap();
+    let body = r#"{"name": "strong", "properties": {"change_retention_s": 600}}"#;
+    let mut stream = TcpStream::connect(address).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    write!(
+        stream,
+        "POST /v1/keyspaces/set HTTP/1.0\r\nhost: {address}\r\ncontent-type: application/json\r\n\
+         content-length: {}\r\n\r\n{body}",
+        body.len()
+    )
+    .unwrap();
+    let response = std::io::read_to_string(stream).unwrap();
+    assert!(response.contains(" 200 OK"), "{response}");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "system tier: moves hundreds of megabytes"]
 async fn slow_clients_cannot_exceed_the_budget() {
@@ -36,6 +52,7 @@ async fn slow_clients_cannot_exceed_the_budget() {
     let config = tolerant_config("a", dir.path().join("a"))
         .listen_peer("127.0.0.1:0")
         .listen_redis("127.0.0.1:0")
+        .listen_http("127.0.0.1:0")
         .set("storage.backend", "memory")
         .set("redis.databases", "strong,default")
         .set("limits.memory_budget_bytes", "256MiB");
@@ -49,6 +66,12 @@ async fn slow_clients_cannot_exceed_the_budget() {
         redis.call(&["SELECT", database]).unwrap();
         assert_eq!(redis.call(&["SET", "k", &value]).unwrap(), Reply::OK);
     }
+    redis.call(&["RPUSH", "list", &value]).unwrap();
+    retain_changes(&node);
+    for key in 0..200 {
+        let set = ["SET", &format!("feed{key}"), &value[..VALUE_BYTES / 200]];
+        assert_eq!(redis.call(&set).unwrap(), Reply::OK);
+    }
     let call = |requests: &str| replies(send(&node, requests));
     let mut slow = Vec::from_iter((0..14).map(|_| send(&node, "GET k")));
     for read in [
@@ -56,11 +79,16 @@ async fn slow_clients_cannot_exceed_the_budget() {
         "GET k\nGET k",
         "INCR n\nGET k",
         "MULTI\nGET k\nEXEC",
+        "LRANGE list 0 -1",
+        "XRANGE __changes__:prefix:feed - +",
         "SELECT 1\nGET k",
         "SELECT 1\nMGET k k k",
     ] {
         let text = call(read);
-        assert!(text.len() < 1_000 && text.contains("-BUSY"), "{read}");
+        assert!(
+            text.len() < 1_000 && text.contains("-BUSY"),
+            "{read}: {text:.200}"
+        );
     }
     assert!(call("GET n").starts_with("$1\r\n1\r\n"));
     let pipeline = call(&["GETRANGE k 0 999999"; 12].join("\n"));
