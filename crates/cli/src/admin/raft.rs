@@ -222,16 +222,11 @@ fn render_group(group: &GroupStatus) -> String {
             list(&group.placement)
         ),
     };
-    let mut row = |cells: [&str; 8]| {
-        let [node, role, voter, term, commit, applied, last, lag] = cells;
-        let _ = writeln!(
-            text,
-            "{node:<15} {role:<9} {voter:<5} {term:>5} {commit:>10} {applied:>10} {last:>10} {lag:>8}"
-        );
-    };
-    row([
+    let header = [
         "Node", "Role", "Voter", "Term", "Commit", "Applied", "Last", "Lag",
-    ]);
+    ];
+    let mut rows = vec![header.map(str::to_owned)];
+    let mut row = |cells: [&str; 8]| rows.push(cells.map(str::to_owned));
     for member in &group.members {
         row([
             member.node.as_str(),
@@ -246,11 +241,28 @@ fn render_group(group: &GroupStatus) -> String {
             &or_unknown(member.lag),
         ]);
     }
+    text += &align(&rows);
     for member in group.members.iter().filter(|it| it.is_rebuilding) {
         let node = &member.node;
         let _ = writeln!(text, "{node} has lost its state and is being rebuilt");
     }
     text
+}
+
+/// Renders the rows of a group, and widens each column to its longest cell.
+fn align(rows: &[[String; 8]]) -> String {
+    const MIN_WIDTHS: [usize; 8] = [15, 9, 5, 5, 10, 10, 10, 8];
+    const TEXT_COLUMNS: usize = 3;
+    let pad = |(column, cell): (usize, &String)| {
+        let lengths = rows.iter().map(|row| row[column].len());
+        let width = lengths.fold(MIN_WIDTHS[column], usize::max);
+        match column < TEXT_COLUMNS {
+            true => format!("{cell:<width$}"),
+            false => format!("{cell:>width$}"),
+        }
+    };
+    let line = |row: &[String; 8]| Vec::from_iter(row.iter().enumerate().map(pad)).join(" ") + "\n";
+    rows.iter().map(line).collect()
 }
 
 fn or_unknown(value: Option<impl ToString>) -> String {
@@ -294,5 +306,19 @@ mod tests {
             "b ? yes ? ? ? ? ?",
         ];
         assert_eq!(lines, expected);
+    }
+
+    #[test]
+    fn long_terms_and_names_keep_the_columns_aligned() {
+        let group = json!({
+            "first_slot": 0, "last_slot": 16383, "placement": [], "is_placed": true,
+            "members": [
+                {"node": "a", "term": 1_798_718_000_000_u64},
+                {"node": "rkv-0.rkv.default.svc", "term": 3},
+            ],
+        });
+        let text = render_group(&serde_json::from_value(group).unwrap());
+        let lengths = BTreeSet::from_iter(text.lines().skip(2).map(str::len));
+        assert_eq!(lengths.len(), 1, "{text}");
     }
 }
