@@ -69,8 +69,10 @@ impl Cluster {
         proposed.parent = self.digest;
         proposed.claimant = self.me.name.clone();
         // The lost members may have chosen rings with keyspace numbers that no survivor knows.
-        if !proposed.keyspaces.is_plain() {
-            proposed.keyspaces.leave_gap();
+        let mut with_gap = proposed.keyspaces.clone();
+        with_gap.leave_gap();
+        if self.cannot_read(&proposed, with_gap.version()).is_none() {
+            proposed.keyspaces = with_gap;
         }
         let left: BTreeSet<NodeName> = proposed.electorate().filter(there).cloned().collect();
         if !claimant::is_majority(&proposed, &left) {

@@ -37,7 +37,7 @@ impl Cluster {
 
     /// Returns the error that prevents raising `ring` to `version`, or `None` if all members
     /// support it.
-    fn cannot_read(&self, ring: &Ring, version: u16) -> Option<AdminError> {
+    pub(super) fn cannot_read(&self, ring: &Ring, version: u16) -> Option<AdminError> {
         if ring.version() >= version {
             return None;
         }
