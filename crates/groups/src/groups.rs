@@ -834,7 +834,9 @@ impl Groups {
             self.out.letter(group, &nobody, from, Message::Dismissed);
         } else if message == Message::Dismissed && !self.replicas.contains_key(&group) {
             // There is no replica to remove.
-        } else if message == Message::Dismissed && self.may_need_export(group) {
+        } else if message == Message::Dismissed
+            && (self.may_need_export(group) || from.number == 0 && self.defer_dismissal(now, group))
+        {
             // The replica is obsolete, and is removed after its export.
         } else if self.is_here(now, group, to.as_ref()) {
             self.with(now, group, |replica, env| {

@@ -80,6 +80,7 @@ impl Groups {
             let was_dropped = first <= view.highest && !view.keyspaces.contains(&first);
             group_id.cluster != view.cluster
                 || was_dropped
+                || view.removed.contains(&self.me.node) && self.asides.contains_key(group_id)
                 || view.retired.contains(&group_id.number)
                 || !self.successions.contains_key(group_id) && latest.any(is_later)
         };

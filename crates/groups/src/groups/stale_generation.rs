@@ -43,6 +43,10 @@ impl Groups {
             group.number == group_id.number && group.generation > group_id.generation
         });
         match later {
+            // The recovery did not consult this replica, which may be the best or the only intact one.
+            Some(_) if self.keep.is_some() && view.removed.contains(&self.me.node) => {
+                Disposal::Export
+            }
             // Without a leader, the stale generation has acknowledged no further writes.
             Some(later) if replica.raft.is_leaderless() => {
                 self.disposal_after_recovery(later, shard, view)
@@ -59,6 +63,26 @@ impl Groups {
         };
         self.asides.contains_key(&group_id)
             || !matches!(self.disposal(group_id, replica, view), Disposal::Delete)
+    }
+
+    /// Handles a peer's report that a group is over although this node's ring lists it. Returns
+    /// whether the replica must stay, until a later ring arrives or its export is complete.
+    pub(super) fn defer_dismissal(&mut self, now: u64, group_id: GroupId) -> bool {
+        let has_keys = |it: &Replica| {
+            it.state().applied.keys > 0 && !it.has_lost_state() && !it.raft.has_left()
+        };
+        let may_export = self.keep.is_some()
+            && self.ring_group(group_id).is_some()
+            && self.replicas.get(&group_id).is_some_and(has_keys);
+        let Some(view) = self.view.as_ref().filter(|_| may_export) else {
+            return false;
+        };
+        if !view.removed.contains(&self.me.node) {
+            return !view.lets_go;
+        }
+        self.asides.insert(group_id, ExportState::Draining);
+        self.with(now, group_id, Replica::end_for_successor);
+        true
     }
 
     /// Removes the replicas whose committed entries conflict with their leader's, but only once
