@@ -7,8 +7,9 @@
 use std::time::Duration;
 
 use rkv_kv::{Done, NodeCore};
+use rkv_messages::alarm::AlarmKind;
 use rkv_ring::cluster::{AdminReply, AdminRequest};
-use rkv_ring::{Epoch, Plan};
+use rkv_ring::{AdminError, Epoch, Plan};
 use rkv_server::membership::retry_while_unreachable;
 use tokio::sync::oneshot;
 
@@ -66,5 +67,23 @@ async fn admin(node_core: &NodeCore, request: AdminRequest) -> Result<AdminReply
                 )
             })?
     };
-    Ok(retry_while_unreachable(attempt).await??)
+    let mut reply = retry_while_unreachable(attempt).await?;
+    if let Err(AdminError::DataLoss { losses }) = &mut reply
+        && let Some(damage) = local_damage(node_core)
+    {
+        losses.insert(0, damage);
+    }
+    Ok(reply?)
+}
+
+/// Describes the known damage of this node, whose replicas the ring takes to be complete.
+fn local_damage(node_core: &NodeCore) -> Option<String> {
+    let mut alarms = node_core.host().troubles().into_iter();
+    let alarm = alarms.find(|it| it.cause == AlarmKind::DataCorrupt)?;
+    Some(format!(
+        "{} is itself damaged and may lack ANY OR ALL of its keys, which would then read as \
+         missing, so prefer another survivor or a backup ({})",
+        node_core.me(),
+        alarm.what
+    ))
 }

@@ -391,7 +391,7 @@ impl AdminError {
                  standby"
             ),
             AdminError::DataLoss { losses } => format!(
-                "this may lose data: {}. If these nodes are permanently lost, retry with \
+                "this may lose data: {}. If the missing replicas are permanently lost, retry with \
                  `--accept-data-loss`",
                 losses.join("; ")
             ),

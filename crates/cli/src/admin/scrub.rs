@@ -196,7 +196,7 @@ fn render(members: &[NodeScrub]) -> String {
     } else if members.iter().all(is_clean) {
         "Success: found no damage\n"
     } else {
-        "Found no damage, but the scrub is incomplete\n"
+        "The scrub is incomplete, and found no new damage; for known damage, see: rkv status\n"
     }
 }
 

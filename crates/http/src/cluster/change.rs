@@ -229,8 +229,8 @@ async fn recover_strong(http: &Http, is_accepted: bool) -> Result<Json<Recovered
         .flat_map(|report| &report.groups);
     let lost: BTreeSet<GroupId> = reports.filter(|it| it.is_lost).map(|it| it.group).collect();
     let Some(strong) = http.parts.strong.as_ref().filter(|_| !lost.is_empty()) else {
-        let message = "`without` must name the permanently lost nodes; no strong keyspace has \
-            lost a majority of its replicas";
+        let message = "`without` must name the permanently lost nodes; no reachable node \
+            reports a strong keyspace that has lost a majority of its replicas";
         return Err(ApiError::usage("missing_field", message.to_owned()));
     };
     if !is_accepted {

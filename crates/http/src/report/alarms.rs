@@ -190,7 +190,8 @@ fn unreachable(cluster_report: &ClusterReport, node: &NodeName) -> Option<NodeAl
             "unreachable".to_owned(),
             format!(
                 "ask another member: {me} reaches none, so it may be cut off or have been paused; \
-                 otherwise start {node}; if lost forever: rkv cluster remove {node}"
+                 otherwise start {node}; if lost forever: rkv cluster remove {node}, or without a \
+                 majority, rkv cluster recover"
             ),
         ),
         [] => (

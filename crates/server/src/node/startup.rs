@@ -323,7 +323,7 @@ pub(crate) async fn open(
     }
     if rejoin.is_some() {
         let problem = "a copy or later state of this data directory took this node's place; this node is waiting to rejoin";
-        let remedy = "stop the process that runs on the copy; if a member runs an older version, run `rkv cluster commit`";
+        let remedy = "stop any process that runs on a copy; if half of the members or more wait to rejoin, stop them and run `rkv cluster recover --without` them on another; if a member runs an older version, run `rkv cluster commit`";
         host.troubled(AlarmKind::Cloned, problem.to_owned(), remedy);
     }
     let node_core = NodeCore::start(

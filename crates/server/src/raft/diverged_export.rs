@@ -106,9 +106,10 @@ fn status_note(path: &Path) -> String {
         );
     }
     format!(
-        "strong keyspace {keyspace} was recovered without this node's replica, which had \
-         acknowledged writes of its own. Its keys were exported to {file}. To restore them, run \
-         `(echo RKV.USE {keyspace}; cat {file}) | redis-cli --pipe`; then remove the file"
+        "strong keyspace {keyspace} was recovered without this node's replica, which may have had \
+         acknowledged writes of its own. All its keys were exported to {file}. Replaying that file \
+         overwrites later writes to them, so review it first, or name a new keyspace: \
+         `(echo RKV.USE {keyspace}; cat {file}) | redis-cli -p PORT --pipe`; then remove the file"
     )
 }
 
