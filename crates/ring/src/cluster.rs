@@ -19,6 +19,7 @@
 //! - `phases`: runs a proposal through the Paxos phases.
 //! - `proposal`: builds the next ring.
 //! - `exits`: removes exiting members that have failed.
+//! - `fork`: detects members whose ring is on another branch.
 //! - `claimant_liveness`: detects an unresponsive claimant.
 //! - `admin`: forwards operator requests to the claimant.
 //! - `join`: joins another cluster.
@@ -39,6 +40,7 @@ mod claimant_liveness;
 mod conflict;
 mod encodings;
 mod exits;
+mod fork;
 mod join;
 mod learn;
 mod message;

@@ -18,6 +18,7 @@ use rkv_messages::message::VnodeId;
 use rkv_ring::cluster::{AdminReply, AdminRequest, Conflict, Event};
 use rkv_ring::discovery::{Action, Discovery, LocalState, Seed};
 use rkv_ring::plan::AdminError;
+use rkv_ring::{NodeName, Status};
 use rkv_vnode::View;
 
 use super::ring_requests::{AdminDone, RingRequests};
@@ -43,6 +44,8 @@ struct JoinState {
     is_empty: bool,
     /// Another cluster lists this node, which must therefore reject requests.
     has_conflict: bool,
+    /// The members whose ring is on another branch.
+    forked: Vec<NodeName>,
 }
 
 impl JoinState {
@@ -64,6 +67,7 @@ pub struct JoinGate {
     is_requested: AtomicBool,
     rejects_requests: AtomicBool,
     has_conflict: AtomicBool,
+    has_fork: AtomicBool,
 }
 
 impl JoinGate {
@@ -80,6 +84,7 @@ impl JoinGate {
             is_requested: AtomicBool::new(false),
             rejects_requests: AtomicBool::new(false),
             has_conflict: AtomicBool::new(false),
+            has_fork: AtomicBool::new(false),
         })
     }
 
@@ -155,11 +160,27 @@ impl JoinGate {
         self.node.env().tell_keeper(Event::DismissConflict);
     }
 
+    /// Returns whether the ring of `member` is on another branch, so that its keyspace numbers may
+    /// mean other keyspaces.
+    #[doc(hidden)]
+    pub fn is_forked(&self, member: &NodeName) -> bool {
+        self.has_fork.load(Ordering::Acquire) && self.state.lock().forked.contains(member)
+    }
+
     /// Raises or clears the alarm that another cluster lists this node, and starts or stops
     /// rejecting requests.
     pub fn set_conflict(&self, conflict: Option<&Conflict>) {
         let has_conflict = conflict.is_some_and(|conflict| conflict.rejects_requests);
-        self.update(|state| state.has_conflict = has_conflict);
+        let view = self.node.view();
+        let is_member = |node: &&NodeName| {
+            let member = view.ring().members.get(*node);
+            member.is_some_and(|it| it.status != Status::Joining)
+        };
+        let others = conflict.iter().flat_map(|it| &it.members);
+        let forked = Vec::from_iter(others.filter(is_member).cloned());
+        let has_fork = !forked.is_empty();
+        self.update(|state| (state.has_conflict, state.forked) = (has_conflict, forked));
+        self.has_fork.store(has_fork, Ordering::Release);
         let host = self.node.host();
         let Some(conflict) = conflict else {
             host.recovered(AlarmKind::OtherCluster);
@@ -169,11 +190,20 @@ impl JoinGate {
         let members: Vec<&str> = members.map(|name| name.as_str()).collect();
         let conflict_text = format!(
             "the cluster of {} lists {} as a member, but this data directory belongs to a \
-             different cluster",
+             different cluster or predates that membership",
             members.join(", "),
             self.node.me()
         );
         let (description, remedy) = match has_conflict {
+            _ if has_fork => (
+                format!(
+                    "the ring of {} conflicts with this node's, because a node ran on an older \
+                     copy of its data directory; ignoring their data",
+                    members.join(", ")
+                ),
+                "stop the nodes of the smaller side, keep their directories for `rkv salvage`, \
+                 and let them join again with empty ones",
+            ),
             true => (
                 format!("{conflict_text}; rejecting requests"),
                 "run `rkv cluster join PEER` on this node, with an empty node.data_dir, then \

@@ -4,6 +4,9 @@
 //! which the clients of its former cluster still connect. The former members keep gossiping with
 //! that address, so the node hears of them and pulls their ring. If that ring lists its name, it
 //! persists the ring, and so remembers the conflict while those members are down.
+//!
+//! The same holds for a copy of the directory from before the node had peers. If the node has
+//! bootstrapped the cluster, the "other cluster" is a later state of its own.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -51,8 +54,11 @@ pub(super) struct Outsiders {
 }
 
 impl Cluster {
-    /// Returns the conflict with another cluster, if any.
+    /// Returns the conflict with another cluster or another branch of this one, if any.
     pub fn conflict(&self) -> Option<Conflict> {
+        if let Some(fork) = self.fork() {
+            return Some(fork);
+        }
         let other = self.stored.listed_in.as_ref()?;
         let members = self.remaining_members(other);
         let rejects_requests =
@@ -99,6 +105,26 @@ impl Cluster {
         member.is_some_and(|member| member.status != Status::Joining)
     }
 
+    /// Returns whether `node` is in another cluster, or in a later ring of the cluster in which this
+    /// node seems to be alone. Only a rollback causes the latter: a sole member chooses every ring.
+    fn has_other_ring(&self, node: &NodeName, state: &GossipState) -> bool {
+        let ring = &self.stored.ring;
+        state.cluster != ring.cluster
+            || (state.lineage, state.epoch) > (ring.lineage, ring.epoch)
+                && ring.has_sole_member()
+                && !ring.members.contains_key(node)
+    }
+
+    /// Returns whether this node is alone, and cannot learn `other` in the ordinary way.
+    fn predates(&self, other: &Ring) -> bool {
+        let ring = &self.stored.ring;
+        ring.has_sole_member()
+            && match other.cluster == ring.cluster {
+                true => other.id().supersedes(&ring.id()),
+                false => self.joining().is_none_or(|it| it.cluster != other.cluster),
+            }
+    }
+
     /// Records the gossiped state of `node`.
     pub(super) fn observe_outsider(
         &mut self,
@@ -109,10 +135,10 @@ impl Cluster {
         if self.config.conflict_scope == ConflictScope::Off {
             return;
         }
-        if state.cluster == self.stored.ring.cluster {
-            self.outsiders.states.remove(node);
-        } else {
+        if self.has_other_ring(node, &state) {
             self.outsiders.states.insert(node.clone(), state);
+        } else {
+            self.outsiders.states.remove(node);
         }
         let other = self.stored.listed_in.as_ref();
         if other.is_some_and(|other| self.remaining_members(other).is_empty()) {
@@ -133,10 +159,10 @@ impl Cluster {
         outsiders.examined.retain(|id, _| clusters.contains(id));
         // The join protocol pulls the ring of the cluster being joined.
         let joined = self.stored.joining.as_ref().map(|joining| joining.cluster);
-        let sources = outsiders.states.iter().filter(|(node, state)| {
-            let examined = outsiders.examined.get(&state.cluster);
+        let sources = self.outsiders.states.iter().filter(|(node, state)| {
+            let examined = self.outsiders.examined.get(&state.cluster);
             state.is_asked
-                && state.cluster != self.stored.ring.cluster
+                && self.has_other_ring(node, state)
                 && Some(state.cluster) != joined
                 && self.learner.heard.contains(*node)
                 && examined.is_none_or(|id| (id.lineage, id.epoch) < (state.lineage, state.epoch))
@@ -147,7 +173,7 @@ impl Cluster {
         if sources.is_empty() {
             return;
         }
-        outsiders.pulled = Some((now, count + 1));
+        self.outsiders.pulled = Some((now, count + 1));
         let (node, cluster) = sources[self.turn(count) % sources.len()].clone();
         let body = Body::PullRing {
             cluster,
@@ -160,6 +186,10 @@ impl Cluster {
     /// Checks whether a chosen ring of another cluster lists this node.
     pub(super) fn examine_other_ring(&mut self, other: &Arc<Ring>, effects: &mut Vec<Effect>) {
         let (id, scope) = (other.id(), self.config.conflict_scope);
+        let predates = self.predates(other);
+        if id.cluster == self.stored.ring.cluster && !predates {
+            return;
+        }
         let examined = self.outsiders.examined.get(&id.cluster);
         if scope == ConflictScope::Off || examined.is_some_and(|previous| !id.supersedes(previous))
         {
@@ -170,7 +200,7 @@ impl Cluster {
             scope == ConflictScope::AnyAddress && self.stored.ring.has_sole_member();
         let is_listed = other.members.get(&self.me.name).is_some_and(|member| {
             member.status != Status::Joining
-                && member.incarnation != self.me.incarnation
+                && (predates || member.incarnation != self.me.incarnation)
                 && (is_any_address || member.addresses.peer == self.me.addresses.peer)
         });
         let previous = self.stored.listed_in.as_ref();

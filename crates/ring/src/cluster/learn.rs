@@ -33,6 +33,8 @@ pub(super) struct Learner {
     pub(super) reads: BTreeMap<NodeName, (Incarnation, u16)>,
     /// The addresses that members advertise.
     pub(super) addresses: BTreeMap<NodeName, super::addresses::Advertised>,
+    /// The members whose ring is on another branch.
+    pub(super) forked: BTreeMap<NodeName, Incarnation>,
     /// The latest valid boot ID seen for each incarnation.
     boots: BTreeMap<Incarnation, u64>,
     /// Whether a member may have a newer ring. This avoids scanning all members on every event.
@@ -196,6 +198,9 @@ impl Cluster {
         if same && facts.digest != self.digest {
             return self.warn_of_conflict(now, &node, facts.epoch, effects);
         }
+        if same {
+            self.learner.forked.remove(&node);
+        }
         self.learner.is_behind |= (facts.lineage, facts.epoch) > (mine.lineage, mine.epoch);
         self.learner.facts.insert(node, facts);
     }
@@ -209,6 +214,7 @@ impl Cluster {
         epoch: Epoch,
         effects: &mut Vec<Effect>,
     ) {
+        self.record_fork(node);
         let text = format!(
             "ignoring {node}'s ring of epoch {epoch}: it differs from this node's ring of that epoch"
         );
@@ -376,6 +382,8 @@ impl Cluster {
         }
         if sender.is_member {
             self.adopt_if_later(now, &sender.name, ring, digest, effects);
+        } else {
+            self.examine_other_ring(&ring, effects);
         }
     }
 
@@ -467,13 +475,15 @@ impl Cluster {
         if ring.epoch <= mine.epoch {
             return;
         }
-        if ring.epoch.0 == mine.epoch.0 + 1 && ring.parent != self.digest {
+        if self.is_on_other_branch(&ring) {
+            self.record_fork(source);
             let text = format!(
                 "ignoring ring {} from {source}: it does not follow this node's ring",
                 ring.epoch
             );
             return self.warn(now, text, effects);
         }
+        self.learner.forked.remove(source);
         self.adopt(now, ring, digest, effects);
     }
 
@@ -531,7 +541,7 @@ impl Cluster {
         self.after_adoption(now, &before, drafts, effects);
     }
 
-    /// Drops the state recorded for nodes that are not in the ring.
+    /// Drops the state recorded for nodes that are not in the ring, and the forks that it ends.
     fn forget_non_members(&mut self) {
         let ring = self.stored.ring.clone();
         let incarnations: BTreeSet<Incarnation> =
@@ -539,6 +549,11 @@ impl Cluster {
         self.learner
             .boots
             .retain(|incarnation, _| incarnations.contains(incarnation));
+        let Learner { forked, facts, .. } = &mut self.learner;
+        forked.retain(|node, incarnation| {
+            incarnations.contains(incarnation)
+                && facts.get(node).is_none_or(|it| it.digest != self.digest)
+        });
         let is_member = |node: &NodeName| ring.members.contains_key(node);
         self.learner.addresses.retain(|node, _| is_member(node));
         self.learner.reads.retain(|node, _| is_member(node));

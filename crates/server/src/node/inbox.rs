@@ -107,6 +107,9 @@ impl Inbox {
                 .clock()
                 .observe(&from.name, clocks.max().unwrap_or(0));
         }
+        if node_core.join_gate().is_forked(&from.name) {
+            envelopes.retain(|it| matches!(it.message, Message::Cluster(_)));
+        }
         for envelope in envelopes.drain(..) {
             let heard = match is_itself {
                 true => node_core
