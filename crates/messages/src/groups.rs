@@ -316,6 +316,9 @@ pub struct Hello {
 pub struct Repairs {
     /// Whether the node's store is beyond repair, and waits for its replacement.
     pub is_store_lost: bool,
+    /// Whether the node's store is too old to merge, so that only its Raft replicas are of any use.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_store_obsolete: bool,
     /// The ID of the node's request for consent to discard a store.
     pub request: Option<u64>,
     /// The ID of the receiver's request, and whether the node consents.

@@ -325,12 +325,13 @@ impl Node {
     pub async fn store_is_obsolete(&self) -> String {
         let Components {
             node_core,
+            store,
             identity,
             default_n,
             ..
         } = &self.components;
         loop {
-            if let Some(cause) = review_obsolete_store(node_core, identity, *default_n) {
+            if let Some(cause) = review_obsolete_store(node_core, &**store, identity, *default_n) {
                 return cause;
             }
             tokio::time::sleep(HEALTH_CHECK_INTERVAL).await;

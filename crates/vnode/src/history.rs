@@ -10,8 +10,10 @@
 //!   announced before then. A crash during the rebuild therefore cannot hide the rollback.
 //! - A store so old that tombstones for its values may have been reaped reveals no entry before the
 //!   peers have reported.
-//! - A store is obsolete only by the first reports after a start, and only if none comes from an
-//!   equally old store. Otherwise it may have the last copy of acknowledged writes.
+//! - A store becomes obsolete only by the first reports after a start, and stays so only while no
+//!   report comes from an equally old store. Otherwise it may have the last copy of acknowledged writes.
+//! - A mark that follows a long pause is synced before it is announced. Losing it in a power failure
+//!   would make the store seem as old as the previous mark.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -110,6 +112,7 @@ pub(crate) struct History {
     saved_ms: u64,
     is_dirty: bool,
     is_saving: bool,
+    needs_sync: bool,
 }
 
 impl History {
@@ -140,6 +143,7 @@ impl History {
             saved_ms: 0,
             is_dirty: false,
             is_saving: false,
+            needs_sync: false,
         }
     }
 
@@ -150,6 +154,18 @@ impl History {
     /// Returns whether the replicas must not reveal their entries to other nodes.
     pub(crate) fn is_quarantined(&self) -> bool {
         self.stage != Stage::Accepted && (self.is_old || self.has_reaping_in_gap())
+    }
+
+    /// Returns whether the replicas are quarantined, or not yet rebuilt after a rollback.
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.is_quarantined() || self.gap.is_some()
+    }
+
+    /// Returns whether the store is obsolete by the reports of all peers.
+    pub(crate) fn is_obsolete_for_all(&self, view: &View) -> bool {
+        self.stage == Stage::Obsolete
+            && !self.has_contemporary
+            && view.peers().all(|peer| self.reported.contains(peer))
     }
 
     fn has_reaping_in_gap(&self) -> bool {
@@ -193,6 +209,9 @@ impl History {
 
     /// Ends the survey if every peer that may be up has reported, or has had the time to.
     pub(crate) fn review(&mut self, now_ms: u64, wall_ms: u64, view: &View) {
+        if self.stage == Stage::Obsolete && self.has_contemporary {
+            self.accept(wall_ms);
+        }
         if self.stage != Stage::Surveying {
             return;
         }
@@ -253,6 +272,8 @@ impl History {
         };
         let has_mark = self.marked_ms.is_none_or(|at| now_ms >= at + interval_ms);
         if has_mark {
+            let last_ms = self.record.last_mark().map_or(wall_ms, |it| it.time_ms);
+            self.needs_sync |= wall_ms.saturating_sub(last_ms) >= self.grace_ms / 4;
             self.record.add_mark(self.boot, wall_ms);
             self.marked_ms = Some(now_ms);
         } else if !self.is_dirty || now_ms < self.saved_ms + MARK_INTERVAL_MS {
@@ -266,10 +287,16 @@ impl History {
         Some((self.record.clone(), has_mark))
     }
 
+    /// Returns whether the record from [`History::next_save`] must be synced.
+    pub(crate) fn needs_sync(&self) -> bool {
+        self.needs_sync
+    }
+
     /// Handles the result of storing the record. Returns whether there is a new mark to announce.
     pub(crate) fn saved(&mut self, is_stored: bool) -> bool {
         self.is_saving = false;
         self.is_dirty |= !is_stored;
+        self.needs_sync &= !is_stored;
         let mark = self.record.last_mark();
         is_stored && std::mem::replace(&mut self.stored, mark) != mark
     }
@@ -390,5 +417,32 @@ mod tests {
         node.hear_all(&HistoryRecord::default());
         assert!(node.hear("c", &latest, GRACE_MS));
         assert!(node.history.awaits_rebuild() && node.history.rebuilt(node.now_ms));
+    }
+
+    #[test]
+    fn obsolete_store_is_kept_if_an_equally_old_peer_starts_later() {
+        let (copy, latest) = copies(GRACE_MS);
+        let mut node = Node::boot(&copy, 2 * GRACE_MS);
+        node.hear("b", &latest, GRACE_MS);
+        node.now_ms += SURVEY_TIMEOUT_MS;
+        node.hear("b", &latest, GRACE_MS);
+        assert_eq!(node.history.stage(), Stage::Obsolete);
+        assert!(!node.history.is_obsolete_for_all(&node.view));
+        node.hear("c", &copy, 0);
+        assert!(node.history.awaits_rebuild() && node.history.is_outdated());
+    }
+
+    #[test]
+    fn mark_after_a_long_outage_is_synced_before_it_is_announced() {
+        let (_, latest) = copies(1_000);
+        let mut node = Node::boot(&latest, GRACE_MS);
+        node.hear_all(&latest);
+        for (needs_sync, is_stored) in [(true, false), (true, true), (false, true)] {
+            node.now_ms += MARK_INTERVAL_MS;
+            let clocks = (node.now_ms, node.now_ms);
+            node.history.next_save(clocks, true, &node.view).unwrap();
+            assert_eq!(node.history.needs_sync(), needs_sync);
+            assert_eq!(node.history.saved(is_stored), is_stored);
+        }
     }
 }

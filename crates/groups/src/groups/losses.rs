@@ -44,6 +44,20 @@ impl LossWatch {
         self.losses.as_ref().is_some_and(|it| it.is_store_lost())
     }
 
+    pub(super) fn is_store_obsolete(&self) -> bool {
+        self.losses.as_ref().is_some_and(|it| it.is_obsolete())
+    }
+
+    /// Returns whether the store in use waits for its replacement.
+    pub(super) fn awaits_replacement(&self) -> bool {
+        self.is_store_lost() || self.is_store_obsolete()
+    }
+
+    /// Returns whether a vnode or a lost range depends on the peers' stores.
+    pub(super) fn is_rebuilding(&self) -> bool {
+        (self.losses.as_ref()).is_some_and(|it| it.is_rebuilding() || !it.lost_ranges().is_empty())
+    }
+
     /// Gives up the store if `error` is the corruption of records that are not in memory. Returns
     /// whether it is.
     pub(super) fn give_up_on(&self, error: &Error) -> bool {

@@ -19,6 +19,7 @@ impl Groups {
     pub(super) fn repairs(&self) -> Repairs {
         Repairs {
             is_store_lost: self.loss_watch.is_store_lost(),
+            is_store_obsolete: self.loss_watch.is_store_obsolete(),
             request: self.loss_watch.consent.request(),
             reply: None,
             lost_entries: self.lost_entries().collect(),
@@ -62,12 +63,17 @@ impl Groups {
             .is_some_and(|lost| logs.all(|(node, last)| last < lost || lost_on(node).is_some()))
     }
 
-    /// Announces this node's repairs. Asks for consent while its store is lost, or while one that
-    /// was set aside takes the space for the rebuild.
+    /// Announces this node's repairs. Asks for consent to replace its store, or to delete one that
+    /// was set aside: after the rebuild, or earlier if the rebuild needs its space.
     pub(super) fn announce_repairs(&mut self, now: u64) {
-        let is_needed =
-            self.loss_watch.is_store_lost() || self.loss_watch.awaits_rebuild && self.is_full;
-        let may_ask = is_needed && !self.has_sole_replica();
+        let watch = &self.loss_watch;
+        let is_urgent = watch.awaits_replacement() || watch.awaits_rebuild && self.is_full;
+        let is_rebuilt =
+            watch.awaits_rebuild && !watch.is_rebuilding() && self.has_intact_voters(|_| true);
+        let may_ask = match is_urgent {
+            true => !self.has_sole_replica(),
+            false => is_rebuilt,
+        };
         match self.view.as_ref().filter(|_| may_ask) {
             Some(view) => self
                 .loss_watch
@@ -81,7 +87,7 @@ impl Groups {
             .replicas
             .values()
             .any(|it| it.has_lost_state() && it.raft.is_leaderless());
-        if is_needed || is_stranded || self.lost_entries().next().is_some() {
+        if is_urgent || is_rebuilt || is_stranded || self.lost_entries().next().is_some() {
             self.send_hellos(true);
         }
     }
@@ -134,13 +140,17 @@ impl Groups {
                     .iter()
                     .any(|it| it.group.number == group_id.number)
         };
-        !self.loss_watch.awaits_rebuild
+        // The vnodes of an obsolete store reveal nothing, so a rebuild may be waiting for it to go.
+        let is_obsolete = hello
+            .repairs
+            .as_ref()
+            .is_some_and(|it| it.is_store_obsolete);
+        let needs_vnodes = self.loss_watch.awaits_rebuild || self.loss_watch.is_rebuilding();
+        (is_obsolete || !needs_vnodes)
             && self
                 .view
                 .as_ref()
                 .is_some_and(|view| view.ring == hello.ring)
-            && (self.loss_watch.losses.as_ref())
-                .is_none_or(|it| !it.is_rebuilding() && it.lost_ranges().is_empty())
             && !matches!(self.store.get(&layout::logs().0), Err(Error::Broken(_)))
             && self.has_intact_voters(is_held)
     }

@@ -64,7 +64,7 @@ impl Groups {
         let is_needed = |view: &&Arc<View>| {
             !view.groups.is_empty()
                 || self.is_data_set_aside()
-                || self.loss_watch.is_store_lost()
+                || self.loss_watch.awaits_replacement()
                 || self.witnesses.awaits_any()
         };
         let Some(view) = self.view.as_ref().filter(is_needed) else {

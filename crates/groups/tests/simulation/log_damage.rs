@@ -204,6 +204,42 @@ fn lost_stores_are_replaced_one_at_a_time_and_only_beside_intact_peers() {
 }
 
 #[test]
+fn obsolete_stores_wait_for_all_members_but_not_for_each_others_vnodes() {
+    let (mut world, _) = cluster(8);
+    let spared = |world: &World| {
+        NODES
+            .iter()
+            .filter(|it| world.losses(it).is_spared())
+            .count()
+    };
+    world.crash("c");
+    for name in ["a", "b"] {
+        world.losses(name).set_obsolete(true);
+        world.losses(name).set_rebuilding(true);
+    }
+    world.run(8_000 * MS);
+    assert_eq!(spared(&world), 0);
+    assert_eq!(world.call("a", "incr n"), ":1001");
+    world.start("c");
+    world.run(8_000 * MS);
+    assert_eq!(spared(&world), 1);
+}
+
+#[test]
+fn store_that_was_set_aside_is_spared_once_all_members_are_whole() {
+    let (mut world, _) = cluster(8);
+    world.set_awaits_rebuild("a", true);
+    for name in ["a", "b"] {
+        world.losses(name).set_rebuilding(true);
+        world.run(8_000 * MS);
+        assert!(!world.losses("a").is_spared());
+        world.losses(name).set_rebuilding(false);
+    }
+    world.run(8_000 * MS);
+    assert!(world.losses("a").is_spared());
+}
+
+#[test]
 fn increments_take_effect_once_under_log_damage_and_crashes() {
     for seed in rkv_testkit::seeds(800, 3) {
         println!("seed {seed}");

@@ -2,6 +2,8 @@
 //! it may discard corrupt data, raises the `data_corrupt` alarm, and prunes what was set aside.
 //!
 //! The replicas repair themselves; see `rkv_storage::integrity::loss`.
+//!
+//! **Invariant:** a store that was set aside is deleted only with the consent of all other members.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
@@ -20,12 +22,19 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The node is whole after this many polls in a row, because the groups' status lags behind.
 const WHOLE_POLLS: u32 = 3;
 
+const OBSOLETE_PROBLEM: &str = "the store is an older copy that would resurrect deleted keys; its \
+    replicas of quorum keyspaces are out of use";
+const REBUILD_PROBLEM: &str = "the node is being rebuilt, and keeps its previous store until then";
+
 const REPAIR_REMEDY: &str = "the node repairs itself from the other nodes; keep them running, and \
     check this node's disk. If no node has an intact replica, see `rkv salvage --help`";
 const SALVAGE_REMEDY: &str = "this node has the only replica of some data, so it cannot repair \
     itself: stop it, and recover the readable data with `rkv salvage`";
 const CONSENT_REMEDY: &str = "the node replaces its store as soon as all other members are up and \
     intact: start, repair or remove those that are not, and check this node's disk";
+const REBUILD_REMEDY: &str = "the rebuild ends once all other members are up and intact: start, \
+    repair or remove those that are not. If they lack some data, recover it with `rkv salvage` from \
+    storage.set-aside-N in node.data_dir, then delete that directory";
 const INSPECT_REMEDY: &str = "another node has lost its store too, so acknowledged writes may be \
     missing: recover them with `rkv salvage` if necessary, then delete the directory \
     storage.set-aside-N in node.data_dir";
@@ -38,11 +47,15 @@ struct Observation {
     is_repairable: bool,
     /// Whether the store waits for its replacement.
     is_store_lost: bool,
+    /// Whether it does so because it is too old to merge.
+    is_store_obsolete: bool,
+    /// Whether all other members have agreed that this node may discard a store.
+    has_consent: bool,
     /// Whether a whole store is set aside and still complete.
     awaits_rebuild: bool,
     rebuilding_vnodes: usize,
     groups: RebuildStatus,
-    /// Whether the disk is full, while all other members consent and all shards have a leader.
+    /// Whether the disk is full, while all other members are up and all shards have a leader.
     is_full_beside_majority: bool,
 }
 
@@ -58,21 +71,28 @@ struct Verdict {
 /// The decisions.
 #[derive(Debug, Default)]
 struct Repair {
-    /// The cause of the latest corruption, until the node is whole.
-    cause: Option<String>,
+    /// The text of the alarm, until the node is whole.
+    problem: Option<String>,
     /// Whether a whole store was set aside since then. It may have been deleted for its space.
     has_lost_store: bool,
     whole_polls: u32,
 }
 
+fn corruption(cause: &str) -> String {
+    format!("stored data is corrupt: {}", cause.replace('\n', "; "))
+}
+
 impl Repair {
     fn step(&mut self, seen: &Observation) -> Verdict {
         if let Some(cause) = seen.unresolved.as_ref().or(seen.groups.corrupt.first()) {
-            self.cause = Some(cause.clone());
+            self.problem = Some(corruption(cause));
+        } else if seen.is_store_obsolete {
+            self.problem = Some(OBSOLETE_PROBLEM.to_owned());
         } else if seen.awaits_rebuild {
-            (self.cause).get_or_insert_with(|| "a corrupt store was set aside".to_owned());
+            self.problem
+                .get_or_insert_with(|| REBUILD_PROBLEM.to_owned());
         }
-        let Some(cause) = &self.cause else {
+        let Some(problem) = &self.problem else {
             return Verdict {
                 alarm: None,
                 may_release: false,
@@ -80,7 +100,8 @@ impl Repair {
         };
         self.has_lost_store |= seen.awaits_rebuild;
         // The other replicas may all be empty too, and then every rebuild completes.
-        let is_unsure = seen.awaits_rebuild && !seen.groups.are_peers_intact;
+        let is_unsure = seen.is_store_obsolete
+            || seen.awaits_rebuild && !(seen.groups.are_peers_intact && seen.has_consent);
         let is_whole = seen.unresolved.is_none()
             && seen.rebuilding_vnodes == 0
             && seen.groups.corrupt.is_empty()
@@ -97,14 +118,18 @@ impl Repair {
             };
         }
         let remedy = match seen.is_repairable {
-            false => SALVAGE_REMEDY,
-            true if seen.awaits_rebuild && seen.groups.has_peer_set_aside => INSPECT_REMEDY,
-            true if seen.is_store_lost => CONSENT_REMEDY,
-            true => REPAIR_REMEDY,
+            false if !seen.awaits_rebuild => SALVAGE_REMEDY,
+            _ if seen.awaits_rebuild && seen.groups.has_peer_set_aside => INSPECT_REMEDY,
+            _ if seen.is_store_lost || seen.is_store_obsolete => CONSENT_REMEDY,
+            _ if seen.awaits_rebuild => REBUILD_REMEDY,
+            _ => REPAIR_REMEDY,
         };
         Verdict {
-            alarm: Some((format!("stored data is corrupt: {cause}"), remedy)),
-            may_release: seen.awaits_rebuild && !is_unsure && seen.is_full_beside_majority,
+            alarm: Some((problem.clone(), remedy)),
+            may_release: seen.awaits_rebuild
+                && !is_unsure
+                && seen.is_repairable
+                && seen.is_full_beside_majority,
         }
     }
 }
@@ -127,11 +152,10 @@ pub(crate) struct RepairWatch {
 
 impl RepairWatch {
     /// Runs until the node stops.
-    pub(crate) async fn run(mut self) {
-        let cause = self.lost_at_open.take();
+    pub(crate) async fn run(self) {
         let mut awaits_rebuild = set_aside::awaits_rebuild(&self.storage_dir);
         let mut repair = Repair {
-            cause,
+            problem: self.lost_at_open.as_deref().map(corruption),
             ..Repair::default()
         };
         while let Some(may_release) = self.poll(&mut repair, awaits_rebuild) {
@@ -169,7 +193,8 @@ impl RepairWatch {
             .find(|it| is_repairable || !it.is_within_logs())
             .map(|it| it.cause);
         let (groups, has_all_leaders) = strong.rebuild_status();
-        let is_quiet = repair.cause.is_none() && !awaits_rebuild;
+        let is_store_obsolete = node_core.host().is_store_obsolete();
+        let is_quiet = repair.problem.is_none() && !awaits_rebuild && !is_store_obsolete;
         // Vnodes lose writes only at startup or through damage, so a healthy node need not visit them.
         let may_rebuild = !is_quiet || unresolved.is_some() || losses.is_rebuilding();
         let rebuilding_vnodes = if may_rebuild {
@@ -177,7 +202,11 @@ impl RepairWatch {
         } else {
             0
         };
-        losses.set_rebuilding(rebuilding_vnodes > 0 || !losses.lost_ranges().is_empty());
+        losses.set_rebuilding(
+            rebuilding_vnodes > 0
+                || node_core.host().is_store_outdated()
+                || !losses.lost_ranges().is_empty(),
+        );
         if is_quiet && unresolved.is_none() && groups.corrupt.is_empty() {
             return Some(false);
         }
@@ -187,10 +216,11 @@ impl RepairWatch {
             is_repairable,
             awaits_rebuild,
             is_store_lost: losses.is_store_lost(),
+            is_store_obsolete,
+            has_consent: losses.is_spared() || view.ring().has_sole_member(),
             rebuilding_vnodes,
             groups,
             is_full_beside_majority: store.refusal().is_some()
-                && losses.is_spared()
                 && has_all_leaders
                 && view.peers().all(|node| view.is_up(node)),
         });
@@ -216,6 +246,7 @@ mod tests {
     fn healthy() -> Observation {
         Observation {
             is_repairable: true,
+            has_consent: true,
             groups: RebuildStatus {
                 is_whole: true,
                 are_peers_intact: true,
@@ -284,5 +315,15 @@ mod tests {
         let mut seen = healthy();
         (seen.is_repairable, seen.unresolved) = (false, Some("table 7".to_owned()));
         assert_eq!(remedy(&Repair::default().step(&seen)), Some(SALVAGE_REMEDY));
+    }
+
+    #[test]
+    fn rebuilt_node_keeps_its_previous_store_until_all_members_consent() {
+        let (mut repair, mut seen) = (Repair::default(), healthy());
+        (seen.awaits_rebuild, seen.has_consent) = (true, false);
+        assert!((0..2 * WHOLE_POLLS).all(|_| !repair.step(&seen).may_release));
+        assert_eq!(remedy(&repair.step(&seen)), Some(REBUILD_REMEDY));
+        seen.has_consent = true;
+        assert!((0..WHOLE_POLLS).any(|_| repair.step(&seen).may_release));
     }
 }

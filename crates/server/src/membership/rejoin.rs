@@ -4,7 +4,7 @@
 //! the identity in the meantime, the node rejoins with a new incarnation.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::UNIX_EPOCH;
 
 use anyhow::Context as _;
@@ -12,6 +12,8 @@ use parking_lot::Mutex;
 use rkv_kv::NodeCore;
 use rkv_ring::cluster::Rejoin;
 use rkv_ring::{Incarnation, Ring};
+use rkv_storage::Store;
+use rkv_storage::disk::set_aside;
 use rkv_wire::tcp::TcpTransport;
 use tokio::net::TcpListener;
 
@@ -60,6 +62,9 @@ pub(crate) fn merge_grace_ms(settings: &Settings) -> u64 {
 /// Returns the incarnation to replace if another process has held this node's identity.
 ///
 /// Data that is too old to merge is quarantined first, because it could resurrect deleted keys.
+///
+/// **Invariant:** the Raft replicas that a rejoin deletes stay in a store that is set aside. The
+/// peers cannot consent beforehand, because they no longer accept the former incarnation.
 pub(crate) fn prepare_rejoin(
     settings: &Settings,
     identity: &mut Identity,
@@ -67,7 +72,7 @@ pub(crate) fn prepare_rejoin(
     storage_dir: &Path,
 ) -> anyhow::Result<Option<Rejoin>> {
     if identity.is_store_obsolete() {
-        quarantine(storage_dir)?;
+        quarantine(storage_dir, false)?;
         identity.set_store_obsolete(false)?;
     }
     let me = ring.members.get(&settings.name);
@@ -78,8 +83,14 @@ pub(crate) fn prepare_rejoin(
     let now = UNIX_EPOCH.elapsed().unwrap_or_default();
     let now_ms = now.as_millis() as u64;
     if now_ms >= identity.merges_until_ms(merge_grace_ms(settings)) {
-        quarantine(storage_dir)?;
+        quarantine(storage_dir, identity.has_had_store())?;
         identity.is_member_at(now_ms)?;
+    } else if identity.has_had_store() && storage_dir.exists() {
+        let cause = format!("the node has rejoined in place of its incarnation {from}");
+        set_aside::keep_copy(storage_dir, &cause).context(
+            "failed to keep a copy of node.data_dir/storage for the rejoin; free some disk space, \
+             or move that directory away",
+        )?;
     }
     Ok(Some(Rejoin {
         from,
@@ -88,18 +99,23 @@ pub(crate) fn prepare_rejoin(
 }
 
 /// Returns why the node must restart if its store is an older copy that would resurrect deleted
-/// keys. A store with the only replica of some data is never set aside.
+/// keys, and all peers have consented. A store with the only replica of some data is never set aside.
 pub(crate) fn review_obsolete_store(
     node_core: &NodeCore,
+    store: &dyn Store,
     identity: &Mutex<Identity>,
     default_n: Option<u8>,
 ) -> Option<String> {
     let host = node_core.host();
-    if !host.is_store_obsolete() {
-        return None;
-    }
-    if !rkv_vnode::is_replicated(host.view().ring(), node_core.me(), default_n) {
+    if host.is_store_obsolete()
+        && !rkv_vnode::is_replicated(host.view().ring(), node_core.me(), default_n)
+    {
         host.keep_obsolete_store();
+    }
+    // Only a volatile store has no losses, and it is never obsolete.
+    let (losses, is_obsolete) = (store.losses()?, host.is_store_obsolete_for_all());
+    losses.set_obsolete(is_obsolete);
+    if !is_obsolete || !losses.is_spared() {
         return None;
     }
     if let Err(error) = identity.lock().set_store_obsolete(true) {
@@ -110,24 +126,11 @@ pub(crate) fn review_obsolete_store(
 }
 
 /// Sets a closed store aside. Only an operator deletes it.
-fn quarantine(storage_dir: &Path) -> anyhow::Result<()> {
+fn quarantine(storage_dir: &Path, may_be_needed: bool) -> anyhow::Result<()> {
     if storage_dir.exists() {
-        let aside = set_aside(storage_dir)?;
+        let aside = set_aside::move_store(storage_dir, may_be_needed)
+            .context("failed to quarantine node.data_dir/storage")?;
         tracing::warn!(target: LOG_TARGET, folder = %aside.display(), "the data is too old to merge under `delete.grace_s` and was set aside; rebuilding the replicas from the other nodes");
     }
     Ok(())
-}
-
-/// Quarantines a closed store by renaming its directory with the first unused number.
-fn set_aside(storage_dir: &Path) -> anyhow::Result<PathBuf> {
-    let name = |number: u32| {
-        let mut name = storage_dir.as_os_str().to_owned();
-        name.push(format!(".set-aside-{number}"));
-        PathBuf::from(name)
-    };
-    let aside = (1..).map(name).find(|path| !path.exists());
-    let aside =
-        aside.context("failed to find an unused name to quarantine node.data_dir/storage")?;
-    std::fs::rename(storage_dir, &aside).context("failed to quarantine node.data_dir/storage")?;
-    Ok(aside)
 }

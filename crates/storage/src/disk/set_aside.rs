@@ -1,7 +1,7 @@
-//! Keeps damaged stores and files in the directories `storage.set-aside-N`, beside the store.
+//! Keeps damaged or outdated data in the directories `storage.set-aside-N`, beside the store.
 //!
-//! Each directory is laid out like a storage directory. Its file `CAUSE` lists the damage, and tells
-//! it from the directories that earlier versions or a rejoin have set aside, which are never changed.
+//! Each directory is laid out like a storage directory. Its file `CAUSE` lists the damage. One without
+//! that file is from an earlier version or was too old to merge, and only an operator deletes it.
 //! A whole store also has the file `AWAITS_REBUILD`, until it is [released](release).
 //!
 //! **Invariant:** a directory has its final name only once it is complete and durable.
@@ -103,12 +103,56 @@ pub fn keep_store(storage_dir: &Path, cause: &str, successor: Successor) -> Resu
     let dir = unused_dir(storage_dir);
     let name = dir.file_name().unwrap_or_default().to_string_lossy();
     record_loss(storage_dir, &format!("{cause}\n{KEPT_IN}{name}"))?;
-    let fill = |staging_dir: &Path| {
+    publish_store(storage_dir, &dir, cause, successor).map_err(failed)?;
+    Ok(dir)
+}
+
+/// Preserves a closed store that stays in use but is about to lose data, unless a copy for the same
+/// `cause` awaits its release. Records no loss.
+#[doc(hidden)]
+pub fn keep_copy(storage_dir: &Path, cause: &str) -> io::Result<()> {
+    let _changing = CHANGING.lock();
+    let is_copy = |dir: &PathBuf| {
+        is_awaiting(dir) && fs::read_to_string(dir.join(CAUSE)).is_ok_and(|it| it.trim() == cause)
+    };
+    if own_dirs(storage_dir).iter().any(is_copy) {
+        return Ok(());
+    }
+    publish_store(
+        storage_dir,
+        &unused_dir(storage_dir),
+        cause,
+        Successor::SameEngine,
+    )
+}
+
+/// Renames a closed store, and returns its new path. Only an operator deletes it. If it
+/// `may_be_needed` by the peers, it [awaits the rebuild](awaits_rebuild).
+#[doc(hidden)]
+pub fn move_store(storage_dir: &Path, may_be_needed: bool) -> io::Result<PathBuf> {
+    let _changing = CHANGING.lock();
+    // An operator may have put back a store that was set aside.
+    remove_all(&storage_dir.join(CAUSE))?;
+    if may_be_needed {
+        File::create(storage_dir.join(AWAITS_REBUILD))?;
+    }
+    sync_named_dir(storage_dir)?;
+    let dir = unused_dir(storage_dir);
+    fs::rename(storage_dir, &dir)?;
+    sync_named_dir(data_dir(&dir))?;
+    Ok(dir)
+}
+
+fn publish_store(
+    storage_dir: &Path,
+    dir: &Path,
+    cause: &str,
+    successor: Successor,
+) -> io::Result<()> {
+    publish(storage_dir, dir, cause, |staging_dir| {
         File::create(staging_dir.join(AWAITS_REBUILD))?;
         clone::store(storage_dir, staging_dir, successor)
-    };
-    publish(storage_dir, &dir, cause, fill).map_err(failed)?;
-    Ok(dir)
+    })
 }
 
 /// Returns whether a whole store was set aside, and has been neither released nor deleted.
@@ -123,13 +167,12 @@ pub fn release(storage_dir: &Path) -> Result<(), Error> {
     let _changing = CHANGING.lock();
     let disk_bytes = headroom::space(storage_dir).map_or(u64::MAX, |(_, total)| total);
     let release = || -> io::Result<()> {
-        let dirs = own_dirs(storage_dir);
-        for dir in dirs.iter().filter(|dir| is_awaiting(dir)) {
+        for dir in own_dirs(storage_dir).iter().filter(|dir| is_awaiting(dir)) {
             prune::intact_files(dir).map_err(at(dir))?;
             fs::remove_file(dir.join(AWAITS_REBUILD)).map_err(at(dir))?;
             sync_named_dir(dir)?;
         }
-        prune::oldest(&dirs, MAX_KEPT_BYTES.min(disk_bytes / 16))
+        prune::oldest(&own_dirs(storage_dir), MAX_KEPT_BYTES.min(disk_bytes / 16))
     };
     release().map_err(|error| Error::Broken(format!("failed to prune {error}")))
 }

@@ -155,6 +155,7 @@ struct State {
     /// See [`Losses::attach_groups`].
     has_groups: bool,
     is_spared: bool,
+    is_obsolete: bool,
     is_rebuilding: bool,
     /// Number of removals of damaged data that are in progress.
     removals: usize,
@@ -199,6 +200,18 @@ impl Losses {
     #[doc(hidden)]
     pub fn is_spared(&self) -> bool {
         self.state.lock().is_spared
+    }
+
+    /// Sets whether the store is too old to merge, and needs the peers' consent to its replacement.
+    #[doc(hidden)]
+    pub fn set_obsolete(&self, is_obsolete: bool) {
+        self.state.lock().is_obsolete = is_obsolete;
+    }
+
+    /// See [`Losses::set_obsolete`].
+    #[doc(hidden)]
+    pub fn is_obsolete(&self) -> bool {
+        self.state.lock().is_obsolete
     }
 
     /// Sets whether some vnodes lack acknowledged writes, and so depend on their peers' stores.

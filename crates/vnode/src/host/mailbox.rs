@@ -95,10 +95,10 @@ fn vnode_id_of(number: u64) -> VnodeId {
 }
 
 /// Removes an event that could make a quarantined replica reveal its entries.
-fn withhold(view: &View, event: &mut Option<Event>, outbox: &mut Outbox) {
+fn withhold(host: &Host, view: &View, event: &mut Option<Event>, outbox: &mut Outbox) {
     match event {
         Some(Event::Command(request)) => {
-            if let Some(reply) = Host::quarantine_reply(view, request) {
+            if let Some(reply) = host.quarantine_reply(view, request) {
                 outbox.push_reply(request.to.clone(), reply, Bytes::new());
                 *event = None;
             }
@@ -407,7 +407,7 @@ impl Host {
         outbox: &mut Outbox,
     ) {
         if self.is_quarantined() {
-            withhold(view, waiting, outbox);
+            withhold(self, view, waiting, outbox);
         }
         let Some(event) = waiting.as_ref().filter(|_| !self.is_broken()) else {
             // The node is about to exit, and the replica's state may be inconsistent.

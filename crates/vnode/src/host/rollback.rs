@@ -86,6 +86,19 @@ impl Host {
         self.rollback.history.lock().stage() == Stage::Obsolete
     }
 
+    /// Returns whether the store is obsolete by the reports of all peers.
+    #[doc(hidden)]
+    pub fn is_store_obsolete_for_all(&self) -> bool {
+        let view = self.view();
+        self.rollback.history.lock().is_obsolete_for_all(&view)
+    }
+
+    /// Returns whether the replicas are quarantined, or not yet rebuilt after a rollback.
+    #[doc(hidden)]
+    pub fn is_store_outdated(&self) -> bool {
+        self.rollback.history.lock().is_outdated()
+    }
+
     /// Merges an obsolete store with the other nodes' data.
     #[doc(hidden)]
     pub fn keep_obsolete_store(&self) {
@@ -126,12 +139,16 @@ impl Host {
     }
 
     /// Returns the reply of a quarantined replica to a request that could reveal its entries.
-    pub(super) fn quarantine_reply(view: &View, request: &Request) -> Option<Answer> {
+    pub(super) fn quarantine_reply(&self, view: &View, request: &Request) -> Option<Answer> {
         // A node without peers serves its own clients, as it could not be verified otherwise.
         let is_local = matches!(request.to, ReplyTo::Local(_));
+        // A write to an obsolete store would be set aside with it.
+        let is_obsolete = self.is_store_obsolete();
         match request.command {
-            _ if is_local && view.peers().all(|peer| view.is_down(peer)) => None,
-            Command::Put { .. } | Command::Repair { .. } | Command::Hint { .. } => None,
+            _ if is_local && !is_obsolete && view.peers().all(|peer| view.is_down(peer)) => None,
+            Command::Put { .. } | Command::Repair { .. } | Command::Hint { .. } if !is_obsolete => {
+                None
+            }
             Command::Get { .. } if request.role == Role::Owner => Some(Answer::CatchingUp),
             _ => Some(Answer::Busy),
         }
@@ -165,8 +182,8 @@ impl Host {
         self.save_history();
     }
 
-    /// Stores the record if it is due. It needs no sync: a node that loses unsynced writes rebuilds
-    /// its replicas anyway.
+    /// Stores the record if it is due. Most marks need no sync of their own: they are as durable as
+    /// acknowledged writes, and a node that may have lost those rebuilds its replicas anyway.
     fn save_history(&self) {
         if self.store.is_volatile() {
             return;
@@ -192,11 +209,8 @@ impl Host {
                 host.announce_mark();
             }
         });
-        self.store.submit(Job {
-            batch,
-            sync: false,
-            done,
-        });
+        let sync = self.rollback.history.lock().needs_sync();
+        self.store.submit(Job { batch, sync, done });
     }
 
     /// Sends the latest mark to the live peers that follow this node by name.

@@ -11,10 +11,10 @@ use crate::error::at;
 /// Maximum number of released directories.
 const MAX_KEPT_DIRS: usize = 4;
 
-/// Deletes the files in `dir` that its causes do not name.
+/// Deletes the files in `dir` that its causes do not name, if it has causes.
 pub(super) fn intact_files(dir: &Path) -> io::Result<()> {
     let causes = match fs::read(dir.join(CAUSE)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         causes => causes?,
     };
     let causes = String::from_utf8_lossy(&causes);

@@ -83,3 +83,21 @@ fn release_keeps_the_newest_directories_and_those_of_others() {
     assert_eq!([2, 3, 4, 5].map(has_table), [false, false, true, true]);
     assert_eq!(own_dirs(&dir), kept[2..], "the causes remain");
 }
+
+#[test]
+fn release_prunes_a_copy_but_not_a_moved_store() {
+    let (_temp, dir) = store();
+    keep_copy(&dir, "rejoin").unwrap();
+    keep_copy(&dir, "rejoin").unwrap();
+    let [copy] = folders_set_aside(&dir).try_into().unwrap();
+    assert_eq!(present(&copy), FILES[..4]);
+    assert!(awaits_rebuild(&dir) && lost(&dir).unwrap().is_none());
+    release(&dir).unwrap();
+    assert!(present(&copy).is_empty());
+
+    let moved = move_store(&dir, true).unwrap();
+    assert!(awaits_rebuild(&dir));
+    release(&dir).unwrap();
+    assert!(!awaits_rebuild(&dir));
+    assert_eq!(present(&moved), FILES);
+}
