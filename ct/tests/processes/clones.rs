@@ -186,7 +186,11 @@ fn check_original_rejoins(backend: &str, early: bool) -> Result<()> {
         !log.contains("was set aside"),
         "the data was not merged: {log}"
     );
-    Ok(())
+    let aside = data.join("storage.set-aside-1");
+    ensure!(aside.exists() == (backend != "memory"), "{log}");
+    eventually("the copy of the store is released", || {
+        !aside.join("AWAITS_REBUILD").exists()
+    })
 }
 
 #[test]
