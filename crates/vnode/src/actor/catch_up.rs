@@ -22,10 +22,13 @@ impl Actor {
         let catch_up = self
             .catch_up
             .get_or_insert_with(|| CatchUp::new(cx.now_ms, lost, cx.is_coordinated));
-        catch_up.advance(self.id, cx.view, &self.replica);
+        if !catch_up.is_backing_off(cx.now_ms) {
+            catch_up.advance(self.id, cx.view, &self.replica);
+        }
         self.pump_exchanges(cx, effects);
         let done = self.catch_up.as_ref().is_some_and(|c| {
             c.is_done(cx.view, self.id)
+                && c.is_stored(self.then.front().map(|(token, _)| *token))
                 && c.has_settled(cx.now_ms, cx.view)
                 && cx.hints_clear_since >= Some(c.since_ms())
         });
@@ -41,6 +44,13 @@ impl Actor {
         self.catch_up = None;
         self.catch_up_permit = None;
         self.enter(cx, Phase::Serving, Continuation::Nothing, effects);
+    }
+
+    /// Has a rebuild repeat its exchanges, because entries that they relied on were not stored.
+    pub(super) fn repeat_rebuild(&mut self, cx: &Cx<'_>) {
+        if let Some(catch_up) = &mut self.catch_up {
+            catch_up.store_failed(cx.now_ms);
+        }
     }
 
     /// Handles the loss of entries to corruption or a rollback. The replica may have acknowledged

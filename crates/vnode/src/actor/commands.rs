@@ -348,6 +348,7 @@ impl Actor {
             forward: out.forwards_sent(),
         });
         let gate = gate.or_else(|| self.gate_without_session());
-        self.write_then_reply(cx, hint, pending, gate, effects);
+        let then = Continuation::Answer(pending, gate);
+        self.write_and_confirm(cx, hint, false, then, effects);
     }
 }

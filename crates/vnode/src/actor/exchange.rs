@@ -175,13 +175,11 @@ impl Actor {
         if immediately {
             return effects.push(Effect::send(to, message));
         }
-        let failures = self.failures;
         let then = Continuation::Compared {
             to,
             message: Box::new(message),
-            failures,
         };
-        self.write(cx, Vec::new(), true, then, effects);
+        self.write_and_confirm(cx, Vec::new(), true, then, effects);
     }
 
     /// Handles a peer's range hashes.
@@ -310,7 +308,7 @@ impl Actor {
                     effects.push(filled(to, id, changed, Answer::Stored));
                     return self.write(cx, writes, false, Continuation::Nothing, effects);
                 }
-                self.write(
+                self.write_and_confirm(
                     cx,
                     writes,
                     true,
@@ -334,7 +332,17 @@ impl Actor {
         if self.is_session_refused(cx, compared.id, refused.as_ref(), effects) {
             return;
         }
-        let writes = self.contents().merge_items(cx, body).unwrap_or_default();
+        let merged = self.contents().merge_items(cx, body);
+        let fits = |write| self.capacity_error(cx.store, write).is_none();
+        let is_storable = merged.as_ref().is_ok_and(|it| it.iter().all(fits));
+        if !is_storable
+            && self
+                .catching_up_with()
+                .is_some_and(|it| it.is_about(compared.id))
+        {
+            self.repeat_rebuild(cx);
+        }
+        let writes = merged.unwrap_or_default();
         let compared = Compared {
             mended: writes.len() as u64,
             ..compared

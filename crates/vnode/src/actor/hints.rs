@@ -4,6 +4,7 @@ use rkv_messages::message::{Answer, Command};
 use rkv_storage::{Space, StoreKey};
 
 use super::reply::{PendingReply, bad_key, failed, send_reply};
+use super::writes::Continuation;
 use super::{Actor, Request};
 use crate::cx::Cx;
 use crate::effect::Effect;
@@ -67,7 +68,8 @@ impl Actor {
             }
             Decision::Held { .. } => {
                 let pending = PendingReply::stored(to, until_ms);
-                self.write_then_reply(cx, Vec::new(), pending, None, effects);
+                let then = Continuation::Answer(pending, None);
+                self.write_and_confirm(cx, None, false, then, effects);
             }
             Decision::Answer(answer, body) => effects.push(Effect::Answer { to, answer, body }),
         }

@@ -125,7 +125,8 @@ impl Actor {
             Ok(writes) => {
                 self.confirmation.record_write(sender(cx, &pending.to));
                 let gate = self.forward_batch(&writes, effects);
-                self.write_then_reply(cx, writes, pending, gate, effects);
+                let then = Continuation::Answer(pending, gate);
+                self.write_and_confirm(cx, writes, false, then, effects);
             }
             Err(rejection) => send_reply(pending.to, rejection, effects),
         }

@@ -1,4 +1,7 @@
 //! Submits writes and runs their continuations when they complete or fail.
+//!
+//! Reads see in-flight writes, which can still fail. A replica confirms only entries that its store
+//! has, so a reply that relies on such a read must go through [`Actor::write_and_confirm`].
 
 use rkv_messages::message::{Answer, Message, RequestId, SessionId, Totals};
 use rkv_ring::NodeName;
@@ -50,10 +53,14 @@ pub(super) enum Continuation {
         id: RequestId,
         changed: u32,
     },
-    /// Send a comparison result to a peer, unless a write has failed since it was computed.
+    /// Send a comparison result to a peer.
     Compared {
         to: NodeName,
         message: Box<Message>,
+    },
+    /// Run `then` if the number of failed writes is still `failures`, and fail it otherwise.
+    UnlessFailed {
+        then: Box<Continuation>,
         failures: u64,
     },
 }
@@ -71,6 +78,21 @@ impl Actor {
             .replica
             .write(cx.store, &*self.vnode, writes, sync, effects);
         self.then.push_back((token, then));
+    }
+
+    /// Like [`Actor::write`], for a continuation that also confirms entries which the replica seemed
+    /// to have already. It fails if any write that is now in flight does.
+    pub(super) fn write_and_confirm(
+        &mut self,
+        cx: &Cx<'_>,
+        writes: impl IntoIterator<Item = Write>,
+        sync: bool,
+        then: Continuation,
+        effects: &mut Vec<Effect>,
+    ) {
+        let (then, failures) = (Box::new(then), self.failures);
+        let then = Continuation::UnlessFailed { then, failures };
+        self.write(cx, writes, sync, then, effects);
     }
 
     /// Submits writes that nothing waits for, if there are any.
@@ -167,6 +189,7 @@ impl Actor {
             Ok(()) => self.run_continuation(cx, then, effects),
             Err(error) => {
                 self.failures += 1;
+                self.repeat_rebuild(cx);
                 self.write_failed(cx, then, error, effects);
             }
         }
@@ -201,14 +224,13 @@ impl Actor {
             Continuation::Filled { to, id, changed } => {
                 effects.push(filled(to, id, changed, Answer::Stored));
             }
-            Continuation::Compared {
-                to,
-                message,
-                failures,
-            } => {
-                if failures == self.failures {
-                    effects.push(Effect::Send { to, message });
-                }
+            Continuation::Compared { to, message } => effects.push(Effect::Send { to, message }),
+            Continuation::UnlessFailed { then, failures } if failures == self.failures => {
+                self.run_continuation(cx, *then, effects);
+            }
+            Continuation::UnlessFailed { then, .. } => {
+                let error = Error::Broken("an earlier write was not stored".to_owned());
+                self.write_failed(cx, *then, &error, effects);
             }
         }
     }
@@ -249,7 +271,11 @@ impl Actor {
             // The phase may be on disk despite the error, and a restart would use it. As with any
             // session that was ready, only an epoch can end the handoff.
             Continuation::Forwarding { .. } => self.abort_handoff(cx, error.to_string(), effects),
+            Continuation::UnlessFailed { then, .. } => self.write_failed(cx, *then, error, effects),
             Continuation::Nothing | Continuation::LossRecorded | Continuation::Compared { .. } => {}
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -3,7 +3,8 @@
 //! It counts once no reachable member holds a counted hint for it. If it may have lost acknowledged
 //! writes, it must also complete an anti-entropy exchange with at least n - w + 1 other owners
 //! (members marked down are excluded). Every write that it acknowledged is on w nodes, including
-//! itself, so any n - w + 1 of the other owners include one that has the write.
+//! itself, so any n - w + 1 of the other owners include one that has the write. An exchange counts
+//! only if the store has accepted all writes up to its end.
 //!
 //! If a service lets a single owner answer commands, the replica also needs the writes that others
 //! acknowledged in its absence. Each of those is on w other owners, so any n - w of the other
@@ -18,6 +19,8 @@ use crate::view::View;
 
 /// How long to wait for members that are not yet known to be up before ignoring their hints.
 const SETTLE_MS: u64 = 2_000;
+/// The delay before a rebuild continues after a failed write.
+const RETRY_DELAY_MS: u64 = 1_000;
 
 /// The catch-up state of one replica.
 #[derive(Debug)]
@@ -28,6 +31,9 @@ pub struct CatchUp {
     is_coordinated: bool,
     exchanged: Vec<NodeName>,
     comparison: Option<Exchange>,
+    /// The token of the last write before an exchange completed.
+    last_token: u64,
+    not_before_ms: u64,
 }
 
 impl CatchUp {
@@ -39,6 +45,8 @@ impl CatchUp {
             is_coordinated,
             exchanged: Vec::new(),
             comparison: None,
+            last_token: 0,
+            not_before_ms: 0,
         }
     }
 
@@ -61,6 +69,7 @@ impl CatchUp {
     pub fn advance(&mut self, vnode_id: VnodeId, view: &View, replica: &ReplicaStore) {
         if let Some(done) = self.comparison.take_if(|c| c.is_done()) {
             self.exchanged.push(done.with);
+            self.last_token = replica.last_token();
         }
         let mut others = view.others_of(vnode_id);
         self.comparison
@@ -73,6 +82,24 @@ impl CatchUp {
         if let Some(next) = others.into_iter().next() {
             self.comparison = Some(Exchange::new(vnode_id, next, ExchangeMode::Fill, replica));
         }
+    }
+
+    /// Discards the exchanges of a rebuild. Their repetition skips the ranges that are equal.
+    pub(crate) fn store_failed(&mut self, now_ms: u64) {
+        if self.lost && !self.is_backing_off(now_ms) {
+            self.exchanged.clear();
+            self.comparison = None;
+            self.not_before_ms = now_ms + RETRY_DELAY_MS;
+        }
+    }
+
+    pub(crate) fn is_backing_off(&self, now_ms: u64) -> bool {
+        now_ms < self.not_before_ms
+    }
+
+    /// Returns whether the writes of the exchanges have completed, given the oldest one in flight.
+    pub(crate) fn is_stored(&self, oldest_token: Option<u64>) -> bool {
+        oldest_token.is_none_or(|token| token > self.last_token)
     }
 
     fn has_exchanged(&self, view: &View, vnode_id: VnodeId) -> bool {
