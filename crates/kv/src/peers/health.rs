@@ -149,12 +149,20 @@ impl HealthMonitor {
         // Links are tracked only for live members. Tracking restarts when a member is up again.
         self.failing.retain(|node, _| view.is_up(node));
         let cut = self.cut(view, now_ms);
+        // Gossip alone does not make a member reachable again.
+        let unreached = self.round_trips.unreached();
+        let mut missing: BTreeMap<NodeName, u64> = unreached
+            .map(|(node, for_ms)| (node.clone(), now_ms.saturating_sub(for_ms)))
+            .collect();
+        missing.extend(self.gone.clone().into_iter().chain(cut.clone()));
         let findings = vec![
-            (AlarmKind::NoMajority, self.no_majority(view, &cut, now_ms)),
+            (
+                AlarmKind::NoMajority,
+                self.no_majority(view, &missing, now_ms),
+            ),
             (AlarmKind::CutLinks, cut_links(&cut)),
             (AlarmKind::ClockOff, clock_off(clocks)),
         ];
-        let missing = self.gone.iter().chain(&cut);
         let health = NodeHealth {
             wall_ms: 0,
             up_ms: now_ms.saturating_sub(self.began_ms.unwrap_or(now_ms)),
@@ -162,7 +170,8 @@ impl HealthMonitor {
             certificate_expiry_s: None,
             clock_ahead_ms: clocks.ahead_ms,
             missing_ms: missing
-                .map(|(node, since_ms)| (node.clone(), now_ms.saturating_sub(*since_ms)))
+                .into_iter()
+                .map(|(node, since_ms)| (node, now_ms.saturating_sub(since_ms)))
                 .collect(),
         };
         (health, findings)
@@ -171,14 +180,14 @@ impl HealthMonitor {
     fn no_majority(
         &mut self,
         view: &View,
-        cut: &BTreeMap<NodeName, u64>,
+        missing: &BTreeMap<NodeName, u64>,
         now_ms: u64,
     ) -> Option<(String, &'static str)> {
         let ring = view.ring();
         let status = ring.members.get(view.me()).map(|member| member.status);
         let voters: Vec<&NodeName> = ring.electorate().collect();
         let reachable = voters.iter().copied();
-        let reachable = reachable.filter(|node| view.is_up(node) && !cut.contains_key(*node));
+        let reachable = reachable.filter(|node| view.is_up(node) && !missing.contains_key(*node));
         let reachable = reachable.count();
         if 2 * reachable > voters.len() || !status.is_some_and(Status::votes) {
             self.alone_since_ms = None;

@@ -47,6 +47,8 @@ pub(super) struct RoundTrips {
 #[derive(Debug, Default)]
 struct Peer {
     /// The time for which this node has run since the last reply.
+    unreached_ms: u64,
+    /// The part of that time for which the peer has been probed.
     unanswered_ms: u64,
     next_probe_at: u64,
 }
@@ -62,13 +64,19 @@ impl RoundTrips {
     pub(super) fn tick(&mut self, now_ms: u64, view: &View) -> Vec<NodeName> {
         let before = self.ticked_at.replace(now_ms).unwrap_or(now_ms);
         let elapsed_ms = now_ms.saturating_sub(before).min(MAX_TICK_MS);
-        // Only a reply ends a silence, even if gossip reports the peer down and up again.
-        self.peers.retain(|node, peer| {
-            view.ring().members.contains_key(node) && (view.is_up(node) || peer.is_silent())
-        });
+        self.peers
+            .retain(|node, _| view.ring().members.contains_key(node));
         let mut due = Vec::new();
-        for node in view.peers_up() {
+        for node in view.peers() {
             let peer = self.peers.entry(node.clone()).or_default();
+            peer.unreached_ms += elapsed_ms;
+            if !view.is_up(node) {
+                // Only a reply ends a silence, even if gossip reports the peer down and up again.
+                if !peer.is_silent() {
+                    (peer.unanswered_ms, peer.next_probe_at) = (0, 0);
+                }
+                continue;
+            }
             peer.unanswered_ms += elapsed_ms;
             if now_ms >= peer.next_probe_at {
                 peer.next_probe_at = now_ms + PROBE_INTERVAL_MS;
@@ -81,8 +89,15 @@ impl RoundTrips {
     /// Records the reply to a probe.
     pub(super) fn replied(&mut self, node: &NodeName) {
         if let Some(peer) = self.peers.get_mut(node) {
-            peer.unanswered_ms = 0;
+            (peer.unreached_ms, peer.unanswered_ms) = (0, 0);
         }
+    }
+
+    /// Returns the peers without a recent round trip, whatever gossip has reported meanwhile, each
+    /// with the milliseconds since the last.
+    pub(super) fn unreached(&self) -> impl Iterator<Item = (&NodeName, u64)> {
+        let peers = self.peers.iter().map(|(node, it)| (node, it.unreached_ms));
+        peers.filter(|(_, ms)| *ms >= stall_factor::scale_ms(SILENT_AFTER_MS))
     }
 
     /// Returns the peers that gossip reports up but that do not reply, each with the duration of

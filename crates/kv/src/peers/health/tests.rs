@@ -102,3 +102,25 @@ fn flapping_alarm_is_logged_once_a_minute() {
         .filter(|second| watch.should_log(AlarmKind::ClockOff, second % 2 == 1, second * 1_000));
     assert!((2..=4).contains(&lines.count()));
 }
+
+#[test]
+fn peer_without_a_round_trip_is_missing_although_gossip_flaps() {
+    for down in [0..4_000, 500..1_000, 2_300..3_100, 500..4_500] {
+        let mut watch = HealthMonitor::default();
+        for now_ms in (0..=5_000).step_by(50) {
+            let view = seeing(if down.contains(&now_ms) { &[] } else { &["c"] });
+            watch.round_trips().tick(now_ms, &view);
+            let (health, findings) = watch.check(&view, RIGHT, now_ms);
+            assert!(
+                now_ms < 3_000 || health.missing_ms.len() == 2,
+                "{down:?}: {now_ms}"
+            );
+            // A peer that has just returned has had no time to reply, so its link is not to blame.
+            let is_cut = found(findings).iter().any(|it| it.0 == AlarmKind::CutLinks);
+            assert_eq!(is_cut, now_ms >= down.end + 2_950, "{down:?}: {now_ms}");
+        }
+        watch.round_trips().replied(&"c".into());
+        let (health, findings) = watch.check(&seeing(&["c"]), RIGHT, 5_000);
+        assert_eq!((health.missing_ms.len(), found(findings)), (1, vec![]));
+    }
+}
