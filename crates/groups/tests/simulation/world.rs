@@ -100,8 +100,8 @@ pub(crate) struct World {
     chunk_bytes: usize,
     /// The minimum limit on log archives. In every other seed it is too small to avoid snapshots.
     pub(crate) archive_bytes: usize,
-    /// Whether a worker occasionally takes seconds to evaluate a request.
-    pub(crate) has_slow_workers: bool,
+    /// The total time of the occasional slow evaluations, in microseconds.
+    pub(crate) slow_work_us: u64,
     /// Whether there are clients with jobs.
     pub(crate) has_jobs: bool,
     pub(crate) jobs: Jobs,
@@ -165,7 +165,7 @@ impl World {
                 _ => Limits::default().chunk_bytes,
             },
             archive_bytes: (seed as usize + 1) % 2 * (256 << 10),
-            has_slow_workers: true,
+            slow_work_us: 0,
             has_jobs: false,
             votes: Default::default(),
             jobs: Jobs::default(),
@@ -712,12 +712,13 @@ impl World {
             }
             Effect::Evaluate { by, job } => {
                 // The job reads the store as it is by then. A few take long enough for an election.
-                let max_us = if self.rng.random_ratio(1, 2_000) && self.has_slow_workers {
+                let max_us = if self.rng.random_ratio(1, 2_000) {
                     2_000 * MS
                 } else {
                     MS
                 };
                 let (after, boot) = (self.rng.random_range(1..max_us), self.nodes[name].boot);
+                self.slow_work_us += after.saturating_sub(MS);
                 self.at(after, SimEvent::Work(name.to_owned(), boot, by, job));
             }
             Effect::Task(task) => self.schedule_task(name, task),
