@@ -124,6 +124,8 @@ pub struct Group {
     is_asleep: bool,
     /// See [`Group::set_store_full`].
     is_store_full: bool,
+    /// The progress of the leader's commit index, while [`Group::set_accepts_entries`] is off.
+    declining: Option<StallTimer>,
     /// See [`Group::set_log_limit`].
     log_limit: usize,
     /// See [`Group::set_lost_through`].
@@ -245,6 +247,7 @@ impl Group {
             down: BTreeSet::new(),
             is_asleep: false,
             is_store_full: false,
+            declining: None,
             log_limit: usize::MAX,
             lost_through: Position::default(),
             disk_allowance_ms: 0,
@@ -358,6 +361,13 @@ impl Group {
     /// that are down; they get a snapshot when they return.
     pub fn set_store_full(&mut self, is_full: bool) {
         self.is_store_full = is_full;
+    }
+
+    /// Sets whether a follower appends the leader's entries, as it does initially. Otherwise it
+    /// drops them while the group commits without it, and has them sent again afterwards.
+    #[doc(hidden)]
+    pub fn set_accepts_entries(&mut self, accepts_entries: bool) {
+        self.declining = (!accepts_entries).then(|| self.declining.take().unwrap_or_default());
     }
 
     /// Limits the log in memory to `bytes`, overriding larger limits in [`Options`]. A larger log

@@ -77,6 +77,7 @@ impl Replica {
 
         self.with_leader(env, |leader, cx| leader.unlogged().send_ready(cx));
         self.make_space_for_snapshot(env);
+        self.admit_replication();
         self.raft.read_archive(env);
         self.with_leader(env, Leader::publish_changes);
         if self.raft.stopped().is_some() {
@@ -191,6 +192,23 @@ impl Replica {
 
     // ---- writes ---------------------------------------------------------------------------------
 
+    /// Returns whether the group needs this replica's log even if its store is full. The leader then
+    /// accepts no new data, so the excess is bounded.
+    fn is_needed_while_full(&self) -> bool {
+        (self.space.is_exhausted() || self.leads()) && !self.snapshot_receiver.is_receiving()
+    }
+
+    /// Keeps entries and snapshot pages out of the write queue while the store would reject them.
+    /// The queue is ordered, so they would enter the reserve along with the next write that must.
+    fn admit_replication(&mut self) {
+        let has_space = !self.space.is_local_full;
+        let accepts_entries = has_space || self.is_needed_while_full();
+        self.raft.group_mut().set_accepts_entries(accepts_entries);
+        if has_space {
+            self.snapshot_receiver.queue_pages(&mut self.write_queue);
+        }
+    }
+
     fn submit_writes(&mut self, env: &mut ReplicaContext<'_>) {
         self.record_applied();
         let stored = &self.progress;
@@ -205,12 +223,10 @@ impl Replica {
         if self.write_queue.defer(env.now, may_defer) {
             return;
         }
-        // A full store must take the batch only while the leader accepts no new data and there is
-        // no snapshot, or if it precedes the marker of a lost state, so the excess is bounded.
-        let is_needed = self.space.is_exhausted() || self.leads();
-        let is_needed = is_needed && !self.snapshot_receiver.is_receiving();
+        // The marker of a lost state follows the writes that were queued before the store filled up.
         let is_marking = self.state.condition == Condition::Marking;
-        let may_use_reserve = self.space.is_local_full && (is_marking || is_needed);
+        let may_use_reserve =
+            self.space.is_local_full && (is_marking || self.is_needed_while_full());
         let is_congested = || store.is_congested();
         let submitted = (self.write_queue).submit(env.now, may_use_reserve, is_congested);
         if let Some((batch, sync)) = submitted {

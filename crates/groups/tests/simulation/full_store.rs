@@ -69,11 +69,34 @@ fn full_group_elects_a_leader() {
 
 #[test]
 fn one_full_replica_does_not_stop_writes_or_exceed_its_limit() {
-    for (position, full) in ["a", "b", "c"].into_iter().enumerate() {
-        let mut limits = [1 << 40; 3];
-        limits[position] = LIMIT;
-        let (mut world, _) = World::idle(1, limits);
-        assert_eq!(fill(&mut world, full), (1_000, "+OK".to_owned()), "{full}");
-        assert!(world.stored_bytes(full) < LIMIT + LIMIT / 8, "{full}");
+    for seed in rkv_testkit::by_tier(3..4, 0..6) {
+        for (position, full) in ["a", "b", "c"].into_iter().enumerate() {
+            let mut limits = [1 << 40; 3];
+            limits[position] = LIMIT;
+            let (mut world, _) = World::idle(seed, limits);
+            let filled = fill(&mut world, full);
+            assert_eq!(filled, (1_000, "+OK".to_owned()), "seed {seed}, {full}");
+            // Long enough for a snapshot to begin.
+            for _ in 0..10 {
+                let bytes = world.stored_bytes(full);
+                assert!(bytes < LIMIT + LIMIT / 8, "seed {seed}, {full}: {bytes}");
+                world.run(500 * MS);
+            }
+        }
     }
+}
+
+#[test]
+fn full_follower_catches_up_once_the_data_fits() {
+    let (mut world, _) = World::idle(3, [1 << 40, 1 << 40, LIMIT]);
+    fill(&mut world, "a");
+    assert_eq!(world.call("a", "flushdb"), "+OK");
+    // This ends the transfer of the snapshot that does not fit.
+    for name in ["a", "b"] {
+        world.crash(name);
+        world.start(name);
+    }
+    world.run(10_000 * MS);
+    world.crash("a");
+    assert_eq!(world.call("b", "set key 1"), "+OK");
 }

@@ -25,6 +25,11 @@ impl Group {
             // lost, and sends them again or sends a snapshot.
             append.entries.clear();
         }
+        if self.declines(&append) {
+            // Reporting the loss now would have the leader send the entries again and again.
+            append.entries.clear();
+            append.loss_probe = None;
+        }
         let first = append.prev.index + 1;
         let mut core_entries = Vec::with_capacity(append.entries.len());
         for (index, bytes) in (first..).zip(&append.entries) {
@@ -69,6 +74,18 @@ impl Group {
         if !has_appended || has_new_round {
             self.acknowledge(from);
         }
+    }
+
+    /// Returns whether to drop the entries of `append`. A group that has stopped committing may need
+    /// this replica under a configuration that it can only learn from those entries.
+    fn declines(&mut self, append: &Append) -> bool {
+        self.declining.as_mut().is_some_and(|commits| {
+            // A probe follows the last entry that was sent.
+            if append.loss_probe.is_some() {
+                commits.observe(self.now, append.commit, append.prev.index);
+            }
+            commits.stalled_ms(self.now, append.commit) < self.options.resend_ms
+        })
     }
 
     fn follow(&mut self, leader: &ReplicaId) {

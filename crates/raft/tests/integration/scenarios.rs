@@ -428,3 +428,22 @@ fn stall_factor_delays_elections_only_until_the_leader_is_known_to_be_down() {
         assert_ne!(cluster.leader(), leader);
     }
 }
+
+#[test]
+fn follower_declines_entries_only_while_the_group_commits_without_it() {
+    let mut cluster = Cluster::of_three();
+    let leader = cluster.leader();
+    let full = cluster.follower_of(&leader);
+    cluster
+        .groups
+        .get_mut(&full)
+        .unwrap()
+        .set_accepts_entries(false);
+    cluster.propose(&leader, 1, &[0; 1_000]);
+    cluster.run_for(5_000);
+    assert!(cluster.completed.len() == 1 && cluster.groups[&full].log_bytes() < 1_000);
+    cluster.groups.retain(|id, _| *id == leader || *id == full);
+    cluster.propose(&leader, 2, b"");
+    cluster.run_for(1_500);
+    assert_eq!(cluster.completed.len(), 2);
+}

@@ -38,6 +38,8 @@ struct Incoming {
     prefix: u32,
     /// The next expected page.
     next: u64,
+    /// The pages that wait for space, by number. The leader sends one at a time.
+    waiting: Vec<(u64, Vec<Op>)>,
     /// The number of pages that are written and were acknowledged.
     stored: u64,
     has_last_page: bool,
@@ -130,6 +132,7 @@ impl SnapshotReceiver {
             base,
             prefix: queue.reserve_prefix(env.prefixes),
             next: 0,
+            waiting: Vec::new(),
             stored: 0,
             has_last_page: false,
             is_expendable,
@@ -142,10 +145,22 @@ impl SnapshotReceiver {
         incoming.has_last_page = is_last;
         let prefix = incoming.prefix;
         let put = |(key, value): (Bytes, Bytes)| Op::Put(replot(&key, prefix), value);
-        queue.write(items.into_iter().map(put), true);
-        queue.then(After::Page { prefix, number });
-        if is_last {
-            queue.sync();
+        let puts = items.into_iter().map(put).collect();
+        incoming.waiting.push((number, puts));
+    }
+
+    /// Queues the writes of the received pages.
+    pub(crate) fn queue_pages(&mut self, queue: &mut WriteQueue) {
+        let Some(incoming) = &mut self.incoming else {
+            return;
+        };
+        let prefix = incoming.prefix;
+        for (number, puts) in incoming.waiting.drain(..) {
+            queue.write_all(puts, true);
+            queue.then(After::Page { prefix, number });
+            if incoming.has_last_page {
+                queue.sync();
+            }
         }
     }
 
@@ -252,6 +267,7 @@ mod tests {
             let body = rkv_messages::items::ItemsWriter::new().finish();
             receiver.receive(header, body, 1, &raft, &mut queue, &mut node.env());
         }
+        receiver.queue_pages(&mut queue);
         let [
             After::Page { prefix, number: 0 },
             After::Page { number: 1, .. },
