@@ -417,6 +417,8 @@ enum Membership {
 pub struct Cluster {
     me: Identity,
     config: Config,
+    /// See [`Cluster::set_stall_factor`].
+    stall_factor: u32,
     /// The state on disk once all effects emitted so far have been performed.
     stored: Stored,
     /// Digest of the chosen ring.
@@ -439,15 +441,17 @@ impl Cluster {
     pub fn new(me: Identity, stored: Stored, config: Config, now_ms: u64) -> Cluster {
         config.fault.assert_available();
         let digest = stored.ring.digest();
+        let has_restarted = crate::boot::count(me.boot) > 1;
         let mut cluster = Cluster {
             me,
             config,
+            stall_factor: 1,
             stored,
             digest,
             digests: Digests::default(),
             membership: Membership::Member,
             learner: learn::Learner::default(),
-            proposer: proposer::Proposer::new(now_ms),
+            proposer: proposer::Proposer::new(now_ms, has_restarted),
             backlog: proposal::Backlog::default(),
             exits: exits::Exits::default(),
             claimant_liveness: claimant_liveness::ClaimantLiveness::default(),
@@ -467,6 +471,23 @@ impl Cluster {
             cluster.stored.acceptor = Acceptor::fresh(decree);
         }
         cluster
+    }
+
+    /// Multiplies [`Config::answer_within_ms`] for tests on a busy host. This applies while no member
+    /// is suspected, and only to requests that are known to have reached the claimant: its own, and
+    /// joins. Any other may have been lost, so waiting would not help.
+    #[doc(hidden)]
+    pub fn set_stall_factor(&mut self, factor: u32) {
+        self.stall_factor = factor;
+    }
+
+    /// Returns the time that the stall factor adds to a request's deadline.
+    fn stall_grace_ms(&self, is_at_claimant: bool) -> u64 {
+        let mut members = self.stored.ring.members.keys();
+        if self.stall_factor <= 1 || !is_at_claimant || members.any(|it| self.is_suspected(it)) {
+            return 0;
+        }
+        self.config.answer_within_ms * u64::from(self.stall_factor - 1)
     }
 
     /// Handles `event` and appends the resulting actions to `effects`. `now_ms` must be monotonic.

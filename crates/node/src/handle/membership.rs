@@ -8,6 +8,7 @@ use rkv_ring::cluster::{AdminReply, AdminRequest};
 use rkv_ring::{NodeName, Plan};
 use rkv_server::membership::convergence::{obstacles, pending_joins};
 use rkv_server::membership::retry_while_unreachable;
+use rkv_storage::stall_factor;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
@@ -148,7 +149,7 @@ impl NodeHandle {
             let (sender, reply) = oneshot::channel();
             let done = Box::new(move |reply| drop(sender.send(reply)));
             self.node_core()?.admin(request.clone(), done);
-            match timeout(ADMIN_TIMEOUT, reply).await {
+            match timeout(stall_factor::scale(ADMIN_TIMEOUT), reply).await {
                 Ok(Ok(reply)) => Ok(reply),
                 Ok(Err(_)) | Err(_) => Err(NodeError::NoReply),
             }

@@ -78,14 +78,15 @@ impl Cluster {
     pub(super) fn drive_admin_calls(&mut self, now: u64, effects: &mut Vec<Effect>) {
         let ids: Vec<u64> = self.admin_calls.keys().copied().collect();
         for id in ids {
+            let grace_ms = self.stall_grace_ms(self.is_claimant());
             let Some(call) = self.admin_calls.get_mut(&id) else {
                 continue;
             };
             match &call.state {
-                State::Queued { until } if now >= *until && now < call.deadline => {
+                State::Queued { until } if now >= *until && now < call.deadline + grace_ms => {
                     self.forward(now, id, effects);
                 }
-                _ if now < call.deadline => {}
+                _ if now < call.deadline + grace_ms => {}
                 State::Answered { result, .. } => {
                     let result = result.clone();
                     self.finish(id, result, effects);

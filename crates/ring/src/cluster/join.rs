@@ -232,7 +232,7 @@ impl Cluster {
     /// Resends an unanswered join request and polls the other cluster's ring.
     pub(super) fn drive_join(&mut self, now: u64, effects: &mut Vec<Effect>) {
         if let Some(mut call) = self.joiner.call.take() {
-            if now >= call.deadline {
+            if now >= call.deadline + self.stall_grace_ms(self.stored.joining.is_some()) {
                 let result = Err(match self.stored.joining {
                     Some(_) => AdminError::NoMajority,
                     None => AdminError::NotReachable {

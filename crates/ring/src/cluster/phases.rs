@@ -3,6 +3,10 @@
 //! The phases are Prepare (skipped in round 0), Store (only if there are joiners, which must
 //! persist the proposal) and Accept. The proposer counts its own promise and vote like any other,
 //! once they are durable.
+//!
+//! A claimant that has restarted may have lost its own vote to a rollback of its disk. It must not
+//! give round 0 a second value, nor overlook a chosen ring by counting itself towards a majority. It
+//! therefore runs Prepare for its first ring, and briefly waits for all voters that are up.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -36,11 +40,16 @@ impl Cluster {
         if self.config.fault.active() != Fault::PromiseNotPersisted {
             self.persist(effects);
         }
+        let awaits_all_until = match self.proposer.may_have_forgotten && self.is_claimant() {
+            true => now + self.config.detection_ms,
+            false => now,
+        };
         self.proposer.attempt = Some(Attempt {
             ballot: ballot.clone(),
             phase: Phase::Prepare {
                 promises: BTreeSet::from([self.me.name.clone()]),
                 best: self.stored.acceptor.accepted.clone(),
+                awaits_all_until,
             },
             sent_at: now,
             is_repeated: false,
@@ -73,7 +82,7 @@ impl Cluster {
         };
         let Some(Attempt {
             ballot: mine,
-            phase: Phase::Prepare { promises, best },
+            phase: Phase::Prepare { promises, best, .. },
             ..
         }) = &mut self.proposer.attempt
         else {
@@ -92,16 +101,25 @@ impl Cluster {
 
     /// Once a majority has promised, proposes the value accepted at the highest ballot, or a new
     /// ring if no value was accepted.
-    fn count_promises(&mut self, now: u64, effects: &mut Vec<Effect>) {
+    pub(super) fn count_promises(&mut self, now: u64, effects: &mut Vec<Effect>) {
         let Some(Attempt {
             ballot,
-            phase: Phase::Prepare { promises, best },
+            phase:
+                Phase::Prepare {
+                    promises,
+                    best,
+                    awaits_all_until,
+                },
             ..
         }) = &self.proposer.attempt
         else {
             return;
         };
         if !claimant::is_majority(&self.stored.ring, promises) {
+            return;
+        }
+        let is_awaited = |node: &NodeName| !promises.contains(node) && !self.is_suspected(node);
+        if now < *awaits_all_until && self.stored.ring.electorate().any(is_awaited) {
             return;
         }
         let (ballot, best) = (ballot.clone(), best.clone());
@@ -117,6 +135,10 @@ impl Cluster {
         let Some(proposal) = self.build_proposal(now, effects) else {
             return;
         };
+        if ballot.round == 0 && self.proposer.may_have_forgotten {
+            self.backlog.requeue(proposal.granted);
+            return self.prepare(now, effects);
+        }
         let missing = newcomers(&self.stored.ring, &proposal.ring);
         if missing.is_empty() {
             return self.put_to_vote(now, ballot, proposal.ring, proposal.granted, effects);
@@ -272,6 +294,7 @@ impl Cluster {
             return;
         }
         let (before, ring, digest) = (self.stored.ring.clone(), ring.clone(), *digest);
+        self.proposer.may_have_forgotten = false;
         self.adopt(now, ring.clone(), digest, effects);
         let gone = before
             .members

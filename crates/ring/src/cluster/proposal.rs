@@ -338,7 +338,10 @@ impl Cluster {
     pub(super) fn expire_backlog(&mut self, now: u64, effects: &mut Vec<Effect>) {
         let (live, late) = std::mem::take(&mut self.backlog.pending)
             .into_iter()
-            .partition(|pending| now < pending.deadline);
+            .partition(|pending| {
+                let is_forwarded = matches!(pending.origin, Origin::Node { .. });
+                now < pending.deadline + self.stall_grace_ms(!is_forwarded)
+            });
         self.backlog.pending = live;
         for Pending { origin, .. } in late {
             self.send_result(origin, Err(AdminError::NoMajority), effects);

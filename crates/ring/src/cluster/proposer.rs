@@ -33,6 +33,9 @@ pub(super) struct Proposer {
     overdue: Option<(u64, u64)>,
     /// When this node adopted the current ring.
     adopted_at: Option<u64>,
+    /// Whether this node may run on an older copy of its ring file, which lacks proposals that it
+    /// has made. That holds from a restart until it gets a ring chosen.
+    pub(super) may_have_forgotten: bool,
     /// Number of jitter values generated so far.
     draws: u64,
 }
@@ -55,6 +58,8 @@ pub(super) enum Phase {
     Prepare {
         promises: BTreeSet<NodeName>,
         best: Option<Accepted>,
+        /// Until this time, every unsuspected voter must promise, and not just a majority.
+        awaits_all_until: u64,
     },
     /// Waiting for the joiners to store the proposal before the vote.
     Store {
@@ -72,13 +77,14 @@ pub(super) enum Phase {
 }
 
 impl Proposer {
-    pub(super) fn new(now: u64) -> Proposer {
+    pub(super) fn new(now: u64, may_have_forgotten: bool) -> Proposer {
         Proposer {
             attempt: None,
             highest_round: 0,
             backoff_until: now,
             overdue: None,
             adopted_at: None,
+            may_have_forgotten,
             draws: 0,
         }
     }
@@ -116,7 +122,7 @@ impl Cluster {
             attempt: None,
             adopted_at: Some(now),
             draws: proposer.draws,
-            ..Proposer::new(now)
+            ..Proposer::new(now, proposer.may_have_forgotten)
         };
         proposer.backoff_until = 0;
         drafted
@@ -148,13 +154,7 @@ impl Cluster {
             .as_ref()
             .is_none_or(|promised| *promised == zero)
             && proposer.highest_round == 0;
-        match acceptor
-            .accepted
-            .as_ref()
-            .map(|accepted| accepted.ring.clone())
-        {
-            // This ring was proposed before a restart, and round 0 must not have a second value.
-            Some(ring) if is_free => self.put_to_vote(now, zero, ring, Vec::new(), effects),
+        match acceptor.accepted {
             None if is_free && self.may_have_work(now) => self.propose_draft(now, zero, effects),
             Some(_) => self.prepare(now, effects),
             None if !is_free && self.has_work() => self.prepare(now, effects),
@@ -229,5 +229,6 @@ impl Cluster {
             (attempt.sent_at, attempt.is_repeated) = (now, true);
             self.send_phase(effects);
         }
+        self.count_promises(now, effects);
     }
 }

@@ -369,7 +369,8 @@ pub(crate) async fn open(
         },
         ..cluster::Config::default()
     };
-    let machine = Cluster::new(member, stored, machine_config, env.now_ms());
+    let mut machine = Cluster::new(member, stored, machine_config, env.now_ms());
+    machine.set_stall_factor(stall_factor::get());
     let facts = machine.facts();
     // This must precede client writes, which the join could lose.
     node_core

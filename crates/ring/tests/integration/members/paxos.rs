@@ -164,3 +164,57 @@ fn only_the_claimant_of_two_nodes_can_proceed_alone() {
     network.run(4 * DETECTION_MS);
     assert_eq!(network.ring("b").epoch, Epoch(1), "the other one does not");
 }
+
+#[test]
+fn stall_factor_lets_requests_outlast_a_stall_but_not_a_failure() {
+    for (factor, has_failed) in [(1, false), (10, false), (10, true)] {
+        let mut network = Network::of_cluster(&["a", "b", "c"], 1, Fault::None);
+        network.add_single("d", 16);
+        for node in network.nodes.values_mut() {
+            node.machine.as_mut().unwrap().set_stall_factor(factor);
+        }
+        network.stalled = [name("b"), name("c")].into();
+        if has_failed {
+            network.crash(&name("b"));
+        }
+        let peer = "a:7379".to_owned();
+        let join = network.ask("d", AdminRequest::Join { peer });
+        network.run(500);
+        let leave = network.ask("a", AdminRequest::Leave { node: name("c") });
+        network.run(8_000);
+        network.stalled.clear();
+        network.run(8_000);
+        let timed_out = |id| network.answers[&id] == Err(AdminError::NoMajority);
+        assert_eq!(timed_out(join), factor == 1);
+        assert_eq!(timed_out(leave), factor == 1 || has_failed);
+    }
+}
+
+#[test]
+fn claimant_on_an_older_copy_does_not_replace_a_chosen_ring() {
+    let weight = |weight| AdminRequest::Weight {
+        node: name("c"),
+        weight,
+    };
+    for has_c_voted in [true, false] {
+        let mut network = Network::of_cluster(&["a", "b", "c"], 1, Fault::None);
+        let copy = network.nodes[&name("a")].disk.clone();
+        network.dropped_messages = vec!["Accepted"];
+        network.stalled.extend((!has_c_voted).then(|| name("c")));
+        network.ask("a", weight(2.0));
+        network.run(300);
+        assert_eq!(network.chosen.len(), 2);
+
+        network.nodes.get_mut(&name("a")).unwrap().disk = copy;
+        network.start(&name("a"));
+        network.dropped_messages.clear();
+        // The witness replies later than the member that may know nothing.
+        network.stalled = [name("b")].into();
+        let request = network.ask("a", weight(3.0));
+        network.run(DETECTION_MS / 4);
+        network.stalled.clear();
+        network.run(5_000);
+        assert_eq!(network.violations, Vec::<String>::new());
+        assert!(network.answers[&request].is_ok());
+    }
+}
