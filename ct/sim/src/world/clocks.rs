@@ -30,8 +30,22 @@ const RIGHT_FOR_MS: Range<u64> = 300..1_000;
 const DOWN_FOR_MS: Range<u64> = 100..600;
 /// The time from that boot until the node is asked to lead.
 const ELECTED_AFTER_MS: Range<u64> = 300..1_500;
+/// The time until which a second clock may go wrong: the faults of a default run last that long.
+const SEVERAL_WRONG_UNTIL_MS: u64 = 14_000;
 
 impl World {
+    /// Makes the clock of `node` wrong by up to `max_ms`. Wrong clocks accumulate, and two waive the
+    /// check of TTLs. So that long runs are not waived more often, a late jump
+    /// of a second clock is skipped.
+    pub(super) fn jump_clock(&mut self, node: usize, max_ms: i64) {
+        let mut others = (0..self.nodes.len()).filter(|other| *other != node);
+        let is_second = others.any(|other| self.nodes[other].offset_ms().abs() > DRIFT_MS);
+        let would_waive = is_second && self.options.strong && !self.had_several_wrong_clocks;
+        if !would_waive || self.now() <= SEVERAL_WRONG_UNTIL_MS {
+            self.set_clock(node, max_ms);
+        }
+    }
+
     /// In runs with only clock faults: corrects the wrong clocks or, if there are none, steps the
     /// clock of `node` or of all nodes, or reboots `node` with a wrong clock.
     pub(super) fn change_clocks(&mut self, node: usize) {

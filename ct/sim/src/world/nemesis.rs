@@ -36,8 +36,8 @@ impl World {
             4 | 5 if node != other => self.cut_link(node, other),
             6 => self.restore_links(),
             7 => self.set_clock(node, DRIFT_MS),
-            8 if self.options.wrong_hours => self.set_clock(node, HOUR_MS),
-            8 => self.set_clock(node, JUMP_MS),
+            8 if self.options.wrong_hours => self.jump_clock(node, HOUR_MS),
+            8 => self.jump_clock(node, JUMP_MS),
             9 if node != other => self.suspect_falsely(node, other, 800),
             10 if self.all_run() => {
                 let for_ms = self.rng.random_range(1_000..3_000);
@@ -134,7 +134,7 @@ impl World {
         };
         self.crash(node, how);
         if self.options.wrong_hours && self.rng.random_range(0..4) == 0 {
-            self.set_clock(node, HOUR_MS);
+            self.jump_clock(node, HOUR_MS);
         }
         let after = self.rng.random_range(300..4_000);
         self.push(after, SimEvent::Start { node });
