@@ -12,6 +12,8 @@ use crate::commands::Command;
 pub const RECOVERY_MS: u64 = 2_500;
 /// The time allowed for a node that reaches a majority to report ready.
 const READY_WITHIN_MS: u64 = 6_000;
+/// The time within which failed probes wake a sleeping leader that is cut off.
+const WOKEN_WITHIN_MS: u64 = 4_000;
 
 /// The conditions at one node at one time.
 #[derive(Debug, Clone, Copy, Default)]
@@ -36,6 +38,8 @@ struct Since {
 #[derive(Debug, Default)]
 pub struct Availability {
     disturbed_ms: u64,
+    /// When a leader last slept although it was cut off from its majority.
+    slept_ms: u64,
     nodes: BTreeMap<usize, Since>,
 }
 
@@ -50,6 +54,11 @@ impl Availability {
         self.disturbed_ms
     }
 
+    /// Records that a leader sleeps although it is cut off. Its failover begins once it wakes.
+    pub fn cut_leader_sleeps(&mut self, now_ms: u64) {
+        self.slept_ms = now_ms;
+    }
+
     /// Records the conditions at a node. Fails if it should have reported ready by now.
     pub fn sample(&mut self, node: usize, sample: Sample, now_ms: u64) -> Result<(), String> {
         let since = self.nodes.entry(node).or_default();
@@ -59,10 +68,13 @@ impl Availability {
         update(&mut since.majority_exists, sample.majority_exists);
         update(&mut since.reaches_majority, sample.reaches_majority);
         update(&mut since.is_ready, sample.is_ready);
+        let deadline_ms = |since_ms: u64| {
+            self.slept_ms.clamp(since_ms, since_ms + WOKEN_WITHIN_MS) + READY_WITHIN_MS
+        };
         match self.connected_since(node) {
-            Some(since_ms) if !sample.is_ready && now_ms >= since_ms + READY_WITHIN_MS => Err(
-                format!("has reached a majority since {since_ms} ms and is not ready"),
-            ),
+            Some(since_ms) if !sample.is_ready && now_ms >= deadline_ms(since_ms) => Err(format!(
+                "has reached a majority since {since_ms} ms and is not ready"
+            )),
             _ => Ok(()),
         }
     }
@@ -132,5 +144,16 @@ mod tests {
         assert_eq!(availability.sample(0, unready, 1_000), Ok(()));
         assert_eq!(availability.sample(0, unready, 6_000), Ok(()));
         assert_caught(availability.sample(0, unready, 7_000), "is not ready");
+    }
+
+    #[test]
+    fn sleeping_leader_delays_readiness_only_until_probes_must_have_woken_it() {
+        for (slept_ms, deadline_ms) in [(2_000, 8_000), (9_000, 11_000)] {
+            let (mut availability, unready) = (Availability::default(), sample(true, true, false));
+            assert_eq!(availability.sample(0, unready, 1_000), Ok(()));
+            availability.cut_leader_sleeps(slept_ms);
+            assert_eq!(availability.sample(0, unready, deadline_ms - 1), Ok(()));
+            assert_caught(availability.sample(0, unready, deadline_ms), "is not ready");
+        }
     }
 }

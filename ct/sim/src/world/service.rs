@@ -61,6 +61,12 @@ impl World {
         if replicas.iter().any(|(_, it)| it.status.is_asleep) {
             self.asleep_ms = Some(now_ms);
         }
+        let mut sleepers = replicas
+            .iter()
+            .filter(|(_, it)| it.status.is_asleep && it.status.is_leader);
+        if sleepers.any(|(at, it)| !self.reaches_majority(*at, it.group, &replicas)) {
+            self.availability.cut_leader_sleeps(now_ms);
+        }
         for node in 0..self.nodes.len() {
             let sample = self.sample(node, &replicas);
             if sample.majority_exists && !sample.is_ready {
