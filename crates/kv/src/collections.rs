@@ -89,7 +89,7 @@ pub enum KeyType {
     Nothing,
     /// A string.
     String,
-    /// A collection with at least one element.
+    /// A collection with at least one element, except in [`CollectionReader::read_named`].
     Collection(Collection),
 }
 

@@ -377,7 +377,10 @@ impl NodeCore {
     #[deprecated(note = "use `key_counter().count`")]
     pub fn size(self: &Arc<Self>, keyspace: &Keyspace, done: Done<u64>) {
         let (counter, id) = (self.key_counter(), keyspace.id);
-        counter.finished_counts(Box::new(move |counts| done(counts.total(id).0)));
+        counter.finished_counts(
+            keyspace.defaults.n,
+            Box::new(move |counts| done(counts.total(id).0)),
+        );
     }
 
     #[deprecated(note = "use `services().call`")]

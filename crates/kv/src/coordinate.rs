@@ -17,21 +17,19 @@
 //! - `in_flight`: the state of an in-flight request.
 //! - `joint_quorums`: additional write quorums while a keyspace's n changes.
 //! - `suspicion`: how long requests wait for suspected nodes.
-//! - `replica_failure`: keeps a replica's error while a listing tries other replicas.
+//! - `owner_order`: which owners a read queries first, and when it hedges.
 //! - `translate`: conversion to and from wire messages.
 
 mod in_flight;
 mod joint_quorums;
-mod replica_failure;
+mod owner_order;
 mod request;
 mod suspicion;
 mod translate;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-use arc_swap::ArcSwap;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rkv_messages::message::{Answer, Command, RequestId, Role};
@@ -57,7 +55,7 @@ use translate::{split_wire_id, wire_id, wire_role, within};
 
 pub use crate::limits::MAX_REQUEST_BYTES;
 pub(crate) use in_flight::OnSuspicion;
-pub(crate) use replica_failure::ReplicaFailure;
+pub(crate) use owner_order::{OwnerOrder, ReadKind, SharedOrder};
 pub use request::{KeyLocation, Now, Reply, RequestTiming, VnodeCommand};
 
 #[doc(hidden)]
@@ -67,8 +65,6 @@ pub use crate::compat::coordinate_names::*;
 const SHARDS: usize = 16;
 /// Maximum number of in-flight requests. Further requests fail immediately with BUSY.
 pub const MAX_REQUESTS: usize = 32_768;
-/// How long gets avoid relying on an owner after it was slow enough to trigger a hedge.
-const SLOW_MS: u64 = 1_000;
 /// Number of low bits of a request ID that identify the sub-request ([`ReplicaRequestId`]).
 const SUB_REQUEST_BITS: u32 = 12;
 /// The sub-request number of fire-and-forget commands: hints and read repairs.
@@ -86,8 +82,7 @@ pub struct Coordinator {
     next: AtomicU64,
     in_flight: AtomicUsize,
     max_bytes: usize,
-    /// Recently slow nodes, with the time until which each counts as slow.
-    slow: ArcSwap<BTreeMap<NodeName, u64>>,
+    order: SharedOrder,
     closed: ClosedConnections,
     joint: JointQuorums,
 }
@@ -96,6 +91,7 @@ impl Coordinator {
     /// Creates a coordinator. `boot` seeds the request IDs, so that they differ between boots.
     pub fn new(me: NodeName, router: Router, clock: Arc<Clock>, boot: u64) -> Coordinator {
         Coordinator {
+            order: SharedOrder::new(me.clone()),
             me,
             router,
             clock,
@@ -104,7 +100,6 @@ impl Coordinator {
             next: AtomicU64::new(boot & (u64::MAX >> (SUB_REQUEST_BITS + 2))),
             in_flight: AtomicUsize::new(0),
             max_bytes: MAX_REQUEST_BYTES,
-            slow: ArcSwap::default(),
             closed: ClosedConnections::default(),
             joint: JointQuorums::default(),
         }
@@ -144,6 +139,23 @@ impl Coordinator {
         &self.joint
     }
 
+    pub(crate) fn order(&self) -> &SharedOrder {
+        &self.order
+    }
+
+    /// Returns the round-trip time within which this node reaches a majority of the live members.
+    #[doc(hidden)]
+    pub fn majority_round_trip_us(&self) -> u64 {
+        self.order.load().majority_round_trip_us()
+    }
+
+    /// Returns how long a get that starts now relies on `owner` before it hedges.
+    #[doc(hidden)]
+    pub fn hedge_ms(&self, owner: &NodeName) -> u64 {
+        let order = self.order.load();
+        order.hedge_ms(ReadKind::Record, owner, self.now().ms())
+    }
+
     /// Returns the request counters.
     pub fn counters(&self) -> &Counters {
         &self.counters
@@ -154,10 +166,11 @@ impl Coordinator {
     pub fn spare(&self, get: &mut Get, many: usize, now_ms: u64) {
         if self.in_flight() >= many {
             let turn = self.next.load(Ordering::Relaxed) as usize;
-            let slow = self.slow.load();
-            get.spare(&self.me, turn, |node| {
-                slow.get(node).is_some_and(|until_ms| now_ms < *until_ms)
-            });
+            let order = self.order.load();
+            get.prefer(
+                |owners| order.sort(owners, turn, now_ms),
+                |owner| order.hedge_ms(ReadKind::Record, owner, now_ms),
+            );
         }
     }
 
@@ -207,7 +220,7 @@ impl Coordinator {
     ) {
         get.await_suspects(|node| !self.closed.contains(node));
         let request = InFlight {
-            machine: Machine::Get(get, Some(done)),
+            machine: Machine::Get(get, Some(done), Vec::new()),
             op: Op::Get,
             bytes: location.key.len(),
             location,
@@ -381,8 +394,12 @@ impl Coordinator {
     }
 
     fn execute(&self, number: u64, op: Op, times: RequestTiming, output: &mut Output, now: Now) {
-        if let Some(slow) = &output.hedged {
-            self.hedged(slow, now.ms());
+        if output.has_hedged {
+            self.counters.hedged();
+        }
+        if let Some(stragglers) = &output.stragglers {
+            self.order
+                .record_hedge(ReadKind::Record, stragglers, times.now.ms(), now.ms());
         }
         if !output.sends.is_empty() {
             self.send(number, times, output, now);
@@ -436,21 +453,6 @@ impl Coordinator {
         for event in inline_events {
             self.handle(number, event, now);
         }
-    }
-
-    /// Records a hedged get and marks `nodes` as slow. `nodes` is empty if the hedge had another
-    /// cause.
-    fn hedged(&self, nodes: &[NodeName], now_ms: u64) {
-        self.counters.hedged();
-        if nodes.is_empty() {
-            return;
-        }
-        self.slow.rcu(|slow| {
-            let mut slow = BTreeMap::clone(slow);
-            slow.retain(|_, until_ms| now_ms < *until_ms);
-            slow.extend(nodes.iter().map(|node| (node.clone(), now_ms + SLOW_MS)));
-            slow
-        });
     }
 
     /// Records a completed request. Requests that complete inline are timed by sampling; see

@@ -11,6 +11,7 @@
 //! - [`keyspace`]: keyspace settings and the mapping of keys to store keys.
 //! - `key_store`: GET, SET and DEL.
 //! - [`store`]: quorum reads and writes of single records, and the inline fast path.
+//! - `range_read`: quorum reads of pages of keys or elements.
 //! - [`coordinate`]: drives the state machines of in-flight requests.
 //! - [`replica`]: the key-value vnode.
 //! - [`collections`]: hashes, sets, sorted sets, counters and siblings.
@@ -38,6 +39,7 @@ mod local_node;
 pub mod metrics;
 pub mod node_core;
 mod peers;
+mod range_read;
 pub mod replica;
 pub mod service;
 pub mod store;

@@ -10,20 +10,25 @@ mod search;
 
 use std::sync::Arc;
 
+use rkv_quorum::policy::GetPolicy;
+
 use crate::cluster::JoinGate;
 use crate::collections::CollectionReader;
 use crate::coordinate::Coordinator;
+use crate::keyspace::Keyspace;
 use crate::local_node::LocalNode;
+use crate::range_read::RangeReader;
 
 pub use key_count::KeyCounter;
 
-/// Timeout for one page of keys from a replica.
+/// The timeout for one page of keys, unless that of the keyspace is longer.
 const PAGE_TIMEOUT_MS: u64 = 2_000;
 
 /// Lists the keys of eventual keyspaces.
 pub struct KeyScanner {
     node: Arc<LocalNode>,
     coordinator: Arc<Coordinator>,
+    ranges: Arc<RangeReader>,
     join_gate: Arc<JoinGate>,
     reader: Arc<CollectionReader>,
     key_counter: Arc<KeyCounter>,
@@ -33,6 +38,7 @@ impl KeyScanner {
     pub(crate) fn new(
         node: &Arc<LocalNode>,
         coordinator: &Arc<Coordinator>,
+        ranges: &Arc<RangeReader>,
         join_gate: &Arc<JoinGate>,
         reader: &Arc<CollectionReader>,
         key_counter: &Arc<KeyCounter>,
@@ -40,9 +46,24 @@ impl KeyScanner {
         Arc::new(KeyScanner {
             node: node.clone(),
             coordinator: coordinator.clone(),
+            ranges: ranges.clone(),
             join_gate: join_gate.clone(),
             reader: reader.clone(),
             key_counter: key_counter.clone(),
         })
+    }
+
+    /// Returns the policy for a page from `quorum(n)` of the keyspace's n owners, without fallbacks.
+    fn page_policy(&self, keyspace: &Keyspace, quorum: impl FnOnce(u8) -> u8) -> GetPolicy {
+        let ring_n = self.node.view().ring().replicas;
+        let n = keyspace.defaults.n.unwrap_or(ring_n).clamp(1, ring_n);
+        let r = quorum(n);
+        GetPolicy {
+            n,
+            r,
+            pr: r,
+            notfound_ok: true,
+            timeout_ms: keyspace.defaults.timeout_ms.max(PAGE_TIMEOUT_MS),
+        }
     }
 }

@@ -11,7 +11,7 @@
 //! KeyStore  SiblingStore  CounterStore  KeyScanner       NodeCore  ------------> ring driver
 //!    CollectionWriter  KeyExpiry  CollectionReader          |      <------------
 //!       RecordStore  ServiceRouter  Flusher  KeyCounter     |     effects (`RingIo`)
-//!          JoinGate  ClusterQueries  RingRequests        <--+
+//!    RangeReader  JoinGate  ClusterQueries  RingRequests <--+
 //!             Coordinator  ClockGuard  PeerTracker  KeyspaceCatalog
 //!                LocalNode: vnode host and environment
 //! ```
@@ -40,7 +40,8 @@ use crate::key_store::KeyStore;
 use crate::keyspace::{Keyspace, KeyspaceCatalog};
 use crate::listing::{KeyCounter, KeyScanner};
 use crate::local_node::LocalNode;
-use crate::peers::{PROBE_ID, PeerTracker, probe_reply};
+use crate::peers::{PeerTracker, is_probe, probe_reply};
+use crate::range_read::RangeReader;
 use crate::service::ServiceRouter;
 use crate::store::RecordStore;
 
@@ -102,7 +103,8 @@ impl NodeCore {
         let key_counter = KeyCounter::new(&node, &queries);
 
         let records = RecordStore::new(&node, &clock, &coordinator, &join_gate);
-        let reader = CollectionReader::new(&node, &clock, &coordinator, &records);
+        let ranges = RangeReader::new(&node, &coordinator);
+        let reader = CollectionReader::new(&node, &clock, &ranges, &records);
         let expiry = KeyExpiry::new(&node, &clock, &records, &reader);
         let writer =
             CollectionWriter::new(&node, &clock, &records, &reader, &expiry, &ring_requests);
@@ -111,7 +113,14 @@ impl NodeCore {
         let node_core = Arc::new(NodeCore {
             keys: KeyStore::new(&node, &clock, &records, &reader, &siblings),
             counters: CounterStore::new(&node, &clock, &records, &reader, &expiry),
-            scanner: KeyScanner::new(&node, &coordinator, &join_gate, &reader, &key_counter),
+            scanner: KeyScanner::new(
+                &node,
+                &coordinator,
+                &ranges,
+                &join_gate,
+                &reader,
+                &key_counter,
+            ),
             services: ServiceRouter::new(&node, &clock, &coordinator),
             flusher: Flusher::new(
                 &node,
@@ -311,17 +320,13 @@ impl NodeCore {
                 self.queries
                     .repair_received(from, id, RepairStatus { begun, copies });
             }
-            Message::AskHints { id: PROBE_ID } => {
-                let reply = probe_reply(self.host().history_report(from));
+            Message::AskHints { id } if is_probe(id) => {
+                let reply = probe_reply(id, self.host().history_report(from));
                 self.node.env().send(from, reply);
             }
-            Message::HintsAre {
-                id: PROBE_ID,
-                history,
-                ..
-            } => {
+            Message::HintsAre { id, history, .. } if is_probe(id) => {
                 self.host().receive_history(from, history);
-                self.peers.probe_replied(from);
+                self.peers.probe_replied(from, id);
             }
             message => self.host().message(from, message),
         }
@@ -418,7 +423,7 @@ impl NodeCore {
         self.node.run_deferred();
         self.clock.review_purging();
         self.host().tick();
-        self.peers.probe_due(now_ms);
+        self.peers.probe_due(now_ms, self.coordinator.order());
         self.peers.check_health(now_ms, &self.clock);
         self.queries.expire(now_ms);
         self.flusher.tick();

@@ -7,7 +7,7 @@
 //! - `identity`: whether a message comes from the member that it names.
 //! - `untried`: members whose liveness is still unknown.
 //! - `newcomers`: recently admitted members.
-//! - `round_trips`: probes that find the peers that do not reply.
+//! - `round_trips`: probes that measure round-trip times and find the peers that do not reply.
 //! - `health`: alarms for clock drift, broken links and loss of majority.
 
 mod health;
@@ -20,10 +20,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::{Mutex, RwLock};
+use rkv_messages::message::RequestId;
 use rkv_ring::{Incarnation, NodeName, Ring};
 use rkv_vnode::Fault;
 
 use crate::clock::ClockGuard;
+use crate::coordinate::SharedOrder;
 use crate::local_node::LocalNode;
 
 use health::{Clocks, HealthMonitor};
@@ -31,7 +33,7 @@ use newcomers::Newcomers;
 use untried::Untried;
 
 pub use identity::SenderStatus;
-pub(crate) use round_trips::{PROBE_ID, probe_reply};
+pub(crate) use round_trips::{is_probe, probe_reply};
 
 /// Tracks the identity and reachability of the other nodes.
 pub struct PeerTracker {
@@ -117,28 +119,42 @@ impl PeerTracker {
     /// Exchanges clock readings with all live peers now, without waiting for the next probes.
     pub fn probe_all(&self) {
         for peer in self.node.view().peers_up() {
-            self.node.env().send(peer, round_trips::probe());
+            self.node
+                .env()
+                .send(peer, round_trips::probe(self.node.env().now_us()));
         }
     }
 
-    /// Sends the probes that are due.
-    pub(crate) fn probe_due(&self, now_ms: u64) {
-        let due = self
-            .health
-            .lock()
-            .round_trips()
-            .tick(now_ms, &self.node.view());
+    /// Sends the probes that are due, and updates `order` with the results of earlier ones.
+    pub(crate) fn probe_due(&self, now_ms: u64, order: &SharedOrder) {
+        let (mut health, view) = (self.health.lock(), self.node.view());
+        let probes = health.round_trips();
+        let due = probes.tick(now_ms, &view);
+        if let Some(times) = probes.take_times_us() {
+            order.set_round_trips(times, view.ring());
+        }
+        for peer in due.iter().filter(|peer| probes.is_overdue(peer)) {
+            order.mark_slow(peer, now_ms);
+        }
+        drop(health);
         for peer in due {
-            self.node.env().send(&peer, round_trips::probe());
+            self.node
+                .env()
+                .send(&peer, round_trips::probe(self.node.env().now_us()));
             if self.node.host().fault() == Fault::ReadyByGossip {
-                self.probe_replied(&peer);
+                self.health.lock().round_trips().replied(&peer);
             }
         }
     }
 
-    /// Records that a round trip to `peer` has completed.
-    pub(crate) fn probe_replied(&self, peer: &NodeName) {
-        self.health.lock().round_trips().replied(peer);
+    /// Records the reply of `peer` to the probe `id`.
+    pub(crate) fn probe_replied(&self, peer: &NodeName, id: RequestId) {
+        let age_us = round_trips::age_us(id, self.node.env().now_us());
+        let mut health = self.health.lock();
+        health.round_trips().replied(peer);
+        if let Some(us) = age_us {
+            health.round_trips().measured(peer, us);
+        }
     }
 
     /// Runs the health check if it is due, and raises, clears and logs alarms.
@@ -184,11 +200,13 @@ mod tests {
         }
         for _ in 0..100 {
             base.network.advance(50);
-            peers.probe_due(base.network.now_ms());
+            peers.probe_due(base.network.now_ms(), base.coordinator.order());
             while let Some((_, to, _)) = base.network.take(|to| to.as_str() == "b") {
-                peers.probe_replied(&to);
+                peers.probe_replied(&to, RequestId(u64::MAX));
             }
         }
         assert_eq!(peers.silent(), ["c".into()].into());
+        let order = base.coordinator.order().load();
+        assert!(order.is_lagging(&"c".into(), base.network.now_ms()));
     }
 }

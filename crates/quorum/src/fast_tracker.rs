@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 
 use crate::outcome::{ReplicaResult, ReplicaStatus, Replicas};
 use crate::tally::{Role, Tally};
-use crate::tracker::{PendingRequests, ReplicaRequestId, select_owners};
+use crate::tracker::{PendingRequests, ReplicaRequestId, Selection};
 
 /// A replica set in which every owner is up.
 #[derive(Debug, Clone)]
@@ -49,12 +49,12 @@ impl FastTracker {
         })
     }
 
-    /// Keeps only as many nodes as are required to reach `needed`. See [`crate::Get::spare`].
-    pub(crate) fn spare(&mut self, needed: &Tally, first: &NodeName, turn: usize) {
+    /// Defers the owners that `select` omits.
+    pub(crate) fn restrict(&mut self, select: impl FnOnce(&[(&NodeName, usize)]) -> Selection) {
         let owners: SmallVec<[(&NodeName, usize); 3]> = (1..=self.nodes)
             .filter_map(|request_id| self.recipient_of(ReplicaRequestId(u32::from(request_id))))
             .collect();
-        let chosen = select_owners(&owners, needed, first, turn, |_| false);
+        let chosen = select(&owners);
         drop(owners);
         self.nodes = 0;
         let numbers = chosen.into_iter().map(|is_chosen| {

@@ -15,8 +15,10 @@ use crate::fast_tracker::FastTracker;
 use crate::object::{Kind, Object};
 use crate::outcome::{FINISHED, GetOutcome, QuorumError, ReplicaStatus};
 use crate::policy::GetPolicy;
-use crate::tally::Role;
-use crate::tracker::{Liveness, PendingRequests, Rejection, ReplicaRequestId, Suspects};
+use crate::tally::{Role, Tally};
+use crate::tracker::{
+    Liveness, PendingRequests, Rejection, ReplicaRequestId, Selection, Suspects, select_owners,
+};
 
 use full::FullGet;
 
@@ -118,7 +120,7 @@ impl Get {
             Some(tracker) => State::Fast(FastGet {
                 tracker,
                 policy,
-                spared: None,
+                hedge_ms: HEDGE_MS,
                 allows_partial: false,
                 begun_ms: None,
                 object: None,
@@ -137,12 +139,54 @@ impl Get {
     /// as the chosen ones can no longer reach r, or after [`HEDGE_MS`]. Owners that are never
     /// queried get no read repair.
     pub fn spare(&mut self, first: &NodeName, turn: usize, is_slow: impl Fn(&NodeName) -> bool) {
-        match &mut self.state {
-            State::Fast(fast) if !fast.tracker.request_ids().any(|(node, _)| is_slow(node)) => {
-                fast.tracker.spare(&fast.policy.needed(), first, turn);
-                fast.spared = Some((first.clone(), turn));
+        let needed = self.policy().needed();
+        self.restrict(|owners| select_owners(owners, &needed, first, turn, is_slow));
+    }
+
+    /// Like [`Get::spare`], but chooses the owners that `sort` puts first. The others are queried
+    /// after the longest `hedge_ms` of the chosen ones, or after half of the timeout.
+    #[doc(hidden)]
+    pub fn prefer(
+        &mut self,
+        sort: impl FnOnce(&mut [&NodeName]),
+        hedge_ms: impl Fn(&NodeName) -> u64,
+    ) {
+        let (policy, mut delay_ms) = (self.policy(), 0);
+        self.restrict(|owners| {
+            let mut order: SmallVec<[_; 4]> = owners.iter().map(|(node, _)| *node).collect();
+            sort(&mut order);
+            let mut chosen = Selection::from_elem(false, owners.len());
+            let mut queried = Tally::default();
+            for node in order {
+                if !queried.meets(&policy.needed())
+                    && let Some(at) = owners.iter().position(|(owner, _)| *owner == node)
+                {
+                    chosen[at] = true;
+                    queried.count(Role::Owner, owners[at].1);
+                    delay_ms = hedge_ms(node).max(delay_ms);
+                }
             }
-            _ => self.with_full(|full| full.spare(first, turn, is_slow)),
+            chosen
+        });
+        let delay_ms = delay_ms.min(policy.timeout_ms / 2);
+        match &mut self.state {
+            State::Fast(fast) => fast.hedge_ms = delay_ms,
+            State::Full(full) => full.hedge_ms = delay_ms,
+        }
+    }
+
+    /// Defers the owners that `select` omits. It gets each live owner with its number of positions.
+    fn restrict(&mut self, select: impl FnOnce(&[(&NodeName, usize)]) -> Selection) {
+        match &mut self.state {
+            State::Fast(fast) => fast.tracker.restrict(select),
+            State::Full(full) => full.restrict(select),
+        }
+    }
+
+    fn policy(&self) -> GetPolicy {
+        match &self.state {
+            State::Fast(fast) => fast.policy,
+            State::Full(full) => full.policy,
         }
     }
 
@@ -261,8 +305,8 @@ impl Get {
 struct FastGet {
     tracker: FastTracker,
     policy: GetPolicy,
-    /// The `first` and `turn` of [`Get::spare`].
-    spared: Option<(NodeName, usize)>,
+    /// How long owners are deferred at most.
+    hedge_ms: u64,
     /// See [`Get::allow_partial`].
     allows_partial: bool,
     begun_ms: Option<u64>,
@@ -331,7 +375,7 @@ impl FastGet {
     fn next_tick_ms(&self) -> Option<u64> {
         let begun_ms = self.begun_ms.filter(|_| !self.tracker.is_complete())?;
         let wait_ms = match self.tracker.is_sparing() && !self.is_decided {
-            true => self.policy.timeout_ms.min(HEDGE_MS),
+            true => self.policy.timeout_ms.min(self.hedge_ms),
             false => self.policy.timeout_ms,
         };
         Some(begun_ms.saturating_add(wait_ms))
@@ -342,9 +386,9 @@ impl FastGet {
     fn to_full(&self) -> FullGet {
         let mut full = FullGet::new(self.policy, self.tracker.preflist());
         full.allows_partial = self.allows_partial;
-        if let Some((first, turn)) = &self.spared {
-            full.spare(first, *turn, |_| false);
-        }
+        full.hedge_ms = self.hedge_ms;
+        let is_queried = |node: &NodeName| self.tracker.request_ids().any(|(to, _)| to == node);
+        full.restrict(|owners| owners.iter().map(|(node, _)| is_queried(node)).collect());
         let Some(begun_ms) = self.begun_ms else {
             return full;
         };

@@ -218,6 +218,9 @@ impl<A> ReplicaState<A> {
     }
 }
 
+/// One flag per owner, set for those that a get queries first.
+pub(crate) type Selection = SmallVec<[bool; 4]>;
+
 /// Selects enough of `owners`, given with their numbers of positions, to reach `needed`. Returns
 /// one flag per owner.
 ///
@@ -229,7 +232,7 @@ pub(crate) fn select_owners(
     first: &NodeName,
     turn: usize,
     is_slow: impl Fn(&NodeName) -> bool,
-) -> SmallVec<[bool; 4]> {
+) -> Selection {
     let is_first = |at: &usize| owners[*at].0 == first;
     let (mut order, mut others): (SmallVec<[usize; 4]>, SmallVec<[usize; 4]>) =
         (0..owners.len()).partition(is_first);
@@ -504,18 +507,11 @@ impl<A> ReplicaTracker<A> {
             .collect()
     }
 
-    /// Defers the owners that are not required to reach `needed`. Must be called before the first
-    /// request is sent. See [`select_owners`].
-    pub(crate) fn spare(
-        &mut self,
-        needed: &Tally,
-        first: &NodeName,
-        turn: usize,
-        is_slow: impl Fn(&NodeName) -> bool,
-    ) {
+    /// Defers the owners that `select` omits. Must be called before the first request is sent.
+    pub(crate) fn restrict(&mut self, select: impl FnOnce(&[(&NodeName, usize)]) -> Selection) {
         let due = self.states.iter().filter(|state| state.is_due());
         let due: SmallVec<[_; 3]> = due.map(|state| (&state.node, state.places.len())).collect();
-        let chosen = select_owners(&due, needed, first, turn, is_slow);
+        let chosen = select(&due);
         drop(due);
         let due = self.states.iter_mut().filter(|state| state.is_due());
         for (state, is_chosen) in due.zip(chosen) {

@@ -22,7 +22,7 @@ pub(super) fn write(node_core: &NodeCore, text: &mut Text) {
     );
     text.counter(
         "rkv_gets_hedged_total",
-        "Gets that queried further owners because the first ones were slow or could not satisfy r.",
+        "Reads that queried further owners because the first ones were slow or could not satisfy r.",
         figures.hedged_gets as f64,
     );
     write_peers(&figures, text);

@@ -1,7 +1,7 @@
 //! Collects the replies of several members to one query.
 //!
-//! Each query completes exactly once: when every member has replied or is suspected, or when its
-//! timeout expires.
+//! Each query completes exactly once: when every member has replied or is suspected, when the
+//! replies suffice for its caller, or when its timeout expires.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,6 +11,10 @@ use rkv_ring::NodeName;
 
 use crate::environment::Done;
 
+/// Decides from the replies so far whether a query can do without the given members.
+pub(super) type Suffices<T> =
+    Box<dyn Fn(&BTreeMap<NodeName, T>, &BTreeSet<NodeName>) -> bool + Send>;
+
 /// The in-flight queries of one type.
 pub(super) struct Gatherer<T>(Mutex<BTreeMap<RequestId, Query<T>>>);
 
@@ -18,7 +22,16 @@ struct Query<T> {
     waiting_for: BTreeSet<NodeName>,
     until_ms: u64,
     replies: BTreeMap<NodeName, T>,
+    suffices: Option<Suffices<T>>,
     done: Done<BTreeMap<NodeName, T>>,
+}
+
+impl<T> Query<T> {
+    fn is_answered(&self) -> bool {
+        let suffices = self.suffices.as_ref();
+        self.waiting_for.is_empty()
+            || suffices.is_some_and(|it| it(&self.replies, &self.waiting_for))
+    }
 }
 
 impl<T> Default for Gatherer<T> {
@@ -36,6 +49,7 @@ impl<T> Gatherer<T> {
         waiting_for: BTreeSet<NodeName>,
         until_ms: u64,
         replies: BTreeMap<NodeName, T>,
+        suffices: Option<Suffices<T>>,
         done: Done<BTreeMap<NodeName, T>>,
     ) {
         if waiting_for.is_empty() {
@@ -45,6 +59,7 @@ impl<T> Gatherer<T> {
             waiting_for,
             until_ms,
             replies,
+            suffices,
             done,
         };
         self.0.lock().insert(id, query);
@@ -56,7 +71,7 @@ impl<T> Gatherer<T> {
             query.waiting_for.remove(from);
             query.replies.insert(from.clone(), reply);
         }
-        self.complete(|query| query.waiting_for.is_empty());
+        self.complete(Query::is_answered);
     }
 
     /// Stops waiting for a suspected member.
@@ -64,12 +79,12 @@ impl<T> Gatherer<T> {
         for query in self.0.lock().values_mut() {
             query.waiting_for.remove(node);
         }
-        self.complete(|query| query.waiting_for.is_empty());
+        self.complete(Query::is_answered);
     }
 
-    /// Completes the queries that have timed out.
+    /// Completes the queries that have timed out, or whose replies suffice by now.
     pub(super) fn expire(&self, now_ms: u64) {
-        self.complete(|query| query.until_ms <= now_ms);
+        self.complete(|query| query.until_ms <= now_ms || query.is_answered());
     }
 
     /// Completes the queries for which `is_over` returns `true`.
@@ -103,7 +118,7 @@ mod tests {
             let done = Box::new(move |replies: BTreeMap<_, u32>| {
                 completed.lock().push(replies.into_values().collect());
             });
-            gatherer.wait(RequestId(id), members, until_ms, local, done);
+            gatherer.wait(RequestId(id), members, until_ms, local, None, done);
         };
         ask(1, 100);
         gatherer.record_reply(&"c".into(), RequestId(1), 3);

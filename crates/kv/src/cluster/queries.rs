@@ -7,9 +7,9 @@ use rkv_messages::message::{Message, Report, RequestId};
 use rkv_ring::NodeName;
 use rkv_storage::stall_factor;
 
-use super::gather::Gatherer;
+use super::gather::{Gatherer, Suffices};
 use super::repair::{ByNode, RepairRequest, RepairStatus};
-use crate::coordinate::Coordinator;
+use crate::coordinate::{Coordinator, ReadKind};
 use crate::environment::Done;
 use crate::local_node::LocalNode;
 
@@ -40,11 +40,41 @@ impl ClusterQueries {
     /// Requests a report from every reachable member. Calls `done` when all have replied or the
     /// timeout expires.
     pub fn reports(&self, timeout_ms: u64, done: Done<BTreeMap<NodeName, Report>>) {
+        self.gather_reports(timeout_ms, None, done);
+    }
+
+    /// Like [`ClusterQueries::reports`], but does not wait for distant, slow or overdue members if
+    /// the reports of the others satisfy `are_enough`.
+    pub(crate) fn prompt_reports(
+        &self,
+        timeout_ms: u64,
+        are_enough: impl Fn(&BTreeMap<NodeName, Report>) -> bool + Send + 'static,
+        done: Done<BTreeMap<NodeName, Report>>,
+    ) {
+        let (coordinator, began_ms) = (self.coordinator.clone(), self.node.now_ms());
+        let suffices: Suffices<Report> = Box::new(move |reports, missing| {
+            let (order, now_ms) = (coordinator.order().load(), coordinator.now().ms());
+            let is_late = |node| {
+                order.is_lagging(node, now_ms)
+                    || now_ms >= began_ms + order.hedge_ms(ReadKind::Range, node, now_ms)
+            };
+            missing.iter().all(is_late) && are_enough(reports)
+        });
+        self.gather_reports(timeout_ms, Some(suffices), done);
+    }
+
+    fn gather_reports(
+        &self,
+        timeout_ms: u64,
+        suffices: Option<Suffices<Report>>,
+        done: Done<BTreeMap<NodeName, Report>>,
+    ) {
         let peers: BTreeSet<NodeName> = self.node.view().peers_up().cloned().collect();
         let local = BTreeMap::from([(self.node.me().clone(), self.node.host().report())]);
         let id = self.coordinator.fresh_id();
         let until_ms = self.node.now_ms() + stall_factor::scale_ms(timeout_ms);
-        self.reports.wait(id, peers.clone(), until_ms, local, done);
+        self.reports
+            .wait(id, peers.clone(), until_ms, local, suffices, done);
         for peer in peers {
             self.node.env().send(&peer, Message::AskReport { id });
         }
@@ -62,7 +92,8 @@ impl ClusterQueries {
         let peers: BTreeSet<NodeName> = peers.cloned().collect();
         let id = self.coordinator.fresh_id();
         let until_ms = self.node.now_ms() + stall_factor::scale_ms(REPAIR_TIMEOUT_MS);
-        self.repairs.wait(id, peers.clone(), until_ms, local, done);
+        self.repairs
+            .wait(id, peers.clone(), until_ms, local, None, done);
         for peer in peers {
             let message = Message::AskRepair {
                 id,

@@ -3,11 +3,9 @@
 //! An element that is read by name takes one quorum get. Ranges have their own protocol:
 //!
 //! - `pages`: reads all elements, or a page of them.
-//! - `page_quorum`: chooses the replicas for a page.
 //! - `fold`: streams all elements in bounded memory.
 
 mod fold;
-mod page_quorum;
 mod pages;
 
 use std::sync::Arc;
@@ -22,11 +20,12 @@ use super::sloppy::has_fallback;
 use super::text::assemble;
 use super::{KeyRead, KeyType, element_location, key_location, living};
 use crate::clock::ClockGuard;
-use crate::coordinate::{Coordinator, KeyLocation};
+use crate::coordinate::KeyLocation;
 use crate::environment::Done;
 use crate::error::KvError;
 use crate::keyspace::Keyspace;
 use crate::local_node::LocalNode;
+use crate::range_read::RangeReader;
 use crate::store::RecordStore;
 
 pub use fold::{ElementFold, Folded};
@@ -37,7 +36,7 @@ pub use pages::ElementSelection;
 pub struct CollectionReader {
     node: Arc<LocalNode>,
     clock: Arc<ClockGuard>,
-    coordinator: Arc<Coordinator>,
+    ranges: Arc<RangeReader>,
     records: Arc<RecordStore>,
 }
 
@@ -45,19 +44,22 @@ impl CollectionReader {
     pub(crate) fn new(
         node: &Arc<LocalNode>,
         clock: &Arc<ClockGuard>,
-        coordinator: &Arc<Coordinator>,
+        ranges: &Arc<RangeReader>,
         records: &Arc<RecordStore>,
     ) -> Arc<CollectionReader> {
         Arc::new(CollectionReader {
             node: node.clone(),
             clock: clock.clone(),
-            coordinator: coordinator.clone(),
+            ranges: ranges.clone(),
             records: records.clone(),
         })
     }
 
     /// Reads the named elements of a collection of the given type. The result has no elements if
     /// the key has another type.
+    ///
+    /// A collection of the given type is reported as such even if all its elements were removed.
+    /// [`CollectionReader::key_type`] detects that, but may have to read all their tombstones.
     pub fn read_named(
         self: &Arc<Self>,
         keyspace: &Keyspace,
@@ -89,7 +91,10 @@ impl CollectionReader {
                 Some((name, value))
             };
             let parts: Vec<_> = names.into_iter().zip(objects).filter_map(lives).collect();
-            if !parts.is_empty() {
+            let collection = head
+                .as_ref()
+                .and_then(|it| it.version().collection_at(wall_ms));
+            if !parts.is_empty() || collection.is_some_and(|it| it.of == collection_type) {
                 return done(Ok(KeyRead {
                     head,
                     what: KeyType::Collection(collection_type),

@@ -25,7 +25,12 @@ pub(super) const ONLY_SUB_REQUEST: ReplicaRequestId = ReplicaRequestId(0);
 /// A request's state machine, and its callback until the caller has been answered.
 pub(super) enum Machine {
     Put(Put, Option<Done<Result<PutOutcome, KvError>>>),
-    Get(Get, Option<Done<Result<GetOutcome, KvError>>>),
+    /// Also has the owners whose replies were overdue when the get hedged.
+    Get(
+        Get,
+        Option<Done<Result<GetOutcome, KvError>>>,
+        Vec<NodeName>,
+    ),
     /// A single command for a vnode of any service on one node.
     Ask(NodeName, OnSuspicion, Option<Done<Option<Reply>>>),
 }
@@ -58,8 +63,10 @@ pub(super) struct Output {
     pub(super) objects: SmallVec<[Object; 1]>,
     pub(super) completion: Option<Completion>,
     pub(super) is_finished: bool,
-    /// Set if a get hedged in this step. Lists the slow owners, if slowness was the cause.
-    pub(super) hedged: Option<Vec<NodeName>>,
+    /// Whether a get queried its deferred owners in this step.
+    pub(super) has_hedged: bool,
+    /// Set if a get succeeded after replies were overdue. Lists the owners that still owe them.
+    pub(super) stragglers: Option<Vec<NodeName>>,
 }
 
 /// A command for a replica.
@@ -103,17 +110,20 @@ impl InFlight {
                 }
                 output.take_of_put(put, &self.location, &mut effects);
             }
-            Machine::Get(get, done) => {
+            Machine::Get(get, done, overdue) => {
                 let was_sparing = get.is_sparing();
-                let mut slow = Vec::new();
                 if was_sparing && matches!(event, Event::Tick) {
-                    slow.extend(get.awaited().into_iter().map(|(node, _)| node.clone()));
+                    overdue.extend(get.awaited().into_iter().map(|(node, _)| node.clone()));
                 }
                 let mut effects = get::Effects::new();
                 if let Some(result) = get.step(now_ms, get_event(event), &mut effects) {
+                    if result.is_ok() && !overdue.is_empty() {
+                        overdue.retain(|node| get.awaited().iter().any(|(to, _)| *to == node));
+                        output.stragglers = Some(std::mem::take(overdue));
+                    }
                     output.completion = done.take().map(|done| Completion::Get(done, result));
                 }
-                output.hedged = (was_sparing && !get.is_sparing()).then_some(slow);
+                output.has_hedged = was_sparing && !get.is_sparing();
                 output.take_of_get(get, &self.location, &mut effects);
             }
             Machine::Ask(to, on_suspicion, done) => {
@@ -144,7 +154,7 @@ impl InFlight {
                 done?,
                 Err(QuorumError::of_put(ErrorKind::Busy, counted, false)),
             ),
-            Machine::Get(_, done) => {
+            Machine::Get(_, done, _) => {
                 Completion::Get(done?, Err(QuorumError::of_get(ErrorKind::Busy, counted)))
             }
             Machine::Ask(_, _, done) => Completion::Ask(done?, None),
@@ -154,7 +164,7 @@ impl InFlight {
     pub(super) fn awaited(&self) -> PendingRequests<'_> {
         match &self.machine {
             Machine::Put(put, _) => put.awaited(),
-            Machine::Get(get, _) => get.awaited(),
+            Machine::Get(get, ..) => get.awaited(),
             Machine::Ask(to, ..) => smallvec![(to, ONLY_SUB_REQUEST)],
         }
     }
@@ -162,7 +172,7 @@ impl InFlight {
     pub(super) fn suspects(&self) -> Suspects<'_> {
         match &self.machine {
             Machine::Put(put, _) => put.suspects(),
-            Machine::Get(get, _) => get.suspects(),
+            Machine::Get(get, ..) => get.suspects(),
             Machine::Ask(..) => Suspects::new(),
         }
     }
@@ -171,7 +181,7 @@ impl InFlight {
     pub(super) fn ring(&self) -> Option<RingId> {
         match &self.machine {
             Machine::Put(put, _) => Some(put.ring()),
-            Machine::Get(get, _) => Some(get.ring()),
+            Machine::Get(get, ..) => Some(get.ring()),
             Machine::Ask(..) => None,
         }
     }
@@ -180,7 +190,7 @@ impl InFlight {
     pub(super) fn is_due(&self, now_ms: u64) -> bool {
         let due_ms = match &self.machine {
             Machine::Put(put, _) => put.next_tick_ms(),
-            Machine::Get(get, _) => get.next_tick_ms(),
+            Machine::Get(get, ..) => get.next_tick_ms(),
             Machine::Ask(..) => Some(self.times.until_ms),
         };
         due_ms.is_some_and(|due_ms| due_ms <= now_ms)

@@ -248,7 +248,7 @@ fn reply_with(node_core: &NodeCore, number: u64, node: &str, answer: Answer, bod
 fn off_fast_path(node_core: &NodeCore) -> usize {
     let is_off_fast_path = |request: &InFlight| match &request.machine {
         Machine::Put(put, _) => !put.is_fast(),
-        Machine::Get(get, _) => !get.is_fast(),
+        Machine::Get(get, ..) => !get.is_fast(),
         Machine::Ask(..) => false,
     };
     let off_fast_path = node_core

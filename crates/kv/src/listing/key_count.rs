@@ -4,9 +4,9 @@
 //! while replicas are being handed off or are catching up. A caller always gets a count that
 //! started after its call, so a client sees its own writes. Callers that arrive during a count
 //! share the next one. After a restart they wait until a replica of each partition has counted its
-//! entries.
+//! entries. The count of one keyspace omits slow members whose partitions the others cover.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -79,12 +79,22 @@ impl KeyActivity {
     }
 }
 
+/// The members whose reports a count waits for.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Sources {
+    AllMembers,
+    /// The prompt members, and one of the first `n` owners of each partition. `None` means all.
+    Owners {
+        n: Option<u8>,
+    },
+}
+
 /// The last count, and the callers waiting for the next one.
 #[derive(Default)]
 struct KeyCountCache {
     counts: Option<Arc<KeyCounts>>,
-    is_in_progress: bool,
-    waiting: Vec<Done<Arc<KeyCounts>>>,
+    in_progress: BTreeSet<Sources>,
+    waiting: BTreeMap<Sources, Vec<Done<Arc<KeyCounts>>>>,
 }
 
 impl KeyCounts {
@@ -192,6 +202,23 @@ fn by_keyspace(replica: &ReplicaReport) -> Vec<KeyCount> {
     all
 }
 
+/// Returns whether one of the first `n` owners of each partition has reported all its keys.
+fn covers_all_partitions(view: &View, reports: &BTreeMap<NodeName, Report>, n: Option<u8>) -> bool {
+    view.ring().partitions.partitions().all(|partition| {
+        let owners = view.ring().row(partition).iter();
+        let owners = owners.take(n.map_or(usize::MAX, usize::from));
+        let reports = owners.filter_map(|node| reports.get(node));
+        reports.flat_map(|report| &report.copies).any(|replica| {
+            (replica.copy.service, replica.copy.partition) == (KV, partition)
+                && !replica.counting
+                && !matches!(
+                    replica.state,
+                    ReplicaState::Receiving | ReplicaState::Draining | ReplicaState::CatchingUp
+                )
+        })
+    })
+}
+
 /// Counts keys from the members' reports, and caches the result.
 pub struct KeyCounter {
     node: Arc<LocalNode>,
@@ -211,8 +238,10 @@ impl KeyCounter {
     /// Calls `done` with the number of live keys in `keyspace`. Fails if restarted replicas do not
     /// count them in time.
     pub fn count(self: &Arc<Self>, keyspace: &Keyspace, done: Done<Result<u64, KvError>>) {
-        let keyspace = keyspace.id;
-        self.complete_counts(move |key_counts| done(key_counts.map(|it| it.total(keyspace).0)));
+        let (n, keyspace) = (keyspace.defaults.n, keyspace.id);
+        self.complete_counts(n, move |key_counts| {
+            done(key_counts.map(|it| it.total(keyspace).0))
+        });
     }
 
     /// Returns the cached number of live keys, and how many of them have a TTL. Starts a new count
@@ -278,7 +307,7 @@ impl KeyCounter {
         }
         // The caller may stop waiting for a member that hangs.
         self.update_local_groups();
-        self.fresh_counts(Box::new(|_| done(())));
+        self.fresh_counts(Sources::AllMembers, Box::new(|_| done(())));
     }
 
     fn is_stale(&self) -> bool {
@@ -287,9 +316,9 @@ impl KeyCounter {
     }
 
     fn refresh_if_stale(self: &Arc<Self>) {
-        if self.is_stale() && !self.cache.lock().is_in_progress {
+        if self.is_stale() && !self.cache.lock().in_progress.contains(&Sources::AllMembers) {
             self.update_local_groups();
-            self.fresh_counts(Box::new(|_| ()));
+            self.fresh_counts(Sources::AllMembers, Box::new(|_| ()));
         }
     }
 
@@ -324,63 +353,80 @@ impl KeyCounter {
     /// Like [`KeyCounter::finished_counts`], but fails if replicas are still counting.
     pub(super) fn complete_counts(
         self: &Arc<Self>,
+        n: Option<u8>,
         done: impl FnOnce(Result<Arc<KeyCounts>, KvError>) + Send + 'static,
     ) {
-        self.finished_counts(Box::new(move |key_counts| match key_counts.is_counting {
-            true => done(Err(KvError::Counting)),
-            false => done(Ok(key_counts)),
-        }));
+        self.finished_counts(
+            n,
+            Box::new(move |key_counts| match key_counts.is_counting {
+                true => done(Err(KvError::Counting)),
+                false => done(Ok(key_counts)),
+            }),
+        );
     }
 
-    /// Like [`KeyCounter::fresh_counts`], but waits a while for replicas that are still counting.
-    pub(crate) fn finished_counts(self: &Arc<Self>, done: Done<Arc<KeyCounts>>) {
-        self.await_counts(self.node.now_ms() + COUNTING_TIMEOUT_MS, done);
+    /// Counts the keyspaces with this `n`. Waits a while for replicas that are still counting.
+    pub(crate) fn finished_counts(self: &Arc<Self>, n: Option<u8>, done: Done<Arc<KeyCounts>>) {
+        self.await_counts(n, self.node.now_ms() + COUNTING_TIMEOUT_MS, done);
     }
 
-    fn await_counts(self: &Arc<Self>, until_ms: u64, done: Done<Arc<KeyCounts>>) {
+    fn await_counts(self: &Arc<Self>, n: Option<u8>, until_ms: u64, done: Done<Arc<KeyCounts>>) {
         let counter = self.clone();
-        self.fresh_counts(Box::new(move |key_counts| {
-            match key_counts.is_counting && key_counts.at_ms < until_ms {
-                true => counter.node.defer(&counter, move |counter| {
-                    counter.await_counts(until_ms, done)
-                }),
-                false => done(key_counts),
-            }
-        }));
+        self.fresh_counts(
+            Sources::Owners { n },
+            Box::new(move |key_counts| {
+                match key_counts.is_counting && key_counts.at_ms < until_ms {
+                    true => counter.node.defer(&counter, move |counter| {
+                        counter.await_counts(n, until_ms, done)
+                    }),
+                    false => done(key_counts),
+                }
+            }),
+        );
     }
 
-    fn fresh_counts(self: &Arc<Self>, done: Done<Arc<KeyCounts>>) {
-        self.cache.lock().waiting.push(done);
-        self.start_count();
+    fn fresh_counts(self: &Arc<Self>, sources: Sources, done: Done<Arc<KeyCounts>>) {
+        self.cache
+            .lock()
+            .waiting
+            .entry(sources)
+            .or_default()
+            .push(done);
+        self.start_count(sources);
     }
 
     /// Starts a count for all waiting callers. If one is in progress, the next starts when it
     /// completes.
-    fn start_count(self: &Arc<Self>) {
+    fn start_count(self: &Arc<Self>, sources: Sources) {
         let mut cache = self.cache.lock();
-        if cache.is_in_progress || cache.waiting.is_empty() {
+        if !cache.waiting.contains_key(&sources) || !cache.in_progress.insert(sources) {
             return;
         }
-        cache.is_in_progress = true;
-        let waiting = std::mem::take(&mut cache.waiting);
+        let waiting = cache.waiting.remove(&sources).unwrap_or_default();
         drop(cache);
         let counter = self.clone();
         let counted = Box::new(move |reports| {
-            let key_counts = Arc::new(KeyCounts::of(
-                &counter.node.view(),
-                &reports,
-                counter.node.now_ms(),
-            ));
+            let view = counter.node.view();
+            let key_counts = Arc::new(KeyCounts::of(&view, &reports, counter.node.now_ms()));
             let mut cache = counter.cache.lock();
-            cache.counts = Some(key_counts.clone());
-            cache.is_in_progress = false;
+            if sources == Sources::AllMembers || view.peers_up().all(|it| reports.contains_key(it))
+            {
+                cache.counts = Some(key_counts.clone());
+            }
+            cache.in_progress.remove(&sources);
             drop(cache);
             waiting
                 .into_iter()
                 .for_each(|done| done(key_counts.clone()));
-            counter.start_count();
+            counter.start_count(sources);
         });
-        self.queries.reports(REPORT_TIMEOUT_MS, counted);
+        let Sources::Owners { n } = sources else {
+            return self.queries.reports(REPORT_TIMEOUT_MS, counted);
+        };
+        let node = self.node.clone();
+        let are_enough = move |reports: &_| covers_all_partitions(&node.view(), reports, n);
+        self.queries
+            .prompt_reports(REPORT_TIMEOUT_MS, are_enough, counted);
     }
 }
 

@@ -12,23 +12,22 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rkv_messages::items::read_items;
-use rkv_messages::message::{Answer, Command};
+use rkv_messages::message::Command;
 use rkv_quorum::policy::majority;
+use rkv_ring::Slot;
 use rkv_ring::slot::SLOTS;
-use rkv_ring::{NodeName, Slot};
 use rkv_storage::key_encoding::{HASH_BYTES, HEADER_BYTES, after};
 use rkv_storage::{Space, StoreKey};
 
 use crate::collections::{ElementSelection, KeyRead, KeyType};
 use crate::environment::Done;
 
+use super::KeyScanner;
 use super::key_count::MAX_KEYS;
 use super::search::next_in_keyspace;
-use super::{KeyScanner, PAGE_TIMEOUT_MS};
-use crate::coordinate::{ReplicaFailure, Reply, VnodeCommand};
 use crate::error::KvError;
 use crate::keyspace::Keyspace;
+use crate::range_read::{Pages, RangeRequest, ReplicaPage};
 use crate::replica::KV;
 
 /// Number of key hash bits in a cursor.
@@ -60,19 +59,6 @@ struct PageRead {
     /// The last slot of the cursor's partition.
     last: u16,
     limit: u32,
-    /// The keyspace's replication factor: values are stored on the first `n` owners.
-    n: usize,
-    /// Number of replica positions that must reply. A node may hold several.
-    quorum: usize,
-    /// Number of replica positions whose reply is still needed.
-    missing: usize,
-    queried: Vec<NodeName>,
-    /// The nodes that returned `lists`.
-    listed_by: Vec<NodeName>,
-    lists: Vec<List>,
-    /// The time until which the read waits for suspected owners.
-    until_ms: u64,
-    failure: ReplicaFailure,
     done: Done<Result<Page, KvError>>,
 }
 
@@ -124,102 +110,58 @@ impl KeyScanner {
         let view = self.node.view();
         let partition = view.ring().partition_of(Slot(slot));
         let slots = view.ring().partitions.slots(partition);
-        let owners = view.preflist(partition).places.len().max(1);
-        let defaults = &keyspace.defaults;
-        let n = defaults.n.map_or(owners, |n| owners.min(n.into()));
-        let w = defaults.w.unwrap_or(majority(n as u8));
-        let quorum = match defaults.is_strict {
-            true => usize::from(defaults.min_owners(n as u8)),
-            false => n - usize::from(w).clamp(1, n) + 1,
-        };
-        self.query_next(PageRead {
+        self.read_page(PageRead {
             keyspace: keyspace.clone(),
             position,
             last: *slots.end(),
             // The extra key shows where the next page starts.
             limit: limit.clamp(1, MAX_KEYS) + 1,
-            n,
-            quorum,
-            missing: quorum,
-            queried: Vec::new(),
-            listed_by: Vec::new(),
-            lists: Vec::new(),
-            until_ms: self.node.now_ms().saturating_add(defaults.timeout_ms),
-            failure: ReplicaFailure::default(),
             done,
         });
     }
 
-    fn query_next(self: &Arc<Self>, mut walk: PageRead) {
-        if walk.missing == 0 {
-            return self.merge_lists(walk);
-        }
-        let slot = Slot(slot_of(walk.position).unwrap_or_default());
-        let view = self.node.view();
-        let partition = view.ring().partition_of(slot);
-        // A resize may have split the partition, and a replica lists only its own slots.
-        walk.last = (walk.last).min(*view.ring().partitions.slots(partition).end());
-        let preflist = view.preflist(partition).clone();
-        let mut places = preflist.places.iter().take(walk.n);
-        let owner = places.find(|owner| owner.up && !walk.queried.contains(&owner.node));
-        let Some(owner) = owner else {
-            let n = u8::try_from(walk.n).ok();
-            if self.node.now_ms() < walk.until_ms && self.coordinator.has_suspect(&preflist, n) {
-                walk.queried.clone_from(&walk.listed_by);
-                return self
-                    .node
-                    .defer(self, move |scanner| scanner.query_next(walk));
-            }
-            return (walk.done)(Err(walk.failure.into_error("too few replicas replied")));
+    fn read_page(self: &Arc<Self>, walk: PageRead) {
+        let defaults = &walk.keyspace.defaults;
+        let quorum = |n| match defaults.is_strict {
+            true => defaults.min_owners(n),
+            false => n - defaults.w.unwrap_or(majority(n)).clamp(1, n) + 1,
         };
-        walk.queried.push(owner.node.clone());
-        let votes = preflist.places.iter().take(walk.n);
-        let votes = votes.filter(|it| it.node == owner.node).count();
-        let command = VnodeCommand {
-            service: KV,
-            slot,
-            ring: preflist.ring,
+        let request = RangeRequest {
+            slot: Slot(slot_of(walk.position).unwrap_or_default()),
             command: Command::Keys {
-                from: self::start_key(walk.position, walk.keyspace.id),
+                from: start_key(walk.position, walk.keyspace.id),
                 to: walk.end(),
                 most: walk.limit,
             },
-            body: Bytes::new(),
-            timeout_ms: PAGE_TIMEOUT_MS,
+            policy: self.page_policy(&walk.keyspace, quorum),
+            fails_fast: true,
         };
         let scanner = self.clone();
-        let on_reply = Box::new(move |reply: Option<Reply>| {
-            walk.failure.record(reply.as_ref());
-            if let Some(list) = walk.list(reply) {
-                walk.lists.push(list);
-                walk.listed_by.extend(walk.queried.last().cloned());
-                walk.missing = walk.missing.saturating_sub(votes);
-            }
-            scanner.query_next(walk);
+        let callback = Box::new(move |pages| match pages {
+            Ok(pages) => scanner.merge_lists(walk, pages),
+            Err(error) => (walk.done)(Err(error)),
         });
-        self.coordinator
-            .ask(&owner.node, command, self.node.now(), on_reply);
+        self.ranges.read(request, callback);
     }
 
-    fn merge_lists(self: &Arc<Self>, mut walk: PageRead) {
+    fn merge_lists(self: &Arc<Self>, mut walk: PageRead, pages: Pages) {
+        walk.last = walk.last.min(pages.last_slot);
+        let lists = Vec::from_iter(pages.replies.into_iter().map(|page| walk.list(page)));
         let end = walk.end();
-        let reached = walk.lists.iter().map(|list| &list.end).min();
+        let reached = lists.iter().map(|list| &list.end).min();
         let next = match reached.filter(|reached| **reached < end) {
             Some(reached) => position_of(reached),
             None => u64::from(walk.last + 1) << HASH_BITS,
         };
         if next <= walk.position && walk.limit <= MAX_KEYS {
             // More keys share this cursor than were requested. Retry with a larger page.
-            (walk.limit, walk.missing) = (walk.limit.saturating_mul(8), walk.quorum);
-            walk.lists.clear();
-            walk.queried.clear();
-            walk.listed_by.clear();
-            return self.query_next(walk);
+            walk.limit = walk.limit.saturating_mul(8);
+            return self.read_page(walk);
         }
         let next = next.max(walk.position + 1);
-        let replicas = walk.lists.len();
+        let replicas = lists.len();
         let mut named = BTreeMap::<Bytes, usize>::new();
-        for key in walk.lists.into_iter().flat_map(|list| list.keys) {
+        for key in lists.into_iter().flat_map(|list| list.keys) {
             if position_of(&key) < next {
                 *named.entry(key).or_default() += 1;
             }
@@ -267,17 +209,8 @@ impl PageRead {
         StoreKey::range(Space::Data, KV.0, self.last..=self.last).1
     }
 
-    /// Decodes a replica's key list. `None` for any other reply.
-    fn list(&self, reply: Option<Reply>) -> Option<List> {
-        let Reply {
-            answer: Answer::Keys { live, next },
-            body,
-            ..
-        } = reply?
-        else {
-            return None;
-        };
-        let items = read_items(body).ok()?;
+    /// Returns the keys of this keyspace in a replica's page.
+    fn list(&self, ReplicaPage { items, live, next }: ReplicaPage) -> List {
         let is_cut = items.len() < live as usize;
         let end = match items.last().filter(|_| is_cut) {
             Some((last, _)) => after(last),
@@ -294,7 +227,7 @@ impl PageRead {
         };
         let keys = items.into_iter().map(|(key, _)| key);
         let keys = keys.filter(is_ours).collect();
-        Some(List { keys, end })
+        List { keys, end }
     }
 }
 

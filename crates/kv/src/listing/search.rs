@@ -1,22 +1,22 @@
 //! Finds keys within one partition: a random key, or the keys of a slot.
 //!
-//! Unlike a scan, a search reads from the first live replica only.
+//! Unlike a scan, a search reads from one replica only.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rkv_messages::items::read_items;
-use rkv_messages::message::{Answer, Command};
-use rkv_ring::{NodeName, Slot};
+use rkv_messages::message::Command;
+use rkv_quorum::policy::GetPolicy;
+use rkv_ring::Slot;
 use rkv_storage::key_encoding::{HASH_BYTES, HEADER_BYTES, after};
 use rkv_storage::{Space, StoreKey};
 
+use super::KeyScanner;
 use super::key_count::{KeyCounts, MAX_KEYS};
-use super::{KeyScanner, PAGE_TIMEOUT_MS};
-use crate::coordinate::{ReplicaFailure, Reply, VnodeCommand};
 use crate::environment::Done;
 use crate::error::KvError;
 use crate::keyspace::Keyspace;
+use crate::range_read::{Pages, RangeRequest, ReplicaPage};
 use crate::replica::KV;
 
 /// Maximum number of pages per command, which bounds its cost.
@@ -38,11 +38,7 @@ struct Search {
     live: u64,
     keys: Vec<Bytes>,
     pages: u32,
-    /// Replicas that have already been queried for the current page.
-    queried: Vec<NodeName>,
-    /// The time until which the search waits for suspected owners.
-    until_ms: u64,
-    failure: ReplicaFailure,
+    policy: GetPolicy,
     done: Done<SearchResult>,
 }
 
@@ -58,24 +54,24 @@ impl KeyScanner {
             return done(Err(error));
         }
         let scanner = self.clone();
-        let keyspace = keyspace.id;
+        let (n, keyspace) = (keyspace.defaults.n, keyspace.clone());
         self.key_counter
-            .complete_counts(move |key_counts| match key_counts {
-                Ok(key_counts) => scanner.random_key_of(keyspace, &key_counts, done),
+            .complete_counts(n, move |key_counts| match key_counts {
+                Ok(key_counts) => scanner.random_key_of(&keyspace, &key_counts, done),
                 Err(error) => done(Err(error)),
             });
     }
 
     fn random_key_of(
         self: &Arc<Self>,
-        keyspace: u32,
+        keyspace: &Keyspace,
         key_counts: &KeyCounts,
         done: Done<Result<Option<Bytes>, KvError>>,
     ) {
         let draw = self.draw();
         let Some(partition) = draw
-            .checked_rem(key_counts.total(keyspace).0)
-            .and_then(|n| key_counts.find(keyspace, n))
+            .checked_rem(key_counts.total(keyspace.id).0)
+            .and_then(|n| key_counts.find(keyspace.id, n))
         else {
             return done(Ok(None));
         };
@@ -84,7 +80,7 @@ impl KeyScanner {
         let slot = slots.start() + u16::try_from(self.draw() % count).unwrap_or(0);
         let (start, end) = StoreKey::range(Space::Data, KV.0, slots);
         // Start at a random hash within the slot, before all keys with that hash.
-        let mut middle = StoreKey::entry(Space::Data, KV.0, slot, keyspace, b"").to_vec();
+        let mut middle = StoreKey::entry(Space::Data, KV.0, slot, keyspace.id, b"").to_vec();
         let hash = self.draw().to_be_bytes();
         middle.truncate(HEADER_BYTES - HASH_BYTES);
         middle.extend_from_slice(&hash[..HASH_BYTES]);
@@ -109,14 +105,14 @@ impl KeyScanner {
             return done(Err(error));
         }
         let ranges = vec![slot_range(slot, keyspace.id)];
-        self.start_search(slot, keyspace.id, ranges, limit, done);
+        self.start_search(slot, keyspace, ranges, limit, done);
     }
 
     /// Searches `ranges` for up to `limit` keys. If `limit` is 0, only counts them all.
     fn start_search(
         self: &Arc<Self>,
         slot: Slot,
-        keyspace: u32,
+        keyspace: &Keyspace,
         ranges: Vec<(Bytes, Bytes)>,
         limit: u32,
         done: Done<SearchResult>,
@@ -125,64 +121,43 @@ impl KeyScanner {
         self.search(Search {
             slot,
             ranges,
-            keyspace,
+            keyspace: keyspace.id,
             enough: if limit == 0 {
                 u64::MAX
             } else {
                 u64::from(named)
             },
             named,
-            until_ms: self.node.now_ms() + self.node.limits().request_ms,
+            policy: self.page_policy(keyspace, |_| 1),
             live: 0,
             keys: Vec::new(),
             pages: 0,
-            failure: ReplicaFailure::default(),
-            queried: Vec::new(),
             done,
         });
     }
 
-    /// Requests the next page from the first live replica that has not been tried yet.
+    /// Requests the next page, or completes the search.
     fn search(self: &Arc<Self>, mut search: Search) {
         let is_over = search.live >= search.enough || search.pages >= MAX_PAGES;
         let Some((from, to)) = search.ranges.last().cloned().filter(|_| !is_over) else {
             return (search.done)(Ok((search.live, search.keys)));
         };
-        let view = self.node.view();
-        let preflist = view.preflist(view.ring().partition_of(search.slot)).clone();
-        let mut places = preflist.places.iter();
-        let owner = places.find(|owner| owner.up && !search.queried.contains(&owner.node));
-        let Some(owner) = owner else {
-            if self.node.now_ms() < search.until_ms && self.coordinator.has_suspect(&preflist, None)
-            {
-                search.queried.clear();
-                return self.node.defer(self, move |scanner| scanner.search(search));
-            }
-            let error = search.failure.into_error("no replica of the slot replied");
-            return (search.done)(Err(error));
-        };
-        search.queried.push(owner.node.clone());
-        let left = search.named.saturating_sub(search.keys.len() as u32);
-        let command = VnodeCommand {
-            service: KV,
+        let most = search.named.saturating_sub(search.keys.len() as u32);
+        let request = RangeRequest {
             slot: search.slot,
-            ring: preflist.ring,
-            command: Command::Keys {
-                from,
-                to,
-                most: left,
-            },
-            body: Bytes::new(),
-            timeout_ms: PAGE_TIMEOUT_MS,
+            command: Command::Keys { from, to, most },
+            policy: search.policy,
+            fails_fast: true,
         };
         let scanner = self.clone();
-        let on_reply = Box::new(move |reply: Option<Reply>| {
-            search.failure.record(reply.as_ref());
-            search.take(reply);
-            scanner.search(search);
+        let callback = Box::new(move |pages: Result<Pages, KvError>| match pages {
+            Ok(mut pages) => {
+                search.take(pages.replies.swap_remove(0));
+                scanner.search(search);
+            }
+            Err(error) => (search.done)(Err(error)),
         });
-        self.coordinator
-            .ask(&owner.node, command, self.node.now(), on_reply);
+        self.ranges.read(request, callback);
     }
 
     /// Returns a pseudo-random number that is good enough for choosing a key.
@@ -193,20 +168,8 @@ impl KeyScanner {
 }
 
 impl Search {
-    /// Adds a page to the results. After any other reply, the next replica is tried.
-    fn take(&mut self, reply: Option<Reply>) {
-        let Some(Reply {
-            answer: Answer::Keys { live, next },
-            body,
-            ..
-        }) = reply
-        else {
-            return;
-        };
-        let Ok(items) = read_items(body) else {
-            return;
-        };
-        self.queried.clear();
+    /// Adds a page to the results.
+    fn take(&mut self, ReplicaPage { items, live, next }: ReplicaPage) {
         self.pages += 1;
         let foreign = items
             .iter()

@@ -1,10 +1,10 @@
-//! Probes each live peer, to find those with which no round trip completes.
+//! Probes each live peer, to measure its round-trip time or find that it does not reply.
 //!
 //! Neither gossip nor an open connection proves that a request gets its reply. Gossip uses UDP and
 //! is relayed, and each direction of a link has its own TCP connection, so a node whose peer port
 //! is blocked still sends without errors. Probes and their replies also carry the nodes' clocks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use rkv_messages::history::HistoryReport;
 use rkv_messages::message::{Message, RequestId};
@@ -19,18 +19,35 @@ const SILENT_AFTER_MS: u64 = 3_000;
 /// Maximum time that one tick accounts for. A paused process could not have received a reply.
 const MAX_TICK_MS: u64 = 250;
 
-/// The ID that distinguishes a probe from a query for hints.
-pub(crate) const PROBE_ID: RequestId = RequestId(u64::MAX);
+/// A peer's round-trip time is the lowest of this many samples, which filters out queueing.
+const SAMPLES: usize = 3;
+/// A longer sample must be from a probe of an earlier boot.
+const MAX_SAMPLE_US: u64 = 60_000_000;
 
-/// Returns a probe. It is a query that every version answers.
-pub(super) fn probe() -> Message {
-    Message::AskHints { id: PROBE_ID }
+/// The bits of an ID that distinguish a probe from a query for hints. The others are the time at
+/// which it was sent, in microseconds. Older versions set all bits.
+const PROBE_BITS: u64 = u64::MAX << 32;
+
+/// Returns whether `id` is that of a probe or its reply.
+pub(crate) fn is_probe(id: RequestId) -> bool {
+    id.0 >= PROBE_BITS
+}
+
+/// Returns a probe. It is a query that every version answers with the same ID.
+pub(super) fn probe(now_us: u64) -> Message {
+    let id = RequestId(PROBE_BITS | now_us);
+    Message::AskHints { id }
+}
+
+/// Returns the time since the probe `id` was sent.
+pub(super) fn age_us(id: RequestId, now_us: u64) -> Option<u64> {
+    Some(now_us.wrapping_sub(id.0) & !PROBE_BITS).filter(|us| *us <= MAX_SAMPLE_US)
 }
 
 /// Returns the reply to a probe. It lists no hints.
-pub(crate) fn probe_reply(history: HistoryReport) -> Message {
+pub(crate) fn probe_reply(id: RequestId, history: HistoryReport) -> Message {
     Message::HintsAre {
-        id: PROBE_ID,
+        id,
         numbered: 0,
         counted: Vec::new(),
         history: Some(history),
@@ -42,6 +59,7 @@ pub(crate) fn probe_reply(history: HistoryReport) -> Message {
 pub(super) struct RoundTrips {
     peers: BTreeMap<NodeName, Peer>,
     ticked_at: Option<u64>,
+    has_new_samples: bool,
 }
 
 #[derive(Debug, Default)]
@@ -51,6 +69,8 @@ struct Peer {
     /// The part of that time for which the peer has been probed.
     unanswered_ms: u64,
     next_probe_at: u64,
+    /// The latest round-trip times, newest first.
+    samples_us: VecDeque<u64>,
 }
 
 impl Peer {
@@ -100,6 +120,29 @@ impl RoundTrips {
         peers.filter(|(_, ms)| *ms >= stall_factor::scale_ms(SILENT_AFTER_MS))
     }
 
+    /// Records the duration of a round trip.
+    pub(super) fn measured(&mut self, node: &NodeName, us: u64) {
+        if let Some(peer) = self.peers.get_mut(node) {
+            peer.samples_us.push_front(us);
+            peer.samples_us.truncate(SAMPLES);
+            self.has_new_samples = true;
+        }
+    }
+
+    /// Returns all round-trip times, or `None` if nothing was measured since the last call.
+    pub(super) fn take_times_us(&mut self) -> Option<Vec<(NodeName, u64)>> {
+        let peers = self.peers.iter();
+        let times =
+            peers.filter_map(|(node, it)| Some((node.clone(), *it.samples_us.iter().min()?)));
+        std::mem::take(&mut self.has_new_samples).then(|| times.collect())
+    }
+
+    /// Returns whether `node` has left a probe unanswered for half an interval or more.
+    pub(super) fn is_overdue(&self, node: &NodeName) -> bool {
+        let peer = self.peers.get(node);
+        peer.is_some_and(|peer| peer.unanswered_ms >= PROBE_INTERVAL_MS * 3 / 2)
+    }
+
     /// Returns the peers that gossip reports up but that do not reply, each with the duration of
     /// its silence in milliseconds.
     pub(super) fn silent<'a>(
@@ -145,6 +188,29 @@ mod tests {
         assert_eq!(run(&mut round_trips, 4_050..=4_050, &view(true)), ["c"]);
         round_trips.replied(&"c".into());
         assert!(run(&mut round_trips, 4_100..=5_000, &view(true)).is_empty());
+    }
+
+    #[test]
+    fn probe_id_carries_its_time_across_a_wraparound() {
+        for sent_us in [0, u64::from(u32::MAX), 7 << 40] {
+            let Message::AskHints { id } = probe(sent_us) else {
+                unreachable!();
+            };
+            assert!(is_probe(id));
+            assert_eq!(age_us(id, sent_us + 1_000_200), Some(1_000_200));
+            assert_eq!(age_us(id, sent_us.wrapping_sub(1)), None);
+        }
+    }
+
+    #[test]
+    fn round_trip_time_rises_after_three_samples_and_falls_after_one() {
+        let mut round_trips = RoundTrips::default();
+        round_trips.tick(0, &view(true));
+        let times = [1, 9, 9, 9, 2].map(|us| {
+            round_trips.measured(&"b".into(), us);
+            round_trips.take_times_us().unwrap()[0].1
+        });
+        assert_eq!(times, [1, 1, 1, 9, 2]);
     }
 
     #[test]

@@ -16,7 +16,7 @@ use rkv_ring::{NodeName, Partition, RingId, Slot};
 
 use super::ServiceRouter;
 use super::call::{ServiceError, owners_running};
-use crate::coordinate::{Reply, VnodeCommand};
+use crate::coordinate::{ReadKind, Reply, VnodeCommand};
 use crate::environment::Done;
 
 use page_read::{PageRead, Step};
@@ -44,6 +44,7 @@ pub type PageResult = Result<(Partition, Reply), ServiceError>;
 struct PendingPage {
     query: PageQuery,
     slot: Slot,
+    began_ms: u64,
     until_ms: u64,
     read: Mutex<PageRead>,
     /// `None` once the page has completed.
@@ -69,6 +70,7 @@ impl ServiceRouter {
         self.tick_page(Arc::new(PendingPage {
             query,
             slot,
+            began_ms: self.node.now_ms(),
             until_ms: self.node.now_ms() + timeout_ms,
             read: Mutex::default(),
             done: Mutex::new(Some(done)),
@@ -91,7 +93,7 @@ impl ServiceRouter {
         let is_late = now_ms >= page.until_ms;
         let view = self.node.view();
         let (ring, partition) = (view.id(), view.ring().partition_of(page.slot));
-        let (mut up, owners) = owners_running(&view, partition, (query.service, &query.name), None);
+        let (up, owners) = owners_running(&view, partition, (query.service, &query.name), None);
         let r = query.r.unwrap_or(view.ring().replicas / 2 + 1);
         let needed = usize::from(r).min(owners).max(1);
         if up.len() < needed {
@@ -104,8 +106,15 @@ impl ServiceRouter {
         if is_late {
             return page.finish(Err(ServiceError::Timeout));
         }
-        up.sort_by_key(|node| node != self.node.me());
-        let step = page.read.lock().step(now_ms, ring, &up, needed);
+        let (mut up, order) = (Vec::from_iter(&up), self.coordinator.order().load());
+        order.sort(&mut up, partition.index(), now_ms);
+        let max_hedge_ms = (page.until_ms - now_ms) / 2;
+        let hedge_ms = |node: &_| {
+            order
+                .hedge_ms(ReadKind::Range, node, now_ms)
+                .min(max_hedge_ms)
+        };
+        let step = page.read.lock().step(now_ms, ring, &up, needed, hedge_ms);
         let range = query.range.clone();
         let (node, request) = match step {
             None => return,
@@ -147,12 +156,21 @@ impl ServiceRouter {
     }
 
     fn page_replied(self: &Arc<Self>, page: &Arc<PendingPage>, sent: Sent, reply: Option<Reply>) {
+        if page.done.lock().is_none() {
+            return;
+        }
+        let now_ms = self.node.now_ms();
         let entries = match reply {
             Some(reply) if VnodeRequest::is_unsupported(&reply.answer) => {
                 return page.finish(Err(ServiceError::Unsupported(reply.node)));
             }
             Some(reply) => match reply.answer {
                 Answer::Custom(_) if sent.is_query => {
+                    if let Some(stragglers) = page.read.lock().stragglers(&sent.node) {
+                        self.coordinator.counters().hedged();
+                        let order = self.coordinator.order();
+                        order.record_hedge(ReadKind::Range, &stragglers, page.began_ms, now_ms);
+                    }
                     return page.finish(Ok((sent.partition, reply)));
                 }
                 Answer::Failed { text, .. } if sent.is_query => {
@@ -163,7 +181,6 @@ impl ServiceRouter {
             },
             None => None,
         };
-        let now_ms = self.node.now_ms();
         page.read
             .lock()
             .replied(now_ms, sent.ring, sent.node, entries);

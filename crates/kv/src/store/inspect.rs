@@ -32,10 +32,14 @@ pub struct ReplicaView {
     pub digest: String,
 }
 
+/// Decides whether the replies so far make those of slow and distant owners unnecessary.
+type AreEnough = Box<dyn Fn(&[ReplicaView]) -> bool + Send>;
+
 /// An inspection in progress.
 struct Inspection {
     location: KeyLocation,
     until_ms: u64,
+    are_enough: AreEnough,
     done: Done<Result<Vec<ReplicaView>, KvError>>,
 }
 
@@ -43,6 +47,8 @@ struct Inspection {
 struct Round {
     inspection: Inspection,
     views: Vec<Option<ReplicaView>>,
+    /// Whether the owner at each position is slow or distant.
+    is_lagging: Vec<bool>,
     /// Set if a replica uses a different ring than this round did.
     is_outdated: bool,
 }
@@ -57,6 +63,20 @@ impl RecordStore {
         timeout_ms: u64,
         done: Done<Result<Vec<ReplicaView>, KvError>>,
     ) {
+        self.inspect_until(keyspace, key, timeout_ms, |_| false, done);
+    }
+
+    /// Like [`RecordStore::inspect`], but omits a minority of slow or distant owners if the other
+    /// replies satisfy `are_enough`.
+    #[doc(hidden)]
+    pub fn inspect_until(
+        self: &Arc<Self>,
+        keyspace: &Keyspace,
+        key: &[u8],
+        timeout_ms: u64,
+        are_enough: impl Fn(&[ReplicaView]) -> bool + Send + 'static,
+        done: Done<Result<Vec<ReplicaView>, KvError>>,
+    ) {
         if let Err(error) = self.may_read(&self.node.view(), keyspace, key) {
             return done(Err(error));
         }
@@ -64,6 +84,7 @@ impl RecordStore {
         self.start_round(Inspection {
             location: KeyLocation { slot, key },
             until_ms: self.node.now_ms().saturating_add(timeout_ms),
+            are_enough: Box::new(are_enough),
             done,
         });
     }
@@ -73,9 +94,14 @@ impl RecordStore {
         let KeyLocation { slot, key } = inspection.location.clone();
         let timeout_ms = inspection.until_ms.saturating_sub(self.node.now_ms());
         let preflist = view.preflist(view.ring().partition_of(slot));
+        let (order, now_ms) = (self.coordinator.order().load(), self.node.now_ms());
+        let places = preflist.places.iter();
         let round = Arc::new(Mutex::new(Some(Round {
             inspection,
             views: vec![None; preflist.places.len()],
+            is_lagging: places
+                .map(|it| order.is_lagging(&it.node, now_ms))
+                .collect(),
             is_outdated: false,
         })));
         for (at, position) in preflist.places.iter().enumerate() {
@@ -110,11 +136,17 @@ impl RecordStore {
 }
 
 impl Round {
-    /// Records a reply. Returns whether it was the last one.
+    /// Records a reply. Returns whether it completes the round.
     fn add(&mut self, at: usize, view: ReplicaView, is_outdated: bool) -> bool {
         self.views[at] = Some(view);
         self.is_outdated |= is_outdated;
-        self.views.iter().all(Option::is_some)
+        let mut positions = self.views.iter().zip(&self.is_lagging);
+        if positions.any(|(view, is_lagging)| view.is_none() && !is_lagging) {
+            return false;
+        }
+        let replies = Vec::from_iter(self.views.iter().flatten().cloned());
+        replies.len() == self.views.len()
+            || replies.len() > self.views.len() / 2 && (self.inspection.are_enough)(&replies)
     }
 
     /// Replies to the caller, or defers an outdated round to the next tick.

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod contention;
+mod slow_owners;
 mod suspicion;
 
 use bytes::Bytes;

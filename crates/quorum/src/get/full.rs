@@ -18,7 +18,8 @@ use crate::policy::{GetPolicy, majority};
 use crate::repair::behind;
 use crate::tally::Role;
 use crate::tracker::{
-    PendingRequests, Reach, ReplicaRequestId, ReplicaState, ReplicaTracker, Status, Suspects,
+    PendingRequests, Reach, ReplicaRequestId, ReplicaState, ReplicaTracker, Selection, Status,
+    Suspects,
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,11 +42,13 @@ struct View {
 /// A quorum read that has left, or never entered, the fast path.
 #[derive(Debug, Clone)]
 pub(crate) struct FullGet {
-    policy: GetPolicy,
+    pub(super) policy: GetPolicy,
     tracker: ReplicaTracker<View>,
     merged: Option<Object>,
     deadline_ms: u64,
     phase: Phase,
+    /// How long owners are deferred at most.
+    pub(super) hedge_ms: u64,
     /// The time at which the deferred owners are queried at the latest. `None` if there are none.
     hedge_at_ms: Option<u64>,
     /// See [`super::Get::allow_partial`].
@@ -63,6 +66,7 @@ impl FullGet {
             tracker: ReplicaTracker::new(preflist, policy.n),
             merged: None,
             deadline_ms: 0,
+            hedge_ms: HEDGE_MS,
             phase: Phase::New,
             hedge_at_ms: None,
             allows_partial: false,
@@ -71,7 +75,13 @@ impl FullGet {
         }
     }
 
+    /// Defers the owners that `select` omits.
+    pub(super) fn restrict(&mut self, select: impl FnOnce(&[(&NodeName, usize)]) -> Selection) {
+        self.tracker.restrict(select);
+    }
+
     /// See [`super::Get::spare`].
+    #[cfg(test)]
     pub(crate) fn spare(
         &mut self,
         first: &NodeName,
@@ -79,7 +89,9 @@ impl FullGet {
         is_slow: impl Fn(&NodeName) -> bool,
     ) {
         let needed = self.policy.needed();
-        self.tracker.spare(&needed, first, turn, is_slow);
+        self.restrict(|owners| {
+            crate::tracker::select_owners(owners, &needed, first, turn, is_slow)
+        });
     }
 
     /// See [`super::Get::is_sparing`].
@@ -154,7 +166,7 @@ impl FullGet {
         self.deadline_ms = now_ms.saturating_add(self.policy.timeout_ms);
         let is_sparing = self.tracker.states.iter().any(ReplicaState::is_deferred);
         let hedges = is_sparing && !self.never_hedges;
-        self.hedge_at_ms = hedges.then(|| now_ms.saturating_add(HEDGE_MS));
+        self.hedge_at_ms = hedges.then(|| now_ms.saturating_add(self.hedge_ms));
         self.phase = Phase::Waiting;
     }
 

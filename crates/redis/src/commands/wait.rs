@@ -28,7 +28,8 @@ use crate::server::scope::Scope;
 
 /// The interval between polls of the owners.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// An owner that does not reply within this time counts as lacking the write for that poll.
+/// An owner that does not reply within this time counts as lacking the write for that poll. The
+/// time doubles whenever a poll reaches it, so that a distant owner is counted eventually.
 const POLL_TIMEOUT: Duration = Duration::from_millis(200);
 
 pub(super) fn wait(scope: &Scope, args: &mut Arguments) -> CommandResult<Work> {
@@ -121,8 +122,10 @@ fn begin(scope: Arc<Scope>, key: Bytes, nodes: i64, timeout_ms: u64, handle: Rep
     };
     let deadline = Instant::now() + Duration::from_millis(timeout_ms).min(MAX_TIMEOUT);
     task::spawn(async move {
+        let mut poll_timeout = POLL_TIMEOUT;
         loop {
-            let up_to_date = match read_replicas(&scope, &key, deadline).await {
+            let poll_deadline = deadline.min(Instant::now() + poll_timeout);
+            let up_to_date = match read_replicas(&scope, &key, nodes, poll_deadline).await {
                 Ok(views) => others_holding_the_newest(&views),
                 Err(error) => return handle.reply(failed(&error)),
             };
@@ -130,6 +133,9 @@ fn begin(scope: Arc<Scope>, key: Bytes, nodes: i64, timeout_ms: u64, handle: Rep
                 return handle.reply(Reply::Integer(up_to_date));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
+            if Instant::now() >= poll_deadline {
+                poll_timeout *= 2;
+            }
         }
     });
 }
@@ -137,6 +143,7 @@ fn begin(scope: Arc<Scope>, key: Bytes, nodes: i64, timeout_ms: u64, handle: Rep
 async fn read_replicas(
     scope: &Scope,
     key: &[u8],
+    nodes: i64,
     deadline: Instant,
 ) -> Result<Vec<ReplicaView>, KvError> {
     let (sender, receiver) = oneshot::channel();
@@ -144,13 +151,14 @@ async fn read_replicas(
         // The receiver is dropped when the node shuts down.
         let _ = sender.send(views);
     });
-    let left = deadline.duration_since(Instant::now()).min(POLL_TIMEOUT);
+    let left = deadline.duration_since(Instant::now());
     let timeout_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX).max(1);
     let keyspace = &scope.keyspace;
+    let are_enough = move |views: &[ReplicaView]| others_holding_the_newest(views) >= nodes;
     scope
         .node_core
         .records()
-        .inspect(keyspace, key, timeout_ms, done);
+        .inspect_until(keyspace, key, timeout_ms, are_enough, done);
     receiver.await.unwrap_or(Ok(Vec::new()))
 }
 

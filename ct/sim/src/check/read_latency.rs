@@ -17,8 +17,8 @@ use rkv_vnode::View;
 use crate::history::{GetResult, History, R};
 use crate::node::SimNode;
 
-/// The time limit: the hedge delay, the tick that detects its end, one round trip and a margin.
-const WITHIN_MS: u64 = HEDGE_MS + 75;
+/// The time limit after the coordinator's hedge delay: a tick, one round trip and a margin.
+const AFTER_HEDGE_MS: u64 = 75;
 
 /// A get that must succeed.
 struct Awaited {
@@ -49,14 +49,15 @@ impl ReadLatency {
         number: u64,
         history: &History,
     ) {
-        let Some(view) = view(&nodes[by]) else {
+        let (Some(view), Some(running)) = (view(&nodes[by]), &nodes[by].running) else {
             return;
         };
         let number = number as usize;
         let get = &history.gets[number];
         let partition = view.ring().partition_of(Slot::of(get.key.as_bytes()));
-        let mut healthy = BTreeMap::new();
+        let (mut healthy, mut hedge_ms) = (BTreeMap::new(), 0);
         for owner in view.ring().row(partition) {
+            hedge_ms = running.engine.coordinator().hedge_ms(owner).max(hedge_ms);
             let is_it = |at: &&usize| nodes[**at].name == *owner;
             if let Some(at) = linked.iter().find(is_it) {
                 *healthy.entry(*at).or_default() += 1;
@@ -68,7 +69,7 @@ impl ReadLatency {
             ring: view.id(),
             partition,
             healthy,
-            until_ms: get.began_ms + WITHIN_MS,
+            until_ms: get.began_ms + hedge_ms + AFTER_HEDGE_MS,
         });
     }
 

@@ -4,33 +4,29 @@
 //! write. Each returns its metadata record and a range of elements. The replies are merged, and the
 //! elements are filtered by the merged metadata only at the end. A collection that is deleted and
 //! recreated during the read therefore never appears as a mix of both versions. If too few owners
-//! are available, fallbacks stand in for them (`page_quorum`).
+//! are available, fallbacks stand in for them (`range_read`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
-use rkv_messages::items::read_items;
-use rkv_messages::message::{Answer, Command, Role};
+use rkv_messages::message::Command;
 use rkv_quorum::object::{Collection, Object};
 use rkv_quorum::outcome::GetOutcome;
 use rkv_quorum::policy::{GetOptions, GetPolicy};
-use rkv_ring::NodeName;
 use rkv_ring::keyspace::Rule;
 use rkv_storage::StoreKey;
 use rkv_storage::key_encoding::after;
 use rkv_vnode::Fault;
 
 use super::CollectionReader;
-use super::page_quorum::{PageQuorum, Status, Step};
 use crate::collections::{KeyRead, KeyType, key_location, living};
 use crate::environment::Done;
 
-use crate::coordinate::{KeyLocation, OnSuspicion, ReplicaFailure, Reply, VnodeCommand};
+use crate::coordinate::KeyLocation;
 use crate::error::KvError;
 use crate::keyspace::Keyspace;
-use crate::replica::KV;
+use crate::range_read::{Pages, RangeRequest, ReplicaPage};
 
 /// Maximum number of elements per reply.
 pub(super) const MAX_PAGE_ELEMENTS: u32 = 4_096;
@@ -95,22 +91,7 @@ struct CollectionRead {
     head: Option<Object>,
     parts: BTreeMap<Bytes, Object>,
     bytes: usize,
-    failure: ReplicaFailure,
     done: Done<Result<KeyRead, KvError>>,
-}
-
-/// The queries for one page.
-struct Round {
-    reading: Option<CollectionRead>,
-    quorum: PageQuorum,
-    lists: Vec<List>,
-}
-
-/// One replica's reply.
-struct List {
-    items: Vec<(Bytes, Bytes)>,
-    /// `items` is complete up to this store key, exclusive.
-    end: Bytes,
 }
 
 impl CollectionReader {
@@ -224,106 +205,31 @@ impl CollectionReader {
             head: None,
             parts: BTreeMap::new(),
             bytes: 0,
-            failure: ReplicaFailure::default(),
             done,
         });
     }
 
     /// Requests the next page.
-    fn read_next_page(self: &Arc<Self>, reading: CollectionRead) {
-        let round = Arc::new(Mutex::new(Round {
-            quorum: PageQuorum::new(reading.policy),
-            reading: Some(reading),
-            lists: Vec::new(),
-        }));
-        self.advance_round(&round);
-    }
-
-    /// Queries further replicas until the requests in flight can complete the quorum, or ends the
-    /// round.
-    fn advance_round(self: &Arc<Self>, round: &Arc<Mutex<Round>>) {
-        loop {
-            let mut state = round.lock();
-            let Round {
-                reading: Some(reading),
-                quorum,
-                lists,
-            } = &mut *state
-            else {
-                return;
-            };
-            let view = self.node.view();
-            let preflist = view.preflist(view.ring().partition_of(reading.location.slot));
-            let (node, role) = match quorum.next(preflist) {
-                Step::Query(node, role) => (node, role),
-                Step::Wait => return,
-                Step::Retry => {
-                    let reading = state.reading.take();
-                    drop(state);
-                    return reading.into_iter().for_each(|it| self.read_later(it));
-                }
-                Step::Done { is_partial } => {
-                    reading.is_partial |= is_partial;
-                    reading.take(std::mem::take(lists));
-                    let reading = state.reading.take();
-                    drop(state);
-                    return reading.into_iter().for_each(|it| self.continue_read(it));
-                }
-            };
-            let command = VnodeCommand {
-                service: KV,
-                slot: reading.location.slot,
-                ring: preflist.ring,
-                command: reading.command(),
-                body: Bytes::new(),
-                timeout_ms: reading.until_ms.saturating_sub(self.node.now_ms()).max(1),
-            };
-            drop(state);
-            let (reader, round, from) = (self.clone(), round.clone(), node.clone());
-            let callback = Box::new(move |reply| reader.handle_reply(&round, (&from, role), reply));
-            self.coordinator.ask_as(
-                (&node, role),
-                OnSuspicion::Abandon,
-                command,
-                self.node.now(),
-                callback,
-            );
-        }
-    }
-
-    fn handle_reply(
-        self: &Arc<Self>,
-        round: &Arc<Mutex<Round>>,
-        (from, role): (&NodeName, Role),
-        reply: Option<Reply>,
-    ) {
-        let mut state = round.lock();
-        let Some(reading) = &mut state.reading else {
-            return;
+    fn read_next_page(self: &Arc<Self>, mut reading: CollectionRead) {
+        let request = RangeRequest {
+            slot: reading.location.slot,
+            command: reading.command(),
+            policy: GetPolicy {
+                timeout_ms: reading.until_ms.saturating_sub(self.node.now_ms()),
+                ..reading.policy
+            },
+            fails_fast: false,
         };
-        reading.failure.record(reply.as_ref());
-        let failure = match reply.as_ref().map(|reply| &reply.answer) {
-            Some(Answer::Busy) => Status::Busy,
-            Some(Answer::NotOwner(_) | Answer::Behind(_)) => Status::Misrouted,
-            None if self.node.now_ms() >= reading.until_ms => Status::TimedOut,
-            _ => Status::Lost,
-        };
-        let list = reading.list(reply);
-        let status = list.as_ref().map_or(failure, |_| Status::Listed);
-        state.quorum.record(from, role, status);
-        state.lists.extend(list);
-        drop(state);
-        self.advance_round(round);
-    }
-
-    /// Retries on the next tick because too few replicas replied. Fails the read once its deadline
-    /// has passed.
-    fn read_later(self: &Arc<Self>, reading: CollectionRead) {
-        if self.node.now_ms() >= reading.until_ms {
-            return (reading.done)(Err(reading.failure.into_error("too few replicas replied")));
-        }
-        self.node
-            .defer(self, move |reader| reader.read_next_page(reading));
+        let reader = self.clone();
+        let callback = Box::new(move |pages: Result<Pages, KvError>| match pages {
+            Ok(pages) => {
+                reading.is_partial |= pages.is_partial;
+                reading.take(pages.replies);
+                reader.continue_read(reading);
+            }
+            Err(error) => (reading.done)(Err(error)),
+        });
+        self.ranges.read(request, callback);
     }
 
     fn continue_read(self: &Arc<Self>, mut reading: CollectionRead) {
@@ -366,23 +272,11 @@ impl CollectionRead {
         }
     }
 
-    fn list(&self, reply: Option<Reply>) -> Option<List> {
-        let Reply {
-            answer: Answer::Keys { next, .. },
-            body,
-            ..
-        } = reply?
-        else {
-            return None;
-        };
-        let items = read_items(body).ok()?;
-        let end = next.unwrap_or_else(|| self.to.clone());
-        Some(List { items, end })
-    }
-
     /// Merges the replies up to the store key that all of them have covered.
-    fn take(&mut self, lists: Vec<List>) {
-        let ends = lists.iter().map(|list| &list.end);
+    fn take(&mut self, lists: Vec<ReplicaPage>) {
+        let ends = lists
+            .iter()
+            .map(|list| list.next.as_ref().unwrap_or(&self.to));
         let end = ends.min().cloned().unwrap_or_else(|| self.to.clone());
         for (key, entry) in lists.into_iter().flat_map(|list| list.items) {
             let Ok(object) = Object::decode(entry) else {

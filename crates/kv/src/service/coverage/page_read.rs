@@ -15,8 +15,6 @@ use std::collections::BTreeMap;
 use rkv_messages::coverage::EntryPage;
 use rkv_ring::{NodeName, RingId};
 
-/// The time after which another owner is asked in addition to one that has not replied.
-const HEDGE_MS: u64 = 150;
 /// The time for which an owner is skipped after it rejected a request.
 const RETRY_MS: u64 = 50;
 
@@ -31,8 +29,15 @@ pub(super) enum Step {
 
 /// The state of a request to one owner.
 enum Attempt {
-    Pending { sent_ms: u64 },
-    Rejected { at_ms: u64 },
+    Pending {
+        due_ms: u64,
+        is_query: bool,
+    },
+    /// Pending and overdue. Another owner has been asked in its place.
+    Hedged,
+    Rejected {
+        at_ms: u64,
+    },
 }
 
 /// The state of one page.
@@ -41,48 +46,79 @@ pub(super) struct PageRead {
     ring: Option<RingId>,
     attempts: BTreeMap<NodeName, Attempt>,
     pages: BTreeMap<NodeName, EntryPage>,
+    has_hedged: bool,
 }
 
 impl PageRead {
     /// Returns the request that is due, if any. `owners` are the reachable owners under `ring`,
-    /// beginning with the preferred one for the query. `r` of them must contribute.
+    /// best first. `r` of them must contribute. An owner's reply is overdue after its `hedge_ms`.
     pub(super) fn step(
         &mut self,
         now_ms: u64,
         ring: RingId,
-        owners: &[NodeName],
+        owners: &[&NodeName],
         r: usize,
+        hedge_ms: impl Fn(&NodeName) -> u64,
     ) -> Option<Step> {
         if self.ring != Some(ring) {
             *self = PageRead::default();
             self.ring = Some(ring);
         }
-        let is_awaited = |node: &NodeName| match self.attempts.get(node) {
-            Some(Attempt::Pending { sent_ms }) => now_ms < sent_ms + HEDGE_MS,
-            _ => false,
-        };
-        if owners.iter().any(is_awaited) {
-            return None;
-        }
-        let idle = owners.iter().filter(|node| match self.attempts.get(*node) {
-            Some(Attempt::Pending { .. }) => false,
+        let idle = owners.iter().copied();
+        let idle = idle.filter(|node| match self.attempts.get(*node) {
+            Some(Attempt::Pending { .. } | Attempt::Hedged) => false,
             Some(Attempt::Rejected { at_ms }) => now_ms >= at_ms + RETRY_MS,
             None => true,
         });
         let is_read = |node: &NodeName| self.pages.contains_key(node);
         let completes = |node: &&NodeName| self.pages.len() + usize::from(!is_read(node)) >= r;
-        let step = match idle.clone().find(completes) {
+        let evaluator = idle.clone().find(completes);
+        let is_awaited = |node: &&NodeName| match self.attempts.get(*node) {
+            Some(&Attempt::Pending { due_ms, is_query }) => {
+                now_ms < due_ms && (is_query || evaluator.is_none())
+            }
+            _ => false,
+        };
+        if owners.iter().any(is_awaited) {
+            return None;
+        }
+        let step = match evaluator {
             Some(node) => {
                 let others = self.pages.iter().filter(|(owner, _)| *owner != node);
                 let others = others.take(r.saturating_sub(1)).map(|(_, it)| it.clone());
                 Step::Cover(node.clone(), others.collect())
             }
-            None => Step::Read(idle.rev().find(|node| !is_read(node))?.clone()),
+            None => {
+                // The best owner is left for the query.
+                let mut unread = idle.filter(|node| !is_read(node));
+                let best = unread.next()?;
+                Step::Read(unread.next().unwrap_or(best).clone())
+            }
         };
+        for attempt in self.attempts.values_mut() {
+            if let Attempt::Pending { due_ms, is_query } = *attempt
+                && now_ms >= due_ms
+                && is_query == evaluator.is_some()
+            {
+                (*attempt, self.has_hedged) = (Attempt::Hedged, true);
+            }
+        }
         let (Step::Read(node) | Step::Cover(node, _)) = &step;
-        let pending = Attempt::Pending { sent_ms: now_ms };
+        let pending = Attempt::Pending {
+            due_ms: now_ms + hedge_ms(node),
+            is_query: evaluator.is_some(),
+        };
         self.attempts.insert(node.clone(), pending);
         Some(step)
+    }
+
+    /// Returns the overdue owners that have not replied when `evaluator` completes the page. `None`
+    /// if the page has not hedged.
+    pub(super) fn stragglers(&self, evaluator: &NodeName) -> Option<Vec<NodeName>> {
+        let others = self.attempts.iter().filter(|(node, _)| *node != evaluator);
+        let overdue = others.filter(|(_, attempt)| matches!(attempt, Attempt::Hedged));
+        self.has_hedged
+            .then(|| overdue.map(|(node, _)| node.clone()).collect())
     }
 
     /// Handles the reply to a request that was sent under `ring`. `page` is `None` if the owner
@@ -117,8 +153,13 @@ mod tests {
     use super::*;
     use crate::test_node::ring;
 
-    fn owners() -> [NodeName; 3] {
-        ["a", "b", "c"].map(NodeName::from)
+    const HEDGE_MS: u64 = 150;
+
+    impl PageRead {
+        fn step_of(&mut self, now_ms: u64, ring: RingId, r: usize) -> Option<Step> {
+            let owners = ["a", "c", "b"].map(NodeName::from);
+            self.step(now_ms, ring, &owners.each_ref(), r, |_| HEDGE_MS)
+        }
     }
 
     fn page(next: u16) -> EntryPage {
@@ -139,7 +180,7 @@ mod tests {
     #[test]
     fn silent_and_busy_owners_are_replaced() {
         let (mut state, ring) = (PageRead::default(), ring().id());
-        let step = |state: &mut PageRead, now_ms| state.step(now_ms, ring, &owners(), 2);
+        let step = |state: &mut PageRead, now_ms| state.step_of(now_ms, ring, 2);
         assert_eq!(step(&mut state, 0), read("c"));
         assert_eq!(step(&mut state, HEDGE_MS - 1), None);
         assert_eq!(step(&mut state, HEDGE_MS), read("b"));
@@ -148,7 +189,24 @@ mod tests {
         state.replied(200, ring, "a".into(), None);
         assert_eq!(step(&mut state, 200), None, "b must not count twice");
         state.replied(210, ring, "c".into(), Some(page(2)));
-        assert_eq!(step(&mut state, 210), cover("b", &[page(2)]));
+        assert_eq!(step(&mut state, 210), cover("c", &[page(1)]));
+    }
+
+    #[test]
+    fn query_waits_only_for_the_first_reply_to_a_hedged_read() {
+        let cases = [
+            ("c", 151, vec![]),
+            ("c", 900, vec![]),
+            ("b", 151, vec!["c".into()]),
+        ];
+        for (first, at_ms, stragglers) in cases {
+            let (mut state, ring) = (PageRead::default(), ring().id());
+            assert_eq!(state.step_of(0, ring, 2), read("c"));
+            assert_eq!(state.step_of(HEDGE_MS, ring, 2), read("b"));
+            state.replied(at_ms, ring, first.into(), Some(page(1)));
+            assert_eq!(state.step_of(at_ms, ring, 2), cover("a", &[page(1)]));
+            assert_eq!(state.stragglers(&"a".into()), Some(stragglers));
+        }
     }
 
     #[test]
@@ -156,16 +214,16 @@ mod tests {
         let (mut state, mut newer) = (PageRead::default(), ring());
         newer.epoch.0 += 1;
         let (old, new) = (ring().id(), newer.id());
-        assert_eq!(state.step(0, old, &owners(), 2), read("c"));
+        assert_eq!(state.step_of(0, old, 2), read("c"));
         state.replied(0, old, "c".into(), Some(page(1)));
-        assert_eq!(state.step(0, new, &owners(), 2), read("c"));
+        assert_eq!(state.step_of(0, new, 2), read("c"));
         state.replied(0, old, "b".into(), Some(page(1)));
-        assert_eq!(state.step(HEDGE_MS, new, &owners(), 2), read("b"));
+        assert_eq!(state.step_of(HEDGE_MS, new, 2), read("b"));
     }
 
     #[test]
     fn single_replica_runs_the_query_directly() {
-        let step = PageRead::default().step(0, ring().id(), &owners(), 1);
+        let step = PageRead::default().step_of(0, ring().id(), 1);
         assert_eq!(step, cover("a", &[]));
     }
 }

@@ -186,7 +186,16 @@ impl Cluster {
         self.nodes[0].wall_ms()
     }
 
-    fn deliver(&self) {
+    pub(super) fn node(&self, node: usize) -> &NodeCore {
+        &self.nodes[node]
+    }
+
+    /// Advances the clock without a tick.
+    pub(super) fn advance(&self, ms: u64) {
+        self.network.advance(ms);
+    }
+
+    pub(super) fn deliver(&self) {
         while self.deliver_one() {}
     }
 

@@ -1,0 +1,220 @@
+//! Reads one page of a range of store keys from a quorum of replicas.
+//!
+//! Collections, scans and searches share this driver, and merge the pages themselves.
+//! `page_quorum` makes its decisions.
+
+mod page_quorum;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rkv_messages::items::read_items;
+use rkv_messages::message::{Answer, Command};
+use rkv_quorum::policy::GetPolicy;
+use rkv_ring::{Preflist, Slot};
+use smallvec::SmallVec;
+
+use crate::coordinate::{Coordinator, OnSuspicion, ReadKind, Reply, VnodeCommand};
+use crate::environment::Done;
+use crate::error::KvError;
+use crate::local_node::LocalNode;
+use crate::replica::KV;
+
+use page_quorum::{PageQuorum, Query, Status, Step};
+
+/// A request for one page.
+pub(crate) struct RangeRequest {
+    /// The slot that selects the partition.
+    pub(crate) slot: Slot,
+    /// [`Command::Keys`] or [`Command::Parts`].
+    pub(crate) command: Command,
+    pub(crate) policy: GetPolicy,
+    /// Whether a lack of replicas fails the read at once, unless an owner is merely suspected or
+    /// uses another ring. Otherwise the read is retried until its timeout.
+    pub(crate) fails_fast: bool,
+}
+
+/// One replica's reply; see [`Answer::Keys`].
+#[derive(Debug, Default)]
+pub(crate) struct ReplicaPage {
+    pub(crate) items: Vec<(Bytes, Bytes)>,
+    pub(crate) live: u32,
+    pub(crate) next: Option<Bytes>,
+}
+
+/// The replies of a quorum.
+pub(crate) struct Pages {
+    /// Never empty.
+    pub(crate) replies: Vec<ReplicaPage>,
+    /// Whether they may lack writes that a majority has acknowledged.
+    pub(crate) is_partial: bool,
+    /// The last slot that all of them cover. A resize may split the partition during the read.
+    pub(crate) last_slot: u16,
+}
+
+/// A read in progress.
+struct RangeRead {
+    request: RangeRequest,
+    quorum: PageQuorum,
+    began_ms: u64,
+    last_slot: u16,
+    /// The last error that a replica has replied with.
+    failure: Option<String>,
+    done: Done<Result<Pages, KvError>>,
+}
+
+/// `None` once the read has completed.
+type SharedRead = Arc<Mutex<Option<RangeRead>>>;
+
+impl RangeRead {
+    fn remaining_ms(&self, now_ms: u64) -> u64 {
+        let elapsed_ms = now_ms.saturating_sub(self.began_ms);
+        self.request.policy.timeout_ms.saturating_sub(elapsed_ms)
+    }
+
+    fn record(&mut self, query: &Query, reply: Option<Reply>, now_ms: u64) {
+        let result = match reply.map(|reply| (reply.answer, reply.body)) {
+            Some((Answer::Keys { live, next }, body)) => read_items(body)
+                .map(|items| ReplicaPage { items, live, next })
+                .map_err(|_| Status::Lost),
+            Some((Answer::Busy, _)) => Err(Status::Busy),
+            Some((Answer::NotOwner(_) | Answer::Behind(_), _)) => Err(Status::Misrouted),
+            Some((Answer::Failed { text, .. }, _)) => {
+                self.failure = Some(format!("{}: {text}", query.node));
+                Err(Status::Lost)
+            }
+            None if self.remaining_ms(now_ms) == 0 => Err(Status::TimedOut),
+            _ => Err(Status::Lost),
+        };
+        self.quorum.record(query, result);
+    }
+}
+
+/// Drives the range reads that this node coordinates.
+pub(crate) struct RangeReader {
+    node: Arc<LocalNode>,
+    coordinator: Arc<Coordinator>,
+    turn: AtomicUsize,
+}
+
+impl RangeReader {
+    pub(crate) fn new(node: &Arc<LocalNode>, coordinator: &Arc<Coordinator>) -> Arc<RangeReader> {
+        Arc::new(RangeReader {
+            node: node.clone(),
+            coordinator: coordinator.clone(),
+            turn: AtomicUsize::new(0),
+        })
+    }
+
+    /// Reads one page, and calls `done` exactly once.
+    pub(crate) fn read(
+        self: &Arc<Self>,
+        request: RangeRequest,
+        done: Done<Result<Pages, KvError>>,
+    ) {
+        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
+        self.tick(Arc::new(Mutex::new(Some(RangeRead {
+            quorum: PageQuorum::new(request.policy, turn),
+            request,
+            began_ms: self.node.now_ms(),
+            last_slot: u16::MAX,
+            failure: None,
+            done,
+        }))));
+    }
+
+    /// Advances the read now and on every tick until it completes.
+    fn tick(self: &Arc<Self>, shared: SharedRead) {
+        self.advance(&shared, |read, now_ms| read.quorum.tick(now_ms));
+        if shared.lock().is_some() {
+            self.node.defer(self, move |reader| reader.tick(shared));
+        }
+    }
+
+    /// Applies `event` to the read. Then sends the queries that are due, or completes it.
+    fn advance(self: &Arc<Self>, shared: &SharedRead, event: impl FnOnce(&mut RangeRead, u64)) {
+        let mut state = shared.lock();
+        let Some(read) = &mut *state else {
+            return;
+        };
+        let (view, now_ms, slot) = (self.node.view(), self.node.now_ms(), read.request.slot);
+        event(read, now_ms);
+        let partition = view.ring().partition_of(slot);
+        let preflist = view.preflist(partition);
+        read.last_slot = (read.last_slot).min(*view.ring().partitions.slots(partition).end());
+        let mut queries = SmallVec::<[_; 2]>::new();
+        let is_partial = loop {
+            let order = self.coordinator.order().load();
+            match read.quorum.next(preflist, &order, now_ms) {
+                Step::Done { is_partial } => break Some(is_partial),
+                Step::Retry if read.remaining_ms(now_ms) == 0 => break None,
+                Step::Query(query) => queries.push(query),
+                Step::Retry if !self.may_retry(read, preflist) => break None,
+                Step::Wait | Step::Retry if queries.is_empty() => return,
+                Step::Wait | Step::Retry => {
+                    let command = VnodeCommand {
+                        service: KV,
+                        slot,
+                        ring: preflist.ring,
+                        command: read.request.command.clone(),
+                        body: Bytes::new(),
+                        timeout_ms: read.remaining_ms(now_ms).max(1),
+                    };
+                    drop(state);
+                    // The local replica may read on this thread, so the others start first.
+                    queries.sort_by_key(|query: &Query| query.node == *self.node.me());
+                    for query in queries {
+                        self.send(shared, query, command.clone());
+                    }
+                    return;
+                }
+            }
+        };
+        let read = state.take();
+        drop(state);
+        match (read, is_partial) {
+            (Some(read), Some(is_partial)) => self.succeed(read, is_partial, now_ms),
+            (Some(read), None) => {
+                let cause = read.failure.map(|failure| format!(" ({failure})"));
+                let why = format!("too few replicas replied{}", cause.unwrap_or_default());
+                (read.done)(Err(KvError::NotListed { why }));
+            }
+            (None, _) => {}
+        }
+    }
+
+    fn may_retry(&self, read: &RangeRead, preflist: &Preflist) -> bool {
+        let n = Some(read.request.policy.n);
+        !read.request.fails_fast
+            || read.quorum.is_misrouted()
+            || self.coordinator.has_suspect(preflist, n)
+    }
+
+    fn send(self: &Arc<Self>, shared: &SharedRead, query: Query, command: VnodeCommand) {
+        let (node, role) = (query.node.clone(), query.role);
+        let (reader, shared) = (Arc::downgrade(self), shared.clone());
+        let on_reply = Box::new(move |reply| {
+            if let Some(reader) = reader.upgrade() {
+                reader.advance(&shared, |read, now_ms| read.record(&query, reply, now_ms));
+            }
+        });
+        let (to, now) = ((&node, role), self.node.now());
+        self.coordinator
+            .ask_as(to, OnSuspicion::Abandon, command, now, on_reply);
+    }
+
+    fn succeed(&self, read: RangeRead, is_partial: bool, now_ms: u64) {
+        if let Some(stragglers) = read.quorum.stragglers() {
+            self.coordinator.counters().hedged();
+            let order = self.coordinator.order();
+            order.record_hedge(ReadKind::Range, &stragglers, read.began_ms, now_ms);
+        }
+        (read.done)(Ok(Pages {
+            replies: read.quorum.into_pages(),
+            is_partial,
+            last_slot: read.last_slot,
+        }));
+    }
+}

@@ -1,0 +1,387 @@
+//! Decides which replicas to query for one page of a range, and when their replies suffice.
+//!
+//! The owners are queried first, in the [`OwnerOrder`], and only as many as the quorum needs. Each
+//! overdue reply adds another owner. If some are unavailable and the others cannot reach the
+//! quorum, a sloppy read also queries one fallback for each, and waits for all replies. Those are
+//! the replicas that a put on this node would write to.
+//!
+//! **Invariant:** all replies that count are from one replica set. The source and the target of a
+//! handoff would otherwise count as two replicas.
+
+use rkv_messages::message::Role;
+use rkv_quorum::policy::{GetPolicy, majority};
+use rkv_ring::{NodeName, Preflist};
+use smallvec::SmallVec;
+
+use super::ReplicaPage;
+use crate::coordinate::{OwnerOrder, ReadKind};
+
+/// The state of one query.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Status {
+    Pending,
+    /// The replica returned a page.
+    Listed,
+    /// The replica is overloaded, catching up or handing off.
+    Busy,
+    /// The replica routes by another ring, or is a fallback that cannot list its hints.
+    Misrouted,
+    /// The replica is unreachable or has failed.
+    Lost,
+    /// The read's deadline has passed.
+    TimedOut,
+}
+
+/// The coordinator's next action.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Step {
+    /// Send this query.
+    Query(Query),
+    /// Wait for a reply.
+    Wait,
+    /// Merge the pages. They are partial if they may lack writes that a majority has acknowledged.
+    Done { is_partial: bool },
+    /// Too few replicas have replied. The next tick queries the others again.
+    Retry,
+}
+
+/// A request to one replica.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Query {
+    pub(super) node: NodeName,
+    /// An owner in the role of a fallback replies even if it is catching up.
+    pub(super) role: Role,
+    number: u32,
+}
+
+/// A query and its result.
+#[derive(Debug)]
+struct Attempt {
+    query: Query,
+    /// The number of positions that the reply counts for.
+    votes: usize,
+    status: Status,
+    page: Option<ReplicaPage>,
+    due_ms: u64,
+    /// Whether a tick has found it pending after `due_ms`.
+    was_overdue: bool,
+}
+
+/// The queries for one page.
+#[derive(Debug)]
+pub(super) struct PageQuorum {
+    policy: GetPolicy,
+    /// See [`OwnerOrder::sort`].
+    turn: usize,
+    replica_set: SmallVec<[NodeName; 3]>,
+    attempts: Vec<Attempt>,
+    queries_sent: u32,
+    has_hedged: bool,
+}
+
+impl PageQuorum {
+    pub(super) fn new(policy: GetPolicy, turn: usize) -> PageQuorum {
+        PageQuorum {
+            policy,
+            turn,
+            replica_set: SmallVec::new(),
+            attempts: Vec::new(),
+            queries_sent: 0,
+            has_hedged: false,
+        }
+    }
+
+    /// Records the result of a query.
+    pub(super) fn record(&mut self, query: &Query, result: Result<ReplicaPage, Status>) {
+        if let Some(attempt) = self.attempts.iter_mut().find(|it| it.query == *query) {
+            (attempt.status, attempt.page) = match result {
+                Ok(page) => (Status::Listed, Some(page)),
+                Err(status) => (status, None),
+            };
+        }
+    }
+
+    /// Finds the overdue queries. If the read relies on no pending query, it forgets the failures
+    /// that may be temporary, so that those replicas are queried again.
+    pub(super) fn tick(&mut self, now_ms: u64) {
+        let is_pending = |it: &Attempt| it.status == Status::Pending;
+        for attempt in &mut self.attempts {
+            attempt.was_overdue |= is_pending(attempt) && now_ms >= attempt.due_ms;
+        }
+        if !self.attempts.iter().any(is_pending) {
+            self.attempts
+                .retain(|it| it.query.role == Role::Owner && it.status == Status::Listed);
+        } else if self.overdue().count() == self.attempts.iter().filter(|it| is_pending(it)).count()
+        {
+            self.attempts
+                .retain(|it| !matches!(it.status, Status::Busy | Status::Misrouted));
+        }
+    }
+
+    /// Returns whether an owner has rejected its query because it uses another ring.
+    pub(super) fn is_misrouted(&self) -> bool {
+        self.votes(Role::Owner, Status::Misrouted) > 0
+    }
+
+    /// Returns the overdue owners that a later query has overtaken. `None` without a hedge.
+    pub(super) fn stragglers(&self) -> Option<Vec<NodeName>> {
+        let mut attempts = self.attempts.iter();
+        let last = attempts
+            .rfind(|it| it.status == Status::Listed)?
+            .query
+            .number;
+        let overtaken = self.overdue().filter(|it| it.query.number < last);
+        let nodes = overtaken.map(|it| it.query.node.clone());
+        self.has_hedged.then(|| nodes.collect())
+    }
+
+    pub(super) fn into_pages(self) -> Vec<ReplicaPage> {
+        self.attempts.into_iter().filter_map(|it| it.page).collect()
+    }
+
+    /// Returns the next action. A query that it returns counts as pending.
+    pub(super) fn next(&mut self, preflist: &Preflist, order: &OwnerOrder, now_ms: u64) -> Step {
+        let GetPolicy { n, r, pr, .. } = self.policy;
+        let places = || preflist.places.iter().take(usize::from(n));
+        if !places().map(|it| &it.node).eq(&self.replica_set) {
+            self.replica_set = places().map(|it| it.node.clone()).collect();
+            self.attempts.clear();
+        }
+        let is_minority = |available: usize| available < usize::from(majority(n));
+        let needed = usize::from(r.max(pr));
+        let owners = self.votes(Role::Owner, Status::Listed);
+        if owners >= needed {
+            let is_partial = is_minority(places().filter(|position| position.up).count());
+            return Step::Done { is_partial };
+        }
+        let pending = self.votes(Role::Owner, Status::Pending);
+        let overdue: usize = self.overdue().map(|it| it.votes).sum();
+        if owners + pending - overdue >= needed {
+            return Step::Wait;
+        }
+        let unused = places().filter(|it| it.up && self.owner(&it.node).is_none());
+        let mut unused: SmallVec<[_; 4]> = unused.map(|it| &it.node).collect();
+        order.sort(&mut unused, self.turn, now_ms);
+        if let Some(&next) = unused.first() {
+            self.has_hedged |= overdue > 0;
+            let votes = places().filter(|it| it.node == *next).count();
+            let hedge_ms = order.hedge_ms(ReadKind::Range, next, now_ms);
+            let due_ms = now_ms + hedge_ms.min(self.policy.timeout_ms / 2);
+            return self.query(next, Role::Owner, votes, due_ms);
+        }
+        if pending > 0 {
+            return Step::Wait;
+        }
+
+        let is_unavailable = |node| matches!(self.owner(node), None | Some(Status::Lost));
+        let unavailable = places().filter(|it| is_unavailable(&it.node)).count();
+        let is_cut_off = is_minority(usize::from(n).saturating_sub(unavailable));
+        let may_be_sloppy = self.policy.notfound_ok
+            && owners >= usize::from(pr)
+            && !self.is_misrouted()
+            && self.votes(Role::Owner, Status::TimedOut) == 0
+            && (is_cut_off || (unavailable > 0 && !preflist.fallbacks.is_empty()));
+        if !may_be_sloppy {
+            return Step::Retry;
+        }
+        let busy = places().map(|position| &position.node);
+        let busy = busy.filter(|node| self.owner(node) == Some(Status::Busy));
+        let is_usable = |node: &&NodeName| {
+            matches!(
+                self.fallback(node),
+                None | Some(Status::Pending | Status::Listed)
+            )
+        };
+        let fallbacks = preflist.fallbacks.iter().filter(is_usable);
+        let mut substitutes = busy.chain(fallbacks.take(unavailable));
+        if let Some(next) = substitutes.find(|node| self.fallback(node).is_none()) {
+            return self.query(next, Role::Fallback, 1, u64::MAX);
+        }
+        if self.votes(Role::Fallback, Status::Pending) > 0 {
+            return Step::Wait;
+        }
+        match owners + self.votes(Role::Fallback, Status::Listed) >= usize::from(r) {
+            true => Step::Done { is_partial: true },
+            false => Step::Retry,
+        }
+    }
+
+    fn query(&mut self, node: &NodeName, role: Role, votes: usize, due_ms: u64) -> Step {
+        self.queries_sent += 1;
+        let (node, number) = (node.clone(), self.queries_sent);
+        let query = Query { node, role, number };
+        self.attempts.push(Attempt {
+            query: query.clone(),
+            votes,
+            status: Status::Pending,
+            page: None,
+            due_ms,
+            was_overdue: false,
+        });
+        Step::Query(query)
+    }
+
+    /// Returns the pending queries that are overdue. Those to fallbacks never are.
+    fn overdue(&self) -> impl Iterator<Item = &Attempt> {
+        let attempts = self.attempts.iter();
+        attempts.filter(|it| it.was_overdue && it.status == Status::Pending)
+    }
+
+    fn owner(&self, node: &NodeName) -> Option<Status> {
+        self.status(node, Role::Owner)
+    }
+
+    fn fallback(&self, node: &NodeName) -> Option<Status> {
+        self.status(node, Role::Fallback)
+    }
+
+    fn status(&self, node: &NodeName, role: Role) -> Option<Status> {
+        let mut attempts = self.attempts.iter();
+        let attempt = attempts.find(|it| it.query.node == *node && it.query.role == role);
+        attempt.map(|it| it.status)
+    }
+
+    fn votes(&self, role: Role, status: Status) -> usize {
+        let attempts = self.attempts.iter();
+        let attempts = attempts.filter(|it| it.query.role == role && it.status == status);
+        attempts.map(|it| it.votes).sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rkv_ring::{Partition, ReplicaPosition};
+
+    use super::Status::{Busy, Lost, Misrouted, TimedOut};
+    use super::*;
+    use crate::coordinate::SharedOrder;
+
+    /// The nodes are one letter each, in upper case if down.
+    fn preflist(owners: &str, fallbacks: &str) -> Preflist {
+        let name = |letter: char| NodeName::from(letter.to_ascii_lowercase().to_string());
+        let position = |(replica, letter): (u8, char)| ReplicaPosition {
+            replica,
+            node: name(letter),
+            up: letter.is_lowercase(),
+        };
+        Preflist {
+            partition: Partition(0),
+            ring: crate::test_node::ring().id(),
+            places: (0..).zip(owners.chars()).map(position).collect(),
+            fallbacks: fallbacks.chars().map(name).collect(),
+        }
+    }
+
+    fn quorum(pr: u8) -> PageQuorum {
+        let policy = GetPolicy {
+            n: 3,
+            r: 2,
+            pr,
+            notfound_ok: true,
+            timeout_ms: 1_000,
+        };
+        PageQuorum::new(policy, 0)
+    }
+
+    /// Returns the queries that are due at a tick.
+    fn due<const N: usize>(quorum: &mut PageQuorum, owners: &str, now_ms: u64) -> [Query; N] {
+        let (order, mut queries) = (SharedOrder::new("a".into()).load(), Vec::new());
+        quorum.tick(now_ms);
+        while let Step::Query(query) = quorum.next(&preflist(owners, "x"), &order, now_ms) {
+            queries.push(query);
+        }
+        queries.try_into().unwrap()
+    }
+
+    /// Runs a read with n = 3 and r = 2. Replicas return a page unless `replies` has another result
+    /// for their first query. Returns the queried nodes, with `'` for the role of a fallback, and
+    /// the last step.
+    fn run(owners: &str, fallbacks: &str, pr: u8, replies: &[(&str, Status)]) -> (String, Step) {
+        let (mut quorum, order) = (quorum(pr), SharedOrder::new("a".into()).load());
+        let (mut queried, mut pending) = (String::new(), Vec::new());
+        loop {
+            match quorum.next(&preflist(owners, fallbacks), &order, 0) {
+                Step::Query(query) => {
+                    let node = query.node.as_str();
+                    let reply = replies.iter().find(|(of, _)| *of == node);
+                    let reply = reply.filter(|_| !queried.contains(node));
+                    queried += node;
+                    queried += if query.role == Role::Fallback {
+                        "'"
+                    } else {
+                        ""
+                    };
+                    pending.push((query, reply.map(|(_, status)| *status)));
+                }
+                Step::Wait => {
+                    let (query, failure) = pending.remove(0);
+                    quorum.record(&query, failure.map_or(Ok(ReplicaPage::default()), Err));
+                }
+                last => return (queried, last),
+            }
+        }
+    }
+
+    fn done(queried: &str, is_partial: bool) -> (String, Step) {
+        (queried.to_owned(), Step::Done { is_partial })
+    }
+
+    #[test]
+    fn fallbacks_are_not_queried_while_the_owners_suffice() {
+        assert_eq!(run("abc", "de", 0, &[]), done("ab", false));
+        assert_eq!(run("Abc", "de", 0, &[]), done("bc", false));
+        assert_eq!(run("abc", "de", 0, &[("a", Lost)]), done("abc", false));
+        assert_eq!(run("aab", "de", 0, &[]), done("a", false));
+    }
+
+    #[test]
+    fn overdue_owner_is_replaced_by_an_owner_but_not_by_a_fallback() {
+        let mut quorum = quorum(0);
+        let [a, b] = due(&mut quorum, "bca", 0);
+        assert_eq!(a.node.as_str(), "a");
+        quorum.record(&a, Ok(ReplicaPage::default()));
+        let [] = due(&mut quorum, "bca", 24);
+        let [c] = due(&mut quorum, "bca", 25);
+        quorum.record(&c, Err(Busy));
+        let [c] = due(&mut quorum, "bca", 50);
+        let [] = due(&mut quorum, "bca", 900);
+        quorum.record(&c, Ok(ReplicaPage::default()));
+        assert_eq!(quorum.stragglers(), Some(vec![b.node]));
+    }
+
+    #[test]
+    fn replies_of_an_earlier_replica_set_do_not_count() {
+        let mut quorum = quorum(0);
+        let [a, b] = due(&mut quorum, "abc", 0);
+        quorum.record(&a, Ok(ReplicaPage::default()));
+        let [_, _] = due(&mut quorum, "dbc", 1);
+        quorum.record(&b, Ok(ReplicaPage::default()));
+        assert!(quorum.into_pages().is_empty());
+    }
+
+    #[test]
+    fn each_unavailable_owner_gets_a_fallback() {
+        assert_eq!(run("ABc", "def", 0, &[]), done("cd'e'", true));
+        assert_eq!(run("ABC", "defg", 0, &[]), done("d'e'f'", true));
+        assert_eq!(run("Abc", "de", 0, &[("b", Lost)]), done("bcd'e'", true));
+        assert_eq!(run("ABc", "def", 0, &[("d", Lost)]), done("cd'e'f'", true));
+        assert_eq!(run("ABc", "d", 0, &[("c", Busy)]), done("cc'd'", true));
+    }
+
+    #[test]
+    fn read_is_retried_without_a_quorum() {
+        let cases = [
+            run("ABc", "", 0, &[]),
+            run("ABC", "d", 0, &[]),
+            run("ABc", "de", 2, &[]),
+            run("ABc", "d", 0, &[("d", Misrouted)]),
+            run("Abc", "de", 0, &[("b", Misrouted)]),
+            run("Abc", "de", 0, &[("b", TimedOut)]),
+            run("Abc", "", 0, &[("b", Busy)]),
+            run("abc", "de", 0, &[("a", Busy), ("b", Busy)]),
+        ];
+        for (queried, last) in cases {
+            assert_eq!(last, Step::Retry, "{queried}");
+        }
+    }
+}
