@@ -152,6 +152,7 @@ impl Builder {
             calls,
             routing: ArcSwap::from_pointee(routing),
             leaders: Leaders::default(),
+            distances: Default::default(),
             seeds: self.seeds,
         });
         let refresher = tokio::spawn(shared.clone().refresh_topology()).abort_handle();

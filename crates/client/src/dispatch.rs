@@ -14,12 +14,14 @@
 //! - [`operation`]: the request and its parameters
 //! - [`session`]: makes a write to a Raft group safe to retry
 //! - [`routing`]: orders the candidate nodes; [`leaders`] caches the leaders of shards
+//! - [`distance`]: finds the nodes that are slow coordinators
 //! - [`calls`]: matches replies to in-flight requests
 //! - [`connection`]: carries them over TCP, or to a node in the same process
 //! - [`topology`]: refreshes the ring and probes unreachable nodes
 
 pub(crate) mod calls;
 pub(crate) mod connection;
+mod distance;
 pub(crate) mod leaders;
 pub(crate) mod operation;
 pub(crate) mod routing;
@@ -141,6 +143,7 @@ impl Dispatcher {
         loop {
             let tried = self.attempt(operation, session.as_ref(), (number, tries), (now, until));
             let tried = tried.await;
+            self.shared.distances.record_request(now.elapsed());
             if let Err(error) = &tried
                 && session.take_if(|it| it.is_declined(error)).is_some()
             {
@@ -197,9 +200,10 @@ impl Dispatcher {
                 number,
             },
         };
+        let avoids_distant = tries == 0 && leader.is_none();
         let mut candidates = routing
             .candidates(&operation.key, tries as usize, first, |node| {
-                lost.contains(node)
+                lost.contains(node) || avoids_distant && shared.distances.is_distant(node)
             })
             .into_iter();
         let mut next = |now| {

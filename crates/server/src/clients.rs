@@ -252,7 +252,12 @@ impl Clients {
             } => (service, key, command),
             Request::Ring => {
                 let table = Box::new(routing_table::build(node_core));
-                return done(Reply::Ring(table), Bytes::new());
+                // Clients avoid a coordinator that is far from the other members.
+                let round_trip_us = node_core.coordinator().majority_round_trip_us();
+                return done(
+                    Reply::Ring(table),
+                    rkv_messages::service::pack(&round_trip_us),
+                );
             }
             request if plain_values::is_strong_value_request(node_core, &request) => {
                 return plain_values::execute(&admission(session), request, body, done);

@@ -144,7 +144,9 @@ impl Client {
         for index in indexes {
             let (key, value) = &entries[index];
             let bytes = key.len() + value.len();
-            let nodes = routing.candidates(key, 0, first, |node| lost.contains(node));
+            let nodes = routing.candidates(key, 0, first, |node| {
+                lost.contains(node) || self.shared().distances.is_distant(node)
+            });
             let batch = open.entry(nodes.first().map(|it| &it.name)).or_default();
             let is_full =
                 batch.indexes.len() == MAX_BATCH_KEYS || batch.bytes + bytes > MAX_BATCH_BYTES;

@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::calls::{Calls, Response};
 use super::connection::Transport;
+use super::distance::Distances;
 use super::leaders::Leaders;
 use super::routing::Routing;
 use crate::error::Error;
@@ -42,12 +43,17 @@ pub(crate) struct Shared {
     pub(crate) calls: Arc<Calls>,
     pub(crate) routing: ArcSwap<Routing>,
     pub(crate) leaders: Leaders,
+    pub(crate) distances: Distances,
     pub(crate) seeds: Vec<String>,
 }
 
 impl Shared {
-    /// Keeps the ring up to date. Runs until the task is aborted.
+    /// Keeps the ring and the distances up to date. Runs until the task is aborted.
     pub(crate) async fn refresh_topology(self: Arc<Shared>) {
+        tokio::join!(self.refresh_ring(), self.survey_distances());
+    }
+
+    async fn refresh_ring(&self) {
         let mut refreshed = Instant::now();
         loop {
             let pause = match self.calls.lost().is_empty() {
