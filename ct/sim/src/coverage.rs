@@ -13,7 +13,7 @@ use crate::world::OVERLAPPING_FAULTS;
 pub const ENOUGH_SEEDS: u64 = 2_000;
 
 /// Faults, membership changes and requests.
-const EVENTS: [&str; 65] = [
+const EVENTS: [&str; 66] = [
     "asked Cancel",
     "asked Clear",
     "asked Commit",
@@ -68,6 +68,7 @@ const EVENTS: [&str; 65] = [
     "pause",
     "reaped",
     "ring not saved",
+    "slow node",
     "shard split",
     "shards merged",
     "snapshot sent",

@@ -1,4 +1,4 @@
-//! The directed links between simulated nodes: their cuts and their bandwidth.
+//! The directed links between simulated nodes: their cuts, bandwidth and delay.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,6 +30,8 @@ pub struct Links {
     cuts: BTreeSet<(Link, Port)>,
     /// The bandwidth of the throttled links.
     bytes_per_s: BTreeMap<Link, u64>,
+    /// The additional delay of the messages from and to each slow node.
+    delays_ms: BTreeMap<usize, u64>,
     /// The time at which each link will have transmitted its queue.
     busy_until_us: BTreeMap<Link, u64>,
 }
@@ -60,9 +62,21 @@ impl Links {
         self.bytes_per_s.insert(link, bytes_per_s);
     }
 
-    /// Removes all cuts and throttles. Returns the links that had a cut.
+    /// Delays the peer traffic of a node in both directions until [`Links::restore`].
+    pub fn slow_down(&mut self, node: usize, delay_ms: u64) {
+        self.delays_ms.insert(node, delay_ms);
+    }
+
+    /// Returns the additional delay of a link.
+    pub fn delay_ms(&self, (from, to): Link) -> u64 {
+        let delay_ms = self.delays_ms.get(&from).max(self.delays_ms.get(&to));
+        delay_ms.copied().unwrap_or(0)
+    }
+
+    /// Removes all cuts, throttles and delays. Returns the links that had a cut.
     pub fn restore(&mut self) -> BTreeSet<Link> {
         self.bytes_per_s.clear();
+        self.delays_ms.clear();
         let cuts = std::mem::take(&mut self.cuts);
         cuts.into_iter().map(|(link, _)| link).collect()
     }

@@ -107,6 +107,7 @@ fn main() -> ExitCode {
             .inspect_err(|why| println!("{why}"))
             .is_err();
     let is_exempt = count < ENOUGH_SEEDS
+        || args.iter().any(|arg| arg == "--slow")
         || args
             .iter()
             .any(|arg| arg == "--splits" || arg == "--rollbacks" || arg == "--changes");
@@ -156,6 +157,9 @@ fn options(seed: u64, faults: Faults, args: &[String]) -> Options {
     (options.fault, options.group_fault, options.storage_bug) = faults;
     if has("--outages") {
         options = options.with_outages();
+    }
+    if has("--slow") {
+        options = options.with_slow_nodes();
     }
     if has("--clocks") {
         options = options.with_clock_faults();

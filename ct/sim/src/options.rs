@@ -68,6 +68,8 @@ pub struct Options {
     pub cursor_fault: Option<CursorFault>,
     /// Whether faults are long and come one at a time, on a network that is otherwise reliable.
     pub outages: bool,
+    /// Whether every outage is a slow node.
+    pub slow_nodes: bool,
     /// Whether every outage is a network partition with two nodes on one side.
     pub splits: bool,
     /// Whether the last node leaves again.
@@ -316,6 +318,7 @@ impl Options {
             changes: false,
             coverage_calls: false,
             cursor_fault: None,
+            slow_nodes: false,
             outages: false,
             splits: false,
             leaves,
@@ -419,6 +422,25 @@ impl Options {
             disks_fail: false,
             council: ConsensusOptions::CALM,
             ..self
+        }
+    }
+
+    /// Returns the same run with one slow node at a time in place of all other faults.
+    pub fn with_slow_nodes(self) -> Options {
+        Options {
+            slow_nodes: true,
+            splits: false,
+            nodes: self.nodes,
+            collections: true,
+            coverage_calls: true,
+            scans: true,
+            format: FormatPlan::V2,
+            trouble_ms: 24_000,
+            council: ConsensusOptions {
+                dies_within: u64::MAX,
+                ..ConsensusOptions::CALM
+            },
+            ..self.with_splits()
         }
     }
 

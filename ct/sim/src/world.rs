@@ -16,6 +16,7 @@
 //! - `network`: message delivery and gossip
 //! - `batching`: the timing of disk writes
 //! - `nemesis`, `disks`, `outages`: random faults, disk faults and long faults
+//! - `slow_nodes`: a distant node, and the reads that must not wait for it
 //! - `rollbacks`: restarts on older copies of the data directories
 //! - `splits`: long network partitions
 //! - `operator`, `membership_faults`: joins and leaves; forced removals, replacements, restores
@@ -63,6 +64,7 @@ mod scans;
 mod service;
 mod shards;
 mod siblings;
+mod slow_nodes;
 mod splits;
 mod strong;
 
@@ -219,6 +221,11 @@ enum SimEvent {
     Changes,
     /// A client scans, or writes an item.
     Scan,
+    /// A client of this node reads while another node is slow.
+    TimedReadBegins {
+        node: usize,
+    },
+    TimedReadIsDue(slow_nodes::TimedRead),
     /// A client advances a coverage call, or writes to its service.
     Coverage,
     /// Connectivity, readiness and blocked requests are sampled.
@@ -808,6 +815,8 @@ impl World {
             SimEvent::Departure(event) => self.departure_event(event),
             SimEvent::Changes => self.poll_change_clients(),
             SimEvent::Scan => self.use_scans(),
+            SimEvent::TimedReadBegins { node } => self.begin_timed_read(node),
+            SimEvent::TimedReadIsDue(read) => self.check_timed_read(&read),
             SimEvent::Coverage => self.use_coverage(),
             SimEvent::Sample => self.sample_service(),
             SimEvent::ClientsIdle => self.traffic = outages::Traffic::Idle,

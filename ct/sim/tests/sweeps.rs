@@ -29,6 +29,15 @@ fn all_kinds_of_runs_satisfy_the_invariants() {
 }
 
 #[test]
+fn reads_do_not_wait_for_a_slow_node() {
+    for seed in [0, 12] {
+        let outcome = World::new(Options::of_seed(seed).with_slow_nodes()).live();
+        assert_eq!(outcome.violation, None, "seed {seed}");
+        assert!(outcome.occurred.contains_key("read beside a slow node"));
+    }
+}
+
+#[test]
 fn runs_with_paused_purging_satisfy_the_invariants() {
     for seed in 0..8 {
         let outcome = World::new(Options::of_seed(seed).with_paused_purging()).live();

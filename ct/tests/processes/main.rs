@@ -86,6 +86,7 @@ mod sentinel;
 mod settings;
 mod shrink;
 mod signals;
+mod slow_replica;
 mod small_disk;
 mod snapshot_space;
 mod sole_copy;

@@ -282,6 +282,11 @@ impl Observer {
         self.keep("21 scans", checked.err());
     }
 
+    /// Records that a read waited for a slow node.
+    pub fn read_was_slow(&mut self, why: String) {
+        self.keep("11 slow node", Some(why));
+    }
+
     /// Records the result of a check of a coverage call.
     pub fn coverage_checked(&mut self, checked: Result<(), String>) {
         self.keep("25 coverage", checked.err());

@@ -22,8 +22,8 @@ use super::{SimEvent, World};
 use crate::check::coverage_calls::CoverageCheck;
 use crate::options::CursorFault;
 
-const DOCUMENTS: ServiceId = ServiceId(7);
-const NAME: &str = "documents";
+pub(super) const DOCUMENTS: ServiceId = ServiceId(7);
+pub(super) const NAME: &str = "documents";
 /// The longest time between two steps of the client.
 const STEP_MS: u64 = 120;
 const TIMEOUT_MS: u64 = 1_000;

@@ -45,6 +45,7 @@ impl World {
                 self.pause(node, for_ms);
             }
             11 if node != other => self.throttle_link(node, other),
+            11 => self.slow_down(node),
             _ => {}
         }
         let after = self.rng.random_range(100..2_500);

@@ -57,6 +57,11 @@ impl World {
         if twice {
             self.count("message twice");
         }
+        let delay_ms = self.links.delay_ms((from, to));
+        if delay_ms > 0 {
+            self.observer.hindered(from, to);
+            self.disturb();
+        }
         for _ in 0..1 + usize::from(twice) {
             let late = is_unreliable && self.rng.random_range(0..late_one_in) == 0;
             if late {
@@ -65,7 +70,7 @@ impl World {
                 self.disturb();
             }
             let most = if late { LATE_MS } else { 5 };
-            let after = self.rng.random_range(1..most).max(queued_ms);
+            let after = self.rng.random_range(1..most).max(queued_ms) + delay_ms;
             let envelope = envelope.clone();
             let speaks_as = self.nodes[from].facts;
             let deliver = SimEvent::Deliver {

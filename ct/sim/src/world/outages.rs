@@ -56,6 +56,9 @@ impl World {
         if self.options.splits {
             return self.begin_split();
         }
+        if self.options.slow_nodes {
+            return self.begin_slow_outage();
+        }
         let lasts_ms = self.rng.random_range(OUTAGE_MS);
         self.push(lasts_ms, SimEvent::OutageEnds);
         let count = self.nodes.len();
