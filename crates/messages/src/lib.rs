@@ -14,6 +14,7 @@
 //! - [`handler`]: the typed interface of a service; [`service`] and [`coverage`] define its calls
 //! - [`session`]: client writes that can be retried through any node
 //! - [`items`]: many entries in one message body
+//! - `chunks`: the hashes of parts of a large slot, for anti-entropy
 //! - [`groups`]: messages between Raft groups
 //! - [`raft_status`] and [`raft_control`]: inspection and control of those groups
 //! - [`redis`]: messages between the Redis listeners of different nodes
@@ -27,6 +28,8 @@
 pub mod alarm;
 pub mod batch;
 pub mod change_report;
+#[doc(hidden)]
+pub mod chunks;
 pub mod clock;
 pub mod codec;
 mod compact;

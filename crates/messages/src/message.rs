@@ -449,6 +449,10 @@ pub enum Message {
         both_ways: bool,
         /// The sender's hash of each range.
         sums: Vec<SpanHash>,
+        /// Hashes of key ranges within a large slot. Older releases ignore them.
+        #[doc(hidden)]
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        chunks: Option<Box<crate::chunks::ChunkHashes>>,
     },
     /// The reply to [`Message::AskSums`].
     SumsAre {
@@ -461,6 +465,10 @@ pub enum Message {
         /// The highest HLC time of any tombstone that the replier has reaped.
         #[serde(default)]
         reaped: u64,
+        /// The positions of the request's chunks that are equal. `None` if they were not compared.
+        #[doc(hidden)]
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        equal_chunks: Option<Vec<u32>>,
     },
     /// Sends the digests of all entries in `from..to`, and asks which entries either side lacks.
     Compare {

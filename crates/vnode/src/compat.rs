@@ -259,3 +259,44 @@ pub(crate) mod vnode_names {
     #[deprecated(note = "use `SizedMeta`")]
     pub type Weighed = crate::service::SizedMeta;
 }
+
+/// The methods by which a scan of the whole replica rebuilt its time bounds.
+mod time_bounds {
+    use rkv_storage::Space;
+
+    use crate::replica_store::ReplicaStore;
+    use crate::replica_store::due::Due;
+
+    impl ReplicaStore {
+        #[doc(hidden)]
+        #[deprecated(note = "the replica maintains its time bounds per slot")]
+        pub fn forget_ends(&mut self) {
+            self.due.clear(Due::Expiry);
+        }
+
+        #[doc(hidden)]
+        #[deprecated(note = "the replica maintains its time bounds per slot")]
+        pub fn note_end(&mut self, at_ms: Option<u64>) {
+            self.note_everywhere(Due::Expiry, at_ms);
+        }
+
+        #[doc(hidden)]
+        #[deprecated(note = "the replica maintains its time bounds per slot")]
+        pub fn forget_traces(&mut self) {
+            self.due.clear(Due::Tombstone);
+        }
+
+        #[doc(hidden)]
+        #[deprecated(note = "the replica maintains its time bounds per slot")]
+        pub fn note_trace(&mut self, at_ms: Option<u64>) {
+            self.note_everywhere(Due::Tombstone, at_ms);
+        }
+
+        fn note_everywhere(&mut self, due: Due, at_ms: Option<u64>) {
+            if let Some(at_ms) = at_ms {
+                let (from, to) = self.range(Space::Data);
+                self.due.note_range(due, (&from, &to), at_ms);
+            }
+        }
+    }
+}

@@ -11,6 +11,7 @@
 //! - `count`: the totals.
 //! - `initial_count`: the first count, which proceeds in steps.
 //! - `tree`: the Merkle tree, which gives the totals of any slot range.
+//! - `due`: the slots that have entries to expire or reap.
 //! - [`hint`]: the stored form of a hint, and the hint counts.
 //! - `hint_writes`, `merge`: the writes that store hints, and entries from other replicas.
 //! - `watermarks`, [`mask`]: entries deleted by a flush, and the filter that hides them.
@@ -19,6 +20,7 @@
 
 mod collections;
 mod count;
+pub(crate) mod due;
 pub mod hint;
 mod hint_writes;
 mod inherit;
@@ -42,9 +44,11 @@ use crate::replica_store::hint::{Hint, HintCounts};
 use crate::replica_store::mask::Mask;
 use crate::service::{EntryMeta, FlushFilter, SizedMeta, Vnode, WriteMeta};
 
-use count::{Tally, earlier, newest_of_hint, note_newest};
+use count::{Tally, newest_of_hint, note_newest};
+use due::{Due, DueIndex};
 use initial_count::InitialCount;
 
+pub(crate) use count::entry_hash;
 pub(crate) use initial_count::CountLimit;
 
 #[doc(hidden)]
@@ -149,10 +153,7 @@ pub struct ReplicaStore {
     barrier: u64,
     tally: Tally,
     hints: HintCounts,
-    /// A lower bound on the expiry times of all entries.
-    first_end_ms: Option<u64>,
-    /// A lower bound on the deletion times of all tombstones.
-    oldest_trace_ms: Option<u64>,
+    pub(crate) due: DueIndex,
     /// The highest HLC timestamp per keyspace since the last recount, including hints.
     newest: BTreeMap<u32, u64>,
     /// Whether an entry without a timestamp was stored since the last recount.
@@ -185,8 +186,7 @@ impl ReplicaStore {
             barrier: 0,
             tally: Tally::new(partitions.slots(id.partition)),
             hints: HintCounts::default(),
-            first_end_ms: None,
-            oldest_trace_ms: None,
+            due: DueIndex::new(id.service.0, partitions.slots(id.partition)),
             newest: BTreeMap::new(),
             has_unstamped: false,
             purge_queue: BTreeSet::new(),
@@ -284,34 +284,12 @@ impl ReplicaStore {
 
     /// Returns a lower bound on the expiry times of all entries. `None` if no entry expires.
     pub fn first_end_ms(&self) -> Option<u64> {
-        self.first_end_ms
-    }
-
-    /// Resets the expiry bound before a full scan, which rebuilds it with
-    /// [`ReplicaStore::note_end`].
-    pub fn forget_ends(&mut self) {
-        self.first_end_ms = None;
-    }
-
-    /// Lowers the expiry bound to `ends_ms`, if that is earlier.
-    pub fn note_end(&mut self, ends_ms: Option<u64>) {
-        self.first_end_ms = earlier(self.first_end_ms, ends_ms);
+        self.due.earliest_ms(Due::Expiry)
     }
 
     /// Returns a lower bound on the deletion times of all tombstones. `None` if there are none.
     pub fn oldest_trace_ms(&self) -> Option<u64> {
-        self.oldest_trace_ms
-    }
-
-    /// Resets the tombstone bound before a full scan, which rebuilds it with
-    /// [`ReplicaStore::note_trace`].
-    pub fn forget_traces(&mut self) {
-        self.oldest_trace_ms = None;
-    }
-
-    /// Lowers the tombstone bound to `trace_ms`, if that is earlier.
-    pub fn note_trace(&mut self, trace_ms: Option<u64>) {
-        self.oldest_trace_ms = earlier(self.oldest_trace_ms, trace_ms);
+        self.due.earliest_ms(Due::Tombstone)
     }
 
     /// Returns the number of hints.
@@ -401,7 +379,7 @@ impl ReplicaStore {
     }
 
     /// Like [`ReplicaStore::page`], but includes flushed entries.
-    fn stored(
+    pub(crate) fn stored(
         &self,
         store: &dyn Store,
         from: &Bytes,
@@ -552,20 +530,20 @@ impl ReplicaStore {
             );
             let previous = previous.as_ref().map(|previous| &previous.nature);
             self.queue_purge_if_changed(key, previous, &nature);
+            let mut may_lack_collection = false;
             if StoreKey::is_part(key) && nature.trace_ms.is_none() {
-                self.queue_purge_if_deleted(store, vnode, (key, value));
+                may_lack_collection = !self.queue_purge_if_deleted(store, vnode, (key, value));
             }
             if is_covered {
                 self.tally.add(key, &SizedMeta { bytes, nature });
             }
-            self.note_entry(key, &nature);
+            self.note_entry(key, &nature, may_lack_collection);
         }
     }
 
     /// Updates the time bounds for a newly stored entry.
-    fn note_entry(&mut self, key: &[u8], nature: &EntryMeta) {
-        self.note_end(nature.ends_ms);
-        self.note_trace(nature.trace_ms);
+    fn note_entry(&mut self, key: &[u8], nature: &EntryMeta, may_lack_collection: bool) {
+        self.due.note_entry(key, nature, may_lack_collection);
         self.has_unstamped |= nature.newest == 0;
         note_newest(&mut self.newest, key, nature.newest);
     }

@@ -5,9 +5,11 @@
 //! - [`throttle`]: limits their CPU time while requests are waiting.
 //! - `backoff`: the delay before a failed transfer is retried.
 //! - [`progress`]: the progress and rate of one transfer.
+//! - `scan_budget`: the read rate of expiry and reaping.
 
 pub(crate) mod backoff;
 pub mod budget;
 pub mod permits;
 pub mod progress;
+pub(crate) mod scan_budget;
 pub mod throttle;

@@ -82,6 +82,9 @@ const EVENTS: [&str; 66] = [
     "Replace",
 ];
 
+/// The replies to hashes of chunks in anti-entropy.
+const CHUNKS: [&str; 3] = ["chunks all differ", "chunks ignored", "chunks skipped"];
+
 /// Forced removals of members.
 const REMOVALS: [&str; 2] = ["RemoveDead", "RemoveLive"];
 
@@ -183,7 +186,7 @@ pub fn death_before(what: &str) -> String {
 /// Returns a counter at zero for every event that must occur.
 pub fn none_yet() -> BTreeMap<String, u64> {
     let named = EVENTS.into_iter().chain(REMOVALS).chain(TRANSFERS);
-    let named = named.chain(SERVICE);
+    let named = named.chain(SERVICE).chain(CHUNKS);
     let deaths = Step::ALL.into_iter().map(death_amid);
     let keepers = RING_DRIVER_EFFECTS.into_iter().map(death_before);
     let amid = OVERLAPPING_FAULTS.into_iter().map(written_amid);

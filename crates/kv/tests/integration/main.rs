@@ -1,5 +1,6 @@
-//! Tests collections, flush watermarks and network partitions through the public API.
+//! Tests background work, collections, flush watermarks and partitions through the public API.
 
+mod background_work;
 mod collections;
 mod flush_watermarks;
 mod partitions;

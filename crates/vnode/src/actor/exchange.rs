@@ -4,6 +4,7 @@
 //! repair. As responder, it reports the entries that it is missing and merges those it receives.
 
 use bytes::Bytes;
+use rkv_messages::chunks::ChunkHashes;
 use rkv_messages::message::{Answer, Message, RequestId, SpanHash};
 use rkv_ring::NodeName;
 
@@ -16,9 +17,10 @@ use crate::fault::Fault;
 use crate::phase::Phase;
 use crate::repair::anti_entropy::{Compared, with_permit};
 use crate::repair::catch_up::CatchUp;
-use crate::repair::merkle_diff;
 use crate::repair::range_diff::{self, FILL_BYTES, RangeDiff, RangeRequest};
+use crate::repair::{chunk_diff, merkle_diff};
 use crate::replica_store::Contents;
+use crate::replica_store::due::Due;
 use crate::transfer::budget::Urgency;
 use crate::transfer::permits::TransferClass;
 
@@ -52,16 +54,18 @@ impl Actor {
                 id,
                 both_ways,
                 sums,
+                chunks,
                 ..
-            } => self.answer_sums(cx, from, (id, both_ways, sums), effects),
+            } => self.answer_sums(cx, from, (id, both_ways, sums), chunks.as_deref(), effects),
             Message::SumsAre {
                 id,
                 refused,
                 differ,
                 reaped,
+                equal_chunks,
             } => {
                 self.learn_reaped(cx, reaped, effects);
-                self.surveyed(cx, id, refused, differ, effects);
+                self.surveyed(cx, id, refused, differ, equal_chunks.as_deref(), effects);
             }
             Message::Compare {
                 id,
@@ -133,6 +137,7 @@ impl Actor {
         cx: &Cx<'_>,
         to: NodeName,
         (id, both_ways, sums): (RequestId, bool, Vec<SpanHash>),
+        chunks: Option<&ChunkHashes>,
         effects: &mut Vec<Effect>,
     ) {
         let refused = if !self.is_comparable(cx, &to) {
@@ -151,12 +156,17 @@ impl Actor {
             None => merkle_diff::answer(&self.replica, &sums),
             Some(_) => Vec::new(),
         };
+        // After a failed read, the initiator sends digests, and the reply to those has the error.
+        let equal_chunks = chunks
+            .filter(|_| refused.is_none())
+            .and_then(|chunks| chunk_diff::answer(cx.store, self.contents(), chunks).ok());
         let immediately = both_ways || refused.is_some();
         let message = Message::SumsAre {
             id,
             refused,
             differ,
             reaped: self.reaping.watermark(),
+            equal_chunks,
         };
         self.answer_comparison(cx, to, message, immediately, effects);
     }
@@ -189,6 +199,7 @@ impl Actor {
         id: RequestId,
         refused: Option<Answer>,
         differ: Vec<SpanHash>,
+        equal_chunks: Option<&[u32]>,
         effects: &mut Vec<Effect>,
     ) {
         if self.is_session_refused(cx, id, refused.as_ref(), effects) {
@@ -197,6 +208,10 @@ impl Actor {
         let Some(exchange) = exchange_awaiting!(self, id) else {
             return;
         };
+        if exchange.awaits_chunks() {
+            exchange.chunks_compared(cx.now_ms, &self.replica, equal_chunks);
+            return self.exchange_advanced(cx, effects);
+        }
         let contents = Contents::new(&self.replica, &*self.vnode);
         let reply = (refused, differ);
         match exchange.surveyed(cx, contents, reply, &mut self.ids, effects) {
@@ -256,7 +271,8 @@ impl Actor {
                 if diff.spared {
                     // Repair skips the entry, so only reaping can make the replicas equal. A
                     // collection without elements is no tombstone and would not trigger that.
-                    self.replica.note_trace(Some(0));
+                    let compared = (&start[..], &diff.upto[..]);
+                    self.replica.due.note_range(Due::Tombstone, compared, 0);
                 }
                 (diff, None)
             }

@@ -111,13 +111,6 @@ impl Actor {
             .replica
             .inherit(&replicas, store, &*successor.vnode);
         for predecessor in predecessors {
-            // An unfinished scan has not yet rebuilt the time bound.
-            if predecessor.expiry_scan.is_in_progress() {
-                successor.replica.note_end(Some(0));
-            }
-            if predecessor.reaping.is_in_progress() {
-                successor.replica.note_trace(Some(0));
-            }
             let replica = &successor.replica;
             let is_mine = |key: &bytes::Bytes| replica.is_place_of(key);
             successor

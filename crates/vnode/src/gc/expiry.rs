@@ -1,36 +1,33 @@
 //! Frees the space of expired values.
 //!
-//! Some time after values expire, the replica scans its entries, one page per tick, and replaces
+//! Some time after values expire, the replica scans the slots that have them, and replaces
 //! each expired value with a marker. It does not scan while the node's clock disagrees with its
 //! peers' clocks. A marker has the digest of the original entry, so the replicas stay equal
 //! regardless of which one scans first, and nothing is forwarded or repaired.
 
 use bytes::Bytes;
-use rkv_storage::Space;
 
+use super::scan::DueScan;
 use crate::cx::Cx;
 use crate::effect::Effect;
+use crate::replica_store::due::Due;
 use crate::replica_store::{ReplicaStore, Write};
 use crate::service::Vnode;
 
-/// Limits on the work per tick.
-const PAGE_ENTRIES: usize = 256;
-const PAGE_BYTES: usize = 256 << 10;
 /// The delay between two scans. It also precedes the first, so that the peers' clocks are known.
 const PAUSE_MS: u64 = 5_000;
 
 /// The state of a replica's scan for expired values.
 #[derive(Debug, Default)]
 pub(crate) struct ExpiryScan {
-    /// The start of the next page. `None` between scans.
-    cursor: Option<Bytes>,
+    scan: DueScan,
     /// The earliest start of the next scan. 0 before the first tick.
     paused_until_ms: u64,
 }
 
 impl ExpiryScan {
     pub(crate) fn is_in_progress(&self) -> bool {
-        self.cursor.is_some()
+        self.scan.is_in_progress()
     }
 
     /// Starts the delay before the first scan, unless it has started.
@@ -40,7 +37,7 @@ impl ExpiryScan {
         }
     }
 
-    /// Scans the next page, or starts a scan if one is due. Returns the writes of the markers.
+    /// Continues the scan, or starts one if it is due. Returns the writes of the markers.
     pub(crate) fn run(
         &mut self,
         cx: &Cx<'_>,
@@ -49,38 +46,22 @@ impl ExpiryScan {
         effects: &mut Vec<Effect>,
     ) -> Vec<Write> {
         let expired_ms = cx.wall_ms.saturating_sub(2 * cx.settings.max_drift_ms);
-        let (start, end) = replica.range(Space::Data);
-        if self.cursor.is_none() {
-            let none = replica.first_end_ms().is_none_or(|at| at > expired_ms);
-            if none || cx.now_ms < self.paused_until_ms {
-                return Vec::new();
-            }
-            // The scan and concurrent writes rebuild the bound from the entries that remain.
-            replica.forget_ends();
+        let is_due = replica.first_end_ms().is_some_and(|at| at <= expired_ms);
+        let may_start = is_due && cx.now_ms >= self.paused_until_ms;
+        if !may_start && !self.is_in_progress() {
+            return Vec::new();
         }
-        let from = self.cursor.take().unwrap_or(start);
-        let page = replica.page(cx.store, &from, &end, PAGE_ENTRIES, PAGE_BYTES);
-        let page = match page {
-            Ok(page) => page,
-            Err(error) => {
-                replica.note_end(Some(0));
-                self.paused_until_ms = cx.now_ms + PAUSE_MS;
-                effects.push(Effect::Warn(error.to_string()));
-                return Vec::new();
+        let visit = |replica: &mut ReplicaStore, key: Bytes, entry: &Bytes| {
+            let ends_ms = vnode.nature(entry).ends_ms?;
+            if ends_ms > expired_ms {
+                replica.due.note(Due::Expiry, &key, Some(ends_ms));
+                return None;
             }
+            Some(Write::put(key, vnode.shrunk(entry, expired_ms)?))
         };
-        let mut writes = Vec::new();
-        for (key, entry) in page.entries {
-            match vnode.nature(&entry).ends_ms {
-                Some(at) if at <= expired_ms => {
-                    let shrunk = vnode.shrunk(&entry, expired_ms);
-                    writes.extend(shrunk.map(|shrunk| Write::put(key, shrunk)));
-                }
-                ends_ms => replica.note_end(ends_ms),
-            }
-        }
-        self.cursor = page.next;
-        if self.cursor.is_none() {
+        let due = (&[Due::Expiry][..], expired_ms);
+        let writes = self.scan.run(cx, replica, due, effects, visit);
+        if !self.is_in_progress() {
             self.paused_until_ms = cx.now_ms + PAUSE_MS;
         }
         writes

@@ -22,17 +22,16 @@ use bytes::Bytes;
 use rkv_messages::message::VnodeId;
 use rkv_quorum::clock::Timestamp;
 use rkv_ring::{NodeName, RingId};
-use rkv_storage::{Error, Space, StoreKey};
+use rkv_storage::{Error, StoreKey};
 
+use super::scan::DueScan;
 use crate::cx::{BarrierTime, Cx};
 use crate::effect::{Effect, is_writing};
 use crate::fault::Fault;
+use crate::replica_store::due::Due;
 use crate::replica_store::{Contents, ReplicaStore, Write};
 use crate::service::{EntryMeta, Vnode};
 
-/// Limits on the work per tick.
-const PAGE_ENTRIES: usize = 256;
-const PAGE_BYTES: usize = 256 << 10;
 /// The delay between two scans.
 const PAUSE_MS: u64 = 2_000;
 
@@ -42,8 +41,7 @@ pub(crate) struct Reaping {
     /// The highest HLC timestamp of any reaped tombstone.
     watermark: u64,
     proof: Option<Proof>,
-    /// The start of the next page. `None` between scans.
-    cursor: Option<Bytes>,
+    scan: DueScan,
     paused_until_ms: u64,
 }
 
@@ -74,7 +72,7 @@ impl Reaping {
     }
 
     pub(crate) fn is_in_progress(&self) -> bool {
-        self.cursor.is_some()
+        self.scan.is_in_progress()
     }
 
     /// Returns whether a proof is in progress.
@@ -109,7 +107,7 @@ impl Reaping {
         if !can_run || cx.now_ms < self.paused_until_ms {
             return Vec::new();
         }
-        match self.proven_at(cx, vnode_id, replica) {
+        match self.proven_at(cx, vnode_id) {
             Some(quiet_ms) => {
                 self.reap_page(cx, replica, vnode, cx.reap_cutoff_ms(quiet_ms), effects)
             }
@@ -118,12 +116,7 @@ impl Reaping {
     }
 
     /// Returns the time C as Unix time in milliseconds, or `None` if the proof is incomplete.
-    fn proven_at(
-        &mut self,
-        cx: &Cx<'_>,
-        vnode_id: VnodeId,
-        replica: &mut ReplicaStore,
-    ) -> Option<u64> {
+    fn proven_at(&mut self, cx: &Cx<'_>, vnode_id: VnodeId) -> Option<u64> {
         if cx.settings.fault.active() == Fault::ReapByAgeAlone {
             return Some(cx.wall_ms);
         }
@@ -134,10 +127,6 @@ impl Reaping {
             proof.ring == ring && quiet.is_credible(cx.now_ms, cx.wall_ms, max_drift_ms)
         };
         if self.proof.as_ref().is_some_and(|it| !holds(it)) {
-            if self.is_in_progress() {
-                // The unfinished scan has not yet rebuilt the time bound.
-                replica.note_trace(Some(0));
-            }
             *self = Reaping::new(self.watermark);
         }
         if self.proof.is_none() {
@@ -160,7 +149,7 @@ impl Reaping {
         requests_expired.then_some(proof.quiet.wall_ms)
     }
 
-    /// Reaps the tombstones in one page that date from `cutoff_ms` or earlier. A completed scan
+    /// Reaps the next tombstones that date from `cutoff_ms` or earlier. A completed scan
     /// consumes the proof.
     fn reap_page(
         &mut self,
@@ -173,48 +162,33 @@ impl Reaping {
         if replica.is_full() || is_writing(effects) {
             return Vec::new();
         }
-        let (start, end) = replica.range(Space::Data);
-        let from = match self.cursor.take() {
-            Some(cursor) => cursor,
-            None => {
-                // The scan and concurrent writes rebuild the bound from the tombstones that remain.
-                replica.forget_traces();
-                start
-            }
-        };
-        let page = replica.page(cx.store, &from, &end, PAGE_ENTRIES, PAGE_BYTES);
-        let page = match page {
-            Ok(page) => page,
-            Err(error) => {
-                replica.note_trace(Some(0));
-                self.paused_until_ms = cx.now_ms + PAUSE_MS;
-                effects.push(Effect::Warn(error.to_string()));
-                return Vec::new();
-            }
-        };
-        let mut writes = Vec::new();
-        for (key, entry) in page.entries {
-            let nature = vnode.nature(&entry);
+        let mut failure = None;
+        let visit = |replica: &mut ReplicaStore, key: Bytes, entry: &Bytes| {
+            let nature = vnode.nature(entry);
             let contents = Contents::new(replica, vnode);
-            match is_reapable(cx, contents, (&key, &entry), &nature, cutoff_ms) {
-                Ok(true) => {
+            let due_ms = match reapable_ms(cx, contents, (&key, entry), &nature) {
+                Ok(Some(gone_ms)) if gone_ms <= cutoff_ms => {
                     self.watermark = self.watermark.max(nature.newest);
-                    if StoreKey::is_part(&key) {
+                    if let Some((collection, ..)) = StoreKey::split_part(&key) {
                         // This may be the last element, so another scan must check its collection.
-                        replica.note_trace(nature.trace_ms);
+                        replica.due.note(Due::Tombstone, &collection, Some(gone_ms));
                     }
-                    writes.push(Write::delete(key));
+                    return Some(Write::delete(key));
                 }
-                Ok(false) => replica.note_trace(nature.trace_ms),
+                Ok(gone_ms) => gone_ms.or(nature.trace_ms),
                 Err(error) => {
-                    replica.note_trace(Some(0));
-                    effects.push(Effect::Warn(error.to_string()));
+                    failure = Some(error);
+                    Some(0)
                 }
-            }
-        }
+            };
+            replica.due.note(Due::Tombstone, &key, due_ms);
+            None
+        };
+        let due = (&[Due::Tombstone, Due::Orphan][..], cutoff_ms);
+        let writes = self.scan.run(cx, replica, due, effects, visit);
+        effects.extend(failure.map(|error| Effect::Warn(error.to_string())));
         cx.figures.reaped(writes.len() as u64);
-        self.cursor = page.next;
-        if self.cursor.is_none() {
+        if !self.is_in_progress() {
             self.proof = None;
             self.paused_until_ms = cx.now_ms + PAUSE_MS;
         }
@@ -240,23 +214,20 @@ pub(crate) fn has_old_tombstones(cx: &Cx<'_>, replica: &ReplicaStore) -> bool {
     oldest.is_some_and(|oldest| oldest <= cx.reap_cutoff_ms(cx.wall_ms))
 }
 
-/// Returns whether an entry may be reaped: it was deleted by `cutoff_ms` and has no elements
-/// left.
-fn is_reapable(
+/// Returns the Unix time at which an entry was deleted. `None` if it holds data or has elements
+/// left, in which case it must not be reaped.
+fn reapable_ms(
     cx: &Cx<'_>,
     contents: Contents<'_>,
     (key, entry): (&Bytes, &Bytes),
     nature: &EntryMeta,
-    cutoff_ms: u64,
-) -> Result<bool, Error> {
-    let gone_ms = match nature.trace_ms {
-        // An expired value must first be replaced by its marker.
-        None if nature.ends_ms.is_some() => None,
-        None => contents.gone_ms(cx.store, key, entry)?,
-        trace_ms => trace_ms,
-    };
-    Ok(gone_ms.is_some_and(|at_ms| at_ms <= cutoff_ms)
-        && !contents.has_parts(cx.store, key, entry)?)
+) -> Result<Option<u64>, Error> {
+    // An expired value must first be replaced by its marker.
+    let awaits_marker = nature.trace_ms.is_none() && nature.ends_ms.is_some();
+    if awaits_marker || contents.has_parts(cx.store, key, entry)? {
+        return Ok(None);
+    }
+    contents.gone_ms(cx.store, key, entry)
 }
 
 #[cfg(test)]

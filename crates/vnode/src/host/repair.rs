@@ -7,8 +7,19 @@ use super::Host;
 use super::mailbox::Mailbox;
 use crate::actor::{Actor, Event};
 use crate::phase::Phase;
+use crate::transfer::budget::ChunkSizes;
 
 impl Host {
+    /// Makes anti-entropy divide every slot, however small, into chunks of `entries` entries. For
+    /// tests and the simulator. Only the first call has an effect.
+    #[doc(hidden)]
+    pub fn use_small_chunks(&self, entries: usize) {
+        self.budget.chunk_override.get_or_init(|| ChunkSizes {
+            slot_entries: 0,
+            chunk_entries: entries.max(1),
+        });
+    }
+
     /// Starts anti-entropy with every reachable peer for the serving replicas of `partition`, or of
     /// all partitions. Returns the number of those replicas. Replicas that have no reachable peer,
     /// or are moving, draining or catching up, are excluded.

@@ -72,8 +72,9 @@ impl Reporter<'_> {
         self.add_replica(report);
         // A service without entries is never transferred.
         if has_entries {
-            let entries = self.actor.replica.totals().entries;
-            report.traces += entries.saturating_sub(self.actor.replica.live());
+            let replica = &self.actor.replica;
+            let with_data = replica.live() + replica.parts();
+            report.traces += replica.totals().entries.saturating_sub(with_data);
             self.hints(report);
             report.transfers.extend(self.outgoing_handoff());
             report.transfers.extend(self.draining());

@@ -5,12 +5,14 @@
 //! responder ([`crate::repair::range_diff`]) replies with the entries it needs and, in a two-way
 //! exchange, includes the entries that the initiator needs. Missing entries are sent, merged and
 //! synced before the scan continues. Every step is a merge, so concurrent writes and repeated steps
-//! are safe.
+//! are safe. Within a large slot, hashes of chunks narrow the scan down first (`chunk_diff`).
 //!
 //! ```text
 //! initiator                          responder
 //! AskSums (range hashes)      --->
 //!                             <---   SumsAre (spans that differ)
+//! AskSums (chunk hashes)      --->   only in a large slot
+//!                             <---   SumsAre (chunks that are equal)
 //! Compare (entry digests)     --->
 //!                             <---   Compared (positions it needs, its own entries)
 //! Fill (missing entries)      --->
@@ -33,6 +35,7 @@ use rkv_storage::Error;
 use crate::cx::Cx;
 use crate::effect::Effect;
 use crate::ids::Ids;
+use crate::repair::chunk_diff::{self, ChunkDiff};
 use crate::repair::merkle_diff::{self, Differing, MerkleDiff};
 use crate::repair::range_diff::{self, FILL_BYTES, MAX_RANGE_ENTRIES};
 use crate::replica_store::{Contents, ReplicaStore};
@@ -80,6 +83,11 @@ enum Step {
     Ask {
         not_before_ms: u64,
     },
+    /// The hashes of the chunks that start at the cursor were sent.
+    AskedChunks {
+        id: RequestId,
+        since_ms: u64,
+    },
     /// The digests of these keys were sent.
     Asked {
         id: RequestId,
@@ -109,6 +117,7 @@ pub struct Exchange {
     pub with: NodeName,
     mode: ExchangeMode,
     merkle_diff: MerkleDiff,
+    chunk_diff: ChunkDiff,
     /// Differing spans that have not been fully scanned.
     walk: VecDeque<Differing>,
     /// Whether any span differed.
@@ -147,6 +156,7 @@ impl Exchange {
             merkle_diff: MerkleDiff::new(vnode_id, with.clone(), both_ways, patient, replica),
             with,
             mode,
+            chunk_diff: ChunkDiff::default(),
             walk: VecDeque::new(),
             has_walked: false,
             cursor: Bytes::new(),
@@ -208,9 +218,9 @@ impl Exchange {
     /// Returns whether this exchange is waiting for the reply to `id`.
     pub fn is_about(&self, id: RequestId) -> bool {
         match &self.step {
-            Step::Asked { id: request_id, .. } | Step::Filling { id: request_id, .. } => {
-                *request_id == id
-            }
+            Step::AskedChunks { id: request_id, .. }
+            | Step::Asked { id: request_id, .. }
+            | Step::Filling { id: request_id, .. } => *request_id == id,
             Step::Surveying { .. } => self.merkle_diff.is_about(id),
             Step::Survey { .. } | Step::Ask { .. } | Step::Fill { .. } | Step::Done => false,
         }
@@ -227,7 +237,9 @@ impl Exchange {
     ) -> Result<(), Error> {
         let allowed = cx.budget.allows(self.urgency(), cx.now_ms);
         match &mut self.step {
-            Step::Asked { since_ms, .. } | Step::Filling { since_ms, .. }
+            Step::AskedChunks { since_ms, .. }
+            | Step::Asked { since_ms, .. }
+            | Step::Filling { since_ms, .. }
                 if cx.now_ms.saturating_sub(*since_ms) >= REPLY_TIMEOUT_MS =>
             {
                 self.trouble = Some(format!("{} is not responding", self.with));
@@ -297,7 +309,10 @@ impl Exchange {
     pub fn waits(&self) -> bool {
         matches!(
             self.step,
-            Step::Surveying { .. } | Step::Asked { .. } | Step::Filling { .. }
+            Step::Surveying { .. }
+                | Step::AskedChunks { .. }
+                | Step::Asked { .. }
+                | Step::Filling { .. }
         )
     }
 
@@ -386,6 +401,49 @@ impl Exchange {
         };
     }
 
+    /// Sends the hashes of the next chunks before `end`.
+    fn send_chunks(
+        &mut self,
+        cx: &Cx<'_>,
+        contents: Contents<'_>,
+        end: &Bytes,
+        ids: &mut Ids,
+        effects: &mut Vec<Effect>,
+    ) -> Result<(), Error> {
+        let request = self.chunk_diff.request(cx, contents, (&self.cursor, end))?;
+        cx.spend(self.urgency(), chunk_diff::request_bytes(&request));
+        let (id, since_ms) = (ids.fresh(), cx.now_ms);
+        let message = Message::AskSums {
+            id,
+            copy: self.vnode_id,
+            ring: cx.view.id(),
+            numbered: cx.view.numbered(),
+            both_ways: self.both_ways(),
+            sums: Vec::new(),
+            chunks: Some(Box::new(request)),
+        };
+        self.step = Step::AskedChunks { id, since_ms };
+        effects.push(Effect::send(self.with.clone(), message));
+        Ok(())
+    }
+
+    /// Returns whether the outstanding request has hashes of chunks.
+    pub(crate) fn awaits_chunks(&self) -> bool {
+        matches!(self.step, Step::AskedChunks { .. })
+    }
+
+    /// Handles the peer's list of equal chunks. Without one, the exchange continues with digests.
+    pub(crate) fn chunks_compared(
+        &mut self,
+        now_ms: u64,
+        replica: &ReplicaStore,
+        equal: Option<&[u32]>,
+    ) {
+        self.trouble = None;
+        self.progress.add(now_ms, self.chunk_diff.answered(equal));
+        self.advance(self.cursor.clone(), replica);
+    }
+
     fn send_digests(
         &mut self,
         cx: &Cx<'_>,
@@ -398,6 +456,13 @@ impl Exchange {
             return Ok(());
         };
         let end = contents.holding.keys_of(differing.span).1;
+        let is_large = self
+            .chunk_diff
+            .is_needed(cx, contents.holding, &self.cursor);
+        if is_large && !differing.is_empty_there {
+            return self.send_chunks(cx, contents, &end, ids, effects);
+        }
+        let end = self.chunk_diff.differing_end().unwrap_or(end);
         let page =
             contents
                 .holding
@@ -574,6 +639,7 @@ impl Exchange {
     }
 
     fn advance(&mut self, upto: Bytes, replica: &ReplicaStore) {
+        let upto = self.chunk_diff.skip_equal(upto);
         let current = self.walk.front();
         if current.is_some_and(|current| upto < replica.keys_of(current.span).1) {
             self.cursor = upto;

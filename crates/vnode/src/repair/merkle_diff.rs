@@ -172,6 +172,7 @@ impl MerkleDiff {
             numbered: cx.view.numbered(),
             both_ways: self.both_ways,
             sums: sums.clone(),
+            chunks: None,
         };
         self.requested = Some((id, sums));
         effects.push(Effect::send(self.with.clone(), message));

@@ -124,7 +124,7 @@ pub fn answer(
 }
 
 /// Returns whether an entry was deleted or expired by `spared_ms`. A peer that lacks its key may
-/// have reaped it already, even if this replica still stores the expired value.
+/// have reaped it already, even if this replica has not purged the value or element yet.
 pub fn is_spared(
     store: &dyn Store,
     contents: Contents<'_>,
@@ -134,7 +134,13 @@ pub fn is_spared(
     let Some(spared_ms) = spared_ms else {
         return Ok(false);
     };
-    let gone_ms = contents.gone_ms(store, key, entry)?;
+    let gone_ms = match contents.gone_ms(store, key, entry)? {
+        None => {
+            let tombstone = contents.purged(store, (key, entry), spared_ms)?;
+            tombstone.and_then(|tombstone| contents.vnode.nature(&tombstone).trace_ms)
+        }
+        gone_ms => gone_ms,
+    };
     Ok(gone_ms.is_some_and(|gone_ms| gone_ms <= spared_ms))
 }
 

@@ -33,18 +33,19 @@ impl ReplicaStore {
     }
 
     /// Queues the collection of a newly written element for purging if the element is already
-    /// deleted.
+    /// deleted. Returns whether the collection's metadata record was found.
     pub(super) fn queue_purge_if_deleted(
         &mut self,
         store: &dyn Store,
         vnode: &dyn Vnode,
         (key, part): (&Bytes, &Bytes),
-    ) {
+    ) -> bool {
         let Some((collection_key, ..)) = StoreKey::split_part(key) else {
-            return;
+            return false;
         };
-        let mut is_dead = false;
+        let (mut is_found, mut is_dead) = (false, false);
         let looked = self.look(store, &collection_key, &mut |entry| {
+            is_found = entry.is_some();
             is_dead = entry.is_some_and(|head| {
                 // If the metadata record is a tombstone, its expiry time has passed.
                 let has_expired = vnode.nature(head).trace_ms.is_some();
@@ -55,6 +56,7 @@ impl ReplicaStore {
         if is_dead || looked.is_err() {
             self.purge_queue.insert(collection_key);
         }
+        is_found
     }
 
     /// Returns the key of the next collection that may have elements to purge.
@@ -106,6 +108,24 @@ impl Contents<'_> {
         };
         let page = self.holding.page(store, &from, &to, 1, usize::MAX)?;
         Ok(!page.entries.is_empty() || page.next.is_some())
+    }
+
+    /// Returns the tombstone with which a purge at `wall_ms` would replace an element. `None` if
+    /// there is none, or `key` is not an element.
+    pub(crate) fn purged(
+        &self,
+        store: &dyn Store,
+        (key, entry): (&Bytes, &Bytes),
+        wall_ms: u64,
+    ) -> Result<Option<Bytes>, Error> {
+        let Some((collection_key, ..)) = StoreKey::split_part(key) else {
+            return Ok(None);
+        };
+        let head = self.holding.get(store, &collection_key)?;
+        match head.map(|head| self.vnode.fate(&head, entry, wall_ms)) {
+            Some(ElementAction::Becomes(tombstone)) => Ok(Some(tombstone)),
+            _ => Ok(None),
+        }
     }
 
     /// Returns the Unix time in milliseconds at which an entry was deleted or expires, or `None` if

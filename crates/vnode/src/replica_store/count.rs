@@ -10,6 +10,7 @@ use rkv_storage::{Error, Space, Store, StoreKey};
 use smallvec::SmallVec;
 
 use super::ReplicaStore;
+use super::due::DueIndex;
 use super::tree::Tree;
 use crate::replica_store::hint::{Hint, HintCounts};
 use crate::service::{EntryMeta, SizedMeta, Vnode};
@@ -22,7 +23,7 @@ impl ReplicaStore {
     /// called while a range deletion is in flight, because its entries would be counted.
     pub fn count(&mut self, store: &dyn Store, vnode: &dyn Vnode) -> Result<(), Error> {
         let (mut tally, mut has_dead) = (self.empty_tally(), false);
-        let (mut first_end_ms, mut oldest_trace_ms) = (None, None);
+        let mut due = DueIndex::new(self.id.service.0, self.partitions.slots(self.id.partition));
         let (mut newest, mut has_unstamped) = (BTreeMap::new(), false);
         self.purge_queue.clear();
         let (mut from, to) = self.range(Space::Data);
@@ -34,8 +35,7 @@ impl ReplicaStore {
                 if let Some(entry) = seen {
                     let (bytes, nature) = (entry.len(), vnode.nature(&entry));
                     tally.add(&key, &SizedMeta { bytes, nature });
-                    first_end_ms = earlier(first_end_ms, nature.ends_ms);
-                    oldest_trace_ms = earlier(oldest_trace_ms, nature.trace_ms);
+                    due.note_entry(&key, &nature, true);
                     has_unstamped |= nature.newest == 0;
                     note_newest(&mut newest, &key, nature.newest);
                     self.queue_purge_if_changed(&key, None, &nature);
@@ -47,8 +47,7 @@ impl ReplicaStore {
             }
         }
         self.tally = tally;
-        self.first_end_ms = first_end_ms;
-        self.oldest_trace_ms = oldest_trace_ms;
+        self.due = due;
         self.newest = newest;
         self.has_unstamped = has_unstamped;
         has_dead |= self.count_hints(store, vnode)?;
@@ -163,12 +162,9 @@ fn has_expiry(nature: &EntryMeta) -> bool {
     nature.is_value && nature.ends_ms.is_some()
 }
 
-fn entry_hash(key: &[u8], digest: u64) -> u64 {
+/// Returns an entry's contribution to the hash of a range.
+pub(crate) fn entry_hash(key: &[u8], digest: u64) -> u64 {
     xxhash_rust::xxh3::xxh3_64_with_seed(key, digest)
-}
-
-pub(super) fn earlier(a: Option<u64>, b: Option<u64>) -> Option<u64> {
-    a.into_iter().chain(b).min()
 }
 
 pub(super) fn newest_of_hint(hint: Bytes, vnode: &dyn Vnode) -> u64 {

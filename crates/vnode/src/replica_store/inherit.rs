@@ -6,7 +6,7 @@
 
 use rkv_storage::Store;
 
-use super::count::{Tally, earlier};
+use super::count::Tally;
 use super::{ReplicaStore, Vnode};
 
 /// A replica with at most this many entries is recounted immediately.
@@ -23,8 +23,7 @@ impl ReplicaStore {
         for part in parts {
             self.is_estimate |= self.tally.inherit(&part.tally) || part.is_estimate;
             self.miscounted |= part.miscounted;
-            self.first_end_ms = earlier(self.first_end_ms, part.first_end_ms);
-            self.oldest_trace_ms = earlier(self.oldest_trace_ms, part.oldest_trace_ms);
+            self.due.inherit(&part.due);
             self.has_unstamped |= part.has_unstamped;
             for (keyspace, newest) in &part.newest {
                 let existing = self.newest.entry(*keyspace).or_default();

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use rkv_ring::FlushWatermarks;
 use rkv_storage::{Error, Space, Store, StoreKey};
 
+use super::due::Due;
 use super::{ReplicaStore, Write};
 use crate::replica_store::hint::Hint;
 use crate::service::Vnode;
@@ -37,7 +38,7 @@ impl ReplicaStore {
         let counted = if all_dead && !self.has_unstamped {
             self.tally = self.empty_tally();
             self.purge_queue.clear();
-            self.first_end_ms = None;
+            self.due.clear(Due::Expiry);
             match self.hints.count() {
                 0 => Ok(()),
                 _ => self.count_hints(store, vnode).map(drop),

@@ -6,8 +6,11 @@
 //! handoff are client traffic and are not counted. Handoffs also yield to requests: see
 //! [`crate::transfer::throttle`].
 
+use std::sync::OnceLock;
+
 use parking_lot::Mutex;
 
+use crate::transfer::scan_budget::ScanBudget;
 use crate::transfer::throttle::Throttle;
 
 /// The priority class of a transfer.
@@ -43,7 +46,25 @@ pub struct Budget {
     bucket: Mutex<Bucket>,
     /// Slows handoffs down while the node serves requests.
     pub courtesy: Throttle,
+    /// Limits the reads of expiry and reaping.
+    pub(crate) scans: ScanBudget,
+    /// Set only by tests.
+    pub(crate) chunk_override: OnceLock<ChunkSizes>,
 }
+
+/// When and how anti-entropy divides a slot into chunks.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ChunkSizes {
+    /// A slot is divided if it has more entries than this.
+    pub(crate) slot_entries: u64,
+    /// The number of entries per chunk.
+    pub(crate) chunk_entries: usize,
+}
+
+const CHUNK_SIZES: ChunkSizes = ChunkSizes {
+    slot_entries: 1_024,
+    chunk_entries: 256,
+};
 
 #[derive(Debug, Default)]
 struct Bucket {
@@ -60,6 +81,8 @@ impl Budget {
             bytes_per_s: bytes_per_s.min(MAX_BYTES_PER_S),
             bucket: Mutex::default(),
             courtesy: Throttle::default(),
+            scans: ScanBudget::default(),
+            chunk_override: OnceLock::new(),
         }
     }
 
@@ -85,6 +108,10 @@ impl Budget {
             Ok(burst) if self.bytes_per_s > 0 => max_bytes.min(burst.max(1)),
             _ => max_bytes,
         }
+    }
+
+    pub(crate) fn chunk_sizes(&self) -> ChunkSizes {
+        self.chunk_override.get().copied().unwrap_or(CHUNK_SIZES)
     }
 
     /// Returns the bucket's capacity in thousandths of a byte.

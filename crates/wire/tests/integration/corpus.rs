@@ -302,6 +302,7 @@ fn samples() -> Vec<(&'static str, Message)> {
                 numbered: 0,
                 both_ways: true,
                 sums: vec![(0, 16_383, 3, 7).into()],
+                chunks: None,
             },
         ),
         (
@@ -311,6 +312,7 @@ fn samples() -> Vec<(&'static str, Message)> {
                 refused: Some(Answer::Busy),
                 differ: vec![(0, 16_383, 4, 8).into()],
                 reaped: 9,
+                equal_chunks: None,
             },
         ),
         (

@@ -175,6 +175,10 @@ impl World {
             beginning,
         )
         .expect("failed to open a simulated disk");
+        // No simulated slot is large enough for chunks of the production size.
+        if let entries @ 1.. = (self.options.seed % 3 + node as u64) % 3 {
+            host.use_small_chunks(entries as usize);
+        }
         NodeCore::start(
             host,
             world,

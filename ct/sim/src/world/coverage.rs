@@ -41,6 +41,13 @@ impl World {
             Message::HandoffMarked { equal: true, .. } => Some("transfer ownership"),
             Message::HandoffOpened { kept: Some(_), .. } => Some("transfer ownership resumed"),
             Message::Fill { id, copy, .. } => self.flow(from, *copy, *id),
+            Message::SumsAre {
+                equal_chunks: Some(equal),
+                ..
+            } => Some(match equal.is_empty() {
+                true => "chunks all differ",
+                false => "chunks skipped",
+            }),
             _ => None,
         };
         if let Some(flow) = flow {

@@ -17,6 +17,8 @@ use crate::links::Port;
 
 /// One in this many messages is duplicated.
 const TWICE_ONE_IN: u32 = 60;
+/// A node ignores the hashes of chunks, as older releases do, in one of this many runs.
+const OLDER_PEER_ONE_IN: u64 = 11;
 const LATE_MS: u64 = 1_500;
 /// The size of a message without its body, which is not worth encoding to find out.
 const HEADER_BYTES: usize = 100;
@@ -24,7 +26,13 @@ const HEADER_BYTES: usize = 100;
 const CONGESTED_MS: u64 = 300;
 
 impl World {
-    pub(super) fn send(&mut self, from: usize, to: usize, clock: u64, message: Message) {
+    pub(super) fn send(&mut self, from: usize, to: usize, clock: u64, mut message: Message) {
+        if let Message::AskSums { chunks, .. } = &mut message
+            && self.options.seed % OLDER_PEER_ONE_IN == to as u64
+            && chunks.take().is_some()
+        {
+            self.count("chunks ignored");
+        }
         self.count_flow(from, &message);
         self.observer.sends(&self.nodes, from, &message);
         if self.links.is_cut((from, to), Port::Peer) {

@@ -160,6 +160,50 @@ fn anti_entropy_traffic_is_proportional_to_the_difference() {
     assert_eq!(pair.repairs(), repairs, "no further repairs");
 }
 
+/// The differences fall before, on and after the bounds of chunks, and some messages are lost.
+#[test]
+fn chunks_find_every_difference_and_older_peers_get_digests() {
+    for seed in 0..12 {
+        let (mut pair, is_older) = (Pair::new(), seed % 4 == 3);
+        let random = |i: usize| xxhash_rust::xxh3::xxh3_64_with_seed(&i.to_le_bytes(), seed);
+        pair.0.host("a").use_small_chunks(1 + seed as usize % 3);
+        pair.0.host("b").use_small_chunks(2);
+        for number in 0..90 {
+            let i = number * usize::from(SLOTS) + number % 3;
+            let versions: &[_] = match random(i) % 24 {
+                0 => &[("a", b"1")],
+                1 => &[("b", b"1")],
+                2 => &[("a", b"1"), ("b", b"2")],
+                _ => &[("a", b"1"), ("b", b"1")],
+            };
+            for (node, value) in versions {
+                pair.put(node, i, *value);
+            }
+        }
+        let (mut traffic, mut requests) = (Traffic::default(), 0);
+        while pair.totals("a") != pair.totals("b") {
+            assert!(pair.0.now_ms() < 100_000, "seed {seed}");
+            pair.0.tick();
+            while let Some(mut sent) = pair.0.next() {
+                if let Message::AskSums { chunks, .. } = &mut sent.2
+                    && chunks.is_some()
+                {
+                    requests += 1;
+                    chunks.take_if(|_| is_older);
+                    if requests == 3 {
+                        continue;
+                    }
+                }
+                traffic.note(&sent.2);
+                pair.0.arrive(sent);
+            }
+        }
+        assert_eq!(pair.totals("a").entries, 90);
+        assert_eq!(requests <= 2, is_older, "seed {seed}: {requests}");
+        assert!(is_older || traffic.digests < 50, "seed {seed}: {traffic:?}");
+    }
+}
+
 #[test]
 fn replica_under_constant_writes_is_repaired() {
     let mut pair = Pair::new();

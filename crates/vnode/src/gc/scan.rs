@@ -1,0 +1,105 @@
+//! The scanner of expiry and reaping, which reads only the sections that are due.
+//!
+//! Work is measured in *reads*: one per entry and per KiB, and a few per seek. The scans of a node
+//! share a budget of reads. Each freed entry pays for a multiple of its own cost, so the budget
+//! does not slow a scan of data of which over a sixteenth is garbage.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use crate::cx::Cx;
+use crate::effect::Effect;
+use crate::replica_store::due::Due;
+use crate::replica_store::{ReplicaStore, Write};
+
+/// Approximate limit on the reads of one scan per tick.
+const TICK_READS: usize = 384;
+/// The cost of starting a page.
+const SEEK_READS: usize = 4;
+/// The number of bytes that count as one read.
+const READ_BYTES: usize = 1 << 10;
+/// The multiple of a freed entry's cost that is not charged to the budget.
+const FREED_CREDIT: usize = 16;
+/// The delay after a failed read.
+const RETRY_DELAY_MS: u64 = 2_000;
+
+/// A pass over the due sections of one replica, in key order.
+#[derive(Debug, Default)]
+pub(super) struct DueScan {
+    /// The unread keys of the current section, which may be none. `None` between passes.
+    unread: Option<Range<Bytes>>,
+    not_before_ms: u64,
+}
+
+impl DueScan {
+    pub(super) fn is_in_progress(&self) -> bool {
+        self.unread.is_some()
+    }
+
+    /// Continues or starts a pass over the sections that are due by `cutoff_ms`, and returns the
+    /// writes that free entries. `visit` returns such a write, or else notes when the entry is due.
+    pub(super) fn run(
+        &mut self,
+        cx: &Cx<'_>,
+        replica: &mut ReplicaStore,
+        (kinds, cutoff_ms): (&[Due], u64),
+        effects: &mut Vec<Effect>,
+        mut visit: impl FnMut(&mut ReplicaStore, Bytes, &Bytes) -> Option<Write>,
+    ) -> Vec<Write> {
+        self.unread.get_or_insert_default();
+        let (mut reads, mut credit, mut writes) = (0, 0, Vec::new());
+        while reads < TICK_READS
+            && cx.now_ms >= self.not_before_ms
+            && let Some(unread) = &mut self.unread
+        {
+            if unread.start >= unread.end {
+                self.unread = replica.due.begin_section(kinds, &unread.end, cutoff_ms);
+                continue;
+            }
+            let left = TICK_READS - reads;
+            reads += SEEK_READS;
+            match replica.stored(
+                cx.store,
+                &unread.start,
+                &unread.end,
+                left,
+                left * READ_BYTES,
+            ) {
+                Ok(page) => {
+                    for (key, entry) in page.entries {
+                        let cost = 1 + (key.len() + entry.len()) / READ_BYTES;
+                        reads += cost;
+                        // Flushed entries cost a read too, but are left to the sweep.
+                        let visible = match replica.is_masked() {
+                            true => replica.above(&key, entry),
+                            false => Some(entry),
+                        };
+                        if let Some(write) = visible.and_then(|it| visit(replica, key, &it)) {
+                            credit += FREED_CREDIT * cost;
+                            writes.push(write);
+                        }
+                    }
+                    unread.start = page.next.unwrap_or_else(|| unread.end.clone());
+                    if unread.start >= unread.end {
+                        replica.due.finish_section(kinds);
+                    }
+                }
+                // The section stays due for the next pass, and does not block those after it.
+                Err(error) => {
+                    unread.start = unread.end.clone();
+                    self.not_before_ms = cx.now_ms + RETRY_DELAY_MS;
+                    effects.push(Effect::Warn(error.to_string()));
+                }
+            }
+        }
+        if reads > credit {
+            let paid_ms = cx.budget.scans.charge(cx.now_ms, reads - credit);
+            self.not_before_ms = self.not_before_ms.max(paid_ms);
+        }
+        if !self.is_in_progress() {
+            replica.due.finish_pass(kinds);
+        }
+        writes
+    }
+}

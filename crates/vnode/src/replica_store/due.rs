@@ -1,0 +1,230 @@
+//! Records where and when a replica has entries to free, so that scans read only those places.
+//!
+//! Each slot has two *sections*: its keys, and the elements of its collections. A key that expires
+//! beside a large set therefore causes no read of the set.
+//!
+//! **Invariant:** a section's time is no later than that of any entry in it. Writes only lower it,
+//! and only a complete scan of the section raises it, so a scan can be abandoned at any point.
+
+use std::ops::{Range, RangeInclusive};
+
+use bytes::Bytes;
+use rkv_quorum::clock::Timestamp;
+use rkv_storage::{Space, StoreKey};
+
+use crate::service::EntryMeta;
+
+/// The time of a section that has nothing to free.
+const NEVER: u64 = u64::MAX;
+/// In the store key of an element, the byte after the slot has at least this value.
+const FIRST_ELEMENT_BYTE: u8 = 0x80;
+
+/// The reason to scan a section.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Due {
+    /// A value expires.
+    Expiry,
+    /// An entry was deleted.
+    Tombstone,
+    /// A collection may have no elements, or an element no collection. That is rare, so it starts
+    /// no scan, and is checked once with the next scan for tombstones.
+    Orphan,
+}
+
+/// The keys or the elements of one slot. Sections are numbered in store key order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Section(usize);
+
+impl Section {
+    /// Returns the section of a data key or of a range bound.
+    pub(crate) fn of(key: &[u8]) -> Section {
+        let byte = |at: usize| key.get(at).copied().unwrap_or(0);
+        let slot = u16::from_be_bytes([byte(2), byte(3)]);
+        Section(2 * usize::from(slot) + usize::from(byte(4) >= FIRST_ELEMENT_BYTE))
+    }
+
+    pub(crate) fn slot(self) -> u16 {
+        (self.0 / 2) as u16
+    }
+}
+
+/// The times of one kind of [`Due`], as Unix time in milliseconds.
+#[derive(Debug, Default)]
+struct Times {
+    /// One time per section. Allocated with the first.
+    by_section: Vec<u64>,
+    /// A lower bound on `by_section`.
+    earliest_ms: Option<u64>,
+    /// The position of the section being scanned, and the earliest time noted since that began.
+    rescan: Option<(usize, u64)>,
+}
+
+/// The times at which the sections of one replica need a scan.
+#[derive(Debug)]
+pub(crate) struct DueIndex {
+    service: u8,
+    sections: Range<usize>,
+    times: [Times; 3],
+}
+
+impl DueIndex {
+    pub(super) fn new(service: u8, slots: RangeInclusive<u16>) -> DueIndex {
+        DueIndex {
+            service,
+            sections: 2 * usize::from(*slots.start())..2 * (usize::from(*slots.end()) + 1),
+            times: Default::default(),
+        }
+    }
+
+    /// Returns a lower bound on the times of all sections. `None` if none has a time.
+    pub(super) fn earliest_ms(&self, due: Due) -> Option<u64> {
+        self.times[due as usize].earliest_ms
+    }
+
+    /// Lowers the time of the section of `key` to `at_ms`.
+    pub(crate) fn note(&mut self, due: Due, key: &[u8], at_ms: Option<u64>) {
+        if let Some(at_ms) = at_ms {
+            self.lower(due, Section::of(key).0, at_ms);
+        }
+    }
+
+    /// Lowers the times of the sections that overlap `from..to`.
+    pub(crate) fn note_range(&mut self, due: Due, (from, to): (&[u8], &[u8]), at_ms: u64) {
+        let last = Section::of(to);
+        let end = last.0 + usize::from(*self.keys_of(last).start < *to);
+        (Section::of(from).0..end).for_each(|section| self.lower(due, section, at_ms));
+    }
+
+    /// Records a stored entry. `may_lack_collection` is false if the entry is an element whose
+    /// metadata record is known to exist.
+    pub(super) fn note_entry(&mut self, key: &[u8], meta: &EntryMeta, may_lack_collection: bool) {
+        self.note(Due::Expiry, key, meta.ends_ms);
+        self.note(Due::Tombstone, key, meta.trace_ms);
+        if meta.needs_parts || (may_lack_collection && StoreKey::is_part(key)) {
+            let written_ms = Timestamp::last_of(meta.newest).wall_ms();
+            self.note(Due::Orphan, key, Some(written_ms));
+        }
+    }
+
+    fn lower(&mut self, due: Due, section: usize, at_ms: u64) {
+        if at_ms == NEVER || !self.sections.contains(&section) {
+            return;
+        }
+        let (times, at) = (&mut self.times[due as usize], section - self.sections.start);
+        if times.by_section.is_empty() {
+            times.by_section = vec![NEVER; self.sections.len()];
+        }
+        times.by_section[at] = times.by_section[at].min(at_ms);
+        times.earliest_ms = Some(times.earliest_ms.unwrap_or(NEVER).min(at_ms));
+        if let Some((_, noted_ms)) = times.rescan.as_mut().filter(|it| it.0 == at) {
+            *noted_ms = at_ms.min(*noted_ms);
+        }
+    }
+
+    /// Forgets all times of one kind.
+    pub(crate) fn clear(&mut self, due: Due) {
+        self.times[due as usize] = Times::default();
+    }
+
+    /// Adds the times that `other` has for this replica's slots.
+    pub(super) fn inherit(&mut self, other: &DueIndex) {
+        for due in [Due::Expiry, Due::Tombstone, Due::Orphan] {
+            let times = &other.times[due as usize].by_section;
+            for (section, at_ms) in other.sections.clone().zip(times) {
+                self.lower(due, section, *at_ms);
+            }
+        }
+    }
+
+    fn keys_of(&self, section: Section) -> Range<Bytes> {
+        let slot = section.slot();
+        let (start, end) = StoreKey::range(Space::Data, self.service, slot..=slot);
+        let elements = Bytes::from([&start[..], &[FIRST_ELEMENT_BYTE]].concat());
+        match section.0 % 2 {
+            0 => start..elements,
+            _ => elements..end,
+        }
+    }
+
+    /// Begins the scan of the first section at or after the key `from` that is due by `cutoff_ms`,
+    /// and returns its keys. The caller must note every entry that it leaves in place.
+    pub(crate) fn begin_section(
+        &mut self,
+        kinds: &[Due],
+        from: &[u8],
+        cutoff_ms: u64,
+    ) -> Option<Range<Bytes>> {
+        let first = Section::of(from).0.saturating_sub(self.sections.start);
+        let first_due = |due: &Due| {
+            let times = self.times[*due as usize].by_section.get(first..)?;
+            times.iter().position(|at_ms| *at_ms <= cutoff_ms)
+        };
+        let at = first + kinds.iter().filter_map(first_due).min()?;
+        for due in kinds {
+            self.times[*due as usize].rescan = Some((at, NEVER));
+        }
+        Some(self.keys_of(Section(self.sections.start + at)))
+    }
+
+    /// Raises the scanned section's times to those noted since [`DueIndex::begin_section`].
+    pub(crate) fn finish_section(&mut self, kinds: &[Due]) {
+        for due in kinds {
+            let times = &mut self.times[*due as usize];
+            if let Some((at, noted_ms)) = times.rescan.take()
+                && let Some(at_ms) = times.by_section.get_mut(at)
+            {
+                *at_ms = noted_ms;
+            }
+        }
+    }
+
+    /// Recomputes the bounds on all sections.
+    pub(crate) fn finish_pass(&mut self, kinds: &[Due]) {
+        for due in kinds {
+            let times = &mut self.times[*due as usize];
+            let earliest_ms = times.by_section.iter().min().copied();
+            times.earliest_ms = earliest_ms.filter(|at_ms| *at_ms != NEVER);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const EXPIRY: &[Due] = &[Due::Expiry];
+
+    fn key(slot: u16) -> Bytes {
+        StoreKey::entry(Space::Data, 1, slot, u32::MAX >> 1, b"k")
+    }
+
+    #[test]
+    fn keys_and_elements_of_a_slot_are_due_separately() {
+        let (key, mut index) = (key(16_383), DueIndex::new(1, 16_000..=16_383));
+        let element = StoreKey::part(&key, 0, b"e");
+        index.note(Due::Expiry, &key, Some(9));
+        index.note(Due::Expiry, &element, Some(5));
+        assert_eq!(index.begin_section(EXPIRY, &[], 4), None);
+        let elements = index.begin_section(EXPIRY, &[], 5).unwrap();
+        assert!(elements.contains(&element) && !elements.contains(&key));
+        let keys = index.begin_section(EXPIRY, &[], 9).unwrap();
+        assert!(keys.contains(&key) && keys.end == elements.start);
+        assert_eq!(index.begin_section(EXPIRY, &elements.end, 9), None);
+    }
+
+    #[test]
+    fn time_rises_only_after_a_complete_scan_and_keeps_concurrent_writes() {
+        let mut index = DueIndex::new(1, 0..=7);
+        index.note(Due::Expiry, &key(3), Some(5));
+        index.begin_section(EXPIRY, &[], 5).unwrap();
+        index.note(Due::Expiry, &key(3), Some(8));
+        for (slots, expected) in [(2..=3, Some(5)), (4..=7, None), (0..=15, Some(5))] {
+            let mut successor = DueIndex::new(1, slots);
+            successor.inherit(&index);
+            assert_eq!(successor.earliest_ms(Due::Expiry), expected);
+        }
+        index.finish_section(EXPIRY);
+        index.finish_pass(EXPIRY);
+        assert_eq!(index.earliest_ms(Due::Expiry), Some(8));
+    }
+}
