@@ -549,6 +549,26 @@ pub struct Keyspace {
     /// The shards, if it is a strong keyspace.
     #[serde(default)]
     pub shards: Vec<Shard>,
+    /// The quorums of a quorum keyspace. Absent from lists, and from the replies of older nodes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub effective: Option<EffectiveQuorums>,
+}
+
+/// The quorums that the replying node uses for a request without options.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct EffectiveQuorums {
+    /// The number of replicas.
+    pub n: u8,
+    /// The number of replies that a read waits for.
+    pub r: u8,
+    /// The number of acknowledgements that a write waits for.
+    pub w: u8,
+    /// The number of a read's replies that must come from owners.
+    pub pr: u8,
+    /// The number of a write's acknowledgements that must come from owners.
+    pub pw: u8,
+    /// `sloppy` or `strict`.
+    pub quorum: String,
 }
 
 impl Keyspace {

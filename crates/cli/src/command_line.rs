@@ -390,9 +390,9 @@ Example:
     Clear,
     /// Make a node that waits for its seeds serve as a new cluster without them
     Bootstrap,
-    /// List the members and their shares of the ring
+    /// List the members and their shares of the first replicas
     Members,
-    /// Show the owners of the partitions
+    /// Show each node's share of all replicas, and the first owner of each partition
     Ring {
         /// Show only the partition and preference list of this key
         #[arg(long, value_name = "KEY")]

@@ -9,11 +9,12 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::Uri;
-use rkv_api::documents::Custom;
+use rkv_api::documents::{Custom, EffectiveQuorums};
 use rkv_groups::MAX_MERGE_BYTES;
 use rkv_kv::listing::key_count::KeyCounts;
 use rkv_kv::{KvError, NodeCore};
 use rkv_messages::groups::HotKey;
+use rkv_quorum::policy::{Defaults, GetOptions, GetPolicy, PutOptions, PutPolicy};
 use rkv_ring::cluster::AdminRequest;
 use rkv_ring::keyspace::{Keyspace, Rule, Settings, ShardRequest, is_created_on_first_use};
 use rkv_ring::{AdminError, Epoch, KeyspaceChange, NodeName};
@@ -47,6 +48,9 @@ pub(crate) struct KeyspaceInfo {
     /// The shards of a strong keyspace, once it has been used.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     shards: Vec<Shard>,
+    /// Set if one quorum keyspace was requested.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    effective: Option<EffectiveQuorums>,
 }
 
 /// A shard of a strong keyspace.
@@ -144,6 +148,7 @@ fn document(
         keys,
         keys_known,
         shards,
+        effective: None,
     }
 }
 
@@ -216,7 +221,30 @@ async fn one(http: &Http, name: &str) -> Result<KeyspaceInfo, ApiError> {
         return Err(KvError::Keyspace(name.to_owned()).into());
     };
     let counts = KeyCounts::of(&report.view, &report.reports, 0);
-    Ok(document(&report, &counts, number, keyspace))
+    // The catalog has only quorum keyspaces.
+    let served = http.node_core.catalog().keyspace(Some(name)).ok();
+    Ok(KeyspaceInfo {
+        effective: served.and_then(|it| effective_quorums(&it.defaults, report.ring().replicas)),
+        ..document(&report, &counts, number, keyspace)
+    })
+}
+
+/// Resolves the quorums in the same way as a request does.
+fn effective_quorums(defaults: &Defaults, ring_n: u8) -> Option<EffectiveQuorums> {
+    let get = GetPolicy::new(&GetOptions::default(), defaults, ring_n).ok()?;
+    let put = PutPolicy::new(&PutOptions::default(), defaults, ring_n).ok()?;
+    let quorum = match defaults.is_strict {
+        true => "strict",
+        false => "sloppy",
+    };
+    Some(EffectiveQuorums {
+        n: put.n,
+        r: get.r,
+        w: put.w,
+        pr: get.pr,
+        pw: put.pw,
+        quorum: quorum.to_owned(),
+    })
 }
 
 /// The body of a create or set request. Properties are numbers, booleans or strings; null resets

@@ -70,7 +70,7 @@ Examples:
         #[arg(value_name = "PROP=VALUE", value_parser = property)]
         properties: Vec<(String, String)>,
     },
-    /// Show a keyspace and its shards
+    /// Show a keyspace with its effective quorums or its shards
     Show {
         /// Name of the keyspace
         name: String,
@@ -139,6 +139,12 @@ fn show(global: &Global, name: &str) -> Result<Outcome, Failure> {
     let response = global.node()?.get(&format!("/v1/keyspaces/{name}"), &[])?;
     response.print(global.output(), |one: &Keyspace| {
         let mut text = table::keyspaces(std::slice::from_ref(one));
+        if let Some(it) = &one.effective {
+            text += &format!(
+                "\nEffective on this node: n={} r={} w={} pr={} pw={} quorum={}\n",
+                it.n, it.r, it.w, it.pr, it.pw, it.quorum
+            );
+        }
         if !one.shards.is_empty() {
             text.push('\n');
             text.push_str(&table::shards(&one.shards));

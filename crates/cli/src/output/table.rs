@@ -2,7 +2,7 @@
 //!
 //! The layout follows Riak's console and is 79 columns wide.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
 use rkv_api::documents::{
@@ -94,7 +94,7 @@ pub(crate) fn membership(members: &[Member]) -> String {
     text + &counts.join(" / ") + "\n"
 }
 
-/// Renders a legend of the nodes, then the owner of each partition's first replica.
+/// Renders each node's share of all replicas, then the owner of each partition's first replica.
 pub(crate) fn ring(ring: &RingTable) -> String {
     let firsts: Vec<&str> = ring
         .owners
@@ -103,13 +103,12 @@ pub(crate) fn ring(ring: &RingTable) -> String {
         .collect();
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     for row in &ring.owners {
-        for node in row {
-            counts.entry(node).or_default();
+        // In a cluster of fewer than n nodes, one replica serves several positions.
+        for node in BTreeSet::from_iter(row) {
+            *counts.entry(node).or_default() += 1;
         }
     }
-    for first in &firsts {
-        *counts.entry(first).or_default() += 1;
-    }
+    let replicas: usize = counts.values().sum();
     let letter = |node: &str| {
         let index = counts
             .keys()
@@ -119,8 +118,13 @@ pub(crate) fn ring(ring: &RingTable) -> String {
     };
     let mut text = title("Nodes");
     for (node, count) in &counts {
-        let share = percent(100.0 * *count as f64 / ring.owners.len().max(1) as f64);
-        let _ = writeln!(text, "Node {}: {count} ({share:5.1}%) {node}", letter(node));
+        let share = percent(100.0 * *count as f64 / replicas as f64);
+        let first = firsts.iter().filter(|first| *first == node).count();
+        let _ = writeln!(
+            text,
+            "Node {}: {count} ({share:5.1}%) {node}, first replica of {first}",
+            letter(node)
+        );
     }
     text += &title("Ring");
     for line in firsts.chunks(RING_LINE) {
@@ -563,7 +567,7 @@ Valid:3 / Leaving:0 / Exiting:0 / Joining:0 / Down:0
     }
 
     #[test]
-    fn ring_matches_riak_console() {
+    fn ring_shares_count_all_replicas() {
         let owners: Vec<Vec<String>> = "abcabcabcabcabca"
             .chars()
             .map(|first| {
@@ -584,9 +588,9 @@ Valid:3 / Leaving:0 / Exiting:0 / Joining:0 / Down:0
             first_partitions,
             "\
 ==================================== Nodes ====================================
-Node a: 6 ( 37.5%) node1
-Node b: 5 ( 31.3%) node2
-Node c: 5 ( 31.3%) node3
+Node a: 6 ( 15.8%) node1, first replica of 6
+Node b: 16 ( 42.1%) node2, first replica of 5
+Node c: 16 ( 42.1%) node3, first replica of 5
 ==================================== Ring =====================================
 abca|bcab|cabc|abca|
 "
