@@ -10,6 +10,7 @@
 //! - [`clock`], [`disk`]: nodes with a wrong clock or a faulty disk
 //! - [`firewall`]: nodes whose peer port is blocked
 //! - [`replies`]: compares replies with those of redis-server
+//! - [`tutorial`]: runs the tutorial's commands
 //!
 //! With the feature `tools`:
 //!
@@ -52,6 +53,7 @@ pub mod stalls;
 pub mod template;
 #[cfg_attr(not(feature = "tools"), allow(dead_code))]
 pub mod transient;
+pub mod tutorial;
 #[cfg_attr(not(feature = "tools"), allow(dead_code))]
 mod usage;
 

@@ -100,6 +100,7 @@ mod strong;
 mod tracking;
 mod truth;
 
+mod tutorial;
 mod upgrade;
 mod user_state;
 mod watches;

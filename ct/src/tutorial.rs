@@ -1,0 +1,167 @@
+//! Runs the `console` blocks of `rel/TUTORIAL.md` in bash, and compares their output.
+//!
+//! The commands run as written, except that they get free ports and a temporary directory. One with
+//! the comment `# repeat` is repeated until its output matches, and any other must exit with 0.
+
+use std::fs;
+use std::io::Write as _;
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use nix::sys::signal::{Signal, killpg};
+use nix::unistd::Pid;
+use tempfile::TempDir;
+
+use crate::processes::{DEFAULT_TIMEOUT, binary, eventually, free_ports, timing_environment};
+
+/// The title of the section that cuts a node off, and so needs production timings.
+pub const RING_SECTION: &str = "Use the ring";
+
+/// The ports of `config/node1.toml` to `node3.toml`.
+const PORTS: [[u16; 3]; 3] = [[6379, 8199, 8198], [6479, 8299, 8298], [6579, 8399, 8398]];
+
+/// Selects the program under test, and the output that redis-cli prints on a terminal.
+///
+/// `kill -9` waits for the exit, which a slow disk delays. Otherwise bash could report it in the
+/// output of a later command, and the data directory could still be locked at the restart.
+const SETUP: &str = r#"PATH=$PWD:$PATH; redis-cli() { command redis-cli --no-raw "$@"; }
+kill() { builtin kill "$@" && if [[ $1 == -9 ]]; then wait "$2" || true; fi; } 2>/dev/null"#;
+
+/// A bash process in a temporary directory. Dropping it kills its background jobs too.
+struct Shell {
+    process: Child,
+    directory: TempDir,
+}
+
+impl Shell {
+    fn start() -> Result<Shell> {
+        let directory = tempfile::tempdir()?;
+        std::os::unix::fs::symlink(binary().canonicalize()?, directory.path().join("rkv"))?;
+        let process = Command::new("bash")
+            .current_dir(&directory)
+            .env_clear()
+            .envs(timing_environment())
+            .env("PATH", std::env::var_os("PATH").context("PATH is not set")?)
+            // The default Sentinel ports are not known to be free.
+            .env("RKV_LISTEN__SENTINEL", "off")
+            .stdin(Stdio::piped())
+            .stderr(Stdio::null())
+            .process_group(0)
+            .spawn()?;
+        let mut shell = Shell { process, directory };
+        shell.run(SETUP)?;
+        Ok(shell)
+    }
+
+    /// Returns whether the command has succeeded, and its stdout and stderr.
+    fn run(&mut self, command: &str) -> Result<(bool, String)> {
+        let [status, output] = ["status", "output"].map(|name| self.directory.path().join(name));
+        fs::write(&status, "")?;
+        let input = self.process.stdin.as_mut().context("bash has no stdin")?;
+        writeln!(
+            input,
+            "{{ {command}\n}} </dev/null &>output; echo $? >status"
+        )?;
+        eventually(command, || {
+            fs::read(&status).is_ok_and(|it| it.ends_with(b"\n"))
+        })?;
+        Ok((fs::read(status)? == b"0\n", fs::read_to_string(output)?))
+    }
+}
+
+impl Drop for Shell {
+    fn drop(&mut self) {
+        let _ = killpg(Pid::from_raw(self.process.id() as i32), Signal::SIGKILL);
+        let _ = self.process.wait();
+    }
+}
+
+/// Replaces each number that is the first of a pair with the second.
+fn replace_ports(text: &str, ports: &[(u16, u16)]) -> String {
+    let is_separator = |it: char| !it.is_ascii_digit();
+    let pieces = text.split_inclusive(is_separator).map(|piece| {
+        let number = piece.trim_end_matches(is_separator);
+        match ports.iter().find(|(old, _)| number.parse() == Ok(*old)) {
+            Some((_, new)) => piece.replace(number, &new.to_string()),
+            None => piece.to_owned(),
+        }
+    });
+    pieces.collect()
+}
+
+/// Returns each command of a page with its expected output.
+fn steps(page: &str) -> Vec<(&str, &str)> {
+    let blocks = page
+        .split("```")
+        .filter_map(|it| it.strip_prefix("console"));
+    let steps = blocks.flat_map(|block| block.split("\n$ ").skip(1));
+    steps
+        .map(|step| step.split_once('\n').unwrap_or((step, "")))
+        .collect()
+}
+
+/// Compares two texts apart from white space. `...` in `expected` stands for any text.
+fn matches(expected: &str, output: &str) -> bool {
+    let [expected, output] = [expected, output].map(|it| it.replace(char::is_whitespace, ""));
+    let parts = Vec::from_iter(expected.split("..."));
+    let [first, middle @ .., last] = parts.as_slice() else {
+        return expected == output;
+    };
+    let mut rest = output.strip_prefix(first);
+    for part in middle {
+        rest = rest.and_then(|it| Some(it.split_once(part)?.1));
+    }
+    rest.is_some_and(|it| it.ends_with(last))
+}
+
+/// Runs the sections whose titles are selected. Fails at the first unexpected output.
+pub fn run(is_selected: impl Fn(&str) -> bool) -> Result<()> {
+    let mut ports = Vec::new();
+    for documented in PORTS {
+        ports.extend(documented.into_iter().zip(free_ports()?));
+    }
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let read =
+        |file: &str| fs::read_to_string(root.join(file)).map(|it| replace_ports(&it, &ports));
+    let mut shell = Shell::start()?;
+    fs::create_dir(shell.directory.path().join("config"))?;
+    for node in 1..=PORTS.len() {
+        let file = format!("config/node{node}.toml");
+        fs::write(shell.directory.path().join(&file), read(&file)?)?;
+    }
+
+    let page = read("rel/TUTORIAL.md")?;
+    let sections = page.split("\n## ").filter_map(|it| it.split_once('\n'));
+    let selected = sections.filter(|(title, _)| is_selected(title));
+    let steps = Vec::from_iter(selected.flat_map(|(_, text)| steps(text)));
+    ensure!(steps.len() > 20, "only {} commands were found", steps.len());
+    for (command, expected) in steps {
+        let may_repeat = command.contains("# repeat");
+        let deadline = Instant::now() + DEFAULT_TIMEOUT;
+        loop {
+            let (has_succeeded, output) = shell.run(command)?;
+            println!("$ {command}\n{output}");
+            if (has_succeeded || may_repeat) && matches(expected, &output) {
+                break;
+            }
+
+            ensure!(
+                may_repeat && Instant::now() < deadline,
+                "`{command}` should succeed and print:\n{expected}\nIt printed:\n{output}"
+            );
+            std::thread::sleep(Duration::from_millis(250));
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn only_ellipses_match_other_output() {
+    assert!(matches("...\n2 keys in ... s", "header\n2 keys in 0.3 s\n"));
+    assert!(!matches("", "error"));
+    assert!(!matches("OK", "OK\nerror"));
+    assert!(!matches("... b ... a ...", "a b"));
+}
