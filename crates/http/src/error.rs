@@ -110,6 +110,19 @@ impl ApiError {
         ApiError::new("refused", reason, message)
     }
 
+    /// Returns whether the request awaits the operator's consent to a loss.
+    pub(crate) fn is_data_loss(&self) -> bool {
+        self.document.reason == "data_loss"
+    }
+
+    /// Puts `warnings` before the message.
+    pub(crate) fn after(mut self, warnings: &[String]) -> ApiError {
+        for warning in warnings.iter().rev() {
+            self.document.message.insert_str(0, &format!("{warning}; "));
+        }
+        self
+    }
+
     /// Nothing was applied, and the request can be retried unchanged.
     pub(crate) fn busy(reason: &'static str, message: impl Into<String>) -> ApiError {
         ApiError::new("busy", reason, message)

@@ -5,6 +5,11 @@ use serde::{Deserialize, Serialize};
 #[doc(hidden)]
 pub use crate::compat::alarm_names::*;
 
+/// The description of [`AlarmKind::Cloned`] on a node that is not a member until it has rejoined.
+#[doc(hidden)]
+pub const AWAITS_REJOIN: &str = "a copy or later state of this data directory took this node's \
+    place; this node is waiting to rejoin";
+
 /// The kind of an alarm. A node has at most one active alarm of each kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -64,6 +69,8 @@ pub enum AlarmKind {
     StandbyLag,
     /// A keyspace rejects requests until its restore is completed or abandoned.
     Restoring,
+    /// A peer's ring is on another branch of the cluster's history.
+    RingForked,
     /// A cause that was added in a newer version.
     #[serde(other)]
     Other,
@@ -71,7 +78,8 @@ pub enum AlarmKind {
 
 impl AlarmKind {
     /// All causes known to this version, most urgent first.
-    pub const ALL: [AlarmKind; 28] = [
+    pub const ALL: [AlarmKind; 29] = [
+        AlarmKind::RingForked,
         AlarmKind::NoLeader,
         AlarmKind::NoMajority,
         AlarmKind::ReplicaStopped,
@@ -113,6 +121,7 @@ impl AlarmKind {
             AlarmKind::ClockOff => "clock_off",
             AlarmKind::LogTimeAhead => "log_time_ahead",
             AlarmKind::RingNotSaved => "ring_not_saved",
+            AlarmKind::RingForked => "ring_forked",
             AlarmKind::Cloned => "cloned",
             AlarmKind::NameTaken => "name_taken",
             AlarmKind::OtherCluster => "other_cluster",

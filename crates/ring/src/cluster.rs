@@ -19,7 +19,6 @@
 //! - `phases`: runs a proposal through the Paxos phases.
 //! - `proposal`: builds the next ring.
 //! - `exits`: removes exiting members that have failed.
-//! - `fork`: detects members whose ring is on another branch.
 //! - `claimant_liveness`: detects an unresponsive claimant.
 //! - `admin`: forwards operator requests to the claimant.
 //! - `join`: joins another cluster.
@@ -40,7 +39,6 @@ mod claimant_liveness;
 mod conflict;
 mod encodings;
 mod exits;
-mod fork;
 mod join;
 mod learn;
 mod message;
@@ -675,6 +673,7 @@ impl Cluster {
 
     fn send(&self, to: Target, body: Body, effects: &mut Vec<Effect>) {
         let message = ClusterMessage {
+            branch: None,
             incarnation: self.me.incarnation,
             boot: self.me.boot,
             peer: self.me.addresses.peer.clone(),

@@ -111,6 +111,7 @@ fn header(ring: &Ring, before: Option<&Ring>) -> Header {
             shrinks_to: ring.shrinks_to,
             format_2: ring.format_2,
             change_log: ring.change_log.clone(),
+            ancestry: ring.ancestry.clone(),
         },
         gone: members_before.keys().filter(is_gone).cloned().collect(),
         members: BTreeMap::new(),

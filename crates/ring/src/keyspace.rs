@@ -51,7 +51,7 @@ pub const USERS_NAME: &str = "redis:users";
 /// plausibly have assigned.
 const RECOVERY_GAP: u32 = 1_000;
 /// The first ring version with a keyspace table.
-const TABLE_VERSION: u16 = 2;
+pub(crate) const TABLE_VERSION: u16 = 2;
 /// The first ring version with shards and user-defined state machines.
 const SHARDS_VERSION: u16 = 3;
 /// The first ring version with multi-element strings (counters and siblings).

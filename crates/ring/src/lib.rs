@@ -19,6 +19,7 @@
 //! - [`change`]: changes that an operator can stage.
 //! - [`plan`]: staging, planning and committing changes.
 //! - [`boot`]: boot IDs, which reveal a rolled-back data directory.
+//! - `ancestry`: recognises the forks that a rollback or a forced recovery can cause.
 //! - [`error`]: errors of cluster operations.
 //! - [`moves`]: ownership handoffs.
 //! - [`resize`]: changing the number of partitions.
@@ -30,6 +31,8 @@
 //!
 //! `ALGORITHM.md` in this crate explains the design, and `SIZE.md` its scaling limits.
 
+#[doc(hidden)]
+pub mod ancestry;
 pub mod boot;
 pub mod change;
 pub mod change_log;

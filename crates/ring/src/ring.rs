@@ -17,6 +17,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::ancestry::Ancestry;
 use crate::change::{Change, Removed};
 use crate::change_log::ChangeLog;
 use crate::handoff::Handoff;
@@ -266,6 +267,10 @@ pub struct Ring {
     /// The consumers of the change log, and the cluster's role as a standby.
     #[serde(default, skip_serializing_if = "ChangeLog::is_default")]
     pub change_log: ChangeLog,
+    /// The record that reveals a fork. The digest omits it, so older releases may drop it.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Ancestry::is_empty")]
+    pub ancestry: Ancestry,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]
@@ -315,6 +320,7 @@ impl Ring {
             shrinks_to: None,
             format_2: false,
             change_log: ChangeLog::default(),
+            ancestry: Ancestry::default(),
         }
     }
 
@@ -365,9 +371,11 @@ impl Ring {
         Ok(ring)
     }
 
-    /// Returns the digest of the ring's encoding.
+    /// Returns the digest of the ring's encoding, without its ancestry.
     pub fn digest(&self) -> RingDigest {
-        let hash = blake3::hash(&self.encode());
+        let mut hashed = self.clone();
+        hashed.ancestry = Ancestry::default();
+        let hash = blake3::hash(&hashed.encode());
         RingDigest(hash.as_bytes()[..16].try_into().expect("32 bytes hold 16"))
     }
 

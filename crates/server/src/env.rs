@@ -5,7 +5,7 @@
 //! and `liveness` tracks which of them are up.
 
 mod address_book;
-mod liveness;
+pub(crate) mod liveness;
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::Sender;
@@ -31,6 +31,7 @@ use crate::clock::MonotonicClock;
 use crate::env::address_book::AddressBook;
 use crate::env::liveness::Liveness;
 use crate::gossip::Gossip;
+use crate::membership::forks::ForkGuard;
 use crate::raft::Strong;
 use crate::stop_reason::StopReason;
 use crate::task;
@@ -60,6 +61,7 @@ pub(crate) struct NodeEnv {
     stop_reason: watch::Sender<Option<StopReason>>,
     /// The liveness of the other nodes.
     pub(crate) liveness: Liveness,
+    pub(crate) forks: ForkGuard,
     runtime: Handle,
 }
 
@@ -72,6 +74,7 @@ impl NodeEnv {
         transport: Arc<TcpTransport>,
         ring_driver: Sender<Event>,
         stop_reason: watch::Sender<Option<StopReason>>,
+        forks: ForkGuard,
     ) -> NodeEnv {
         NodeEnv {
             me,
@@ -88,6 +91,7 @@ impl NodeEnv {
             facts: parking_lot::Mutex::new(None),
             stop_reason,
             liveness: Liveness::default(),
+            forks,
             runtime: Handle::current(),
         }
     }
@@ -212,11 +216,16 @@ impl NodeEnv {
         peer.map(|peer| peer.name.clone())
     }
 
-    fn envelope(&self, message: Message) -> Envelope {
+    pub(crate) fn envelope(&self, message: Message) -> Envelope {
         Envelope {
             clock: self.clock.reading(self.wall_ms()),
             message,
         }
+    }
+
+    /// Sends the branch of this node's ring to `peer`.
+    pub(crate) fn announce_branch(&self, peer: &NodeName) {
+        self.send(peer, self.forks.announcement());
     }
 
     /// Sends a reply on the client's own connection.
@@ -330,6 +339,7 @@ impl Environment for NodeEnv {
     }
 
     fn adopted(&self, ring: &Arc<Ring>) {
+        self.forks.adopt(ring);
         self.record_ring_addresses(ring);
         if let Some(strong) = self.strong() {
             strong.adopt(ring, crate::standby::is_standby(ring));

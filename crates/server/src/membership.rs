@@ -2,6 +2,7 @@
 //!
 //! - `clone_detection`: detects another process with this node's identity.
 //! - `rejoin`: reclaims the identity after a clone has taken it over.
+//! - `forks`: isolates the peers whose ring has forked from this one.
 //! - `seeds`: probes the seeds, and joins one or forms a new cluster.
 //! - `gossip_events`: passes the output of gossip to the node core.
 //! - `confirmation`: confirms that the cluster still recognises this node.
@@ -13,6 +14,7 @@ mod admin_retry;
 pub(crate) mod clone_detection;
 pub(crate) mod confirmation;
 pub mod convergence;
+pub(crate) mod forks;
 pub(crate) mod gossip_events;
 pub(crate) mod reachability;
 pub(crate) mod rejoin;

@@ -141,6 +141,7 @@ impl Node {
             Arc::downgrade(node_core),
             Arc::downgrade(strong),
             Arc::downgrade(&components.gossip),
+            Arc::downgrade(env),
             components.watchdog.clone(),
         ));
         let standby = Arc::new(Standby::new(settings, node_core.clone(), strong.clone()));

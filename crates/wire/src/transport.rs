@@ -80,6 +80,12 @@ pub trait Handler: Send + Sync + 'static {
         let _ = peer;
     }
 
+    /// Returns the message that precedes all others on each outgoing connection, if any.
+    #[doc(hidden)]
+    fn greeting(&self) -> Option<Envelope> {
+        None
+    }
+
     /// Called when the connection of the client `name` has closed.
     fn client_disconnected(&self, name: &NodeName) {
         let _ = name;

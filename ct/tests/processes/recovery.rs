@@ -1,6 +1,7 @@
 //! The procedures of `rel/RECOVERY.md`, with the commands of that page.
 
 mod procedure;
+mod ring_forks;
 
 use anyhow::{Result, ensure};
 use rkv_ct::processes::{Node, Processes, Reply, eventually};

@@ -94,49 +94,6 @@ fn rejoining_node_keeps_the_only_replica_of_a_shard() -> Result<()> {
     expect_all(&mut node.database(1)?, entries(0..10))
 }
 
-fn create_keyspace(node: &Node, name: &str) -> Result<()> {
-    eventually("the keyspace is created", || {
-        node.cli(&["keyspace", "create", name]).is_ok() || node.keyspace(name).is_ok()
-    })
-}
-
-#[test]
-#[ignore = "restarts all nodes"]
-fn members_with_forked_rings_raise_an_alarm_and_keep_their_keyspaces_apart() -> Result<()> {
-    // The second branch is as long as the first, or longer.
-    for names in [&["public"][..], &["public", "second", "third"]] {
-        let mut cluster = Processes::cluster(3, "fjall")?;
-        create_keyspace(&cluster.nodes[0], "common")?;
-        cluster.settle()?;
-        let snapshot = snapshot(&cluster, 0)?;
-        let nodes = &mut cluster.nodes;
-        nodes[1].kill()?;
-        create_keyspace(&nodes[2], "payroll")?;
-        set_all(&mut nodes[2].keyspace("payroll")?, entries(0..10))?;
-        nodes[2].kill()?;
-        roll_back_directory(&mut nodes[0], &snapshot)?;
-        nodes[1].start()?;
-        names
-            .iter()
-            .try_for_each(|name| create_keyspace(&nodes[0], name))?;
-        nodes[2].start()?;
-        eventually("node3 finds the fork", || {
-            has_alarm(&nodes[2], "other_cluster")
-        })?;
-        eventually("node1 reports a problem", || {
-            nodes[0]
-                .document("status")
-                .is_ok_and(|it| it["health"].as_str().is_some_and(|it| it != "ok"))
-        })?;
-        let mut redis = nodes[0].keyspace("public")?;
-        for (key, _) in entries(0..10) {
-            let reply = redis.call(&["GET", &key])?;
-            ensure!(reply == Reply::Bulk(None), "{reply:?}");
-        }
-    }
-    Ok(())
-}
-
 /// Recovers from node1, which has missed `write`, and lets the others return after `resume`.
 fn return_after_recovery(
     cluster: &mut Processes,
@@ -185,22 +142,6 @@ fn node_that_returns_after_a_recovery_exports_its_raft_replicas() -> Result<()> 
     let exports = fs::read_dir(cluster.nodes[1].data().join("aside"))?.flatten();
     let mut contents = exports.flat_map(|it| fs::read_to_string(it.path()));
     ensure!(contents.any(|it| it.contains("missed")));
-    Ok(())
-}
-
-#[test]
-#[ignore = "waits for a forced recovery"]
-fn recovery_does_not_reuse_the_number_of_the_first_keyspace() -> Result<()> {
-    let mut cluster = Processes::cluster(3, "fjall")?;
-    let write = |node: &Node| {
-        create_keyspace(node, "payroll")?;
-        set_all(&mut node.keyspace("payroll")?, entries(0..10))
-    };
-    return_after_recovery(&mut cluster, write, |node| create_keyspace(node, "public"))?;
-    let reply = cluster.nodes[0]
-        .keyspace("public")?
-        .call(&["GET", "key0"])?;
-    ensure!(reply == Reply::Bulk(None), "{reply:?}");
     Ok(())
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
+use rkv_messages::alarm::{AWAITS_REJOIN, AlarmKind};
 use rkv_ring::cluster::AdminRequest;
 use rkv_ring::member::{MAX_WEIGHT, is_weight};
 use rkv_ring::{AdminError, Change, NodeName, PartitionCount};
@@ -204,6 +205,11 @@ pub(crate) async fn recover(
     State(http): State<Arc<Http>>,
     Body(body): Body<RecoverRequest>,
 ) -> Result<Json<Recovered>, ApiError> {
+    let alarms = http.node_core.host().troubles();
+    if let Some(alarm) = alarms.iter().find(|it| it.what == AWAITS_REJOIN) {
+        let message = format!("{}: {}", alarm.what, alarm.remedy);
+        return Err(ApiError::refused("not_member", message));
+    }
     if body.without.is_empty() {
         return recover_strong(&http, body.accept_data_loss).await;
     }
@@ -212,11 +218,44 @@ pub(crate) async fn recover(
         accepted: body.accept_data_loss,
         wall_ms: unix_ms(),
     };
+    let epoch = match change(&http.node_core, request).await {
+        Err(preview) if preview.is_data_loss() => {
+            let warnings = survivor_warnings(&ClusterReport::take(&http).await?);
+            return Err(preview.after(&warnings));
+        }
+        result => result?.0,
+    };
     Ok(Json(Recovered {
         ok: true,
-        epoch: change(&http.node_core, request).await?.0,
+        epoch,
         without: body.without,
     }))
+}
+
+/// Describes the data that the survivors lack. The ring takes their replicas to be complete.
+fn survivor_warnings(cluster_report: &ClusterReport) -> Vec<String> {
+    let (ring, reports) = (cluster_report.ring(), &cluster_report.reports);
+    let incomplete = ring.partitions.partitions().filter(|partition| {
+        let mut owners = ring.row(*partition).iter().filter_map(|it| reports.get(it));
+        owners.all(|owner| {
+            (owner.copies.iter())
+                .any(|it| it.copy.partition == *partition && !it.whole && !it.counting)
+        })
+    });
+    let mut warnings = Vec::new();
+    if let count @ 1.. = incomplete.count() {
+        warnings.push(format!(
+            "no survivor has a complete replica of {count} of {} partitions, so any or all of \
+             their keys would read as missing",
+            ring.partitions.get()
+        ));
+    }
+    for node in reports.keys().filter(|it| *it != cluster_report.view.me()) {
+        let mut alarms = cluster_report.alarms_of(node);
+        let damage = alarms.find(|it| it.cause == AlarmKind::DataCorrupt);
+        warnings.extend(damage.map(|it| format!("the survivor {node} is damaged ({})", it.what)));
+    }
+    warnings
 }
 
 /// Recovers the strong keyspaces that have lost a majority of their replicas although no member is

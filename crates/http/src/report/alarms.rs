@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use rkv_messages::alarm::{Alarm, AlarmKind};
+use rkv_messages::alarm::{AWAITS_REJOIN, Alarm, AlarmKind};
 use rkv_messages::message::NodeHealth;
 use rkv_ring::{NodeName, Status};
 use serde::Serialize;
@@ -25,6 +25,15 @@ pub(crate) struct NodeAlarm {
 impl NodeAlarm {
     pub(crate) fn is(&self, cause: AlarmKind) -> bool {
         self.cause == cause.as_str()
+    }
+
+    fn is_about_contact(&self) -> bool {
+        let kinds = [
+            AlarmKind::NoLeader,
+            AlarmKind::NoMajority,
+            AlarmKind::CutLinks,
+        ];
+        self.cause == "unreachable" || kinds.into_iter().any(|kind| self.is(kind))
     }
 }
 
@@ -88,7 +97,13 @@ pub(crate) fn alarms(cluster_report: &ClusterReport) -> Vec<NodeAlarm> {
         let since = |alarm: &NodeAlarm| alarm.since_ms.unwrap_or(u64::MAX);
         (a, since(x), &x.node).cmp(&(b, since(y), &y.node))
     });
+    // These cut a node off from members that are running, so the usual remedies would mislead.
+    let mut own = cluster_report.alarms_of(cluster_report.view.me());
+    let root = own.find(|it| it.cause == AlarmKind::RingForked || it.what == AWAITS_REJOIN);
     for (_, alarm) in &mut all {
+        if let Some(root) = root.filter(|_| alarm.is_about_contact()) {
+            alarm.remedy = format!("resolve the alarm `{}` first", root.cause.as_str());
+        }
         alarm.remedy = with_manual_entry(&alarm.remedy, alarm.cause);
     }
     all.into_iter().map(|(_, alarm)| alarm).collect()
@@ -101,8 +116,8 @@ fn with_manual_entry(remedy: &str, cause: &str) -> String {
 }
 
 /// The severity rank of an unreachable member. A leaderless keyspace and a lost majority rank
-/// higher, because they describe its consequences.
-const UNREACHABLE_RANK: usize = 3;
+/// higher, because they describe its consequences, and so does a forked ring, which causes it.
+const UNREACHABLE_RANK: usize = 5;
 
 fn severity_rank(cause: AlarmKind) -> usize {
     let index = AlarmKind::ALL.iter().position(|it| *it == cause);

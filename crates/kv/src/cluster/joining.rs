@@ -7,6 +7,7 @@
 //! - A node without data rejects all data requests. Its clients mean the cluster that it joins,
 //!   and it would report that cluster's keys as missing.
 //! - A node that another cluster lists as a member rejects them too, whatever data it holds.
+//! - So does a node on the losing side of a forked ring, which has to join again.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,7 +19,6 @@ use rkv_messages::message::VnodeId;
 use rkv_ring::cluster::{AdminReply, AdminRequest, Conflict, Event};
 use rkv_ring::discovery::{Action, Discovery, LocalState, Seed};
 use rkv_ring::plan::AdminError;
-use rkv_ring::{NodeName, Status};
 use rkv_vnode::View;
 
 use super::ring_requests::{AdminDone, RingRequests};
@@ -44,8 +44,8 @@ struct JoinState {
     is_empty: bool,
     /// Another cluster lists this node, which must therefore reject requests.
     has_conflict: bool,
-    /// The members whose ring is on another branch.
-    forked: Vec<NodeName>,
+    /// This node's ring conflicts with that of a majority, or of a forced recovery.
+    is_forked: bool,
 }
 
 impl JoinState {
@@ -67,7 +67,6 @@ pub struct JoinGate {
     is_requested: AtomicBool,
     rejects_requests: AtomicBool,
     has_conflict: AtomicBool,
-    has_fork: AtomicBool,
 }
 
 impl JoinGate {
@@ -84,7 +83,6 @@ impl JoinGate {
             is_requested: AtomicBool::new(false),
             rejects_requests: AtomicBool::new(false),
             has_conflict: AtomicBool::new(false),
-            has_fork: AtomicBool::new(false),
         })
     }
 
@@ -160,27 +158,11 @@ impl JoinGate {
         self.node.env().tell_keeper(Event::DismissConflict);
     }
 
-    /// Returns whether the ring of `member` is on another branch, so that its keyspace numbers may
-    /// mean other keyspaces.
-    #[doc(hidden)]
-    pub fn is_forked(&self, member: &NodeName) -> bool {
-        self.has_fork.load(Ordering::Acquire) && self.state.lock().forked.contains(member)
-    }
-
     /// Raises or clears the alarm that another cluster lists this node, and starts or stops
     /// rejecting requests.
     pub fn set_conflict(&self, conflict: Option<&Conflict>) {
         let has_conflict = conflict.is_some_and(|conflict| conflict.rejects_requests);
-        let view = self.node.view();
-        let is_member = |node: &&NodeName| {
-            let member = view.ring().members.get(*node);
-            member.is_some_and(|it| it.status != Status::Joining)
-        };
-        let others = conflict.iter().flat_map(|it| &it.members);
-        let forked = Vec::from_iter(others.filter(is_member).cloned());
-        let has_fork = !forked.is_empty();
-        self.update(|state| (state.has_conflict, state.forked) = (has_conflict, forked));
-        self.has_fork.store(has_fork, Ordering::Release);
+        self.update(|state| state.has_conflict = has_conflict);
         let host = self.node.host();
         let Some(conflict) = conflict else {
             host.recovered(AlarmKind::OtherCluster);
@@ -195,15 +177,6 @@ impl JoinGate {
             self.node.me()
         );
         let (description, remedy) = match has_conflict {
-            _ if has_fork => (
-                format!(
-                    "the ring of {} conflicts with this node's, because a node ran on an older \
-                     copy of its data directory; ignoring their data",
-                    members.join(", ")
-                ),
-                "stop the nodes of the smaller side, keep their directories for `rkv salvage`, \
-                 and let them join again with empty ones",
-            ),
             true => (
                 format!("{conflict_text}; rejecting requests"),
                 "run `rkv cluster join PEER` on this node, with an empty node.data_dir, then \
@@ -219,6 +192,12 @@ impl JoinGate {
         if host.troubled(AlarmKind::OtherCluster, description, remedy) {
             self.node.env().warn(warning);
         }
+    }
+
+    /// Starts or stops rejecting requests because this node is on the losing side of a forked ring.
+    #[doc(hidden)]
+    pub fn set_forked(&self, is_forked: bool) {
+        self.update(|state| state.is_forked = is_forked);
     }
 
     /// Raises or clears the alarm that a join was rejected because a member with this node's name
@@ -315,9 +294,9 @@ impl JoinGate {
         change(&mut state);
         // Without a pending join the node accepts writes, so it may no longer be empty.
         state.is_empty &= state.is_pending();
-        let (holds, rejects) = (state.is_requested(), state.is_empty || state.has_conflict);
-        self.has_conflict
-            .store(state.has_conflict, Ordering::Release);
+        let has_conflict = state.has_conflict || state.is_forked;
+        let (holds, rejects) = (state.is_requested(), state.is_empty || has_conflict);
+        self.has_conflict.store(has_conflict, Ordering::Release);
         if self.is_requested.swap(holds, Ordering::AcqRel) != holds {
             self.node.env().hold_strong_writes(holds);
         }

@@ -199,7 +199,9 @@ impl HealthMonitor {
                 "no majority: {reachable} of {} members reachable, including itself",
                 voters.len()
             );
-            (description, "start the others, or fix the network to them")
+            let remedy = "start the others, or fix the network to them; if they are lost or wait \
+                to rejoin: rkv cluster recover --without NODE...";
+            (description, remedy)
         })
     }
 

@@ -54,11 +54,8 @@ pub(super) struct Outsiders {
 }
 
 impl Cluster {
-    /// Returns the conflict with another cluster or another branch of this one, if any.
+    /// Returns the conflict with another cluster, if any.
     pub fn conflict(&self) -> Option<Conflict> {
-        if let Some(fork) = self.fork() {
-            return Some(fork);
-        }
         let other = self.stored.listed_in.as_ref()?;
         let members = self.remaining_members(other);
         let rejects_requests =

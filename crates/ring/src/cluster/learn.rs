@@ -2,7 +2,7 @@
 //!
 //! Gossip never carries the ring. A member that learns of a higher epoch pulls the ring from a
 //! peer. Members serve only chosen rings, so the sender vouches for it. The receiver checks the
-//! digest, cluster, lineage and epoch, and also the parent if that should be its current ring.
+//! digest, cluster, lineage and epoch, and that the ring does not conflict with its own.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,6 +10,7 @@ use std::sync::Arc;
 use super::encodings::Encodings;
 use super::message::{Body, ClusterMessage, EncodedRing, GossipState};
 use super::{Cluster, Effect, Fault, Membership, RESEND_MS, Target};
+use crate::ancestry::Branch;
 use crate::boot;
 use crate::claimant::Acceptor;
 use crate::member::{Incarnation, NodeName};
@@ -33,8 +34,6 @@ pub(super) struct Learner {
     pub(super) reads: BTreeMap<NodeName, (Incarnation, u16)>,
     /// The addresses that members advertise.
     pub(super) addresses: BTreeMap<NodeName, super::addresses::Advertised>,
-    /// The members whose ring is on another branch.
-    pub(super) forked: BTreeMap<NodeName, Incarnation>,
     /// The latest valid boot ID seen for each incarnation.
     boots: BTreeMap<Incarnation, u64>,
     /// Whether a member may have a newer ring. This avoids scanning all members on every event.
@@ -198,9 +197,6 @@ impl Cluster {
         if same && facts.digest != self.digest {
             return self.warn_of_conflict(now, &node, facts.epoch, effects);
         }
-        if same {
-            self.learner.forked.remove(&node);
-        }
         self.learner.is_behind |= (facts.lineage, facts.epoch) > (mine.lineage, mine.epoch);
         self.learner.facts.insert(node, facts);
     }
@@ -214,7 +210,6 @@ impl Cluster {
         epoch: Epoch,
         effects: &mut Vec<Effect>,
     ) {
-        self.record_fork(node);
         let text = format!(
             "ignoring {node}'s ring of epoch {epoch}: it differs from this node's ring of that epoch"
         );
@@ -462,28 +457,25 @@ impl Cluster {
         effects: &mut Vec<Effect>,
     ) {
         let mine = &self.stored.ring;
-        if ring.lineage != mine.lineage {
-            if outranks(ring.lineage, mine.lineage) && self.is_concerned(&ring) {
-                return self.adopt(now, ring, digest, effects);
-            }
+        let is_recovery = outranks(ring.lineage, mine.lineage) && self.is_concerned(&ring);
+        if ring.lineage != mine.lineage && !is_recovery {
             let text = format!("{source} sent a ring of lineage {}: ignored", ring.lineage);
             return self.warn(now, text, effects);
         }
-        if ring.epoch == mine.epoch && digest != self.digest {
+        if ring.id() == mine.id() && digest != self.digest {
             return self.warn_of_conflict(now, source, ring.epoch, effects);
         }
-        if ring.epoch <= mine.epoch {
+        if !ring.id().supersedes(&mine.id()) {
             return;
         }
-        if self.is_on_other_branch(&ring) {
-            self.record_fork(source);
+        // Adopting it could delete or mix up the data of keyspaces that only this branch has.
+        if Branch::of(&ring, digest).conflicts_with(&Branch::of(mine, self.digest)) {
             let text = format!(
                 "ignoring ring {} from {source}: it does not follow this node's ring",
                 ring.epoch
             );
             return self.warn(now, text, effects);
         }
-        self.learner.forked.remove(source);
         self.adopt(now, ring, digest, effects);
     }
 
@@ -541,7 +533,7 @@ impl Cluster {
         self.after_adoption(now, &before, drafts, effects);
     }
 
-    /// Drops the state recorded for nodes that are not in the ring, and the forks that it ends.
+    /// Drops the state recorded for nodes that are not in the ring.
     fn forget_non_members(&mut self) {
         let ring = self.stored.ring.clone();
         let incarnations: BTreeSet<Incarnation> =
@@ -549,11 +541,6 @@ impl Cluster {
         self.learner
             .boots
             .retain(|incarnation, _| incarnations.contains(incarnation));
-        let Learner { forked, facts, .. } = &mut self.learner;
-        forked.retain(|node, incarnation| {
-            incarnations.contains(incarnation)
-                && facts.get(node).is_none_or(|it| it.digest != self.digest)
-        });
         let is_member = |node: &NodeName| ring.members.contains_key(node);
         self.learner.addresses.retain(|node, _| is_member(node));
         self.learner.reads.retain(|node, _| is_member(node));

@@ -29,6 +29,10 @@ pub struct ClusterMessage {
     pub peer: String,
     /// The payload.
     pub body: Body,
+    /// The sender's branch. A message that has it serves only to announce it.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub branch: Option<Box<crate::ancestry::Branch>>,
 }
 
 /// The payload of a [`ClusterMessage`].
@@ -540,6 +544,7 @@ mod tests {
             },
         ] {
             let message = ClusterMessage {
+                branch: None,
                 incarnation: me.incarnation,
                 boot: 1,
                 peer: String::new(),

@@ -12,6 +12,7 @@ use super::learn::Sender;
 use super::message::{AdminReply, AdminRequest, Body, JoinRequest, Report};
 use super::versions::joins_too_old;
 use super::{Cluster, Effect, Fault, RESEND_MS, Target};
+use crate::ancestry::Ancestry;
 use crate::claimant;
 use crate::keyspace::{KeyspaceChange, is_created_on_first_use};
 use crate::member::{Incarnation, Member, NodeName, Status};
@@ -228,6 +229,7 @@ impl Cluster {
         }
         ring.epoch = Epoch(parent.epoch.0 + 1);
         ring.parent = self.digest;
+        ring.ancestry = Ancestry::of(&ring, &parent);
         if let Err(error) = Ring::decode(&ring.encode()) {
             self.warn(
                 now,

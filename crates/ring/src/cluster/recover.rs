@@ -3,7 +3,7 @@
 //! On an operator's command, one survivor writes a ring without the lost members. This starts a new
 //! lineage, which outranks all epochs of the old one, and a node that adopts it no longer votes in
 //! the old one. The listed survivors adopt it. Dropped members that turn out to be alive hand off
-//! their data and exit.
+//! their data and exit, unless they have keyspaces or groups that the new lineage has never had.
 //!
 //! If both sides of a network partition recover, neither lineage outranks the other, and the two
 //! clusters stay separate.
@@ -12,8 +12,10 @@ use std::collections::BTreeSet;
 
 use super::message::{AdminReply, Body};
 use super::{Cluster, Effect, Target};
+use crate::ancestry::Ancestry;
 use crate::claimant;
 use crate::error::AdminError;
+use crate::keyspace::TABLE_VERSION;
 use crate::member::NodeName;
 use crate::plan;
 use crate::ring::{Epoch, Ring, lineage_after};
@@ -50,6 +52,10 @@ impl Cluster {
         wall_ms: u64,
     ) -> Result<(Ring, Vec<String>), AdminError> {
         let ring = &self.stored.ring;
+        if !self.is_listed() {
+            let node = self.me.name.clone();
+            return Err(AdminError::NotMember { node });
+        }
         for node in lost {
             if !ring.members.contains_key(node) {
                 return Err(AdminError::NotMember { node: node.clone() });
@@ -69,11 +75,10 @@ impl Cluster {
         proposed.parent = self.digest;
         proposed.claimant = self.me.name.clone();
         // The lost members may have chosen rings with keyspace numbers that no survivor knows.
-        let mut with_gap = proposed.keyspaces.clone();
-        with_gap.leave_gap();
-        if self.cannot_read(&proposed, with_gap.version()).is_none() {
-            proposed.keyspaces = with_gap;
+        if self.cannot_read(&proposed, TABLE_VERSION).is_none() {
+            proposed.keyspaces.leave_gap();
         }
+        proposed.ancestry = Ancestry::of(&proposed, ring);
         let left: BTreeSet<NodeName> = proposed.electorate().filter(there).cloned().collect();
         if !claimant::is_majority(&proposed, &left) {
             let missing = proposed.electorate().find(|node| !left.contains(*node));

@@ -6,6 +6,7 @@ mod claim;
 mod claimant_liveness;
 mod cluster;
 mod duplicate_names;
+mod forks;
 mod network;
 mod paxos;
 mod resize;

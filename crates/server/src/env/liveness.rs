@@ -39,11 +39,13 @@ struct Seen {
     heard: Option<bool>,
     /// Whether a connection has been refused since then.
     is_refused: bool,
+    /// Whether its ring conflicts with this node's, so that it counts as down.
+    is_forked: bool,
 }
 
 impl Seen {
     fn is_up(self) -> Option<bool> {
-        match self.is_refused {
+        match self.is_refused || self.is_forked {
             true => Some(false),
             false => self.heard,
         }
@@ -53,15 +55,17 @@ impl Seen {
 impl Liveness {
     /// Records gossip's verdict and passes it to `notify`.
     pub(crate) fn heard(&self, node: &NodeName, up: bool, notify: impl FnOnce(bool)) {
-        let seen = Seen {
-            heard: Some(up),
-            is_refused: false,
-        };
         // Gossip's verdict also clears an earlier refused connection. The lock is held during the
         // notification, so that concurrent updates reach the node core in the order of the table.
         let mut nodes = self.nodes.lock();
-        nodes.insert(node.clone(), seen);
-        notify(up);
+        let seen = nodes.entry(node.clone()).or_default();
+        (seen.heard, seen.is_refused) = (Some(up), false);
+        notify(up && !seen.is_forked);
+    }
+
+    /// Records whether the node's ring has forked. Calls `notify` if that changes its liveness.
+    pub(crate) fn set_forked(&self, node: &NodeName, is_forked: bool, notify: impl FnOnce(bool)) {
+        self.change(node, |seen| seen.is_forked = is_forked, notify);
     }
 
     /// Records a refused connection. Calls `notify` if that changes the node's liveness.

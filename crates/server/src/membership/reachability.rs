@@ -84,6 +84,8 @@ async fn probe(node_core: &Weak<NodeCore>, env: &Weak<NodeEnv>) -> Option<PathFa
         let view = node_core.view();
         let members = view.ring().members.iter();
         let down = members.filter(|(name, _)| *name != view.me() && !view.is_up(name));
+        // Gossip does arrive from a member that counts as down because its ring has forked.
+        let down = down.filter(|(name, _)| !env.liveness.is_heard(name));
         let down = down.filter_map(|(name, member)| {
             Some((name.clone(), member.incarnation, env.address_of(name)?))
         });

@@ -107,10 +107,19 @@ impl Inbox {
                 .clock()
                 .observe(&from.name, clocks.max().unwrap_or(0));
         }
-        if node_core.join_gate().is_forked(&from.name) {
-            envelopes.retain(|it| matches!(it.message, Message::Cluster(_)));
-        }
+        let mut is_isolated = self.env.forks.isolates(from);
         for envelope in envelopes.drain(..) {
+            if let Message::Cluster(message) = &envelope.message {
+                if let Some(branch) = &message.branch {
+                    if is_itself && self.env.forks.observe(from, branch) != is_isolated {
+                        is_isolated = !is_isolated;
+                        self.env.announce_branch(&from.name);
+                    }
+                    continue;
+                }
+            } else if is_isolated {
+                continue;
+            }
             let heard = match is_itself {
                 true => node_core
                     .peers()
@@ -207,6 +216,10 @@ impl Handler for Inbox {
                 node_core.suspect(&peer.name, up);
             }
         });
+    }
+
+    fn greeting(&self) -> Option<Envelope> {
+        Some(self.env.envelope(self.env.forks.announcement()))
     }
 
     fn client_disconnected(&self, name: &NodeName) {

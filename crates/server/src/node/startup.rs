@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use parking_lot::Mutex;
 use rkv_kv::{Keyspace, NodeCore};
-use rkv_messages::alarm::AlarmKind;
+use rkv_messages::alarm::{AWAITS_REJOIN, AlarmKind};
 use rkv_quorum::clock::{Clock, Drift};
 use rkv_ring::cluster::{self, Cluster, ConflictScope, Stored};
 use rkv_ring::driver::{RingDriver, RingStore as _};
@@ -33,6 +33,7 @@ use crate::data_dir::sync_store;
 use crate::env::NodeEnv;
 use crate::gossip::Gossip;
 use crate::membership::clone_detection::CloneDetector;
+use crate::membership::forks::ForkGuard;
 use crate::membership::gossip_events::{self, GossipOrigin};
 use crate::membership::rejoin::{await_earlier_process, merge_grace_ms, prepare_rejoin};
 use crate::node::ticker::{DriverWatchdog, spawn_ring_driver};
@@ -279,6 +280,7 @@ pub(crate) async fn open(
         transport.clone(),
         events,
         stop_reason,
+        ForkGuard::new(member.clone(), &stored.ring),
     ));
     env.record_ring_addresses(&stored.ring);
     let void_after_ms = VOID_AFTER_MS + 2 * settings.max_drift_ms;
@@ -322,9 +324,10 @@ pub(crate) async fn open(
         ));
     }
     if rejoin.is_some() {
-        let problem = "a copy or later state of this data directory took this node's place; this node is waiting to rejoin";
-        let remedy = "stop any process that runs on a copy; if half of the members or more wait to rejoin, stop them and run `rkv cluster recover --without` them on another; if a member runs an older version, run `rkv cluster commit`";
-        host.troubled(AlarmKind::Cloned, problem.to_owned(), remedy);
+        let remedy = "stop any process that runs on a copy; if half of the members or more wait to \
+            rejoin, run `rkv cluster recover --without` with their names on a member that does \
+            not; if a member runs an older version, run `rkv cluster commit`";
+        host.troubled(AlarmKind::Cloned, AWAITS_REJOIN.to_owned(), remedy);
     }
     let node_core = NodeCore::start(
         host,

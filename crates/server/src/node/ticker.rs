@@ -11,6 +11,7 @@ use rkv_ring::cluster::Event;
 use rkv_ring::driver::{RingDriver, RingIo as _};
 
 use crate::clock::TICK;
+use crate::env::NodeEnv;
 use crate::gossip::Gossip;
 use crate::maintenance::layout_upgrade::LayoutUpgrade;
 use crate::raft::Strong;
@@ -93,6 +94,7 @@ pub(crate) async fn tick(
     node_core: Weak<NodeCore>,
     strong: Weak<Strong>,
     gossip: Weak<Gossip>,
+    env: Weak<NodeEnv>,
     watchdog: DriverWatchdog,
 ) {
     let mut interval = tokio::time::interval(TICK);
@@ -113,6 +115,11 @@ pub(crate) async fn tick(
             continue;
         }
         node_core.tick();
+        if let Some(env) = env.upgrade() {
+            for peer in env.forks.review(&node_core, &env.liveness) {
+                env.announce_branch(&peer);
+            }
+        }
         let is_serving = !node_core.join_gate().awaits_join();
         if std::mem::replace(&mut was_serving, is_serving) != is_serving
             && let Some(gossip) = gossip.upgrade()

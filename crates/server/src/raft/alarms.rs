@@ -42,7 +42,10 @@ pub(super) fn report_leaderless(host: &Host, all: &[Leaderless]) {
     } else {
         (
             format!("{which} has no leader without {missing}"),
-            format!("start them, or if they are lost: rkv cluster recover --without {lost}"),
+            format!(
+                "start them, or if they are lost or wait to rejoin: \
+                 rkv cluster recover --without {lost}"
+            ),
         )
     };
     host.troubled(AlarmKind::NoLeader, problem, &remedy);

@@ -149,6 +149,9 @@ impl Link {
         let process = (established.peer.incarnation, established.peer.boot);
         let is_encrypted = established.is_encrypted();
         tracing::debug!(node = %self.name, lane = ?self.purpose, encrypted = is_encrypted, "connected");
+        if let Some(greeting) = handler.greeting() {
+            self.queue.push_front(greeting);
+        }
         let connection = Connection {
             config,
             handler,

@@ -124,6 +124,16 @@ impl Queue {
         }
     }
 
+    /// Queues `envelope` ahead of all others, whatever the limits. Call it before the writer starts.
+    pub(super) fn push_front(&self, envelope: Envelope) {
+        let mut inner = self.inner.lock();
+        inner.size += size(&envelope);
+        inner.queued.push_front(Queued {
+            envelope,
+            due: None,
+        });
+    }
+
     /// Moves the messages for one write into `batch`.
     pub(super) fn take(&self, batch: &mut Vec<Envelope>) -> Taken {
         let mut inner = self.inner.lock();

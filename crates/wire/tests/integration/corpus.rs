@@ -132,6 +132,7 @@ fn samples() -> Vec<(&'static str, Message)> {
     };
     let cluster_message = |body| {
         Message::Cluster(Box::new(ClusterMessage {
+            branch: None,
             incarnation: Incarnation(5),
             boot: 1,
             peer: "127.0.0.1:8199".into(),

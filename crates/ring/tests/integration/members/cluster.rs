@@ -699,6 +699,7 @@ fn message_from(node: &str, boot: u64, body: Body) -> Event {
     Event::Message {
         from: identity.name,
         message: ClusterMessage {
+            branch: None,
             incarnation: identity.incarnation,
             boot,
             peer: identity.addresses.peer,
