@@ -3,13 +3,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use rkv_raft::{Event as RaftEvent, GroupId, StoreAddress};
+use rkv_raft::{Event as RaftEvent, GroupId, StoreAddress, StoreId};
 use rkv_ring::NodeName;
 
 use super::Groups;
 use crate::event::View;
 use crate::placement::raft_options;
 use crate::replica::Replica;
+
+/// Stands for a store whose ID is not known yet. Its learner never catches up, and is replaced like
+/// that of a lost store once its node reports the real ID.
+const UNKNOWN_STORE: StoreId = StoreId(0);
 
 impl Groups {
     pub(super) fn set_view(&mut self, now: u64, view: View) {
@@ -176,6 +180,7 @@ impl Groups {
             let Some(replica) = self.replicas.get(&ring_group.group) else {
                 continue;
             };
+            let is_sole_voter = replica.raft.votes() && replica.raft.members().voters.len() == 1;
             let site = |node: &NodeName| {
                 let store = self.store_on(node);
                 let node = node.clone();
@@ -183,7 +188,11 @@ impl Groups {
                     node: node.clone(),
                     store,
                 });
-                reported.or_else(|| replica.raft.address_of(&node))
+                let known = reported.or_else(|| replica.raft.address_of(&node));
+                // A sole voter must not wait for a node that is down before it adds the others.
+                let is_skipped = is_sole_voter && view.others.get(&node) == Some(&false);
+                let store = UNKNOWN_STORE;
+                known.or(is_skipped.then_some(StoreAddress { node, store }))
             };
             let leaves = |node: &NodeName| match *node == self.me.node {
                 true => self.leaves,

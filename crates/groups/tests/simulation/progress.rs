@@ -24,6 +24,24 @@ fn new_group_acknowledges_no_write_before_a_slow_third_node_votes() {
 }
 
 #[test]
+fn new_group_is_replicated_while_a_node_that_never_reported_its_store_is_down() {
+    let mut world = World::new(1, &["a", "b", "c"], 3);
+    world.isolate("c");
+    world.crash("c");
+    for name in ["a", "b"] {
+        world.crash(name);
+        world.start(name);
+    }
+    world.run(5_000 * MS);
+    assert!(world.clients.done > 0);
+    assert_eq!(world.voters(), ["ab"]);
+    world.resume_links();
+    world.start("c");
+    world.run(3_000 * MS);
+    assert_eq!(world.voters(), ["abc"]);
+}
+
+#[test]
 fn voter_that_stores_nothing_is_reported_and_not_relied_on() {
     let (mut world, [leader, stalled, other]) = World::idle(1, [1 << 40; 3]);
     let led = |world: &World| world.leader_reports().remove(0).led.unwrap();
