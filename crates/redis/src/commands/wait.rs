@@ -154,7 +154,11 @@ async fn read_replicas(
     let left = deadline.duration_since(Instant::now());
     let timeout_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX).max(1);
     let keyspace = &scope.keyspace;
-    let are_enough = move |views: &[ReplicaView]| others_holding_the_newest(views) >= nodes;
+    // If a minority can acknowledge a write, a majority may agree on an older version.
+    let minority = scope.node_core.view().ring().replicas / 2;
+    let may_omit = keyspace.defaults.w.is_none_or(|w| w > minority);
+    let are_enough =
+        move |views: &[ReplicaView]| may_omit && others_holding_the_newest(views) >= nodes;
     scope
         .node_core
         .records()
