@@ -98,8 +98,9 @@ impl ForkGuard {
         });
         let members = forked.keys().filter(|it| ring.members.contains_key(*it));
         let members: BTreeSet<NodeName> = members.cloned().collect();
+        let this_side = || 1 + view.peers().filter(|it| !members.contains(*it)).count();
         let must_yield = !members.is_empty()
-            && (2 * members.len() > ring.members.len()
+            && (members.len() > this_side()
                 || (forked.values()).any(|(_, lineage)| outranks(*lineage, ring.lineage)));
         node_core.join_gate().set_forked(must_yield);
         report(node_core, forked.keys(), must_yield);
