@@ -103,7 +103,9 @@ impl ForkGuard {
             && (members.len() > this_side()
                 || (forked.values()).any(|(_, lineage)| outranks(*lineage, ring.lineage)));
         node_core.join_gate().set_forked(must_yield);
-        report(node_core, forked.keys(), must_yield);
+        // A copy from before the node had peers lists none of them, but also rejects requests.
+        let rejects_requests = node_core.join_gate().awaits_join();
+        report(node_core, forked.keys(), rejects_requests);
 
         let mut review = self.review.lock();
         for node in members.symmetric_difference(&review.members) {
