@@ -69,6 +69,14 @@ pub struct ZoneRequest {
     pub zone: Option<String>,
 }
 
+/// `POST /v1/cluster/placement`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct PlacementRequest {
+    /// `zones` or `balanced`.
+    pub placement: String,
+}
+
 /// `POST /v1/cluster/resize`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -361,6 +369,9 @@ pub struct Change {
     /// The new number of partitions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partitions: Option<u16>,
+    /// The new placement rule.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub placement: Option<String>,
 }
 
 /// A transfer that a plan would start.

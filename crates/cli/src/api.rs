@@ -16,6 +16,7 @@
 //! | `POST /v1/cluster/remove` | `NodeRequest {node}` | `Staged {ok, staged: {action: "remove", node}}` |
 //! | `POST /v1/cluster/replace` | `ReplaceRequest {node, with, force}` | `Staged {..., staged: {action: "replace", node, with}}`, or `"force-replace"` with `force` |
 //! | `POST /v1/cluster/weight` | `WeightRequest {node, weight}` | `Staged {..., staged: {action: "weight", node, weight}}` |
+//! | `POST /v1/cluster/placement` | `PlacementRequest {placement}` | `Staged {..., staged: {action: "placement", placement}}` |
 //! | `POST /v1/cluster/resize` | `ResizeRequest {partitions}` | `Staged {..., staged: {action: "resize", partitions}}` |
 //! | `POST /v1/cluster/zone` | `ZoneRequest {node, zone}` | `Staged {..., staged: {action: "zone", node, zone}}` |
 //! | `POST /v1/cluster/down` | `NodeRequest {node}` | `MarkedDown {ok, down, epoch}` |

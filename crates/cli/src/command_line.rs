@@ -343,6 +343,20 @@ Example:
         #[arg(long)]
         none: bool,
     },
+    /// Choose whether zones or weights decide the placement (staged until commit)
+    ///
+    /// With `zones`, the replicas of each partition are spread evenly over the zones, even if the
+    /// nodes of a small zone then hold more than their share. Three replicas in at least three zones
+    /// survive the loss of any zone. With `balanced`, each node holds its weighted share.
+    ///
+    /// Commit the current rule again to restore it after cancelled transfers, or after a commit
+    /// while a member was marked as down.
+    #[command(after_help = "Example:\n  rkv cluster placement zones")]
+    Placement {
+        /// Placement rule
+        #[arg(value_parser = ["zones", "balanced"])]
+        rule: String,
+    },
     /// Change the number of partitions (staged until commit)
     ///
     /// More partitions spread evenly over more nodes; use at least four per node. To grow the ring,
@@ -443,7 +457,8 @@ Examples:
     #[command(after_help = "\
 Run this once all members run the new version and you no longer need to downgrade. Every member
 must be up. The members then migrate their data while they serve requests, and `rkv status` shows
-the progress. A change log that ring version 11 started also gains the detection of rollbacks.
+the progress. A change log that ring version 11 started also gains the detection of rollbacks,
+and new TTLs of collections last through a network partition. The placement stays as it is.
 Running the command again changes nothing.")]
     Upgrade,
     /// Compact the members' stores one at a time, and report the space freed
@@ -689,6 +704,7 @@ fn run_cluster(global: &Global, command: Cluster) -> Result<Outcome, Failure> {
         Cluster::Down { name } => cluster::down(global, name),
         Cluster::Weight { name, weight } => cluster::weight(global, name, weight),
         Cluster::Zone { name, zone, .. } => cluster::zone(global, name, zone),
+        Cluster::Placement { rule } => cluster::placement(global, rule),
         Cluster::Resize { partitions } => cluster::resize(global, partitions),
         Cluster::Recover {
             without,
@@ -769,6 +785,7 @@ mod tests {
             "cluster weight node2 0.5",
             "cluster zone node2 rack-a",
             "cluster zone node2 --none",
+            "cluster placement zones",
             "cluster resize 256",
             "cluster cancel",
             "cluster recover --without node2 node3 --accept-data-loss",
@@ -824,6 +841,7 @@ mod tests {
             "cluster remove",
             "cluster zone node2",
             "cluster weight node2 heavy",
+            "cluster placement racks",
             "cluster resize many",
             "cluster handoff limit",
             "cluster handoff limit 0",

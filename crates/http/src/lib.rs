@@ -146,6 +146,7 @@ pub fn router(http: Arc<Http>, hosts: AllowedHosts) -> Router {
         .route("/cluster/down", post(change::down))
         .route("/cluster/weight", post(change::weight))
         .route("/cluster/zone", post(change::zone))
+        .route("/cluster/placement", post(change::placement))
         .route("/cluster/resize", post(change::resize))
         .route("/cluster/cancel", post(change::cancel))
         .route("/cluster/recover", post(change::recover))

@@ -13,7 +13,8 @@ use rkv_api::scrub::{NodeScrub, Rebuilding};
 use rkv_messages::alarm::AlarmKind;
 use rkv_messages::change_report::ChangeLogReport;
 use rkv_quorum::policy::majority;
-use rkv_ring::{Epoch, NodeName, Partition};
+use rkv_ring::placement::zone_warnings;
+use rkv_ring::{Epoch, NodeName, Partition, Placement};
 use serde::Serialize;
 
 use super::Http;
@@ -122,6 +123,7 @@ pub(crate) struct Overview {
     /// The ring format version that a program must support to be a member. Older programs cannot
     /// rejoin.
     ring_version: u16,
+    placement: Placement,
     format: FormatStatus,
     partitions: Partitions,
     /// The shards of strong keyspaces and state machines.
@@ -168,6 +170,7 @@ fn overview(cluster_report: &ClusterReport) -> Overview {
         hints: cluster_report.hints(),
         handoff_paused: ring.handoff.paused,
         ring_version: ring.version(),
+        placement: ring.placement,
         format: format_status(cluster_report),
         partitions,
         shards: cluster_report.shards(),
@@ -187,6 +190,7 @@ fn overview(cluster_report: &ClusterReport) -> Overview {
             .chain(alarms::warnings(cluster_report))
             .chain(redis_settings::disagreement(cluster_report))
             .chain(settings_drift::warnings(cluster_report))
+            .chain(zone_warnings(ring))
             .chain(scrub::warnings(&scrubs))
             .collect(),
         scrubs,

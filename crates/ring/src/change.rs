@@ -1,10 +1,12 @@
-//! The changes that an operator can stage: membership, weights, zones and the partition count.
+//! The changes that an operator can stage: membership, weights, zones, the placement rule and the
+//! partition count.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
 use crate::member::{Incarnation, Member, NodeName};
+use crate::placement::Placement;
 use crate::slot::PartitionCount;
 
 /// A change that is staged but not yet committed.
@@ -70,6 +72,11 @@ pub enum Change {
         /// The new number of partitions.
         partitions: PartitionCount,
     },
+    /// Changes the rule by which replicas are placed.
+    Placement {
+        /// The new rule.
+        placement: Placement,
+    },
 }
 
 /// Serializes a member as nested bytes, because serde's internally tagged enums cannot contain the
@@ -112,6 +119,7 @@ pub(crate) enum Kind {
     Weight,
     Zone,
     Partitions,
+    Placement,
 }
 
 impl Change {
@@ -126,7 +134,7 @@ impl Change {
             | Change::ForceReplace { node, .. }
             | Change::Weight { node, .. }
             | Change::Zone { node, .. } => Some(node),
-            Change::Resize { .. } => None,
+            Change::Resize { .. } | Change::Placement { .. } => None,
         }
     }
 
@@ -153,6 +161,7 @@ impl Change {
             Change::Weight { .. } => Kind::Weight,
             Change::Zone { .. } => Kind::Zone,
             Change::Resize { .. } => Kind::Partitions,
+            Change::Placement { .. } => Kind::Placement,
             _ => Kind::Membership,
         }
     }
@@ -174,6 +183,7 @@ impl fmt::Display for Change {
             } => write!(f, "zone {node} to {zone}"),
             Change::Zone { node, zone: None } => write!(f, "zone {node} to none"),
             Change::Resize { partitions } => write!(f, "resize to {} partitions", partitions.get()),
+            Change::Placement { placement } => write!(f, "placement {placement}"),
         }
     }
 }

@@ -8,9 +8,11 @@
 //! 4. Each node is the first replica of its share of the partitions, rounded down or up (`order`).
 //! 5. As few replicas as possible move (`assign`).
 //!
+//! With [`Placement::Zones`], the shares of rule 2 are first bounded by zone (`zone_totals`).
 //! `ALGORITHM.md` shows why all five can be satisfied together.
 
 use crate::member::NodeName;
+use crate::placement::Placement;
 use crate::ring::ReplicaSet;
 use crate::slot::PartitionCount;
 use crate::walk::Walk;
@@ -18,6 +20,7 @@ use crate::walk::Walk;
 mod assign;
 mod order;
 mod quota;
+mod zone_totals;
 
 use quota::{Quotas, Zones};
 
@@ -46,7 +49,18 @@ pub fn claim(
     nodes: &[Claimable],
     current: &[ReplicaSet],
 ) -> Vec<ReplicaSet> {
-    let problem = Problem::new(partitions, replicas, nodes, current);
+    claim_with(Placement::Balanced, partitions, replicas, nodes, current)
+}
+
+/// Like [`claim`], which uses [`Placement::Balanced`], but with the given rule.
+pub fn claim_with(
+    placement: Placement,
+    partitions: PartitionCount,
+    replicas: u8,
+    nodes: &[Claimable],
+    current: &[ReplicaSet],
+) -> Vec<ReplicaSet> {
+    let problem = Problem::new(placement, partitions, replicas, nodes, current);
     let owners = assign::assign(&problem);
     let rows = order::order(&problem, owners);
     let name = |node: Node| problem.nodes[node].name.clone();
@@ -60,6 +74,7 @@ type Node = usize;
 
 /// The input shared by all steps of claim.
 struct Problem<'a> {
+    placement: Placement,
     /// Sorted by name and deduplicated.
     nodes: Vec<&'a Claimable>,
     replicas: usize,
@@ -74,6 +89,7 @@ struct Problem<'a> {
 
 impl<'a> Problem<'a> {
     fn new(
+        placement: Placement,
         partitions: PartitionCount,
         replicas: u8,
         claimables: &'a [Claimable],
@@ -91,10 +107,11 @@ impl<'a> Problem<'a> {
         had.resize(q, Vec::new());
 
         let zone_of = quota::number_zones(&nodes);
-        let quotas = Quotas::new(&nodes, &zone_of, &had, distinct);
+        let quotas = Quotas::new(placement, &nodes, &zone_of, &had, distinct);
         let zones = Zones::new(zone_of, &quotas, q);
         let walk = Walk::new(partitions, &names);
         Problem {
+            placement,
             nodes,
             replicas,
             distinct,

@@ -112,6 +112,8 @@ fn header(ring: &Ring, before: Option<&Ring>) -> Header {
             format_2: ring.format_2,
             change_log: ring.change_log.clone(),
             ancestry: ring.ancestry.clone(),
+            placement: ring.placement,
+            lasting_ttls: ring.lasting_ttls,
         },
         gone: members_before.keys().filter(is_gone).cloned().collect(),
         members: BTreeMap::new(),

@@ -14,6 +14,7 @@
 //! - [`handoff`]: cluster-wide transfer settings.
 //! - [`change_log`]: the consumers of the change log, and the role of a standby.
 //! - [`walk`]: the order in which a partition considers nodes.
+//! - [`placement`]: whether zones outrank shares.
 //! - [`mod@claim`]: assigns partitions to members.
 //! - [`mod@preflist`]: preference lists.
 //! - [`change`]: changes that an operator can stage.
@@ -51,6 +52,7 @@ pub mod member;
 pub mod moves;
 #[doc(hidden)]
 pub mod msgpack;
+pub mod placement;
 pub mod plan;
 pub mod preflist;
 pub mod resize;
@@ -70,6 +72,7 @@ pub use handoff::{Handoff, HandoffChange, MAX_TRANSFERS};
 pub use keyspace::{DEFAULT_KEYSPACE, FlushWatermarks, KeyspaceChange, Keyspaces};
 pub use member::{Addresses, Incarnation, Member, NodeName, Status};
 pub use moves::Transfer;
+pub use placement::Placement;
 pub use plan::{MemberShare, Plan};
 pub use preflist::{Preflist, ReplicaPosition, preflist};
 pub use ring::WITH_DATABASE_CHECK;
@@ -83,6 +86,6 @@ pub use ring::{
     WITH_BACKUP_SNAPSHOTS, WITH_CLIENT_CONTROL, WITH_COLLECTIONS, WITH_COUNTERS, WITH_DELTAS,
     WITH_EVENTS, WITH_FORMAT_2, WITH_FUNCTIONS, WITH_RESIZE, WITH_STRICT_QUORUMS,
 };
-pub use ring::{WITH_BRANCHES, WITH_CHANGE_LOG};
+pub use ring::{WITH_BRANCHES, WITH_CHANGE_LOG, WITH_LASTING_TTLS, WITH_ZONE_PLACEMENT};
 pub use slot::{Partition, PartitionCount, SLOTS, Slot};
 pub use walk::Walk;

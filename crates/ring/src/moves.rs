@@ -77,8 +77,8 @@ pub fn evict(ring: &mut Ring, target: &[ReplicaSet], heirs: &BTreeMap<NodeName, 
             ring.moves.remove(&partition);
         }
         let half_made = ring.moves.get(&partition).map(|m| m.to.clone());
-        let row = &mut ring.rows[partition.index()];
-        for position in 0..row.len() {
+        for position in 0..ring.row(partition).len() {
+            let row = ring.row(partition);
             if ring.members.contains_key(&row[position]) {
                 continue;
             }
@@ -89,11 +89,14 @@ pub fn evict(ring: &mut Ring, target: &[ReplicaSet], heirs: &BTreeMap<NodeName, 
             let free = |node: &&NodeName| !row.contains(node) && half_made.as_ref() != Some(node);
             let next = heir
                 .filter(is_lacking)
-                .or_else(|| target.iter().filter(is_lacking).find(free))
+                .or_else(|| {
+                    let candidates = target.iter().filter(is_lacking).filter(free);
+                    candidates.min_by_key(|node| zone_surplus(ring, row, target, node))
+                })
                 .or_else(|| target.iter().find(is_lacking))
                 .or(target.first());
             if let Some(next) = next {
-                row[position] = next.clone();
+                ring.rows[partition.index()][position] = next.clone();
             }
         }
     }
@@ -229,7 +232,8 @@ pub fn goal(ring: &Ring) -> Vec<ReplicaSet> {
 ///
 /// Leaving nodes give up their positions first, then other nodes that are not in the target, then
 /// nodes with surplus positions. Ties go to the last position, so that the first replica changes as
-/// late as possible.
+/// late as possible. Under placement by zones, a source whose zone can spare a replica precedes a
+/// leaving one, so that the replica set stays spread between its handoffs.
 fn next_step(ring: &Ring, row: &ReplicaSet, target: &ReplicaSet) -> Option<(usize, NodeName)> {
     let to = next_to(row, target)?;
     let leaving = |node: &NodeName| {
@@ -241,10 +245,32 @@ fn next_step(ring: &Ring, row: &ReplicaSet, target: &ReplicaSet) -> Option<(usiz
         .filter(|&position| lacks(target, row, &row[position]) > 0)
         .min_by_key(|&position| {
             let node = &row[position];
-            (target.contains(node), !leaving(node), Reverse(position))
+            let leaves_zone =
+                !ring.placement.is_balanced() && ring.zone_of(node) != ring.zone_of(to);
+            let depletes_zone = leaves_zone && zone_surplus(ring, row, target, node) <= 0;
+            (
+                target.contains(node),
+                (depletes_zone, leaves_zone),
+                !leaving(node),
+                Reverse(position),
+            )
         })
         .expect("rows have equal length, so a missing position implies a surplus one");
     Some((position, to.clone()))
+}
+
+/// Returns how many more positions the members in the zone of `node` have in `row` than in
+/// `target`. Always 0 under balanced placement.
+fn zone_surplus(ring: &Ring, row: &ReplicaSet, target: &ReplicaSet, node: &NodeName) -> isize {
+    if ring.placement.is_balanced() {
+        return 0;
+    }
+    let zone = ring.zone_of(node);
+    let count = |row: &ReplicaSet| {
+        let members = row.iter().filter_map(|other| ring.members.get(other));
+        members.filter(|it| it.zone.as_deref() == zone).count() as isize
+    };
+    count(row) - count(target)
 }
 
 /// Returns the next node to receive a position, preferring nodes without a replica.

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::change::{Change, Removed};
-use crate::claim::{Claimable, claim};
+use crate::claim::{Claimable, claim_with};
 pub use crate::error::AdminError;
 use crate::member::{Member, NodeName, Status};
 use crate::moves::{self, Transfer};
@@ -27,8 +27,8 @@ use crate::ring::{ReplicaSet, Ring};
 pub use rejoin::take_back;
 pub(crate) use stage::{add_join, name_in_use};
 pub use stage::{
-    cancel, clear, mark_back, mark_down, stage_join, stage_leave, stage_remove, stage_replace,
-    stage_resize, stage_weight, stage_zone,
+    cancel, clear, mark_back, mark_down, stage_join, stage_leave, stage_placement, stage_remove,
+    stage_replace, stage_resize, stage_weight, stage_zone,
 };
 
 use warnings::Preview;
@@ -332,11 +332,14 @@ fn replacements(staged: &[Change]) -> Replacements {
     staged.iter().filter_map(heir).collect()
 }
 
-/// Returns `ring` with the staged changes applied to its member list only. Its replica sets may
-/// refer to removed nodes.
+/// Returns `ring` with the staged changes applied to its members and its placement rule only. Its
+/// replica sets may refer to removed nodes.
 fn with_changes_made(ring: &Ring) -> Ring {
     let mut proposed = ring.clone();
     for change in std::mem::take(&mut proposed.staged) {
+        if let Change::Placement { placement } = change {
+            proposed.placement = placement;
+        }
         let Some(node) = change.node().cloned() else {
             continue;
         };
@@ -362,7 +365,7 @@ fn with_changes_made(ring: &Ring) -> Ring {
                 proposed.members.remove(&node);
                 continue;
             }
-            Change::Resize { .. } => continue,
+            Change::Resize { .. } | Change::Placement { .. } => continue,
         };
         if let Some(next) = next.filter(|next| member.status.may_become(*next)) {
             member.status = next;
@@ -398,7 +401,13 @@ fn target(ring: &Ring, replacements: &Replacements) -> Vec<ReplicaSet> {
         .collect();
     match ring.shrinks_to {
         Some(fewer) => resize::claim_together(ring, fewer, &nodes, &holders),
-        None => claim(ring.partitions, ring.replicas, &nodes, &holders),
+        None => claim_with(
+            ring.placement,
+            ring.partitions,
+            ring.replicas,
+            &nodes,
+            &holders,
+        ),
     }
 }
 

@@ -3,6 +3,9 @@
 //! Owners keep their positions whether they are up or down. They are followed by the fallbacks,
 //! which are the other members in the order of the partition's [`Walk`]. A fallback is never an
 //! owner, so no disk is counted twice. (In Riak, a preference list can contain a node twice.)
+//!
+//! Under placement by zones, each owner that is down first gets a fallback from its own zone, so
+//! that the copies of a write stay in different zones.
 
 use crate::member::NodeName;
 use crate::ring::{Ring, RingId};
@@ -51,6 +54,31 @@ pub fn preflist(
     let row = ring.row(partition);
     let may_stand_in =
         |node: &NodeName| ring.members.get(node).is_some_and(|m| m.status.stands_in());
+    let is_candidate = |node: &&NodeName| !row.contains(node) && may_stand_in(node) && is_up(node);
+    let candidates = || walk.from(partition).filter(is_candidate);
+    let mut fallbacks: Vec<NodeName> = candidates().take(MAX_FALLBACKS).cloned().collect();
+    if !ring.placement.is_balanced() {
+        let mut assigned = 0;
+        for owner in row.iter().filter(|owner| !is_up(owner)) {
+            let zone = ring.zone_of(owner);
+            let suits = |node: &&NodeName| {
+                ring.zone_of(node) == zone && !fallbacks[..assigned].contains(node)
+            };
+            // The walk is much longer than the member list, and a lost zone has no candidate.
+            let mut in_zone = ring
+                .members
+                .iter()
+                .filter(|(_, it)| it.zone.as_deref() == zone);
+            if in_zone.any(|(node, _)| is_candidate(&node) && suits(&node))
+                && let Some(node) = candidates().find(suits)
+            {
+                fallbacks.retain(|other| other != node);
+                fallbacks.insert(assigned, node.clone());
+                assigned += 1;
+            }
+        }
+        fallbacks.truncate(MAX_FALLBACKS);
+    }
     Preflist {
         partition,
         ring: ring.id(),
@@ -62,12 +90,7 @@ pub fn preflist(
                 up: is_up(node),
             })
             .collect(),
-        fallbacks: walk
-            .from(partition)
-            .filter(|node| !row.contains(node) && may_stand_in(node) && is_up(node))
-            .take(MAX_FALLBACKS)
-            .cloned()
-            .collect(),
+        fallbacks,
     }
 }
 

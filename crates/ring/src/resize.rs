@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::iter::repeat_n;
 
 use crate::change::Change;
-use crate::claim::{Claimable, claim};
+use crate::claim::{Claimable, claim_with};
 use crate::member::NodeName;
 use crate::ring::{ReplicaSet, Ring};
 use crate::slot::{Partition, PartitionCount};
@@ -99,7 +99,7 @@ pub(crate) fn claim_together(
         .chunks(parts)
         .map(|parts| best_holders(parts, replicas))
         .collect();
-    let rows = claim(fewer, ring.replicas, nodes, &together).into_iter();
+    let rows = claim_with(ring.placement, fewer, ring.replicas, nodes, &together).into_iter();
     rows.flat_map(|row| repeat_n(row, parts)).collect()
 }
 

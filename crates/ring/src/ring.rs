@@ -23,6 +23,7 @@ use crate::change_log::ChangeLog;
 use crate::handoff::Handoff;
 use crate::keyspace::{DEFAULT_KEYSPACE, Keyspaces};
 use crate::member::{Incarnation, Member, NodeName, Status};
+use crate::placement::Placement;
 use crate::slot::{Partition, PartitionCount, Slot};
 
 #[doc(hidden)]
@@ -44,7 +45,13 @@ pub use crate::compat::ring_names::*;
 /// 11. The change log, its consumers and standbys ([`WITH_CHANGE_LOG`]).
 /// 12. Positions of the change log that show a fork ([`WITH_BRANCHES`]); staged keyspaces
 ///     ([`WITH_STAGING`]).
-pub const RING_VERSION: u16 = WITH_BRANCHES;
+/// 13. Placement by zones ([`WITH_ZONE_PLACEMENT`]); TTLs of collections that last through a network
+///     partition ([`WITH_LASTING_TTLS`]).
+pub const RING_VERSION: u16 = WITH_ZONE_PLACEMENT;
+/// The first version that supports [`Placement::Zones`].
+pub const WITH_ZONE_PLACEMENT: u16 = 13;
+/// The first version that supports [`Ring::lasting_ttls`]. Older releases would ignore such a TTL.
+pub const WITH_LASTING_TTLS: u16 = 13;
 /// The first version whose shards record the branches of their history.
 pub const WITH_BRANCHES: u16 = 12;
 /// The first version that can replace a keyspace by a staged one.
@@ -271,6 +278,13 @@ pub struct Ring {
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Ancestry::is_empty")]
     pub ancestry: Ancestry,
+    /// The rule by which commits place replicas.
+    #[serde(default, skip_serializing_if = "Placement::is_balanced")]
+    pub placement: Placement,
+    /// Whether a new TTL of a collection also applies to the writes of nodes that have not seen it.
+    /// Set at bootstrap or by an operator's upgrade, and never cleared.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub lasting_ttls: bool,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]
@@ -321,6 +335,19 @@ impl Ring {
             format_2: false,
             change_log: ChangeLog::default(),
             ancestry: Ancestry::default(),
+            placement: Placement::Balanced,
+            lasting_ttls: false,
+        }
+    }
+
+    /// Returns this first ring with the features of a new cluster, which older releases cannot join.
+    #[doc(hidden)]
+    pub fn with_current_features(self) -> Ring {
+        Ring {
+            format_2: true,
+            placement: Placement::Zones,
+            lasting_ttls: true,
+            ..self
         }
     }
 
@@ -336,6 +363,13 @@ impl Ring {
     /// Returns the ring version that a node must support to read this ring. An older node would
     /// drop the unknown fields and compute a different digest.
     pub fn version(&self) -> u16 {
+        let is_placement = |change: &Change| matches!(change, Change::Placement { .. });
+        if !self.placement.is_balanced() || self.staged.iter().any(is_placement) {
+            return WITH_ZONE_PLACEMENT;
+        }
+        if self.lasting_ttls {
+            return WITH_LASTING_TTLS;
+        }
         if self.change_log.has_branches {
             return WITH_BRANCHES;
         }
@@ -437,6 +471,11 @@ impl Ring {
     /// Returns whether `node` is an owner of `partition`.
     pub fn owns(&self, node: &NodeName, partition: Partition) -> bool {
         self.row(partition).contains(node)
+    }
+
+    /// Returns the zone of `node`. `None` if it has none or is not a member.
+    pub(crate) fn zone_of(&self, node: &NodeName) -> Option<&str> {
+        self.members.get(node)?.zone.as_deref()
     }
 
     /// Returns the members that vote on the next ring, in name order.

@@ -194,7 +194,14 @@ fn upgrade_and_rollback_under_load_lose_nothing() -> Result<()> {
     ensure!(status["ring_version"].as_u64() >= Some(2), "{status}");
 
     let is_pending = status["format"]["upgrade_pending"] == true;
-    ensure!(is_pending != supports_format_2(&old)?, "{status}");
+    ensure!(
+        is_pending == (status["ring_version"].as_u64() < Some(13)),
+        "{status}"
+    );
+    ensure!(
+        is_pending == (status["placement"] == "balanced"),
+        "{status}"
+    );
     cluster.nodes[1].cli(&["cluster", "upgrade"])?;
     await_migration(&cluster.nodes[0])?;
     expect(&cluster, "0", &written)?;

@@ -2,8 +2,8 @@
 
 use rkv_api::documents::{
     Bootstrapped, Cancelled, Change, Cleared, CommitRequest, Committed, HandoffRequest,
-    JoinRequest, LeaveRequest, MarkedDown, NodeRequest, RecoverRequest, Recovered, ReplaceRequest,
-    ResizeRequest, Staged, WeightRequest, ZoneRequest,
+    JoinRequest, LeaveRequest, MarkedDown, NodeRequest, PlacementRequest, RecoverRequest,
+    Recovered, ReplaceRequest, ResizeRequest, Staged, WeightRequest, ZoneRequest,
 };
 use rkv_config::keys;
 use serde::Serialize;
@@ -111,6 +111,14 @@ pub(crate) fn zone(
             .and_then(Option::as_deref)
             .unwrap_or("none");
         format!("zone {zone} for {}", staged.node)
+    })
+}
+
+/// `rkv cluster placement RULE`.
+pub(crate) fn placement(global: &Global, placement: String) -> Result<Outcome, Failure> {
+    let request = PlacementRequest { placement };
+    stage(global, "/v1/cluster/placement", &request, |_| {
+        format!("placement {}", request.placement)
     })
 }
 

@@ -26,7 +26,7 @@ Properties (all optional; unset ones use each node's `default.*` configuration):
                      sloppy, the default, fallbacks count too
   notfound_ok        Whether a primary replica's \"not found\" counts towards r
   ttl_ms             TTL of values that are written without one
-  collections=true   Allow hashes, sets and sorted sets. Set by their first use; irreversible
+  collections=true   Allow hashes, sets and sorted sets; irreversible. Implied by data format 2
   counters=true      Make INCR and related commands add up across nodes (CRDT); irreversible
   rule=lww           Last write wins. The rule cannot be changed after creation
   rule=siblings      Keep concurrent writes until a client that has read them overwrites them

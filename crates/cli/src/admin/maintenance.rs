@@ -46,7 +46,7 @@ pub(crate) fn format_rows(format: &FormatStatus) -> Vec<String> {
     if format.upgrade_pending {
         let purpose = match version {
             1 => "",
-            _ => ", so that watches, backups and standbys detect a rollback",
+            _ => " for the features of this version",
         };
         rows.push(format!(
             "{version}; upgrade pending{purpose}: rkv cluster upgrade"

@@ -210,6 +210,9 @@ pub(crate) fn plan(plan: &Plan) -> String {
 
 /// Returns the node that a change applies to, and the change's arguments.
 fn details(change: &Change) -> String {
+    if let Some(placement) = &change.placement {
+        return format!("to {placement}");
+    }
     if let Some(partitions) = change.partitions {
         return format!("to {partitions} partitions");
     }

@@ -8,7 +8,7 @@ use axum::extract::State;
 use rkv_messages::alarm::{AWAITS_REJOIN, AlarmKind};
 use rkv_ring::cluster::AdminRequest;
 use rkv_ring::member::{MAX_WEIGHT, is_weight};
-use rkv_ring::{AdminError, Change, NodeName, PartitionCount};
+use rkv_ring::{AdminError, Change, NodeName, PartitionCount, Placement};
 use rkv_server::GroupId;
 
 use super::unix_ms;
@@ -19,8 +19,8 @@ use crate::input::Body;
 use crate::report::ClusterReport;
 use rkv_api::documents::{
     Cancelled, Change as ChangeDocument, Cleared, CommitRequest, Committed, JoinRequest,
-    LeaveRequest, MarkedDown, NodeRequest, RecoverRequest, Recovered, ReplaceRequest,
-    ResizeRequest, Staged, WeightRequest, ZoneRequest,
+    LeaveRequest, MarkedDown, NodeRequest, PlacementRequest, RecoverRequest, Recovered,
+    ReplaceRequest, ResizeRequest, Staged, WeightRequest, ZoneRequest,
 };
 use rkv_config::keys;
 
@@ -33,6 +33,7 @@ fn document(change: &Change) -> ChangeDocument {
         weight: None,
         zone: None,
         partitions: None,
+        placement: None,
     };
     let action = match change {
         Change::Join { .. } => "join",
@@ -52,6 +53,10 @@ fn document(change: &Change) -> ChangeDocument {
         Change::Resize { partitions } => {
             document.partitions = Some(partitions.get());
             "resize"
+        }
+        Change::Placement { placement } => {
+            document.placement = Some(placement.to_string());
+            "placement"
         }
     };
     document.action = action.to_owned();
@@ -168,6 +173,19 @@ pub(crate) async fn zone(
         zone: zone.clone(),
     };
     stage(&http, request, Change::Zone { node, zone }).await
+}
+
+/// `POST /v1/cluster/placement`
+pub(crate) async fn placement(
+    State(http): State<Arc<Http>>,
+    Body(PlacementRequest { placement }): Body<PlacementRequest>,
+) -> Result<Json<Staged>, ApiError> {
+    let Some(placement) = Placement::named(&placement) else {
+        let message = format!("the placement must be zones or balanced, not {placement:?}");
+        return Err(ApiError::usage("bad_placement", message));
+    };
+    let request = AdminRequest::Placement(placement);
+    stage(&http, request, Change::Placement { placement }).await
 }
 
 /// `POST /v1/cluster/resize`

@@ -14,7 +14,7 @@ use crate::error::ApiError;
 use crate::report::ClusterReport;
 
 fn is_pending(ring: &Ring) -> bool {
-    !ring.format_2 || ring.change_log.awaits_upgrade()
+    !ring.format_2 || !ring.lasting_ttls || ring.change_log.awaits_upgrade()
 }
 
 /// `POST /v1/cluster/upgrade`
@@ -68,10 +68,7 @@ mod tests {
     fn status_shows_a_pending_upgrade_and_then_the_migration() {
         let before = format_status(&healthy_report(cluster(3), &[]));
         assert_eq!((before.version, before.upgrade_pending), (1, true));
-        let ring = Ring {
-            format_2: true,
-            ..cluster(3)
-        };
+        let ring = cluster(3).with_current_features();
         let migrating = with_report(healthy_report(ring, &[]), "node2", |report| {
             report.store.get_or_insert_default().migrated_percent = Some(40);
         });

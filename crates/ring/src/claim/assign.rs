@@ -28,6 +28,9 @@ pub(super) fn assign(problem: &Problem<'_>) -> Vec<Vec<Node>> {
     flow.exchange();
     flow.force();
     flow.save();
+    if !problem.placement.is_balanced() {
+        flow.complete_in_any_zone();
+    }
     flow.rows
 }
 
@@ -152,6 +155,25 @@ impl<'a> Flow<'a> {
         if any {
             self.cheapest = i32::MIN;
             self.exchange();
+        }
+    }
+
+    /// Completes the rows whose zone bounds only fixed nodes could meet. Two nodes in one zone are
+    /// better than a missing replica.
+    fn complete_in_any_zone(&mut self) {
+        let problem = self.problem;
+        for row in 0..self.rows.len() {
+            while self.rows[row].len() < problem.distinct {
+                let members = &self.rows[row];
+                let free =
+                    (0..self.load.len()).filter(|&n| !members.contains(&n) && !problem.fixed(n));
+                let is_crowded = |n: Node| !problem.zones.has_room(members, n);
+                let rank = |&n: &Node| (is_crowded(n), self.cost(row, n), self.excess(n));
+                let Some(node) = free.min_by_key(rank) else {
+                    break;
+                };
+                self.add(row, node);
+            }
         }
     }
 

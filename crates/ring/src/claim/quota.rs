@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use super::zone_totals::ZoneTotals;
 use super::{Claimable, Node};
+use crate::placement::Placement;
 
 /// The number of replicas that each node should hold.
 pub(super) struct Quotas {
@@ -20,8 +22,9 @@ impl Quotas {
     ///
     /// Nodes are rounded up in this order: nodes in zones that have fewer replicas than there are
     /// partitions, nodes that already hold the extra replica, the larger fraction, the earlier
-    /// name.
+    /// name. With [`Placement::Zones`], the bounds of [`ZoneTotals`] precede all of these.
     pub(super) fn new(
+        placement: Placement,
         nodes: &[&Claimable],
         zone_of: &[usize],
         had: &[Vec<Node>],
@@ -37,7 +40,12 @@ impl Quotas {
             .map(|n| current_counts[n])
             .sum();
         let free = (partitions * distinct).saturating_sub(fixed);
-        let shares = shares(nodes, partitions, free);
+        let totals = (placement == Placement::Zones)
+            .then(|| ZoneTotals::new(nodes, zone_of, &current_counts, partitions, distinct));
+        let shares = match &totals {
+            Some(totals) => totals.shares(nodes, partitions, free),
+            None => shares(nodes, |_| true, partitions, free),
+        };
 
         let rounded = |round: fn(f64) -> f64| -> Vec<usize> {
             let capacity = |n: Node| {
@@ -66,12 +74,17 @@ impl Quotas {
         });
         let given: usize = quotas.iter().sum::<usize>() - fixed;
         for _ in given..free {
-            let short = |&n: &Node| in_zone[zone_of[n]] < partitions;
-            let Some(at) = candidates
-                .iter()
-                .position(short)
-                .or((!candidates.is_empty()).then_some(0))
-            else {
+            let below = |bound: &dyn Fn(usize) -> usize| {
+                let mut zones = candidates.iter().map(|&n| zone_of[n]);
+                zones.position(|zone| in_zone[zone] < bound(zone))
+            };
+            let preferred = match &totals {
+                Some(totals) => {
+                    below(&|zone| totals.min[zone]).or_else(|| below(&|zone| totals.max[zone]))
+                }
+                None => below(&|_| partitions),
+            };
+            let Some(at) = preferred.or((!candidates.is_empty()).then_some(0)) else {
                 break;
             };
             let node = candidates.remove(at);
@@ -86,12 +99,19 @@ impl Quotas {
     }
 }
 
-/// Divides `copies` among the non-fixed nodes by weight, capping each share at `cap`. The excess of
-/// a capped node goes to the others by weight.
-fn shares(nodes: &[&Claimable], cap: usize, copies: usize) -> Vec<f64> {
+/// Divides `copies` by weight among the non-fixed nodes that satisfy `is_included`, capping each
+/// share at `cap`. The excess of a capped node goes to the others by weight.
+pub(super) fn shares(
+    nodes: &[&Claimable],
+    is_included: impl Fn(Node) -> bool,
+    cap: usize,
+    copies: usize,
+) -> Vec<f64> {
     let cap = cap as f64;
     let mut shares = vec![0.0; nodes.len()];
-    let mut open: Vec<Node> = (0..nodes.len()).filter(|&n| !nodes[n].fixed).collect();
+    let mut open: Vec<Node> = (0..nodes.len())
+        .filter(|&n| !nodes[n].fixed && is_included(n))
+        .collect();
     let mut left = copies as f64;
     loop {
         let weights: f64 = open.iter().map(|&n| weight(nodes[n])).sum();

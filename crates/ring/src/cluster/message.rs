@@ -14,6 +14,7 @@ use crate::delta;
 use crate::handoff::HandoffChange;
 use crate::keyspace::KeyspaceChange;
 use crate::member::{Addresses, Incarnation, Member, NodeName};
+use crate::placement::Placement;
 use crate::plan::{AdminError, Plan};
 use crate::ring::{ClusterId, Epoch, Ring, RingDigest, RingError, RingId};
 use crate::slot::{Partition, PartitionCount};
@@ -331,6 +332,8 @@ pub enum AdminRequest {
     /// Changes the consumers of the change log or the cluster's role. Not staged, and sent only to
     /// a claimant that supports it.
     ChangeLog(ChangeLogChange),
+    /// Stages a placement rule. Sent only to a claimant that supports it.
+    Placement(Placement),
 }
 
 /// The result of a successful operator request.

@@ -504,6 +504,7 @@ impl Cluster {
             AdminRequest::Weight { node, weight } => plan::stage_weight(ring, node, *weight),
             AdminRequest::Zone { node, zone } => plan::stage_zone(ring, node, zone.clone()),
             AdminRequest::Resize { partitions } => self.stage_resize(ring, *partitions),
+            AdminRequest::Placement(placement) => self.stage_placement(ring, *placement),
             AdminRequest::Down { node } => plan::mark_down(ring, node, !self.is_suspected(node)),
             AdminRequest::Commit { plan, wall_ms } => plan::commit(ring, plan.as_deref(), *wall_ms),
             AdminRequest::Clear => Ok(plan::clear(ring)),

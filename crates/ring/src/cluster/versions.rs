@@ -10,8 +10,12 @@ use super::message::{AdminRequest, JoinRequest};
 use crate::change_log::ChangeLogChange;
 use crate::keyspace::KeyspaceChange;
 use crate::member::{Incarnation, NodeName, Status};
+use crate::placement::Placement;
 use crate::plan::{self, AdminError};
-use crate::ring::{RING_VERSION, Ring, WITH_BRANCHES, WITH_CHANGE_LOG, WITH_FORMAT_2, WITH_RESIZE};
+use crate::ring::{
+    RING_VERSION, Ring, WITH_BRANCHES, WITH_CHANGE_LOG, WITH_FORMAT_2, WITH_LASTING_TTLS,
+    WITH_RESIZE, WITH_ZONE_PLACEMENT,
+};
 use crate::slot::PartitionCount;
 
 impl Cluster {
@@ -121,11 +125,28 @@ impl Cluster {
         }
     }
 
-    /// Returns `ring` in data format 2, and with branches if it has a change log. Fails unless every
-    /// member is reachable and supports that.
+    /// Returns `ring` with a placement rule staged.
+    pub(super) fn stage_placement(
+        &self,
+        ring: &Ring,
+        placement: Placement,
+    ) -> Result<Ring, AdminError> {
+        let proposed = self.check_support(ring, plan::stage_placement(ring, placement))?;
+        // A member that is down may have been downgraded since it last reported its version.
+        if proposed.version() > ring.version() {
+            self.check_all_reachable(ring)?;
+        }
+        Ok(proposed)
+    }
+
+    /// Returns `ring` in data format 2, with lasting TTLs, and with branches if it has a change log.
+    /// Fails unless every member is reachable and supports that. A ring in format 1 goes without
+    /// lasting TTLs if a member lacks only those.
     pub(super) fn upgrade(&self, ring: &Ring) -> Result<Ring, AdminError> {
         let mut proposed = ring.clone();
         proposed.format_2 = true;
+        proposed.lasting_ttls =
+            ring.format_2 || self.cannot_read(ring, WITH_LASTING_TTLS).is_none();
         proposed.change_log.has_branches |= ring.change_log.enabled;
         if let Some(rejection) = self.cannot_read(ring, proposed.version()) {
             return Err(rejection);
@@ -172,7 +193,7 @@ pub(super) fn joins_too_old(ring: &Ring, request: &JoinRequest) -> Option<AdminE
     if request.reads >= ring.version() {
         return None;
     }
-    if request.reads > 1 && !ring.format_2 {
+    if request.reads >= WITH_FORMAT_2 || (request.reads > 1 && !ring.format_2) {
         return Some(AdminError::TooOld { node });
     }
     // Releases of ring version 1 cannot decode `TooOld`, and it cannot name the data format. They
@@ -199,7 +220,8 @@ fn version_of(request: &AdminRequest, ring: &Ring) -> Option<u16> {
             Some(versions.fold(WITH_CHANGE_LOG, u16::max))
         }
         AdminRequest::ChangeLog(_) => Some(WITH_CHANGE_LOG),
-        AdminRequest::Upgrade if ring.change_log.enabled => Some(WITH_BRANCHES),
+        AdminRequest::Placement(_) => Some(WITH_ZONE_PLACEMENT),
+        AdminRequest::Upgrade if ring.format_2 => Some(WITH_LASTING_TTLS),
         AdminRequest::Upgrade => Some(WITH_FORMAT_2),
         _ => None,
     }

@@ -6,6 +6,7 @@ use crate::change::Change;
 use crate::error::AdminError;
 use crate::member::{Member, NodeName, Status};
 use crate::moves;
+use crate::placement::Placement;
 use crate::plan::with_changes_made;
 use crate::ring::Ring;
 use crate::slot::PartitionCount;
@@ -160,6 +161,13 @@ pub fn stage_zone(ring: &Ring, node: &NodeName, zone: Option<String>) -> Result<
     let node = node.clone();
     stage(&mut proposed, Change::Zone { node, zone });
     Ok(proposed)
+}
+
+/// Stages a placement rule. Committing the current rule places the replicas by it again.
+pub fn stage_placement(ring: &Ring, placement: Placement) -> Ring {
+    let mut proposed = ring.clone();
+    stage(&mut proposed, Change::Placement { placement });
+    proposed
 }
 
 /// Stages a new partition count. Fails if it is unchanged, or if it is lower and a member is down.

@@ -4,9 +4,12 @@ use std::collections::BTreeSet;
 
 use crate::change::Change;
 use crate::member::{NodeName, Status};
-use crate::plan::Forced;
+use crate::plan::{Forced, Ownership};
 use crate::ring::{ReplicaSet, Ring};
 use crate::slot::SLOTS;
+
+/// The factor by which zones may raise a node's replicas above its weighted share without a warning.
+const MAX_OVERLOAD: f64 = 1.5;
 
 /// The rings before and after a commit.
 pub(super) struct Preview<'a> {
@@ -27,6 +30,7 @@ impl Preview<'_> {
         let mut warnings = self.losses_of_copies();
         warnings.extend(self.too_few_nodes());
         warnings.extend(self.shared_zones());
+        warnings.extend(self.overloaded_nodes());
         warnings.extend(self.not_waited_for());
         warnings
     }
@@ -168,6 +172,32 @@ impl Preview<'_> {
         ))
     }
 
+    /// Names the nodes of small zones that get far more than their share, as after a mistyped zone.
+    fn overloaded_nodes(&self) -> Vec<String> {
+        let ring = self.proposed;
+        let members = || ring.members.iter().filter(|(_, it)| it.status.claims());
+        let names = || members().map(|(name, _)| name);
+        let has_choice = members().count() > usize::from(ring.replicas);
+        if ring.placement.is_balanced() || !has_choice || zones_in(ring, names()) < 2 {
+            return Vec::new();
+        }
+        let goal = Ownership::of(self.goal);
+        let total: usize = names().map(|name| goal.copies(name)).sum();
+        let weights: f64 = members().map(|(_, member)| member.weight).sum();
+        let overloaded = members().filter_map(|(name, member)| {
+            let (copies, share) = (goal.copies(name), total as f64 * member.weight / weights);
+            (copies as f64 > (MAX_OVERLOAD * share).max(share.ceil())).then(|| {
+                format!(
+                    "{name} will hold {copies} replicas, {:.1} times its weighted share; check \
+                     its zone ({}), or add nodes to that zone",
+                    copies as f64 / share,
+                    member.zone.as_deref().unwrap_or("none")
+                )
+            })
+        });
+        overloaded.collect()
+    }
+
     fn not_waited_for(&self) -> Vec<String> {
         let members = self.proposed.members.iter();
         let down = members.filter(|(_, member)| member.status == Status::Down);
@@ -186,6 +216,6 @@ fn nodes_in(row: &ReplicaSet) -> usize {
 }
 
 fn zones_in<'a>(ring: &Ring, nodes: impl Iterator<Item = &'a NodeName>) -> usize {
-    let zone = |node: &NodeName| ring.members.get(node).and_then(|m| m.zone.clone());
+    let zone = |node| ring.zone_of(node);
     nodes.map(zone).collect::<BTreeSet<_>>().len()
 }

@@ -11,3 +11,4 @@ mod network;
 mod paxos;
 mod resize;
 mod upgrade;
+mod zones;

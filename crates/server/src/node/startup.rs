@@ -461,10 +461,10 @@ fn bootstrap(
     let id = ClusterId(identity::random()?);
     let (name, replicas) = (&settings.cluster, settings.replicas);
     let first = Stored::found(member, id, name, partitions, replicas);
-    let stored = Stored::fresh(Ring {
-        format_2: settings.format_2,
-        ..Arc::unwrap_or_clone(first.ring)
-    });
+    let stored = match settings.format_2 {
+        true => Stored::fresh(Ring::clone(&first.ring).with_current_features()),
+        false => first,
+    };
     ring_file
         .save(&stored)
         .map_err(anyhow::Error::msg)

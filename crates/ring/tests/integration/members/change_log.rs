@@ -3,9 +3,7 @@
 use rkv_ring::change_log::{MAX_CONSUMERS, StandbyChange, StandbyRecord};
 use rkv_ring::cluster::{AdminRequest, Fault};
 use rkv_ring::keyspace::Settings;
-use rkv_ring::{
-    AdminError, ChangeLog, ChangeLogChange, KeyspaceChange, WITH_BRANCHES, WITH_CHANGE_LOG,
-};
+use rkv_ring::{AdminError, ChangeLog, ChangeLogChange, KeyspaceChange, WITH_CHANGE_LOG};
 
 use crate::members::network::{Network, name};
 
@@ -44,7 +42,7 @@ fn change_log_needs_format_2_and_support_from_all_members() {
         assert_eq!(rejected, Err(AdminError::NeedsFormat2));
         network.answer("a", AdminRequest::Upgrade).unwrap();
         network.answer("c", request).unwrap();
-        assert_eq!(network.ring("c").version(), WITH_BRANCHES);
+        assert!(network.ring("c").change_log.has_branches);
         assert!(network.ring("c").change_log.enabled);
         assert!(!network.ring("c").is_read_only());
     }
@@ -68,7 +66,7 @@ fn change_log_of_version_11_gets_branches_only_from_an_upgrade() {
         .unwrap();
     assert_eq!(network.ring("c").version(), WITH_CHANGE_LOG);
     network.answer("c", AdminRequest::Upgrade).unwrap();
-    assert_eq!(network.ring("c").version(), WITH_BRANCHES);
+    assert!(network.ring("c").change_log.has_branches);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use crate::members::network::{Network, name};
 use rkv_ring::cluster::{AdminRequest, Fault};
-use rkv_ring::{AdminError, WITH_FORMAT_2};
+use rkv_ring::{AdminError, Placement, WITH_CHANGE_LOG, WITH_FORMAT_2, WITH_LASTING_TTLS};
 
 const NODES: [&str; 3] = ["a", "b", "c"];
 
@@ -27,7 +27,8 @@ fn upgrade_needs_support_from_all_members_and_is_idempotent() {
     let upgraded = network.answer("c", AdminRequest::Upgrade);
     network.run(2_000);
     for node in NODES {
-        assert_eq!(network.ring(node).version(), WITH_FORMAT_2);
+        assert_eq!(network.ring(node).version(), WITH_LASTING_TTLS);
+        assert_eq!(network.ring(node).placement, Placement::Balanced);
     }
     assert_eq!(network.answer("b", AdminRequest::Upgrade), upgraded);
 }
@@ -40,4 +41,24 @@ fn upgrade_is_rejected_while_a_member_is_down() {
     let rejected = network.answer("a", AdminRequest::Upgrade);
     assert_eq!(rejected, Err(AdminError::NotReachable { node: name("c") }));
     assert!(!network.ring("a").format_2);
+}
+
+#[test]
+fn zone_placement_and_lasting_ttls_wait_for_all_members_and_an_operator() {
+    for request in [
+        AdminRequest::Placement(Placement::Zones),
+        AdminRequest::Upgrade,
+    ] {
+        let mut network = started();
+        (network.old, network.old_version) = ([name("b")].into(), WITH_CHANGE_LOG);
+        network.run(2_000);
+        network.answer("a", AdminRequest::Upgrade).unwrap();
+        let rejected = network.answer("a", request.clone());
+        assert_eq!(rejected, Err(AdminError::TooOld { node: name("b") }));
+        network.old.clear();
+        network.run(2_000);
+        assert_eq!(network.ring("c").version(), WITH_FORMAT_2);
+        network.answer("c", request).unwrap();
+        assert_eq!(network.ring("c").version(), 13);
+    }
 }
