@@ -10,14 +10,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use parking_lot::Mutex;
-use rkv_ring::ClusterId;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use self::readiness::NotReady;
 use super::Http;
 use super::error::ApiError;
+use super::input::Params;
 use super::report::ClusterReport;
 use super::report::alarms::alarms;
 use super::status::{Health, Partitions, health, partitions};
@@ -26,8 +25,6 @@ use super::status::{Health, Partitions, health, partitions};
 #[derive(Debug, Default)]
 pub struct NodeState {
     ready: AtomicBool,
-    /// The cluster in which the node has completed startup. Joining another one restarts it.
-    started_in: Mutex<Option<ClusterId>>,
     draining: AtomicBool,
     let_go: watch::Sender<bool>,
 }
@@ -62,31 +59,15 @@ impl NodeState {
         }
     }
 
-    /// Returns `draining` or `starting`, or `None` in normal operation. `has_arrived` reports
-    /// whether the node has caught up and can serve requests.
-    fn not_ready(
-        &self,
-        cluster: ClusterId,
-        has_arrived: impl FnOnce() -> bool,
-    ) -> Option<&'static str> {
-        if self.draining.load(Ordering::Acquire) {
+    /// Returns `draining` or `starting`, or `None` in normal operation.
+    fn not_ready(&self, has_started: bool) -> Option<&'static str> {
+        if self.is_draining() {
             Some("draining")
-        } else if self.is_starting(cluster, has_arrived) {
-            Some("starting")
-        } else {
+        } else if self.ready.load(Ordering::Acquire) && has_started {
             None
+        } else {
+            Some("starting")
         }
-    }
-
-    /// Returns whether the node has yet to complete startup in `cluster`. Once it has, later
-    /// problems do not count as starting.
-    fn is_starting(&self, cluster: ClusterId, has_arrived: impl FnOnce() -> bool) -> bool {
-        if *self.started_in.lock() == Some(cluster) {
-            return false;
-        }
-        let has_arrived = self.ready.load(Ordering::Acquire) && has_arrived();
-        *self.started_in.lock() = has_arrived.then_some(cluster);
-        !has_arrived
     }
 }
 
@@ -108,8 +89,17 @@ pub(crate) struct Ready {
     message: Option<String>,
 }
 
+#[derive(Deserialize)]
+pub(crate) struct ReadyParams {
+    /// The only keyspace that the load balancer's clients use.
+    keyspace: Option<String>,
+}
+
 /// `GET /health/ready`
-pub(crate) async fn ready(State(http): State<Arc<Http>>) -> (StatusCode, Json<Ready>) {
+pub(crate) async fn ready(
+    State(http): State<Arc<Http>>,
+    Params(params): Params<ReadyParams>,
+) -> (StatusCode, Json<Ready>) {
     let node_core = &http.node_core;
     // Read before the cluster, so that a join that commits in between is seen by one of the two.
     let joining = node_core
@@ -120,13 +110,20 @@ pub(crate) async fn ready(State(http): State<Arc<Http>>) -> (StatusCode, Json<Re
             reason: error.reason(),
             message: error.to_string(),
         });
-    let cluster = node_core.view().id().cluster;
-    let (reason, message) = match http.state.not_ready(cluster, || node_core.has_arrived()) {
+    // A Raft keyspace needs a majority, so the check of the whole node applies to it.
+    let view = node_core.view();
+    let is_raft = |name: &str| {
+        let keyspace = view.ring().keyspaces.named(name);
+        keyspace.is_some_and(|(_, keyspace)| !keyspace.rule.is_eventual())
+    };
+    let keyspace = params.keyspace.as_deref().filter(|name| !is_raft(name));
+    let has_started = keyspace.is_some() || node_core.readiness().has_started();
+    let (reason, message) = match http.state.not_ready(has_started) {
         Some(reason) => (Some(reason), None),
         None => {
             let why_not_ready = match joining {
                 Some(joining) => Some(joining),
-                None => readiness::check(&http).await,
+                None => readiness::check(&http, keyspace).await,
             };
             let (reason, message) = why_not_ready.map(|it| (it.reason, it.message)).unzip();
             (reason, message.filter(|_| http.token.is_none()))
@@ -175,19 +172,11 @@ mod tests {
     #[test]
     fn node_is_ready_between_startup_and_draining() {
         let state = NodeState::default();
-        assert_eq!(state.not_ready(ClusterId(1), || true), Some("starting"));
+        assert_eq!(state.not_ready(true), Some("starting"));
         state.set_ready();
-        assert_eq!(state.not_ready(ClusterId(1), || false), Some("starting"));
-        assert_eq!(state.not_ready(ClusterId(1), || true), None);
-        assert_eq!(
-            state.not_ready(ClusterId(1), || false),
-            None,
-            "startup has completed"
-        );
-        let joined = ClusterId(2);
-        assert_eq!(state.not_ready(joined, || false), Some("starting"));
-        assert_eq!(state.not_ready(joined, || true), None);
+        assert_eq!(state.not_ready(false), Some("starting"));
+        assert_eq!(state.not_ready(true), None);
         state.set_draining();
-        assert_eq!(state.not_ready(ClusterId(1), || true), Some("draining"));
+        assert_eq!(state.not_ready(true), Some("draining"));
     }
 }

@@ -5,6 +5,7 @@
 //! - [`repair`]: anti-entropy requests and their status.
 //! - `joining`: restricts requests while this node joins another cluster.
 //! - `role_gate`: restricts requests on a standby or a deposed primary.
+//! - `readiness`: the end of startup, and whether a keyspace is writable.
 //! - [`flush`]: the FLUSHALL command.
 //! - `replica_change`: ends the stages of a change of n.
 
@@ -12,6 +13,7 @@ pub mod flush;
 mod gather;
 mod joining;
 mod queries;
+mod readiness;
 pub mod repair;
 mod replica_change;
 mod ring_requests;
@@ -20,6 +22,8 @@ mod role_gate;
 pub use flush::Flusher;
 pub use joining::JoinGate;
 pub use queries::ClusterQueries;
+#[doc(hidden)]
+pub use readiness::Readiness;
 pub(crate) use replica_change::ReplicaChangeDriver;
 pub(crate) use ring_requests::RingRequests;
 #[doc(hidden)]

@@ -2,7 +2,8 @@
 //!
 //! The coordinator reads the version with a quorum, then writes only an expiry time that is bound
 //! to the value it read. A value written in the meantime is therefore unaffected. The expiry time
-//! of a collection covers every version of it that was created earlier.
+//! of a collection covers every version of it that was created earlier. With
+//! [lasting TTLs](rkv_ring::Ring::lasting_ttls), it also covers those created until it passes.
 
 use std::sync::Arc;
 
@@ -68,6 +69,11 @@ impl ExpiryCondition {
         }
     }
 }
+
+const PERSIST: ExpiryChange = ExpiryChange {
+    at_ms: None,
+    when: ExpiryCondition::Set,
+};
 
 /// The result of an expiry change.
 #[derive(Debug, Clone, PartialEq)]
@@ -167,15 +173,16 @@ impl KeyExpiry {
         };
         let until_ms = self.node.now_ms().saturating_add(policy.timeout_ms);
         let (expiry, space, name) = (self.clone(), keyspace.clone(), key.to_vec());
-        let and_write = Box::new(move |read: Result<Option<Object>, KvError>| {
-            let object = match read {
-                Ok(object) => object,
+        let and_write = Box::new(move |read: Result<(Option<Object>, bool), KvError>| {
+            let (object, may_hide_ttl) = match read {
+                Ok(read) => read,
                 Err(error) => return done(Err(error)),
             };
             let selected = object.as_ref().filter(|object| is_selected(object));
             let admitted = selected.and_then(|object| {
-                let target = object.version().ending()?;
-                let admits = change.when.admits(object.version().ends_ms(), change.at_ms);
+                let target = expiry.target_of(object.version())?;
+                let admits = change.when.admits(object.version().ends_ms(), change.at_ms)
+                    || (may_hide_ttl && change == PERSIST);
                 admits.then(|| {
                     (
                         expiry.expiry_write(object, target, change.at_ms),
@@ -209,29 +216,47 @@ impl KeyExpiry {
         self.get_existing(keyspace, key, &read, and_write);
     }
 
-    /// Reads a key's object. The result is `None` if the key does not exist.
+    /// Reads a key's object, which is `None` if the key does not exist. The flag is set if a partial
+    /// read may have missed a lasting TTL.
     fn get_existing(
         self: &Arc<Self>,
         keyspace: &Keyspace,
         key: &[u8],
         options: &GetOptions,
-        done: Done<Result<Option<Object>, KvError>>,
+        done: Done<Result<(Option<Object>, bool), KvError>>,
     ) {
         let (expiry, space, name) = (self.clone(), keyspace.clone(), key.to_vec());
         let looked = Box::new(move |got: Result<GetOutcome, KvError>| {
-            let object = match got {
-                Ok(got) => got.object,
+            let got = match got {
+                Ok(got) => got,
                 Err(error) => return done(Err(error)),
             };
+            let may_last = |object: &Object| expiry.lasting_target(object.version()).is_some();
+            let may_hide_ttl = got.object.as_ref().is_some_and(may_last)
+                && expiry.reader.is_partial(&space, &name, &got);
+            let object = got.object;
             let record = object.clone();
             let callback = Box::new(move |key_type: Result<KeyType, KvError>| {
-                done(key_type.map(|key_type| object.filter(|_| key_type != KeyType::Nothing)));
+                let object = key_type.map(|it| object.filter(|_| it != KeyType::Nothing));
+                done(object.map(|object| (object, may_hide_ttl)));
             });
             expiry
                 .reader
                 .key_type(&space, &name, record.as_ref(), callback);
         });
         self.records.get_record(keyspace, key, options, looked);
+    }
+
+    /// Returns the timestamp that a new expiry refers to, or `None` if there is nothing to expire.
+    fn target_of(&self, version: &Version) -> Option<Timestamp> {
+        self.lasting_target(version).or_else(|| version.ending())
+    }
+
+    /// The same for a lasting expiry. `None` for strings, and until the ring has lasting TTLs.
+    fn lasting_target(&self, version: &Version) -> Option<Timestamp> {
+        let collection = version.collection().filter(|_| !version.is_text())?;
+        let is_enabled = self.node.host().view_now().ring().lasting_ttls;
+        is_enabled.then(|| collection.as_lasting_stamp())
     }
 
     fn expiry_write(&self, object: &Object, target: Timestamp, at_ms: Option<u64>) -> WriteOp {

@@ -11,12 +11,13 @@ use rkv_quorum::put::WriteOp;
 
 use crate::clock::ClockGuard;
 use crate::collections::{CollectionReader, SiblingStore};
+use crate::coordinate::KeyLocation;
 use crate::environment::Done;
 use crate::error::KvError;
 use crate::keyspace::{Keyspace, StringMode};
 use crate::local_node::LocalNode;
 use crate::metrics::Op;
-use crate::store::{RecordStore, Write};
+use crate::store::{ReadMode, RecordStore, Write};
 
 /// Reads, writes and deletes the keys of eventual keyspaces.
 pub struct KeyStore {
@@ -45,6 +46,7 @@ impl KeyStore {
     }
 
     /// Reads `key` with a quorum. Counters and siblings are assembled into a single string.
+    /// With sloppy quorums, one owner's value suffices if the others are unreachable.
     pub fn get(
         &self,
         keyspace: &Keyspace,
@@ -52,10 +54,24 @@ impl KeyStore {
         options: &GetOptions,
         done: Done<Result<GetOutcome, KvError>>,
     ) {
-        match keyspace.strings {
-            StringMode::Whole => self.records.get_record(keyspace, key, options, done),
-            _ => self.reader.get_text(keyspace, key, options, done),
+        self.read(keyspace, key, (options, ReadMode::LoneOwner), done);
+    }
+
+    /// Reads `key`. `mode` applies only to keyspaces without counters and siblings.
+    fn read(
+        &self,
+        keyspace: &Keyspace,
+        key: &[u8],
+        (options, mode): (&GetOptions, ReadMode),
+        done: Done<Result<GetOutcome, KvError>>,
+    ) {
+        if keyspace.strings != StringMode::Whole {
+            return self.reader.get_text(keyspace, key, options, done);
         }
+        let (slot, entry) = keyspace.locate(key);
+        let location = KeyLocation { slot, key: entry };
+        self.records
+            .get_at(keyspace, key, location, (options, mode), done);
     }
 
     /// Writes or deletes `key` with a quorum.
@@ -132,6 +148,6 @@ impl KeyStore {
             }
             Err(error) => done(Err(error)),
         });
-        self.get(keyspace, key, &options, and_put);
+        self.read(keyspace, key, (&options, ReadMode::Quorum), and_put);
     }
 }

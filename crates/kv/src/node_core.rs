@@ -31,7 +31,7 @@ use rkv_vnode::{Host, HostEvents, Router, View};
 use crate::clock::ClockGuard;
 use crate::cluster::repair::RepairStatus;
 use crate::cluster::{
-    ClusterQueries, Flusher, JoinGate, ReplicaChangeDriver, RingRequests, RoleGate,
+    ClusterQueries, Flusher, JoinGate, Readiness, ReplicaChangeDriver, RingRequests, RoleGate,
 };
 use crate::collections::{CollectionReader, CollectionWriter, CounterStore, SiblingStore};
 use crate::coordinate::Coordinator;
@@ -62,6 +62,7 @@ pub struct NodeCore {
     coordinator: Arc<Coordinator>,
     queries: Arc<ClusterQueries>,
     join_gate: Arc<JoinGate>,
+    readiness: Readiness,
     flusher: Arc<Flusher>,
     records: Arc<RecordStore>,
     keys: Arc<KeyStore>,
@@ -130,6 +131,7 @@ impl NodeCore {
                 &queries,
                 &ring_requests,
             ),
+            readiness: Readiness::new(&node, &catalog, &records),
             peers: PeerTracker::new(&node),
             replica_changes: ReplicaChangeDriver::default(),
             collection_reader: reader,
@@ -173,6 +175,12 @@ impl NodeCore {
     /// Returns the coordinator of in-flight requests, which also has the request metrics.
     pub fn coordinator(&self) -> &Arc<Coordinator> {
         &self.coordinator
+    }
+
+    /// Returns the local evidence for readiness probes.
+    #[doc(hidden)]
+    pub fn readiness(&self) -> &Readiness {
+        &self.readiness
     }
 
     /// Returns the queries to all members.
@@ -294,7 +302,7 @@ impl NodeCore {
     /// up, and the local replicas have caught up on missed writes. A single node is ready
     /// immediately.
     pub fn has_arrived(&self) -> bool {
-        self.host().view_now().hears_majority() && self.host().is_caught_up()
+        self.readiness.has_arrived()
     }
 
     // ---- events ----
@@ -425,6 +433,7 @@ impl NodeCore {
         self.host().tick();
         self.peers.probe_due(now_ms, self.coordinator.order());
         self.peers.check_health(now_ms, &self.clock);
+        self.readiness.tick();
         self.queries.expire(now_ms);
         self.flusher.tick();
         self.replica_changes

@@ -64,6 +64,17 @@ impl Write {
     }
 }
 
+/// The result of a read that reaches fewer than r owners, and too few fallbacks with the record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ReadMode {
+    /// An error.
+    Quorum,
+    /// See [`Get::allow_lone_owner`]. The caller must not write what it has read.
+    LoneOwner,
+    /// See [`Get::allow_partial`].
+    Partial,
+}
+
 /// Reads and writes single records with a quorum.
 pub struct RecordStore {
     node: Arc<LocalNode>,
@@ -129,18 +140,20 @@ impl RecordStore {
     ) {
         let (slot, entry) = keyspace.locate(key);
         let location = KeyLocation { slot, key: entry };
-        let allows_partial = keyspace.strings != StringMode::Whole;
-        self.get_at(keyspace, key, location, (options, allows_partial), done);
+        let mode = match keyspace.strings {
+            StringMode::Whole => ReadMode::Quorum,
+            _ => ReadMode::Partial,
+        };
+        self.get_at(keyspace, key, location, (options, mode), done);
     }
 
-    /// Reads the record at `location`, which is `key` itself or one of its elements. See
-    /// [`Get::allow_partial`] for `allows_partial`.
+    /// Reads the record at `location`, which is `key` itself or one of its elements.
     pub(crate) fn get_at(
         &self,
         keyspace: &Keyspace,
         key: &[u8],
         location: KeyLocation,
-        (options, allows_partial): (&GetOptions, bool),
+        (options, mode): (&GetOptions, ReadMode),
         done: Done<Result<GetOutcome, KvError>>,
     ) {
         let view = self.node.host().view_now();
@@ -162,20 +175,22 @@ impl RecordStore {
             };
             done(result.map(seen));
         });
-        self.start_get(&preflist, location, (policy, allows_partial), done);
+        self.start_get(&preflist, location, (policy, mode), done);
     }
 
     fn start_get(
         &self,
         preflist: &Arc<Preflist>,
         location: KeyLocation,
-        (policy, allows_partial): (GetPolicy, bool),
+        (policy, mode): (GetPolicy, ReadMode),
         done: Done<Result<GetOutcome, KvError>>,
     ) {
         let times = self.times(policy.timeout_ms);
         let mut get = Get::new(policy, preflist);
-        if allows_partial {
-            get.allow_partial();
+        match mode {
+            ReadMode::Quorum => {}
+            ReadMode::LoneOwner => get.allow_lone_owner(),
+            ReadMode::Partial => get.allow_partial(),
         }
         match self.node.host().fault() {
             Fault::FallbackAbsenceVotes => get.count_absence(),

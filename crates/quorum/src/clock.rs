@@ -26,7 +26,8 @@ const LOGICAL_BITS: u32 = 16;
 /// half is headroom, so that the counter cannot overflow even at this limit.
 const MAX_WALL_MS: u64 = (1 << 47) - 1;
 
-fn at(wall_ms: u64) -> u64 {
+/// Returns the first hybrid time of the Unix millisecond `wall_ms`.
+pub(crate) fn at(wall_ms: u64) -> u64 {
     wall_ms.min(MAX_WALL_MS) << LOGICAL_BITS
 }
 

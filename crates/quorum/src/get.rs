@@ -122,6 +122,7 @@ impl Get {
                 policy,
                 hedge_ms: HEDGE_MS,
                 allows_partial: false,
+                allows_lone_owner: false,
                 begun_ms: None,
                 object: None,
                 is_decided: false,
@@ -197,6 +198,16 @@ impl Get {
         match &mut self.state {
             State::Fast(fast) => fast.allows_partial = true,
             State::Full(full) => full.allows_partial = true,
+        }
+    }
+
+    /// Like [`Get::allow_partial`], but only if fewer than r owners are reachable, at least one is,
+    /// all of these are serving, and some reply has the key. It has no effect if pr exceeds 1.
+    #[doc(hidden)]
+    pub fn allow_lone_owner(&mut self) {
+        match &mut self.state {
+            State::Fast(fast) => fast.allows_lone_owner = true,
+            State::Full(full) => full.allows_lone_owner = true,
         }
     }
 
@@ -309,6 +320,8 @@ struct FastGet {
     hedge_ms: u64,
     /// See [`Get::allow_partial`].
     allows_partial: bool,
+    /// See [`Get::allow_lone_owner`].
+    allows_lone_owner: bool,
     begun_ms: Option<u64>,
     /// The object that all replies so far contained.
     object: Option<Object>,
@@ -389,6 +402,7 @@ impl FastGet {
         full.hedge_ms = self.hedge_ms;
         let is_queried = |node: &NodeName| self.tracker.request_ids().any(|(to, _)| to == node);
         full.restrict(|owners| owners.iter().map(|(node, _)| is_queried(node)).collect());
+        full.allows_lone_owner = self.allows_lone_owner;
         let Some(begun_ms) = self.begun_ms else {
             return full;
         };

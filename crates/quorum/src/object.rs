@@ -83,8 +83,8 @@ pub struct Expiry {
 }
 
 impl Expiry {
-    fn rank(&self) -> (Timestamp, Timestamp, Option<u64>) {
-        (self.of, self.stamp, self.at_ms)
+    fn rank(&self) -> (Timestamp, Timestamp, Option<u64>, bool) {
+        (self.target(), self.stamp, self.at_ms, self.is_lasting())
     }
 }
 
@@ -158,7 +158,7 @@ impl Version {
     pub fn lacks_value_of(&self, deadline: &Expiry) -> bool {
         if self
             .linked_collection()
-            .is_some_and(|collection| collection.as_stamp() >= deadline.of)
+            .is_some_and(|collection| collection.as_stamp() >= deadline.target())
         {
             // The base value of a multi-element string may have been dropped.
             return self.is_text() && matches!(self.value, Some((_, Kind::Stub { .. })));
@@ -295,7 +295,9 @@ impl Version {
                     .filter(|&stored| stored > stamp)
             }
             (_, Some(new)) => {
-                let same_value = self.deadline.filter(|stored| stored.of == new.of);
+                let same_value = self
+                    .deadline
+                    .filter(|stored| stored.target() == new.target());
                 same_value
                     .map(|stored| stored.stamp)
                     .filter(|&stored| stored > new.stamp)

@@ -87,7 +87,21 @@ fn votes(outcome: &GetOutcome) -> usize {
 
 /// Returns whether fewer than R replicas voted. The local fast path reports no replicas.
 fn has_too_few(outcome: &GetOutcome) -> bool {
-    !outcome.replicas.is_empty() && votes(outcome) < R
+    !outcome.replicas.is_empty() && votes(outcome) < R && !is_of_lone_owner(outcome)
+}
+
+/// Returns whether a get has the object of the only owner that replied, and a fallback's reply.
+fn is_of_lone_owner(outcome: &GetOutcome) -> bool {
+    let replicas = &outcome.replicas;
+    let owners: Vec<_> = replicas
+        .iter()
+        .filter(|it| it.role == Role::Owner)
+        .collect();
+    let is_serving =
+        |it: &ReplicaResult| matches!(it.result, ReplicaStatus::Ok | ReplicaStatus::NotFound);
+    outcome.object.is_some()
+        && replicas.len() >= R
+        && matches!(owners[..], [owner] if is_serving(owner))
 }
 
 /// The read quorum: a majority of three replicas.

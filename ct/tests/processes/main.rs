@@ -104,3 +104,4 @@ mod tutorial;
 mod upgrade;
 mod user_state;
 mod watches;
+mod zones;

@@ -12,7 +12,7 @@ fn keys(value: &str) -> impl Iterator<Item = (String, String)> {
     (0..KEYS).map(move |index| (format!("key{index}"), value.to_owned()))
 }
 
-fn unreachable(node: &Node) -> usize {
+pub(crate) fn unreachable(node: &Node) -> usize {
     let (_, status) = node.cli_raw(&["cluster", "status"]).unwrap_or_default();
     status["unreachable"].as_array().map_or(0, Vec::len)
 }

@@ -56,11 +56,16 @@ fn first_lines(node: &Node) -> Result<String> {
 
 /// Returns the status code and the body of `/health/ready`.
 pub(crate) fn ready(node: &Node) -> Result<(u16, Value)> {
+    ready_with(node, "")
+}
+
+/// Like [`ready`], with `query` appended to the path.
+pub(crate) fn ready_with(node: &Node, query: &str) -> Result<(u16, Value)> {
     let agent = ureq::Agent::config_builder()
         .timeout_global(Some(Duration::from_secs(2)))
         .http_status_as_error(false);
     let agent: ureq::Agent = agent.build().into();
-    let url = format!("http://127.0.0.1:{}/health/ready", node.http);
+    let url = format!("http://127.0.0.1:{}/health/ready{query}", node.http);
     let mut answer = agent.get(&url).call()?;
     let document = serde_json::from_str(&answer.body_mut().read_to_string()?)?;
     Ok((answer.status().as_u16(), document))

@@ -3,6 +3,8 @@
 //! A node is not ready if it would fail requests that another node can serve, or if it can serve
 //! none. If all nodes have the same alarm they all stay ready: a load balancer without a ready node
 //! rejects everything, including reads that would succeed.
+//!
+//! A probe for one quorum keyspace instead checks only that this node can write all of its keys.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -24,7 +26,8 @@ const CACHE_TTL: Duration = Duration::from_millis(500);
 /// The reason why this node is not ready.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NotReady {
-    /// `no_quorum`, `not_member`, `loading_users`, or the name of an [`AlarmKind`].
+    /// `no_quorum`, `not_member`, `loading_users`, the name of an [`AlarmKind`], or the reason of
+    /// the error that a write would get.
     pub(crate) reason: &'static str,
     /// The problem and its remedy.
     pub(crate) message: String,
@@ -35,8 +38,8 @@ pub(crate) struct NotReady {
 pub(crate) struct ReadinessCache(Mutex<Option<(Instant, Option<NotReady>)>>);
 
 /// Returns why this node is not ready, or `None` if it is. Queries other members only if there is a
-/// local problem.
-pub(crate) async fn check(http: &Http) -> Option<NotReady> {
+/// local problem and no quorum keyspace is named.
+pub(crate) async fn check(http: &Http, keyspace: Option<&str>) -> Option<NotReady> {
     if http.parts.redis.is_cut_off() {
         let message = "this node cannot reach a majority, and rejects Redis clients: start the \
                        others, or fix the network to them";
@@ -46,6 +49,9 @@ pub(crate) async fn check(http: &Http) -> Option<NotReady> {
         let message = "this node has not loaded the stored users, and rejects Redis clients: \
                        start a majority of the replicas of the keyspace redis:users";
         return Some(because("loading_users", message.to_owned()));
+    }
+    if let Some(name) = keyspace {
+        return check_keyspace(http, name);
     }
     if is_healthy(http) {
         return None;
@@ -62,6 +68,24 @@ pub(crate) async fn check(http: &Http) -> Option<NotReady> {
     let why_not_ready = why_not_ready(&cluster_report);
     *readiness = Some((Instant::now(), why_not_ready.clone()));
     why_not_ready
+}
+
+/// Returns why this node cannot write all keys of the quorum keyspace `name`, or `None` if it can.
+fn check_keyspace(http: &Http, name: &str) -> Option<NotReady> {
+    let node_core = &http.node_core;
+    let keyspace = node_core.catalog().keyspace(Some(name));
+    match keyspace.and_then(|it| node_core.readiness().unwritable_partitions(&it)) {
+        Ok(0) => None,
+        Ok(count) => {
+            let all = node_core.view().ring().partitions.get();
+            let message = format!(
+                "this node cannot reach the write quorum of keyspace {name} in {count} of {all} \
+                 partitions: see `rkv status`"
+            );
+            Some(because("no_quorum", message))
+        }
+        Err(error) => Some(because(error.reason(), error.to_string())),
+    }
 }
 
 /// Returns whether this node has no alarms and reaches a majority of each partition's owners, so

@@ -26,7 +26,7 @@ use crate::error::KvError;
 use crate::keyspace::Keyspace;
 use crate::local_node::LocalNode;
 use crate::range_read::RangeReader;
-use crate::store::RecordStore;
+use crate::store::{ReadMode, RecordStore};
 
 pub use fold::{ElementFold, Folded};
 pub(super) use pages::ElementQuery;
@@ -206,13 +206,13 @@ impl CollectionReader {
             keyspace,
             key,
             location,
-            (&GetOptions::default(), true),
+            (&GetOptions::default(), ReadMode::Partial),
             done,
         );
     }
 
     /// Returns whether `got` is partial; see [`KeyRead::is_partial`].
-    pub(super) fn is_partial(&self, keyspace: &Keyspace, key: &[u8], got: &GetOutcome) -> bool {
+    pub(crate) fn is_partial(&self, keyspace: &Keyspace, key: &[u8], got: &GetOutcome) -> bool {
         let reachable = || self.records.reachable(key, keyspace.defaults.n);
         has_fallback(&got.replicas) || !reachable().has_majority()
     }
@@ -228,7 +228,13 @@ impl CollectionReader {
         let (space, key) = (keyspace.clone(), Bytes::copy_from_slice(key));
         let records = self.records.clone();
         let get = move |location: KeyLocation, done| {
-            records.get_at(&space, &key, location, (&GetOptions::default(), true), done);
+            records.get_at(
+                &space,
+                &key,
+                location,
+                (&GetOptions::default(), ReadMode::Partial),
+                done,
+            );
         };
         fan_out(locations, Box::new(get), done);
     }

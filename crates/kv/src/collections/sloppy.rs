@@ -11,7 +11,8 @@
 //! - **The collection version is new.** The version that was read may have been deleted, replaced
 //!   or flushed elsewhere. The new one is above every earlier watermark, and deletes nothing,
 //!   because the elements of all versions above the watermark are visible together. A hash, set or
-//!   sorted set with a TTL keeps its version, because a new one would end the TTL.
+//!   sorted set with a TTL keeps its version, because a new one would end a TTL that is not
+//!   [lasting](rkv_ring::Ring::lasting_ttls). A lasting one applies even if the writer missed it.
 //! - **A new version of a string restates the TTL that the writer saw**, or that there was none.
 //!   Counters and siblings have one expiry for all versions, so an expiry that the writer missed
 //!   would otherwise remove the write, even if it had passed long before.

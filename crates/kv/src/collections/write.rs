@@ -215,8 +215,7 @@ impl CollectionWriter {
         writing: ElementWrite,
         (head, write_op): (Version, WriteOp),
     ) {
-        // Check the property, not the ring's version: the feature that raised the version may be
-        // removed again.
+        // The ring's version does not suffice: the feature that raised it may be removed again.
         if !self.reader.allows_collections(&writing.keyspace) {
             let change = KeyspaceChange::Set {
                 name: writing.keyspace.name.clone(),

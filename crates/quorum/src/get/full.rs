@@ -4,7 +4,7 @@
 //! ([`super::Get::spare`]). Fallbacks are queried only if the available owners cannot reach r. A
 //! fallback's reply counts only if it contains an object. The reply of a replica that is catching
 //! up is merged but does not count. [`super::Get::allow_partial`] lifts both rules as a last
-//! resort.
+//! resort, and [`super::Get::allow_lone_owner`] the first.
 //!
 //! After returning its result, the state machine waits for the remaining replies until the deadline
 //! and then repairs stale owners.
@@ -53,6 +53,8 @@ pub(crate) struct FullGet {
     hedge_at_ms: Option<u64>,
     /// See [`super::Get::allow_partial`].
     pub(super) allows_partial: bool,
+    /// See [`super::Get::allow_lone_owner`].
+    pub(super) allows_lone_owner: bool,
     /// Injected bugs, for testing the checkers.
     pub(super) absence_votes: bool,
     pub(super) never_hedges: bool,
@@ -70,6 +72,7 @@ impl FullGet {
             phase: Phase::New,
             hedge_at_ms: None,
             allows_partial: false,
+            allows_lone_owner: false,
             absence_votes: false,
             never_hedges: false,
         }
@@ -316,11 +319,31 @@ impl FullGet {
         let replies = self.tracker.tally(may_reply);
         let valid = self.tracker.tally(|state| state.is_open() || counts(state));
         let has_fallback = replies.places > replies.owners;
-        self.allows_partial
+        (self.allows_partial || self.may_rely_on_lone_owner())
             && self.policy.notfound_ok
             && replies.places >= needed.places
             && valid.owners >= needed.owners
             && (has_fallback || replies.owners < usize::from(majority(self.policy.n)))
+    }
+
+    /// Returns whether the conditions of [`super::Get::allow_lone_owner`] hold or can still come to
+    /// hold.
+    ///
+    /// Invariant: fewer than r owners never prove that a key is missing, and an owner that has
+    /// failed or lost data never turns an error into an older value.
+    fn may_rely_on_lone_owner(&self) -> bool {
+        use Status::{Down, Lost, Suspected};
+        let (tracker, counts) = (&self.tracker, self.counting());
+        let reachable =
+            tracker.tally(|it| !matches!(it.status, Down | Lost { .. } | Suspected { .. }));
+        let serving = tracker.tally(|state| state.is_open() || counts(state));
+        let version = self.merged.as_ref().map(Object::version);
+        let has_key = version.is_some_and(|it| it.kind().is_some() || it.collection().is_some());
+        self.allows_lone_owner
+            && self.policy.pr <= 1
+            && (1..usize::from(self.policy.r)).contains(&reachable.owners)
+            && serving.owners == reachable.owners
+            && (has_key || tracker.states.iter().any(ReplicaState::is_open))
     }
 
     /// Returns whether no object was seen and all n owner positions satisfy `predicate`. With

@@ -515,3 +515,38 @@ fn partial_get_counts_empty_fallbacks_after_all_replicas_have_replied() {
     let failed = t.reply("c", Answer::CatchingUp(None));
     assert!(failed.starts_with("TRYAGAIN"), "{failed}");
 }
+
+#[test]
+fn lone_owner_suffices_only_if_it_serves_and_a_reply_has_the_key() {
+    let returns_value = |pr, places, replies: &[(&str, Answer)]| {
+        let mut script = Script::of(policy(3, 2, pr), places, "d");
+        script.get.allows_lone_owner = true;
+        let mut output = script.begin();
+        for (node, reply) in replies {
+            output += &script.reply(node, reply.clone());
+        }
+        assert!(
+            output.ends_with("end") && !output.contains("none ["),
+            "{output}"
+        );
+        output.contains("7 [")
+    };
+    let empty = |node| (node, Answer::NotFound);
+    let catching_up = |node| (node, Answer::CatchingUp(Some(value(7))));
+    let damaged = Answer::Refused(Rejection::Failed {
+        message: "corrupt".to_owned(),
+        maybe_applied: false,
+    });
+    assert!(returns_value(0, "aBC", &[("a", found(7)), empty("d")]));
+    assert!(returns_value(1, "aBC", &[empty("d"), ("a", found(7))]));
+    assert!(!returns_value(2, "aBC", &[]));
+    assert!(!returns_value(0, "aBC", &[empty("a"), empty("d")]));
+    assert!(!returns_value(0, "aBC", &[catching_up("a"), empty("d")]));
+    for second in [catching_up("b"), ("b", damaged)] {
+        assert!(!returns_value(
+            0,
+            "abC",
+            &[("a", found(7)), second, empty("d")]
+        ));
+    }
+}

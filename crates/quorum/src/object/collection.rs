@@ -18,11 +18,18 @@
 //! The base value and the elements share one expiry time, and a writer that recreates the string
 //! raises the watermark above both.
 //!
+//! An expiry ends the versions created before it was written. A *lasting* expiry also ends those
+//! created before its expiry time, by writers that had not seen it. The two kinds are encoded
+//! differently, because stored data has live versions above expiries that passed long ago.
+//!
 //! Every register is thus a maximum, and an element's visibility depends only on the version that
 //! it records. Metadata records and elements can arrive in any order and any number of times.
 
 use super::{Expiry, Kind, Object, Version};
-use crate::clock::Timestamp;
+use crate::clock::{self, Timestamp};
+
+/// The `seq` in [`Expiry::of`] that marks a lasting expiry. Its `boot` is 0, which no write has.
+const LASTING_SEQ: u32 = u32::MAX;
 
 /// The type of a collection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -87,6 +94,16 @@ impl CollectionVersion {
             time: self.time,
             boot: 0,
             seq: 0,
+        }
+    }
+
+    /// Like [`CollectionVersion::as_stamp`], for a lasting expiry. Use it only once the ring has
+    /// [`lasting_ttls`](rkv_ring::Ring::lasting_ttls).
+    #[doc(hidden)]
+    pub fn as_lasting_stamp(self) -> Timestamp {
+        Timestamp {
+            seq: LASTING_SEQ,
+            ..self.as_stamp()
         }
     }
 }
@@ -201,10 +218,15 @@ impl Version {
     /// Returns the time up to which collection versions expire with `deadline`. For a multi-element
     /// string this includes every version seen: concurrent creators share one string, and a writer
     /// that recreates it raises the watermark above them.
+    ///
+    /// Invariant: a hash, set or sorted set that is created after both the expiry's write and its
+    /// expiry time is never included.
     fn ends_up_to(&self, deadline: &Expiry) -> u64 {
         let joined = self.collection().filter(|_| self.is_text());
         let joined = joined.map_or(0, |collection| collection.time);
-        deadline.stamp.time.max(joined)
+        let lasts_until_ms = deadline.at_ms.filter(|_| deadline.is_lasting());
+        let unseen = lasts_until_ms.map_or(0, |at_ms| clock::at(at_ms).saturating_sub(1));
+        deadline.stamp.time.max(joined).max(unseen)
     }
 
     /// Returns the expiry of the current collection, or `None` if the collection was created later.
@@ -370,7 +392,18 @@ impl Object {
 impl Expiry {
     /// Returns whether this expiry applies to a collection and not to a plain value.
     fn is_for_birth(&self) -> bool {
-        (self.of.boot, self.of.seq) == (0, 0)
+        (self.of.boot, self.target().seq) == (0, 0)
+    }
+
+    pub(super) fn is_lasting(&self) -> bool {
+        (self.of.boot, self.of.seq) == (0, LASTING_SEQ)
+    }
+
+    /// Returns [`Expiry::of`] without the mark of a lasting expiry, so that the later of two
+    /// expiries wins whichever kind it is.
+    pub(super) fn target(&self) -> Timestamp {
+        let seq = if self.is_lasting() { 0 } else { self.of.seq };
+        Timestamp { seq, ..self.of }
     }
 }
 

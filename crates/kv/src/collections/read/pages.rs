@@ -156,7 +156,7 @@ impl CollectionReader {
         let definition = view.ring().keyspaces.named(&keyspace.name);
         definition.is_some_and(|(_, definition)| {
             let has_texts = definition.properties.counters || definition.rule == Rule::Siblings;
-            definition.properties.collections || has_texts
+            view.ring().format_2 || definition.properties.collections || has_texts
         })
     }
 

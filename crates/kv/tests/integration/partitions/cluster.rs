@@ -156,6 +156,15 @@ impl Cluster {
         self.pass(TICK_MS);
     }
 
+    /// Gives the ring the features of a new cluster.
+    pub(super) fn upgrade(&mut self) {
+        let mut ring = (*self.ring).clone().with_current_features();
+        ring.epoch.0 += 1;
+        self.ring = Arc::new(ring);
+        self.spread_ring();
+        self.pass(TICK_MS);
+    }
+
     /// Makes all nodes adopt the latest ring.
     pub(super) fn spread_ring(&mut self) {
         for node in &self.nodes {

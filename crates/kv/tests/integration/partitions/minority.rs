@@ -1,0 +1,179 @@
+//! Tests reads, TTLs and readiness on a side without a majority of the owners.
+
+use rkv_kv::{ExpiryChange, ExpiryCondition};
+
+use super::*;
+
+const COLLECTIONS: &[(&str, &str)] = &[("collections", "true")];
+const TTL_MS: u64 = 5_000;
+
+impl Cluster {
+    /// Sends EXPIRE, or PERSIST for `None`. Returns whether it wrote.
+    fn expire(&mut self, node: usize, ttl_ms: Option<u64>) -> Result<bool, KvError> {
+        let change = ExpiryChange {
+            at_ms: ttl_ms.map(|ttl_ms| self.wall_ms() + ttl_ms),
+            when: ttl_ms.map_or(ExpiryCondition::Set, |_| ExpiryCondition::Always),
+        };
+        let outcome = self.run(node, |core, space, done| {
+            core.expiry()
+                .change(space, KEY, change, &PutOptions::default(), done);
+        });
+        outcome.map(|outcome| outcome.put.is_some())
+    }
+
+    fn fails_get(&mut self, node: usize) -> bool {
+        let options = GetOptions::default();
+        self.run(node, |core, space, done| {
+            core.keys().get(space, KEY, &options, done)
+        })
+        .is_err()
+    }
+
+    fn hset(&mut self, node: usize, field: &'static str) {
+        self.change(node, Collection::Hash, field, true);
+    }
+
+    /// Returns whether `node` has started, and whether it can write all keys.
+    fn readiness(&mut self, node: usize) -> (bool, bool) {
+        let result = self.run(node, |core, space, done| {
+            let unwritable = core.readiness().unwritable_partitions(space);
+            done(unwritable.map(|count| (core.readiness().has_started(), count == 0)));
+        });
+        result.unwrap()
+    }
+}
+
+/// Returns a cluster in which a hash has a TTL, and a side without owners has added a field to it.
+fn hash_written_without_owners(is_upgraded: bool) -> Cluster {
+    let mut cluster = Cluster::start(COLLECTIONS);
+    if is_upgraded {
+        cluster.upgrade();
+    }
+    cluster.hset(0, "old");
+    assert_eq!(cluster.expire(0, Some(TTL_MS)), Ok(true));
+    cluster.partition(&[3, 4]);
+    cluster.hset(4, "new");
+    cluster
+}
+
+#[test]
+fn hash_expires_as_a_whole_after_a_write_that_missed_its_ttl() {
+    for heals_in_time in [true, false] {
+        let mut cluster = hash_written_without_owners(true);
+        if heals_in_time {
+            cluster.heal();
+            assert_eq!(cluster.elements(0), ["new", "old"]);
+        }
+        cluster.pass(3 * TTL_MS);
+        cluster.heal();
+        assert!(cluster.elements(0).is_empty());
+        cluster.hset(0, "next");
+        assert_eq!(cluster.elements(0), ["next"]);
+    }
+}
+
+#[test]
+fn field_written_after_an_unseen_ttl_has_passed_is_kept() {
+    let mut cluster = hash_written_without_owners(true);
+    cluster.pass(TTL_MS);
+    cluster.hset(4, "late");
+    cluster.heal();
+    assert_eq!(cluster.elements(0), ["late"]);
+}
+
+#[test]
+fn persist_on_either_side_keeps_all_fields() {
+    for node in [0, 4] {
+        let mut cluster = hash_written_without_owners(true);
+        assert_eq!(cluster.expire(node, None), Ok(true));
+        cluster.heal();
+        cluster.pass(TTL_MS);
+        assert_eq!(cluster.elements(0), ["new", "old"]);
+        assert_eq!(cluster.expire(node, None), Ok(false));
+    }
+}
+
+#[test]
+fn hash_that_is_deleted_or_emptied_starts_again_without_its_ttl() {
+    for is_deleted in [true, false] {
+        let mut cluster = hash_written_without_owners(true);
+        cluster.heal();
+        assert_eq!(cluster.expire(0, Some(TTL_MS)), Ok(true));
+        for field in ["old", "new"] {
+            match is_deleted {
+                true => cluster.write(0, Write::Delete),
+                false => cluster.change(0, Collection::Hash, field, false),
+            }
+        }
+        cluster.hset(0, "next");
+        cluster.pass(TTL_MS);
+        assert_eq!(cluster.elements(0), ["next"]);
+    }
+}
+
+#[test]
+fn hash_that_lost_its_ttl_before_the_upgrade_keeps_its_fields() {
+    let mut cluster = hash_written_without_owners(false);
+    cluster.heal();
+    cluster.upgrade();
+    cluster.pass(3 * TTL_MS);
+    assert_eq!(cluster.elements(0), ["new"]);
+}
+
+#[test]
+fn first_collection_in_format_2_needs_no_ring_change() {
+    let mut cluster = Cluster::start(&[]);
+    cluster.upgrade();
+    cluster.partition(&[3, 4]);
+    cluster.hset(4, "a");
+    assert_eq!(cluster.elements(3), ["a"]);
+}
+
+#[test]
+fn lone_owner_serves_a_get_but_no_command_that_writes_what_it_reads() {
+    let mut cluster = Cluster::start(&[]);
+    cluster.partition(&[2, 4]);
+    assert!(cluster.fails_get(4), "one owner does not prove an absence");
+    cluster.heal();
+    cluster.set(0, "v", None);
+    cluster.partition_silently(&[2, 4]);
+    assert_eq!(cluster.get(4).as_deref(), Some("v"));
+    assert!(cluster.expire(4, Some(TTL_MS)).is_err());
+    let keep_ttl = cluster.run(4, |core, space, done| {
+        let write = Write::ValueKeepingDeadline { body: "w".into() };
+        core.keys()
+            .put(space, KEY, write, &PutOptions::default(), done);
+    });
+    assert!(keep_ttl.is_err());
+    cluster.partition(&[3, 4]);
+    assert!(cluster.fails_get(4));
+}
+
+#[test]
+fn properties_that_demand_owners_reject_a_lone_one() {
+    for property in [("quorum", "strict"), ("pr", "2"), ("notfound_ok", "false")] {
+        let mut cluster = Cluster::start(&[property]);
+        cluster.set(0, "v", None);
+        cluster.partition(&[2, 4]);
+        assert!(cluster.fails_get(4), "{property:?}");
+    }
+}
+
+#[test]
+fn readiness_for_a_keyspace_follows_its_write_quorum_and_not_the_majority() {
+    for (property, side, is_writable) in [
+        (("w", "1"), &[4][..], true),
+        (("w", "2"), &[4], false),
+        (("w", "2"), &[3, 4], true),
+        (("pw", "1"), &[3, 4], false),
+        (("quorum", "strict"), &[2, 4], false),
+        (("quorum", "strict"), &[1, 2, 4], true),
+    ] {
+        let mut cluster = Cluster::start(&[property]);
+        cluster.pass(500);
+        cluster.partition(side);
+        assert_eq!(cluster.readiness(4), (true, is_writable), "{property:?}");
+        cluster.restart(4);
+        assert_eq!(cluster.readiness(4), (false, is_writable), "{property:?}");
+    }
+}
