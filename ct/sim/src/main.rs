@@ -110,7 +110,7 @@ fn main() -> ExitCode {
         || args.iter().any(|arg| arg == "--slow")
         || args
             .iter()
-            .any(|arg| arg == "--splits" || arg == "--rollbacks" || arg == "--changes");
+            .any(|arg| ["--splits", "--zones", "--rollbacks", "--changes"].contains(&arg.as_str()));
     let is_enough = is_exempt || check_coverage(&occurred, amid_fault * 3 >= acknowledged);
     ExitCode::from(u8::from(broken > 0 || !is_enough || waives_too_often))
 }
@@ -172,6 +172,9 @@ fn options(seed: u64, faults: Faults, args: &[String]) -> Options {
     }
     if has("--splits") {
         options = options.with_splits();
+    }
+    if has("--zones") {
+        options = options.with_zone_losses();
     }
     if has("--empty") || has(SILENT_SEEDS_IGNORED) {
         options = options.with_empty_restart();

@@ -72,6 +72,11 @@ pub struct Options {
     pub slow_nodes: bool,
     /// Whether every outage is a network partition with two nodes on one side.
     pub splits: bool,
+    /// The number of zones over which the nodes are spread; 0 for none. With `splits`, every outage
+    /// is the loss of a zone.
+    pub zones: usize,
+    /// A deliberately injected bug: shares outrank zones in a new cluster.
+    pub ignores_zones: bool,
     /// Whether the last node leaves again.
     pub leaves: bool,
     /// The membership fault of this run, if any.
@@ -321,6 +326,12 @@ impl Options {
             slow_nodes: false,
             outages: false,
             splits: false,
+            zones: if seed % 29 >= 26 {
+                2 + (seed / 29 % 2) as usize
+            } else {
+                0
+            },
+            ignores_zones: false,
             leaves,
             upheaval,
             rollback: None,
@@ -395,6 +406,7 @@ impl Options {
     pub fn with_splits(self) -> Options {
         Options {
             splits: true,
+            zones: 0,
             nodes: 5,
             counters: true,
             siblings: true,
@@ -407,6 +419,22 @@ impl Options {
             keyspaces: false,
             flush_one_in: 0,
             ..self.with_outages()
+        }
+    }
+
+    /// Returns the same run with the loss of whole zones in place of all other faults. Even seeds
+    /// have zones of two, two and one nodes, and odd seeds two zones of three.
+    pub fn with_zone_losses(self) -> Options {
+        let (nodes, zones) = if self.seed.is_multiple_of(2) {
+            (5, 3)
+        } else {
+            (6, 2)
+        };
+        Options {
+            nodes,
+            zones,
+            format: FormatPlan::V2,
+            ..self.with_splits()
         }
     }
 

@@ -18,7 +18,7 @@
 //! - `nemesis`, `disks`, `outages`: random faults, disk faults and long faults
 //! - `slow_nodes`: a distant node, and the reads that must not wait for it
 //! - `rollbacks`: restarts on older copies of the data directories
-//! - `splits`: long network partitions
+//! - `splits`, `zones`: long network partitions; the loss of a zone
 //! - `operator`, `membership_faults`: joins and leaves; forced removals, replacements, restores
 //! - `client`, `collections`, `counters`, `siblings`, `keyspaces`: clients of quorum keyspaces
 //! - `replica_changes`: a keyspace whose n changes, and its clients
@@ -67,6 +67,7 @@ mod siblings;
 mod slow_nodes;
 mod splits;
 mod strong;
+mod zones;
 
 pub use fault_overlap::OVERLAPPING_FAULTS;
 

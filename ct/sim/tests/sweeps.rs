@@ -83,6 +83,34 @@ fn both_sides_of_a_partition_stay_writable() {
 }
 
 #[test]
+fn requests_survive_the_loss_of_a_zone() {
+    for (seed, owners) in [(0, 2), (1, 1)] {
+        let outcome = World::new(Options::of_seed(seed).with_zone_losses()).live();
+        assert_eq!(outcome.violation, None, "seed {seed}");
+        let event = format!("request with {owners} owners after a zone loss");
+        assert!(
+            outcome.occurred.contains_key(&event),
+            "never occurred: {event}"
+        );
+    }
+}
+
+#[test]
+fn placement_that_ignores_zones_is_caught() {
+    let violation = (0..40).step_by(2).find_map(|seed| {
+        let options = Options {
+            ignores_zones: true,
+            ..Options::of_seed(seed).with_zone_losses()
+        };
+        World::new(options).live().violation
+    });
+    assert!(
+        format!("{violation:?}").contains("the loss of a zone"),
+        "{violation:?}"
+    );
+}
+
+#[test]
 fn runs_with_storage_faults_satisfy_the_invariants() {
     assert_invariants_hold((0..12).map(|seed| Options::of_seed(seed).with_storage_faults()));
 }

@@ -13,8 +13,8 @@ use rkv_quorum::policy::Defaults;
 use rkv_ring::cluster::{Cluster, Config, Event, Identity, Stored, Target};
 use rkv_ring::driver::RingDriver;
 use rkv_ring::{
-    Addresses, ClusterId, Incarnation, Member, NodeName, PartitionCount, Ring, Status, boot,
-    cluster,
+    Addresses, ClusterId, Incarnation, Member, NodeName, PartitionCount, Placement, Ring, Status,
+    boot, cluster,
 };
 use rkv_vnode::service::ping::Ping;
 use rkv_vnode::{BootKind, Fault, Host, Service, Settings};
@@ -109,7 +109,7 @@ impl World {
             ),
             boot: self.nodes[node].folder_boot,
             addresses: addresses(&name),
-            zone: None,
+            zone: self.zone_of(node).map(|zone| format!("z{zone}")),
             weight: 1.0,
             name,
         }
@@ -121,15 +121,19 @@ impl World {
             incarnation: me.incarnation,
             status: Status::Valid,
             addresses: me.addresses.clone(),
-            zone: None,
+            zone: me.zone.clone(),
             weight: 1.0,
         };
         let q = PartitionCount::new(self.options.partitions).expect("a power of two");
         let id = ClusterId(me.incarnation.0 | 1 << 120);
-        Stored::fresh(Ring {
-            format_2: self.options.format == FormatPlan::V2,
-            ..Ring::found(id, "sim", q, 3, me.name.clone(), member)
-        })
+        let mut ring = Ring::found(id, "sim", q, 3, me.name.clone(), member);
+        if self.options.format == FormatPlan::V2 {
+            ring = ring.with_current_features();
+        }
+        if self.options.ignores_zones {
+            ring.placement = Placement::Balanced;
+        }
+        Stored::fresh(ring)
     }
 
     fn engine(

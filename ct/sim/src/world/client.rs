@@ -163,6 +163,7 @@ impl World {
         }
         let number = self.history.lock().get_begins(key, self.now());
         self.log(|| format!("{} gets {key}, get {number}", self.nodes[node].name));
+        let obligation = self.zone_obligation(node, key, true);
         let linked = self.linked(node);
         self.observer
             .get_begins(&self.nodes, (node, &linked), number, &self.history.lock());
@@ -177,6 +178,9 @@ impl World {
             let at = clock.load(Ordering::Relaxed);
             if trace {
                 println!("{at:>7} get {number} ends {result:?}");
+            }
+            if let (Some(check), Err(error)) = (&obligation, &result) {
+                check(error);
             }
             let judge = judge.as_ref().and_then(Weak::upgrade);
             let was_flushed = judge.as_ref().is_some_and(|judge| {
@@ -268,11 +272,15 @@ impl World {
         self.log(|| format!("{} puts {number} to {key}", self.nodes[node].name));
         let (history, clock) = (self.history.clone(), self.now_ms.clone());
         let trace = self.options.trace;
+        let obligation = self.zone_obligation(node, key, false);
         let fault_overlap = self.fault_overlap(node, key);
         let done = Box::new(move |result: Result<_, KvError>| {
             let at = clock.load(Ordering::Relaxed);
             if trace {
                 println!("{at:>7} put {number} ends {result:?}");
+            }
+            if let (Some(check), Err(error)) = (&obligation, &result) {
+                check(error);
             }
             history
                 .lock()

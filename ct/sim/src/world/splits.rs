@@ -25,7 +25,7 @@ const W: usize = 2;
 /// A network partition in progress.
 pub(super) struct Split {
     /// The side of each node: 0 or 1.
-    sides: Vec<usize>,
+    pub(super) sides: Vec<usize>,
     pub(super) began_ms: u64,
 }
 
@@ -34,21 +34,29 @@ impl World {
     pub(super) fn begin_split(&mut self) {
         let lasts_ms = self.rng.random_range(SPLIT_MS);
         self.push(lasts_ms, SimEvent::OutageEnds);
+        if self.options.zones > 0 {
+            return self.lose_zone(lasts_ms);
+        }
         let count = self.nodes.len();
         let mut sides: Vec<usize> = (0..count).map(|node| usize::from(node < W)).collect();
         sides.shuffle(&mut self.rng);
-        for from in 0..count {
-            for to in (0..count).filter(|to| sides[*to] != sides[from]) {
-                self.cut_one_way(from, to, Port::ALL);
-            }
-        }
-        let began_ms = self.now();
-        self.split = Some(Split { sides, began_ms });
+        self.separate(sides);
         self.count("long partition");
         if self.rng.random_range(0..2) == 0 {
             let after_ms = self.rng.random_range(KILL_AFTER_MS);
             self.push(after_ms, SimEvent::KillInSplit);
         }
+    }
+
+    /// Cuts all links between the nodes on side 0 and those on side 1.
+    pub(super) fn separate(&mut self, sides: Vec<usize>) {
+        for from in 0..sides.len() {
+            for to in (0..sides.len()).filter(|to| sides[*to] != sides[from]) {
+                self.cut_one_way(from, to, Port::ALL);
+            }
+        }
+        let began_ms = self.now();
+        self.split = Some(Split { sides, began_ms });
     }
 
     /// Kills a random node and restarts it soon.
