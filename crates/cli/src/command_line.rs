@@ -346,8 +346,8 @@ Example:
     /// Choose whether zones or weights decide the placement (staged until commit)
     ///
     /// With `zones`, the replicas of each partition are spread evenly over the zones, even if the
-    /// nodes of a small zone then hold more than their share. Three replicas in at least three zones
-    /// survive the loss of any zone. With `balanced`, each node holds its weighted share.
+    /// nodes of a small zone then hold more than their share. Three replicas in at least three
+    /// zones survive the loss of any zone. With `balanced`, each node holds its weighted share.
     ///
     /// Commit the current rule again to restore it after cancelled transfers, or after a commit
     /// while a member was marked as down.

@@ -216,8 +216,8 @@ impl KeyExpiry {
         self.get_existing(keyspace, key, &read, and_write);
     }
 
-    /// Reads a key's object, which is `None` if the key does not exist. The flag is set if a partial
-    /// read may have missed a lasting TTL.
+    /// Reads a key's object, which is `None` if the key does not exist. The flag is set if a
+    /// partial read may have missed a lasting TTL.
     fn get_existing(
         self: &Arc<Self>,
         keyspace: &Keyspace,

@@ -45,8 +45,8 @@ pub use crate::compat::ring_names::*;
 /// 11. The change log, its consumers and standbys ([`WITH_CHANGE_LOG`]).
 /// 12. Positions of the change log that show a fork ([`WITH_BRANCHES`]); staged keyspaces
 ///     ([`WITH_STAGING`]).
-/// 13. Placement by zones ([`WITH_ZONE_PLACEMENT`]); TTLs of collections that last through a network
-///     partition ([`WITH_LASTING_TTLS`]).
+/// 13. Placement by zones ([`WITH_ZONE_PLACEMENT`]); TTLs of collections that last through a
+///     network partition ([`WITH_LASTING_TTLS`]).
 pub const RING_VERSION: u16 = WITH_ZONE_PLACEMENT;
 /// The first version that supports [`Placement::Zones`].
 pub const WITH_ZONE_PLACEMENT: u16 = 13;
@@ -340,7 +340,7 @@ impl Ring {
         }
     }
 
-    /// Returns this first ring with the features of a new cluster, which older releases cannot join.
+    /// Returns this first ring with the features of a new cluster, which older releases lack.
     #[doc(hidden)]
     pub fn with_current_features(self) -> Ring {
         Ring {

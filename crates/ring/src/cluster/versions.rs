@@ -139,7 +139,7 @@ impl Cluster {
         Ok(proposed)
     }
 
-    /// Returns `ring` in data format 2, with lasting TTLs, and with branches if it has a change log.
+    /// Returns `ring` in data format 2, with lasting TTLs, and branches if it has a change log.
     /// Fails unless every member is reachable and supports that. A ring in format 1 goes without
     /// lasting TTLs if a member lacks only those.
     pub(super) fn upgrade(&self, ring: &Ring) -> Result<Ring, AdminError> {

@@ -8,7 +8,7 @@ use crate::plan::{Forced, Ownership};
 use crate::ring::{ReplicaSet, Ring};
 use crate::slot::SLOTS;
 
-/// The factor by which zones may raise a node's replicas above its weighted share without a warning.
+/// The factor by which zones may raise a node's replicas above its share without a warning.
 const MAX_OVERLOAD: f64 = 1.5;
 
 /// The rings before and after a commit.

@@ -1,7 +1,7 @@
 //! The loss of a zone, and the gets and puts that the other zones must then serve.
 //!
-//! With three zones, every key keeps a majority of its owners, and no request fails. With two, every
-//! key keeps an owner, and a get fails only if that owner has no value.
+//! With three zones, every key keeps a majority of its owners, and no request fails. With two,
+//! every key keeps an owner, and a get fails only if that owner has no value.
 
 use rand::RngExt;
 use rkv_kv::KvError;
