@@ -17,7 +17,7 @@ fn sample_of_seeds_satisfies_the_invariants() {
 fn injected_bug_is_caught_and_its_seed_reproduces_it() {
     let run = Options {
         fault: Fault::UntriedTakenForDead,
-        ..Options::of_seed(6).in_format_1()
+        ..Options::of_seed(4).in_format_1()
     };
     let outcome = World::new(run.clone()).live();
     assert!(outcome.violation.is_some());

@@ -122,9 +122,9 @@ fn every_known_bug_of_storage_faults_is_caught() {
         let last_seen = match bug {
             StorageBug::CorruptionReadAsMissing => 0,
             StorageBug::SoleCopyDiscarded => 0,
-            StorageBug::FailedSyncIgnored => 0,
-            StorageBug::LogDamageLosesStore => 22,
-            StorageBug::StoreReplacedAtOnce => 12,
+            StorageBug::FailedSyncIgnored => 5,
+            StorageBug::LogDamageLosesStore => 2,
+            StorageBug::StoreReplacedAtOnce => 38,
         };
         let seeds = std::iter::once(last_seen).chain(0..CAUGHT_WITHIN);
         let runs = seeds.map(|seed| Options::of_seed(seed).with_storage_faults());
@@ -216,27 +216,27 @@ fn simulation_is_deterministic() {
 /// Returns the seed that last exposed a fault. It is tried first, because the search is slow.
 fn last_seen(fault: Fault) -> u64 {
     match fault {
-        Fault::OverwriteInsteadOfMerge => 2,
-        Fault::AckBeforeForward => 7,
+        Fault::OverwriteInsteadOfMerge => 1,
+        Fault::AckBeforeForward => 20,
         Fault::DeleteSourceEarly => 53,
-        Fault::HintToOldOwner => 7,
-        Fault::ExpireRewritesValue => 24,
-        Fault::FloorNotAppliedAtOpening => 15,
-        Fault::MajoritySkipped => 8,
+        Fault::HintToOldOwner => 2,
+        Fault::ExpireRewritesValue => 18,
+        Fault::FloorNotAppliedAtOpening => 8,
+        Fault::MajoritySkipped => 30,
         Fault::HintAckedBeforeSync => 23,
-        Fault::ReapByAgeAlone => 3,
+        Fault::ReapByAgeAlone => 4,
         Fault::FallbackAbsenceVotes => 8,
         Fault::MergeIntoLeftover => 4,
         Fault::DeadIdentityReused => 23,
-        Fault::ReapDespiteHints => 28,
-        Fault::UntriedTakenForDead => 6,
-        Fault::OwnClockAlone => 40,
-        Fault::ReadyByGossip => 5,
-        Fault::FirstClockTrusted => 0,
+        Fault::ReapDespiteHints => 12,
+        Fault::UntriedTakenForDead => 4,
+        Fault::OwnClockAlone => 0,
+        Fault::ReadyByGossip => 37,
+        Fault::FirstClockTrusted => 16,
         Fault::PartsOutliveDelete => 40,
-        Fault::NewReplicasCountAtOnce => 18,
+        Fault::NewReplicasCountAtOnce => 132,
         Fault::NumberReused => 3,
-        Fault::EntryNotSynced => 121,
+        Fault::EntryNotSynced => 232,
         Fault::NoStones => 11,
         _ => 0,
     }
@@ -280,11 +280,11 @@ fn every_known_fault_of_outages_is_caught() {
     for group_fault in OUTAGE_FAULTS {
         // The seed that showed the fault last is tried first.
         let (last_seen, check) = match group_fault {
-            GroupFault::LocalReadWithoutLease => (302, "14 linear"),
-            GroupFault::EmptyWaitWithoutBarrier => (81, "14 linear"),
-            GroupFault::BlockedStayWithOldLeader => (93, "23 unblocked"),
+            GroupFault::LocalReadWithoutLease => (104, "14 linear"),
+            GroupFault::EmptyWaitWithoutBarrier => (126, "14 linear"),
+            GroupFault::BlockedStayWithOldLeader => (37, "23 unblocked"),
             GroupFault::PopWithoutClaim => (26, "26 departed"),
-            GroupFault::FullStoreBlocksGroup => (48, "22 available"),
+            GroupFault::FullStoreBlocksGroup => (37, "22 available"),
             _ => (26, "22 available"),
         };
         let seeds = std::iter::once(last_seen).chain(0..CAUGHT_WITHIN);
