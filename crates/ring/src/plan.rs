@@ -336,6 +336,18 @@ fn replacements(staged: &[Change]) -> Replacements {
 /// replica sets may refer to removed nodes.
 fn with_changes_made(ring: &Ring) -> Ring {
     let mut proposed = ring.clone();
+    // A successor without a zone would form a new one, and draw a replica of every partition.
+    // Older releases, which have only balanced rings, must arrive at the same plan.
+    let inherit_zone = |successor: &mut Member, node: &NodeName| {
+        if successor.zone.is_none() && !ring.placement.is_balanced() {
+            successor.zone = ring.members.get(node).and_then(|it| it.zone.clone());
+        }
+    };
+    for (node, with) in replacements(&ring.staged) {
+        if let Some(successor) = proposed.members.get_mut(&with) {
+            inherit_zone(successor, &node);
+        }
+    }
     for change in std::mem::take(&mut proposed.staged) {
         if let Change::Placement { placement } = change {
             proposed.placement = placement;
@@ -351,6 +363,7 @@ fn with_changes_made(ring: &Ring) -> Ring {
             Change::Leave { .. } | Change::Replace { .. } => Some(Status::Leaving),
             Change::Rejoin { member: anew, .. } => {
                 *member = *anew;
+                inherit_zone(member, &node);
                 Some(Status::Valid)
             }
             Change::Weight { weight, .. } => {

@@ -174,6 +174,10 @@ fn every_membership_change_follows_its_plan_and_keeps_all_keys() -> Result<()> {
     sixth.cli(&["cluster", "join", &peer(&cluster.nodes[0])])?;
     staged(&cluster, &["replace", "node5", "node6", "--force"])?;
     cluster.nodes[3] = sixth;
+    ensure!(
+        replica_count(&cluster, "node6")? == 12,
+        "the replacement is not in its predecessor's zone"
+    );
     visits.count_all(&cluster)?;
     expect_all(&mut cluster.nodes[3].redis()?, entries(0..400))?;
 
