@@ -75,9 +75,9 @@ pub enum KvError {
     )]
     Joins(String),
     /// Retryable later or on another node: this node has no data and has not joined its cluster
-    /// yet.
+    /// yet, or its ring conflicts with the cluster's.
     #[error(
-        "this node is joining a cluster and has none of its data yet; use another node, or complete the join with `rkv cluster commit` on a member; `rkv status` shows what it waits for"
+        "this node is joining a cluster, or its ring conflicts with the cluster's; use another node. `rkv status` shows the cause, and `rkv cluster commit` on a member completes a join"
     )]
     AwaitsJoin,
     /// Usage: writes must go to the primary cluster.
