@@ -225,6 +225,8 @@ impl Flusher {
             keyspace: flush.keyspace,
             floor,
         };
+        // An earlier flush may have left a higher watermark, which stays in effect.
+        let floor = floor.max(self.node.view().floors().of(flush.keyspace));
         let flusher = Arc::downgrade(self);
         let chosen = move |result: Result<AdminReply, AdminError>| {
             let Some(flusher) = flusher.upgrade() else {
