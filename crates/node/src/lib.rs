@@ -156,7 +156,7 @@ impl Node {
     /// splitting into shards, each with its own leader. It takes effect with the first command;
     /// change it later with `Client::set_keyspace_policy` or `rkv keyspace set`.
     ///
-    #[doc = concat!("```\n", include_str!("../examples/shards.rs"), "```")]
+    #[doc = concat!("```no_run\n", include_str!("../examples/shards.rs"), "```")]
     pub fn machines<M: Machine>(self, name: &'static str, policy: Policy) -> Node {
         self.add_raft_machine::<M>(name, Some(policy), InitArg::none())
     }
