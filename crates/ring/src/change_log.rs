@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::AdminError;
 use crate::keyspace::{KeyspaceChange, Keyspaces, Rule};
+use crate::quorum_log::{QuorumChange, QuorumLog};
 
 /// Maximum number of consumers.
 pub const MAX_CONSUMERS: usize = 16;
@@ -29,6 +30,10 @@ pub struct ChangeLog {
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_branches: bool,
+    /// The consumers of quorum keyspaces.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "QuorumLog::is_default")]
+    pub quorum: QuorumLog,
 }
 
 /// A compare-and-set register for the cluster's role as a primary or standby.
@@ -53,6 +58,9 @@ pub enum ChangeLogChange {
     RemoveConsumer(String),
     /// Replaces the standby record, and makes related changes in the same epoch.
     Standby(Box<StandbyChange>),
+    /// Changes the consumers of quorum keyspaces.
+    #[doc(hidden)]
+    Quorum(Box<QuorumChange>),
 }
 
 /// An atomic change that fails unless the version of `record` directly follows the current one.
@@ -80,12 +88,13 @@ impl ChangeLog {
         self.enabled && !self.has_branches
     }
 
-    /// Returns the state after `change`. The caller applies [`StandbyChange::keyspaces`].
+    /// Returns the state after `change`. The caller applies [`StandbyChange::keyspaces`], and a
+    /// change that concerns quorum keyspaces.
     pub fn after(&self, change: &ChangeLogChange) -> Result<ChangeLog, AdminError> {
         let mut next = self.clone();
         next.enabled = true;
         match change {
-            ChangeLogChange::Enable => {}
+            ChangeLogChange::Enable | ChangeLogChange::Quorum(_) => {}
             ChangeLogChange::AddConsumer(name) => next.add_consumer(name)?,
             ChangeLogChange::RemoveConsumer(name) => next.consumers.retain(|it| it != name),
             ChangeLogChange::Standby(change) => next.replace_standby(change)?,
@@ -93,7 +102,7 @@ impl ChangeLog {
         Ok(next)
     }
 
-    fn replace_standby(&mut self, change: &StandbyChange) -> Result<(), AdminError> {
+    pub(crate) fn replace_standby(&mut self, change: &StandbyChange) -> Result<(), AdminError> {
         if change.record.version.checked_sub(1) != Some(self.standby.version) {
             return Err(AdminError::RoleChanged);
         }
@@ -136,6 +145,9 @@ impl ChangeLog {
         };
         match rule {
             Some(Rule::Strong) => Err(AdminError::ReadOnly),
+            Some(Rule::Lww | Rule::Siblings) if self.quorum.pairing.is_some() => {
+                Err(AdminError::ReadOnly)
+            }
             _ => Ok(()),
         }
     }

@@ -11,8 +11,9 @@ use serde::{Deserialize, Serialize};
 use crate::error::{AdminError, bad_property};
 use crate::member::NodeName;
 use crate::ring::{
-    WITH_CHANGE_LOG, WITH_COUNTERS, WITH_EVICTION, WITH_RAFT_CONTROL, WITH_REGISTERED_KEYSPACES,
-    WITH_REPLICA_CHANGES, WITH_SERVER_STATE, WITH_STAGING, WITH_STRICT_QUORUMS,
+    WITH_CHANGE_LOG, WITH_COUNTERS, WITH_EVICTION, WITH_QUORUM_LOG, WITH_RAFT_CONTROL,
+    WITH_REGISTERED_KEYSPACES, WITH_REPLICA_CHANGES, WITH_SERVER_STATE, WITH_STAGING,
+    WITH_STRICT_QUORUMS,
 };
 
 mod eviction;
@@ -40,7 +41,8 @@ pub use shards::{ListedShard, Shard, ShardChange, ShardRequest, Shards};
 #[doc(hidden)]
 pub use crate::compat::keyspace_names::*;
 
-/// The number of the default keyspace, which always exists.
+/// The number of the default keyspace, until a restore or a standby replaces its contents. The
+/// table always has an entry with this number, which clients require.
 pub const DEFAULT_KEYSPACE: u32 = 0;
 /// The name of the default keyspace.
 pub const DEFAULT_NAME: &str = "default";
@@ -212,12 +214,12 @@ pub enum KeyspaceChange {
         /// The change whose stage is complete.
         change: ReplicaChange,
     },
-    /// Creates an empty staged keyspace for a strong keyspace, and drops any earlier one.
+    /// Creates an empty staged keyspace for a keyspace, and drops any earlier one.
     #[doc(hidden)]
     Stage {
         /// The name of the keyspace to replace.
         name: String,
-        /// The properties that differ from its own until the swap.
+        /// The properties that differ from its own. A quorum keyspace keeps them after the swap.
         settings: Settings,
     },
     /// Gives a staged keyspace the name and the properties of its target, and drops that.
@@ -232,6 +234,11 @@ impl KeyspaceChange {
     /// Returns the ring version that a node must support to handle this change.
     pub(crate) fn version(&self) -> u16 {
         match self {
+            KeyspaceChange::Create { settings, .. } | KeyspaceChange::Set { settings, .. }
+                if settings.0.contains_key("sites") =>
+            {
+                WITH_QUORUM_LOG
+            }
             KeyspaceChange::Create { settings, .. } | KeyspaceChange::Set { settings, .. }
                 if settings.0.contains_key("change_retention_s") =>
             {
@@ -362,6 +369,12 @@ impl Keyspaces {
         self.all().find(|(_, keyspace)| keyspace.name == name)
     }
 
+    /// Returns the current number of the keyspace `default`.
+    #[doc(hidden)]
+    pub fn default_number(&self) -> u32 {
+        self.named(DEFAULT_NAME).map_or(DEFAULT_KEYSPACE, |it| it.0)
+    }
+
     /// Returns whether the table lists the keyspace [`USERS_NAME`].
     pub fn has_users(&self) -> bool {
         self.named(USERS_NAME).is_some()
@@ -433,7 +446,7 @@ impl Keyspaces {
                 next.unstage(name)?;
                 next.remove(self.existing(name)?.0)?;
             }
-            KeyspaceChange::Stage { name, settings } => next.stage(name, settings)?,
+            KeyspaceChange::Stage { name, settings } => next.stage(name, settings, replicas)?,
             KeyspaceChange::Swap { staged } => next.swap(staged)?,
             KeyspaceChange::EndStage { name, change } => next.end_stage(name, *change)?,
         }
@@ -494,16 +507,17 @@ impl Keyspaces {
         }
     }
 
-    fn add(&mut self, created: Keyspace) {
+    pub(crate) fn add(&mut self, created: Keyspace) {
         let number = self.highest().saturating_add(1);
-        self.0.retain(|_, keyspace| !keyspace.dropped);
+        self.0
+            .retain(|number, it| !it.dropped || *number == DEFAULT_KEYSPACE);
         self.0.insert(number, created);
     }
 
-    fn remove(&mut self, number: u32) -> Result<(), AdminError> {
+    pub(crate) fn remove(&mut self, number: u32) -> Result<(), AdminError> {
         let keyspace = &self.0[&number];
         let is_strong = keyspace.rule == Rule::Strong && keyspace.name == STRONG_NAME;
-        if number == DEFAULT_KEYSPACE || is_strong {
+        if keyspace.name == DEFAULT_NAME || is_strong {
             let name = keyspace.name.clone();
             return Err(AdminError::BuiltIn { name });
         }
@@ -522,7 +536,8 @@ impl Keyspaces {
     /// Skips the keyspace and group numbers that lost rings may have assigned.
     pub(crate) fn leave_gap(&mut self) {
         let next = self.highest().saturating_add(RECOVERY_GAP);
-        self.0.retain(|_, keyspace| !keyspace.dropped);
+        self.0
+            .retain(|number, it| !it.dropped || *number == DEFAULT_KEYSPACE);
         let split = self
             .0
             .values_mut()

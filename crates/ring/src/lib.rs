@@ -55,6 +55,8 @@ pub mod msgpack;
 pub mod placement;
 pub mod plan;
 pub mod preflist;
+#[doc(hidden)]
+pub mod quorum_log;
 pub mod resize;
 pub mod ring;
 pub mod slot;
@@ -86,6 +88,8 @@ pub use ring::{
     WITH_BACKUP_SNAPSHOTS, WITH_CLIENT_CONTROL, WITH_COLLECTIONS, WITH_COUNTERS, WITH_DELTAS,
     WITH_EVENTS, WITH_FORMAT_2, WITH_FUNCTIONS, WITH_RESIZE, WITH_STRICT_QUORUMS,
 };
-pub use ring::{WITH_BRANCHES, WITH_CHANGE_LOG, WITH_LASTING_TTLS, WITH_ZONE_PLACEMENT};
+pub use ring::{
+    WITH_BRANCHES, WITH_CHANGE_LOG, WITH_LASTING_TTLS, WITH_QUORUM_LOG, WITH_ZONE_PLACEMENT,
+};
 pub use slot::{Partition, PartitionCount, SLOTS, Slot};
 pub use walk::Walk;

@@ -47,7 +47,10 @@ pub use crate::compat::ring_names::*;
 ///     ([`WITH_STAGING`]).
 /// 13. Placement by zones ([`WITH_ZONE_PLACEMENT`]); TTLs of collections that last through a
 ///     network partition ([`WITH_LASTING_TTLS`]).
-pub const RING_VERSION: u16 = WITH_ZONE_PLACEMENT;
+/// 14. Quorum keyspaces that are logged, staged or written in two sites ([`WITH_QUORUM_LOG`]).
+pub const RING_VERSION: u16 = WITH_QUORUM_LOG;
+/// The first version whose quorum keyspaces can have a change log.
+pub const WITH_QUORUM_LOG: u16 = 14;
 /// The first version that supports [`Placement::Zones`].
 pub const WITH_ZONE_PLACEMENT: u16 = 13;
 /// The first version that supports [`Ring::lasting_ttls`]. Older releases would ignore such a TTL.
@@ -363,6 +366,9 @@ impl Ring {
     /// Returns the ring version that a node must support to read this ring. An older node would
     /// drop the unknown fields and compute a different digest.
     pub fn version(&self) -> u16 {
+        if self.change_log.quorum.enabled {
+            return WITH_QUORUM_LOG;
+        }
         let is_placement = |change: &Change| matches!(change, Change::Placement { .. });
         if !self.placement.is_balanced() || self.staged.iter().any(is_placement) {
             return WITH_ZONE_PLACEMENT;

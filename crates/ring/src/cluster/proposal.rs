@@ -509,7 +509,11 @@ impl Cluster {
             AdminRequest::Commit { plan, wall_ms } => plan::commit(ring, plan.as_deref(), *wall_ms),
             AdminRequest::Clear => Ok(plan::clear(ring)),
             AdminRequest::Cancel => Ok(plan::cancel(ring)),
-            AdminRequest::Flush { .. } if ring.is_read_only() => Err(AdminError::ReadOnly),
+            AdminRequest::Flush { keyspace, .. }
+                if ring.is_read_only() && !ring.is_shared(*keyspace) =>
+            {
+                Err(AdminError::ReadOnly)
+            }
             AdminRequest::Flush { keyspace, floor } => {
                 let mut proposed = ring.clone();
                 if proposed.keyspaces.raise(*keyspace, *floor) {

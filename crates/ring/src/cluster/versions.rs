@@ -14,7 +14,7 @@ use crate::placement::Placement;
 use crate::plan::{self, AdminError};
 use crate::ring::{
     RING_VERSION, Ring, WITH_BRANCHES, WITH_CHANGE_LOG, WITH_FORMAT_2, WITH_LASTING_TTLS,
-    WITH_RESIZE, WITH_ZONE_PLACEMENT,
+    WITH_QUORUM_LOG, WITH_RESIZE, WITH_ZONE_PLACEMENT,
 };
 use crate::slot::PartitionCount;
 
@@ -73,6 +73,7 @@ impl Cluster {
                 .begin_replica_changes(&ring.keyspaces, ring.epoch)?;
         }
         proposed.change_log.enabled |= proposed.keyspaces.retains_changes();
+        proposed.update_quorum_logs()?;
         self.check_support(ring, proposed)
     }
 
@@ -88,7 +89,10 @@ impl Cluster {
             for change in &change.keyspaces {
                 proposed.keyspaces = proposed.keyspaces.after(change, ring.replicas)?;
             }
+        } else if let ChangeLogChange::Quorum(change) = change {
+            proposed.change_quorum_log(change)?;
         }
+        proposed.update_quorum_logs()?;
         self.check_support(ring, proposed)
     }
 
@@ -104,6 +108,9 @@ impl Cluster {
             // A member that is down may have been downgraded since it last reported its version.
             self.check_all_reachable(ring)?;
             proposed.change_log.has_branches = self.cannot_read(ring, WITH_BRANCHES).is_none();
+        }
+        if proposed.change_log.quorum.enabled && !ring.change_log.quorum.enabled {
+            self.check_all_reachable(ring)?;
         }
         // A member that missed this ring would restart without looking for stored users.
         if proposed.keyspaces.has_users() && !ring.keyspaces.has_users() {
@@ -213,12 +220,19 @@ pub(super) fn joins_too_old(ring: &Ring, request: &JoinRequest) -> Option<AdminE
 /// Returns the ring version required to execute `request`, or `None` if every release can.
 fn version_of(request: &AdminRequest, ring: &Ring) -> Option<u16> {
     match request {
+        AdminRequest::Keyspace(KeyspaceChange::Set { name, settings })
+            if settings.0.contains_key("change_retention_s")
+                && (ring.keyspaces.named(name)).is_some_and(|it| it.1.rule.is_eventual()) =>
+        {
+            Some(WITH_QUORUM_LOG)
+        }
         AdminRequest::Keyspace(change) => Some(change.version()),
         AdminRequest::Resize { .. } => Some(WITH_RESIZE),
         AdminRequest::ChangeLog(ChangeLogChange::Standby(change)) => {
             let versions = change.keyspaces.iter().map(KeyspaceChange::version);
             Some(versions.fold(WITH_CHANGE_LOG, u16::max))
         }
+        AdminRequest::ChangeLog(ChangeLogChange::Quorum(_)) => Some(WITH_QUORUM_LOG),
         AdminRequest::ChangeLog(_) => Some(WITH_CHANGE_LOG),
         AdminRequest::Placement(_) => Some(WITH_ZONE_PLACEMENT),
         AdminRequest::Upgrade if ring.format_2 => Some(WITH_LASTING_TTLS),

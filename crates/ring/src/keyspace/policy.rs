@@ -20,7 +20,7 @@ const COOLDOWN_S: u32 = 10;
 /// Maximum of the intervals and the cooldown: one day.
 const MAX_INTERVAL_S: u32 = 86_400;
 /// Maximum of [`Policy::change_retention_s`]: a year.
-const MAX_RETENTION_S: u32 = 365 * 86_400;
+pub(super) const MAX_RETENTION_S: u32 = 365 * 86_400;
 
 /// The sharding policy of a strong keyspace. `None` means no limit or the default value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]

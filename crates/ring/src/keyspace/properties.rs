@@ -6,6 +6,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use super::eviction::Eviction;
+use super::policy::MAX_RETENTION_S;
 use crate::error::{AdminError, bad_property};
 
 /// The value that resets a property, so that each node's `default.*` setting applies.
@@ -13,7 +14,8 @@ const UNSET: &str = "default";
 /// Maximum default TTL: one hundred years.
 const MAX_TTL_MS: u64 = 3_155_760_000_000;
 /// The list of properties, for error messages.
-const KNOWN: &str = "n, r, w, pr, pw, quorum, notfound_ok, ttl_ms, collections and counters";
+const KNOWN: &str = "n, r, w, pr, pw, quorum, notfound_ok, ttl_ms, change_retention_s, sites, \
+    collections and counters";
 
 /// How concurrent writes to a key are resolved.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -143,6 +145,14 @@ pub struct Properties {
     /// Whether fallbacks count towards quorums.
     #[serde(skip_serializing_if = "Quorum::is_default")]
     pub quorum: Quorum,
+    /// How long changes are retained for watches. Never 0.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub change_retention_s: Option<u32>,
+    /// Whether a standby accepts writes too: `sites=both`.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "is_false")]
+    pub both_sites: bool,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]
@@ -184,9 +194,15 @@ impl Properties {
                     return Err(bad_property(text.to_owned()));
                 }
                 "change_retention_s" => {
-                    let text = "change_retention_s needs a Raft keyspace (rule=strong): a quorum \
-                     keyspace has no change log";
-                    return Err(bad_property(text));
+                    let retention_s = number(name, value.trim(), 0, MAX_RETENTION_S)?;
+                    self.change_retention_s = retention_s.filter(|seconds| *seconds > 0);
+                }
+                "sites" => {
+                    self.both_sites = match value.trim().to_ascii_lowercase().as_str() {
+                        "both" => true,
+                        "primary" | UNSET => false,
+                        _ => return Err(invalid_value(name, value, "`primary` or `both`")),
+                    };
                 }
                 name if Eviction::PROPERTIES.contains(&name) => {
                     let reason = "in an eventually consistent keyspace, repair would bring evicted \
@@ -237,6 +253,7 @@ impl Properties {
             ("pr", self.pr.map(u64::from)),
             ("pw", self.pw.map(u64::from)),
             ("ttl_ms", self.ttl_ms),
+            ("change_retention_s", self.change_retention_s.map(u64::from)),
         ];
         let numbers = numbers
             .into_iter()
@@ -251,7 +268,9 @@ impl Properties {
         let stay = stay.map(|(name, _)| (name.to_owned(), "true".to_owned()));
         let is_strict = self.quorum == Quorum::Strict;
         let quorum = is_strict.then(|| ("quorum".to_owned(), "strict".to_owned()));
-        Settings(numbers.chain(flag).chain(stay).chain(quorum).collect())
+        let sites = (self.both_sites).then(|| ("sites".to_owned(), "both".to_owned()));
+        let words = quorum.into_iter().chain(sites);
+        Settings(numbers.chain(flag).chain(stay).chain(words).collect())
     }
 }
 

@@ -1,4 +1,4 @@
-//! Replaces the contents of a strong keyspace in one epoch.
+//! Replaces the contents of a keyspace in one epoch.
 //!
 //! A restore or a standby fills a *staged* keyspace, which clients cannot see, and then swaps it in.
 //! Its name contains its number, so a late request for one never reaches its successor.
@@ -6,8 +6,9 @@
 //! **Invariant:** the name of a keyspace leads to its old contents until the swap, and to the staged
 //! ones afterwards. The caller requests the swap only once those are complete.
 
-use super::{Keyspace, Keyspaces, Rule, Settings};
+use super::{DEFAULT_KEYSPACE, Keyspace, Keyspaces, Rule, Settings};
 use crate::error::{AdminError, bad_property};
+use crate::quorum_log::source_of;
 
 /// No valid [name](super::is_name) contains this.
 const INFIX: &str = ":staged-";
@@ -23,10 +24,11 @@ pub fn target_of(name: &str) -> Option<&str> {
 }
 
 impl Keyspaces {
-    /// Like [`Keyspaces::all`], without the staged keyspaces.
+    /// Like [`Keyspaces::all`], without the staged keyspaces and the logs of quorum keyspaces.
     #[doc(hidden)]
     pub fn visible(&self) -> impl Iterator<Item = (u32, &Keyspace)> {
-        self.all().filter(|(_, it)| target_of(&it.name).is_none())
+        self.all()
+            .filter(|(_, it)| target_of(&it.name).is_none() && source_of(&it.name).is_none())
     }
 
     /// Returns the staged keyspaces.
@@ -42,22 +44,33 @@ impl Keyspaces {
             .find(|(_, it)| target_of(&it.name) == Some(target))
     }
 
-    pub(super) fn stage(&mut self, name: &str, settings: &Settings) -> Result<(), AdminError> {
+    pub(super) fn stage(
+        &mut self,
+        name: &str,
+        settings: &Settings,
+        replicas: u8,
+    ) -> Result<(), AdminError> {
         let (_, target) = self.existing(name)?;
-        if target.rule != Rule::Strong || target_of(name).is_some() {
+        if target.rule == Rule::Machine || target_of(name).is_some() || source_of(name).is_some() {
             return Err(bad_property(
-                "only a keyspace with rule=strong can be replaced",
+                "only a keyspace with rule=strong, lww or siblings can be replaced",
             ));
         }
         let mut staged = Keyspace {
             name: staged_name(name, self.highest().saturating_add(1)),
-            rule: Rule::Strong,
+            rule: target.rule,
+            properties: target.properties,
             policy: target.policy,
             members: target.members.clone(),
-            shards: target.shards.of_successor(),
             ..Keyspace::default()
         };
-        staged.policy.change(settings)?;
+        if staged.rule.is_eventual() {
+            staged.properties.change(settings, replicas)?;
+            staged.check_rule()?;
+        } else {
+            staged.shards = target.shards.of_successor();
+            staged.policy.change(settings)?;
+        }
         self.unstage(name)?;
         self.add(staged);
         Ok(())
@@ -75,9 +88,15 @@ impl Keyspaces {
         let replacement = Keyspace {
             group: staged.group.clone(),
             shards: staged.shards.clone(),
+            floor: staged.floor,
+            properties: staged.properties,
+            replica_change: staged.replica_change,
             ..old.clone()
         };
         self.0.remove(&old_number);
+        if old_number == DEFAULT_KEYSPACE {
+            self.0.entry(old_number).or_default().dropped = true;
+        }
         self.0.insert(number, replacement);
         Ok(())
     }
@@ -104,7 +123,7 @@ mod tests {
         let mut all = created(STRONG_NAME);
         let old = all.named(STRONG_NAME).unwrap().1.clone();
         for _ in 0..2 {
-            all.stage(STRONG_NAME, &Settings::of(&[("shards", "1")]))
+            all.stage(STRONG_NAME, &Settings::of(&[("shards", "1")]), 3)
                 .unwrap();
             assert_eq!(all.named(STRONG_NAME), Some((1, &old)));
             assert_eq!((all.visible().count(), all.staged().count()), (2, 1));
@@ -119,11 +138,11 @@ mod tests {
     }
 
     #[test]
-    fn staged_keyspace_needs_a_strong_target_and_is_dropped_with_it() {
+    fn staged_keyspace_needs_a_target_and_is_dropped_with_it() {
         let mut all = created("a");
-        all.stage("a", &Settings::default()).unwrap();
-        for name in ["default", "b", "a:staged-2"] {
-            assert!(all.stage(name, &Settings::default()).is_err(), "{name}");
+        all.stage("a", &Settings::default(), 3).unwrap();
+        for name in ["b", "a:staged-2"] {
+            assert!(all.stage(name, &Settings::default(), 3).is_err(), "{name}");
         }
         let all = all
             .after(
@@ -139,7 +158,7 @@ mod tests {
     #[test]
     fn late_reports_of_the_replaced_shards_are_rejected() {
         let mut all = created("a");
-        all.stage("a", &Settings::default()).unwrap();
+        all.stage("a", &Settings::default(), 3).unwrap();
         for name in ["a", "a:staged-2"] {
             all.begin(name, (0, None), &"node".into(), 1, Rule::Strong)
                 .unwrap();

@@ -6,12 +6,16 @@
 
 use rkv_resp::acl::FUNCTIONS_KEYSPACE;
 use rkv_ring::keyspace::{USERS_NAME, staging};
+use rkv_ring::quorum_log;
 
 use crate::reply::{self, Rejection};
 
-/// Returns whether `name` is that of an internal or a staged keyspace, whether or not it exists.
+/// Returns whether `name` is that of an internal keyspace, a staged one or a log. It need not exist.
 pub fn is_internal(name: &str) -> bool {
-    name == FUNCTIONS_KEYSPACE || name == USERS_NAME || staging::target_of(name).is_some()
+    name == FUNCTIONS_KEYSPACE
+        || name == USERS_NAME
+        || staging::target_of(name).is_some()
+        || quorum_log::source_of(name).is_some()
 }
 
 /// Returns the error text for a client that has named an internal keyspace.

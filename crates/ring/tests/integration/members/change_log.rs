@@ -73,8 +73,6 @@ fn change_log_of_version_11_gets_branches_only_from_an_upgrade() {
 fn only_the_standby_protocol_redefines_keyspaces_of_a_read_only_cluster() {
     let mut network = started();
     network.answer("a", AdminRequest::Upgrade).unwrap();
-    let rejected = network.answer("a", AdminRequest::Keyspace(create("lww")));
-    assert!(rejected.unwrap_err().message().contains("rule=strong"));
     let request = AdminRequest::ChangeLog(ChangeLogChange::Standby(Box::new(StandbyChange {
         record: StandbyRecord {
             version: 1,
