@@ -19,6 +19,7 @@
 //! - `query`: the Redis commands that read the log.
 //! - `status`: retention and the consumers' lag.
 //! - [`mirror`]: applies a base and records to another keyspace.
+//! - `quorum`: the records and the state of a quorum keyspace's log.
 
 mod change;
 mod error;
@@ -29,6 +30,8 @@ pub mod mirror;
 mod position;
 pub mod protocol;
 mod query;
+#[doc(hidden)]
+pub mod quorum;
 mod reader;
 mod record;
 mod status;

@@ -71,6 +71,10 @@ pub enum AlarmKind {
     Restoring,
     /// A peer's ring is on another branch of the cluster's history.
     RingForked,
+    /// The change log of a quorum keyspace is far behind its writes.
+    ExportLag,
+    /// Tombstones and expired elements accumulate, because the other site may still need them.
+    TombstonesRetained,
     /// A cause that was added in a newer version.
     #[serde(other)]
     Other,
@@ -78,7 +82,7 @@ pub enum AlarmKind {
 
 impl AlarmKind {
     /// All causes known to this version, most urgent first.
-    pub const ALL: [AlarmKind; 29] = [
+    pub const ALL: [AlarmKind; 31] = [
         AlarmKind::RingForked,
         AlarmKind::NoLeader,
         AlarmKind::NoMajority,
@@ -105,6 +109,8 @@ impl AlarmKind {
         AlarmKind::ChangesDropped,
         AlarmKind::BackupLag,
         AlarmKind::StandbyLag,
+        AlarmKind::ExportLag,
+        AlarmKind::TombstonesRetained,
         AlarmKind::Address,
         AlarmKind::Certificate,
         AlarmKind::Other,
@@ -137,6 +143,8 @@ impl AlarmKind {
             AlarmKind::ChangesDropped => "changes_dropped",
             AlarmKind::BackupLag => "backup_lag",
             AlarmKind::StandbyLag => "standby_lag",
+            AlarmKind::ExportLag => "export_lag",
+            AlarmKind::TombstonesRetained => "tombstones_retained",
             AlarmKind::Restoring => "restoring",
             AlarmKind::CutLinks => "cut_links",
             AlarmKind::Address => "address",

@@ -20,6 +20,12 @@ pub struct ChangeLogReport {
     pub consumers: Vec<ConsumerReport>,
     /// Why the state of the log could not be read.
     pub error: Option<String>,
+    /// For a quorum keyspace, the age of the oldest write that the log may lack.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub export_lag_ms: Option<u64>,
+    /// For a quorum keyspace in two sites, the age of the oldest tombstones that the other may need.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub horizon_lag_ms: Option<u64>,
 }
 
 /// The progress of a backup or a standby in one keyspace.

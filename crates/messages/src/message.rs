@@ -640,6 +640,14 @@ pub enum Message {
         body: Bytes,
     },
 
+    /// The change log of quorum keyspaces. Sent only under ring version 14 or later.
+    #[doc(hidden)]
+    Feed {
+        /// A request or a reply, which `rkv-feed` defines.
+        #[serde(skip)]
+        body: Bytes,
+    },
+
     // ---- Strong keyspaces ----
     /// A [`GroupMessage`]. Sent only once the ring lists a strong keyspace, which implies that all
     /// members support it.
@@ -937,6 +945,7 @@ impl Message {
             | Message::Compared { body, .. }
             | Message::Fill { body, .. }
             | Message::Telemetry { body }
+            | Message::Feed { body }
             | Message::Raft { body, .. }
             | Message::Redis { body, .. }
             | Message::Request { body, .. }
@@ -956,6 +965,7 @@ impl Message {
             | Message::Compared { body, .. }
             | Message::Fill { body, .. }
             | Message::Telemetry { body }
+            | Message::Feed { body }
             | Message::Raft { body, .. }
             | Message::Redis { body, .. }
             | Message::Request { body, .. }
@@ -979,7 +989,9 @@ impl Message {
             | Message::Fill { .. }
             | Message::RepairIs { .. }
             | Message::ReportIs { .. } => Lane::Bulk,
-            Message::Telemetry { body } if body.len() > 16 << 10 => Lane::Bulk,
+            Message::Telemetry { body } | Message::Feed { body } if body.len() > 16 << 10 => {
+                Lane::Bulk
+            }
             Message::Raft { message, body } => message.lane_for(body.len()),
             _ => Lane::Requests,
         }

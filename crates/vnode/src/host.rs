@@ -441,6 +441,7 @@ impl Host {
             | Message::Compact { .. }
             | Message::Scrub { .. }
             | Message::Telemetry { .. }
+            | Message::Feed { .. }
             | Message::RepairIs { .. }
             | Message::ReportIs { .. }
             | Message::Request { .. }
@@ -554,6 +555,12 @@ impl Host {
     #[inline]
     pub fn fault(&self) -> Fault {
         self.settings.fault.active()
+    }
+
+    /// Returns the settings.
+    #[doc(hidden)]
+    pub fn vnode_settings(&self) -> &crate::Settings {
+        &self.settings
     }
 
     /// Ticks the next slice of all replicas, so that each is ticked within [`SWEEP_TICKS`].

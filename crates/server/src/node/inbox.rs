@@ -77,6 +77,7 @@ impl Inbox {
             | Message::Compact { .. }
             | Message::Scrub { .. }
             | Message::Telemetry { .. }
+            | Message::Feed { .. }
                 if !may_share_cluster(node_core, from) => {}
             Message::Raft { message, body } => {
                 if let Some(strong) = self.strong.upgrade() {

@@ -1,0 +1,27 @@
+//! The change log of quorum keyspaces, and their replication between two sites.
+//!
+//! **Invariant:** after an owner's entry has changed, an append that starts later carries that
+//! version or a newer one.
+//!
+//! The crate performs no I/O and needs no runtime, so the simulator runs its futures unchanged.
+//! It is part of `rkv-node` and has no stable API of its own.
+//!
+//! Modules in reading order:
+//!
+//! - `environment`: what the crate needs from its process.
+//! - `replicas`: the entries and marks of one node.
+//! - `cluster`: the operations on all nodes.
+//! - `fault`: the bugs that the simulator injects.
+
+mod cluster;
+mod environment;
+mod fault;
+mod replicas;
+
+pub use cluster::Cluster;
+pub use environment::Environment;
+pub use fault::Fault;
+pub use replicas::{Backlog, EntryPage, Export, LogLimits, Replicas, Ticket};
+
+/// The result of an operation that may be cancelled, and repeated after any error.
+pub type Pending<'a, T> = futures::future::BoxFuture<'a, Result<T, rkv_changes::Error>>;
