@@ -167,6 +167,10 @@ impl Effect {
     pub(crate) fn refused(request: RequestId, why: Rejection) -> Effect {
         Effect::Refused { request, why }
     }
+
+    pub(crate) fn send(to: ReplicaId, message: Message) -> Effect {
+        Effect::Send { to, message }
+    }
 }
 
 /// The reason why a request failed.

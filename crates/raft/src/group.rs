@@ -63,7 +63,6 @@ use crate::id::{Position, ReplicaId, RequestId, StoreAddress};
 use crate::log::Log;
 use crate::members::Members;
 use crate::message::Message;
-use crate::progress::StallTimer;
 use crate::record::{PersistentState, SnapshotMeta, Vote};
 use crate::rng::Rng;
 
@@ -71,10 +70,11 @@ use archive::Archive;
 pub use archive::ArchiveRead;
 use disk::Disk;
 use elections::PreVoteRound;
+use follower::FollowerState;
 pub use inspect::ReplicaRole;
 use leader::LeaderState;
 use lease::Promises;
-use output::Backlog;
+use output::ApplyProgress;
 use rollback::Rollback;
 pub use rollback::VoteGuard;
 pub use step_down::StepDown;
@@ -92,31 +92,17 @@ pub struct Group {
     archive: Archive,
     disk: Disk,
     clock: LogClock,
-    /// The last index that was emitted as [`Effect::Apply`] or is already part of the state.
-    last_applied: u64,
     /// The highest committed index known to satisfy [`Options::min_majority`].
     released: u64,
-    /// See [`Group::set_apply_budget`].
-    apply_budget: usize,
-    backlog: Backlog,
-    /// The applied state is durable up to this index.
-    synced: u64,
+    applied: ApplyProgress,
+    following: FollowerState,
     /// The highest index that all members have stored.
     everywhere: u64,
-    leader: Option<ReplicaId>,
     stepped_down: Option<StepDown>,
-    /// When the last message from the leader arrived.
-    last_contact_at: Option<u64>,
-    /// The latest read round received from the leader.
-    read_round: u64,
     promises: Promises,
     rollback: Rollback,
-    /// Follows a follower's last stored index.
-    catch_up: StallTimer,
     /// When this follower starts an election, unless it hears from a leader first.
     election_at: u64,
-    /// When it last asked whether it is still a member, or had that confirmed.
-    inquired_at: u64,
     pre_vote: Option<PreVoteRound>,
     leading: Option<LeaderState>,
     target: Vec<StoreAddress>,
@@ -124,12 +110,8 @@ pub struct Group {
     is_asleep: bool,
     /// See [`Group::set_store_full`].
     is_store_full: bool,
-    /// The progress of the leader's commit index, while [`Group::set_accepts_entries`] is off.
-    declining: Option<StallTimer>,
     /// See [`Group::set_log_limit`].
     log_limit: usize,
-    /// See [`Group::set_lost_through`].
-    lost_through: Position,
     /// See [`Group::set_disk_allowance_ms`].
     disk_allowance_ms: u64,
     /// See [`Group::lose_state`].
@@ -226,30 +208,21 @@ impl Group {
             disk: Disk::new(last, options.fault),
             options,
             clock: LogClock::default(),
-            last_applied,
             released: 0,
-            apply_budget: usize::MAX,
-            backlog: Backlog::after(last_applied),
-            synced: last_applied,
+            applied: ApplyProgress::new(last_applied, usize::MAX),
             everywhere: 0,
-            leader: None,
             stepped_down: None,
-            last_contact_at: None,
-            read_round: 0,
             promises: Promises::default(),
             rollback: Rollback::default(),
-            catch_up: StallTimer::default(),
             election_at: 0,
-            inquired_at: now,
+            following: FollowerState::default(),
             pre_vote: None,
             leading: None,
             target: Vec::new(),
             down: BTreeSet::new(),
             is_asleep: false,
             is_store_full: false,
-            declining: None,
             log_limit: usize::MAX,
-            lost_through: Position::default(),
             disk_allowance_ms: 0,
             has_lost_state: false,
             has_ended: false,
@@ -258,6 +231,7 @@ impl Group {
             log,
         };
         group.clock.advance_to(now, group.log.time_at(last));
+        group.following.inquired_at = now;
         group.reset_election_timer();
         group.discard_own_removal();
         // A new core requests a timer reset. Left for the first event, that would cancel the early
@@ -281,7 +255,8 @@ impl Group {
         }
         let heartbeat_at = self.leading.as_ref().map(|leading| leading.heartbeat_at);
         let due = heartbeat_at.unwrap_or(self.election_at);
-        Some(self.held_until().map_or(due, |until| until.min(due)))
+        let held_until = self.promises.held_until(self.now);
+        Some(held_until.map_or(due, |until| until.min(due)))
     }
 
     /// Processes an event. Its effects are emitted by the next [`Group::settle`].
@@ -301,7 +276,7 @@ impl Group {
             Event::Campaign => self.force_election(),
             Event::Peer { node, is_up } => self.handle_liveness(node, is_up),
             Event::Clock { unix_ms } => self.clock.set(self.now, unix_ms),
-            Event::Synced { index } => self.synced = self.synced.max(index.min(self.last_applied)),
+            Event::Synced { index } => self.applied.record_sync(index),
             Event::Found(members) => self.bootstrap(members),
             Event::Received(base) => self.install(base),
             Event::SnapshotEnded { to } => self.snapshot_ended(&to),
@@ -318,8 +293,8 @@ impl Group {
             self.hand_over_without_state();
             self.compact_log();
             self.trim_archive();
-            self.delete_obsolete_entries();
-            self.write();
+            self.archive.delete_obsolete_entries(&mut self.disk);
+            self.disk.write(self.now, self.log.last(), &mut self.out);
             self.release_replicated();
             self.emit_committed();
             self.confirm_reads();
@@ -367,7 +342,8 @@ impl Group {
     /// drops them while the group commits without it, and has them sent again afterwards.
     #[doc(hidden)]
     pub fn set_accepts_entries(&mut self, accepts_entries: bool) {
-        self.declining = (!accepts_entries).then(|| self.declining.take().unwrap_or_default());
+        self.following.declining =
+            (!accepts_entries).then(|| self.following.declining.take().unwrap_or_default());
     }
 
     /// Limits the log in memory to `bytes`, overriding larger limits in [`Options`]. A larger log
@@ -397,12 +373,12 @@ impl Group {
     /// that exhausts the budget is still emitted, and later ones wait in the log until this is
     /// called again. Initially there is no limit.
     pub fn set_apply_budget(&mut self, bytes: usize) {
-        self.apply_budget = bytes;
+        self.applied.budget = bytes;
     }
 
     /// Returns whether committed entries wait for an [apply budget](Group::set_apply_budget).
     pub fn has_backlog(&self) -> bool {
-        !self.has_ended && !self.has_lost_state && self.last_applied < self.commit()
+        !self.has_ended && !self.has_lost_state && self.applied.index < self.commit()
     }
 
     /// Returns the last log index. An accepted proposal increases it, and a rejected one does not.
@@ -429,7 +405,7 @@ impl Group {
     /// compacted past it, or if it has not been emitted for applying yet.
     pub fn head(&self, index: u64) -> Option<SnapshotMeta> {
         let at = self.core.at(index)?;
-        let is_in_log = (self.log.base().at.index..=self.last_applied).contains(&index);
+        let is_in_log = (self.log.base().at.index..=self.applied.index).contains(&index);
         is_in_log.then(|| self.log.base_at(at))
     }
 
@@ -438,7 +414,7 @@ impl Group {
         Status {
             term: self.core.term(),
             is_leader: self.leading.is_some(),
-            leader: self.leader.clone(),
+            leader: self.following.leader.clone(),
             commit: self.commit(),
             last: self.log.last(),
             members: self.log.members().clone(),
@@ -450,10 +426,12 @@ impl Group {
         if self.leading.is_some() {
             self.tick_leader();
         } else if self.now >= self.election_at && !self.is_asleep {
-            if self.options.stall_factor > 1 && self.has_recent_leader() {
+            if self.options.stall_factor > 1
+                && self.following.has_recent_leader(self.now, &self.options)
+            {
                 return self.reset_election_timer();
             }
-            self.lose_leader();
+            self.following.lose_leader();
             self.campaign();
         }
     }
@@ -472,7 +450,7 @@ impl Group {
                 is_granted,
                 promise_ms,
             } => {
-                self.record_reported_promise(promise_ms);
+                self.promises.record_reported(self.now, promise_ms);
                 self.core.handle_vote_reply(from.number, term, is_granted);
             }
             Message::Append(append) => self.handle_append(from, append),
@@ -501,7 +479,7 @@ impl Group {
     /// that evaluates commands before proposing them checks this first.
     pub fn refusal(&self) -> Option<Rejection> {
         let Some(leading) = &self.leading else {
-            let leader = self.leader.clone();
+            let leader = self.following.leader.clone();
             return Some(Rejection::NotLeader { leader });
         };
         if let Some(transfer) = &leading.transfer {

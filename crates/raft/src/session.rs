@@ -169,7 +169,7 @@ impl Sessions {
     /// For each coordinator, the later boot wins; within the same boot, the higher lowest open
     /// number does.
     pub fn take_in(&mut self, other: Sessions) -> Vec<Change> {
-        let mut changes = self.clients.take_in(*other.clients);
+        let mut changes = self.clients.absorb(*other.clients);
         for (node, theirs) in other.by_node {
             let ours = self.by_node.entry(node.clone()).or_default();
             if theirs.boot < ours.boot {

@@ -41,11 +41,11 @@ impl ReplicaTombstone {
     /// Call this only for messages addressed to this store. Discard those for an earlier store of
     /// the node, because this one does not have its votes and entries.
     pub fn receive(
-        stone: Option<&ReplicaTombstone>,
+        tombstone: Option<&ReplicaTombstone>,
         here: Option<&ReplicaId>,
         to: u64,
     ) -> Delivery {
-        if stone.is_some_and(|stone| stone.is_over || stone.left.contains(&to)) {
+        if tombstone.is_some_and(|tombstone| tombstone.is_over || tombstone.left.contains(&to)) {
             return Delivery::Drop;
         }
         match here {
@@ -69,7 +69,7 @@ mod tests {
         let store = StoreId(1);
         let site = StoreAddress { node, store };
         let here = ReplicaId { site, number: 5 };
-        let stone = ReplicaTombstone {
+        let tombstone = ReplicaTombstone {
             left: BTreeSet::from([5]),
             is_over: false,
         };
@@ -83,11 +83,11 @@ mod tests {
             Delivery::Drop
         );
         assert_eq!(
-            ReplicaTombstone::receive(Some(&stone), None, 5),
+            ReplicaTombstone::receive(Some(&tombstone), None, 5),
             Delivery::Drop
         );
         assert_eq!(
-            ReplicaTombstone::receive(Some(&stone), None, 6),
+            ReplicaTombstone::receive(Some(&tombstone), None, 6),
             Delivery::Create
         );
     }

@@ -17,7 +17,8 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 
-use super::Group;
+use super::{Disk, Group};
+use crate::core::Core;
 use crate::id::ReplicaId;
 use crate::record::{Record, SnapshotMeta};
 
@@ -49,6 +50,36 @@ pub struct ArchiveRead {
     pub max_bytes: usize,
 }
 
+impl Archive {
+    /// Makes the archived segments up to index `last` obsolete.
+    pub(super) fn release(&mut self, core: &mut Core, last: u64) {
+        let segments = &mut self.segments;
+        let count = segments.partition_point(|(indexes, _)| *indexes.end() <= last);
+        for (indexes, bytes) in segments.drain(..count) {
+            core.compact(*indexes.end());
+            self.bytes -= bytes;
+            self.obsolete.push_back(indexes);
+        }
+    }
+
+    /// Adds the deletion of some obsolete entries to the next write. An otherwise idle replica
+    /// starts a write for them when the previous one has completed.
+    pub(super) fn delete_obsolete_entries(&mut self, disk: &mut Disk) {
+        if !disk.has_records() && !disk.is_idle() {
+            return;
+        }
+        let Some(indexes) = self.obsolete.pop_front() else {
+            return;
+        };
+        let (first, end) = indexes.into_inner();
+        let last = end.min(first + MAX_DELETES - 1);
+        disk.push(Record::Drop { first, last });
+        if last < end {
+            self.obsolete.push_front(last + 1..=end);
+        }
+    }
+}
+
 impl Group {
     /// Lets a leader keep up to `bytes` of compacted entries on disk for lagging followers. The
     /// driver must then serve [`Group::take_archive_reads`], and skip entries up to the base when it
@@ -78,7 +109,7 @@ impl Group {
         let first = *read.indexes.start();
         if entries.is_empty() && first >= self.first_retained() {
             // The follower gets a snapshot instead.
-            self.release_archive(u64::MAX);
+            self.archive.release(&mut self.core, u64::MAX);
         }
         let leading = self.leading.as_mut();
         if let Some(progress) = leading.and_then(|it| it.followers.get_mut(&read.to)) {
@@ -121,7 +152,7 @@ impl Group {
     pub(super) fn archive_or_compact(&mut self, base: SnapshotMeta) {
         let indexes = self.log.base().at.index + 1..=base.at.index;
         if self.first_needed() > base.at.index {
-            self.release_archive(u64::MAX);
+            self.archive.release(&mut self.core, u64::MAX);
             self.core.compact(base.at.index);
             return self.compact_to(base);
         }
@@ -140,35 +171,7 @@ impl Group {
             if self.archive.bytes <= self.archive.limit && self.first_needed() <= end {
                 break;
             }
-            self.release_archive(end);
-        }
-    }
-
-    /// Makes the archived segments up to index `last` obsolete.
-    pub(super) fn release_archive(&mut self, last: u64) {
-        let segments = &mut self.archive.segments;
-        let count = segments.partition_point(|(indexes, _)| *indexes.end() <= last);
-        for (indexes, bytes) in segments.drain(..count) {
-            self.core.compact(*indexes.end());
-            self.archive.bytes -= bytes;
-            self.archive.obsolete.push_back(indexes);
-        }
-    }
-
-    /// Adds the deletion of some obsolete entries to the next write. An otherwise idle replica
-    /// starts a write for them when the previous one has completed.
-    pub(super) fn delete_obsolete_entries(&mut self) {
-        if !self.disk.has_records() && !self.disk.is_idle() {
-            return;
-        }
-        let Some(indexes) = self.archive.obsolete.pop_front() else {
-            return;
-        };
-        let (first, end) = indexes.into_inner();
-        let last = end.min(first + MAX_DELETES - 1);
-        self.disk.push(Record::Drop { first, last });
-        if last < end {
-            self.archive.obsolete.push_front(last + 1..=end);
+            self.archive.release(&mut self.core, end);
         }
     }
 }

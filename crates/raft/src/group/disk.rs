@@ -94,6 +94,29 @@ impl Disk {
         }
     }
 
+    /// Starts the next write, if there is one, for a log that ends at `last`.
+    pub(super) fn write(&mut self, now: u64, last: u64, out: &mut Vec<Effect>) {
+        self.end_at(last);
+        if !self.has_records() {
+            return;
+        }
+        // The term must be written before the entries of that term.
+        let vote = self.vote.take().map(Record::Vote);
+        let records = vote.into_iter().chain(self.records.drain(..)).collect();
+        self.number += 1;
+        self.in_flight.push_back(InFlightWrite {
+            number: self.number,
+            first: std::mem::replace(&mut self.first, u64::MAX),
+            blocks_messages: std::mem::take(&mut self.blocks_messages),
+            since: now,
+        });
+        out.push(Effect::Write {
+            write: self.number,
+            records,
+            sync: std::mem::take(&mut self.must_sync),
+        });
+    }
+
     pub(super) fn is_idle(&self) -> bool {
         self.in_flight.is_empty()
     }
@@ -131,34 +154,11 @@ impl Group {
     /// Returns the highest index that is committed and on the local disk. The core counts a
     /// leader's own entries before they are written.
     pub fn commit(&self) -> u64 {
-        let commit = match self.held_until() {
-            Some(_) => self.backlog.last,
+        let commit = match self.promises.held_until(self.now) {
+            Some(_) => self.applied.committed,
             None => self.core.commit().min(self.commit_limit()),
         };
         commit.min(self.written_index())
-    }
-
-    pub(super) fn write(&mut self) {
-        self.disk.end_at(self.log.last());
-        if !self.disk.has_records() {
-            return;
-        }
-        let disk = &mut self.disk;
-        // The term must be written before the entries of that term.
-        let vote = disk.vote.take().map(Record::Vote);
-        let records = vote.into_iter().chain(disk.records.drain(..)).collect();
-        disk.number += 1;
-        disk.in_flight.push_back(InFlightWrite {
-            number: disk.number,
-            first: std::mem::replace(&mut disk.first, u64::MAX),
-            blocks_messages: std::mem::take(&mut disk.blocks_messages),
-            since: self.now,
-        });
-        self.out.push(Effect::Write {
-            write: disk.number,
-            records,
-            sync: std::mem::take(&mut disk.must_sync),
-        });
     }
 
     pub(super) fn handle_write_done(&mut self, write: u64) {

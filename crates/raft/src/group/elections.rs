@@ -31,25 +31,13 @@ impl Group {
         self.election_at = self.now + election_ms + delay_ms + self.rng.below(spread_ms);
     }
 
-    /// Returns whether a leader has been in contact within the minimum election timeout.
-    pub(super) fn has_recent_leader(&self) -> bool {
-        let timeout_ms = self.options.election_ms * u64::from(self.options.stall_factor);
-        self.last_contact_at
-            .is_some_and(|at| self.now < at + timeout_ms)
-    }
-
-    pub(super) fn lose_leader(&mut self) {
-        self.leader = None;
-        self.last_contact_at = None;
-    }
-
     /// Handles the core's pending actions: persists the term and vote, changes role, resets the
     /// timer and requests votes. Returns the reply to a vote request, if there is one.
     pub(super) fn handle_core_actions(&mut self) -> Option<bool> {
         let actions = self.core.take_actions();
         if actions.save_vote {
             self.disk.vote(self.core.vote());
-            self.read_round = 0;
+            self.following.read_round = 0;
         }
         match (self.core.is_leader(), self.leading.is_some()) {
             (true, false) => self.become_leader(),
@@ -75,12 +63,11 @@ impl Group {
         if self.lost_through().is_some() {
             // A quiesced leader would never send the lost entries.
             for to in self.other_voters() {
-                let message = Message::Wake;
-                self.out.push(Effect::Send { to, message });
+                self.out.push(Effect::send(to, Message::Wake));
             }
             return;
         }
-        if self.awaits_evidence() {
+        if self.rollback.awaits_evidence(self.now) {
             self.election_at = self.now + self.options.heartbeat_ms;
         }
         let (me, members) = (&self.me, self.log.members());
@@ -98,8 +85,8 @@ impl Group {
             used_term: 0,
         });
         for to in self.other_voters() {
-            let message = Message::PreVote { term, last };
-            self.out.push(Effect::Send { to, message });
+            self.out
+                .push(Effect::send(to, Message::PreVote { term, last }));
         }
     }
 
@@ -123,7 +110,7 @@ impl Group {
     pub(super) fn force_election(&mut self) {
         if self.leading.is_none() && self.can_lead() {
             self.wake();
-            self.lose_leader();
+            self.following.lose_leader();
             self.pre_vote = None;
             self.start_election_above(0);
         }
@@ -151,18 +138,18 @@ impl Group {
         if term <= self.core.term() {
             return self.reply_to_candidate(from, false);
         }
-        if self.leader.as_ref() == Some(&from) {
+        if self.following.leader.as_ref() == Some(&from) {
             // The leader is campaigning, so it must have restarted.
-            self.lose_leader();
+            self.following.lose_leader();
         }
-        if self.leading.is_some() || self.has_recent_leader() {
+        if self.leading.is_some() || self.following.has_recent_leader(self.now, &self.options) {
             // There is a live leader. The sender was partitioned or will hear from it soon.
-        } else if last < self.core.last() || self.awaits_evidence() {
+        } else if last < self.core.last() || self.rollback.awaits_evidence(self.now) {
             self.campaign_soon();
-        } else if self.may_elect(last) {
+        } else if self.rollback.may_elect(self.now, last) {
             let used_term = self.used_term();
-            let message = Message::PreVoted { term, used_term };
-            self.out.push(Effect::Send { to: from, message });
+            self.out
+                .push(Effect::send(from, Message::PreVoted { term, used_term }));
         }
     }
 
@@ -185,7 +172,7 @@ impl Group {
 
     pub(super) fn handle_vote_request(&mut self, from: ReplicaId, term: u64, last: Position) {
         self.wake();
-        if !self.may_elect(last) || self.may_have_voted_in(term) {
+        if !self.rollback.may_elect(self.now, last) || self.rollback.may_have_voted_in(term) {
             return;
         }
         let was_leader = self.leading.is_some();
@@ -203,7 +190,7 @@ impl Group {
         let message = Message::Voted {
             term: self.core.term(),
             is_granted,
-            promise_ms: self.remaining_promise_ms(),
+            promise_ms: self.promises.remaining_ms(self.now),
         };
         self.send_when_durable(to, message);
     }
@@ -211,7 +198,7 @@ impl Group {
     /// Makes the preferred voter campaign without waiting for its timer if no leader is known, as
     /// after bootstrap or a restart.
     pub(super) fn campaign_if_preferred(&mut self) {
-        let is_leaderless = self.leader.is_none() && self.leading.is_none();
+        let is_leaderless = self.following.leader.is_none() && self.leading.is_none();
         if is_leaderless && self.is_preferred_candidate() {
             self.election_at = self.election_at.min(self.now + 1);
         }
@@ -232,13 +219,14 @@ impl Group {
             self.down.remove(&node);
             return;
         }
-        let had_leader = self.leader.as_ref().is_some_and(|id| id.site.node == node);
+        let leader = self.following.leader.as_ref();
+        let had_leader = leader.is_some_and(|id| id.site.node == node);
         self.down.insert(node);
         if self.leading.is_some() {
             self.wake();
         } else if had_leader {
             self.wake();
-            self.lose_leader();
+            self.following.lose_leader();
             if self.is_preferred_candidate() {
                 self.campaign();
                 // Retry soon, because the other voters may learn of the failure slightly later.
@@ -265,7 +253,7 @@ impl Group {
     /// that configuration onwards never counted towards a majority, so discarding them is safe.
     pub(super) fn discard_own_removal(&mut self) {
         let index = self.log.members_index();
-        let is_settled = index <= self.last_applied.max(self.core.commit());
+        let is_settled = index <= self.applied.index.max(self.core.commit());
         if is_settled || self.log.members().is_voter(&self.me) {
             return;
         }
@@ -280,7 +268,7 @@ impl Group {
             Some(leading) if leading.is_ready => Role::Leader,
             Some(_) => Role::Follower { leader: None },
             None => Role::Follower {
-                leader: self.leader.clone(),
+                leader: self.following.leader.clone(),
             },
         };
         if role != self.role {

@@ -2,16 +2,66 @@
 
 use bytes::Bytes;
 
-use super::{Backlog, Group, core_entry, members_of};
+use super::{ApplyProgress, Group, core_entry, members_of};
 use crate::core::EntryKind;
 use crate::entry::EntryError;
-use crate::event::Effect;
+use crate::event::{Effect, Options};
 use crate::id::{Position, ReplicaId};
 use crate::log::detach;
 use crate::members::Members;
 use crate::message::{Append, Message};
 use crate::progress::StallTimer;
 use crate::record::{Record, SnapshotMeta};
+
+/// A replica's knowledge of its leader, and of its own progress in following it.
+#[derive(Debug, Default)]
+pub(super) struct FollowerState {
+    pub(super) leader: Option<ReplicaId>,
+    /// When the last message from the leader arrived.
+    pub(super) last_contact_at: Option<u64>,
+    /// The latest read round received from the leader.
+    pub(super) read_round: u64,
+    /// Follows a follower's last stored index.
+    pub(super) catch_up: StallTimer,
+    /// When it last asked whether it is still a member, or had that confirmed.
+    pub(super) inquired_at: u64,
+    /// The progress of the leader's commit index, while [`Group::set_accepts_entries`] is off.
+    pub(super) declining: Option<StallTimer>,
+}
+
+impl FollowerState {
+    /// Returns whether a leader has been in contact within the minimum election timeout.
+    pub(super) fn has_recent_leader(&self, now: u64, options: &Options) -> bool {
+        let timeout_ms = options.election_ms * u64::from(options.stall_factor);
+        self.last_contact_at.is_some_and(|at| now < at + timeout_ms)
+    }
+
+    /// Returns whether to drop the entries of `append`. A group that has stopped committing may need
+    /// this replica under a configuration that it can only learn from those entries.
+    pub(super) fn declines(&mut self, now: u64, options: &Options, append: &Append) -> bool {
+        self.declining.as_mut().is_some_and(|commits| {
+            // A probe follows the last entry that was sent.
+            if append.loss_probe.is_some() {
+                commits.observe(now, append.commit, append.prev.index);
+            }
+            commits.stalled_ms(now, append.commit) < options.resend_ms
+        })
+    }
+
+    pub(super) fn follow(&mut self, now: u64, leader: &ReplicaId) {
+        if self.leader.as_ref() != Some(leader) {
+            self.leader = Some(leader.clone());
+            self.catch_up = StallTimer::default();
+        }
+        self.last_contact_at = Some(now);
+        self.inquired_at = now;
+    }
+
+    pub(super) fn lose_leader(&mut self) {
+        self.leader = None;
+        self.last_contact_at = None;
+    }
+}
 
 impl Group {
     pub(super) fn handle_append(&mut self, from: ReplicaId, mut append: Append) {
@@ -20,12 +70,12 @@ impl Group {
             // The reply tells a stale leader the newer term.
             return self.acknowledge(from);
         }
-        if self.backlog.bytes > self.max_pending_bytes() {
+        if self.applied.backlog_bytes > self.max_pending_bytes() {
             // The log cannot be compacted while applying lags. The leader treats the entries as
             // lost, and sends them again or sends a snapshot.
             append.entries.clear();
         }
-        if self.declines(&append) {
+        if self.following.declines(self.now, &self.options, &append) {
             // Reporting the loss now would have the leader send the entries again and again.
             append.entries.clear();
             append.loss_probe = None;
@@ -53,19 +103,20 @@ impl Group {
         }
         let has_appended = self.mirror_core_log(first, &append.entries);
         self.handle_core_actions();
-        self.follow(&from);
-        self.verify_by(&append);
+        self.following.follow(self.now, &from);
+        self.pre_vote = None;
+        self.rollback.verify_by(&append, self.core.last());
         if !has_appended {
             let written = self.written_index();
-            self.catch_up.observe(self.now, written, commit);
+            self.following.catch_up.observe(self.now, written, commit);
         }
-        self.promise(append.promise_ms);
+        self.promises.make(self.now, append.promise_ms);
         self.released = self.released.max(commit.min(self.core.commit()));
         self.everywhere = self.everywhere.max(append.everywhere);
         self.is_asleep =
             append.may_sleep && self.is_up_to_date(append.commit) && !self.has_lost_state;
-        let has_new_round = append.round > self.read_round;
-        self.read_round = self.read_round.max(append.round);
+        let has_new_round = append.round > self.following.read_round;
+        self.following.read_round = self.following.read_round.max(append.round);
         // Received entries count even if they are not durable yet: a slow disk is not a loss.
         if let Some(probe) = append.loss_probe.filter(|_| !self.core.contains(prev)) {
             return self.acknowledge_with(from, probe);
@@ -74,28 +125,6 @@ impl Group {
         if !has_appended || has_new_round {
             self.acknowledge(from);
         }
-    }
-
-    /// Returns whether to drop the entries of `append`. A group that has stopped committing may need
-    /// this replica under a configuration that it can only learn from those entries.
-    fn declines(&mut self, append: &Append) -> bool {
-        self.declining.as_mut().is_some_and(|commits| {
-            // A probe follows the last entry that was sent.
-            if append.loss_probe.is_some() {
-                commits.observe(self.now, append.commit, append.prev.index);
-            }
-            commits.stalled_ms(self.now, append.commit) < self.options.resend_ms
-        })
-    }
-
-    fn follow(&mut self, leader: &ReplicaId) {
-        if self.leader.as_ref() != Some(leader) {
-            self.leader = Some(leader.clone());
-            self.catch_up = StallTimer::default();
-        }
-        self.pre_vote = None;
-        self.last_contact_at = Some(self.now);
-        self.inquired_at = self.now;
     }
 
     /// Mirrors the core's appends and truncations in the log. Returns whether entries were
@@ -129,7 +158,7 @@ impl Group {
         let message = Message::Appended {
             term: self.core.term(),
             last: last.unwrap_or_default(),
-            round: self.read_round,
+            round: self.following.read_round,
             is_asleep: self.is_asleep,
             failed_probe: Some(failed_probe),
             has_lost_state: self.has_lost_state,
@@ -139,7 +168,7 @@ impl Group {
 
     pub(super) fn acknowledge_written(&mut self) {
         if self.leading.is_none()
-            && let Some(leader) = self.leader.clone()
+            && let Some(leader) = self.following.leader.clone()
         {
             self.acknowledge(leader);
         }
@@ -173,8 +202,8 @@ impl Group {
         }
         let is_needed = match self.has_lost_state {
             // An earlier one would make the driver apply entries twice.
-            true => index >= self.last_applied,
-            false => index > self.last_applied.max(self.core.commit()),
+            true => index >= self.applied.index,
+            false => index > self.applied.index.max(self.core.commit()),
         };
         if self.leading.is_some() || !is_needed || !self.core.install(&base) {
             self.out.push(Effect::Discard { index });
@@ -184,16 +213,14 @@ impl Group {
         self.handle_core_actions();
         self.reset_base(base);
         self.disk.install(Record::Install { index });
-        if let Some(leader) = self.leader.clone() {
+        if let Some(leader) = self.following.leader.clone() {
             self.acknowledge(leader);
         }
     }
 
     /// Makes `base` the start of the log. Later entries are kept if they are consistent with it.
     fn reset_base(&mut self, base: SnapshotMeta) {
-        self.last_applied = base.at.index;
-        self.backlog = Backlog::after(base.at.index);
-        self.synced = base.at.index;
+        self.applied = ApplyProgress::new(base.at.index, self.applied.budget);
         let first = self.log.base().at.index + 1;
         if self.core.last().index == base.at.index {
             self.disk.end_at(first - 1);

@@ -52,7 +52,7 @@ pub(super) struct Transfer {
 
 impl Group {
     pub(super) fn become_leader(&mut self) {
-        self.leader = Some(self.me.clone());
+        self.following.leader = Some(self.me.clone());
         self.pre_vote = None;
         self.leading = Some(LeaderState {
             followers: BTreeMap::new(),
@@ -81,10 +81,10 @@ impl Group {
             None if !self.log.members().is_voter(&self.me) => StepDown::Removed,
             None => StepDown::LaterTerm,
         });
-        self.release_archive(u64::MAX);
-        self.lose_leader();
+        self.archive.release(&mut self.core, u64::MAX);
+        self.following.lose_leader();
         self.is_asleep = false;
-        self.inquired_at = self.now;
+        self.following.inquired_at = self.now;
         for (_, request) in leading.requests {
             self.out.push(Effect::refused(request, Rejection::Unsure));
         }
@@ -170,7 +170,7 @@ impl Group {
         is_asleep: bool,
         failed_probe: Option<u64>,
     ) {
-        let (now, synced) = (self.now, self.synced);
+        let (now, synced) = (self.now, self.applied.synced);
         self.core.handle_append_reply(from.number, term, last);
         let leading = self.leading.as_mut().filter(|_| self.core.is_leader());
         let progress = leading.and_then(|leading| leading.followers.get_mut(from));
@@ -243,7 +243,7 @@ impl Group {
         self.everywhere = self.everywhere.max(everywhere);
         let template = Append {
             term: self.core.term(),
-            commit: self.commit().min(self.last_applied),
+            commit: self.commit().min(self.applied.index),
             everywhere: self.everywhere,
             round: leading.reads.latest(),
             promise_ms: self.requested_promise_ms(),
@@ -318,10 +318,8 @@ impl Group {
     }
 
     fn send_append(&mut self, to: &ReplicaId, append: Append) {
-        self.out.push(Effect::Send {
-            to: to.clone(),
-            message: Message::Append(append),
-        });
+        self.out
+            .push(Effect::send(to.clone(), Message::Append(append)));
     }
 
     /// Returns the next entries for a follower; `None` while they are read from the archive.
@@ -394,8 +392,7 @@ impl Group {
         if has_all && self.now >= transfer.send_at {
             transfer.send_at = self.now + self.options.heartbeat_ms;
             let (to, term) = (transfer.to.clone(), self.core.term());
-            let message = Message::Stand { term };
-            self.out.push(Effect::Send { to, message });
+            self.out.push(Effect::send(to, Message::Stand { term }));
         }
     }
 }

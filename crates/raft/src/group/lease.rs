@@ -50,32 +50,40 @@ fn promise_ms(lease_ms: u64) -> u64 {
     lease_ms + lease_ms / 4
 }
 
+impl Promises {
+    pub(super) fn make(&mut self, now: u64, ms: u64) {
+        let until = &mut self.own_until;
+        *until = now.saturating_add(ms).max(*until);
+    }
+
+    pub(super) fn remaining_ms(&self, now: u64) -> u64 {
+        self.own_until.saturating_sub(now)
+    }
+
+    pub(super) fn record_reported(&mut self, now: u64, ms: u64) {
+        let until = &mut self.reported_until;
+        *until = now.saturating_add(ms).max(*until);
+    }
+
+    /// Returns when the replica may apply entries again, if it is waiting for a lease to expire.
+    pub(super) fn held_until(&self, now: u64) -> Option<u64> {
+        Some(self.hold_until).filter(|until| now < *until)
+    }
+}
+
 impl Group {
     /// Returns the promise that this leader's appends ask for.
     pub(super) fn requested_promise_ms(&self) -> u64 {
         promise_ms(self.options.lease_ms.min(self.options.max_lease_ms))
     }
 
-    pub(super) fn promise(&mut self, ms: u64) {
-        let until = &mut self.promises.own_until;
-        *until = self.now.saturating_add(ms).max(*until);
-    }
-
     /// Replaces the promises that the replica made before it was opened.
     pub(super) fn assume_promise(&mut self) {
         // Term 1 is that of the bootstrap, and has no leader.
         if self.core.term() > 1 {
-            self.promise(promise_ms(self.options.max_lease_ms));
+            self.promises
+                .make(self.now, promise_ms(self.options.max_lease_ms));
         }
-    }
-
-    pub(super) fn remaining_promise_ms(&self) -> u64 {
-        self.promises.own_until.saturating_sub(self.now)
-    }
-
-    pub(super) fn record_reported_promise(&mut self, ms: u64) {
-        let until = &mut self.promises.reported_until;
-        *until = self.now.saturating_add(ms).max(*until);
     }
 
     /// Makes a new leader wait until the leases of earlier leaders have expired.
@@ -86,11 +94,6 @@ impl Group {
             let promises = &mut self.promises;
             promises.hold_until = promises.own_until.max(promises.reported_until);
         }
-    }
-
-    /// Returns when the replica may apply entries again, if it is waiting for a lease to expire.
-    pub(super) fn held_until(&self) -> Option<u64> {
-        Some(self.promises.hold_until).filter(|until| self.now < *until)
     }
 
     /// Returns whether this replica is a leader that may serve reads without a round.

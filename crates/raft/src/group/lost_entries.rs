@@ -19,19 +19,19 @@ impl Group {
             vote: self.core.vote(),
             base: self.log.base().clone(),
             entries: indexes.filter_map(|it| self.log.get(it).cloned()).collect(),
-            applied: self.synced,
+            applied: self.applied.synced,
         }
     }
 
     /// Declares that the log may once have reached `last`. Call it whenever the replica is opened.
     #[doc(hidden)]
     pub fn set_lost_through(&mut self, last: Position) {
-        self.lost_through = last;
+        self.rollback.lost_through = last;
     }
 
     /// Returns the position of [`Group::set_lost_through`], until the log has reached it again.
     #[doc(hidden)]
     pub fn lost_through(&self) -> Option<Position> {
-        Some(self.lost_through).filter(|last| *last > self.core.last())
+        Some(self.rollback.lost_through).filter(|last| *last > self.core.last())
     }
 }

@@ -68,7 +68,7 @@ fn next_step(
 impl Group {
     /// Returns whether the latest configuration is committed and not joint.
     pub fn is_settled(&self) -> bool {
-        self.log.members_index() <= self.last_applied && !self.log.members().is_joint()
+        self.log.members_index() <= self.applied.index && !self.log.members().is_joint()
     }
 
     pub(super) fn set_target(&mut self, target: Vec<StoreAddress>) {
@@ -192,8 +192,8 @@ impl Group {
 
     /// Asks whether this replica is still a member, after three election timeouts without a leader.
     pub(super) fn inquire_if_due(&mut self) {
-        if self.now >= self.inquired_at + 3 * self.options.election_ms {
-            self.inquired_at = self.now;
+        if self.now >= self.following.inquired_at + 3 * self.options.election_ms {
+            self.following.inquired_at = self.now;
             self.out.push(Effect::Inquire);
         }
     }

@@ -13,7 +13,7 @@ impl Group {
     /// Returns the highest index that may count as committed.
     pub(super) fn commit_limit(&self) -> u64 {
         match self.options.min_majority > 1 {
-            true => self.released.max(self.last_applied),
+            true => self.released.max(self.applied.index),
             false => u64::MAX,
         }
     }

@@ -4,6 +4,7 @@ use super::Group;
 use crate::entry::{Content, Entry};
 use crate::event::Effect;
 use crate::id::RequestId;
+use crate::log::Log;
 use crate::members::Members;
 use crate::progress::ProgressState;
 use crate::record::{Record, SnapshotMeta};
@@ -18,18 +19,49 @@ const SNAPSHOT_RETENTION_FACTOR: usize = 16;
 /// The cost of an entry in the apply budget, in addition to its size.
 const ENTRY_OVERHEAD_BYTES: usize = 256;
 
-/// The committed entries that have not been emitted.
+/// How far the committed entries have been applied.
 #[derive(Debug)]
-pub(super) struct Backlog {
-    /// The index of the last one, or else of the last emitted entry.
-    pub(super) last: u64,
-    pub(super) bytes: usize,
+pub(super) struct ApplyProgress {
+    /// The last index that was emitted as [`Effect::Apply`] or is already part of the state.
+    pub(super) index: u64,
+    /// The applied state is durable up to this index.
+    pub(super) synced: u64,
+    /// See [`Group::set_apply_budget`].
+    pub(super) budget: usize,
+    /// The last committed entry that waits to be emitted, or else `index`.
+    pub(super) committed: u64,
+    /// The size of the entries that wait.
+    pub(super) backlog_bytes: usize,
 }
 
-impl Backlog {
-    /// Returns the empty backlog of a replica that has applied the entry at `last`.
-    pub(super) fn after(last: u64) -> Backlog {
-        Backlog { last, bytes: 0 }
+impl ApplyProgress {
+    /// Returns the progress of a replica whose durable state is at `index`.
+    pub(super) fn new(index: u64, budget: usize) -> ApplyProgress {
+        ApplyProgress {
+            index,
+            synced: index,
+            budget,
+            committed: index,
+            backlog_bytes: 0,
+        }
+    }
+
+    pub(super) fn record_sync(&mut self, index: u64) {
+        self.synced = self.synced.max(index.min(self.index));
+    }
+
+    fn commit_to(&mut self, commit: u64, log: &Log) {
+        while self.committed < commit {
+            self.committed += 1;
+            self.backlog_bytes += log.get(self.committed).map_or(0, |it| it.len());
+        }
+    }
+
+    /// Records that the next entry, of `bytes`, has been emitted.
+    fn advance(&mut self, bytes: usize) {
+        self.index += 1;
+        self.backlog_bytes -= bytes;
+        self.budget = self.budget.saturating_sub(bytes + ENTRY_OVERHEAD_BYTES);
     }
 }
 
@@ -38,12 +70,9 @@ impl Group {
     /// apply budget.
     pub(super) fn emit_committed(&mut self) {
         let commit = self.commit();
-        while self.backlog.last < commit {
-            self.backlog.last += 1;
-            self.backlog.bytes += self.log.get(self.backlog.last).map_or(0, |it| it.len());
-        }
-        while self.last_applied < commit && self.apply_budget > 0 && !self.has_lost_state {
-            let index = self.last_applied + 1;
+        self.applied.commit_to(commit, &self.log);
+        while self.applied.index < commit && self.applied.budget > 0 && !self.has_lost_state {
+            let index = self.applied.index + 1;
             let bytes = self
                 .log
                 .get(index)
@@ -53,10 +82,7 @@ impl Group {
                 Ok(entry) => entry,
                 Err(error) => return self.stop(index, error),
             };
-            self.last_applied = index;
-            self.backlog.bytes -= length;
-            let cost = length + ENTRY_OVERHEAD_BYTES;
-            self.apply_budget = self.apply_budget.saturating_sub(cost);
+            self.applied.advance(length);
             let request = self.complete_request(index, length, entry.term);
             if let Content::Members(members) = &entry.content {
                 self.dismiss_removed(index, members.clone());
@@ -97,15 +123,15 @@ impl Group {
     /// retained, within the size limits.
     pub(super) fn compact_log(&mut self) {
         let base = self.log.base().at.index;
-        let mut upto = self.synced.min(self.everywhere);
+        let mut upto = self.applied.synced.min(self.everywhere);
         let keep_bytes = self.options.keep_bytes.min(self.log_limit);
         let max_bytes = SNAPSHOT_RETENTION_FACTOR * self.options.keep_bytes;
         if self.log.bytes() > max_bytes.min(self.log_limit) {
-            upto = self.synced;
+            upto = self.applied.synced;
         } else if self.log.bytes() > keep_bytes {
-            upto = self.synced.min(self.kept_for_snapshots());
+            upto = self.applied.synced.min(self.kept_for_snapshots());
         } else if self.is_store_full && self.has_member_down() {
-            upto = self.synced.min(self.kept_for_live_followers());
+            upto = self.applied.synced.min(self.kept_for_live_followers());
         }
         let is_worthwhile = self.log.bytes() >= keep_bytes / COMPACTION_DIVISOR;
         // After a restart, the core relearns the commit index only gradually.

@@ -22,7 +22,7 @@ impl Group {
             self.core.matched(id.number) == last && !self.down.contains(&id.site.node)
         };
         self.now >= leading.busy_at + self.options.sleep_after_ms
-            && self.last_applied == last
+            && self.applied.index == last
             && leading.reads.is_idle()
             && leading.transfer.is_none()
             && !self.has_lost_state
@@ -51,8 +51,8 @@ impl Group {
                     leading.heartbeat_at = self.now;
                 }
                 None => {
-                    self.last_contact_at = Some(self.now);
-                    self.inquired_at = self.now;
+                    self.following.last_contact_at = Some(self.now);
+                    self.following.inquired_at = self.now;
                     self.reset_election_timer();
                 }
             }
@@ -66,10 +66,9 @@ impl Group {
         self.wake();
         if was_quiesced
             && self.leading.is_none()
-            && let Some(to) = self.leader.clone()
+            && let Some(to) = self.following.leader.clone()
         {
-            let message = Message::Wake;
-            self.out.push(Effect::Send { to, message });
+            self.out.push(Effect::send(to, Message::Wake));
         }
     }
 }

@@ -91,7 +91,7 @@ impl Group {
                 leading.reads.waiting.push(Reader::Request(request));
             }
             _ => {
-                let leader = self.leader.clone().filter(|leader| *leader != self.me);
+                let leader = self.following.leader.clone().filter(|it| *it != self.me);
                 let rejection = Rejection::NotLeader { leader };
                 self.out.push(Effect::refused(request, rejection));
             }
@@ -110,7 +110,7 @@ impl Group {
         self.complete_rounds();
         let has_lease = self.has_lease();
         let must_renew = self.must_renew_lease();
-        let index = self.core.commit().min(self.last_applied);
+        let index = self.core.commit().min(self.applied.index);
         let Some(leading) = self.leading.as_mut().filter(|it| it.is_ready) else {
             return;
         };
@@ -176,7 +176,6 @@ impl Group {
     }
 
     pub(super) fn dismiss(&mut self, to: ReplicaId) {
-        let message = Message::Dismissed;
-        self.out.push(Effect::Send { to, message });
+        self.out.push(Effect::send(to, Message::Dismissed));
     }
 }

@@ -43,11 +43,37 @@ pub(super) struct Rollback {
     is_verified: bool,
     /// The Unix time at monotonic time 0, or 0 if unknown.
     unix_origin_ms: u64,
+    /// See [`Group::set_lost_through`].
+    pub(super) lost_through: Position,
     outdated_follower: Option<ReplicaId>,
     has_diverged: bool,
 }
 
 impl Rollback {
+    pub(super) fn awaits_evidence(&self, now: u64) -> bool {
+        now < self.guard.waits_until
+    }
+
+    /// Returns whether this replica may support a log that ends at `last`, which may be its own.
+    pub(super) fn may_elect(&self, now: u64, last: Position) -> bool {
+        let guard = &self.guard;
+        !self.awaits_evidence(now)
+            && last >= guard.committed.max(self.lost_through)
+            && (last >= guard.longest || now >= guard.longest_until)
+    }
+
+    pub(super) fn may_have_voted_in(&self, term: u64) -> bool {
+        term <= self.guard.term
+    }
+
+    /// Lifts the guard if the log has everything that the sender of `append` has committed.
+    pub(super) fn verify_by(&mut self, append: &Append, last: Position) {
+        let is_current = last.term == append.term && last.index >= append.commit;
+        if !self.is_verified && is_current && last >= self.guard.committed {
+            self.set_verified();
+        }
+    }
+
     pub(super) fn set_verified(&mut self) {
         (self.is_verified, self.guard) = (true, VoteGuard::default());
     }
@@ -82,7 +108,7 @@ impl Group {
     /// Returns the position of the last entry that is known to be committed and durable.
     #[doc(hidden)]
     pub fn committed_position(&self) -> Position {
-        let index = self.last_applied.max(self.commit());
+        let index = self.applied.index.max(self.commit());
         self.core.at(index).unwrap_or_default()
     }
 
@@ -101,22 +127,6 @@ impl Group {
 
     // ---- elections ------------------------------------------------------------------------------
 
-    pub(super) fn awaits_evidence(&self) -> bool {
-        self.now < self.rollback.guard.waits_until
-    }
-
-    /// Returns whether this replica may support a log that ends at `last`, which may be its own.
-    pub(super) fn may_elect(&self, last: Position) -> bool {
-        let guard = &self.rollback.guard;
-        !self.awaits_evidence()
-            && last >= guard.committed.max(self.lost_through)
-            && (last >= guard.longest || self.now >= guard.longest_until)
-    }
-
-    pub(super) fn may_have_voted_in(&self, term: u64) -> bool {
-        term <= self.rollback.guard.term
-    }
-
     /// Returns the term above which an election with this replica's vote must take place.
     ///
     /// The clock orders two branches that have both skipped terms. Should it be behind, the random
@@ -133,7 +143,7 @@ impl Group {
 
     /// Starts an election in a term above `used_term`, if the guard permits it.
     pub(super) fn start_election_above(&mut self, used_term: u64) {
-        if self.may_elect(self.core.last()) {
+        if self.rollback.may_elect(self.now, self.core.last()) {
             let used_term = used_term.max(self.used_term());
             self.core.observe_term(used_term);
             self.core.start_election();
@@ -156,15 +166,6 @@ impl Group {
         if term < later {
             self.core.observe_term(later);
             self.handle_core_actions();
-        }
-    }
-
-    /// Lifts the guard if the log has everything that the sender of `append` has committed.
-    pub(super) fn verify_by(&mut self, append: &Append) {
-        let (last, committed) = (self.core.last(), self.rollback.guard.committed);
-        let is_current = last.term == append.term && last.index >= append.commit;
-        if !self.rollback.is_verified && is_current && last >= committed {
-            self.rollback.set_verified();
         }
     }
 

@@ -26,14 +26,15 @@ impl Group {
     /// none of the committed entries that it lacks.
     #[doc(hidden)]
     pub fn is_stalled(&self) -> bool {
-        match (&self.leading, self.last_contact_at) {
+        match (&self.leading, self.following.last_contact_at) {
             _ if self.has_ended => false,
             (Some(leading), _) => {
                 let stalled_ms = leading.commits.stalled_ms(self.now, self.core.commit());
                 stalled_ms >= self.stall_limit_ms(STALL_MS, leading.pending_bytes)
             }
             (None, Some(contact_at)) => {
-                let stalled_ms = self.catch_up.stalled_ms(contact_at, self.written_index());
+                let written = self.written_index();
+                let stalled_ms = self.following.catch_up.stalled_ms(contact_at, written);
                 stalled_ms >= self.stall_limit_ms(STALL_MS, self.options.message_bytes)
             }
             (None, None) => false,

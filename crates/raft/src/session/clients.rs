@@ -209,7 +209,7 @@ impl ClientSessions {
         changes
     }
 
-    pub(super) fn take_in(&mut self, other: ClientSessions) -> Vec<Change> {
+    pub(super) fn absorb(&mut self, other: ClientSessions) -> Vec<Change> {
         self.evicted_through_ms = self.evicted_through_ms.max(other.evicted_through_ms);
         let mut changes = Vec::from_iter(self.watermark_row());
         for (id, session) in other.by_id {
