@@ -71,7 +71,7 @@ pub(crate) struct Coordinator {
     /// The numbers of the open blocking requests.
     blocking: BTreeMap<RequestId, u64>,
     /// The next wake-up time of each request.
-    dues: BTreeSet<(u64, u64)>,
+    timers: BTreeSet<(u64, u64)>,
     leaders: BTreeMap<GroupId, NodeName>,
     routes: Routes,
     /// When the ring was last asked to list a group.
@@ -198,7 +198,7 @@ impl Coordinator {
             open: BTreeMap::new(),
             in_session: BTreeSet::new(),
             blocking: BTreeMap::new(),
-            dues: BTreeSet::new(),
+            timers: BTreeSet::new(),
             leaders: BTreeMap::new(),
             routes: Routes::default(),
             begun_at: BTreeMap::new(),
@@ -223,7 +223,7 @@ impl Coordinator {
     }
 
     pub(crate) fn due(&self) -> Option<u64> {
-        let due = self.dues.first().map(|(due, _)| *due);
+        let due = self.timers.first().map(|(due, _)| *due);
         let new_requests = (!self.new_requests.is_empty()).then_some(0);
         new_requests.or(due)
     }
@@ -291,7 +291,7 @@ impl Coordinator {
     fn insert(&mut self, mut open: OpenRequest) -> u64 {
         open.is_in_boot_session = self.boot_session.is_some();
         self.last += 1;
-        self.dues.insert((open.due, self.last));
+        self.timers.insert((open.due, self.last));
         if open.waits.is_some() {
             self.blocking.insert(open.request_id, self.last);
         } else if open.probes.is_none() {
@@ -308,9 +308,9 @@ impl Coordinator {
 
     fn wake(&mut self, number: u64, due: u64) {
         if let Some(open) = self.open.get_mut(&number) {
-            self.dues.remove(&(open.due, number));
+            self.timers.remove(&(open.due, number));
             open.due = due.min(open.deadline_ms());
-            self.dues.insert((open.due, number));
+            self.timers.insert((open.due, number));
         }
     }
 
@@ -365,7 +365,7 @@ impl Coordinator {
 
     fn remove(&mut self, number: u64) -> Option<OpenRequest> {
         let open = self.open.remove(&number)?;
-        self.dues.remove(&(open.due, number));
+        self.timers.remove(&(open.due, number));
         self.in_session.remove(&number);
         if let Some(waits) = open.waits {
             self.free_lanes.insert(waits.lane);
@@ -460,7 +460,7 @@ impl Coordinator {
         if !self.new_requests.is_empty() {
             self.start_new_requests(now, view);
         }
-        while let Some((_, number)) = self.dues.first().filter(|(due, _)| *due <= now) {
+        while let Some((_, number)) = self.timers.first().filter(|(due, _)| *due <= now) {
             let number = *number;
             if self.end_if_abandoned(number) || self.probe_transfer(now, number, out) {
                 continue;

@@ -101,7 +101,7 @@ struct Shared {
     has_ended: AtomicBool,
     workers: Arc<Workers>,
     subscribers: std::sync::OnceLock<Arc<dyn crate::Subscribers>>,
-    told: Mutex<GroupsStatus>,
+    status: Mutex<GroupsStatus>,
     /// Whether any caller may run the driver inline.
     allows_inline: AtomicBool,
     /// Whether callers with small events may run it inline.
@@ -152,10 +152,10 @@ impl Driver {
     ) -> std::io::Result<Driver> {
         let inbox = Arc::new(Inbox::default());
         let shared = Arc::new(Shared {
-            stats: groups.stats.clone(),
+            stats: groups.activity.stats.clone(),
             ..Shared::default()
         });
-        lock(&shared.told).stopped = groups.stopped();
+        lock(&shared.status).stopped = groups.stopped();
         let completed = inbox.clone();
         let tasks = Arc::new(Tasks::new(move |event| completed.send(Order::Event(event))));
         let driver = Arc::new_cyclic(|driver: &Weak<DriverState<_>>| {
@@ -253,7 +253,7 @@ impl Driver {
 
     /// Returns whether a shard of `keyspace` is among [`GroupsStatus::leaderless`].
     pub fn is_unserved(&self, keyspace: &str) -> bool {
-        let status = lock(&self.shared.told);
+        let status = lock(&self.shared.status);
         status.leaderless.iter().any(|it| it.keyspace == keyspace)
     }
 
@@ -285,7 +285,7 @@ impl Driver {
     /// Returns the recent [`GroupsStatus::rebuild`], and whether all shards have a reachable
     /// leader.
     pub fn rebuild_status(&self) -> (crate::RebuildStatus, bool) {
-        let status = lock(&self.shared.told);
+        let status = lock(&self.shared.status);
         (status.rebuild.clone(), status.leaderless.is_empty())
     }
 
@@ -487,12 +487,12 @@ impl Driver {
 
     /// Returns the status, which lags by at most 250 ms.
     pub fn told(&self) -> GroupsStatus {
-        lock(&self.shared.told).clone()
+        lock(&self.shared.status).clone()
     }
 
     /// Returns [`GroupsStatus::metrics`].
     pub fn metrics(&self) -> RaftMetrics {
-        lock(&self.shared.told).metrics
+        lock(&self.shared.status).metrics
     }
 
     /// Returns the longest turn of the last one to two minutes. All groups of the node wait during
@@ -503,16 +503,16 @@ impl Driver {
 
     /// Returns the presumed leader for a slot. The information lags by at most 250 ms.
     pub fn leader(&self, keyspace: &str, slot: u16) -> Option<NodeName> {
-        let told = lock(&self.shared.told);
-        let (_, leader) = told.leaders.get(keyspace)?.range(..=slot).next_back()?;
+        let status = lock(&self.shared.status);
+        let (_, leader) = status.leaders.get(keyspace)?.range(..=slot).next_back()?;
         Some(leader.clone())
     }
 
     /// Returns the term of the local replica of `group`, and whether it is the leader. The
     /// information lags by at most 250 ms.
     pub fn term(&self, group: GroupId) -> Option<(u64, bool)> {
-        let told = lock(&self.shared.told);
-        let report = told.reports.iter().find(|it| it.group == group)?;
+        let status = lock(&self.shared.status);
+        let report = status.reports.iter().find(|it| it.group == group)?;
         Some((report.raft.as_ref()?.term, report.led.is_some()))
     }
 

@@ -1,6 +1,8 @@
 //! The state machine of all groups on a node: dispatches events to the replicas and collects their
 //! effects.
 //!
+//! - `events` and `settle`: route events to the replicas, and collect their effects.
+//! - `schedule`: which replicas to settle, and when maintenance runs.
 //! - `reconcile`: creates, moves and removes replicas to match the ring.
 //! - `balance`: spreads leaders over the nodes.
 //! - `stores`: exchanges store IDs between nodes.
@@ -8,7 +10,7 @@
 //! - `removed_nodes`: force-removed nodes that still run.
 //! - `stale_generation`: replicas of superseded generations and of abandoned branches.
 //! - `shards` and `policy`: how and when shards are split and merged.
-//! - `force_recovery`: groups that have permanently lost their majority.
+//! - `force_recovery` and `recovery`: groups that have permanently lost their majority.
 //! - `local_reads`: reads that bypass the coordinator.
 //! - `relay`: detours around broken links.
 //! - `large_messages`: large requests and replies.
@@ -23,6 +25,7 @@
 mod balance;
 mod consent;
 mod digests;
+mod events;
 mod force_recovery;
 mod large_messages;
 mod local_reads;
@@ -32,8 +35,11 @@ mod missed_resharding;
 mod peer_repairs;
 mod policy;
 mod reconcile;
+mod recovery;
 mod relay;
 mod removed_nodes;
+mod schedule;
+mod settle;
 mod shards;
 mod space;
 mod stale_generation;
@@ -42,48 +48,44 @@ mod stores;
 mod versions;
 mod witnesses;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use rkv_messages::clock::ClockReading;
-use rkv_messages::groups::{GroupMessage, GroupReply, Hello, LARGE_BODY_BYTES, RaftEnvelope};
+use rkv_messages::groups::Hello;
 use rkv_raft::{
-    Delivery, Event as RaftEvent, GroupId, Message, Options, PersistentState, ReplicaId,
-    ReplicaTombstone, StoreAddress, StoreId,
+    Event as RaftEvent, GroupId, Options, PersistentState, ReplicaId, StoreAddress, StoreId,
 };
 use rkv_ring::NodeName;
 use rkv_storage::{Error, Store};
-use rkv_types::{EventClasses, Limits};
+use rkv_types::Limits;
 
 use crate::changes::space::ChangeSpace;
 use crate::coordinator::Coordinator;
-use crate::coordinator::request_batch::PendingRequest;
-use crate::event::{Effect, Event, ListedGroup, View, Writer};
-use crate::export::diverged::ExportSink;
+use crate::event::{ListedGroup, View, Writer};
 use crate::machine::Machines;
 use crate::outbox::Outbox;
-use crate::replica::context::{DiskLoad, NodeReclaim, ReplicaContext};
+use crate::replica::context::{NodeActivity, NodeSettings, NodeStorage, ReplicaContext};
 use crate::replica::leader::Leader;
-use crate::replica::pending::Arrival;
 use crate::replica::request_context::RequestContext;
 use crate::replica::timeline::Timeline;
 use crate::replica::{Opening, Replica, ReplicaStatus};
-use crate::state::frozen::FrozenStates;
 use crate::state::read_location;
-use crate::stats::raft::RaftRecorder;
 use crate::store::entry_chunks::EntryChunks;
 use crate::store::layout;
 use crate::store::opening::{self, ReplicaRecord};
 use crate::store::prefixes::Prefixes;
 use balance::Balance;
-use log_memory::LogMemory;
+use log_memory::LogLimits;
 use losses::LossWatch;
 use policy::Policies;
+use recovery::Recovery;
 use relay::Relays;
 use removed_nodes::RemovedNodes;
+use schedule::Schedule;
 use shards::Shards;
-use stale_generation::ExportState;
+use stale_generation::Exports;
 use witnesses::Witnesses;
 
 pub use losses::RebuildStatus;
@@ -92,13 +94,6 @@ pub use status::{Leaderless, Leaders};
 
 #[doc(hidden)]
 pub use crate::compat::groups_names::*;
-
-/// Interval of periodic maintenance, which handles lost messages and unsynced state.
-const MAINTENANCE_MS: u64 = 1_000;
-/// The same interval while the node is idle.
-const IDLE_MAINTENANCE_MS: u64 = 4_000;
-/// Maintenance interval for an idle replica, in seconds.
-const IDLE_REPLICA_MAINTENANCE_S: u64 = 16;
 
 /// The identity of this node.
 #[derive(Debug, Clone)]
@@ -139,9 +134,6 @@ pub struct Groups {
     me: StoreAddress,
     store: Arc<dyn Store>,
     replicas: BTreeMap<GroupId, Replica>,
-    tombstones: BTreeMap<GroupId, ReplicaTombstone>,
-    prefixes: Prefixes,
-    frozen: FrozenStates,
     coordinator: Coordinator,
     view: Option<Arc<View>>,
     /// The latest hello from each node.
@@ -152,53 +144,28 @@ pub struct Groups {
     policy: Policies,
     balance: Balance,
     relays: Relays,
+    schedule: Schedule,
+    recovery: Recovery,
+    exports: Exports,
+    logs: LogLimits,
     loss_watch: LossWatch,
-    log_memory: LogMemory,
-    log_archives: LogMemory,
     change_space: ChangeSpace,
-    /// See [`Groups::archive_logs`].
-    min_archive_bytes: Option<usize>,
     /// Whether the store rejects new data.
     is_full: bool,
     /// The locally held groups that were last announced.
-    told: Vec<GroupId>,
-    /// When maintenance last ran.
-    maintained_at: u64,
-    /// Whether any event other than a clock reading has arrived since then.
-    has_activity: bool,
+    announced: Vec<GroupId>,
     /// Whether this node is about to stop and lose its store.
     leaves: bool,
-    /// Groups that appear to be lost, with the nodes that have reported their replicas since.
-    suspected: BTreeMap<GroupId, BTreeSet<NodeName>>,
-    /// See [`Event::AcceptLoss`].
-    accepted: BTreeSet<GroupId>,
-    /// See [`Groups::keeps_asides`].
-    keep: Option<ExportSink>,
-    /// Exports in progress.
-    asides: BTreeMap<GroupId, ExportState>,
-    /// Maps a replica's group to the next generation, which inherits its data.
-    successions: BTreeMap<GroupId, GroupId>,
-    /// When each replica is to be settled.
-    dues: BTreeSet<(u64, GroupId)>,
-    due_of: BTreeMap<GroupId, u64>,
-    /// Replicas that need to be settled.
-    touched: BTreeSet<GroupId>,
     /// The latest reading of the wall clock.
     clock: Option<ClockReading>,
-    maintenance_at: u64,
-    lives: u64,
+    incarnations: u64,
     seed: u64,
     options: Options,
-    limits: Limits,
-    classes: EventClasses,
-    subscribers: Option<Arc<dyn crate::Subscribers>>,
-    expiry: NodeReclaim,
-    eviction: NodeReclaim,
-    pub(crate) stats: Arc<crate::LeaderStats>,
-    pub(crate) recorder: RaftRecorder,
     machines: Machines,
+    settings: NodeSettings,
+    storage: NodeStorage,
+    pub(crate) activity: NodeActivity,
     out: Outbox,
-    disk_load: DiskLoad,
 }
 
 impl Groups {
@@ -246,9 +213,6 @@ impl Groups {
             loss_watch: LossWatch::new(&*store, identity.seed),
             store,
             replicas: BTreeMap::new(),
-            tombstones: BTreeMap::new(),
-            prefixes,
-            frozen: FrozenStates::new(usize::MAX),
             view: None,
             hellos: BTreeMap::new(),
             witnesses: Witnesses::default(),
@@ -257,39 +221,25 @@ impl Groups {
             policy: Policies::default(),
             balance: Balance::default(),
             relays: Relays::default(),
-            log_memory: LogMemory::new(usize::MAX),
-            log_archives: LogMemory::new(0),
             change_space: ChangeSpace::default(),
-            min_archive_bytes: None,
             is_full: false,
-            told: Vec::new(),
-            maintained_at: now,
-            has_activity: true,
+            announced: Vec::new(),
             leaves: false,
-            suspected: BTreeMap::new(),
-            accepted: BTreeSet::new(),
-            keep: None,
-            asides: BTreeMap::new(),
-            successions: BTreeMap::new(),
-            dues: BTreeSet::new(),
-            due_of: BTreeMap::new(),
-            touched: BTreeSet::new(),
             clock: None,
-            maintenance_at: now,
-            lives: 0,
+            incarnations: 0,
             seed: identity.seed,
             options,
-            limits,
-            classes: EventClasses::default(),
-            subscribers: None,
-            expiry: NodeReclaim::default(),
-            eviction: NodeReclaim::default(),
-            stats: Arc::default(),
-            recorder: RaftRecorder::default(),
             machines,
+            schedule: Schedule::new(now),
+            recovery: Recovery::default(),
+            exports: Exports::default(),
+            logs: LogLimits::new(),
+            settings: NodeSettings::default(),
+            storage: NodeStorage::new(prefixes),
+            activity: NodeActivity::default(),
             out: Outbox::default(),
-            disk_load: DiskLoad::default(),
         };
+        groups.settings.limits = limits;
         for (group_id, stored) in stored {
             groups.reopen(group_id, stored, now)?;
         }
@@ -306,7 +256,7 @@ impl Groups {
         now: u64,
     ) -> Result<(), Error> {
         if let Some(tombstone) = stored.tombstone {
-            self.tombstones.insert(group_id, tombstone);
+            self.storage.tombstones.insert(group_id, tombstone);
         }
         let Some(record) = stored.record else {
             if stored.has_log {
@@ -334,7 +284,7 @@ impl Groups {
         record: ReplicaRecord,
         saved: PersistentState,
     ) -> Opening {
-        self.lives += 1;
+        self.incarnations += 1;
         self.seed = self.seed.wrapping_mul(6_364_136_223_846_793_005) + 1;
         Opening {
             group_id,
@@ -342,19 +292,10 @@ impl Groups {
             saved,
             chunks: EntryChunks::default(),
             timeline: Timeline::default(),
-            incarnation: self.lives,
+            incarnation: self.incarnations,
             seed: self.seed ^ group_id.number,
             options: self.options.clone(),
             machines: self.machines.clone(),
-        }
-    }
-
-    fn set_clock(&mut self, now: u64, reading: Option<ClockReading>) {
-        self.clock = reading;
-        for (group_id, replica) in &mut self.replicas {
-            if replica.set_clock(now, reading) {
-                self.touched.insert(*group_id);
-            }
         }
     }
 
@@ -369,15 +310,22 @@ impl Groups {
             }
         }
         let group_id = replica.raft.group_id();
-        self.touched.insert(group_id);
+        self.schedule.touched.insert(group_id);
         self.replicas.insert(group_id, replica);
+    }
+
+    fn remove(&mut self, group_id: GroupId) {
+        self.replicas.remove(&group_id);
+        self.logs.memory.remove(group_id);
+        self.logs.archives.remove(group_id);
+        self.schedule.set_due(group_id, None);
     }
 
     /// Creates an empty replica. Returns whether that succeeded.
     fn create(&mut self, group_id: GroupId, number: u64, now: u64) -> bool {
         let site = self.me.clone();
         let id = ReplicaId { site, number };
-        let prefix = self.prefixes.allocate();
+        let prefix = self.storage.prefixes.allocate();
         let opening = self.opening(
             group_id,
             ReplicaRecord::new(id, prefix),
@@ -430,7 +378,7 @@ impl Groups {
             let leader = replica
                 .leader()
                 .filter(|_| !replica.pending.has_unlogged_write())?;
-            if leader.keys() > 0 {
+            if leader.tail.keys() > 0 {
                 let name = self.ring_group(*group_id).map(|it| it.keyspace.clone());
                 with_keys.push(name.unwrap_or_else(|| format!("group {}", group_id.number)));
             }
@@ -486,154 +434,19 @@ impl Groups {
             let matching = self.replicas.values().filter(|replica| is(replica));
             matching.count()
         };
+        let purges = self.local_leaders().map(|it| it.reclaimer.pending_purges());
         ReplicaCounts {
             replicas: count(|it| it.raft.has_data()),
             voters: count(|it| it.raft.votes()),
             leaders: count(Replica::leads),
-            expired_keys: self.expiry.deleted_keys,
-            evicted_keys: self.eviction.deleted_keys,
-            pending_purges: self.local_leaders().map(Leader::pending_purges).sum(),
-            log_bytes: self.log_memory.used(),
+            expired_keys: self.activity.expiry.deleted_keys,
+            evicted_keys: self.activity.eviction.deleted_keys,
+            pending_purges: purges.sum(),
+            log_bytes: self.logs.memory.used(),
         }
     }
 
-    /// Returns whether the groups are idle, with no pending timer.
-    pub(crate) fn rest(&self) -> bool {
-        self.dues.is_empty()
-            && self.shards.step_at.is_none()
-            && self.removed_nodes.are_none()
-            && !self.coordinator.has_outages()
-    }
-
-    /// Returns when the groups must next be settled if no event arrives.
-    pub fn due(&self) -> u64 {
-        let replicas = self.dues.first().map(|(due, _)| *due);
-        let shards = self.shards.step_at;
-        let others = [
-            self.coordinator.due(),
-            self.prefixes.due(),
-            replicas,
-            shards,
-        ];
-        let due = others.into_iter().flatten().min();
-        due.map_or(self.maintenance_at, |due| due.min(self.maintenance_at))
-    }
-
-    // ---- events ---------------------------------------------------------------------------------
-
-    /// Processes an event and appends the resulting effects.
-    pub fn step(&mut self, now: u64, event: Event, effects: &mut Vec<Effect>) {
-        self.take(now, event);
-        self.settle(now, effects);
-    }
-
-    /// Processes an event. [`Groups::settle`] produces the resulting effects.
-    pub fn take(&mut self, now: u64, event: Event) {
-        if !matches!(event, Event::Clock(_) | Event::ClockReading(_)) {
-            self.record_activity(now);
-        }
-        match event {
-            Event::Heard {
-                from,
-                message,
-                body,
-            } => self.receive(now, from, message, body),
-            Event::Written {
-                by: Writer::Plots,
-                result,
-            } => self.prefixes.batch_written(now, &result),
-            Event::Written { by, result } => {
-                self.with_writer(now, by, |replica, env| replica.batch_written(&result, env))
-            }
-            Event::Opened { by, to, entries } => self.with_writer(now, by, |replica, env| {
-                replica.scan_opened(&to, entries, env)
-            }),
-            Event::View(view) => self.set_view(now, view),
-            Event::SilentPeers(nodes) => self.suspect_groups_on(now, &nodes),
-            Event::Clock(unix_ms) => {
-                self.set_clock(now, unix_ms.map(|ms| ClockReading::agreed(now, ms)));
-            }
-            Event::ClockReading(reading) => self.set_clock(now, Some(reading)),
-            Event::CorrectTime { to, group } => {
-                let message = GroupMessage::CorrectTime { group };
-                self.out.send(to, message, Bytes::new());
-            }
-            Event::Ask {
-                ask,
-                keyspace,
-                request,
-                until_ms,
-            } => self.coordinator.submit(PendingRequest {
-                request_id: ask,
-                keyspace,
-                request,
-                until_ms,
-            }),
-            Event::NotifyOf(classes) => self.classes = classes,
-            Event::Subscribers(subscribers) => self.subscribers = Some(subscribers),
-            Event::Delivered(replies) => {
-                for (to, message, body) in replies {
-                    self.out.send(to, message, body);
-                }
-            }
-            Event::TrimBatch(entries) => self.limits.trim_batch = entries,
-            Event::ChangeLogSpace { max_bytes, is_low } => {
-                (self.change_space.max_bytes, self.change_space.is_low) = (max_bytes, is_low);
-                self.review_change_space();
-            }
-            Event::Forget(request_id) => self.coordinator.forget(now, request_id, &mut self.out),
-            Event::Unblock(request_id) => self.coordinator.unblock(now, request_id),
-            Event::Worked { by, worked } => {
-                self.with_writer(now, by, |replica, env| replica.job_done(*worked, env))
-            }
-            Event::TaskDone(result) => self.with_writer(now, result.by, |replica, env| {
-                replica.task_done(result, env)
-            }),
-            Event::Leave => {
-                self.leaves = true;
-                self.remove_empty_replicas(now);
-                self.send_hellos(true);
-                self.update_targets(now);
-            }
-            Event::Shutdown => self.with_each(now, Replica::report_shutdown),
-            Event::AcceptLoss(groups) => {
-                self.accepted.extend(groups);
-                self.send_hellos(true);
-                self.maintenance_at = now;
-            }
-            Event::Elect {
-                to,
-                group,
-                candidate,
-                term,
-            } => {
-                let message = GroupMessage::Elect {
-                    group,
-                    candidate,
-                    term,
-                };
-                self.out.send(to, message, Bytes::new());
-            }
-            Event::AwaitsRebuild(awaits_rebuild) => {
-                self.loss_watch.awaits_rebuild = awaits_rebuild;
-                self.send_hellos(true);
-            }
-            Event::HoldWrites(hold) => self.coordinator.hold_writes(hold),
-            Event::CompareStates(request) => {
-                self.with_each(now, |replica, env| replica.compare_states(request, env))
-            }
-            Event::Scrub(request) => self.scrub(now, request),
-            Event::CannotBegin { keyspace, text } => {
-                self.coordinator.cannot_begin(&keyspace, &text);
-            }
-        }
-    }
-
-    /// Returns to the maintenance interval of a busy node.
-    fn record_activity(&mut self, now: u64) {
-        self.has_activity = true;
-        self.maintenance_at = self.maintenance_at.min(now + MAINTENANCE_MS);
-    }
+    // ---- access ---------------------------------------------------------------------------------
 
     /// Calls `run` on a replica and marks it for settling. `None` if there is no such replica.
     fn with<T>(
@@ -643,25 +456,14 @@ impl Groups {
         run: impl FnOnce(&mut Replica, &mut ReplicaContext<'_>) -> T,
     ) -> Option<T> {
         let replica = self.replicas.get_mut(&group_id)?;
-        self.touched.insert(group_id);
+        self.schedule.touched.insert(group_id);
         let mut env = ReplicaContext {
             now,
             writer: replica.writer,
-            prefixes: &mut self.prefixes,
-            frozen: &mut self.frozen,
-            tombstones: &mut self.tombstones,
             out: &mut self.out,
-            disk_load: &mut self.disk_load,
-            ready_children: &mut self.shards.ready_children,
-            limits: self.limits,
-            format: self.view.as_ref().map(|it| it.format).unwrap_or_default(),
-            classes: self.classes,
-            subscribers: self.subscribers.as_ref(),
-            expiry: &mut self.expiry,
-            eviction: &mut self.eviction,
-            stats: &self.stats,
-            recorder: &mut self.recorder,
-            ring_groups: self.view.as_ref().map_or(&[], |view| &view.groups),
+            storage: &mut self.storage,
+            activity: &mut self.activity,
+            settings: &self.settings,
             view: self.view.as_deref(),
             change_bytes: self.change_space.limit(group_id),
             hellos: &self.hellos,
@@ -704,349 +506,5 @@ impl Groups {
         run: impl FnOnce(&mut Leader, &mut RequestContext<'_, '_>),
     ) {
         self.with(now, group_id, |replica, env| replica.with_leader(env, run));
-    }
-
-    fn receive(&mut self, now: u64, from: NodeName, message: GroupMessage, body: Bytes) {
-        self.receive_via(now, (from, None), message, body);
-    }
-
-    /// Handles a message of node `from` that arrived directly or through the relay `via`.
-    fn receive_via(
-        &mut self,
-        now: u64,
-        (from, via): (NodeName, Option<NodeName>),
-        message: GroupMessage,
-        mut body: Bytes,
-    ) {
-        if self.removed_nodes.speaks(now, &from) {
-            self.set_liveness(now, &from, true);
-        }
-        match message {
-            GroupMessage::Letters(letters) => {
-                for letter in letters {
-                    if !self.read(now, letter, &mut body) {
-                        return;
-                    }
-                }
-            }
-            GroupMessage::Hello(hello) => self.handle_hello(now, from, hello),
-            GroupMessage::Ask {
-                group,
-                id,
-                attempt,
-                part,
-                client_writes,
-            } => {
-                self.relays.request_came(&from, via);
-                let to = from.clone();
-                let request = (id.boot, id.number);
-                let taken = self.with(now, group, |replica, env| {
-                    replica.receive_request(
-                        Arrival {
-                            from,
-                            id,
-                            attempt,
-                            part,
-                            body,
-                            client_writes,
-                        },
-                        env,
-                    );
-                });
-                if taken.is_none() {
-                    let reply = match self.shards.heir(group) {
-                        Some(heir) => GroupReply::WrongShard {
-                            slots: (0, 0),
-                            others: vec![heir.clone()],
-                        },
-                        None => GroupReply::NotLeader { leader: None },
-                    };
-                    self.out.reply(to, request, attempt, reply, Bytes::new());
-                }
-            }
-            GroupMessage::Wake { group, id, token } => {
-                let reply = self.coordinator.answer_wake(now, group, id, token);
-                self.out.send(from, reply, Bytes::new());
-            }
-            GroupMessage::LossProbe { group, id, attempt } => {
-                self.answer_loss_probe(from, group, (id, attempt));
-            }
-            GroupMessage::Answer {
-                asked,
-                attempt,
-                answer,
-            } => {
-                let asked = (asked, attempt);
-                if body.len() > LARGE_BODY_BYTES && answer == GroupReply::Done {
-                    self.coordinator.release_reply(asked, &mut self.out);
-                }
-                self.coordinator.answered(now, &from, asked, answer, body);
-            }
-            GroupMessage::Relayed { from: origin, to } => {
-                self.receive_relayed(now, from, (origin, to), body);
-            }
-            GroupMessage::Shard(message) => self.receive_shard_message(now, from, message, body),
-            GroupMessage::Page { .. } if !self.loss_watch.accepts_snapshots() => {}
-            GroupMessage::Page { group, ref to, .. }
-            | GroupMessage::Paged { group, ref to, .. } => {
-                if self.is_here(now, group, Some(to)) {
-                    self.with(now, group, |it, env| it.receive(from, message, body, env));
-                }
-            }
-            GroupMessage::Forget { group, .. }
-            | GroupMessage::Claim { group, .. }
-            | GroupMessage::Elect { group, .. }
-            | GroupMessage::CorrectTime { group }
-            | GroupMessage::Digest { group, .. } => {
-                self.with(now, group, |it, env| it.receive(from, message, body, env));
-            }
-        }
-    }
-
-    /// Delivers a Raft message to its replica. Returns `false` if `body` lacks its entries, and
-    /// therefore those of all later messages.
-    fn read(&mut self, now: u64, mut letter: RaftEnvelope, body: &mut Bytes) -> bool {
-        let is_whole = letter.message.put_bodies(body);
-        if is_whole && self.shards.is_founded(letter.group) {
-            self.shards.keep(letter);
-        } else if is_whole {
-            self.read_whole(now, letter);
-        }
-        is_whole
-    }
-
-    fn read_whole(&mut self, now: u64, letter: RaftEnvelope) {
-        let RaftEnvelope {
-            group,
-            from,
-            to,
-            message,
-        } = letter;
-        let is_over = self
-            .tombstones
-            .get(&group)
-            .is_some_and(|tombstone| tombstone.is_over);
-        if is_over && message == Message::Inquire {
-            let nobody = ReplicaId {
-                site: self.me.clone(),
-                number: 0,
-            };
-            self.out.letter(group, &nobody, from, Message::Dismissed);
-        } else if message == Message::Dismissed && !self.replicas.contains_key(&group) {
-            // There is no replica to remove.
-        } else if message == Message::Dismissed
-            && (self.may_need_export(group) || from.number == 0 && self.defer_dismissal(now, group))
-        {
-            // The replica is obsolete, and is removed after its export.
-        } else if self.is_here(now, group, to.as_ref()) {
-            self.with(now, group, |replica, env| {
-                // A stopped replica takes no events, but must still learn of its removal.
-                let has_stopped = replica.raft.has_ended() && !replica.raft.has_left();
-                match message {
-                    Message::Dismissed if has_stopped => replica.leave(env),
-                    message => replica.take(now, RaftEvent::Heard { from, message }),
-                }
-            });
-        }
-    }
-
-    /// Returns whether the addressed replica exists, creating an empty one if it never has. A `to`
-    /// of `None` matches any local replica of the group.
-    fn is_here(&mut self, now: u64, group_id: GroupId, to: Option<&ReplicaId>) -> bool {
-        let view = self.view.as_ref();
-        if view.is_none_or(|view| view.cluster != group_id.cluster)
-            || self.shards.is_founded(group_id)
-        {
-            return false;
-        }
-        let here = self
-            .replicas
-            .get(&group_id)
-            .map(|replica| replica.raft.id());
-        let Some(to) = to else {
-            return here.is_some();
-        };
-        if to.site != self.me {
-            // A wiped store has a new identity and knows nothing of its predecessor's votes.
-            return false;
-        }
-        match ReplicaTombstone::receive(self.tombstones.get(&group_id), here, to.number) {
-            Delivery::Deliver => true,
-            Delivery::Drop => false,
-            // This node would exit before the group could remove the new replica again.
-            Delivery::Create if view.is_some_and(|view| view.lets_go) || self.leaves => false,
-            Delivery::Create => {
-                let is_made = self.create(group_id, to.number, now);
-                // It may become leader before the next view arrives.
-                self.update_targets(now);
-                is_made
-            }
-        }
-    }
-
-    // ---- effects --------------------------------------------------------------------------------
-
-    /// Appends the effects of all events processed so far.
-    pub fn settle(&mut self, now: u64, effects: &mut Vec<Effect>) {
-        let first_effect = effects.len();
-        self.watch_space(now);
-        self.watch_losses(now);
-        if now >= self.maintenance_at {
-            let had_activity = std::mem::take(&mut self.has_activity);
-            self.run_maintenance(now, effects);
-            self.step_shards(now, effects);
-            // Maintenance expires keys, and clients may be waiting for those events.
-            let no_key_ends = || self.local_leaders().all(|it| it.keys_with_ttl() == 0);
-            let is_calm = !had_activity && self.rest() && self.policy.rests() && no_key_ends();
-            self.maintenance_at = now
-                + if is_calm {
-                    IDLE_MAINTENANCE_MS
-                } else {
-                    MAINTENANCE_MS
-                };
-        } else if self.shards.step_at.is_some_and(|at| now >= at) {
-            self.step_shards(now, effects);
-        }
-        while let Some((_, group_id)) = self.dues.first().filter(|(due, _)| *due <= now) {
-            let group_id = *group_id;
-            self.touched.insert(group_id);
-            self.set_due(group_id, None);
-        }
-        let mut local = VecDeque::new();
-        loop {
-            while let Some(group_id) = self.touched.pop_first() {
-                self.settle_one(now, group_id, effects);
-            }
-            let view = self.view.as_deref();
-            self.coordinator
-                .settle(now, view, &self.me, &mut self.out, effects);
-            self.prepare_large_messages();
-            let view = self.view.as_deref();
-            self.out.post(&self.me.node, view, effects, &mut local);
-            if local.is_empty() && !self.open_children(now) {
-                break;
-            }
-            // Deliver all messages before settling, so that concurrent requests share a write.
-            for (message, body) in local.drain(..) {
-                self.receive(now, self.me.node.clone(), message, body);
-            }
-        }
-        for node in self.coordinator.take_silent() {
-            self.choose_relay(now, node);
-        }
-        let new_effects = &mut effects[first_effect..];
-        self.relays.reroute(&self.me.node, new_effects);
-        self.frozen.release(&mut self.prefixes);
-        if let Some(batch) = self.prefixes.step(now) {
-            effects.push(Effect::Write {
-                by: Writer::Plots,
-                batch: Arc::new(batch),
-                sync: false,
-            });
-        }
-    }
-
-    fn settle_one(&mut self, now: u64, group_id: GroupId, effects: &mut Vec<Effect>) {
-        if self.is_full && self.replicas.contains_key(&group_id) {
-            // Its voters may have changed, or it is new.
-            let space = self.space_of(group_id);
-            self.with(now, group_id, |replica, _| replica.set_space(space));
-        }
-        if let Some(replica) = self.replicas.get_mut(&group_id) {
-            let (format, raft) = (replica.state().shard.format(), &mut replica.raft);
-            raft.set_log_limit(self.log_memory.limit_for(raft.log_bytes()));
-            raft.set_archive_limit(self.log_archives.limit_for(raft.archive_bytes()), format);
-        }
-        let new_leader = self.with(now, group_id, |replica, env| {
-            replica.settle(env);
-            replica.raft.take_new_leader()
-        });
-        if let Some(leader) = new_leader.flatten() {
-            self.coordinator.leader_changed(now, group_id, &leader);
-        }
-        self.write_children(now, group_id);
-        self.touched.remove(&group_id);
-        let Some(replica) = self.replicas.get(&group_id) else {
-            return;
-        };
-        self.log_memory.record(group_id, replica.raft.log_bytes());
-        self.log_archives
-            .record(group_id, replica.raft.archive_bytes());
-        if replica.raft.has_diverged() && !replica.raft.has_ended() {
-            self.maintenance_at = now;
-        }
-        let due = replica.due();
-        if let Some(&next) = self
-            .successions
-            .get(&group_id)
-            .filter(|_| replica.is_written())
-        {
-            self.successions.remove(&group_id);
-            if let Err(error) = self.succeed(group_id, next, now) {
-                tracing::error!(
-                    group = group_id.number, %error,
-                    "failed to start the group's next generation"
-                );
-            }
-            return;
-        }
-        if replica.raft.has_left() && replica.is_written() {
-            self.replicas.remove(&group_id);
-            self.forget_log(group_id);
-            let (from, to) = layout::entries(group_id);
-            effects.push(Effect::DropRange(from, to));
-            return self.set_due(group_id, None);
-        }
-        self.set_due(group_id, due);
-    }
-
-    fn set_due(&mut self, group_id: GroupId, due: Option<u64>) {
-        let before = match due {
-            Some(due) => self.due_of.insert(group_id, due),
-            None => self.due_of.remove(&group_id),
-        };
-        if let Some(before) = before {
-            self.dues.remove(&(before, group_id));
-        }
-        if let Some(due) = due {
-            self.dues.insert((due, group_id));
-        }
-    }
-
-    /// Runs periodic maintenance.
-    fn run_maintenance(&mut self, now: u64, effects: &mut Vec<Effect>) {
-        self.send_hellos(false);
-        self.announce_groups();
-        self.announce_repairs(now);
-        self.update_versions();
-        self.poll_removed_nodes(now);
-        self.test_direct_links();
-        self.review_space(now);
-        self.step_down_if_unfit(now);
-        self.review_log_limits();
-        self.review_change_space();
-        let before = std::mem::replace(&mut self.maintained_at, now);
-        let is_due = |(group_id, replica): &(&GroupId, &Replica)| {
-            let turn = |at: u64| (group_id.number + at / 1_000) / IDLE_REPLICA_MAINTENANCE_S;
-            !replica.is_idle(now) || turn(now) > turn(before)
-        };
-        let due = self
-            .replicas
-            .iter()
-            .filter(is_due)
-            .map(|(group_id, _)| *group_id);
-        for group_id in due.collect::<Vec<GroupId>>() {
-            self.with(now, group_id, |replica, env| replica.maintain(env));
-        }
-        if let Some(view) = self.view.clone() {
-            // An earlier attempt may have met a lost range.
-            self.bootstrap_assigned_groups(now, &view);
-            self.remove_obsolete_replicas(now, &view);
-            self.replace_diverged_replicas(now, &view);
-            effects.extend(self.recover_lost_groups(now, &view));
-            effects.extend(self.apply_policies(now, &view));
-            self.balance_leaders(now, &view);
-            self.probe_leaders(now, &view);
-        }
     }
 }

@@ -59,7 +59,7 @@ mod control;
 pub(crate) mod digests;
 mod evaluator;
 #[cfg(test)]
-mod fixtures;
+pub(crate) mod fixtures;
 mod frozen_reads;
 pub(crate) mod leader;
 mod lifecycle;
@@ -300,9 +300,7 @@ impl Replica {
                 _,
             ) if self.apply_queue.is_stalled(now) => return,
             (Event::Peer { node, is_up: false }, Some(leader)) => {
-                leader
-                    .blocked_clients()
-                    .cancel_all_of(node, &mut self.pending);
+                leader.blocked.cancel_all_of(node, &mut self.pending);
             }
             _ => {}
         }
@@ -354,7 +352,9 @@ impl Replica {
     pub(crate) fn set_eviction(&mut self, now: u64, settings: Eviction) {
         self.evaluator.set_eviction(settings);
         if let Some(leader) = &mut self.leader {
-            leader.follow_eviction(now, settings, &self.raft);
+            leader
+                .reclaimer
+                .follow_eviction(&leader.tail, now, settings, &self.raft);
         }
     }
 }

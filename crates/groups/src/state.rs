@@ -114,7 +114,7 @@ fn read<T: DeserializeOwned>(
     prefix: u32,
     kind: Note,
 ) -> Result<Option<T>, Error> {
-    let bytes = store.get(&layout::note(prefix, kind, &[]))?;
+    let bytes = store.get(&layout::meta(prefix, kind, &[]))?;
     let read = bytes.map(|bytes| rkv_ring::msgpack::from_slice(&bytes));
     read.transpose().map_err(corrupt)
 }
@@ -253,34 +253,34 @@ impl State {
     /// Writes the sessions, the applied index and the format under a prefix.
     pub(crate) fn write_metadata(&self, prefix: u32, batch: &mut Batch) {
         if self.shard.format() > Format::V1 {
-            batch.put(layout::note(prefix, Note::Shard, &[]), self.shard.encode());
+            batch.put(layout::meta(prefix, Note::Shard, &[]), self.shard.encode());
         }
         for (key, value) in self.sessions.rows() {
-            batch.put(layout::note(prefix, Note::Session, &key), value);
+            batch.put(layout::meta(prefix, Note::Session, &key), value);
         }
         batch.put(
-            layout::note(prefix, Note::Applied, &[]),
+            layout::meta(prefix, Note::Applied, &[]),
             to_msgpack(&self.applied),
         );
     }
 
     /// Writes the applied index.
     pub(crate) fn write_applied(&self, batch: &mut Batch) {
-        let key = layout::note(self.prefix_map.notes, Note::Applied, &[]);
+        let key = layout::meta(self.prefix_map.notes, Note::Applied, &[]);
         batch.put(key, to_msgpack(&self.applied));
     }
 
     /// Writes the shard and the prefix map.
     pub(crate) fn write_location(&self, batch: &mut Batch) {
-        let note = |note| layout::note(self.prefix_map.notes, note, &[]);
-        batch.put(note(Note::Shard), self.shard.encode());
-        batch.put(note(Note::PrefixMap), self.prefix_map.encode());
+        let key = |kind| layout::meta(self.prefix_map.notes, kind, &[]);
+        batch.put(key(Note::Shard), self.shard.encode());
+        batch.put(key(Note::PrefixMap), self.prefix_map.encode());
     }
 
     /// Writes the changed session records.
     pub(crate) fn write_sessions(&self, changes: Vec<Change>, batch: &mut Batch) {
         for Change { key, value } in changes {
-            let key = layout::note(self.prefix_map.notes, Note::Session, &key);
+            let key = layout::meta(self.prefix_map.notes, Note::Session, &key);
             match value {
                 Some(value) => batch.put(key, value),
                 None => batch.delete(key),
@@ -302,7 +302,7 @@ impl State {
         self.prefix_map = Arc::new(self.prefix_map.emptied(prefix));
         self.fresh = Layer::default();
         batch.put(
-            layout::note(self.prefix_map.notes, Note::PrefixMap, &[]),
+            layout::meta(self.prefix_map.notes, Note::PrefixMap, &[]),
             self.prefix_map.encode(),
         );
     }

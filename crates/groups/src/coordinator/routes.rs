@@ -71,10 +71,10 @@ impl Routes {
     ) -> Option<(GroupId, (u16, u16))> {
         let kin = Routes::ring_groups(view, keyspace).next()?.group;
         let is_it = |it: &&SlotOwner| same_keyspace(it.group, kin) && has(it.slots, slot);
-        let told = self.reported.iter().rev().find(is_it);
-        let told = told.or_else(|| self.others.iter().rev().find(is_it));
-        let told = told.map(|it| (it.group, it.slots));
-        told.or_else(|| {
+        let reported = self.reported.iter().rev().find(is_it);
+        let reported = reported.or_else(|| self.others.iter().rev().find(is_it));
+        let reported = reported.map(|it| (it.group, it.slots));
+        reported.or_else(|| {
             let mut ring_groups = Routes::ring_groups(view, keyspace);
             let ring_group = ring_groups.find(|it| has(it.slots, slot))?;
             Some((ring_group.group, ring_group.slots))

@@ -100,7 +100,7 @@ impl<S: Environment> EventLoop<S> {
     pub(super) fn turn(&mut self, orders: VecDeque<Order>) -> usize {
         // Read after the orders, so that no request is evaluated at a time before it was sent.
         let now = self.env.now_ms();
-        self.groups.recorder.now_us = self.started.elapsed().as_micros() as u64;
+        self.groups.activity.recorder.now_us = self.started.elapsed().as_micros() as u64;
         let mut requests = 0;
         let is_news = |order: &Order| {
             !matches!(
@@ -134,9 +134,9 @@ impl<S: Environment> EventLoop<S> {
         shared.allows_inline.store(never_blocks, Ordering::Relaxed);
         if !self.is_counted && now >= self.counts_at() {
             (self.counted_at, self.is_counted) = (now, true);
-            *lock(&shared.told) = GroupsStatus {
+            *lock(&shared.status) = GroupsStatus {
                 figures: groups.figures(),
-                metrics: groups.recorder.metrics,
+                metrics: groups.activity.recorder.metrics,
                 reports: groups.reports(),
                 leaderless: groups.leaderless(now),
                 stopped: groups.stopped(),

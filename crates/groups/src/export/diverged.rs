@@ -45,7 +45,7 @@ pub struct DivergedExport {
     pub keyspace: String,
     /// The group of the stale replica.
     pub group: GroupId,
-    pub(crate) held: ReplicaData,
+    pub(crate) data: ReplicaData,
     pub(crate) is_done: Arc<AtomicBool>,
 }
 
@@ -67,7 +67,7 @@ fn unreadable(error: impl std::fmt::Display) -> io::Error {
 impl DivergedExport {
     /// Returns whether the data is state machine state, which Redis clients cannot write.
     pub fn is_machine(&self) -> bool {
-        self.held.is_machine || self.held.one.is_some()
+        self.data.is_machine || self.data.one.is_some()
     }
 
     /// Marks the export as stored, which allows the replica to be deleted.
@@ -79,7 +79,7 @@ impl DivergedExport {
     /// number of keys. See [`PipeWriter`] for the state of a stream that they cannot restore. State
     /// machine states are exported in serialized form, as string values.
     pub fn write(&self, out: &mut dyn Write) -> io::Result<u64> {
-        self.held.write(out)
+        self.data.write(out)
     }
 }
 

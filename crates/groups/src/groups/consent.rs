@@ -51,7 +51,7 @@ impl Consent {
     }
 
     /// Starts a request to `peers` if one is due.
-    pub(super) fn ask(&mut self, now: u64, peers: impl Iterator<Item = NodeName>) {
+    pub(super) fn start(&mut self, now: u64, peers: impl Iterator<Item = NodeName>) {
         if matches!(self.phase, Phase::Idle { until } | Phase::Asking { until, .. } if now >= until)
         {
             self.id = xxh3_64(&self.id.to_le_bytes());
@@ -72,7 +72,7 @@ impl Consent {
     }
 
     /// Returns whether this node, which must be intact, consents to a peer's request.
-    pub(super) fn answer(&mut self, now: u64, has_peer_priority: bool) -> bool {
+    pub(super) fn grant(&mut self, now: u64, has_peer_priority: bool) -> bool {
         if has_peer_priority && !self.is_granted() {
             self.withdraw(now);
         }
@@ -108,7 +108,7 @@ mod tests {
             for now in (0..20_000).step_by(20) {
                 let from = rng.below(3) as usize;
                 let peers = [(from + 1) % 3, (from + 2) % 3];
-                nodes[from].ask(now, peers.into_iter().map(name));
+                nodes[from].start(now, peers.into_iter().map(name));
                 if let Some(id) = nodes[from].request().filter(|_| rng.chance(200)) {
                     messages.extend(peers.map(|to| (from, to, id, None)));
                 }
@@ -117,7 +117,7 @@ mod tests {
                 }
                 match messages.swap_remove(rng.below(messages.len() as u64) as usize) {
                     (from, to, id, None) => {
-                        messages.push((to, from, id, Some(nodes[to].answer(now, from < to))))
+                        messages.push((to, from, id, Some(nodes[to].grant(now, from < to))))
                     }
                     (from, to, id, Some(consents)) => {
                         nodes[to].record_reply(now, &name(from), (id, consents))

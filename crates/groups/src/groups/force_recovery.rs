@@ -84,7 +84,8 @@ impl Groups {
             let removed = voters.iter().filter(is_removed).count();
             // A log is of no use without its state, and the next best may lack writes.
             let is_safe = gone <= max && !replica.has_lost_state();
-            let is_accepted = voters.len() - removed <= max || self.accepted.contains(&group_id);
+            let is_accepted =
+                voters.len() - removed <= max || self.recovery.accepted.contains(&group_id);
             if !is_safe && !is_accepted {
                 return Majority::Lost;
             }
@@ -154,7 +155,7 @@ impl Groups {
             // the outcome.
             let is_busy = ring_group.is_expected
                 || matches!(ring_group.wish, Some((_, ShardPlan::Yield { .. })));
-            if is_busy || self.successions.values().any(|next| *next == group_id) {
+            if is_busy || self.recovery.is_successor(group_id) {
                 continue;
             }
             // Fast path: nearly all groups are healthy.
@@ -163,7 +164,7 @@ impl Groups {
                 None => there.contains(&group_id),
             };
             if is_well {
-                self.suspected.remove(&group_id);
+                self.recovery.clear_suspicion(group_id);
                 continue;
             }
             let (founder, is_lost) = match self.recovery_source(now, ring_group, &local) {
@@ -189,13 +190,11 @@ impl Groups {
                 ),
             };
             if !is_lost || founder.as_ref() != Some(&self.me.node) {
-                self.suspected.remove(&group_id);
+                self.recovery.clear_suspicion(group_id);
                 continue;
             }
-            let answered = self.suspected.entry(group_id).or_insert_with(|| {
-                is_news = true;
-                BTreeSet::new()
-            });
+            let (is_new, answered) = self.recovery.suspect(group_id);
+            is_news |= is_new;
             if view.others.keys().all(|node| answered.contains(node)) {
                 let keyspace = ring_group.keyspace.clone();
                 effects.push(match self.resolve_split(ring_group, &there) {
@@ -276,7 +275,7 @@ impl Groups {
         let prefix = record.prefix;
         let opening = self.opening(next, ReplicaRecord::new(id, prefix), saved.clone());
         let mut replica = Replica::open(self.store.clone(), opening, now)?;
-        let tombstone = self.tombstones.entry(old).or_default();
+        let tombstone = self.storage.tombstones.entry(old).or_default();
         tombstone.is_over = true;
         let predecessor = Predecessor {
             group_id: old,
@@ -285,9 +284,7 @@ impl Groups {
             chunks: stored.chunks,
         };
         replica.take_over(&saved, predecessor);
-        self.replicas.remove(&old);
-        self.forget_log(old);
-        self.set_due(old, None);
+        self.remove(old);
         self.add(replica, now);
         self.update_targets(now);
         tracing::warn!(

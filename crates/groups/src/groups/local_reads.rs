@@ -22,7 +22,7 @@ impl Groups {
     ) -> Option<Bytes> {
         let view = self.view.as_deref().filter(|_| !request.is_write)?;
         let group_id = self.coordinator.group_of(view, keyspace, request)?;
-        self.record_activity(now);
+        self.schedule.record_activity(now);
         let mut replies = None;
         self.with_leader(now, group_id, |leader, cx| {
             replies = read_locally(request, leader, cx)

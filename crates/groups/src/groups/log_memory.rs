@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use rkv_raft::GroupId;
+use rkv_storage::Store;
 
 use super::Groups;
 
@@ -59,46 +60,57 @@ impl LogMemory {
     }
 }
 
+/// The limits on a node's logs, in memory and archived.
+pub(super) struct LogLimits {
+    pub(super) memory: LogMemory,
+    pub(super) archives: LogMemory,
+    /// See [`Groups::archive_logs`].
+    min_archive_bytes: Option<usize>,
+}
+
+impl LogLimits {
+    pub(super) fn new() -> LogLimits {
+        LogLimits {
+            memory: LogMemory::new(usize::MAX),
+            archives: LogMemory::new(0),
+            min_archive_bytes: None,
+        }
+    }
+
+    /// Adapts the limit on archives to the size of the store. Returns the replicas over a limit.
+    pub(super) fn review(&mut self, store: &dyn Store) -> impl Iterator<Item = GroupId> {
+        let is_in_use = self.memory.used + self.archives.used > 0;
+        if let Some(min_bytes) = self.min_archive_bytes.filter(|_| is_in_use) {
+            let half = usize::try_from(store.stats().bytes / 2).unwrap_or(usize::MAX);
+            self.archives.limit = half.max(min_bytes);
+        }
+        self.memory.over_limit().chain(self.archives.over_limit())
+    }
+}
+
 impl Groups {
     /// Limits the total size of the replicas' logs in memory. Initially there is no limit.
     pub fn limit_logs(&mut self, bytes: usize) {
-        self.log_memory.limit = bytes;
+        self.logs.memory.limit = bytes;
     }
 
     /// Limits the memory for old values that [snapshots](crate::export::frozen) still need.
     /// Initially there is no limit.
     pub fn limit_snapshots(&mut self, bytes: usize) {
-        self.frozen.max_bytes = bytes;
+        self.storage.frozen.max_bytes = bytes;
     }
 
     /// Returns the number of open snapshots, and the memory of their old values.
     pub fn snapshots(&self) -> (usize, usize) {
-        self.frozen.usage()
+        self.storage.frozen.usage()
     }
 
     /// Lets leaders archive compacted entries in the store for lagging followers. The archives may
     /// take `min_bytes`, or half of the store if that is more: beyond that, a snapshot is smaller.
     /// Initially there are none.
     pub fn archive_logs(&mut self, min_bytes: usize) {
-        self.min_archive_bytes = Some(min_bytes);
-        self.log_archives.limit = min_bytes;
-    }
-
-    /// Forgets the log of a replica that was removed.
-    pub(super) fn forget_log(&mut self, group: GroupId) {
-        self.log_memory.remove(group);
-        self.log_archives.remove(group);
-    }
-
-    /// Adapts the limit on archives to the size of the store.
-    pub(super) fn review_log_limits(&mut self) {
-        let is_in_use = self.log_memory.used + self.log_archives.used > 0;
-        if let Some(min_bytes) = self.min_archive_bytes.filter(|_| is_in_use) {
-            let half = usize::try_from(self.store.stats().bytes / 2).unwrap_or(usize::MAX);
-            self.log_archives.limit = half.max(min_bytes);
-        }
-        self.touched.extend(self.log_memory.over_limit());
-        self.touched.extend(self.log_archives.over_limit());
+        self.logs.min_archive_bytes = Some(min_bytes);
+        self.logs.archives.limit = min_bytes;
     }
 }
 

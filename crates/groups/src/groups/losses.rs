@@ -95,7 +95,7 @@ impl Groups {
             return;
         };
         // Some of the data belongs to a replica that is about to be opened.
-        if self.shards.is_founding() || !self.successions.is_empty() {
+        if self.shards.is_founding() || !self.recovery.successions.is_empty() {
             return;
         }
         let losses = losses.clone();
@@ -130,6 +130,7 @@ impl Groups {
     /// completed their restores, so that none has a tombstone in its write queue.
     fn restore_tombstones(&mut self, now: u64, loss: &Loss) -> bool {
         let all = self
+            .storage
             .tombstones
             .iter()
             .map(|(id, it)| (layout::row(*id, Row::Stone), it));
@@ -141,7 +142,7 @@ impl Groups {
         if batch.is_empty() {
             return true;
         }
-        self.maintenance_at = self.maintenance_at.min(now + POLL_MS);
+        self.schedule.maintenance_at = self.schedule.maintenance_at.min(now + POLL_MS);
         let writes = &mut self.loss_watch.tombstone_writes;
         let result = writes.entry(loss.id).or_insert_with(|| {
             let result = Arc::<OnceLock<bool>>::default();

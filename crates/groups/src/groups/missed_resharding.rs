@@ -62,7 +62,7 @@ impl Groups {
         let ends = BTreeMap::from_iter(view.groups.iter().map(|it| (it.group.number, it.slots.1)));
         let has_extra_slots = |(id, replica): &(&GroupId, &Replica)| {
             let end = replica.state().shard.end;
-            replica.raft.has_data() && ends.get(&id.number).is_some_and(|listed| *listed < end)
+            replica.raft.has_data() && ends.get(&id.number).is_some_and(|ring_end| *ring_end < end)
         };
         let missed = (self.replicas.iter().filter(has_extra_slots))
             .flat_map(|(id, replica)| unsplit(*id, &replica.state().shard, view))

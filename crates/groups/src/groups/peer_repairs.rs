@@ -78,7 +78,7 @@ impl Groups {
             Some(view) => self
                 .loss_watch
                 .consent
-                .ask(now, view.others.keys().cloned()),
+                .start(now, view.others.keys().cloned()),
             None => self.loss_watch.consent.withdraw(now),
         }
         self.publish_consent();
@@ -119,7 +119,7 @@ impl Groups {
         let id = hello.repairs.as_ref()?.request.filter(|_| hello.asks)?;
         Some((
             id,
-            self.can_spare(hello) && self.loss_watch.consent.answer(now, *from < self.me.node),
+            self.can_spare(hello) && self.loss_watch.consent.grant(now, *from < self.me.node),
         ))
     }
 

@@ -99,7 +99,7 @@ impl Groups {
                 continue;
             };
             if measured.is_counting {
-                self.touched.insert(ring_group.group);
+                self.schedule.touched.insert(ring_group.group);
             }
             let is_well =
                 |usage: Usage| usage.load == 0 && need(ring_group, usage) == Need::Nothing;
@@ -199,7 +199,7 @@ impl Groups {
             } else if let Some(at) = leader.middle() {
                 Some(Ok(ShardChange::Split { group, at }))
             } else if ring_group.shards.1 < policy.least() {
-                let at = leader.middle_of_slots()?;
+                let at = leader.tail.middle_of_slots()?;
                 Some(Ok(ShardChange::Split { group, at }))
             } else {
                 wait("it is too large, and all its keys share one slot")

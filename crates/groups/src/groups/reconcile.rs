@@ -37,17 +37,16 @@ impl Groups {
         self.remove_obsolete_replicas(now, &view);
         self.remove_empty_replicas(now);
         if before.as_ref().is_some_and(|it| it.format != view.format) {
-            self.touched.extend(self.replicas.keys());
+            self.schedule.touched.extend(self.replicas.keys());
         }
         let is_other_ring = before.is_none_or(|before| before.ring != view.ring);
         if is_other_ring {
             self.coordinator.ring_changed();
             self.shards.step_at = Some(now);
-            self.suspected.clear();
             self.hellos.retain(|node, _| view.others.contains_key(node));
             let is_listed = |group_id: &GroupId| view.groups.iter().any(|it| it.group == *group_id);
-            self.accepted.retain(is_listed);
-            self.maintenance_at = now;
+            self.recovery.ring_changed(is_listed);
+            self.schedule.maintenance_at = now;
         }
         self.send_hellos(is_other_ring);
         self.update_targets(now);
@@ -65,7 +64,7 @@ impl Groups {
         for (group_id, replica) in &mut self.replicas {
             let node = node.clone();
             replica.take(now, RaftEvent::Peer { node, is_up });
-            self.touched.insert(*group_id);
+            self.schedule.touched.insert(*group_id);
         }
         self.review_space(now);
     }
@@ -84,9 +83,10 @@ impl Groups {
             let was_dropped = first <= view.highest && !view.keyspaces.contains(&first);
             group_id.cluster != view.cluster
                 || was_dropped
-                || view.removed.contains(&self.me.node) && self.asides.contains_key(group_id)
+                || view.removed.contains(&self.me.node)
+                    && self.exports.states.contains_key(group_id)
                 || view.retired.contains(&group_id.number)
-                || !self.successions.contains_key(group_id) && latest.any(is_later)
+                || !self.recovery.successions.contains_key(group_id) && latest.any(is_later)
         };
         let over = self.replicas.iter().filter(|(_, it)| !it.raft.has_left());
         let over = over.filter(|(group_id, _)| !self.shards.is_founded(**group_id));
@@ -96,8 +96,8 @@ impl Groups {
             if !self.is_kept(now, group_id, view) {
                 continue;
             }
-            self.tombstones.entry(group_id).or_default().is_over = true;
-            self.successions.remove(&group_id);
+            self.storage.tombstones.entry(group_id).or_default().is_over = true;
+            self.recovery.successions.remove(&group_id);
             self.with(now, group_id, |replica, env| {
                 if !replica.raft.has_left() {
                     replica.leave(env);
@@ -133,13 +133,13 @@ impl Groups {
         {
             let group_id = ring_group.group;
             let is_known = self.replicas.contains_key(&group_id)
-                || self.tombstones.contains_key(&group_id)
-                || self.successions.values().any(|next| *next == group_id);
+                || self.storage.tombstones.contains_key(&group_id)
+                || self.recovery.is_successor(group_id);
             if is_known {
                 continue;
             }
             if let Some(old) = self.predecessor(group_id) {
-                self.successions.insert(old, group_id);
+                self.recovery.successions.insert(old, group_id);
                 self.with(now, old, Replica::end_for_successor);
                 continue;
             }
@@ -163,7 +163,7 @@ impl Groups {
                 let options = raft_options::for_keyspace(&self.options, &ring_group.policy.raft);
                 replica.raft.set_options(now, options);
                 replica.set_eviction(now, ring_group.policy.eviction);
-                self.touched.insert(ring_group.group);
+                self.schedule.touched.insert(ring_group.group);
             }
         }
     }
@@ -188,11 +188,11 @@ impl Groups {
                     node: node.clone(),
                     store,
                 });
-                let known = reported.or_else(|| replica.raft.address_of(&node));
+                let address = reported.or_else(|| replica.raft.address_of(&node));
                 // A sole voter must not wait for a node that is down before it adds the others.
                 let is_skipped = is_sole_voter && view.others.get(&node) == Some(&false);
                 let store = UNKNOWN_STORE;
-                known.or(is_skipped.then_some(StoreAddress { node, store }))
+                address.or(is_skipped.then_some(StoreAddress { node, store }))
             };
             let leaves = |node: &NodeName| match *node == self.me.node {
                 true => self.leaves,

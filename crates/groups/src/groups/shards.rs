@@ -37,15 +37,13 @@ pub(super) struct Shards {
     pub(super) step_at: Option<u64>,
     /// Groups that are being created, with their buffered messages.
     founded: BTreeMap<GroupId, Vec<RaftEnvelope>>,
-    /// Groups that are on disk and can be opened.
-    pub(super) ready_children: Vec<(GroupId, Timeline)>,
     /// The successors of merged groups.
     heirs: BTreeMap<GroupId, SlotOwner>,
     /// For each pending merge: its start time, and the number of requests for the neighbour's
     /// state.
     pulls: BTreeMap<(u64, u32), (u64, usize)>,
     /// When each group last reported to the ring.
-    told: BTreeMap<GroupId, u64>,
+    reported_at: BTreeMap<GroupId, u64>,
 }
 
 impl Shards {
@@ -106,7 +104,7 @@ impl Groups {
     /// Returns whether the new group can be created here, which requires that at most an empty
     /// replica of it exists. That replica is stopped, and its vote stays on disk.
     fn may_found(&mut self, now: u64, group: GroupId, id: &ReplicaId) -> bool {
-        let tombstone = self.tombstones.get(&group);
+        let tombstone = self.storage.tombstones.get(&group);
         let has_left = tombstone.is_some_and(|it| it.is_over || it.left.contains(&id.number));
         if has_left || self.shards.is_founded(group) {
             return false;
@@ -125,7 +123,7 @@ impl Groups {
     pub(super) fn open_children(&mut self, now: u64) -> bool {
         let is_written =
             |group_id: &GroupId| self.replicas.get(group_id).is_none_or(Replica::is_written);
-        let children = &mut self.shards.ready_children;
+        let children = &mut self.storage.ready_children;
         let ready = Vec::from_iter(children.extract_if(.., |(group_id, _)| is_written(group_id)));
         let is_any = !ready.is_empty();
         for (group_id, timeline) in ready {
@@ -138,7 +136,7 @@ impl Groups {
             }
             let letters = self.shards.founded.remove(&group_id);
             for letter in letters.unwrap_or_default() {
-                self.read_whole(now, letter);
+                self.deliver(now, letter);
             }
         }
         is_any
@@ -160,9 +158,7 @@ impl Groups {
             ..self.opening(group_id, record, stored.saved)
         };
         let replica = Replica::open(self.store.clone(), opening, now)?;
-        self.replicas.remove(&group_id);
-        self.forget_log(group_id);
-        self.set_due(group_id, None);
+        self.remove(group_id);
         self.add(replica, now);
         self.update_targets(now);
         Ok(())
@@ -231,9 +227,11 @@ impl Groups {
             .groups
             .iter()
             .find(|ring_group| same_keyspace(ring_group.group, group_id));
-        let told_at = self.shards.told.get(&group_id);
-        if let Some(kin) = kin.filter(|_| told_at.is_none_or(|at| now >= at + REPORT_INTERVAL_MS)) {
-            self.shards.told.insert(group_id, now);
+        let reported_at = self.shards.reported_at.get(&group_id);
+        if let Some(kin) =
+            kin.filter(|_| reported_at.is_none_or(|at| now >= at + REPORT_INTERVAL_MS))
+        {
+            self.shards.reported_at.insert(group_id, now);
             let keyspace = kin.keyspace.clone();
             effects.push(Effect::Shards { keyspace, change });
         }
@@ -481,7 +479,7 @@ impl Groups {
             return;
         };
         self.shards.heirs.insert(group_id, heir);
-        self.tombstones.entry(group_id).or_default().is_over = true;
+        self.storage.tombstones.entry(group_id).or_default().is_over = true;
         self.with(now, group_id, Replica::leave);
     }
 }

@@ -1,6 +1,7 @@
 //! Removes replicas of a stale generation, or of an abandoned branch of the log, after exporting
 //! the writes that they may have acknowledged.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -21,10 +22,18 @@ pub(super) enum ExportState {
     Writing(Arc<AtomicBool>),
 }
 
+/// The exports that precede the deletion of obsolete replicas.
+#[derive(Default)]
+pub(super) struct Exports {
+    /// See [`Groups::keeps_asides`].
+    sink: Option<ExportSink>,
+    pub(super) states: BTreeMap<GroupId, ExportState>,
+}
+
 impl Groups {
     /// Sets the callback that receives a stale generation's diverged data before it is deleted.
-    pub fn keeps_asides(&mut self, keep: ExportSink) {
-        self.keep = Some(keep);
+    pub fn keeps_asides(&mut self, sink: ExportSink) {
+        self.exports.sink = Some(sink);
     }
 
     fn disposal(&self, group_id: GroupId, replica: &Replica, view: &View) -> Disposal {
@@ -44,7 +53,7 @@ impl Groups {
         });
         match later {
             // The recovery did not consult this replica, which may be the best or the only intact one.
-            Some(_) if self.keep.is_some() && view.removed.contains(&self.me.node) => {
+            Some(_) if self.exports.sink.is_some() && view.removed.contains(&self.me.node) => {
                 Disposal::Export
             }
             // Without a leader, the stale generation has acknowledged no further writes.
@@ -61,7 +70,7 @@ impl Groups {
         let (Some(replica), Some(view)) = (self.replicas.get(&group_id), &self.view) else {
             return false;
         };
-        self.asides.contains_key(&group_id)
+        self.exports.states.contains_key(&group_id)
             || !matches!(self.disposal(group_id, replica, view), Disposal::Delete)
     }
 
@@ -71,7 +80,7 @@ impl Groups {
         let has_keys = |it: &Replica| {
             it.state().applied.keys > 0 && !it.has_lost_state() && !it.raft.has_left()
         };
-        let may_export = self.keep.is_some()
+        let may_export = self.exports.sink.is_some()
             && self.ring_group(group_id).is_some()
             && self.replicas.get(&group_id).is_some_and(has_keys);
         let Some(view) = self.view.as_ref().filter(|_| may_export) else {
@@ -80,7 +89,7 @@ impl Groups {
         if !view.removed.contains(&self.me.node) {
             return !view.lets_go;
         }
-        self.asides.insert(group_id, ExportState::Draining);
+        self.exports.states.insert(group_id, ExportState::Draining);
         self.with(now, group_id, Replica::end_for_successor);
         true
     }
@@ -109,40 +118,44 @@ impl Groups {
 
     /// Advances the export of an obsolete replica. Returns whether the replica may be deleted.
     pub(super) fn is_kept(&mut self, now: u64, group_id: GroupId, view: &View) -> bool {
-        let (Some(keep), Some(replica)) = (self.keep.clone(), self.replicas.get(&group_id)) else {
+        let (Some(sink), Some(replica)) = (self.exports.sink.clone(), self.replicas.get(&group_id))
+        else {
             return true;
         };
-        let Some(listed) = (view.groups.iter()).find(|it| same_keyspace(it.group, group_id)) else {
+        let Some(ring_group) = (view.groups.iter()).find(|it| same_keyspace(it.group, group_id))
+        else {
             return true;
         };
-        match self.asides.get(&group_id) {
+        match self.exports.states.get(&group_id) {
             None => {
                 match self.disposal(group_id, replica, view) {
                     Disposal::Delete => return true,
                     Disposal::Wait => return false,
                     Disposal::Export => {}
                 }
-                self.asides.insert(group_id, ExportState::Draining);
+                self.exports.states.insert(group_id, ExportState::Draining);
                 self.with(now, group_id, Replica::end_for_successor);
             }
             Some(ExportState::Writing(is_done)) if is_done.load(Ordering::Acquire) => {
-                self.asides.remove(&group_id);
+                self.exports.states.remove(&group_id);
                 return true;
             }
             Some(ExportState::Writing(is_done)) if Arc::strong_count(is_done) == 1 => {
                 // The export failed; retry it.
-                self.asides.insert(group_id, ExportState::Draining);
+                self.exports.states.insert(group_id, ExportState::Draining);
             }
             Some(ExportState::Draining) if replica.is_written() => {
                 let is_done = Arc::new(AtomicBool::new(false));
-                let aside = DivergedExport {
-                    keyspace: listed.keyspace.clone(),
+                let export = DivergedExport {
+                    keyspace: ring_group.keyspace.clone(),
                     group: group_id,
-                    held: replica.export_data(self.limits),
+                    data: replica.export_data(self.settings.limits),
                     is_done: is_done.clone(),
                 };
-                self.out.run(vec![Box::pin(async move { keep(aside) })]);
-                self.asides.insert(group_id, ExportState::Writing(is_done));
+                self.out.run(vec![Box::pin(async move { sink(export) })]);
+                self.exports
+                    .states
+                    .insert(group_id, ExportState::Writing(is_done));
             }
             Some(_) => {}
         }

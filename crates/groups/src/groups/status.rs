@@ -59,7 +59,7 @@ impl Groups {
             let is_lost = replica.raft.is_leaderless()
                 && self.majority_of(ring_group.group, replica, view) == Majority::Lost;
             let waits_for = self.policy.waits_for(ring_group.group);
-            Some(replica.report(self.maintained_at, view.ring, is_lost, waits_for))
+            Some(replica.report(self.schedule.maintained_at, view.ring, is_lost, waits_for))
         });
         here.collect()
     }
@@ -96,7 +96,7 @@ impl Groups {
     /// Returns the keyspaces with a shard whose leader this node cannot reach, directly or through
     /// a relay. The node is ready for strong requests if there is none.
     pub fn unserved(&self) -> Vec<String> {
-        let all = self.leaderless(self.maintained_at).into_iter();
+        let all = self.leaderless(self.schedule.maintained_at).into_iter();
         Vec::from_iter(BTreeSet::from_iter(all.map(|it| it.keyspace)))
     }
 

@@ -48,7 +48,7 @@ impl Groups {
             holds: self.recovery_sources(),
             asks,
             leaves: self.leaves,
-            accepts: self.accepted.clone(),
+            accepts: self.recovery.accepted.clone(),
             machines: self.machines.versions(),
             relays: true,
             is_full: self.is_full,
@@ -92,7 +92,7 @@ impl Groups {
             self.out.send(node, hello.clone(), Bytes::new());
         }
         if all {
-            self.told = self.recovery_sources().iter().map(|it| it.group).collect();
+            self.announced = self.recovery_sources().iter().map(|it| it.group).collect();
         }
     }
 
@@ -102,7 +102,7 @@ impl Groups {
             .recovery_sources()
             .iter()
             .map(|hosted| hosted.group)
-            .eq(self.told.iter().copied());
+            .eq(self.announced.iter().copied());
         if !is_same || self.leaves {
             self.send_hellos(true);
         }
@@ -133,20 +133,13 @@ impl Groups {
             return;
         }
         self.record_witness(now, &from, &hello.holds);
-        if hello.ring == view.ring {
-            let mut is_news = false;
-            for answered in self.suspected.values_mut() {
-                is_news |= answered.insert(from.clone());
-            }
-            // Only a new reply triggers another round. Otherwise nodes would poll each other for
-            // ever.
-            if is_news {
-                self.maintenance_at = now;
-            }
+        // Only a new reply triggers another round. Otherwise nodes would poll each other for ever.
+        if hello.ring == view.ring && self.recovery.record_report(&from) {
+            self.schedule.maintenance_at = now;
         }
-        if !hello.accepts.is_subset(&self.accepted) {
-            self.accepted.extend(&hello.accepts);
-            self.maintenance_at = now;
+        if !hello.accepts.is_subset(&self.recovery.accepted) {
+            self.recovery.accepted.extend(&hello.accepts);
+            self.schedule.maintenance_at = now;
         }
         let placement = |hello: &Hello| (hello.store, hello.leaves);
         let groups = |hello: &Hello| -> Vec<_> { hello.holds.iter().map(|it| it.group).collect() };

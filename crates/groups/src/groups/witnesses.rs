@@ -132,7 +132,7 @@ impl Groups {
         for (group_id, replica) in &mut self.replicas {
             let last = lasts.get(group_id).copied().unwrap_or(0);
             if replica.raft.wake_if_behind(now, from, last) {
-                self.touched.insert(*group_id);
+                self.schedule.touched.insert(*group_id);
             }
         }
     }

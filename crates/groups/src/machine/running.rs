@@ -194,7 +194,7 @@ impl Running {
             bytes,
         };
         let head = rmp_serde::to_vec_named(&head).expect("a plain structure");
-        Op::Put(layout::note(prefix, Note::Machine, &[]), head.into())
+        Op::Put(layout::meta(prefix, Note::Machine, &[]), head.into())
     }
 
     /// Returns the writes that store a single state under a prefix.
@@ -203,7 +203,7 @@ impl Running {
         let parts = parts.map(|(at, number)| {
             let part = written.slice(at..written.len().min(at + PART_BYTES));
             Op::Put(
-                layout::note(prefix, Note::Machine, &number.to_be_bytes()),
+                layout::meta(prefix, Note::Machine, &number.to_be_bytes()),
                 part,
             )
         });

@@ -115,7 +115,7 @@ impl Replica {
                     .as_mut()
                     .and_then(|it| it.take_notifications(index))
                 {
-                    delays_reply = (env.subscribers)
+                    delays_reply = (env.settings.subscribers.as_ref())
                         .is_some_and(|it| notifications::delays_reply(&all, &**it));
                     env.out.notify(self.raft.group_id(), all);
                 }
@@ -175,7 +175,8 @@ impl Replica {
                 *outcome
             }
             Some(Prepared::Nothing) | None => {
-                let writes = self.leader.as_mut().and_then(|it| it.take_writes(index));
+                let leader = self.leader.as_mut();
+                let writes = leader.and_then(|it| it.tail.take_writes(index));
                 Outcome::decode(body, writes.filter(|it| !has_shareable_value(it)))?
             }
         };
@@ -227,7 +228,7 @@ impl Replica {
         applied.last_id = applied.last_id.max(outcome.last_id);
         let index = applied.index;
         if let Some(leader) = &mut self.leader {
-            env.free_runs(leader.drop_writes_through(index));
+            env.free_runs(leader.tail.drop_writes_through(index));
         }
         let mut writes = outcome.writes;
         self.before_writing(&writes, env);
@@ -241,14 +242,15 @@ impl Replica {
         if !writes.is_empty() {
             self.frozen_reads.record_change(self.state.applied.index);
             self.reads.record_writes(writes);
-            env.frozen.before_writing(&self.state.prefix_map, writes);
+            let frozen = &env.storage.frozen;
+            frozen.before_writing(&self.state.prefix_map, writes);
         }
     }
 
     /// Deletes all keys by switching to a new prefix.
     pub(super) fn flush(&mut self, batch: &mut Batch, env: &mut ReplicaContext<'_>) {
         self.write_queue.abandon(self.state.prefix_map.keys());
-        self.state.move_to(env.prefixes.allocate(), batch);
+        self.state.move_to(env.storage.prefixes.allocate(), batch);
         self.state.applied.keys = 0;
         self.frozen_reads.record_change(self.state.applied.index);
     }
@@ -299,16 +301,21 @@ impl Replica {
                 self.shard_changes
                     .split_off((at, group), founders, keys, state, &self.raft, env);
             }
-            ShardEntry::Seal { left, wish } => {
-                state.shard.seal(left, wish, state.applied.index);
+            ShardEntry::Seal {
+                left,
+                wish: plan_id,
+            } => {
+                state.shard.seal(left, plan_id, state.applied.index);
                 self.shard_changes.record_seal(env.now);
             }
-            ShardEntry::Unseal { wish } => state.shard.unseal(wish, state.applied.time_ms),
-            ShardEntry::Decline { wish } => state.shard.decide(wish, false),
+            ShardEntry::Unseal { wish: plan_id } => {
+                state.shard.unseal(plan_id, state.applied.time_ms)
+            }
+            ShardEntry::Decline { wish: plan_id } => state.shard.decide(plan_id, false),
             ShardEntry::Retain(retain) => state.retain_changes(self.raft.group_id(), retain, batch),
             ShardEntry::Upgrade { indexed_to } => state.shard.upgrade(indexed_to),
             ShardEntry::Absorb {
-                wish,
+                wish: plan_id,
                 right,
                 shard,
                 keys,
@@ -324,7 +331,7 @@ impl Replica {
                     changes,
                     machine,
                 };
-                self.absorb(wish, right, &SealedState { head, entries }, batch, env);
+                self.absorb(plan_id, right, &SealedState { head, entries }, batch, env);
             }
         }
         self.state.write_location(batch);
@@ -362,7 +369,7 @@ impl Replica {
             .shard
             .absorb(plan_id, state.applied.time_ms, right, shard);
         let mut prefix_map = (*state.prefix_map).clone();
-        prefix_map.extend(shard.end, env.prefixes.allocate());
+        prefix_map.extend(shard.end, env.storage.prefixes.allocate());
         state.prefix_map = Arc::new(prefix_map);
         let mut log = sealed.head.changes.as_deref().cloned();
         if env.fault.active() == Fault::MergeDropsChanges {

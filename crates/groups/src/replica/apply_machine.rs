@@ -192,7 +192,9 @@ impl Replica {
     /// command of `bytes`.
     pub(super) fn update_machine(&mut self, index: u64, bytes: usize) {
         if let Some(leader) = &mut self.leader {
-            leader.update_machine_keys(self.state.applied.keys, self.raft.last() > index);
+            leader
+                .tail
+                .update_machine_keys(self.state.applied.keys, self.raft.last() > index);
         }
         if self.checkpointer.record_entry(bytes, &mut self.state) {
             self.apply_queue.request_checkpoint();

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use rkv_messages::groups::Hello;
 use rkv_raft::{Fault, GroupId, ReplicaTombstone};
 use rkv_ring::NodeName;
-use rkv_types::{EventClasses, Format, Limits};
+use rkv_types::{EventClasses, Limits};
 
 use super::TaskOutput;
 use super::timeline::Timeline;
@@ -27,24 +27,10 @@ pub(crate) struct ReplicaContext<'a> {
     pub(crate) now: u64,
     /// The replica that handles the event. The results of its writes, jobs and tasks return to it.
     pub(crate) writer: Writer,
-    pub(crate) prefixes: &'a mut Prefixes,
-    pub(crate) frozen: &'a mut FrozenStates,
-    pub(crate) tombstones: &'a mut BTreeMap<GroupId, ReplicaTombstone>,
     pub(crate) out: &'a mut Outbox,
-    pub(crate) disk_load: &'a mut DiskLoad,
-    /// Groups created by splits that are ready to be opened.
-    pub(crate) ready_children: &'a mut Vec<(GroupId, Timeline)>,
-    pub(crate) limits: Limits,
-    /// The cluster's format according to this node's ring. Evaluation uses the shard's format.
-    pub(crate) format: Format,
-    pub(crate) classes: EventClasses,
-    pub(crate) subscribers: Option<&'a Arc<dyn Subscribers>>,
-    pub(crate) expiry: &'a mut NodeReclaim,
-    pub(crate) eviction: &'a mut NodeReclaim,
-    pub(crate) stats: &'a LeaderStats,
-    pub(crate) recorder: &'a mut RaftRecorder,
-    /// The groups that the ring lists.
-    pub(crate) ring_groups: &'a [ListedGroup],
+    pub(crate) storage: &'a mut NodeStorage,
+    pub(crate) activity: &'a mut NodeActivity,
+    pub(crate) settings: &'a NodeSettings,
     pub(crate) view: Option<&'a View>,
     /// The limit on each change log.
     pub(crate) change_bytes: u64,
@@ -60,7 +46,7 @@ pub(crate) struct ReplicaContext<'a> {
 impl<'a> ReplicaContext<'a> {
     /// Returns the ring's entry for a group.
     pub(super) fn ring_group(&self, group_id: GroupId) -> Option<&'a ListedGroup> {
-        self.ring_groups.iter().find(|it| it.group == group_id)
+        self.view?.groups.iter().find(|it| it.group == group_id)
     }
 
     /// See [`View::read_only`].
@@ -95,6 +81,45 @@ impl<'a> ReplicaContext<'a> {
             self.free(runs);
         }
     }
+}
+
+/// The settings of evaluations. Replicas only read them.
+#[derive(Default)]
+pub(crate) struct NodeSettings {
+    pub(crate) limits: Limits,
+    pub(crate) classes: EventClasses,
+    pub(crate) subscribers: Option<Arc<dyn Subscribers>>,
+}
+
+/// The bookkeeping of the store that a node's replicas share.
+pub(crate) struct NodeStorage {
+    pub(crate) prefixes: Prefixes,
+    pub(crate) frozen: FrozenStates,
+    pub(crate) tombstones: BTreeMap<GroupId, ReplicaTombstone>,
+    pub(crate) disk_load: DiskLoad,
+    /// Groups that are on disk and can be opened.
+    pub(crate) ready_children: Vec<(GroupId, Timeline)>,
+}
+
+impl NodeStorage {
+    pub(crate) fn new(prefixes: Prefixes) -> NodeStorage {
+        NodeStorage {
+            prefixes,
+            frozen: FrozenStates::new(usize::MAX),
+            tombstones: BTreeMap::new(),
+            disk_load: DiskLoad::default(),
+            ready_children: Vec::new(),
+        }
+    }
+}
+
+/// The counters of a node's replicas, and the pace of their background steps.
+#[derive(Default)]
+pub(crate) struct NodeActivity {
+    pub(crate) expiry: NodeReclaim,
+    pub(crate) eviction: NodeReclaim,
+    pub(crate) stats: Arc<LeaderStats>,
+    pub(crate) recorder: RaftRecorder,
 }
 
 /// The state of expiry, or of eviction, that a node's groups share.

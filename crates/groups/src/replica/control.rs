@@ -11,7 +11,6 @@ use rkv_storage::{Error, Scan};
 use super::Replica;
 use super::context::ReplicaContext;
 use super::digests::ScrubRequest;
-use super::leader::Leader;
 use super::shard_changes::split::SplitChild;
 use super::snapshot::receiver::PageHeader;
 
@@ -40,16 +39,14 @@ impl Replica {
                     // A request that has not blocked yet may be part of a job, so it stays.
                     request.presence.revoke();
                     if let Some(leader) = &mut self.leader {
-                        leader
-                            .blocked_clients()
-                            .cancel(request_id, &mut self.pending);
+                        leader.blocked.cancel(request_id, &mut self.pending);
                     }
                 }
                 self.with_leader(env, |leader, cx| leader.release_reply(id, cx));
             }
             GroupMessage::Claim { id, token, .. } => {
                 self.with_leader(env, |leader, cx| {
-                    leader.blocked_clients().claim(&id, token, cx.pending)
+                    leader.blocked.claim(&id, token, cx.pending)
                 });
             }
             GroupMessage::Page {
@@ -135,7 +132,7 @@ impl Replica {
             .leader
             .as_ref()
             .filter(|it| it.may_write())
-            .map(Leader::format);
+            .map(|it| it.tail.format());
         self.digests
             .log_window(format, &self.space, &mut self.raft, &self.state, env);
     }
@@ -158,8 +155,8 @@ impl Replica {
         let (leader, last_index) = (self.leader.as_mut()?, self.raft.last());
         leader.measure_load(self.stats.take_load());
         // A key's elements count towards the shard's size only in the key's slot.
-        let is_relocating = !leader.prepare_split(&self.state);
-        let stats = leader.shard_stats();
+        let is_relocating = !leader.reclaimer.prepare_split(&leader.tail, &self.state);
+        let stats = &mut leader.stats;
         let is_current = stats.is_current(last_index);
         let is_counting =
             !is_current && stats.counted_at().is_none_or(|at| now >= at + interval_ms);
@@ -191,7 +188,7 @@ impl Replica {
         else {
             return;
         };
-        let stats = leader.shard_stats();
+        let stats = &mut leader.stats;
         match stats.keys_from(at) {
             Some(keys) => leader.split(at, group, is_new, keys, cx),
             None => self

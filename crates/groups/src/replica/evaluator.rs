@@ -13,7 +13,6 @@ use rkv_ring::keyspace::Eviction;
 use rkv_scripts::{Kill, Limits, Scripts};
 use rkv_types::Budget;
 
-use super::context::ReplicaContext;
 use crate::evaluate::{Evaluated, budget};
 use crate::request::{Request, RequestTraits};
 
@@ -114,23 +113,24 @@ impl Evaluator {
         &mut self,
         request: &Request,
         traits: RequestTraits,
-        env: &ReplicaContext<'_>,
+        now: u64,
+        limits: &rkv_types::Limits,
         evaluate: impl FnOnce(Option<&mut Scripts>, &Budget) -> EvalResult,
     ) -> Option<EvalResult> {
         if traits.needs_worker || traits.is_long && self.has_long_scripts(request) {
             return None;
         }
         let (turn, spent) = self.spent;
-        let spent = if turn == env.now { spent } else { 0 };
-        let mut steps = env.limits.inline_steps;
+        let spent = if turn == now { spent } else { 0 };
+        let mut steps = limits.inline_steps;
         if spent > steps.saturating_mul(BUDGETS_PER_TURN) {
             steps /= REDUCED_BUDGET_DIVISOR;
         }
-        let ordinary = budget::ordinary_steps(&env.limits, request);
-        let budget = budget::inline(&env.limits, steps.saturating_add(ordinary));
+        let ordinary = budget::ordinary_steps(limits, request);
+        let budget = budget::inline(limits, steps.saturating_add(ordinary));
         let mut result = match traits.is_long {
             true => SCRIPTS.with_borrow_mut(|scripts| {
-                scripts.set_time_limit(env.limits.inline_time);
+                scripts.set_time_limit(limits.inline_time);
                 self.run_scripts(scripts, &budget, evaluate)
             }),
             false => Some(evaluate(None, &budget)),
@@ -143,7 +143,7 @@ impl Evaluator {
             None => budget.allowance().steps,
         };
         let excess = steps.saturating_sub(ordinary);
-        self.spent = (env.now, spent.saturating_add(excess));
+        self.spent = (now, spent.saturating_add(excess));
         result
     }
 
@@ -172,17 +172,17 @@ impl Evaluator {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::replica::fixtures::{TestNode, request};
+    use crate::replica::fixtures::request;
 
     #[test]
     fn expensive_requests_share_the_budget_of_a_turn() {
-        let (mut node, mut evaluator) = (TestNode::new(), Evaluator::new(1));
+        let (limits, mut evaluator) = (rkv_types::Limits::default(), Evaluator::new(1));
         let body = request(1, "get a").body.unwrap();
         let mut allowance = |spent_at| {
             evaluator.spent = (spent_at, u64::MAX / 2);
             let mut steps = 0;
             let result =
-                evaluator.attempt(&body, RequestTraits::default(), &node.env(), |_, budget| {
+                evaluator.attempt(&body, RequestTraits::default(), 1, &limits, |_, budget| {
                     steps = budget.allowance().steps;
                     Err(String::new())
                 });

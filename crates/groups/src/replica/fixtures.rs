@@ -6,18 +6,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rkv_messages::groups::{GroupMessage, GroupReply, Hello};
 use rkv_raft::{
-    CommandId, Fault, GroupId, Options, PersistentState, ReplicaId, ReplicaTombstone, Role,
-    StoreAddress, StoreId,
+    CommandId, Fault, GroupId, Options, PersistentState, ReplicaId, Role, StoreAddress, StoreId,
 };
 use rkv_resp::Protocol;
 use rkv_ring::{ClusterId, NodeName};
 use rkv_storage::engines::memory::Memory;
 use rkv_storage::store::direct::Direct;
 use rkv_storage::{Faults, Store};
-use rkv_types::{EventClasses, Format, Limits};
 
 use super::TaskOutput;
-use super::context::{DiskLoad, NodeReclaim, ReplicaContext};
+use super::context::{NodeActivity, NodeSettings, NodeStorage, ReplicaContext};
 use super::evaluator::Evaluator;
 use super::pending::{Arrival, LeaderRequest, PendingRequests};
 use super::raft_node::RaftNode;
@@ -30,15 +28,12 @@ use crate::machine::Machines;
 use crate::outbox::Outbox;
 use crate::request::Request;
 use crate::state::State;
-use crate::state::frozen::FrozenStates;
-use crate::stats::leader::LeaderStats;
-use crate::stats::raft::RaftRecorder;
 use crate::store::prefixes::Prefixes;
 use crate::store::read_guard::ReadGuard;
 use crate::store::space::Space;
 use crate::store::write_queue::{After, WriteQueue};
 
-pub(super) const GROUP: GroupId = GroupId {
+pub(crate) const GROUP: GroupId = GroupId {
     cluster: ClusterId(1),
     number: 1 << 32,
     generation: 1,
@@ -82,19 +77,12 @@ pub(super) fn request(number: u64, command: &str) -> LeaderRequest {
 /// Node a, with an in-memory store.
 pub(super) struct TestNode {
     pub(super) now: u64,
-    pub(super) limits: Limits,
+    pub(super) settings: NodeSettings,
     pub(super) store: Arc<dyn Store>,
     pub(super) guard: Arc<ReadGuard>,
-    pub(super) prefixes: Prefixes,
-    pub(super) frozen: FrozenStates,
-    tombstones: BTreeMap<GroupId, ReplicaTombstone>,
+    pub(super) storage: NodeStorage,
+    activity: NodeActivity,
     out: Outbox,
-    disk_load: DiskLoad,
-    ready_children: Vec<(GroupId, Timeline)>,
-    expiry: NodeReclaim,
-    eviction: NodeReclaim,
-    stats: LeaderStats,
-    recorder: RaftRecorder,
     hellos: BTreeMap<NodeName, Hello>,
     coordinator: Coordinator,
 }
@@ -105,19 +93,12 @@ impl TestNode {
             Arc::new(Direct::new(Arc::new(Memory::new()), Faults::default()));
         TestNode {
             now: 1,
-            limits: Limits::default(),
+            settings: NodeSettings::default(),
+            activity: NodeActivity::default(),
             guard: ReadGuard::new(store.clone()),
-            prefixes: Prefixes::open(store.clone(), std::iter::empty()).unwrap(),
+            storage: NodeStorage::new(Prefixes::open(store.clone(), std::iter::empty()).unwrap()),
             store,
-            frozen: FrozenStates::new(usize::MAX),
-            tombstones: BTreeMap::new(),
             out: Outbox::default(),
-            disk_load: DiskLoad::default(),
-            ready_children: Vec::new(),
-            expiry: NodeReclaim::default(),
-            eviction: NodeReclaim::default(),
-            stats: LeaderStats::default(),
-            recorder: RaftRecorder::default(),
             hellos: BTreeMap::new(),
             coordinator: Coordinator::new("a".into(), 1, Fault::None),
         }
@@ -127,23 +108,12 @@ impl TestNode {
         ReplicaContext {
             now: self.now,
             writer: Writer::Replica(GROUP, 1),
-            prefixes: &mut self.prefixes,
-            frozen: &mut self.frozen,
-            tombstones: &mut self.tombstones,
             out: &mut self.out,
-            disk_load: &mut self.disk_load,
-            ready_children: &mut self.ready_children,
-            limits: self.limits,
-            format: Format::V1,
-            classes: EventClasses::default(),
-            subscribers: None,
+            storage: &mut self.storage,
+            activity: &mut self.activity,
+            settings: &self.settings,
             view: None,
             change_bytes: u64::MAX,
-            expiry: &mut self.expiry,
-            eviction: &mut self.eviction,
-            stats: &self.stats,
-            recorder: &mut self.recorder,
-            ring_groups: &[],
             hellos: &self.hellos,
             coordinator: &self.coordinator,
             guard: self.guard.clone(),
@@ -154,7 +124,7 @@ impl TestNode {
     pub(super) fn empty_state(&mut self) -> State {
         State::open(
             self.store.clone(),
-            self.prefixes.allocate(),
+            self.storage.prefixes.allocate(),
             Machines::default(),
         )
         .unwrap()

@@ -78,7 +78,7 @@ impl FrozenReads {
 
     fn update_hold(&self, leader: Option<&mut Leader>) {
         if let Some(leader) = leader {
-            leader.hold_writes(self.open.values().any(|it| it.holds_until.is_some()));
+            leader.admission.is_held = self.open.values().any(|it| it.holds_until.is_some());
         }
     }
 
@@ -300,7 +300,7 @@ fn freeze(
     if cx.state.shard.mirror.is_loading() {
         return Contents::Lost("the keyspace is still being loaded".to_owned());
     }
-    match cx.env.frozen.freeze(cx.state) {
+    match cx.env.storage.frozen.freeze(cx.state) {
         Ok(state) => Contents::Keys(state, Box::new(read_context(false, leader, cx))),
         Err(error) => Contents::Lost(error.to_string()),
     }

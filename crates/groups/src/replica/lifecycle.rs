@@ -124,7 +124,7 @@ impl Replica {
             // This is the group's first entry, for which the empty state is correct.
             return;
         };
-        let used = Prefixes::used(PrefixRange::whole(prefix));
+        let used = Prefixes::used(PrefixRange::full(prefix));
         self.write_queue
             .write([self.raft.record(prefix), used], false);
         self.checkpointer.discard(&mut self.write_queue);

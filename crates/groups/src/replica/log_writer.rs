@@ -76,9 +76,9 @@ impl LogWriter {
             Record::Vote(vote) => queue.write([put(group_id, Row::Vote, &vote)], false),
             Record::Base(base) => queue.write([put(group_id, Row::Base, &base)], false),
             Record::Entry { index, bytes } => {
-                env.disk_load.add_entry(env.now, bytes.len());
-                let is_chunked = is_large(&bytes, &env.limits) && format >= Format::V2;
-                let chunk_bytes = is_chunked.then_some(env.limits.chunk_bytes);
+                env.storage.disk_load.add_entry(env.now, bytes.len());
+                let is_chunked = is_large(&bytes, &env.settings.limits) && format >= Format::V2;
+                let chunk_bytes = is_chunked.then_some(env.settings.limits.chunk_bytes);
                 self.write_entry(index, bytes, chunk_bytes, queue);
             }
             Record::Drop { first, last } => {
@@ -143,10 +143,10 @@ impl LogWriter {
         queue: &mut WriteQueue,
         env: &mut ReplicaContext<'_>,
     ) {
-        let tombstone = env.tombstones.entry(self.group_id).or_default();
+        let tombstone = env.storage.tombstones.entry(self.group_id).or_default();
         tombstone.left.extend(number);
         match env.fault.active() {
-            Fault::NoStones => drop(env.tombstones.remove(&self.group_id)),
+            Fault::NoStones => drop(env.storage.tombstones.remove(&self.group_id)),
             _ => queue.write([put(self.group_id, Row::Stone, tombstone)], false),
         }
         queue.write(delete_replica(self.group_id), false);
@@ -177,7 +177,7 @@ mod tests {
     #[test]
     fn large_entry_is_chunked_only_in_format_2_and_replaced_whole() {
         let (mut node, mut queue) = (TestNode::new(), WriteQueue::default());
-        node.limits.chunk_bytes = 100;
+        node.settings.limits.chunk_bytes = 100;
         let mut log = LogWriter::new(GROUP, EntryChunks::default());
         let (from, to) = layout::entries(GROUP);
         for (format, bytes, is_chunked) in [

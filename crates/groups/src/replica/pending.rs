@@ -223,7 +223,7 @@ impl LeaderRequest {
     /// Reports that the request is in progress and may wait for a worker. The body is the time
     /// limit of a request in milliseconds, by which the coordinator extends its timeout.
     fn report_delay(&self, attempt: u64, env: &mut ReplicaContext<'_>) {
-        let ms = u64::try_from(env.limits.request_time.as_millis()).unwrap_or(u64::MAX);
+        let ms = u64::try_from(env.settings.limits.request_time.as_millis()).unwrap_or(u64::MAX);
         self.report_waiting(attempt, Bytes::copy_from_slice(&ms.to_be_bytes()), env);
     }
 

@@ -204,7 +204,8 @@ impl RaftNode {
             );
         }
         let (last, commit) = (self.last(), self.commit());
-        self.observer.advance(last, commit, env.recorder);
+        self.observer
+            .advance(last, commit, &mut env.activity.recorder);
     }
 
     /// Returns the Raft state machine for calls other than events.
@@ -336,9 +337,12 @@ impl RaftNode {
                     target: "rkv_groups::replica::status",
                     group, "became the leader of a Raft group"
                 );
-                self.observer.lead(term, last, env.recorder);
+                self.observer.lead(term, last, &mut env.activity.recorder);
             }
-            Role::Follower { leader } => self.observer.follow(term, leader.is_some(), env.recorder),
+            Role::Follower { leader } => {
+                self.observer
+                    .follow(term, leader.is_some(), &mut env.activity.recorder)
+            }
         }
     }
 

@@ -87,11 +87,12 @@ fn evaluate_inline(
     // The leader's cache of sorted set blocks is usable only if it reflects the applied state.
     let is_applied = cx.raft.last() == state.applied.index;
     let cached = leader.as_mut().filter(|_| is_applied);
-    let blocks = cached.map(|it| std::mem::take(it.blocks()));
-    let accesses = leader.as_ref().and_then(|it| it.accesses());
+    let blocks = cached.map(|it| std::mem::take(&mut it.blocks));
+    let accesses = leader.as_ref().and_then(|it| it.reclaimer.accesses());
+    let (now, limits) = (cx.env.now, &cx.env.settings.limits);
     let mut result = cx
         .evaluator
-        .attempt(body, traits, cx.env, |scripts, budget| {
+        .attempt(body, traits, now, limits, |scripts, budget| {
             let (layers, stored) = (&[&state.fresh], state.table().metered(budget));
             let table = Layered { layers, stored };
             let source = Source::of(&table, blocks.unwrap_or_default());
@@ -102,7 +103,7 @@ fn evaluate_inline(
         && is_applied
         && !read.outcome.changes()
     {
-        *leader.blocks() = std::mem::take(&mut read.blocks);
+        leader.blocks = std::mem::take(&mut read.blocks);
     }
     result
 }
@@ -196,7 +197,7 @@ impl ReadPath {
                 let written = Arc::new(WrittenSlots::new());
                 let requests = vec![JobRequest::new(body, traits)];
                 let visibility = Visibility::Applied(written.clone());
-                let accesses = leader.and_then(Leader::accesses).cloned();
+                let accesses = leader.and_then(|it| it.reclaimer.accesses()).cloned();
                 self.running = Some(LongRead {
                     job: cx.start_job(requests, visibility, context, accesses),
                     request: id,

@@ -52,12 +52,13 @@ impl RequestContext<'_, '_> {
     pub(super) fn next_eval_context(&mut self) -> EvalContext {
         let (group_id, env) = (self.raft.group_id(), &*self.env);
         let may_split = |it: &ListedGroup| it.group == group_id && it.policy.most() > 1;
-        let applied = EvalContext::at(self.state, group_id, self.clock_offset(), env.limits);
+        let limits = env.settings.limits;
+        let applied = EvalContext::at(self.state, group_id, self.clock_offset(), limits);
         EvalContext {
             now_ms: self.log_time_ms(),
             seed: self.evaluator.next_seed(),
-            classes: env.classes,
-            may_split: env.ring_groups.iter().any(may_split),
+            classes: env.settings.classes,
+            may_split: env.view.is_some_and(|it| it.groups.iter().any(may_split)),
             memory: MemoryStatus {
                 settings: self.evaluator.eviction(),
                 ..MemoryStatus::default()

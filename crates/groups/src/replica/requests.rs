@@ -33,7 +33,7 @@ impl Replica {
             // A retry of a pending request.
             let has_job = self.leader.as_ref().is_some_and(Leader::has_job) || self.reads.is_busy();
             let has_timed_out = Request::has_timed_out(&arrival.body);
-            let blocked = self.leader.as_mut().map(Leader::blocked_clients);
+            let blocked = self.leader.as_mut().map(|it| &mut it.blocked);
             let is_blocked = blocked.is_some_and(|it| {
                 it.record_poll(env.now, id, &mut request.presence, has_timed_out)
             });
@@ -67,10 +67,8 @@ impl Replica {
         } else if self.raft.awaits_placement(env.now) {
             request.retry_later(env);
         } else if let Some(leader) = self.leader.as_mut().filter(|_| traits.is_logged) {
-            match writes > 0 && leader.proposal_batch().waits() {
-                true => leader
-                    .proposal_batch()
-                    .add(self.pending.add(request), writes),
+            match writes > 0 && leader.proposal_batch.waits() {
+                true => leader.proposal_batch.add(self.pending.add(request), writes),
                 false => self.log(request, env),
             }
         } else {
@@ -84,7 +82,11 @@ impl Replica {
     /// Passes a request that needs a log entry to the leader, or to the state machine's check.
     pub(super) fn log(&mut self, request: LeaderRequest, env: &mut ReplicaContext<'_>) {
         let admitted = match &self.leader {
-            Some(leader) => leader.admit(request, request_context!(self, env)),
+            Some(leader) => {
+                leader
+                    .admission
+                    .admit(&leader.tail, request, request_context!(self, env))
+            }
             None => request.unless_executed(&self.state.sessions, &self.timeline, env),
         };
         let Some(request) = admitted else {
@@ -113,7 +115,7 @@ impl Replica {
         if self
             .leader
             .as_mut()
-            .is_some_and(|it| it.unlogged().pass_barrier(id))
+            .is_some_and(|it| it.unlogged.pass_barrier(id))
         {
             return;
         }

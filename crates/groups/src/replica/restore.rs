@@ -87,7 +87,7 @@ impl Replica {
             self.state.write_all_metadata(&mut batch);
             if self.state.shard == Shard::default() {
                 // The other replicas store none either.
-                let shard = layout::note(prefix, Note::Shard, &[]);
+                let shard = layout::meta(prefix, Note::Shard, &[]);
                 batch.ops.retain(|op| op.key()[..] != shard[..]);
             }
         }

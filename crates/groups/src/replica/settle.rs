@@ -40,7 +40,7 @@ impl Replica {
     pub(crate) fn settle(&mut self, env: &mut ReplicaContext<'_>) {
         let now = env.now;
         if self.raft.due().is_some_and(|due| due <= now) {
-            let allowance_ms = env.disk_load.allowance_ms(now);
+            let allowance_ms = env.storage.disk_load.allowance_ms(now);
             self.raft.group_mut().set_disk_allowance_ms(allowance_ms);
             self.raft.take(now, Event::Tick);
         }
@@ -52,7 +52,7 @@ impl Replica {
         self.log_clock(now);
 
         self.with_leader(env, Leader::step_background);
-        let batch = self.leader.as_mut().map(|it| it.proposal_batch().take(now));
+        let batch = self.leader.as_mut().map(|it| it.proposal_batch.take(now));
         for id in batch.unwrap_or_default() {
             if let Some(request) = self.pending.remove(id) {
                 self.log(request, env);
@@ -75,7 +75,7 @@ impl Replica {
                 .report_role(self.leads(), &self.raft, &self.state, env);
         }
 
-        self.with_leader(env, |leader, cx| leader.unlogged().send_ready(cx));
+        self.with_leader(env, |leader, cx| leader.unlogged.send_ready(cx));
         self.make_space_for_snapshot(env);
         self.admit_replication();
         self.raft.read_archive(env);
@@ -179,7 +179,8 @@ impl Replica {
             self.log_clock(now);
             self.with_leader(env, |leader, cx| {
                 leader.follow_format(cx);
-                leader.follow_eviction(now, cx.evaluator.eviction(), cx.raft);
+                let (reclaimer, settings) = (&mut leader.reclaimer, cx.evaluator.eviction());
+                reclaimer.follow_eviction(&leader.tail, now, settings, cx.raft);
             });
         } else {
             self.snapshot_sender.clear();
@@ -231,7 +232,7 @@ impl Replica {
         let submitted = (self.write_queue).submit(env.now, may_use_reserve, is_congested);
         if let Some((batch, sync)) = submitted {
             if let Some(leader) = self.leader.as_mut().filter(|_| sync) {
-                leader.proposal_batch().sync_started(env.now);
+                leader.proposal_batch.sync_started(env.now);
             }
             env.out.write(self.writer, batch, sync);
         }
@@ -249,7 +250,7 @@ impl Replica {
         };
         if let Some(leader) = self.leader.as_mut().filter(|_| is_synced) {
             let in_flight = self.pending.logged_commands();
-            leader.proposal_batch().sync_finished(now, in_flight);
+            leader.proposal_batch.sync_finished(now, in_flight);
         }
         for action in after {
             let (state, raft) = (&mut self.state, &mut self.raft);
@@ -271,7 +272,7 @@ impl Replica {
                     self.checkpointer
                         .write_page(prefix, state, raft, &mut self.write_queue)
                 }
-                After::Abandoned(range) => env.frozen.abandoned(range),
+                After::Abandoned(range) => env.storage.frozen.abandoned(range),
                 After::MarkedLost(prefix) => {
                     if state.prefix_map.notes == prefix && !self.write_queue.has(&action) {
                         state.condition = Condition::Lost;
@@ -280,7 +281,7 @@ impl Replica {
                 After::Restored(loss_id) => self.restores.finish(loss_id),
                 After::ChildWritten(group) => {
                     let timeline = self.timeline.for_child(now, self.log_state(now));
-                    env.ready_children.push((group, timeline));
+                    env.storage.ready_children.push((group, timeline));
                 }
             }
         }
@@ -346,12 +347,13 @@ impl Replica {
         match output {
             ExclusiveOutput::Checkpoint(serialized) => {
                 let (state, queue) = (&mut self.state, &mut self.write_queue);
+                let prefixes = &mut env.storage.prefixes;
                 self.checkpointer
-                    .write(serialized, state, &self.raft, queue, env.prefixes);
+                    .write(serialized, state, &self.raft, queue, prefixes);
             }
             ExclusiveOutput::Count(step) => {
                 if let Some(leader) = &mut self.leader {
-                    leader.shard_stats().finish_step(step);
+                    leader.stats.finish_step(step);
                 }
             }
             ExclusiveOutput::Prepared(prepared) => self.apply_queue.set_prepared(prepared),
@@ -426,7 +428,7 @@ impl Replica {
     }
 
     pub(super) fn log_state(&self, now: u64) -> LogState {
-        let has_machine = self.leader.as_ref().is_some_and(Leader::has_machine);
+        let has_machine = self.leader.as_ref().is_some_and(|it| it.tail.has_machine);
         LogState {
             time_ms: self.raft.log_time_ms(now),
             clock: self.state.shard.clock,
@@ -439,8 +441,8 @@ impl Replica {
     /// Returns whether maintenance can be skipped: the replica is quiesced, its applied state is
     /// synced, and no key is about to expire.
     pub(crate) fn is_idle(&self, now: u64) -> bool {
-        let is_done =
-            |leader: &Leader| leader.is_idle(self.raft.last(), self.raft.log_time_ms(now));
+        let log_ms = || self.raft.log_time_ms(now);
+        let is_done = |it: &Leader| it.reclaimer.is_idle(&it.tail, self.raft.last(), log_ms());
         self.due().is_none()
             && !self.apply_queue.is_busy()
             && self.write_queue.is_empty()

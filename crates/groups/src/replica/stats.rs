@@ -35,17 +35,17 @@ impl ReplicaStats {
         env: &ReplicaContext<'_>,
     ) {
         self.counts += counts;
-        env.stats.add(counts, scripts);
+        env.activity.stats.add(counts, scripts);
     }
 
     pub(super) fn count_expired(&mut self, keys: u64, env: &mut ReplicaContext<'_>) {
         self.expired_keys += keys;
-        env.expiry.deleted_keys += keys;
+        env.activity.expiry.deleted_keys += keys;
     }
 
     pub(super) fn count_evicted(&mut self, keys: u64, env: &mut ReplicaContext<'_>) {
         self.evicted_keys += keys;
-        env.eviction.deleted_keys += keys;
+        env.activity.eviction.deleted_keys += keys;
     }
 
     /// Returns the counters, without the fields that only a leader knows.
@@ -74,7 +74,13 @@ mod tests {
         stats.count_expired(2, &mut env);
         stats.count_evicted(3, &mut env);
         let report = stats.report();
-        assert_eq!((report.expired_keys, env.expiry.deleted_keys), (2, 2));
-        assert_eq!((report.evicted_keys, env.eviction.deleted_keys), (3, 3));
+        assert_eq!(
+            (report.expired_keys, env.activity.expiry.deleted_keys),
+            (2, 2)
+        );
+        assert_eq!(
+            (report.evicted_keys, env.activity.eviction.deleted_keys),
+            (3, 3)
+        );
     }
 }

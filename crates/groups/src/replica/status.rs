@@ -60,7 +60,8 @@ impl Replica {
         let (raft, applied) = (&self.raft, self.state.applied);
         let mut memory = self.stats.report();
         let led = self.leader.as_ref().map(|leader| {
-            leader.complete_report(&mut memory);
+            leader.reclaimer.complete_report(&leader.tail, &mut memory);
+            let mean_expiry_ms = leader.reclaimer.mean_expiry_ms(&leader.tail);
             let (members, node) = (raft.members(), |id: &ReplicaId| id.site.node.clone());
             let voters = BTreeSet::from_iter(members.voters.union(&members.incoming).map(node));
             let is_needed = |node: &&NodeName| {
@@ -77,9 +78,9 @@ impl Replica {
                 learners: members.learners.iter().map(node).collect(),
                 voters,
                 is_placed: raft.is_placed(),
-                ending: leader.keys_with_ttl(),
-                mean_expiry_ms: leader.mean_expiry_ms().map(|ms| offset.to_unix(ms)),
-                indexed_percent: leader.indexed_percent(),
+                ending: leader.reclaimer.keys_with_ttl(&leader.tail),
+                mean_expiry_ms: mean_expiry_ms.map(|ms| offset.to_unix(ms)),
+                indexed_percent: leader.tail.indexed_percent(),
                 usage: leader.usage(),
                 waits_for,
                 hot_keys: leader.hot_keys(now),

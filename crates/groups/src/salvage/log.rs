@@ -124,12 +124,15 @@ impl Replay<'_, '_> {
                 self.split_off.push(upper);
             }
             ShardEntry::Absorb {
-                wish, right, shard, ..
-            } if state.shard.can_absorb(wish, shard.first) => {
+                wish: plan_id,
+                right,
+                shard,
+                ..
+            } if state.shard.can_absorb(plan_id, shard.first) => {
                 let Ok(entries) = read_items(data) else {
                     return Ok(false);
                 };
-                state.shard.absorb(wish, time_ms, right, &shard);
+                state.shard.absorb(plan_id, time_ms, right, &shard);
                 state.prefix_map.extend(shard.end, self.prefixes.allocate());
                 let writes = entries.into_iter().map(|(key, value)| (key, Some(value)));
                 write(self.recovered, state, writes)?;
@@ -138,9 +141,12 @@ impl Replay<'_, '_> {
             }
             // If the state has this change already, the entries before it were applied twice.
             ShardEntry::Absorb { .. } => return Ok(self.recovered.is_complete()),
-            ShardEntry::Seal { left, wish } => state.shard.seal(left, wish, index),
-            ShardEntry::Unseal { wish } => state.shard.unseal(wish, time_ms),
-            ShardEntry::Decline { wish } => state.shard.decide(wish, false),
+            ShardEntry::Seal {
+                left,
+                wish: plan_id,
+            } => state.shard.seal(left, plan_id, index),
+            ShardEntry::Unseal { wish: plan_id } => state.shard.unseal(plan_id, time_ms),
+            ShardEntry::Decline { wish: plan_id } => state.shard.decide(plan_id, false),
             ShardEntry::Upgrade { indexed_to } => state.shard.upgrade(indexed_to),
             ShardEntry::Split { .. } | ShardEntry::Retain(_) => {}
         }
@@ -161,7 +167,7 @@ pub(super) fn apply(
     let Some(group) = replica.group else {
         return Ok(Vec::new());
     };
-    let key = layout::note(replica.state.prefix_map.notes, Note::Applied, &[]);
+    let key = layout::meta(replica.state.prefix_map.notes, Note::Applied, &[]);
     let (applied, applied_gap) = read::<Applied>(recovered, &key)?;
     let (base, _) = read::<SnapshotMeta>(recovered, &layout::row(group, Row::Base))?;
     let (applied, base) = (applied.unwrap_or_default(), base.unwrap_or_default());

@@ -154,8 +154,8 @@ fn open(
     prefix: u32,
     slots: Range<u16>,
 ) -> Result<SalvagedReplica, Error> {
-    let (shard, shard_gap) = read::<Shard>(recovered, &layout::note(prefix, Note::Shard, &[]))?;
-    let (map, map_gap) = read(recovered, &layout::note(prefix, Note::PrefixMap, &[]))?;
+    let (shard, shard_gap) = read::<Shard>(recovered, &layout::meta(prefix, Note::Shard, &[]))?;
+    let (map, map_gap) = read(recovered, &layout::meta(prefix, Note::PrefixMap, &[]))?;
     let shard = shard.unwrap_or_else(|| Shard::of(slots));
     let origin = group.map(|group| Origin::Keyspace((group.number >> 32) as u32));
     Ok(SalvagedReplica {
@@ -177,7 +177,7 @@ fn open(
 
 /// Returns whether the applied position under `prefix` is one of the log of `group`.
 fn has_applied_log(recovered: &Recovered, group: GroupId, prefix: u32) -> Result<bool, Error> {
-    let key = layout::note(prefix, Note::Applied, &[]);
+    let key = layout::meta(prefix, Note::Applied, &[]);
     let Some(applied) = read::<Applied>(recovered, &key)?.0 else {
         return Ok(false);
     };
@@ -220,8 +220,8 @@ pub(super) fn find(
     for (group, slots) in groups(recovered, ring)? {
         let (record, gap) = read::<ReplicaRecord>(recovered, &layout::row(group, Row::Replica))?;
         let Some(record) = record else {
-            let stone = recovered.entry(&layout::row(group, Row::Stone))?;
-            if gap.is_some() && stone.is_none_or(|stone| stone.is_suspect) {
+            let tombstone = recovered.entry(&layout::row(group, Row::Stone))?;
+            if gap.is_some() && tombstone.is_none_or(|tombstone| tombstone.is_suspect) {
                 unlinked.push((group, slots));
             }
             continue;

@@ -145,21 +145,21 @@ pub(crate) fn last_entry_before(id: GroupId, end: &[u8]) -> u64 {
 }
 
 /// Returns the key of a metadata record under a prefix.
-pub(crate) fn note(prefix: u32, note: Note, rest: &[u8]) -> Bytes {
+pub(crate) fn meta(prefix: u32, kind: Note, rest: &[u8]) -> Bytes {
     let key_prefix = KeyPrefix::default();
     let mut key = BytesMut::with_capacity(9 + rest.len());
     key.put_u8(key_prefix.space);
     key.put_u8(key_prefix.service);
     key.put_u16(METADATA_SLOT);
     key.put_u32(prefix);
-    key.put_u8(note as u8);
+    key.put_u8(kind as u8);
     key.put_slice(rest);
     key.freeze()
 }
 
 /// Returns the key range of all metadata records of one kind under a prefix.
 pub(crate) fn notes(prefix: u32, kind: Note) -> (Bytes, Bytes) {
-    let start = note(prefix, kind, &[]);
+    let start = meta(prefix, kind, &[]);
     let mut end = start.to_vec();
     *end.last_mut().expect("the key is not empty") += 1;
     (start, end.into())
@@ -256,7 +256,7 @@ mod tests {
     #[test]
     fn metadata_sorts_after_all_keys_of_its_prefix() {
         let (from, to) = states();
-        let applied = note(5, Note::Applied, &[]);
+        let applied = meta(5, Note::Applied, &[]);
         let head = KeyPrefix {
             plot: 5,
             ..KeyPrefix::default()
@@ -265,6 +265,6 @@ mod tests {
         assert!(from <= head && head < applied && applied < to);
         assert_eq!((prefix_of(&applied), prefix_of(&head)), (Some(5), Some(5)));
         let (start, end) = notes(5, Note::Session);
-        assert!((start..end).contains(&note(5, Note::Session, b"\xff\xff")));
+        assert!((start..end).contains(&meta(5, Note::Session, b"\xff\xff")));
     }
 }

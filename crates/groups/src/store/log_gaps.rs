@@ -57,7 +57,7 @@ fn close(store: &dyn Store, group_id: GroupId, lost: &[Range<Bytes>]) -> Result<
     };
     let vote: Vote = get(store, &row(Row::Vote))?.unwrap_or_default();
     let applied: Applied =
-        get(store, &layout::note(record.prefix, Note::Applied, &[]))?.unwrap_or_default();
+        get(store, &layout::meta(record.prefix, Note::Applied, &[]))?.unwrap_or_default();
     let remains = read_remains(store, group_id, base.at.index + 1, lost)?;
     let mut batch = Batch {
         without_values: true,

@@ -23,7 +23,7 @@ pub(crate) struct PrefixRange {
 
 impl PrefixRange {
     /// Returns the entire prefix, including its metadata.
-    pub(crate) fn whole(prefix: u32) -> PrefixRange {
+    pub(crate) fn full(prefix: u32) -> PrefixRange {
         PrefixRange {
             prefix,
             first: 0,
@@ -144,7 +144,7 @@ impl PrefixMap {
     pub(crate) fn all(&self) -> Vec<PrefixRange> {
         let is_alone = self.parts[..] == [(0, self.notes)] && self.end == SLOTS;
         if is_alone {
-            return vec![PrefixRange::whole(self.notes)];
+            return vec![PrefixRange::full(self.notes)];
         }
         let notes = PrefixRange {
             prefix: self.notes,
@@ -170,7 +170,7 @@ mod tests {
     #[test]
     fn split_halves_share_a_prefix_but_no_slot() {
         let mut left = PrefixMap::new(0..SLOTS, 3);
-        assert_eq!(left.all(), [PrefixRange::whole(3)]);
+        assert_eq!(left.all(), [PrefixRange::full(3)]);
         let mut right = left.split_off(100, 4);
         assert_eq!((left.prefix_at(99), left.prefix_at(100)), (Some(3), None));
         assert_eq!((right.prefix_at(99), right.prefix_at(100)), (None, Some(3)));

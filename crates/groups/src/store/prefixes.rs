@@ -70,7 +70,7 @@ fn name(
 
 /// Returns the key range of all markers.
 pub(crate) fn markers() -> (Bytes, Bytes) {
-    (StoreKey::meta(NAME), name(PrefixRange::whole(u32::MAX)))
+    (StoreKey::meta(NAME), name(PrefixRange::full(u32::MAX)))
 }
 
 pub(crate) fn read_name(key: &[u8]) -> Option<PrefixRange> {
@@ -243,9 +243,9 @@ mod tests {
                 ..KeyPrefix::default()
             };
             batch.put(prefix.head(b"key"), Bytes::new());
-            batch.ops.push(Prefixes::unused(PrefixRange::whole(plot)));
+            batch.ops.push(Prefixes::unused(PrefixRange::full(plot)));
             store.apply(&batch).unwrap();
-            prefixes.abandoned(PrefixRange::whole(plot));
+            prefixes.abandoned(PrefixRange::full(plot));
         }
         // A failed batch is repeated.
         prefixes.step(0).unwrap();
@@ -264,7 +264,7 @@ mod tests {
         let (mine, other) = (prefixes.allocate(), prefixes.allocate());
         assert_eq!((mine, other), (4, 5));
         let mut batch = Batch::default();
-        batch.ops.push(Prefixes::unused(PrefixRange::whole(mine)));
+        batch.ops.push(Prefixes::unused(PrefixRange::full(mine)));
         for number in 0..2_000_u32 {
             let prefix = [3, mine, other][number as usize % 3];
             let key = KeyPrefix {
@@ -274,7 +274,7 @@ mod tests {
             .head(&number.to_be_bytes());
             batch.put(key, Bytes::new());
         }
-        batch.put(layout::note(mine, layout::Note::Applied, &[]), Bytes::new());
+        batch.put(layout::meta(mine, layout::Note::Applied, &[]), Bytes::new());
         store.apply(&batch).unwrap();
         let mut prefixes = Prefixes::open(store.clone(), [3, other].into_iter()).unwrap();
         while prefixes.due().is_some() {
@@ -289,6 +289,6 @@ mod tests {
         assert_eq!(left.len(), 1_333);
         assert!(left.iter().all(|key| layout::prefix_of(key) != Some(mine)));
         assert_eq!(prefixes.due(), None);
-        assert_eq!(store.get(&name(PrefixRange::whole(mine))).unwrap(), None);
+        assert_eq!(store.get(&name(PrefixRange::full(mine))).unwrap(), None);
     }
 }

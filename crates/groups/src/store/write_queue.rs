@@ -174,7 +174,7 @@ impl WriteQueue {
     /// Allocates a prefix for a new state. It is marked as unused until that state is complete.
     pub(crate) fn reserve_prefix(&mut self, prefixes: &mut Prefixes) -> u32 {
         let prefix = prefixes.allocate();
-        self.write([Prefixes::unused(PrefixRange::whole(prefix))], false);
+        self.write([Prefixes::unused(PrefixRange::full(prefix))], false);
         prefix
     }
 

@@ -37,7 +37,7 @@ fn large_outcome(entry: &Entry, env: &ReplicaContext<'_>) -> Option<Bytes> {
     let Content::Proposal(Proposal::Command { body, .. }) = &entry.content else {
         return None;
     };
-    let body = is_large(body, &env.limits).then(|| body.clone())?;
+    let body = is_large(body, &env.settings.limits).then(|| body.clone())?;
     let (_, outcome) = client_writes::decode(body)?;
     Outcome::is_in(&outcome).then_some(outcome)
 }
@@ -92,7 +92,7 @@ impl ApplyQueue {
             return;
         }
         let max_bytes = match log.is_chunked(index) {
-            true => env.limits.chunk_bytes,
+            true => env.settings.limits.chunk_bytes,
             false => usize::MAX,
         };
         let prefix_map = state.prefix_map.clone();

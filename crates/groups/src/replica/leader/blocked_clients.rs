@@ -34,7 +34,7 @@ pub(crate) struct BlockedClients {
     /// The requests that may have a wake-up or a claim.
     woken: BTreeSet<RequestId>,
     /// The next wake-up time of each request.
-    dues: BTreeSet<(u64, RequestId)>,
+    timers: BTreeSet<(u64, RequestId)>,
     /// Changed keys on which a request is blocked.
     changed: BTreeSet<Bytes>,
     reservations: Reservations,
@@ -57,7 +57,7 @@ struct Waits {
 
 impl BlockedClients {
     pub(super) fn due(&self) -> Option<u64> {
-        let timeout = self.dues.first().map(|(due, _)| *due);
+        let timeout = self.timers.first().map(|(due, _)| *due);
         let changed = (!self.changed.is_empty()).then_some(0);
         let all = [timeout, changed, self.reservations.due()];
         all.into_iter().flatten().min()
@@ -107,7 +107,7 @@ impl BlockedClients {
             heard_ms: now,
             due: until_ms.min(now + POLL_TIMEOUT_MS),
         };
-        self.dues.insert((waits.due, request));
+        self.timers.insert((waits.due, request));
         self.all.insert(request, waits);
     }
 
@@ -134,7 +134,7 @@ impl BlockedClients {
         let Some(waits) = self.all.remove(&request) else {
             return false;
         };
-        self.dues.remove(&(waits.due, request));
+        self.timers.remove(&(waits.due, request));
         self.woken.remove(&request);
         for key in &waits.keys {
             if let Some(queue) = self.by_key.get_mut(key) {
@@ -165,9 +165,9 @@ impl BlockedClients {
         };
         waits.heard_ms = now;
         if has_timed_out {
-            self.dues.remove(&(waits.due, request));
+            self.timers.remove(&(waits.due, request));
             (waits.until_ms, waits.due) = (now, now);
-            self.dues.insert((now, request));
+            self.timers.insert((now, request));
         }
         true
     }
@@ -213,7 +213,7 @@ impl BlockedClients {
     /// Removes the next request that has timed out (`true`) or is no longer polled (`false`).
     pub(super) fn next_over(&mut self, now: u64) -> Option<(RequestId, bool)> {
         loop {
-            let (due, request) = *self.dues.first().filter(|(due, _)| *due <= now)?;
+            let (due, request) = *self.timers.first().filter(|(due, _)| *due <= now)?;
             let is_undecided = self.is_undecided(request);
             let waits = self.all.get_mut(&request)?;
             if now >= waits.until_ms && !is_undecided {
@@ -226,8 +226,8 @@ impl BlockedClients {
                 false => waits.until_ms.min(waits.heard_ms + POLL_TIMEOUT_MS),
             };
             let next = (waits.due, request);
-            self.dues.remove(&(due, request));
-            self.dues.insert(next);
+            self.timers.remove(&(due, request));
+            self.timers.insert(next);
         }
     }
 

@@ -6,7 +6,6 @@ use rkv_raft::{Fault, RequestId};
 use rkv_resp::Reply;
 
 use super::Leader;
-use super::blocked_clients::BlockedClients;
 use super::unlogged::UnloggedReplies;
 use crate::evaluate::Evaluated;
 use crate::evaluate::outcome::Outcome;
@@ -42,10 +41,6 @@ impl Pass {
 }
 
 impl Leader {
-    pub(crate) fn blocked_clients(&mut self) -> &mut BlockedClients {
-        &mut self.blocked
-    }
-
     /// Queues a blocking request that has found nothing.
     pub(super) fn block(
         &mut self,
@@ -92,7 +87,9 @@ impl Leader {
                 }
             } else {
                 for id in self.blocked.take_deferred() {
-                    if let Some(request) = cx.pending.remove(id).and_then(|it| self.admit(it, cx)) {
+                    let request = cx.pending.remove(id);
+                    let admit = |it| self.admission.admit(&self.tail, it, cx);
+                    if let Some(request) = request.and_then(admit) {
                         self.submit(request, cx);
                     }
                 }

@@ -17,7 +17,7 @@ const CHECKPOINT_SLOTS: u16 = 1_024;
 /// A leader's view of the index and the timing of its steps.
 #[derive(Debug, Default)]
 pub(super) struct IndexedExpiry {
-    index: ExpiryIndex,
+    pub(super) index: ExpiryIndex,
     /// When to take the next step.
     due: Option<u64>,
     paused_until: u64,
@@ -31,14 +31,6 @@ fn unindexed(shard: &Shard) -> Option<Range<u16>> {
 }
 
 impl IndexedExpiry {
-    pub(super) fn index(&self) -> &ExpiryIndex {
-        &self.index
-    }
-
-    pub(super) fn index_mut(&mut self) -> &mut ExpiryIndex {
-        &mut self.index
-    }
-
     pub(super) fn due(&self) -> Option<u64> {
         self.due
     }

@@ -19,9 +19,6 @@ use crate::replica::shard_changes::merge::{Head, SealedState};
 use crate::replica::timeline::MAX_SKEW_MS;
 use crate::shard::entry::ShardEntry;
 
-/// Maximum time for which a leader defers a state machine's commands before a split.
-const MAX_DRAIN_MS: u64 = 200;
-
 /// Proposes a shard entry that carries no keys, and returns its index.
 fn append(entry: &ShardEntry, cx: &mut RequestContext<'_, '_>) -> Option<u64> {
     cx.raft
@@ -42,9 +39,9 @@ impl Leader {
 
     /// Redirects blocked requests whose keys this group no longer serves.
     fn redirect_blocked(&mut self, cx: &mut RequestContext<'_, '_>) {
-        let slots = match self.shard.sealed {
+        let slots = match self.tail.shard.sealed {
             Some(_) => 0..0,
-            None => self.shard.slots(),
+            None => self.tail.shard.slots(),
         };
         self.blocked.redirect_outside(&slots, cx.pending, cx.env);
     }
@@ -55,8 +52,8 @@ impl Leader {
     pub(crate) fn may_split(&self, at: u16, group: GroupId, cx: &RequestContext<'_, '_>) -> bool {
         // A single-state machine cannot be split.
         let is_settled = cx.raft.is_settled() && !cx.state.is_in_memory();
-        let is_valid = self.shard.can_split(at) && !self.shard.has_founded(group);
-        let is_allowed = !self.is_importing && self.shard.mirror.allows_split();
+        let is_valid = self.tail.shard.can_split(at) && !self.tail.shard.has_founded(group);
+        let is_allowed = !self.tail.is_importing && self.tail.shard.mirror.allows_split();
         is_settled && is_valid && self.may_change_shard(cx.raft) && is_allowed
     }
 
@@ -70,7 +67,9 @@ impl Leader {
         keys: i64,
         cx: &mut RequestContext<'_, '_>,
     ) {
-        if !self.prepare_split(cx.state) || !self.drain_machine_commands(cx) {
+        if !self.reclaimer.prepare_split(&self.tail, cx.state)
+            || !self.admission.drain_machine_commands(&self.tail, cx)
+        {
             return;
         }
         let mut founders = Vec::new();
@@ -88,30 +87,16 @@ impl Leader {
             keys,
         };
         if append(&entry, cx).is_some() {
-            self.shard.split_off(at, cx.log_time_ms(), group, nodes);
-            self.unapplied.layer.cut(at);
-            self.unapplied.keys -= keys;
+            self.tail
+                .shard
+                .split_off(at, cx.log_time_ms(), group, nodes);
+            self.tail.unapplied.layer.cut(at);
+            self.tail.unapplied.keys -= keys;
             self.stats.cut(at);
-            self.sweep.cut(at);
-            self.indexed_expiry.index_mut().cut(at);
+            self.reclaimer.sweep.cut(at);
+            self.reclaimer.expiry.index.cut(at);
             self.redirect_blocked(cx);
         }
-    }
-
-    /// Returns whether all state machine commands have been applied. If not, defers new ones until
-    /// they are, which takes milliseconds. A command's effect on the key count is known only after
-    /// it is applied.
-    fn drain_machine_commands(&mut self, cx: &RequestContext<'_, '_>) -> bool {
-        if !self.has_machine {
-            return true;
-        }
-        let is_done = cx.raft.last() == cx.state.applied.index;
-        self.drains_until = if is_done {
-            0
-        } else {
-            cx.env.now + MAX_DRAIN_MS
-        };
-        is_done
     }
 
     // ---- merges ---------------------------------------------------------------------------------
@@ -119,8 +104,8 @@ impl Leader {
     /// Proposes to stop serving until the left neighbour has decided.
     pub(crate) fn seal(&mut self, left: u64, plan_id: u32, cx: &mut RequestContext<'_, '_>) {
         if self.may_change_shard(cx.raft)
-            && self.shard.sealed.is_none()
-            && (self.owns_data() || self.shard.mirror.requires_merge())
+            && self.tail.shard.sealed.is_none()
+            && (self.tail.owns_data() || self.tail.shard.mirror.requires_merge())
             && let Some(index) = append(
                 &ShardEntry::Seal {
                     left,
@@ -129,29 +114,31 @@ impl Leader {
                 cx,
             )
         {
-            self.shard.seal(left, plan_id, index);
+            self.tail.shard.seal(left, plan_id, index);
             self.redirect_blocked(cx);
         }
     }
 
     /// Proposes to serve again, after the left neighbour has declined.
     pub(crate) fn unseal(&mut self, plan_id: u32, cx: &mut RequestContext<'_, '_>) {
+        let seal = self.tail.shard.sealed;
         if self.may_change_shard(cx.raft)
-            && self.shard.sealed.is_some_and(|seal| seal.wish == plan_id)
+            && seal.is_some_and(|seal| seal.wish == plan_id)
             && append(&ShardEntry::Unseal { wish: plan_id }, cx).is_some()
         {
-            self.shard.unseal(plan_id, cx.log_time_ms());
+            self.tail.shard.unseal(plan_id, cx.log_time_ms());
         }
     }
 
     /// Proposes to decline a merge. The decision is final.
     pub(crate) fn decline(&mut self, plan_id: u32, cx: &mut RequestContext<'_, '_>) {
-        let is_open = self.shard.sealed.is_none() && !self.shard.fates.contains_key(&plan_id);
+        let is_open =
+            self.tail.shard.sealed.is_none() && !self.tail.shard.fates.contains_key(&plan_id);
         if self.may_change_shard(cx.raft)
             && is_open
             && append(&ShardEntry::Decline { wish: plan_id }, cx).is_some()
         {
-            self.shard.decide(plan_id, false);
+            self.tail.shard.decide(plan_id, false);
         }
     }
 
@@ -166,26 +153,22 @@ impl Leader {
         if !self.may_change_shard(cx.raft) {
             return;
         }
-        if !self
-            .shard
-            .mirror
-            .allows_merge_with(&sealed.head.shard.mirror)
-        {
+        let head = &sealed.head;
+        let (left_mirror, right_mirror) = (self.tail.shard.mirror, head.shard.mirror);
+        if !left_mirror.allows_merge_with(&right_mirror) {
             return self.decline(plan_id, cx);
         }
-        let head = &sealed.head;
-        let (left_mirror, right_mirror) = (self.shard.mirror, head.shard.mirror);
         let is_behind = cx.log_time_ms() < head.time_ms
             || left_mirror.data_ms(cx.log_time_ms()) < right_mirror.data_ms(head.time_ms);
         // Stored expiry times of one timeline would be wrong in another.
         let is_other_timeline = head.shard.clock.is_detached
             || left_mirror.shift_ms.abs_diff(right_mirror.shift_ms) > MAX_SKEW_MS
             || cx.clock_offset().0.abs_diff(head.shard.clock.offset_ms) > MAX_SKEW_MS;
-        if self.shard.fates.contains_key(&plan_id) || is_behind && !is_other_timeline {
+        if self.tail.shard.fates.contains_key(&plan_id) || is_behind && !is_other_timeline {
             // Time must not go back for its keys. The clock soon catches up, and the state is
             // resent.
             return;
-        } else if is_other_timeline || !self.shard.can_absorb(plan_id, head.shard.first) {
+        } else if is_other_timeline || !self.tail.shard.can_absorb(plan_id, head.shard.first) {
             return self.decline(plan_id, cx);
         }
         self.propose_absorb(plan_id, right, &sealed, cx);
@@ -202,7 +185,7 @@ impl Leader {
         let Some((mut outcome, ..)) = sealed.contents() else {
             return;
         };
-        outcome.last_id = outcome.last_id.max(self.unapplied.last_id);
+        outcome.last_id = outcome.last_id.max(self.tail.unapplied.last_id);
         let entry = ShardEntry::Absorb {
             wish: plan_id,
             right,
@@ -216,28 +199,30 @@ impl Leader {
             .raft
             .propose_internal(cx.env.now, entry.encode(&sealed.entries))
         {
-            self.shard
+            self.tail
+                .shard
                 .absorb(plan_id, cx.log_time_ms(), right, &head.shard);
-            self.has_machine |= head.machine.is_some();
+            self.tail.has_machine |= head.machine.is_some();
             // Watched keys may have changed in the absorbed shard.
             self.changed.empty(index);
             self.blocks.clear();
-            self.eviction.record(&outcome, None);
-            self.unapplied.add(index, outcome);
+            self.reclaimer.eviction.record(&outcome, None);
+            self.tail.unapplied.add(index, outcome);
             self.stats.reset();
-            self.indexed_expiry.index_mut().reload();
+            self.reclaimer.expiry.index.reload();
         }
     }
 
     /// Proposes to take over the adjacent `slots`, whose group no longer exists, without any keys.
     pub(crate) fn absorb_empty(&mut self, slots: Range<u16>, cx: &mut RequestContext<'_, '_>) {
         // The ring numbers its requests upwards.
-        let unused_id = (0..=u32::MAX).rfind(|id| !self.shard.fates.contains_key(id));
-        let Some(plan_id) = unused_id.filter(|id| self.shard.can_absorb(*id, slots.start)) else {
+        let unused_id = (0..=u32::MAX).rfind(|id| !self.tail.shard.fates.contains_key(id));
+        let Some(plan_id) = unused_id.filter(|id| self.tail.shard.can_absorb(*id, slots.start))
+        else {
             return;
         };
         let head = Head {
-            shard: self.shard.sibling(slots),
+            shard: self.tail.shard.sibling(slots),
             keys: 0,
             last_id: 0,
             time_ms: 0,
@@ -256,8 +241,8 @@ impl Leader {
 
     /// Logs the upgrade if the ring is ahead of the group.
     pub(crate) fn follow_format(&mut self, cx: &mut RequestContext<'_, '_>) {
-        if cx.env.format > self.format() {
-            let has_no_ttls = self.keys() == 0 || self.has_machine;
+        if cx.env.view.map(|it| it.format).unwrap_or_default() > self.tail.format() {
+            let has_no_ttls = self.tail.keys() == 0 || self.tail.has_machine;
             self.log_upgrade(if has_no_ttls { SLOTS } else { 0 }, cx);
         }
     }
@@ -266,7 +251,7 @@ impl Leader {
     /// unless the leader cannot append now.
     pub(super) fn log_upgrade(&mut self, indexed_to: u16, cx: &mut RequestContext<'_, '_>) {
         if self.may_write() && append(&ShardEntry::Upgrade { indexed_to }, cx).is_some() {
-            self.shard.upgrade(indexed_to);
+            self.tail.shard.upgrade(indexed_to);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Admits requests that may write, evaluates them and appends their outcomes.
+//! Evaluates admitted requests and appends their outcomes.
 //!
 //! ```text
 //! admit -> submit -> evaluate inline -----------------> append -> propose
@@ -10,11 +10,12 @@ use bytes::Bytes;
 use rkv_changes::Cause;
 use rkv_messages::MAX_BODY;
 use rkv_messages::groups::{GroupReply, LARGE_BODY_BYTES};
-use rkv_raft::{CommandId, DedupResult, Fault, Proposal, RequestId};
+use rkv_raft::{CommandId, DedupResult, Proposal, RequestId};
 use rkv_scripts::Scripts;
 use rkv_types::Budget;
 
 use super::Leader;
+use super::admission::session_reply;
 use super::background_eval::RunningJob;
 use super::unlogged::UnloggedReplies;
 use crate::evaluate::mirror::STANDBY;
@@ -50,45 +51,6 @@ fn size_rejection(
 }
 
 impl Leader {
-    /// Returns the request if it may be logged now. Otherwise completes it.
-    pub(crate) fn admit(
-        &self,
-        request: LeaderRequest,
-        cx: &mut RequestContext<'_, '_>,
-    ) -> Option<LeaderRequest> {
-        let request = request.unless_executed(&cx.state.sessions, cx.timeline, cx.env)?;
-        if let Some((reply, body)) = self.session_reply(&request, cx) {
-            request.reply(reply, body, cx.env);
-            return None;
-        }
-        let applied = &cx.state.shard;
-        let rejection = if self.is_held {
-            GroupReply::Busy
-        } else if let Some(rejection) = request.unserved_by(&self.shard, request.part) {
-            rejection
-        } else if self.shard.end > applied.end && request.outside(applied, None).is_some() {
-            // The sessions of an absorbed shard arrive when the merge is applied. Until then a
-            // retry of a request that the shard executed would not be recognised.
-            GroupReply::Busy
-        } else {
-            return Some(request);
-        };
-        request.reject(rejection, cx.env);
-        None
-    }
-
-    fn session_reply(
-        &self,
-        request: &LeaderRequest,
-        cx: &RequestContext<'_, '_>,
-    ) -> Option<(GroupReply, Bytes)> {
-        if !request.has_client_writes() || cx.env.fault.active() == Fault::SessionForgotten {
-            return None;
-        }
-        let unix_ms = cx.clock_offset().to_unix(cx.log_time_ms());
-        request.session_reply(&cx.state.sessions, self.format(), unix_ms)
-    }
-
     /// Evaluates admitted Redis commands and appends their outcome, after any requests that wait
     /// for a worker.
     pub(crate) fn submit(&mut self, request: LeaderRequest, cx: &mut RequestContext<'_, '_>) {
@@ -130,9 +92,9 @@ impl Leader {
     fn next_eval_context(&self, cx: &mut RequestContext<'_, '_>) -> EvalContext {
         let mut context = cx.next_eval_context();
         self.complete_context(&mut context);
-        (context.index, context.slots) = (cx.raft.last(), self.shard.bounds());
-        context.mirror.state = self.shard.mirror;
-        (context.keys, context.last_id) = (self.unapplied.keys, self.unapplied.last_id);
+        (context.index, context.slots) = (cx.raft.last(), self.tail.shard.bounds());
+        context.mirror.state = self.tail.shard.mirror;
+        (context.keys, context.last_id) = (self.tail.unapplied.keys, self.tail.unapplied.last_id);
         context
     }
 
@@ -147,8 +109,9 @@ impl Leader {
         let mut context = self.next_eval_context(cx);
         context.is_no_touch = traits.is_no_touch;
         let (state, env) = (cx.state, &*cx.env);
+        let limits = &env.settings.limits;
         cx.evaluator
-            .attempt(request, traits, env, |scripts, budget| {
+            .attempt(request, traits, env.now, limits, |scripts, budget| {
                 self.evaluate(request, context, scripts, budget, state, env)
             })
     }
@@ -177,11 +140,12 @@ impl Leader {
     ) -> EvalResult {
         // The cache is restored when the outcome is appended.
         let blocks = std::mem::take(&mut self.blocks);
-        let layers = &[&self.unapplied.layer, &state.fresh];
+        let layers = &[&self.tail.unapplied.layer, &state.fresh];
         let stored = state.table().metered(budget);
         let table = Layered { layers, stored };
-        let mut source = Source::of(&table, blocks).recording(self.accesses().map(|it| &**it));
-        source.subscribers = env.subscribers.map(|it| &**it);
+        let mut source =
+            Source::of(&table, blocks).recording(self.reclaimer.accesses().map(|it| &**it));
+        source.subscribers = env.settings.subscribers.as_deref();
         evaluate_within(request, source, context, scripts, budget)
     }
 
@@ -209,8 +173,9 @@ impl Leader {
             requests.push(JobRequest::new(body, traits));
             true
         });
-        let visibility = Visibility::Appended(self.unapplied.clone());
-        let number = cx.start_job(requests, visibility, context, self.accesses().cloned());
+        let visibility = Visibility::Appended(self.tail.unapplied.clone());
+        let accesses = self.reclaimer.accesses().cloned();
+        let number = cx.start_job(requests, visibility, context, accesses);
         self.background.start(RunningJob {
             number,
             ids,
@@ -292,7 +257,7 @@ impl Leader {
             return true;
         }
         let rejection = cx.space.rejection().filter(|_| evaluated.adds_data);
-        let is_behind = || evaluated.adds_data && self.eviction.is_behind(self.pressure());
+        let is_behind = || evaluated.adds_data && self.reclaimer.is_behind(&self.tail);
         let rejection = rejection.or_else(|| is_behind().then_some(GroupReply::Busy));
         let rejection = rejection.or_else(|| size_rejection(&request, &evaluated.outcome, cx.env));
         if let Some(rejection) = rejection {
@@ -310,10 +275,10 @@ impl Leader {
         let Some(index) = Leader::propose(request, &mut evaluated.outcome, encoded, cx) else {
             return false;
         };
-        let owned_data = self.owns_data();
+        let owned_data = self.tail.owns_data();
         cx.count(&evaluated);
         self.record_appended(index, evaluated);
-        if owned_data && !self.owns_data() {
+        if owned_data && !self.tail.owns_data() {
             // Blocked pops can no longer succeed. Their retries fail, and reads block again.
             self.blocked.redirect_outside(&(0..0), cx.pending, cx.env);
         }
@@ -388,13 +353,13 @@ impl Leader {
         cx: &mut RequestContext<'_, '_>,
     ) {
         // The shard may have changed during the check.
-        if let Some(rejection) = request.unserved_by(&self.shard, None) {
+        if let Some(rejection) = request.unserved_by(&self.tail.shard, None) {
             return request.reject(rejection, cx.env);
-        } else if cx.env.now < self.drains_until || self.is_held {
+        } else if self.admission.defers_machine_commands(cx.env.now) {
             return request.retry_later(cx.env);
         }
         // Another leader may have executed the command during the check.
-        if let Some((reply, body)) = self.session_reply(&request, cx) {
+        if let Some((reply, body)) = session_reply(&self.tail, &request, cx) {
             return request.reply(reply, body, cx.env);
         }
         if cx.env.is_standby() {
@@ -423,7 +388,7 @@ impl Leader {
         let proposal = request.proposal(command.encode());
         cx.raft
             .propose(cx.env.now, cx.pending.add(request), proposal);
-        self.unapplied.keys = self.unapplied.keys.max(1);
-        self.has_machine = true;
+        self.tail.unapplied.keys = self.tail.unapplied.keys.max(1);
+        self.tail.has_machine = true;
     }
 }

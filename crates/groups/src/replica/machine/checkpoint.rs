@@ -148,7 +148,7 @@ impl Checkpointer {
         queue.write(
             [
                 raft.record(prefix),
-                Prefixes::used(PrefixRange::whole(prefix)),
+                Prefixes::used(PrefixRange::full(prefix)),
             ],
             false,
         );
@@ -162,7 +162,7 @@ impl Checkpointer {
     /// Abandons a checkpoint in progress.
     pub(crate) fn discard(&mut self, queue: &mut WriteQueue) {
         if let Some(checkpoint) = self.current.take() {
-            queue.abandon([PrefixRange::whole(checkpoint.prefix)]);
+            queue.abandon([PrefixRange::full(checkpoint.prefix)]);
         }
     }
 }
@@ -181,7 +181,7 @@ mod tests {
             ..
         } = Serving::new();
         let (mut queue, old) = (WriteQueue::default(), state.prefix_map.notes);
-        let prefix = node.prefixes.allocate();
+        let prefix = node.storage.prefixes.allocate();
         let rows = ["a", "b"].map(|key| Op::Put(key.into(), "value".into()));
         let mut checkpointer = Checkpointer::new(LOG_DIVISOR);
         checkpointer.current = Some(Checkpoint {

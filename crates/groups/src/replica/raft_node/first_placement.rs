@@ -45,9 +45,9 @@ impl RaftNode {
                 && env.hellos.get(node).is_none_or(|hello| !hello.is_full)
                 && !self.has_voter_on(node)
         };
-        let listed = env.ring_groups.iter().find(|it| it.group == self.group_id);
+        let ring_group = env.ring_group(self.group_id);
         let is_placed =
-            self.has_other_voter() && !listed.is_some_and(|it| it.row.iter().any(is_awaited));
+            self.has_other_voter() && !ring_group.is_some_and(|it| it.row.iter().any(is_awaited));
         let is_growing = (self.members().all())
             .any(|id| is_awaited(&id.site.node) && self.answers_loss_probes(id, env.now));
         let wait = &mut self.placement_wait;

@@ -224,7 +224,7 @@ fn read_entries(
         add((key(track.start.row), key(track.tail.end.row)))?;
     }
     for (key, value) in sessions.rows() {
-        entries.push(&layout::note(0, Note::Session, &key), &value);
+        entries.push(&layout::meta(0, Note::Session, &key), &value);
     }
     Some(entries.finish())
 }

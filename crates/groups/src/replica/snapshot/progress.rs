@@ -64,7 +64,7 @@ mod tests {
         items.push(&KeyPrefix::default().head(b"key"), b"value");
         let [_, (element, _)] = layout::slot_ranges(5, 0);
         items.push(&element, b"element");
-        items.push(&layout::note(0, Note::Applied, &[]), b"metadata");
+        items.push(&layout::meta(0, Note::Applied, &[]), b"metadata");
         let page = items.finish();
         let mut progress = SnapshotProgress::new(1_000, 4);
         assert_eq!(progress.report(1_000, &"b".into()).eta_s(), None);

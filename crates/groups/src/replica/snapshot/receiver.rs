@@ -130,7 +130,7 @@ impl SnapshotReceiver {
         let incoming = self.incoming.get_or_insert_with(|| Incoming {
             from,
             base,
-            prefix: queue.reserve_prefix(env.prefixes),
+            prefix: queue.reserve_prefix(&mut env.storage.prefixes),
             next: 0,
             waiting: Vec::new(),
             stored: 0,
@@ -236,7 +236,7 @@ impl SnapshotReceiver {
 
     pub(crate) fn discard(&mut self, queue: &mut WriteQueue) {
         if let Some(incoming) = self.incoming.take() {
-            queue.abandon([PrefixRange::whole(incoming.prefix)]);
+            queue.abandon([PrefixRange::full(incoming.prefix)]);
         }
     }
 }

@@ -198,8 +198,8 @@ impl StoredTable<'_> {
                 (visited, useful) = (visited + 1, at + 1);
             }
             self.spend(others)?;
-            let wanted = next_count(expected, visited).min(useful);
-            count = MIN_SCAN_ENTRIES.max(2 * wanted);
+            let needed = next_count(expected, visited).min(useful);
+            count = MIN_SCAN_ENTRIES.max(2 * needed);
             if let Some(slot) = span.boundary().map(|key| next_head_slot(key, prefix)) {
                 cursor.skip_to(&heads_start(slot, prefix));
             }

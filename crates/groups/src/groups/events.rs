@@ -1,0 +1,308 @@
+//! Routes events and messages to the replicas and to the node-wide components.
+
+use bytes::Bytes;
+use rkv_messages::clock::ClockReading;
+use rkv_messages::groups::{GroupMessage, GroupReply, LARGE_BODY_BYTES, RaftEnvelope};
+use rkv_raft::{Delivery, Event as RaftEvent, GroupId, Message, ReplicaId, ReplicaTombstone};
+use rkv_ring::NodeName;
+
+use super::Groups;
+use crate::coordinator::request_batch::PendingRequest;
+use crate::event::{Effect, Event, Writer};
+use crate::replica::Replica;
+use crate::replica::pending::Arrival;
+
+impl Groups {
+    /// Processes an event and appends the resulting effects.
+    pub fn step(&mut self, now: u64, event: Event, effects: &mut Vec<Effect>) {
+        self.take(now, event);
+        self.settle(now, effects);
+    }
+
+    /// Processes an event. [`Groups::settle`] produces the resulting effects.
+    pub fn take(&mut self, now: u64, event: Event) {
+        if !matches!(event, Event::Clock(_) | Event::ClockReading(_)) {
+            self.schedule.record_activity(now);
+        }
+        match event {
+            Event::Heard {
+                from,
+                message,
+                body,
+            } => self.receive(now, from, message, body),
+            Event::Written {
+                by: Writer::Plots,
+                result,
+            } => self.storage.prefixes.batch_written(now, &result),
+            Event::Written { by, result } => {
+                self.with_writer(now, by, |replica, env| replica.batch_written(&result, env))
+            }
+            Event::Opened { by, to, entries } => self.with_writer(now, by, |replica, env| {
+                replica.scan_opened(&to, entries, env)
+            }),
+            Event::View(view) => self.set_view(now, view),
+            Event::SilentPeers(nodes) => self.suspect_groups_on(now, &nodes),
+            Event::Clock(unix_ms) => {
+                self.set_clock(now, unix_ms.map(|ms| ClockReading::agreed(now, ms)));
+            }
+            Event::ClockReading(reading) => self.set_clock(now, Some(reading)),
+            Event::CorrectTime { to, group } => {
+                let message = GroupMessage::CorrectTime { group };
+                self.out.send(to, message, Bytes::new());
+            }
+            Event::Ask {
+                ask,
+                keyspace,
+                request,
+                until_ms,
+            } => self.coordinator.submit(PendingRequest {
+                request_id: ask,
+                keyspace,
+                request,
+                until_ms,
+            }),
+            Event::NotifyOf(classes) => self.settings.classes = classes,
+            Event::Subscribers(subscribers) => self.settings.subscribers = Some(subscribers),
+            Event::Delivered(replies) => {
+                for (to, message, body) in replies {
+                    self.out.send(to, message, body);
+                }
+            }
+            Event::TrimBatch(entries) => self.settings.limits.trim_batch = entries,
+            Event::ChangeLogSpace { max_bytes, is_low } => {
+                (self.change_space.max_bytes, self.change_space.is_low) = (max_bytes, is_low);
+                self.review_change_space();
+            }
+            Event::Forget(request_id) => self.coordinator.forget(now, request_id, &mut self.out),
+            Event::Unblock(request_id) => self.coordinator.unblock(now, request_id),
+            Event::Worked { by, worked } => {
+                self.with_writer(now, by, |replica, env| replica.job_done(*worked, env))
+            }
+            Event::TaskDone(result) => self.with_writer(now, result.by, |replica, env| {
+                replica.task_done(result, env)
+            }),
+            Event::Leave => {
+                self.leaves = true;
+                self.remove_empty_replicas(now);
+                self.send_hellos(true);
+                self.update_targets(now);
+            }
+            Event::Shutdown => self.with_each(now, Replica::report_shutdown),
+            Event::AcceptLoss(groups) => {
+                self.recovery.accepted.extend(groups);
+                self.send_hellos(true);
+                self.schedule.maintenance_at = now;
+            }
+            Event::Elect {
+                to,
+                group,
+                candidate,
+                term,
+            } => {
+                let message = GroupMessage::Elect {
+                    group,
+                    candidate,
+                    term,
+                };
+                self.out.send(to, message, Bytes::new());
+            }
+            Event::AwaitsRebuild(awaits_rebuild) => {
+                self.loss_watch.awaits_rebuild = awaits_rebuild;
+                self.send_hellos(true);
+            }
+            Event::HoldWrites(hold) => self.coordinator.hold_writes(hold),
+            Event::CompareStates(request) => {
+                self.with_each(now, |replica, env| replica.compare_states(request, env))
+            }
+            Event::Scrub(request) => self.scrub(now, request),
+            Event::CannotBegin { keyspace, text } => {
+                self.coordinator.cannot_begin(&keyspace, &text);
+            }
+        }
+    }
+
+    pub(super) fn receive(&mut self, now: u64, from: NodeName, message: GroupMessage, body: Bytes) {
+        self.receive_via(now, (from, None), message, body);
+    }
+
+    /// Handles a message of node `from` that arrived directly or through the relay `via`.
+    pub(super) fn receive_via(
+        &mut self,
+        now: u64,
+        (from, via): (NodeName, Option<NodeName>),
+        message: GroupMessage,
+        mut body: Bytes,
+    ) {
+        if self.removed_nodes.speaks(now, &from) {
+            self.set_liveness(now, &from, true);
+        }
+        match message {
+            GroupMessage::Letters(letters) => {
+                for letter in letters {
+                    if !self.read(now, letter, &mut body) {
+                        return;
+                    }
+                }
+            }
+            GroupMessage::Hello(hello) => self.handle_hello(now, from, hello),
+            GroupMessage::Ask {
+                group,
+                id,
+                attempt,
+                part,
+                client_writes,
+            } => {
+                self.relays.request_came(&from, via);
+                let to = from.clone();
+                let request = (id.boot, id.number);
+                let taken = self.with(now, group, |replica, env| {
+                    replica.receive_request(
+                        Arrival {
+                            from,
+                            id,
+                            attempt,
+                            part,
+                            body,
+                            client_writes,
+                        },
+                        env,
+                    );
+                });
+                if taken.is_none() {
+                    let reply = match self.shards.heir(group) {
+                        Some(heir) => GroupReply::WrongShard {
+                            slots: (0, 0),
+                            others: vec![heir.clone()],
+                        },
+                        None => GroupReply::NotLeader { leader: None },
+                    };
+                    self.out.reply(to, request, attempt, reply, Bytes::new());
+                }
+            }
+            GroupMessage::Wake { group, id, token } => {
+                let reply = self.coordinator.answer_wake(now, group, id, token);
+                self.out.send(from, reply, Bytes::new());
+            }
+            GroupMessage::LossProbe { group, id, attempt } => {
+                self.answer_loss_probe(from, group, (id, attempt));
+            }
+            GroupMessage::Answer {
+                asked: request,
+                attempt,
+                answer: reply,
+            } => {
+                let id = (request, attempt);
+                if body.len() > LARGE_BODY_BYTES && reply == GroupReply::Done {
+                    self.coordinator.release_reply(id, &mut self.out);
+                }
+                self.coordinator.answered(now, &from, id, reply, body);
+            }
+            GroupMessage::Relayed { from: origin, to } => {
+                self.receive_relayed(now, from, (origin, to), body);
+            }
+            GroupMessage::Shard(message) => self.receive_shard_message(now, from, message, body),
+            GroupMessage::Page { .. } if !self.loss_watch.accepts_snapshots() => {}
+            GroupMessage::Page { group, ref to, .. }
+            | GroupMessage::Paged { group, ref to, .. } => {
+                if self.is_here(now, group, Some(to)) {
+                    self.with(now, group, |it, env| it.receive(from, message, body, env));
+                }
+            }
+            GroupMessage::Forget { group, .. }
+            | GroupMessage::Claim { group, .. }
+            | GroupMessage::Elect { group, .. }
+            | GroupMessage::CorrectTime { group }
+            | GroupMessage::Digest { group, .. } => {
+                self.with(now, group, |it, env| it.receive(from, message, body, env));
+            }
+        }
+    }
+
+    pub(super) fn deliver(&mut self, now: u64, letter: RaftEnvelope) {
+        let RaftEnvelope {
+            group,
+            from,
+            to,
+            message,
+        } = letter;
+        let tombstone = self.storage.tombstones.get(&group);
+        let is_over = tombstone.is_some_and(|tombstone| tombstone.is_over);
+        if is_over && message == Message::Inquire {
+            let nobody = ReplicaId {
+                site: self.me.clone(),
+                number: 0,
+            };
+            self.out.letter(group, &nobody, from, Message::Dismissed);
+        } else if message == Message::Dismissed && !self.replicas.contains_key(&group) {
+            // There is no replica to remove.
+        } else if message == Message::Dismissed
+            && (self.may_need_export(group) || from.number == 0 && self.defer_dismissal(now, group))
+        {
+            // The replica is obsolete, and is removed after its export.
+        } else if self.is_here(now, group, to.as_ref()) {
+            self.with(now, group, |replica, env| {
+                // A stopped replica takes no events, but must still learn of its removal.
+                let has_stopped = replica.raft.has_ended() && !replica.raft.has_left();
+                match message {
+                    Message::Dismissed if has_stopped => replica.leave(env),
+                    message => replica.take(now, RaftEvent::Heard { from, message }),
+                }
+            });
+        }
+    }
+
+    /// Delivers a Raft message to its replica. Returns `false` if `body` lacks its entries, and
+    /// therefore those of all later messages.
+    fn read(&mut self, now: u64, mut letter: RaftEnvelope, body: &mut Bytes) -> bool {
+        let is_whole = letter.message.put_bodies(body);
+        if is_whole && self.shards.is_founded(letter.group) {
+            self.shards.keep(letter);
+        } else if is_whole {
+            self.deliver(now, letter);
+        }
+        is_whole
+    }
+
+    /// Returns whether the addressed replica exists, creating an empty one if it never has. A `to`
+    /// of `None` matches any local replica of the group.
+    fn is_here(&mut self, now: u64, group_id: GroupId, to: Option<&ReplicaId>) -> bool {
+        let view = self.view.as_ref();
+        if view.is_none_or(|view| view.cluster != group_id.cluster)
+            || self.shards.is_founded(group_id)
+        {
+            return false;
+        }
+        let here = self
+            .replicas
+            .get(&group_id)
+            .map(|replica| replica.raft.id());
+        let Some(to) = to else {
+            return here.is_some();
+        };
+        if to.site != self.me {
+            // A wiped store has a new identity and knows nothing of its predecessor's votes.
+            return false;
+        }
+        match ReplicaTombstone::receive(self.storage.tombstones.get(&group_id), here, to.number) {
+            Delivery::Deliver => true,
+            Delivery::Drop => false,
+            // This node would exit before the group could remove the new replica again.
+            Delivery::Create if view.is_some_and(|view| view.lets_go) || self.leaves => false,
+            Delivery::Create => {
+                let is_made = self.create(group_id, to.number, now);
+                // It may become leader before the next view arrives.
+                self.update_targets(now);
+                is_made
+            }
+        }
+    }
+
+    fn set_clock(&mut self, now: u64, reading: Option<ClockReading>) {
+        self.clock = reading;
+        for (group_id, replica) in &mut self.replicas {
+            if replica.set_clock(now, reading) {
+                self.schedule.touched.insert(*group_id);
+            }
+        }
+    }
+}

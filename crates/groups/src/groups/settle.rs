@@ -1,0 +1,166 @@
+//! Settles the replicas that have work, collects their effects, and runs periodic maintenance.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use rkv_raft::GroupId;
+
+use super::Groups;
+use crate::event::{Effect, Writer};
+use crate::store::layout;
+
+impl Groups {
+    /// Returns whether the groups are idle, with no pending timer.
+    pub(crate) fn rest(&self) -> bool {
+        self.schedule.next_timer().is_none()
+            && self.shards.step_at.is_none()
+            && self.removed_nodes.are_none()
+            && !self.coordinator.has_outages()
+    }
+
+    /// Returns when the groups must next be settled if no event arrives.
+    pub fn due(&self) -> u64 {
+        let others = [
+            self.coordinator.due(),
+            self.storage.prefixes.due(),
+            self.schedule.next_timer(),
+            self.shards.step_at,
+        ];
+        let timers = others.into_iter().flatten();
+        timers.fold(self.schedule.maintenance_at, u64::min)
+    }
+
+    /// Appends the effects of all events processed so far.
+    pub fn settle(&mut self, now: u64, effects: &mut Vec<Effect>) {
+        let first_effect = effects.len();
+        self.watch_space(now);
+        self.watch_losses(now);
+        if now >= self.schedule.maintenance_at {
+            let had_activity = self.schedule.take_activity();
+            self.run_maintenance(now, effects);
+            self.step_shards(now, effects);
+            // Maintenance expires keys, and clients may be waiting for those events.
+            let no_key_ends = || {
+                self.local_leaders()
+                    .all(|it| it.reclaimer.keys_with_ttl(&it.tail) == 0)
+            };
+            let is_calm = !had_activity && self.rest() && self.policy.rests() && no_key_ends();
+            self.schedule.finish_maintenance(now, is_calm);
+        } else if self.shards.step_at.is_some_and(|at| now >= at) {
+            self.step_shards(now, effects);
+        }
+        self.schedule.fire_timers(now);
+        let mut local = VecDeque::new();
+        loop {
+            while let Some(group_id) = self.schedule.touched.pop_first() {
+                self.settle_one(now, group_id, effects);
+            }
+            let view = self.view.as_deref();
+            self.coordinator
+                .settle(now, view, &self.me, &mut self.out, effects);
+            self.prepare_large_messages();
+            let view = self.view.as_deref();
+            self.out.post(&self.me.node, view, effects, &mut local);
+            if local.is_empty() && !self.open_children(now) {
+                break;
+            }
+            // Deliver all messages before settling, so that concurrent requests share a write.
+            for (message, body) in local.drain(..) {
+                self.receive(now, self.me.node.clone(), message, body);
+            }
+        }
+        for node in self.coordinator.take_silent() {
+            self.choose_relay(now, node);
+        }
+        let new_effects = &mut effects[first_effect..];
+        self.relays.reroute(&self.me.node, new_effects);
+        self.storage.frozen.release(&mut self.storage.prefixes);
+        if let Some(batch) = self.storage.prefixes.step(now) {
+            effects.push(Effect::Write {
+                by: Writer::Plots,
+                batch: Arc::new(batch),
+                sync: false,
+            });
+        }
+    }
+
+    fn settle_one(&mut self, now: u64, group_id: GroupId, effects: &mut Vec<Effect>) {
+        if self.is_full && self.replicas.contains_key(&group_id) {
+            // Its voters may have changed, or it is new.
+            let space = self.space_of(group_id);
+            self.with(now, group_id, |replica, _| replica.set_space(space));
+        }
+        if let Some(replica) = self.replicas.get_mut(&group_id) {
+            let (format, raft) = (replica.state().shard.format(), &mut replica.raft);
+            raft.set_log_limit(self.logs.memory.limit_for(raft.log_bytes()));
+            raft.set_archive_limit(self.logs.archives.limit_for(raft.archive_bytes()), format);
+        }
+        let new_leader = self.with(now, group_id, |replica, env| {
+            replica.settle(env);
+            replica.raft.take_new_leader()
+        });
+        if let Some(leader) = new_leader.flatten() {
+            self.coordinator.leader_changed(now, group_id, &leader);
+        }
+        self.write_children(now, group_id);
+        self.schedule.touched.remove(&group_id);
+        let Some(replica) = self.replicas.get(&group_id) else {
+            return;
+        };
+        let logs = &mut self.logs;
+        logs.memory.record(group_id, replica.raft.log_bytes());
+        logs.archives.record(group_id, replica.raft.archive_bytes());
+        if replica.raft.has_diverged() && !replica.raft.has_ended() {
+            self.schedule.maintenance_at = now;
+        }
+        let due = replica.due();
+        if self.recovery.successions.contains_key(&group_id)
+            && replica.is_written()
+            && let Some(next) = self.recovery.successions.remove(&group_id)
+        {
+            if let Err(error) = self.succeed(group_id, next, now) {
+                tracing::error!(
+                    target: "rkv_groups::groups", group = group_id.number, %error,
+                    "failed to start the group's next generation"
+                );
+            }
+            return;
+        }
+        if replica.raft.has_left() && replica.is_written() {
+            let (from, to) = layout::entries(group_id);
+            effects.push(Effect::DropRange(from, to));
+            return self.remove(group_id);
+        }
+        self.schedule.set_due(group_id, due);
+    }
+
+    /// Runs periodic maintenance.
+    fn run_maintenance(&mut self, now: u64, effects: &mut Vec<Effect>) {
+        self.send_hellos(false);
+        self.announce_groups();
+        self.announce_repairs(now);
+        self.update_versions();
+        self.poll_removed_nodes(now);
+        self.test_direct_links();
+        self.review_space(now);
+        self.step_down_if_unfit(now);
+        self.schedule.touched.extend(self.logs.review(&*self.store));
+        self.review_change_space();
+        let has_turn = self.schedule.next_turn(now);
+        let all = self.replicas.iter();
+        let due = all.filter(|(id, it)| !it.is_idle(now) || has_turn(**id));
+        for group_id in Vec::from_iter(due.map(|(id, _)| *id)) {
+            self.with(now, group_id, |replica, env| replica.maintain(env));
+        }
+        if let Some(view) = self.view.clone() {
+            // An earlier attempt may have met a lost range.
+            self.bootstrap_assigned_groups(now, &view);
+            self.remove_obsolete_replicas(now, &view);
+            self.replace_diverged_replicas(now, &view);
+            effects.extend(self.recover_lost_groups(now, &view));
+            effects.extend(self.apply_policies(now, &view));
+            self.balance_leaders(now, &view);
+            self.probe_leaders(now, &view);
+        }
+    }
+}
