@@ -19,17 +19,32 @@ use rkv_ring::keyspace::{Rule, is_created_on_first_use};
 use rkv_ring::{NodeName, WITH_FUNCTIONS};
 use rkv_server::raft::default_timeout_ms;
 use rkv_server::raft::redis_masters::RemoteMaster;
+use rkv_server::{RedisPeers, Strong};
+use rkv_types::EventClasses;
 use tokio::runtime::Handle;
 
 use self::maxmemory::FullKeyspaces;
 use self::peers::link::NodeLink;
 use self::peers::{Done, Peers};
-use crate::config::RedisConfig;
+
+/// The settings that the server's components read. [`RedisConfig`](crate::RedisConfig) describes
+/// them, but also has handles to the whole server.
+pub(crate) struct ClusterConfig {
+    pub(crate) strong: Option<Arc<Strong>>,
+    pub(crate) peers: Option<Arc<RedisPeers>>,
+    pub(crate) is_standalone: bool,
+    pub(crate) ignores_stored_users: bool,
+    pub(crate) databases: Vec<String>,
+    pub(crate) first_database: String,
+    pub(crate) event_classes: EventClasses,
+    pub(crate) connections: usize,
+    pub(crate) announced: String,
+}
 
 /// The node's keyspaces and peers, on which the other components of the server build.
 pub(crate) struct ClusterAccess {
     pub(crate) node_core: Arc<NodeCore>,
-    pub(crate) config: Arc<RedisConfig>,
+    pub(crate) config: ClusterConfig,
     pub(crate) peers: Option<Arc<Peers>>,
     /// The runtime for timers and for work that must leave the thread of the Raft groups.
     pub(crate) runtime: Handle,
@@ -46,7 +61,7 @@ impl ClusterAccess {
     }
 
     /// Must be called within a Tokio runtime.
-    pub(crate) fn new(node_core: Arc<NodeCore>, config: Arc<RedisConfig>) -> ClusterAccess {
+    pub(crate) fn new(node_core: Arc<NodeCore>, config: ClusterConfig) -> ClusterAccess {
         let link = config.peers.clone().map(NodeLink::new);
         ClusterAccess {
             peers: link.map(|link| Arc::new(Peers::new(Arc::new(link)))),

@@ -3,14 +3,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use rkv_resp::acl::Account;
+use rkv_resp::acl::{Account, Rules, event_channel_suffix};
 use rkv_ring::keyspace::DEFAULT_NAME;
 use rkv_server::settings::memory_budget::MemoryBudget;
 use rkv_server::{RedisPeers, Strong};
 use rkv_tls::gate::TlsGate;
 use rkv_types::EventClasses;
 
+use crate::acl::users::Users;
 use crate::clients::client::DEFAULT_USER;
+use crate::cluster::ClusterConfig;
 use crate::custom::CustomCommands;
 use crate::handle::RedisHandle;
 use crate::net::slow_clients::ClientTimeouts;
@@ -84,6 +86,41 @@ impl Default for RedisConfig {
 }
 
 impl RedisConfig {
+    pub(crate) fn cluster(&self) -> ClusterConfig {
+        ClusterConfig {
+            strong: self.strong.clone(),
+            peers: self.peers.clone(),
+            is_standalone: self.is_standalone,
+            ignores_stored_users: self.ignores_stored_users,
+            databases: self.databases.clone(),
+            first_database: self.first_database().to_owned(),
+            event_classes: self.event_classes,
+            connections: self.connections,
+            announced: self.announced.clone(),
+        }
+    }
+
+    /// Creates the table of the configured users.
+    pub(crate) fn initial_users(&self, allows_nopass: bool) -> Users {
+        let (accounts, password) = (self.users.clone(), self.password.clone());
+        Users::new(accounts, password, self.peers.clone(), allows_nopass)
+    }
+
+    /// Returns whether `channel` carries the events of a keyspace that `rules` do not allow. The
+    /// name of such a channel can contain a key.
+    pub(crate) fn hides_channel(&self, rules: Option<&Rules>, channel: &[u8]) -> bool {
+        let both = rules.zip(event_channel_suffix(channel));
+        both.is_some_and(|(rules, suffix)| self.hides_database(rules, suffix))
+    }
+
+    /// Returns whether `text` starts with the number of a database that `rules` do not allow.
+    pub(crate) fn hides_database(&self, rules: &Rules, text: &[u8]) -> bool {
+        let digits = text.split(|byte| !byte.is_ascii_digit()).next();
+        let index = digits.and_then(|digits| str::from_utf8(digits).ok()?.parse::<usize>().ok());
+        let name = index.and_then(|index| self.databases.get(index));
+        name.is_some_and(|name| rules.check_keyspace(name).is_err())
+    }
+
     /// Returns the keyspace that database `index` maps to for `user`.
     pub(crate) fn database(&self, index: usize, user: &str) -> Option<&str> {
         let user = self.users.get(user).filter(|_| index == 0);

@@ -21,6 +21,7 @@ use tokio::task::JoinHandle;
 use self::tunnel::Tunnels;
 use crate::commands::script_node;
 use crate::config::RedisConfig;
+use crate::connection::Connection;
 use crate::quorum::hot_keys;
 use crate::server::{Server, database_agreement, minority};
 use crate::settings::EVENT_CLASSES;
@@ -55,7 +56,8 @@ impl FrontEnd {
             });
         }
         let local = local.unwrap_or(SocketAddr::from(([0, 0, 0, 0], 0)));
-        let server = Arc::new(Server::new(node_core, config, local));
+        let connection_bytes = size_of::<Connection>();
+        let server = Arc::new(Server::new(node_core, config, local, connection_bytes));
         peer_requests::listen(&server);
         server.config.handle.attach(&server);
         script_node::attach(&server);

@@ -14,7 +14,8 @@
 //! - `quorum` executes them on quorum keyspaces, and `raft` on strong keyspaces.
 //! - `replies` collects the results, and orders and buffers the replies.
 //!
-//! `server` holds the `config` and the components that connections share:
+//! `server` holds the `config` and the components that connections share. Apart from `settings`,
+//! whose parameters reach all others, a component is given what it uses and never the server:
 //!
 //! - `clients`: the connected clients.
 //! - `cluster`: keyspaces, peers and the topology.

@@ -46,6 +46,7 @@ use crate::replies::{UNKNOWN_OUTCOME, is_unknown_outcome, text_of};
 use crate::server::Server;
 use crate::server::buffers::{BUFFERS_FULL, BufferShare, FREE_BYTES};
 use crate::server::scope::Scope;
+use crate::settings::is_loggable;
 use crate::stats::{RequestCounts, TurnStats, slow_log};
 
 /// Maximum number of running or waiting operations per connection, and also of queued replies.
@@ -885,8 +886,8 @@ impl Pipeline {
 
     fn log_slow(&self, us: u64, args: &[Bytes], count: usize) {
         let client = self.client.info.lock().name.clone();
-        let log = &self.server.slow_log;
-        log.add(us, args, count, self.client.addr, client);
+        let args = slow_log::bounded(args, count, is_loggable);
+        self.server.slow_log.add(us, args, self.client.addr, client);
     }
 
     fn begin(&mut self, slot: u64, part: u32, operation: Operation) {

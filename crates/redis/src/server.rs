@@ -42,7 +42,7 @@ use crate::scripting::cache::ScriptCache;
 use crate::scripting::functions::Functions;
 use crate::scripting::loaded::LoadedScripts;
 use crate::scripting::running::RunningScripts;
-use crate::settings::{RememberedValues, SharedSettings};
+use crate::settings::{RememberedValues, SharedSettings, is_loggable};
 use crate::stats::Stats;
 use crate::stats::keyspaces::ActivityBaseline;
 use crate::stats::monitor::Monitors;
@@ -58,6 +58,8 @@ pub(crate) struct Server {
     pub(crate) node_core: Arc<NodeCore>,
     pub(crate) config: Arc<RedisConfig>,
     pub(crate) local: SocketAddr,
+    /// The size of a connection without its buffers.
+    pub(crate) connection_bytes: usize,
     /// 40 random hexadecimal digits, generated at startup.
     pub(crate) run_id: String,
     pub(crate) started: Instant,
@@ -95,7 +97,12 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    pub(crate) fn new(node_core: Arc<NodeCore>, config: RedisConfig, local: SocketAddr) -> Server {
+    pub(crate) fn new(
+        node_core: Arc<NodeCore>,
+        config: RedisConfig,
+        local: SocketAddr,
+        connection_bytes: usize,
+    ) -> Server {
         let mut id = [0; 20];
         // The ID only distinguishes runs of the server, so the time is an adequate fallback.
         if getrandom::fill(&mut id).is_err() {
@@ -104,12 +111,10 @@ impl Server {
         let sentinel = config.sentinel.as_ref();
         let is_local = local.ip().is_loopback() && !sentinel.is_some_and(|it| it.has_remote_logins);
         let (run_id, seed, config) = (hex(&id), xxh3_64(&id), Arc::new(config));
-        let cluster = Arc::new(ClusterAccess::new(node_core.clone(), config.clone()));
+        let cluster = Arc::new(ClusterAccess::new(node_core.clone(), config.cluster()));
         let (clients, scripts) = (Arc::<Clients>::default(), Arc::<ScriptCache>::default());
-        let (users, stats) = (
-            Arc::new(Users::new(&config, is_local)),
-            config.figures.stats.clone(),
-        );
+        let users = Arc::new(config.initial_users(is_local));
+        let stats = config.figures.stats.clone();
         let functions = Arc::new(Functions::new(cluster.clone()));
         let pubsub = Arc::new(ClusterPubSub::new(cluster.peers.clone(), seed));
         let user_replication = UserReplication::new(
@@ -136,13 +141,14 @@ impl Server {
             remembered: RememberedValues::default(),
             shared_settings: SharedSettings::default(),
             slow_log: config.figures.slow_log.clone(),
-            monitors: Arc::default(),
+            monitors: Arc::new(Monitors::new(is_loggable)),
             hot_keys: Mutex::default(),
             activity_baseline: ActivityBaseline::default(),
             saves: Saves::since(node_core.wall_ms()),
             node_core,
             config,
             local,
+            connection_bytes,
             run_id,
             clients,
             cluster,
@@ -152,6 +158,11 @@ impl Server {
             functions,
             stats,
         }
+    }
+
+    /// Returns the line of `client` in CLIENT LIST.
+    pub(crate) fn client_line(&self, client: &Client) -> String {
+        client.line(self.local, self.connection_bytes)
     }
 
     /// Returns the request limits for an authenticated client.

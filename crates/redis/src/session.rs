@@ -208,7 +208,7 @@ impl Session {
             object,
             user,
         };
-        let client = self.client.line(self.server.local);
+        let client = self.server.client_line(&self.client);
         self.server.acl_log.add(denial, client);
     }
 

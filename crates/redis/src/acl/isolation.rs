@@ -5,13 +5,12 @@
 //! whose effect or reply spans all keyspaces is either denied or has its reply filtered.
 
 use bytes::Bytes;
-use rkv_resp::acl::{Denied, Rules, event_channel_suffix};
+use rkv_resp::acl::{Denied, Rules};
 use rkv_resp::{Reply, Spec};
 use rkv_server::access::internal_keyspaces::{denial_text, is_internal};
 
 use super::users::Users;
 use crate::clients::client::{Client, RUST_CLIENT_USER};
-use crate::config::RedisConfig;
 
 /// Commands that reveal or change the state of all keyspaces.
 const GLOBAL_COMMANDS: &[&str] = &[
@@ -85,22 +84,5 @@ impl Users {
     pub(crate) fn may_receive_events(&self, client: &Client, keyspace: &str) -> bool {
         let info = client.info.lock();
         info.user == RUST_CLIENT_USER || self.may_access(&info.user, keyspace)
-    }
-}
-
-impl RedisConfig {
-    /// Returns whether `channel` carries the events of a keyspace that `rules` do not allow. The
-    /// name of such a channel can contain a key.
-    pub(crate) fn hides_channel(&self, rules: Option<&Rules>, channel: &[u8]) -> bool {
-        let both = rules.zip(event_channel_suffix(channel));
-        both.is_some_and(|(rules, suffix)| self.hides_database(rules, suffix))
-    }
-
-    /// Returns whether `text` starts with the number of a database that `rules` do not allow.
-    pub(crate) fn hides_database(&self, rules: &Rules, text: &[u8]) -> bool {
-        let digits = text.split(|byte| !byte.is_ascii_digit()).next();
-        let index = digits.and_then(|digits| str::from_utf8(digits).ok()?.parse::<usize>().ok());
-        let name = index.and_then(|index| self.databases.get(index));
-        name.is_some_and(|name| rules.check_keyspace(name).is_err())
     }
 }

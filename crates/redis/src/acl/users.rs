@@ -33,7 +33,6 @@ use tokio::sync::watch;
 use self::credentials::hash;
 use self::record::{Record, Records};
 use crate::clients::client::{DEFAULT_USER, RUST_CLIENT_USER};
-use crate::config::RedisConfig;
 
 pub(crate) use self::change::Change;
 pub(crate) use self::replication::UserReplication;
@@ -140,17 +139,21 @@ impl Entry {
 impl Users {
     /// Creates the configured users. `default` exists implicitly if no user is configured or
     /// `redis.password` is set.
-    pub(crate) fn new(config: &RedisConfig, allows_nopass: bool) -> Users {
-        let is_configured = config.password.is_some() || !config.users.is_empty();
-        let mut accounts = config.users.clone();
-        if config.password.is_some() || !is_configured {
+    pub(crate) fn new(
+        mut accounts: BTreeMap<String, Account>,
+        password: Option<String>,
+        peers: Option<Arc<RedisPeers>>,
+        allows_nopass: bool,
+    ) -> Users {
+        let is_configured = password.is_some() || !accounts.is_empty();
+        if password.is_some() || !is_configured {
             let default = accounts.entry(DEFAULT_USER.to_owned()).or_default();
             // `redis.password` overrides `off` and `nopass`, which Redis writes for this user.
             if std::mem::take(&mut default.is_off) {
                 (default.passwords, default.password_hashes) = Default::default();
             }
             default.needs_no_password = !is_configured;
-            default.passwords.extend(config.password.clone());
+            default.passwords.extend(password);
         }
         let entry = |(name, account)| (name, Entry::configured(&account));
         let entries = BTreeMap::from_iter(accounts.into_iter().map(entry));
@@ -168,7 +171,7 @@ impl Users {
             changes: watch::Sender::default(),
             is_configured,
             allows_nopass,
-            peers: config.peers.clone(),
+            peers,
         }
     }
 

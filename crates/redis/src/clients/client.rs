@@ -300,19 +300,19 @@ impl Client {
         self.buffers.unread.store(bytes, Ordering::Relaxed);
     }
 
-    /// Returns the size of the connection and its buffers in bytes, as of its last turn.
-    pub(crate) fn memory_bytes(&self) -> usize {
+    /// Returns the size of the connection's buffers in bytes, as of its last turn.
+    pub(crate) fn buffer_bytes(&self) -> usize {
         let it = &self.buffers;
         let buffers = [&it.input, &it.input_room, &it.output, &it.replies];
         let buffers: usize = buffers.map(|it| it.load(Ordering::Relaxed)).iter().sum();
         let queued = self.info.lock().transaction.map_or(0, |(_, bytes)| bytes);
-        size_of::<crate::connection::Connection>() + buffers + queued
+        buffers + queued
     }
 
     /// Returns the client's line in CLIENT LIST, without a newline. Fields that rkv does not
     /// support have the value that Redis shows when they are unused.
-    pub(crate) fn line(&self, local: SocketAddr) -> String {
-        let memory_bytes = self.memory_bytes();
+    pub(crate) fn line(&self, local: SocketAddr, connection_bytes: usize) -> String {
+        let memory_bytes = connection_bytes + self.buffer_bytes();
         let info = self.info.lock();
         let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
         let load = |bytes: &AtomicUsize| bytes.load(Ordering::Relaxed);

@@ -206,7 +206,7 @@ fn show_current_command(session: &Session, args: &Arguments) {
 }
 
 fn line(session: &Session, client: &Client) -> String {
-    client.line(session.server.local) + "\n"
+    session.server.client_line(client) + "\n"
 }
 
 pub(super) fn list(session: &mut Session, args: &mut Arguments) -> CommandResult {

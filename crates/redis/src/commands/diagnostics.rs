@@ -50,12 +50,9 @@ pub(super) fn memory_doctor(_: &mut Session, _: &mut Arguments) -> CommandResult
 /// Omits the fields of Redis that describe its allocator and its data structures.
 pub(super) fn memory_stats(session: &mut Session, _: &mut Arguments) -> CommandResult {
     let server = &session.server;
-    let clients: usize = server
-        .clients
-        .all()
-        .iter()
-        .map(|it| it.memory_bytes())
-        .sum();
+    let clients = server.clients.all();
+    let buffer_bytes: usize = clients.iter().map(|it| it.buffer_bytes()).sum();
+    let clients = clients.len() * server.connection_bytes + buffer_bytes;
     let fields = [
         ("clients.normal", Some(Reply::count(clients))),
         ("resident.bytes", resident_bytes().map(Reply::count)),

@@ -21,9 +21,9 @@ impl Connection {
         // Input that follows SYNC must not reset the connection before the client has the file.
         self.closes_after_error = true;
         let (server, protocol) = (self.admitted.server.clone(), self.session.protocol());
-        let mut transfer = RdbTransfer::start(&server.cluster, self.session.sync_options.contents)
-            .inspect_err(|reply| self.output.push(reply, protocol))
-            .ok();
+        let (exporter, runtime) = (server.config.handle.rdb_exporter(), &server.cluster.runtime);
+        let started = RdbTransfer::start(exporter, runtime, self.session.sync_options.contents);
+        let mut transfer = started.map_err(|it| self.output.push(&it, protocol)).ok();
         while self.may_send_rdb() && self.flush(stream).is_ok() {
             server.stats.add(&mut self.pipeline.counted);
             let is_flushed = self.output.is_empty();

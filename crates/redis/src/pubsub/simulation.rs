@@ -316,14 +316,14 @@ impl World {
                 self.subscriptions.insert(id, subscription);
                 self.history.receptions.push(Reception {
                     call,
-                    ended: Moment::NEVER,
+                    ended_at: Moment::NEVER,
                     received: Vec::new(),
                 });
             }
             Event::Unsubscribe(id) => {
                 let mut subscription = self.subscriptions.remove(&id).unwrap();
                 let reception = &mut self.history.receptions[id];
-                (reception.ended, reception.received) = (self.now, received(&subscription));
+                (reception.ended_at, reception.received) = (self.now, received(&subscription));
                 // Otherwise the client disconnects.
                 if self.rng.chance(700) {
                     subscription.remove(Kind::Channel, &[], Protocol::Resp2);

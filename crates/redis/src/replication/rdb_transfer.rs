@@ -11,10 +11,9 @@ use std::fmt;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use rkv_resp::Reply;
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-
-use crate::cluster::ClusterAccess;
 
 /// Maximum number of chunks that wait for the client.
 const MAX_BUFFERED_CHUNKS: usize = 16;
@@ -67,10 +66,11 @@ pub(crate) struct RdbTransfer {
 impl RdbTransfer {
     /// Starts an export. Fails with the error reply.
     pub(crate) fn start(
-        cluster: &ClusterAccess,
+        exporter: Option<&RdbExporter>,
+        runtime: &Handle,
         contents: RdbContents,
     ) -> Result<RdbTransfer, Reply> {
-        let exporter = cluster.config.handle.rdb_exporter().ok_or(Reply::error(
+        let exporter = exporter.ok_or(Reply::error(
             "ERR this node exports no data, because listen.http is off",
         ))?;
         let mut mark = [0; 20];
@@ -78,7 +78,7 @@ impl RdbTransfer {
             Reply::error(format!("ERR failed to generate the end mark: {error}"))
         })?;
         let ((sender, chunks), mut export) = (mpsc::channel(MAX_BUFFERED_CHUNKS), JoinSet::new());
-        export.spawn_on((exporter.0)(contents, sender), &cluster.runtime);
+        export.spawn_on((exporter.0)(contents, sender), runtime);
         Ok(RdbTransfer {
             export,
             chunks,

@@ -73,7 +73,7 @@ impl VisibleClients {
             ClientFilter::None => false,
         };
         let clients = self.local().filter(move |it| it.id > after && matches(it));
-        clients.map(|it| (it.id, (it.line(self.server.local) + "\n").into()))
+        clients.map(|it| (it.id, (self.server.client_line(&it) + "\n").into()))
     }
 
     /// Returns the lines of the other nodes. `args` is the filter of CLIENT LIST.

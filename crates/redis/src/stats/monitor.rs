@@ -11,15 +11,15 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rkv_groups::ScriptTrace;
 
-use super::redact::redact;
+use super::redact::{IsLoggable, redact};
 use crate::clients::client::Client;
 
 /// A line is cut off once it has reached this length.
 const MAX_LINE_BYTES: usize = 1 << 20;
 
 /// The monitors of a node.
-#[derive(Default)]
 pub(crate) struct Monitors {
+    is_loggable: IsLoggable,
     is_on: AtomicBool,
     clients: Mutex<BTreeMap<u64, Arc<Client>>>,
 }
@@ -52,6 +52,14 @@ impl Drop for Monitor {
 }
 
 impl Monitors {
+    pub(crate) fn new(is_loggable: IsLoggable) -> Monitors {
+        Monitors {
+            is_loggable,
+            is_on: AtomicBool::new(false),
+            clients: Mutex::default(),
+        }
+    }
+
     /// Returns whether the node has a monitor.
     #[inline]
     pub(crate) fn is_on(&self) -> bool {
@@ -63,7 +71,7 @@ impl Monitors {
         let database = client.info.lock().database;
         let mut lines = Vec::new();
         for args in commands {
-            write_line(&mut lines, database, client.addr, args);
+            self.write_line(&mut lines, database, client.addr, args);
         }
         self.send(&lines);
     }
@@ -73,7 +81,7 @@ impl Monitors {
         let omitted = (!trace.is_complete).then(|| vec!["(more calls omitted)".into()]);
         let mut lines = Vec::new();
         for args in trace.calls.iter().cloned().chain(omitted) {
-            write_line(&mut lines, database, "lua", args);
+            self.write_line(&mut lines, database, "lua", args);
         }
         self.send(&lines);
     }
@@ -81,32 +89,32 @@ impl Monitors {
     fn send(&self, lines: &[u8]) {
         self.clients.lock().values().for_each(|it| it.push(lines));
     }
-}
 
-/// Appends a command as a RESP simple string, without its secrets.
-fn write_line(out: &mut Vec<u8>, database: usize, source: impl Display, mut args: Vec<Bytes>) {
-    redact(&mut args);
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    let now = now.unwrap_or_default();
-    let (seconds, micros) = (now.as_secs(), now.subsec_micros());
-    let end = out.len() + MAX_LINE_BYTES;
-    // Writing to a vector cannot fail.
-    let _ = write!(out, "+{seconds}.{micros:06} [{database} {source}]");
-    for arg in &args {
-        out.extend_from_slice(b" \"");
-        for byte in arg {
+    /// Appends a command as a RESP simple string, without its secrets.
+    fn write_line(&self, out: &mut Vec<u8>, db: usize, from: impl Display, mut args: Vec<Bytes>) {
+        redact(&mut args, self.is_loggable);
+        let now = SystemTime::now().duration_since(UNIX_EPOCH);
+        let now = now.unwrap_or_default();
+        let (seconds, micros) = (now.as_secs(), now.subsec_micros());
+        let end = out.len() + MAX_LINE_BYTES;
+        // Writing to a vector cannot fail.
+        let _ = write!(out, "+{seconds}.{micros:06} [{db} {from}]");
+        for arg in &args {
+            out.extend_from_slice(b" \"");
+            for byte in arg {
+                if out.len() >= end {
+                    break;
+                }
+                write_escaped(out, *byte);
+            }
+            out.push(b'"');
             if out.len() >= end {
+                out.extend_from_slice(b" \"(truncated)\"");
                 break;
             }
-            write_escaped(out, *byte);
         }
-        out.push(b'"');
-        if out.len() >= end {
-            out.extend_from_slice(b" \"(truncated)\"");
-            break;
-        }
+        out.extend_from_slice(b"\r\n");
     }
-    out.extend_from_slice(b"\r\n");
 }
 
 fn write_escaped(out: &mut Vec<u8>, byte: u8) {
@@ -124,7 +132,7 @@ mod tests {
 
     fn line(args: Vec<Bytes>) -> String {
         let mut out = Vec::new();
-        write_line(&mut out, 3, "lua", args);
+        Monitors::new(|_| false).write_line(&mut out, 3, "lua", args);
         let line = String::from_utf8(out).unwrap();
         line.split_once(' ').unwrap().1.to_owned()
     }

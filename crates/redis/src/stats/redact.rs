@@ -2,13 +2,14 @@
 
 use bytes::Bytes;
 
-use crate::settings;
+/// Returns whether the value of the named parameter of CONFIG SET is known to be no secret.
+pub(crate) type IsLoggable = fn(&[u8]) -> bool;
 
 /// The placeholder for a secret, as in Redis.
 pub(crate) const REDACTED: &str = "(redacted)";
 
 /// Replaces the arguments of a command that may be secrets. `args` starts with the command name.
-pub(crate) fn redact(mut args: &mut [Bytes]) {
+pub(crate) fn redact(mut args: &mut [Bytes], is_loggable: IsLoggable) {
     let hidden = || Bytes::from_static(REDACTED.as_bytes());
     loop {
         let word = |at: usize| {
@@ -21,7 +22,7 @@ pub(crate) fn redact(mut args: &mut [Bytes]) {
             // The value of a parameter that is unknown or cannot be changed may be a secret.
             (b"config", b"set") => {
                 for [name, value] in args[2..].as_chunks_mut().0 {
-                    if !settings::is_loggable(name) {
+                    if !is_loggable(name) {
                         *value = hidden();
                     }
                 }

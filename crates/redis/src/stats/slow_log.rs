@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use rkv_resp::Reply;
 use rkv_resp::frame::detach;
 
-use crate::stats::redact::redact;
+use crate::stats::redact::{IsLoggable, redact};
 
 /// The default of `slowlog-log-slower-than`, as in Redis.
 const SLOWER_THAN_US: i64 = 10_000;
@@ -100,14 +100,14 @@ impl SlowLog {
         self.entries.lock().truncate(self.max_len());
     }
 
-    /// Logs a slow command, given the first `args` out of `count`.
-    pub(crate) fn add(&self, us: u64, args: &[Bytes], count: usize, addr: SocketAddr, name: Bytes) {
+    /// Logs a slow command.
+    pub(crate) fn add(&self, us: u64, args: LoggedArgs, addr: SocketAddr, name: Bytes) {
         let since = SystemTime::now().duration_since(UNIX_EPOCH);
         let entry = SlowCommand {
             id: self.next_id.fetch_add(1, Ordering::Relaxed),
             at_s: since.map_or(0, |since| since.as_secs()),
             us,
-            args: bounded(args, count),
+            args: args.0,
             addr,
             name,
         };
@@ -152,21 +152,24 @@ impl SlowCommand {
     }
 }
 
-/// Truncates the arguments as Redis does. Copies them so that they do not retain the receive
-/// buffer.
-fn bounded(args: &[Bytes], count: usize) -> Vec<Bytes> {
+/// Arguments that are truncated and redacted.
+pub(crate) struct LoggedArgs(Vec<Bytes>);
+
+/// Truncates the first `args` out of `count` as Redis does, and removes their secrets. Copies them
+/// so that they do not retain the receive buffer.
+pub(crate) fn bounded(args: &[Bytes], count: usize, is_loggable: IsLoggable) -> LoggedArgs {
     let prefix = if count > MAX_ARGS {
         MAX_ARGS - 1
     } else {
         count
     };
     let mut kept: Vec<Bytes> = args.iter().take(prefix).map(bounded_arg).collect();
-    redact(&mut kept);
+    redact(&mut kept, is_loggable);
     if count > kept.len() {
         let more = count - kept.len();
         kept.push(format!("... ({more} more arguments)").into());
     }
-    kept
+    LoggedArgs(kept)
 }
 
 fn bounded_arg(arg: &Bytes) -> Bytes {
@@ -187,7 +190,7 @@ mod tests {
     fn add(log: &SlowLog, args: &[Bytes]) {
         let kept = &args[..args.len().min(MAX_ARGS)];
         let addr = SocketAddr::from(([1, 2, 3, 4], 5));
-        log.add(7, kept, args.len(), addr, Bytes::new());
+        log.add(7, bounded(kept, args.len(), |_| false), addr, Bytes::new());
     }
 
     #[test]

@@ -81,7 +81,7 @@ mod tests {
     use crate::RedisConfig;
 
     fn needs_auth(config: &RedisConfig) -> bool {
-        !Users::new(config, true).initial_identity().1
+        !config.initial_users(true).initial_identity().1
     }
 
     fn authenticate(
@@ -93,7 +93,8 @@ mod tests {
             user: user.map(|user| user.to_owned().into()),
             password: password.to_owned().into(),
         };
-        Users::new(config, true)
+        config
+            .initial_users(true)
             .authenticate(&given)
             .map(|identity| identity.name)
             .map_err(|error| error.to_string())

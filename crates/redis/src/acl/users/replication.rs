@@ -142,11 +142,7 @@ impl UserReplication {
 
     /// Returns `None` if the front end runs without a cluster, and so cannot store users.
     fn user_gate(&self) -> Option<&UserGate> {
-        self.cluster
-            .config
-            .peers
-            .as_ref()
-            .map(|peers| peers.user_gate())
+        Some(self.cluster.config.peers.as_ref()?.user_gate())
     }
 
     fn has_users_keyspace(&self) -> bool {

@@ -3,6 +3,7 @@ use rkv_resp::arguments::connection::Credentials;
 
 use super::change::MAX_USERS;
 use super::*;
+use crate::RedisConfig;
 use crate::cluster::internal_store::random_version;
 
 fn setuser(name: &str, modifiers: &'static str) -> Change {
@@ -38,7 +39,7 @@ fn with_ann(allows_nopass: bool) -> Users {
         users: [("ann".to_owned(), "hers".into())].into(),
         ..RedisConfig::default()
     };
-    Users::new(&config, allows_nopass)
+    config.initial_users(allows_nopass)
 }
 
 #[test]
@@ -108,7 +109,7 @@ fn configured_passwords_apply_until_a_change_touches_them() {
         users: [("ann".to_owned(), "rotated".into())].into(),
         ..RedisConfig::default()
     };
-    let second = Users::new(&config, true);
+    let second = config.initial_users(true);
     let connection = second.identity("ann");
     store(&first, &mut records, setuser("ann", "-get"));
     second.install(records.clone());
@@ -153,7 +154,7 @@ fn stored_nopass_does_not_open_a_reachable_node() {
 #[test]
 fn local_change_stays_in_force_when_other_users_are_stored() {
     let (users, mut records) = (
-        Users::new(&RedisConfig::default(), true),
+        RedisConfig::default().initial_users(true),
         Records::default(),
     );
     set(&users, "default", ">local").unwrap();
@@ -162,14 +163,14 @@ fn local_change_stays_in_force_when_other_users_are_stored() {
     assert!(!users.initial_identity().1);
     // The password is stored with the first change of its user.
     store(&users, &mut records, setuser("default", "-get"));
-    let restarted = Users::new(&RedisConfig::default(), true);
+    let restarted = RedisConfig::default().initial_users(true);
     restarted.install(records);
     assert!(!restarted.initial_identity().1 && logs_in(&restarted, "default", "local"));
 }
 
 #[test]
 fn suspension_revokes_all_logins() {
-    let users = Users::new(&RedisConfig::default(), true);
+    let users = RedisConfig::default().initial_users(true);
     let (connection, _) = users.initial_identity();
     users.suspend();
     assert!(!users.initial_identity().1 && !logs_in(&users, "default", "any"));

@@ -82,7 +82,7 @@ pub(super) struct Publication {
 /// A subscription and its messages.
 pub(super) struct Reception {
     pub(super) call: Call,
-    pub(super) ended: Moment,
+    pub(super) ended_at: Moment,
     /// Indexes into [`History::publications`], in order of arrival.
     pub(super) received: Vec<usize>,
 }
@@ -151,11 +151,11 @@ impl History {
                 continue;
             }
             let is_due = match (self.fault_between(call, &reception.call), &self.outage) {
-                (None, _) => call.replied < reception.ended,
+                (None, _) => call.replied < reception.ended_at,
                 // A stall delays messages, but loses none.
                 (Some(Fault::Stall), Some(outage)) => {
                     outage.period_ms.end.max(call.started.ms) + 2 * MAX_DELAY_MS
-                        < reception.ended.ms
+                        < reception.ended_at.ms
                 }
                 _ => false,
             };
@@ -173,13 +173,13 @@ impl History {
         let (mut min, mut max) = (0, 0);
         for it in &self.receptions {
             let is_reliable = self.fault_between(call, &it.call).is_none();
-            let is_throughout = it.call.replied < call.started && call.replied < it.ended;
+            let is_throughout = it.call.replied < call.started && call.replied < it.ended_at;
             // A script counts from a table, which learns of a disconnection with a delay.
             let is_gone = match publication.source {
                 Source::Script => {
-                    is_reliable && it.ended.ms < call.started.ms.saturating_sub(MAX_DELAY_MS)
+                    is_reliable && it.ended_at.ms < call.started.ms.saturating_sub(MAX_DELAY_MS)
                 }
-                _ => it.ended < call.started,
+                _ => it.ended_at < call.started,
             };
             min += u64::from(is_reliable && is_throughout);
             max += u64::from(it.call.started < call.replied && !is_gone);

@@ -171,8 +171,8 @@ impl ElementFold for Summary {
                     *bytes -= name.len() + value.len();
                 }
                 *bytes += name.len() + value.len();
-                let copy = Bytes::copy_from_slice;
-                kept.insert((hash, copy(name)), copy(value));
+                let to_bytes = Bytes::copy_from_slice;
+                kept.insert((hash, to_bytes(name)), to_bytes(value));
             }
         }
     }
