@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
 use lsm_tree::blob_tree::FragmentationMap;
-use lsm_tree::{AbstractTree as _, InternalValue, SeqNo, Table};
+use lsm_tree::{AbstractTree as _, Table};
 
-use super::Shared;
+use super::compaction::Compactor;
 use super::files::Pointer;
 use super::read::contain;
 use crate::disk::headroom::Headroom;
@@ -64,11 +64,11 @@ fn step_within(files: &[BlobUsage], mut room: u64, table_bytes: u64) -> BTreeSet
     files.iter().map(|file| file.id).collect()
 }
 
-impl Shared {
+impl Compactor {
     /// Returns the blob files that `table` refers to, each with the size of those values. A corrupt
     /// list is left to the merges to repair.
     fn references(&self, table: &Table) -> impl Iterator<Item = (u64, u64)> + use<> {
-        let is_valid = self.has_valid_links(table).unwrap_or(false);
+        let is_valid = self.tree.has_valid_links(table).unwrap_or(false);
         let links = is_valid.then(|| table.list_blob_file_references().ok().flatten());
         let links = links.flatten().into_iter().flatten();
         links.map(|link| (link.blob_file_id, link.on_disk_bytes))
@@ -119,28 +119,12 @@ impl Shared {
                     return Err(Error::Closed);
                 }
                 if Pointer::of(&entry).is_some_and(|pointer| ids.contains(&pointer.file)) {
-                    self.write_again(&entry)?;
+                    self.writer.write_again(&entry)?;
                 }
             }
         }
-        let _writing = self.writing.lock();
-        self.flush()
-    }
-
-    /// Writes the value of `entry` again, unless its key has changed since.
-    fn write_again(&self, entry: &InternalValue) -> Result<(), Error> {
-        let key = &entry.key.user_key;
-        let _writing = self.writing.lock();
-        let newest = contain(|| self.tree.get_internal_entry(key, SeqNo::MAX));
-        if !matches!(newest, Ok(Some(newest)) if newest.key.seqno == entry.key.seqno) {
-            return Ok(());
-        }
-        let Ok(Some(value)) = self.get(key) else {
-            return Ok(());
-        };
-        let seqno = *self.inserting.write().insert(self.next_seqno.next());
-        self.tree.insert(key.clone(), &*value, seqno);
-        self.end_batch(seqno, || self.flush())
+        let _writing = self.writer.lock();
+        self.writer.flush()
     }
 }
 

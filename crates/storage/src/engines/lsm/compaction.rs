@@ -4,20 +4,24 @@
 //! when there is enough garbage (`reclaim`). No compaction uses up the disk: one that is known not
 //! to fit is postponed, and any other aborts before the disk is full and deletes its output.
 
+use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::JoinHandle;
+use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
 
 use lsm_tree::compaction::{Choice, CompactionStrategy, Leveled, PullDown};
 use lsm_tree::{AbstractTree as _, SeqNo};
-use parking_lot::{Condvar, Mutex, MutexGuard};
+use parking_lot::{Mutex, MutexGuard};
 
-use super::Shared;
 use super::bursts::{L0_BURST_FACTOR, L0_TABLES, Level0};
-use super::garbage::Garbage;
-use super::partial_files::Published;
+use super::filter::Filters;
+use super::flush::TreeWriter;
+use super::repair::Repairer;
+use super::signals::{Signal, Signals};
+use super::space::SpaceAccount;
+use super::tree::Tree;
 use crate::backend::CompactionStats;
 use crate::disk::headroom::Headroom;
 use crate::engines::fjall::{MAX_L0_RUNS, POLL_INTERVAL, STALL_TIMEOUT};
@@ -35,141 +39,79 @@ const L0_MERGE_RUNS: usize = 4;
 /// stall that makes a Raft leader step down.
 const MAX_FLUSH_DELAY: Duration = Duration::from_millis(250);
 
-/// The signals and locks of the compaction threads.
-#[derive(Default)]
-pub(super) struct Compactions {
-    signals: Mutex<Signals>,
-    signalled: Condvar,
+/// Chooses and runs the compactions of a tree.
+pub(super) struct Compactor {
+    pub(super) tree: Arc<Tree>,
+    pub(super) writer: Arc<TreeWriter>,
+    repairer: Arc<Repairer>,
+    pub(super) filters: Arc<Filters>,
+    pub(super) space: Arc<SpaceAccount>,
+    pub(super) signals: Arc<Signals>,
     /// Held during a full compaction. Lock it before `upper`.
     pub(super) full: Mutex<()>,
     /// Held while level 0 or 1 may be compacted. True if a full compaction owns all lower levels.
     pub(super) upper: Mutex<bool>,
     stats: Mutex<CompactionStats>,
-    pub(super) garbage: Mutex<Garbage>,
-    pub(super) published: Published,
     /// Whether a full compaction is running.
     pub(super) is_reclaiming: AtomicBool,
     /// Whether the last ordinary compaction did not fit on the disk.
     is_blocked: AtomicBool,
 }
 
-#[derive(Default)]
-struct Signals {
-    tables_changed: bool,
-    check_garbage: bool,
-    is_closing: bool,
-    /// The end of the last burst of writes.
-    burst_end: Option<Instant>,
-    /// Whether a compaction waits for `burst_end`.
-    has_postponed: bool,
-}
+type Task = fn(&Compactor) -> Result<(), Error>;
 
-impl Compactions {
-    fn signal(&self, set: impl FnOnce(&mut Signals)) {
-        set(&mut self.signals.lock());
-        self.signalled.notify_all();
+impl Compactor {
+    /// Creates the compactor of the tree that `repairer` repairs.
+    pub(super) fn new(repairer: Arc<Repairer>) -> Compactor {
+        Compactor {
+            tree: repairer.tree.clone(),
+            writer: repairer.writer.clone(),
+            filters: repairer.filters.clone(),
+            space: repairer.writer.space.clone(),
+            signals: repairer.writer.signals.clone(),
+            repairer,
+            full: Mutex::default(),
+            upper: Mutex::default(),
+            stats: Mutex::default(),
+            is_reclaiming: AtomicBool::new(false),
+            is_blocked: AtomicBool::new(false),
+        }
     }
 
-    pub(super) fn tables_changed(&self) {
-        self.signal(|signals| signals.tables_changed = true);
+    /// Starts the threads and adds their handles to `threads`.
+    pub(super) fn spawn(self: &Arc<Self>, threads: &mut Vec<JoinHandle<()>>) -> io::Result<()> {
+        let mut spawn = |name: &str, signal: Signal, task: Task| {
+            let (compactor, builder) = (Arc::clone(self), Builder::new().name(name.to_owned()));
+            let thread = builder.spawn(move || compactor.serve(signal, task));
+            thread.map(|thread| threads.push(thread))
+        };
+        let (compact, reclaim) = (Self::compact_levels, Self::collect_garbage);
+        spawn("rkv-compact", |it| &mut it.tables_changed, compact)?;
+        spawn("rkv-reclaim", |it| &mut it.check_garbage, reclaim)?;
+        self.signals.tables_changed();
+        Ok(())
     }
 
-    pub(super) fn check_garbage(&self) {
-        self.signal(|signals| signals.check_garbage = true);
-    }
-
-    /// Records a burst of writes that ends after `gap`, unless it is extended again.
-    pub(super) fn extend_burst(&self, gap: Duration) {
-        self.signal(|signals| signals.burst_end = Some(Instant::now() + gap));
-    }
-
-    /// Returns whether a burst is in progress. If so, both threads run again when it ends. Only they
-    /// may call this.
-    pub(super) fn postpone(&self) -> bool {
-        let mut signals = self.signals.lock();
-        let is_burst = signals.burst_end.is_some_and(|end| Instant::now() < end);
-        signals.has_postponed |= is_burst;
-        is_burst
+    /// Runs `task` after each `signal`, until it fails or the tree closes.
+    fn serve(&self, signal: Signal, task: Task) {
+        while self.signals.wait(signal) {
+            if let Some(error) = task(self).err().filter(|it| *it != Error::Closed) {
+                return tracing::error!(
+                    target: "rkv_storage::lsm::compaction",
+                    %error, "compaction failed; rejecting writes"
+                );
+            }
+        }
     }
 
     pub(super) fn is_blocked(&self) -> bool {
         self.is_blocked.load(Ordering::Relaxed)
     }
 
-    pub(super) fn close(&self) {
-        self.signal(|signals| signals.is_closing = true);
-    }
-
-    /// Waits for a signal and clears it. Returns `false` on shutdown.
-    fn wait(&self, signal: Signal) -> bool {
-        let mut signals = self.signals.lock();
-        while !signals.is_closing && !std::mem::take(signal(&mut signals)) {
-            match signals.burst_end.filter(|_| signals.has_postponed) {
-                None => self.signalled.wait(&mut signals),
-                Some(end) if Instant::now() < end => {
-                    _ = self.signalled.wait_until(&mut signals, end)
-                }
-                Some(_) => {
-                    signals.has_postponed = false;
-                    (signals.tables_changed, signals.check_garbage) = (true, true);
-                    self.signalled.notify_all();
-                }
-            }
-        }
-        !signals.is_closing
-    }
-}
-
-type Signal = fn(&mut Signals) -> &mut bool;
-type Task = fn(&Shared) -> Result<(), Error>;
-
-/// Starts the threads and adds their handles to `threads`.
-pub(super) fn spawn(
-    shared: &Arc<Shared>,
-    threads: &mut Vec<JoinHandle<()>>,
-) -> std::io::Result<()> {
-    let tasks: [(&str, Signal, Task); 2] = [
-        (
-            "rkv-compact",
-            |it| &mut it.tables_changed,
-            Shared::compact_levels,
-        ),
-        (
-            "rkv-reclaim",
-            |it| &mut it.check_garbage,
-            Shared::collect_garbage,
-        ),
-    ];
-    for (name, signal, task) in tasks {
-        let shared = Arc::clone(shared);
-        let run = move || {
-            while shared.compactions.wait(signal) {
-                match task(&shared) {
-                    Ok(()) | Err(Error::Closed) => {}
-                    Err(error) => {
-                        return tracing::error!(
-                            target: "rkv_storage::lsm::compaction",
-                            %error, "compaction failed; rejecting writes"
-                        );
-                    }
-                }
-            }
-        };
-        threads.push(
-            std::thread::Builder::new()
-                .name(name.to_owned())
-                .spawn(run)?,
-        );
-    }
-    shared.compactions.tables_changed();
-    Ok(())
-}
-
-impl Shared {
-    pub(super) fn compaction_stats(&self) -> CompactionStats {
+    pub(super) fn stats(&self) -> CompactionStats {
         CompactionStats {
             level0_runs: self.tree.l0_run_count(),
-            ..*self.compactions.stats.lock()
+            ..*self.stats.lock()
         }
     }
 
@@ -179,34 +121,34 @@ impl Shared {
         let progress = || self.filters.progress.load(Ordering::Relaxed);
         let (mut seen, mut since) = (progress(), Instant::now());
         loop {
-            self.check()?;
-            let is_l0_full = match self.compactions.is_blocked() {
+            self.tree.check()?;
+            let is_l0_full = match self.is_blocked() {
                 true => self.tree.l0_run_count() > MAX_BLOCKED_L0_RUNS,
-                false if self.is_low.load(Ordering::Relaxed) => self.is_l0_overdue(),
+                false if self.space.is_low() => self.is_l0_overdue(),
                 false => self.tree.l0_run_count() > MAX_L0_RUNS,
             };
-            let is_crowding = self.compactions.is_reclaiming.load(Ordering::Relaxed)
-                && self.level_bytes(0..2) > self.headroom().room() / 3;
+            let is_crowding = self.is_reclaiming.load(Ordering::Relaxed)
+                && self.level_bytes(0..2) > self.tree.headroom().room() / 3;
             if !is_l0_full && !is_crowding {
                 return Ok(());
             }
             if progress() != seen {
                 (seen, since) = (progress(), Instant::now());
             } else if since.elapsed() > STALL_TIMEOUT {
-                return Err(self.fail_as_stalled());
+                return Err(self.tree.fail_as_stalled());
             }
             std::thread::sleep(POLL_INTERVAL);
         }
     }
 
     /// Delays a flush while a full compaction is freeing space on a low disk. Large values barely grow
-    /// the tables, so [`Shared::throttle`] would let them fill the disk.
+    /// the tables, so [`Compactor::throttle`] would let them fill the disk.
     pub(super) fn yield_to_reclaim(&self) {
         let deadline = Instant::now() + MAX_FLUSH_DELAY;
         // Puts have stopped below the reserve, and a delay would only hold back deletes.
         let is_filling = |it: Headroom| it.is_low() && it.free >= it.reserve;
-        while self.compactions.is_reclaiming.load(Ordering::Relaxed)
-            && is_filling(self.headroom())
+        while self.is_reclaiming.load(Ordering::Relaxed)
+            && is_filling(self.tree.headroom())
             && Instant::now() < deadline
         {
             std::thread::sleep(POLL_INTERVAL);
@@ -221,34 +163,34 @@ impl Shared {
             && self.tree.level_table_count(0) > Some(L0_TABLES.into())
     }
 
-    /// Runs one compaction. See [`Shared::compact_repairing`] for its errors.
+    /// Runs one compaction. See [`Repairer::compact_repairing`] for its errors.
     pub(super) fn run(&self, strategy: impl CompactionStrategy + 'static) -> Result<(), Error> {
         let strategy = Arc::new(strategy);
         self.run_with(|watermark| self.tree.compact(strategy.clone(), watermark))
     }
 
-    /// Like [`Shared::run`], for a compaction that `start` runs with the given watermark.
+    /// Like [`Compactor::run`], for a compaction that `start` runs with the given watermark.
     pub(super) fn run_with(
         &self,
         start: impl Fn(SeqNo) -> lsm_tree::Result<()>,
     ) -> Result<(), Error> {
-        self.compact_repairing(|| {
-            self.publish_tables();
+        self.repairer.compact_repairing(|| {
+            self.tree.published.update(&self.tree);
             // The last reference to a version deletes its replaced files. Keep one, so that this
             // does not happen under the lock that reads need.
             let replaced = self.tree.current_version();
             let began = Instant::now();
-            start(self.watermark())?;
+            start(self.tree.watermark())?;
             // Most strategies find nothing to do, and then keep the version.
             if self.tree.current_version().id() != replaced.id() {
-                let mut stats = self.compactions.stats.lock();
+                let mut stats = self.stats.lock();
                 stats.completed += 1;
                 stats.duration += began.elapsed();
                 self.filters.progress.fetch_add(1, Ordering::Relaxed);
             }
-            let _writing = self.writing.lock();
-            self.publish_tables();
-            self.release_versions()
+            let _writing = self.writer.lock();
+            self.tree.published.update(&self.tree);
+            self.tree.release_versions()
         })
     }
 
@@ -269,7 +211,7 @@ impl Shared {
 
     /// Runs one ordinary compaction, and schedules another if it changed anything.
     pub(super) fn compact_levels(&self) -> Result<(), Error> {
-        let is_full_running = self.compactions.upper.lock();
+        let is_full_running = self.upper.lock();
         let version = self.tree.current_version().id();
         let result = if !*is_full_running {
             match self.run_if_it_fits(self.leveled()) {
@@ -282,27 +224,27 @@ impl Shared {
             Ok(())
         };
         let is_blocked = result == Err(Error::Full);
-        (self.compactions.is_blocked).store(is_blocked, Ordering::Relaxed);
+        self.is_blocked.store(is_blocked, Ordering::Relaxed);
         MutexGuard::unlock_fair(is_full_running);
         if is_blocked {
-            self.compactions.check_garbage();
+            self.signals.check_garbage();
             return Ok(());
         }
         if self.tree.current_version().id() != version {
-            self.compactions.tables_changed();
+            self.signals.tables_changed();
         }
         result
     }
 
     /// Returns the strategy of the next ordinary compaction.
     fn leveled(&self) -> Leveled {
-        let headroom = self.headroom();
+        let headroom = self.tree.headroom();
         let level0 = Level0 {
             tables: self.tree.level_table_count(0).unwrap_or(0),
             bytes: self.level_bytes(0..1),
             next_level_bytes: self.level_bytes(1..self.level_below(0) + 1),
         };
-        let factor = match level0.can_wait(headroom) && self.compactions.postpone() {
+        let factor = match level0.can_wait(headroom) && self.signals.postpone() {
             true => L0_BURST_FACTOR,
             false => 1,
         };
@@ -312,7 +254,7 @@ impl Shared {
     }
 
     fn run_if_it_fits(&self, strategy: impl CompactionStrategy + 'static) -> Result<(), Error> {
-        let headroom = self.headroom();
+        let headroom = self.tree.headroom();
         let is_roomy = !headroom.is_low() && self.level_bytes(0..LAST_LEVEL + 1) <= headroom.room();
         let fits = is_roomy
             || match self.input_bytes(&strategy) {

@@ -11,7 +11,7 @@ use lsm_tree::table::writer::LinkedFile;
 use lsm_tree::{AbstractTree as _, BlobFile, GlobalTableId, InternalValue, Table, ValueType};
 use xxhash_rust::xxh3::Xxh3;
 
-use super::Shared;
+use super::tree::Tree;
 use crate::engines::fjall::verify::is_damage;
 
 /// Size of the reads with which a file is hashed.
@@ -171,28 +171,32 @@ impl Pointer {
     }
 }
 
-impl Shared {
+impl Tree {
     /// Returns the current tables in the order in which a read consults them.
     pub(super) fn tables(&self) -> Vec<Table> {
-        self.tree.current_version().iter_tables().cloned().collect()
+        self.inner
+            .current_version()
+            .iter_tables()
+            .cloned()
+            .collect()
     }
 
-    /// Returns the current tables as [`Shared::tables`] does, and then the blob files.
+    /// Returns the current tables as [`Tree::tables`] does, and then the blob files.
     pub(super) fn files(&self) -> Vec<TreeFile> {
-        let version = self.tree.current_version();
+        let version = self.inner.current_version();
         let tables = version.iter_tables().cloned().map(TreeFile::Table);
         let blobs = version.blob_files.iter().cloned().map(TreeFile::Blob);
         tables.chain(blobs).collect()
     }
 
     pub(super) fn global_id(&self, number: u64) -> GlobalTableId {
-        (self.tree.id(), number).into()
+        (self.inner.id(), number).into()
     }
 
     /// Opens `file`. If it has been deleted, the tree's descriptor may still give access to it.
     pub(super) fn source(&self, file: &TreeFile) -> io::Result<Source> {
         let source = Source::open(file.path())?;
-        match &self.tree.tree_config().descriptor_table {
+        match &self.inner.tree_config().descriptor_table {
             Some(descriptors) if source.is_missing() => Source::of(match file.id() {
                 FileId::Table(id) => descriptors.access_for_table(&self.global_id(id)),
                 FileId::Blob(id) => descriptors.access_for_blob_file(&self.global_id(id)),
@@ -203,7 +207,7 @@ impl Shared {
 
     /// Makes the next read of a file open it again.
     pub(super) fn close_descriptor(&self, id: FileId) {
-        if let Some(descriptors) = &self.tree.tree_config().descriptor_table {
+        if let Some(descriptors) = &self.inner.tree_config().descriptor_table {
             match id {
                 FileId::Table(id) => descriptors.remove_for_table(&self.global_id(id)),
                 FileId::Blob(id) => descriptors.remove_for_blob_file(&self.global_id(id)),
@@ -218,7 +222,7 @@ impl Shared {
             return Ok(true);
         }
         let links = Source::open(&table.path)?.links(table)?;
-        let version = self.tree.current_version();
+        let version = self.inner.current_version();
         let exists = |link: &LinkedFile| version.blob_files.contains_key(link.blob_file_id);
         // The blob files of a table that has just been replaced may be gone.
         let is_replaced = || version.iter_tables().all(|it| it.id() != table.id());

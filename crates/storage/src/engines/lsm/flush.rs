@@ -1,24 +1,33 @@
-//! Adds runs to level 0, from the tree's memtable or directly from a sorted stream of writes.
+//! Writes to the memtable, and adds runs to level 0: from it, or directly from a sorted stream.
 //!
 //! A run becomes visible and durable as a whole, with the manifest that lists its files.
 //! lsm-tree's own ingestion is not used: it keeps the entries' sequence number in the manifest
 //! instead of the table, which then could not be salvaged without it.
 
 use std::io::{self, Read};
+use std::ops::Range;
 use std::panic::resume_unwind;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::Builder;
 use std::time::Duration;
 
+use bytes::Bytes;
 use lsm_tree::{AbstractTree as _, InternalValue, MemtableId, SeqNo, Slice, ValueType};
+use parking_lot::{Mutex, MutexGuard};
 
+use super::pinned::Pinned;
+use super::read::contain;
+use super::signals::Signals;
+use super::space::SpaceAccount;
+use super::tree::Tree;
 use super::writeback::Writeback;
-use super::{BLOB_BYTES, BLOBS, Lsm, Shared, TABLES, convert};
+use super::{BLOB_BYTES, BLOBS, TABLES, convert};
 use crate::backend::ingest::{Ingest, Write};
+use crate::backend::{Batch, Op};
 use crate::disk::files::sync_dir;
-use crate::engines::fjall::STALL_TIMEOUT;
+use crate::engines::fjall::{STALL_TIMEOUT, last_ops};
 use crate::error::Error;
 use crate::key_encoding::StoreKey;
 
@@ -38,46 +47,126 @@ fn to_entry((key, value): Write<'_>, seqno: SeqNo) -> lsm_tree::Result<InternalV
     ))
 }
 
-impl Lsm {
-    /// Like [`Shared::flush`], but fails the tree if the disk hangs, because nothing else watches
-    /// the replay of a WAL. The abandoned thread keeps the directory locked.
-    pub(super) fn flush_with_timeout(&self) -> Result<(), Error> {
-        if self.shared.tree.active_memtable().is_empty() {
-            return self.shared.check();
+/// The write path of a tree.
+pub(super) struct TreeWriter {
+    tree: Arc<Tree>,
+    memtable_bytes: u64,
+    /// Held while the memtable is written or flushed.
+    writing: Mutex<()>,
+    pub(super) pinned: Pinned,
+    /// The garbage that the writes have left.
+    pub(super) space: Arc<SpaceAccount>,
+    /// Announces new tables.
+    pub(super) signals: Arc<Signals>,
+    /// Whether a flush has timed out. Other threads may be blocked on the disk too.
+    pub(super) is_stuck: AtomicBool,
+}
+
+impl TreeWriter {
+    pub(super) fn new(tree: Arc<Tree>, memtable_bytes: u64) -> TreeWriter {
+        TreeWriter {
+            pinned: Pinned::load(&tree),
+            tree,
+            memtable_bytes,
+            writing: Mutex::new(()),
+            space: Arc::default(),
+            signals: Arc::default(),
+            is_stuck: AtomicBool::new(false),
         }
-        let (shared, (running, ended)) = (Arc::clone(&self.shared), mpsc::channel::<()>());
+    }
+
+    /// Locks `writing`, which excludes all other writes and flushes.
+    pub(super) fn lock(&self) -> MutexGuard<'_, ()> {
+        self.writing.lock()
+    }
+
+    pub(super) fn apply(self: &Arc<Self>, batch: &Batch) -> Result<(), Error> {
+        let _writing = self.lock();
+        self.tree.insert_batch(|seqno| {
+            for op in last_ops(batch) {
+                let value = match op {
+                    Op::Put(_, value) => Some(&value[..]),
+                    Op::Delete(_) => None,
+                };
+                if self.prepare_write(op.key(), value.is_none()) {
+                    self.pinned.record(op.key(), value);
+                    match op {
+                        Op::Put(key, value) => self.tree.insert(&**key, &**value, seqno),
+                        Op::Delete(key) => self.tree.remove(&**key, seqno),
+                    };
+                }
+            }
+        });
+        self.flush_if_full(|| self.flush_with_timeout())
+    }
+
+    /// Writes the value of `entry` again, unless its key has changed since.
+    pub(super) fn write_again(&self, entry: &InternalValue) -> Result<(), Error> {
+        let key = &entry.key.user_key;
+        let _writing = self.lock();
+        let newest = contain(|| self.tree.get_internal_entry(key, SeqNo::MAX));
+        if !matches!(newest, Ok(Some(newest)) if newest.key.seqno == entry.key.seqno) {
+            return Ok(());
+        }
+        let Ok(Some(value)) = self.tree.get(key) else {
+            return Ok(());
+        };
+        let insert = |seqno| _ = self.tree.insert(key.clone(), &*value, seqno);
+        self.tree.insert_batch(insert);
+        self.flush_if_full(|| self.flush())
+    }
+
+    /// Durably writes the pinned entries in `ranges` again.
+    pub(super) fn restore_pinned(&self, ranges: &[Range<Bytes>]) -> Result<(), Error> {
+        let _writing = self.lock();
+        let entries = self.pinned.entries_in(ranges);
+        if entries.is_empty() {
+            return Ok(());
+        }
+        let seqno = self.tree.next_seqno.next();
+        for (key, value) in entries {
+            self.tree.insert(&*key, &*value, seqno);
+        }
+        self.tree.visible_seqno.fetch_max(seqno + 1);
+        self.flush()
+    }
+
+    fn flush_if_full(&self, flush: impl FnOnce() -> Result<(), Error>) -> Result<(), Error> {
+        let is_full = self.tree.active_memtable().size() > self.memtable_bytes;
+        if is_full { flush() } else { Ok(()) }
+    }
+
+    /// Like [`TreeWriter::flush`], but fails the tree if the disk hangs, because nothing else watches
+    /// the replay of a WAL. The abandoned thread keeps the directory locked.
+    pub(super) fn flush_with_timeout(self: &Arc<Self>) -> Result<(), Error> {
+        if self.tree.active_memtable().is_empty() {
+            return self.tree.check();
+        }
+        let (writer, (running, finished)) = (Arc::clone(self), mpsc::channel::<()>());
         let flush = move || {
             let _running = running;
-            shared.flush()
+            writer.flush()
         };
         let Ok(thread) = Builder::new().name("rkv-flush".to_owned()).spawn(flush) else {
-            return self.shared.flush();
+            return self.flush();
         };
         // Short waits, so that a pause of the whole process counts as only one of them.
         let is_running =
-            |_| ended.recv_timeout(Duration::from_secs(1)) == Err(RecvTimeoutError::Timeout);
+            |_| finished.recv_timeout(Duration::from_secs(1)) == Err(RecvTimeoutError::Timeout);
         if (0..STALL_TIMEOUT.as_secs()).all(is_running) {
             self.is_stuck.store(true, Ordering::Relaxed);
-            return Err(self.shared.fail_as_stalled());
+            return Err(self.tree.fail_as_stalled());
         }
         thread.join().unwrap_or_else(|panic| resume_unwind(panic))
-    }
-}
-
-impl Shared {
-    /// Fails the tree after [`STALL_TIMEOUT`], and returns the error.
-    pub(super) fn fail_as_stalled(&self) -> Error {
-        let message = "fjall: no table could be written to disk for a minute";
-        self.fail(&Error::Broken(message.to_owned()))
     }
 
     /// Writes the memtable to a table. The caller must hold `writing`.
     pub(super) fn flush(&self) -> Result<(), Error> {
-        self.check()?;
+        self.tree.check()?;
         let Some(memtable) = self.tree.rotate_memtable() else {
             return Ok(());
         };
-        self.make_room(2 * memtable.size() + MANIFEST_BYTES);
+        self.tree.make_room(2 * memtable.size() + MANIFEST_BYTES);
         // Open scans keep the memtable, so the table needs only the newest version of a key.
         let mut previous = None;
         let newest = memtable.iter().filter(|entry| {
@@ -91,9 +180,10 @@ impl Shared {
     pub(super) fn ingest(&self, ingest: Ingest<'_>) -> Result<(), Error> {
         // Reads prefer the memtable, whose entries are older.
         self.flush()?;
-        let file_bytes = self.headroom().table_bytes();
-        self.make_room(ingest.bytes + ingest.bytes.min(file_bytes) + MANIFEST_BYTES);
-        let seqno = self.next_seqno.next();
+        let file_bytes = self.tree.headroom().table_bytes();
+        self.tree
+            .make_room(ingest.bytes + ingest.bytes.min(file_bytes) + MANIFEST_BYTES);
+        let seqno = self.tree.next_seqno.next();
         let writes = (ingest.writes)();
         let writes = writes.filter(|(key, value)| self.prepare_write(key, value.is_none()));
         let pin = |entry: &InternalValue| {
@@ -111,14 +201,17 @@ impl Shared {
 
     /// Counts the garbage that a write to `key` leaves. Returns `false` if the write is needless:
     /// an entry that never reached the tree needs no tombstone.
-    pub(super) fn prepare_write(&self, key: &[u8], is_delete: bool) -> bool {
-        let is_low = self.is_low.load(Ordering::Relaxed);
-        let Some(bytes) = (is_delete || is_low).then(|| self.size_of(key)).flatten() else {
+    fn prepare_write(&self, key: &[u8], is_delete: bool) -> bool {
+        let is_low = self.space.is_low();
+        let Some(bytes) = (is_delete || is_low)
+            .then(|| self.tree.size_of(key))
+            .flatten()
+        else {
             return !is_delete;
         };
         // Log entries are deleted young, so ordinary compactions remove them.
         if is_low || !StoreKey::is_log(key) {
-            (self.unflushed_deleted_bytes).fetch_add(bytes, Ordering::Relaxed);
+            self.space.record_delete(bytes);
         }
         true
     }
@@ -132,13 +225,9 @@ impl Shared {
         memtables: &[MemtableId],
     ) -> Result<(), Error> {
         let written = self.write_run(entries, file_bytes, memtables);
-        written.map_err(|error| self.fail(&convert(error)))?;
-        let deleted_bytes = self.unflushed_deleted_bytes.swap(0, Ordering::Relaxed);
-        (self.deleted_bytes).fetch_add(deleted_bytes, Ordering::Relaxed);
-        if !(self.is_low).swap(self.headroom().is_low(), Ordering::Relaxed) {
-            self.compactions.garbage.lock().miss();
-        }
-        self.compactions.tables_changed();
+        written.map_err(|error| self.tree.fail(&convert(error)))?;
+        self.space.record_flush(self.tree.headroom());
+        self.signals.tables_changed();
         Ok(())
     }
 
@@ -153,7 +242,7 @@ impl Shared {
         while entries.peek().is_some() {
             let mut bytes = 0;
             let [mut to_table, mut to_blob] =
-                [TABLES, BLOBS].map(|it| Writeback::new(self.dir.join(it)));
+                [TABLES, BLOBS].map(|it| Writeback::new(self.tree.dir.join(it)));
             let part = std::iter::from_fn(|| {
                 let entry = entries.next_if(|_| bytes < file_bytes)?;
                 Some(entry.and_then(|entry| {
@@ -177,11 +266,11 @@ impl Shared {
         }
         if !blobs.is_empty() {
             // lsm-tree syncs a blob file but not its directory.
-            sync_dir(&self.dir.join(BLOBS))?;
+            sync_dir(&self.tree.dir.join(BLOBS))?;
         }
-        self.compactions.published.add(&tables);
+        self.tree.published.add(&tables);
         (self.tree).register_tables(&tables, Some(&blobs), None, memtables, 0)?;
-        self.release_versions()
+        self.tree.release_versions()
     }
 }
 

@@ -5,6 +5,8 @@ use rkv_testkit::eventually;
 use super::flush::tests::ingest;
 use super::tests::{discard, key, noise};
 use super::*;
+use crate::backend::Op;
+use crate::disk::headroom::Headroom;
 use crate::disk::headroom::simulated::Disk;
 
 const DISK_BYTES: u64 = 32 << 20;
@@ -37,7 +39,7 @@ impl Filled {
         let mut lsm = Lsm::create(&dir.path().join("lsm"), limits).unwrap();
         between_batches(&mut lsm);
         let mut entries = 0;
-        while lsm.shared.tree.disk_space() < DATA_BYTES {
+        while lsm.tree.disk_space() < DATA_BYTES {
             let put = |n| Op::Put(key(prefix(n), scatter(n)), noise(n, value_bytes(n)));
             let count = (64 << 10) / value_bytes(1) as u32;
             apply(&lsm, (entries..entries + count).map(put));
@@ -109,18 +111,18 @@ fn apply(lsm: &Lsm, ops: impl Iterator<Item = Op>) {
 /// Stops the compaction threads, and runs the ordinary compactions that are due. The shape of the
 /// tree then does not depend on the scheduler.
 fn compact_inline(lsm: &mut Lsm) {
-    lsm.shared.compactions.close();
+    lsm.compactor.signals.close();
     // The first thread only repairs.
     for thread in lsm.threads.drain(1..) {
         thread.join().unwrap();
     }
-    lsm.shared
-        .compactions
+    lsm.compactor
+        .signals
         .extend_burst(std::time::Duration::ZERO);
     loop {
-        let version = lsm.shared.tree.current_version().id();
-        lsm.shared.compact_levels().unwrap();
-        if lsm.shared.tree.current_version().id() == version {
+        let version = lsm.tree.current_version().id();
+        lsm.compactor.compact_levels().unwrap();
+        if lsm.tree.current_version().id() == version {
             return;
         }
     }
@@ -156,8 +158,8 @@ fn replaced_small_values_are_freed_in_steps() {
 #[test]
 fn whole_segments_of_compressible_values_fit_a_full_disk() {
     let mut filled = Filled::with(|_| SMALL, compact_inline);
-    let shared = Arc::clone(&filled.lsm.shared);
-    let (headroom, value) = (|| shared.headroom(), noise(0, SMALL / 2));
+    let compactor = Arc::clone(&filled.lsm.compactor);
+    let (headroom, value) = (|| compactor.tree.headroom(), noise(0, SMALL / 2));
     let segment_bytes = headroom().fit(MemoryLimits::default()).sizes.log_bytes;
     let numbers = (0..filled.entries).filter(|n| prefix(*n) == 1);
     let mut changes = Vec::from_iter(numbers.map(|n| (key(1, scatter(n)), Some(value.clone()))));
@@ -167,7 +169,7 @@ fn whole_segments_of_compressible_values_fit_a_full_disk() {
         // Reclaim as late as possible. The store would reject puts long before this.
         let has_room = || headroom().free > headroom().reserve / 2;
         if !has_room() {
-            shared.collect_garbage().unwrap();
+            compactor.collect_garbage().unwrap();
         }
         assert!(has_room(), "{:?}", headroom());
         ingest(&filled.lsm, segment).unwrap();
@@ -195,14 +197,14 @@ fn compaction_without_room_leaves_no_files_and_a_usable_tree() {
         (0..4_000).map(|n| Op::Put(key(1, n), noise(n, SMALL))),
     );
     lsm.sync().unwrap();
-    let _full = lsm.shared.compactions.full.lock();
+    let _full = lsm.compactor.full.lock();
     let free = 2 << 20;
     (disk.foreign_bytes).store(disk.free() - free, Ordering::Relaxed);
-    assert_eq!(lsm.shared.merge_at_once(), Err(Error::Full));
+    assert_eq!(lsm.compactor.merge_at_once(), Err(Error::Full));
     assert!(disk.least_free.load(Ordering::Relaxed) > 0);
     assert!(disk.free() > free - 4_096);
     disk.foreign_bytes.store(0, Ordering::Relaxed);
-    lsm.shared.merge_at_once().unwrap();
+    lsm.compactor.merge_at_once().unwrap();
     assert_eq!(lsm.scan(&[1], &[2]).count(), 4_000);
 }
 
@@ -222,10 +224,10 @@ fn unmeasured_garbage_is_reclaimed_after_another_file_has_taken_the_reserve() {
     (disk.foreign_bytes).store(disk.free() - DISK_BYTES / 64, Ordering::Relaxed);
     // The node's periodic call starts the delay.
     lsm.tidy(0, &|| Ok(())).unwrap();
-    lsm.shared.collect_garbage().unwrap();
-    assert!(lsm.shared.headroom().is_full());
+    lsm.compactor.collect_garbage().unwrap();
+    assert!(lsm.tree.headroom().is_full());
     let later = std::time::Instant::now() + std::time::Duration::from_secs(5);
-    lsm.shared.retry_if_full(later, &|| Ok(())).unwrap();
-    lsm.shared.collect_garbage().unwrap();
-    assert!(!lsm.shared.headroom().is_full());
+    lsm.compactor.retry_if_full(later, &|| Ok(())).unwrap();
+    lsm.compactor.collect_garbage().unwrap();
+    assert!(!lsm.tree.headroom().is_full());
 }

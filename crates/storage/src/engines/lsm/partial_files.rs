@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use lsm_tree::{AbstractTree as _, Table, TableId};
+use lsm_tree::{AbstractTree as _, AnyTree, Table, TableId};
 use parking_lot::Mutex;
 
-use super::{Shared, TABLES};
+use super::TABLES;
 
 /// The tables that are or were part of the tree. A scan may still read a replaced one.
 #[derive(Default)]
@@ -17,30 +17,28 @@ impl Published {
     pub(super) fn add(&self, tables: &[Table]) {
         self.0.lock().extend(tables.iter().map(Table::id));
     }
-}
 
-impl Shared {
-    fn table_path(&self, id: TableId) -> PathBuf {
-        self.dir.join(TABLES).join(id.to_string())
-    }
-
-    /// Records the current tables, and forgets those whose files are gone.
-    pub(super) fn publish_tables(&self) {
-        let version = self.tree.current_version();
+    /// Records the current tables of `tree`, and forgets those whose files are gone.
+    pub(super) fn update(&self, tree: &AnyTree) {
+        let version = tree.current_version();
         let current: BTreeSet<TableId> = version.iter_tables().map(Table::id).collect();
-        let mut published = self.compactions.published.0.lock();
-        published.retain(|id| current.contains(id) || self.table_path(*id).exists());
+        let mut published = self.0.lock();
+        published.retain(|id| current.contains(id) || table_path(tree, *id).exists());
         published.extend(current);
     }
 
-    /// Deletes the tables from `first_id` on that never became part of the tree. The caller must
+    /// Deletes the tables from `first_id` on that never became part of `tree`. The caller must
     /// exclude compactions and hold `writing`.
-    pub(super) fn remove_partial_files(&self, first_id: TableId) {
-        self.publish_tables();
-        let published = self.compactions.published.0.lock();
-        for id in (first_id..self.tree.next_table_id()).filter(|id| !published.contains(id)) {
+    pub(super) fn remove_others(&self, tree: &AnyTree, first_id: TableId) {
+        self.update(tree);
+        let published = self.0.lock();
+        for id in (first_id..tree.next_table_id()).filter(|id| !published.contains(id)) {
             // Otherwise the next open deletes it.
-            let _ = std::fs::remove_file(self.table_path(id));
+            let _ = std::fs::remove_file(table_path(tree, id));
         }
     }
+}
+
+fn table_path(tree: &AnyTree, id: TableId) -> PathBuf {
+    tree.tree_config().path.join(TABLES).join(id.to_string())
 }

@@ -13,9 +13,7 @@ use bytes::Bytes;
 use lsm_tree::{AbstractTree as _, AnyTree, Guard as _, SeqNo};
 use parking_lot::Mutex;
 
-use super::Shared;
 use super::read::contain;
-use crate::error::Error;
 use crate::integrity::loss::REPLICA_KEYS;
 
 /// The copy; `None` if the entries were unreadable when the tree opened.
@@ -56,27 +54,11 @@ impl Pinned {
         });
         parts.filter(|part| !part.is_empty()).collect()
     }
-}
 
-impl Shared {
-    /// Durably writes the pinned entries in `ranges` again.
-    pub(super) fn restore_pinned(&self, ranges: &[Range<Bytes>]) -> Result<(), Error> {
-        let _writing = self.writing.lock();
-        let mut entries = self
-            .pinned
-            .0
-            .as_ref()
-            .map(|it| it.lock().clone())
-            .unwrap_or_default();
-        entries.retain(|key, _| ranges.iter().any(|range| range.contains(key)));
-        if entries.is_empty() {
-            return Ok(());
-        }
-        let seqno = self.next_seqno.next();
-        for (key, value) in entries {
-            self.tree.insert(&*key, &*value, seqno);
-        }
-        self.visible_seqno.fetch_max(seqno + 1);
-        self.flush()
+    /// Returns the pinned entries in `ranges`.
+    pub(super) fn entries_in(&self, ranges: &[Range<Bytes>]) -> BTreeMap<Bytes, Bytes> {
+        let entries = self.0.iter().flat_map(|it| it.lock().clone());
+        let is_inside = |key: &Bytes| ranges.iter().any(|range| range.contains(key));
+        entries.filter(|(key, _)| is_inside(key)).collect()
     }
 }

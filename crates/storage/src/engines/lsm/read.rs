@@ -16,8 +16,9 @@ use lsm_tree::{
     AbstractTree as _, Guard as _, InternalValue, IterGuardImpl, SeqNo, Table, UserKey, UserValue,
 };
 
+use super::convert;
 use super::files::{Pointer, TreeFile, to_io};
-use super::{Shared, convert};
+use super::tree::Tree;
 use crate::backend::page::Direction;
 use crate::engines::fjall::verify::is_corruption;
 use crate::error::Error;
@@ -90,9 +91,9 @@ fn to_bytes(value: UserValue) -> Bytes {
     }
 }
 
-impl Shared {
+impl Tree {
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        match contain(|| self.tree.get(key, SeqNo::MAX)) {
+        match contain(|| self.inner.get(key, SeqNo::MAX)) {
             Ok(value) => Ok(value.map(to_bytes)),
             Err(error) => Err(self.read_failure(error, || self.locate_key(key))),
         }
@@ -101,7 +102,7 @@ impl Shared {
     /// Returns the size of the entry under `key`, or `None` if there is none. An unreadable entry
     /// counts as present.
     pub(super) fn size_of(&self, key: &[u8]) -> Option<u64> {
-        let value_bytes = contain(|| self.tree.size_of(key, SeqNo::MAX)).unwrap_or_else(|error| {
+        let value_bytes = contain(|| self.inner.size_of(key, SeqNo::MAX)).unwrap_or_else(|error| {
             self.read_failure(error, || self.locate_key(key));
             Some(0)
         });
@@ -122,13 +123,13 @@ impl Shared {
         let file = locate();
         let path = file.as_ref().map_or(&*self.dir, TreeFile::path);
         let cause = format!("failed to read {}: {}", path.display(), to_io(error));
-        self.repairs.report(file.map(|file| file.id()), &cause);
+        self.suspects.report(file.map(|file| file.id()), &cause);
         Error::Corrupt(cause)
     }
 
     /// Returns the file that keeps `key` from being read.
     fn locate_key(&self, key: &[u8]) -> Option<TreeFile> {
-        let version = self.tree.current_version();
+        let version = self.inner.current_version();
         for table in version.iter_tables() {
             let blob = match get_in(table, key) {
                 Ok(None) => continue,
@@ -174,30 +175,30 @@ pub(super) struct Entries {
     start: UserKey,
     end: UserKey,
     /// A scan must not keep the tree open.
-    shared: Weak<Shared>,
+    tree: Weak<Tree>,
 }
 
 impl Entries {
     /// `start..end` must not be empty.
-    pub(super) fn new(shared: &Arc<Shared>, start: &[u8], end: &[u8], to: Direction) -> Entries {
+    pub(super) fn new(tree: &Arc<Tree>, start: &[u8], end: &[u8], to: Direction) -> Entries {
         Entries {
-            guards: Some(shared.range(start, end)),
+            guards: Some(tree.range(start, end)),
             direction: to,
             start: start.into(),
             end: end.into(),
-            shared: Arc::downgrade(shared),
+            tree: Arc::downgrade(tree),
         }
     }
 
     /// Converts an error. `key` is that of the entry if only its value is unreadable.
     fn fail(&mut self, error: lsm_tree::Error, key: Option<UserKey>) -> Error {
         self.guards = None;
-        let Some(shared) = self.shared.upgrade() else {
+        let Some(tree) = self.tree.upgrade() else {
             return Error::Closed;
         };
-        shared.read_failure(error, || match key {
-            Some(key) => shared.locate_key(&key),
-            None => shared.locate_range(&self.start, &self.end, self.direction),
+        tree.read_failure(error, || match key {
+            Some(key) => tree.locate_key(&key),
+            None => tree.locate_range(&self.start, &self.end, self.direction),
         })
     }
 }

@@ -22,8 +22,10 @@ use lsm_tree::AbstractTree as _;
 use lsm_tree::compaction::{MoveDown, PullDown};
 use parking_lot::MutexGuard;
 
-use super::compaction::LAST_LEVEL;
-use super::{Shared, blobs, bursts};
+use super::compaction::{Compactor, LAST_LEVEL};
+use super::garbage::Usage;
+use super::space::Prepare;
+use super::{blobs, bursts};
 use crate::backend::discard::Discard;
 use crate::engines::fjall::MAX_L0_RUNS;
 use crate::error::Error;
@@ -31,15 +33,19 @@ use crate::error::Error;
 /// `PullDown` writes tables of 64 MB, which a disk below this size could not rewrite when it is full.
 const SMALL_DISK_BYTES: u64 = 4 << 30;
 
-impl Shared {
+impl Compactor {
+    pub(super) fn usage(&self) -> Usage {
+        self.space.usage(&self.tree)
+    }
+
     /// Runs a full compaction if one is due.
     pub(super) fn collect_garbage(&self) -> Result<(), Error> {
-        let full = self.compactions.full.lock();
-        let is_stuck = self.compactions.is_blocked() && self.tree.l0_run_count() > MAX_L0_RUNS / 2;
-        let (usage, headroom) = (self.usage(), self.headroom());
-        let is_due = (self.compactions.garbage.lock()).is_due(usage, headroom, is_stuck);
+        let full = self.full.lock();
+        let is_stuck = self.is_blocked() && self.tree.l0_run_count() > MAX_L0_RUNS / 2;
+        let (usage, headroom) = (self.usage(), self.tree.headroom());
+        let is_due = self.space.is_due(usage, headroom, is_stuck);
         let can_wait = !is_stuck && bursts::can_blobs_wait(usage, headroom);
-        if is_due && can_wait && self.compactions.postpone() {
+        if is_due && can_wait && self.signals.postpone() {
             return Ok(());
         }
         match is_due.then(|| self.compact_locked(&full)) {
@@ -51,19 +57,12 @@ impl Shared {
         }
     }
 
-    /// Requests a full compaction if the disk has stayed full for another delay. `prepare` flushes
-    /// the WAL, whose deletes would otherwise wait for puts to fill their segment.
-    pub(super) fn retry_if_full(
-        &self,
-        now: Instant,
-        prepare: &dyn Fn() -> Result<(), Error>,
-    ) -> Result<(), Error> {
-        let (compactions, is_full) = (&self.compactions, self.headroom().is_full());
-        let is_running = compactions.is_reclaiming.load(Ordering::Relaxed);
-        let is_due = !is_running && compactions.garbage.lock().retry.poll(now, is_full);
-        if is_due {
+    /// Requests a full compaction if the disk has stayed full for another delay.
+    pub(super) fn retry_if_full(&self, now: Instant, prepare: Prepare<'_>) -> Result<(), Error> {
+        let is_full = self.tree.headroom().is_full();
+        if !self.is_reclaiming.load(Ordering::Relaxed) && self.space.poll_retry(now, is_full) {
             prepare()?;
-            compactions.garbage.lock().retry.is_requested = true;
+            self.space.request_retry();
         }
         Ok(())
     }
@@ -76,7 +75,7 @@ impl Shared {
         if is_discard {
             *self.filters.discard.lock() = discard.cloned();
         }
-        let result = self.compact_locked(&self.compactions.full.lock());
+        let result = self.compact_locked(&self.full.lock());
         if is_discard {
             *self.filters.discard.lock() = None;
         }
@@ -85,24 +84,21 @@ impl Shared {
 
     fn compact_locked(&self, _full: &MutexGuard<'_, ()>) -> Result<(), Error> {
         let (before, began) = (self.tree.disk_space(), Instant::now());
-        self.make_room(self.headroom().reserve / 2);
-        self.deleted_bytes.store(0, Ordering::Relaxed);
-        self.compactions.garbage.lock().begin();
-        let is_reclaiming = &self.compactions.is_reclaiming;
-        is_reclaiming.store(true, Ordering::Relaxed);
+        self.tree.make_room(self.tree.headroom().reserve / 2);
+        self.space.begin();
+        self.is_reclaiming.store(true, Ordering::Relaxed);
         let result = match self.merge_and_relocate() {
-            Err(Error::Full) if self.make_room(2 * self.headroom().reserve) => {
+            Err(Error::Full) if self.tree.make_room(2 * self.tree.headroom().reserve) => {
                 self.merge_and_relocate()
             }
             result => result,
         };
-        is_reclaiming.store(false, Ordering::Relaxed);
-        let (usage, headroom) = (self.usage(), self.headroom());
+        self.is_reclaiming.store(false, Ordering::Relaxed);
+        let (usage, headroom) = (self.usage(), self.tree.headroom());
         let has_fitted = result != Err(Error::Full);
-        (self.compactions.garbage.lock()).end(usage, headroom, has_fitted);
-        self.compactions.tables_changed();
         let (after, took) = (usage.disk_bytes(), began.elapsed());
-        self.compactions.garbage.lock().retry.last_duration = took;
+        self.space.end(usage, headroom, has_fitted, took);
+        self.signals.tables_changed();
         tracing::debug!(before, after, ?took, ?result, "full compaction ended");
         result
     }
@@ -114,7 +110,7 @@ impl Shared {
         loop {
             let mut files = self.blob_usage();
             files.retain(|file| candidates.contains(&file.id));
-            let ids = blobs::choose(files, self.headroom(), self.usage().table_bytes);
+            let ids = blobs::choose(files, self.tree.headroom(), self.usage().table_bytes);
             if ids.is_empty() {
                 return Ok(());
             }
@@ -126,21 +122,21 @@ impl Shared {
 
     /// Merges all tables into the last level, and deletes the blob files that they no longer use.
     fn merge_tables(&self) -> Result<(), Error> {
-        let (usage, headroom) = (self.usage(), self.headroom());
-        let or_else = |result, other: fn(&Shared) -> Result<(), Error>| match result {
+        let (usage, headroom) = (self.usage(), self.tree.headroom());
+        let or_else = |result, other: fn(&Compactor) -> Result<(), Error>| match result {
             Err(Error::Full) => other(self),
             result => result,
         };
         let result = match usage.fits(usage.dead_entries(), headroom.spare()) {
-            true => or_else(self.merge_at_once(), Shared::merge_in_steps),
+            true => or_else(self.merge_at_once(), Self::merge_in_steps),
             // The live entries may be fewer than estimated, but finding out can stop puts.
-            false if headroom.is_low() => or_else(self.merge_in_steps(), Shared::merge_at_once),
+            false if headroom.is_low() => or_else(self.merge_in_steps(), Self::merge_at_once),
             false => self.merge_in_steps(),
         };
         if matches!(result, Ok(()) | Err(Error::Full)) && self.tree.stale_blob_bytes() > 0 {
             // A merge deletes the blob files that earlier merges left unreferenced. One of two
             // empty levels does nothing else.
-            let _upper = self.compactions.upper.lock();
+            let _upper = self.upper.lock();
             let empty = (1..LAST_LEVEL).find(|level| !self.has_tables(*level));
             empty.map_or(Ok(()), |level| self.run(PullDown(level, level)))?;
         }
@@ -148,9 +144,9 @@ impl Shared {
     }
 
     pub(super) fn merge_at_once(&self) -> Result<(), Error> {
-        let headroom = self.headroom();
+        let headroom = self.tree.headroom();
         if headroom.total < SMALL_DISK_BYTES {
-            let _upper = self.compactions.upper.lock();
+            let _upper = self.upper.lock();
             let target_bytes = headroom.table_bytes();
             return self.run_with(|watermark| self.tree.major_compact(target_bytes, watermark));
         }
@@ -160,7 +156,7 @@ impl Shared {
 
     /// Leaves all levels between 1 and the last empty.
     fn merge_levels(&self) -> Result<(), Error> {
-        let mut is_full_running = self.compactions.upper.lock();
+        let mut is_full_running = self.upper.lock();
         // Prefer an empty level, so that level 0 is busy only briefly.
         let mut level = (self.level_below(0) - 1).max(1);
         self.run(PullDown(0, level))?;
@@ -180,9 +176,9 @@ impl Shared {
 
     /// Returns the levels below level 1 to ordinary compactions, and moves level 1 down to them.
     pub(super) fn release_lower_levels(&self) -> Result<(), Error> {
-        let mut is_full_running = self.compactions.upper.lock();
+        let mut is_full_running = self.upper.lock();
         *is_full_running = false;
-        self.compactions.tables_changed();
+        self.signals.tables_changed();
         let level = self.level_below(1) - 1;
         match level > 1 && self.has_tables(1) {
             true => self.run(MoveDown(1, level)),

@@ -18,53 +18,44 @@ mod retry;
 mod table;
 mod version;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, OnceLock};
-use std::thread::JoinHandle;
-use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::{Condvar, Mutex, RwLock};
+use parking_lot::{Mutex, RwLock};
 use xxhash_rust::xxh3::Xxh3;
 
-use super::Shared;
 use super::files::{FileId, Source, TreeFile};
+use super::filter::Filters;
+use super::flush::TreeWriter;
+use super::tree::Tree;
 use crate::error::Error;
 use crate::integrity::corruption::{CorruptionLog, Removal};
 
 /// Number of failed attempts after which a file counts as beyond repair.
 const MAX_ATTEMPTS: u32 = 4;
 
-const RETRY_DELAY: Duration = Duration::from_secs(1);
-
-/// The state of a tree's repairs.
-#[derive(Default)]
-pub(super) struct Repairs {
-    /// Nothing is repaired until this is set.
-    corruption: OnceLock<Arc<CorruptionLog>>,
+/// Repairs the suspects of a tree, and keeps compactions away from them meanwhile.
+pub(super) struct Repairer {
+    pub(super) tree: Arc<Tree>,
+    pub(super) writer: Arc<TreeWriter>,
+    pub(super) filters: Arc<Filters>,
     state: Mutex<State>,
-    changed: Condvar,
     /// Shared by compactions and exclusive to a repair. Lock it before `writing`.
     gate: RwLock<()>,
 }
 
 #[derive(Default)]
 struct State {
-    /// The files to verify, including the one in progress.
-    suspects: BTreeSet<FileId>,
-    /// The files that are beyond repair, with their faults.
-    abandoned: BTreeMap<FileId, String>,
     /// Number of repairs that have ended.
     completed: u64,
     /// The fault that has stopped all compactions.
     stall: Option<String>,
     /// The lowest number of a table that an unfinished compaction may have left.
     leftovers: Option<u64>,
-    is_closing: bool,
 }
 
 /// The reason why a repair has not replaced its file.
@@ -95,77 +86,10 @@ impl From<Error> for Obstacle {
     }
 }
 
-impl Repairs {
-    /// Enables repairs, which record their losses in `corruption`.
-    pub(super) fn enable(&self, corruption: &Arc<CorruptionLog>) {
-        let _state = self.state.lock();
-        let _ = self.corruption.set(Arc::clone(corruption));
-        self.changed.notify_all();
-    }
-
-    /// Counts an encounter with corruption, and queues the repair of the file if that is known.
-    pub(super) fn report(&self, suspect: Option<FileId>, cause: &str) {
-        if let Some(corruption) = self.corruption.get() {
-            corruption.report(cause);
-        }
-        let mut state = self.state.lock();
-        if let Some(id) = suspect.filter(|id| !state.abandoned.contains_key(id)) {
-            state.suspects.insert(id);
-            self.changed.notify_all();
-        }
-    }
-
-    pub(super) fn lose_store(&self, cause: &str) {
-        if let Some(corruption) = self.corruption.get() {
-            corruption.lose_store(cause);
-        }
-    }
-
-    pub(super) fn close(&self) {
-        self.state.lock().is_closing = true;
-        self.changed.notify_all();
-    }
-
-    /// Waits for the next suspect. Returns `None` on shutdown.
-    fn next(&self) -> Option<(FileId, &CorruptionLog)> {
-        let mut state = self.state.lock();
-        while !state.is_closing {
-            if let (Some(id), Some(corruption)) = (state.suspects.first(), self.corruption.get()) {
-                return Some((*id, corruption));
-            }
-            self.changed.wait(&mut state);
-        }
-        None
-    }
-
-    /// Waits before another attempt. Returns `false` on shutdown.
-    fn pause(&self) -> bool {
-        let mut state = self.state.lock();
-        (self.changed).wait_while_for(&mut state, |state| !state.is_closing, RETRY_DELAY);
-        !state.is_closing
-    }
-}
-
-/// Starts the repair thread.
-pub(super) fn spawn(shared: &Arc<Shared>) -> io::Result<JoinHandle<()>> {
-    let shared = Arc::clone(shared);
-    let run = move || {
-        while let Some((id, corruption)) = shared.repairs.next() {
-            let file = shared.files().into_iter().find(|file| file.id() == id);
-            if let Some(file) = file {
-                shared.settle(&file, corruption, &mut Vec::new());
-            }
-            shared.repairs.state.lock().suspects.remove(&id);
-            shared.repairs.changed.notify_all();
-        }
-    };
-    let thread = std::thread::Builder::new().name("rkv-repair".to_owned());
-    thread.spawn(run)
-}
-
 /// One attempt to repair a file.
 struct Repair<'a> {
-    shared: &'a Shared,
+    tree: &'a Tree,
+    writer: &'a TreeWriter,
     corruption: &'a CorruptionLog,
     file: &'a TreeFile,
     source: Source,
@@ -174,6 +98,9 @@ struct Repair<'a> {
 
 impl Repair<'_> {
     /// Sets the file aside and records the loss of the sorted `ranges`.
+    ///
+    /// **Invariant:** a file is replaced only after its loss is durable, and after it has been set
+    /// aside if no peer can restore that loss.
     fn begin_removal(&self, ranges: &[Range<Bytes>]) -> Result<Removal<'_>, Obstacle> {
         if self.corruption.is_fatal(ranges) {
             return Err(Obstacle::Fatal);
@@ -193,7 +120,27 @@ impl Repair<'_> {
     }
 }
 
-impl Shared {
+impl Repairer {
+    pub(super) fn new(tree: Arc<Tree>, writer: Arc<TreeWriter>, filters: Arc<Filters>) -> Self {
+        Repairer {
+            tree,
+            writer,
+            filters,
+            state: Mutex::default(),
+            gate: RwLock::default(),
+        }
+    }
+
+    /// Repairs each suspect, until the tree closes.
+    pub(super) fn run(&self) {
+        while let Some((id, corruption)) = self.tree.suspects.next() {
+            if let Some(file) = self.tree.files().into_iter().find(|file| file.id() == id) {
+                self.settle(&file, corruption, &mut Vec::new());
+            }
+            self.tree.suspects.remove(id);
+        }
+    }
+
     /// Reads all of `file`, and describes its damage if it has any.
     pub(super) fn verify(&self, file: &TreeFile) -> io::Result<Option<String>> {
         let source = Source::open(file.path())?;
@@ -206,7 +153,8 @@ impl Shared {
                 } else if hasher.digest128() != file.checksum() {
                     Some("has a wrong checksum".to_owned())
                 } else {
-                    (!self.has_valid_links(table)?).then(|| "refers to a lost blob file".to_owned())
+                    (!self.tree.has_valid_links(table)?)
+                        .then(|| "refers to a lost blob file".to_owned())
                 }
             }
             // The manifest keeps a blob file's original checksum after a repair.
@@ -218,11 +166,13 @@ impl Shared {
 
     /// Repairs `file` if it is damaged, or records the loss of the store. `waiting` lists the files
     /// whose repairs need this one.
+    ///
+    /// **Invariant:** the store counts as lost only if a verification has found the file damaged.
     fn settle(&self, file: &TreeFile, corruption: &CorruptionLog, waiting: &mut Vec<FileId>) {
         let (id, mut fault) = (file.id(), None);
         let mut attempts = 0;
-        while attempts < MAX_ATTEMPTS && !self.repairs.state.lock().abandoned.contains_key(&id) {
-            let completed = self.repairs.state.lock().completed;
+        while attempts < MAX_ATTEMPTS && !self.tree.suspects.is_abandoned(id) {
+            let completed = self.state.lock().completed;
             let attempt = || self.try_repair(file, corruption, &mut fault);
             let outcome = catch_unwind(AssertUnwindSafe(attempt))
                 .unwrap_or_else(|_| Err(Obstacle::Failed("the repair panicked".to_owned())));
@@ -234,22 +184,21 @@ impl Shared {
                     self.settle(&other, corruption, waiting);
                     waiting.pop();
                     // Only a repair of the other file is progress.
-                    attempts += u32::from(self.repairs.state.lock().completed == completed);
+                    attempts += u32::from(self.state.lock().completed == completed);
                 }
                 Err(Obstacle::Needs(_)) => break,
                 Err(Obstacle::Failed(error)) => {
                     tracing::warn!(%error, "failed to repair {}", file.path().display());
                     attempts += 1;
                     // The successor of a failed tree finds the damage again.
-                    if self.check().is_err() || !self.repairs.pause() {
+                    if self.tree.check().is_err() || !self.tree.suspects.pause() {
                         return;
                     }
                 }
             }
         }
         if let Some(cause) = fault {
-            corruption.lose_store(&cause);
-            self.repairs.state.lock().abandoned.insert(id, cause);
+            self.tree.suspects.abandon(id, cause);
         }
     }
 
@@ -263,29 +212,30 @@ impl Shared {
         *fault = self.verify(file)?;
         let Some(cause) = fault else {
             // The failed read may have used the descriptor of a file that has been replaced.
-            self.close_descriptor(file.id());
+            self.tree.close_descriptor(file.id());
             return Ok(());
         };
         // A compaction whose input is replaced would report success without having moved it.
         self.filters.is_interrupted.store(true, Ordering::Relaxed);
-        let _gate = self.repairs.gate.write();
+        let _gate = self.gate.write();
         self.filters.is_interrupted.store(false, Ordering::Relaxed);
         self.remove_leftovers();
-        if self.files().iter().all(|it| it.id() != file.id()) {
+        if self.tree.files().iter().all(|it| it.id() != file.id()) {
             return Ok(());
         }
         let repair = Repair {
-            shared: self,
+            tree: &self.tree,
+            writer: &self.writer,
             corruption,
             file,
-            source: self.source(file)?,
+            source: self.tree.source(file)?,
             cause,
         };
         let lost_ranges = match file {
             TreeFile::Table(table) => repair.replace_table(table)?,
             TreeFile::Blob(blob) => repair.replace_blob_file(blob)?,
         };
-        self.repairs.state.lock().completed += 1;
+        self.state.lock().completed += 1;
         tracing::error!(lost_ranges, "{cause}; replaced it with its readable data");
         Ok(())
     }

@@ -6,13 +6,16 @@
 //! write load. Those have just been written, from memory or from verified blocks.
 
 use std::io;
+use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes};
 use lsm_tree::AbstractTree as _;
+use parking_lot::Mutex;
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
-use super::Shared;
 use super::files::{FileId, Source, TreeFile};
+use super::repair::Repairer;
+use super::tree::Tree;
 use crate::error::Error;
 use crate::integrity::scrub::ScrubStep;
 
@@ -64,11 +67,26 @@ impl Cursor {
 }
 
 /// The hash of a file up to a cursor. Without it, as after a restart, the file is read again.
-pub(super) struct PartialHash(Cursor, Xxh3);
+struct PartialHash(Cursor, Xxh3);
 
-impl Shared {
+/// Searches a tree for damage.
+pub(super) struct Scrubber {
+    tree: Arc<Tree>,
+    repairer: Arc<Repairer>,
+    scrubbed: Mutex<Option<PartialHash>>,
+}
+
+impl Scrubber {
+    pub(super) fn new(repairer: Arc<Repairer>) -> Scrubber {
+        Scrubber {
+            tree: repairer.tree.clone(),
+            repairer,
+            scrubbed: Mutex::new(None),
+        }
+    }
+
     pub(super) fn scrub(&self, cursor: &[u8], max_bytes: u64) -> Result<ScrubStep, Error> {
-        let failed = |error| format!("failed to scrub {}: {error}", self.dir.display());
+        let failed = |error| format!("failed to scrub {}: {error}", self.tree.dir.display());
         let step = self.scrub_step(Cursor::decode(cursor), max_bytes);
         step.map_err(|error| Error::Broken(failed(error)))
     }
@@ -86,7 +104,7 @@ impl Shared {
             table_limit: self.tree.next_table_id(),
             blob_limit: last_blob.map_or(0, |number| number + 1),
         });
-        let mut files = self.files();
+        let mut files = self.tree.files();
         files.retain(|file| cursor.is_ahead(file.id()));
         files.sort_unstable_by_key(|file| std::cmp::Reverse(file.id()));
         while let Some(file) = files.last() {
@@ -136,9 +154,9 @@ impl Shared {
             return Ok(false);
         }
         if (!is_readable || hasher.digest128() != file.checksum())
-            && let Some(cause) = self.verify(file)?
+            && let Some(cause) = self.repairer.verify(file)?
         {
-            self.repairs.report(Some(file.id()), &cause);
+            self.tree.suspects.report(Some(file.id()), &cause);
             step.corrupt.push(cause);
         }
         Ok(true)
@@ -147,9 +165,10 @@ impl Shared {
     /// Verifies the manifest and the file `current`, and writes new ones if either is damaged.
     fn scrub_manifest(&self, step: &mut ScrubStep) -> io::Result<()> {
         // The repair of a table changes the version under this lock before it has a manifest.
-        let _writing = self.writing.lock();
+        let _writing = self.repairer.writer.lock();
         let number = self.tree.current_version().id();
-        let paths = [format!("v{number}"), "current".to_owned()].map(|name| self.dir.join(name));
+        let paths =
+            [format!("v{number}"), "current".to_owned()].map(|name| self.tree.dir.join(name));
         let read = |path| -> io::Result<Vec<u8>> {
             let source = Source::open(path)?;
             source.evict(0, source.len);
@@ -163,13 +182,13 @@ impl Shared {
         if current == expected || self.tree.current_version().id() != number {
             return Ok(());
         }
-        self.check().map_err(io::Error::other)?;
+        self.tree.check().map_err(io::Error::other)?;
         let [manifest, current] = paths.each_ref().map(|path| path.display());
         let cause = format!("{manifest} or {current} is corrupt or missing");
-        self.repairs.report(None, &cause);
-        match self.rewrite_manifest() {
+        self.tree.suspects.report(None, &cause);
+        match self.tree.rewrite_manifest() {
             Ok(()) => tracing::error!("{cause}; rewrote both from memory"),
-            Err(_) => self.repairs.lose_store(&cause),
+            Err(_) => self.tree.suspects.lose_store(&cause),
         }
         step.corrupt.push(cause);
         Ok(())

@@ -7,18 +7,18 @@ use lsm_tree::merge::Merger;
 use lsm_tree::mvcc_stream::MvccStream;
 use lsm_tree::{AbstractTree as _, UserKey, ValueType};
 
-use super::Shared;
 use super::read::contain;
+use super::tree::Tree;
 use crate::backend::span::{Span, SpanRequest, boundary_after};
 use crate::error::Error;
 
 /// Maximum number of tombstones that one span passes.
 const MAX_TOMBSTONES: usize = 2_048;
 
-impl Shared {
+impl Tree {
     /// Returns whether all applied writes are in tables. Checks in the order in which they move.
     pub(super) fn is_flushed(&self) -> bool {
-        self.tree.active_memtable().is_empty() && self.tree.sealed_memtable_count() == 0
+        self.inner.active_memtable().is_empty() && self.inner.sealed_memtable_count() == 0
     }
 
     /// Reads a span from the tables alone. lsm-tree offers no range read of its memtable.
@@ -28,7 +28,7 @@ impl Shared {
         span: &mut Span,
     ) -> Result<(), Error> {
         let (direction, mut limit) = (request.direction, request.limit);
-        let version = self.tree.current_version();
+        let version = self.inner.current_version();
         let range = UserKey::from(request.start)..UserKey::from(request.end);
         let runs = version.iter_levels().flat_map(|level| level.iter());
         let runs = runs.filter_map(|run| {
@@ -81,7 +81,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let lsm = Lsm::create(&dir.path().join("lsm"), MemoryLimits::default()).unwrap();
         // This many tombstones start a full compaction, which would remove them.
-        let _full = lsm.shared.compactions.full.lock();
+        let _full = lsm.compactor.full.lock();
         let (mut puts, mut deletes) = (Batch::default(), Batch::default());
         let entry = |n| (key(1, n), noise(n, if n == 0 { 20_000 } else { 8 }));
         (0..=5_001)

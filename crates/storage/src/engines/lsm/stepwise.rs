@@ -17,8 +17,8 @@ use std::ops::ControlFlow;
 use lsm_tree::compaction::{Leveled, MoveDown, PullDown};
 use lsm_tree::{AbstractTree as _, InternalValue, KeyRange, Table};
 
-use super::compaction::LAST_LEVEL;
-use super::{Shared, convert};
+use super::compaction::{Compactor, LAST_LEVEL};
+use super::convert;
 use crate::error::Error;
 
 /// The level that is split into narrow tables.
@@ -89,7 +89,7 @@ fn edge_markers(prefix: &[u8], target_bytes: u64) -> Vec<Vec<u8>> {
     numbers.map(numbered).collect()
 }
 
-impl Shared {
+impl Compactor {
     /// Merges all tables into the last level. Fails with [`Error::Full`] if a step does not fit.
     pub(super) fn merge_in_steps(&self) -> Result<(), Error> {
         for round in 0..MAX_ROUNDS {
@@ -119,8 +119,8 @@ impl Shared {
     fn shrink_upper_levels(&self) -> Result<(), Error> {
         // The bound matters only if writes arrive as fast as the levels shrink.
         for _ in 0..(self.tree.table_count() + 1) * usize::from(LAST_LEVEL) {
-            let _upper = self.compactions.upper.lock();
-            if self.level_bytes(0..LAST_LEVEL) <= self.headroom().room() / 4 * 3 {
+            let _upper = self.upper.lock();
+            if self.level_bytes(0..LAST_LEVEL) <= self.tree.headroom().room() / 4 * 3 {
                 return Ok(());
             }
             self.push_any_level()?;
@@ -131,7 +131,7 @@ impl Shared {
     /// Runs any one compaction that moves tables down and fits the disk. The caller must hold
     /// `upper`.
     pub(super) fn push_any_level(&self) -> Result<(), Error> {
-        let headroom = self.headroom();
+        let headroom = self.tree.headroom();
         let fits = |strategy: &Leveled| {
             (self.input_bytes(strategy)).is_some_and(|bytes| bytes <= headroom.room())
         };
@@ -146,7 +146,7 @@ impl Shared {
     /// levels. Those tables overlap every table of the last level if `covers_all`. Returns the size
     /// of a step.
     fn split(&self, covers_all: bool) -> Result<u64, Error> {
-        let mut is_full_running = self.compactions.upper.lock();
+        let mut is_full_running = self.upper.lock();
         for level in (1..SPLIT_LEVEL).filter(|level| self.has_tables(*level)) {
             self.run(PullDown(level, self.level_below(level).min(SPLIT_LEVEL)))?;
         }
@@ -158,7 +158,7 @@ impl Shared {
         last.retain(|(range, _)| {
             covers_all || (upper.iter()).any(|(above, _)| above.overlaps_with_key_range(range))
         });
-        let (headroom, sizes) = (self.headroom(), last.iter().map(|(_, bytes)| *bytes));
+        let (headroom, sizes) = (self.tree.headroom(), last.iter().map(|(_, bytes)| *bytes));
         let step_bytes = (headroom.room() / 4)
             .min(STEP_TABLES * headroom.table_bytes())
             .max(sizes.clone().sum::<u64>() / MAX_STEPS);
@@ -182,15 +182,15 @@ impl Shared {
 
     /// Adds a table to level 0 for each group of markers. The caller must hold `upper`.
     fn add_markers(&self, groups: Vec<Vec<Vec<u8>>>) -> Result<(), Error> {
-        let _writing = self.writing.lock();
-        self.check()?;
+        let _writing = self.writer.lock();
+        self.tree.check()?;
         let add = || -> lsm_tree::Result<()> {
             let (mut tables, mut previous) = (Vec::new(), Vec::new());
             let mut groups = groups;
             groups.sort();
             for mut keys in groups {
                 // The tables form one run, so they must not overlap.
-                keys.retain(|key| *key > previous && self.size_of(key).is_none());
+                keys.retain(|key| *key > previous && self.tree.size_of(key).is_none());
                 previous = keys.last().cloned().unwrap_or(previous);
                 // With the lowest sequence number, a marker hides no later write.
                 let tombstones = keys.into_iter();
@@ -200,13 +200,13 @@ impl Shared {
             }
             self.tree.register_tables(&tables, None, None, &[], 0)
         };
-        add().map_err(|error| self.fail(&convert(error)))
+        add().map_err(|error| self.tree.fail(&convert(error)))
     }
 
     /// Merges the tables of [`SPLIT_LEVEL`] into the last level, the cheapest first. Breaks if none
     /// is left, and continues if the remaining ones need another split.
     fn take_steps(&self, step_bytes: u64) -> Result<ControlFlow<()>, Error> {
-        let target_bytes = (self.headroom().table_bytes()).max(step_bytes / MAX_STEP_TARGETS);
+        let target_bytes = (self.tree.headroom().table_bytes()).max(step_bytes / MAX_STEP_TARGETS);
         // The strategy may also move new tables from level 0.
         for _ in 0..4 * MAX_STEPS {
             if !self.has_tables(SPLIT_LEVEL) {

@@ -1,6 +1,7 @@
 use rkv_testkit::eventually;
 
 use super::*;
+use crate::backend::Op;
 use crate::backend::discard::PrefixSet;
 use crate::key_encoding::{Space, StoreKey};
 
@@ -56,7 +57,7 @@ pub(super) fn discard(prefix: u32) -> Arc<Discard> {
 }
 
 fn file_bytes(lsm: &Lsm, subdirectory: &str) -> u64 {
-    let files = std::fs::read_dir(lsm.shared.dir.join(subdirectory)).unwrap();
+    let files = std::fs::read_dir(lsm.tree.dir.join(subdirectory)).unwrap();
     files
         .filter_map(|file| Some(file.ok()?.metadata().ok()?.len()))
         .sum()
@@ -71,7 +72,7 @@ fn large_discard_writes_no_tombstones_and_frees_the_files() {
     load(&lsm, 1, 8, 1 << 20);
     let snapshot = lsm.scan(&[1], &[2]);
     lsm.discard(&discard(1)).unwrap();
-    assert_eq!(lsm.shared.deleted_bytes.load(Ordering::Relaxed), 0);
+    assert_eq!(lsm.compactor.usage().deleted_bytes, 0);
     assert_eq!(lsm.stats().entries, Some(500));
     assert_eq!(lsm.get(&key(2, 7)).unwrap(), Some(noise(7, 96)));
     assert_eq!(snapshot.map(Result::unwrap).count(), 20_500);
@@ -85,7 +86,7 @@ fn small_discard_does_not_rewrite_the_tree() {
     load(&lsm, 1, 20_000, 96);
     load(&lsm, 2, 500, 96);
     lsm.discard(&discard(2)).unwrap();
-    assert_eq!(lsm.shared.tree.tombstone_count(), 500);
+    assert_eq!(lsm.tree.tombstone_count(), 500);
     assert_eq!(lsm.scan(&[1], &[2]).count(), 20_000);
 }
 
@@ -96,7 +97,10 @@ fn cancelled_discard_leaves_the_tree_usable() {
     load(&lsm, 1, 1_000, 96);
     let cancelled = discard(1);
     cancelled.cancel();
-    assert_eq!(lsm.shared.compact_all(Some(&cancelled)), Err(Error::Closed));
+    assert_eq!(
+        lsm.compactor.compact_all(Some(&cancelled)),
+        Err(Error::Closed)
+    );
     load(&lsm, 2, 1_000, 96);
     lsm.compact().unwrap();
     assert_eq!(lsm.scan(&[1], &[2]).count(), 2_000);
@@ -117,7 +121,7 @@ fn delete_of_absent_key_leaves_no_tombstone() {
     let lsm = create(&dir);
     load(&lsm, 1, 10, 96);
     write(&lsm, (9..500).map(|n| Op::Delete(key(1, n))));
-    assert_eq!(lsm.shared.tree.tombstone_count(), 1);
+    assert_eq!(lsm.tree.tombstone_count(), 1);
 }
 
 #[test]
@@ -150,7 +154,7 @@ fn filters_and_indexes_are_not_pinned() {
     let dir = tempfile::tempdir().unwrap();
     let lsm = create(&dir);
     load(&lsm, 1, 50_000, 96);
-    let tree = &lsm.shared.tree;
+    let tree = &lsm.tree;
     let pinned_bytes = tree.pinned_filter_size() + tree.pinned_block_index_size();
     assert!(pinned_bytes < 1_000, "{pinned_bytes}");
 }

@@ -52,9 +52,9 @@ impl Writeback {
         let numbers = files.filter_map(|file| file.file_name().to_str()?.parse().ok());
         let mut numbers: Vec<u64> = numbers.collect();
         numbers.sort_unstable();
-        let known = |number| self.files.iter().find(|(it, _)| *it == number).copied();
+        let tracked = |number| self.files.iter().find(|(it, _)| *it == number).copied();
         let newest = numbers.into_iter().rev().take(NEWEST_FILES);
-        self.files = (newest.map(|number| known(number).unwrap_or((number, 0)))).collect();
+        self.files = (newest.map(|number| tracked(number).unwrap_or((number, 0)))).collect();
         self.sync_grown().map(drop)
     }
 

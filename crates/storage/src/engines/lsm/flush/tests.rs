@@ -10,6 +10,7 @@ use crate::backend::ingest::Value;
 use crate::backend::{Backend, Batch};
 use crate::disk::headroom::simulated::Disk;
 use crate::engines::lsm::Lsm;
+use crate::engines::lsm::filter::Filters;
 use crate::engines::lsm::tests::{key, noise};
 use crate::key_encoding::HEAD_BYTES;
 use crate::layers::checksum::Checksummed;
@@ -52,11 +53,13 @@ fn puts(count: u32, value_bytes: usize) -> Vec<Change> {
 /// Starts a burst that does not end by itself, and adds `runs` runs of `changes` during it.
 fn burst(lsm: &Lsm, runs: usize, changes: &[Change]) {
     // A compaction that counts the tables just before the last run that it needs would not wait.
-    let _compaction = lsm.shared.compactions.upper.lock();
-    (lsm.shared.compactions).extend_burst(Duration::from_secs(3_600));
+    let _compaction = lsm.compactor.upper.lock();
+    lsm.compactor
+        .signals
+        .extend_burst(Duration::from_secs(3_600));
     for _ in 0..runs {
-        let _writing = lsm.shared.writing.lock();
-        with_stream(changes, |stream| lsm.shared.ingest(stream)).unwrap();
+        let _writing = lsm.writer.lock();
+        with_stream(changes, |stream| lsm.writer.ingest(stream)).unwrap();
     }
 }
 
@@ -103,7 +106,7 @@ fn stream_is_cut_into_files_that_suit_the_disk() {
     let _disk = Disk::mount(dir.path(), SMALL_DISK_BYTES);
     let lsm = create(dir.path());
     ingest(&lsm, &puts(250, 1_000)).unwrap();
-    assert_eq!(lsm.shared.tree.table_count(), 4);
+    assert_eq!(lsm.tree.table_count(), 4);
 }
 
 #[test]
@@ -144,12 +147,12 @@ fn level_0_is_compacted_when_the_burst_ends() {
     let _disk = Disk::mount(dir.path(), SMALL_DISK_BYTES);
     let lsm = create(dir.path());
     ingest(&lsm, &puts(250, 1_000)).unwrap();
-    eventually(|| lsm.shared.tree.l0_run_count() == 0);
+    eventually(|| lsm.tree.l0_run_count() == 0);
     burst(&lsm, 12, &puts(2, 8));
-    lsm.shared.compact_levels().unwrap();
-    assert_eq!(lsm.shared.tree.l0_run_count(), 12);
-    lsm.shared.compactions.extend_burst(Duration::ZERO);
-    eventually(|| lsm.shared.tree.l0_run_count() == 0);
+    lsm.compactor.compact_levels().unwrap();
+    assert_eq!(lsm.tree.l0_run_count(), 12);
+    lsm.compactor.signals.extend_burst(Duration::ZERO);
+    eventually(|| lsm.tree.l0_run_count() == 0);
 }
 
 #[test]
@@ -159,9 +162,30 @@ fn replaced_blobs_are_freed_when_the_burst_ends() {
     let lsm = create(dir.path());
     burst(&lsm, 1, &puts(10, 1 << 20));
     burst(&lsm, 8, &puts(9, 8));
-    eventually(|| lsm.shared.tree.stale_blob_bytes() > 0);
-    lsm.shared.collect_garbage().unwrap();
+    eventually(|| lsm.tree.stale_blob_bytes() > 0);
+    lsm.compactor.collect_garbage().unwrap();
     assert!(lsm.stats().bytes > 10 << 20);
-    (lsm.shared.compactions).extend_burst(Duration::from_millis(10));
+    lsm.compactor
+        .signals
+        .extend_burst(Duration::from_millis(10));
     eventually(|| lsm.stats().bytes < 2 << 20);
+}
+
+#[test]
+fn writer_counts_garbage_without_compactor_or_repairer() {
+    let dir = tempfile::tempdir().unwrap();
+    let filters = Arc::new(Filters::new(dir.path().to_owned()));
+    let cache = lsm_tree::Cache::with_capacity_bytes(1 << 20);
+    let tree = Arc::new(Tree::open(dir.path(), cache, &filters).unwrap());
+    let writer = Arc::new(TreeWriter::new(tree.clone(), 0));
+    let (mut put, mut delete) = (Batch::default(), Batch::default());
+    put.put(key(1, 1), noise(1, 100));
+    delete.delete(key(1, 1));
+    writer.apply(&put).unwrap();
+    let bytes = tree.size_of(&key(1, 1)).unwrap();
+    writer.apply(&delete).unwrap();
+    assert_eq!(tree.get(&key(1, 1)), Ok(None));
+    assert_eq!(writer.space.usage(&tree).deleted_bytes, bytes);
+    writer.space.begin();
+    assert_eq!(writer.space.usage(&tree).deleted_bytes, 0);
 }

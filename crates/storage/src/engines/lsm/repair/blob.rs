@@ -36,37 +36,36 @@ const END: &[u8] = &[0xff; 3];
 impl Repair<'_> {
     /// Returns the number of lost keys.
     pub(super) fn replace_blob_file(&self, damaged: &BlobFile) -> Result<usize, Obstacle> {
-        let shared = self.shared;
-        let scratch = Scratch::create(shared)?;
+        let scratch = Scratch::create(&self.tree.dir)?;
         let temporary = scratch.0.join(damaged.id().to_string());
         let mut output = BufWriter::new(File::create(&temporary)?);
         let mut lost = self.copy_records(damaged, &mut output)?;
         output.flush()?;
         output.get_ref().sync_all()?;
 
-        let writing = shared.writing.lock();
+        let writing = self.writer.lock();
         lost.retain(|entry| self.may_be_current(entry));
         let keys = lost.iter().map(|entry| &entry.key.user_key);
         let range = |key: &[u8]| Bytes::copy_from_slice(key)..after(key);
         let ranges: Vec<_> = keys.clone().map(|key| range(key)).collect();
         let _removal = self.begin_removal(&ranges)?;
-        let seqno = shared.next_seqno.next();
+        let seqno = self.tree.next_seqno.next();
         for key in keys {
-            shared.tree.remove(key.clone(), seqno);
+            self.tree.remove(key.clone(), seqno);
         }
-        shared.visible_seqno.fetch_max(seqno + 1);
+        self.tree.visible_seqno.fetch_max(seqno + 1);
         // Whatever hides a record of zeros must be durable before it.
-        shared.flush()?;
+        self.writer.flush()?;
         drop(writing);
         std::fs::rename(&temporary, damaged.path())?;
-        shared.close_descriptor(self.file.id());
-        sync_dir(&shared.dir.join(BLOBS))?;
+        self.tree.close_descriptor(self.file.id());
+        sync_dir(&self.tree.dir.join(BLOBS))?;
         Ok(ranges.len())
     }
 
     fn may_be_current(&self, entry: &InternalValue) -> bool {
         let key = &entry.key.user_key;
-        match contain(|| self.shared.tree.get_internal_entry(key, SeqNo::MAX)) {
+        match contain(|| self.tree.get_internal_entry(key, SeqNo::MAX)) {
             Ok(current) => current.is_some_and(|it| it.key.seqno == entry.key.seqno),
             Err(_) => true,
         }
@@ -148,8 +147,8 @@ impl Repair<'_> {
     /// Returns the tables that refer to `blob`, and the total length of those values.
     fn referrers(&self, blob: &BlobFile) -> Result<(Vec<Table>, u64), Obstacle> {
         let (mut tables, mut bytes) = (Vec::new(), 0);
-        for table in self.shared.tables() {
-            if !self.shared.has_valid_links(&table)? {
+        for table in self.tree.tables() {
+            if !self.tree.has_valid_links(&table)? {
                 return Err(Obstacle::Needs(TreeFile::Table(table)));
             }
             let links = table.list_blob_file_references()?.unwrap_or_default();
@@ -163,7 +162,7 @@ impl Repair<'_> {
 
     /// Returns the total length of the values in `blob` that no table refers to.
     fn garbage_bytes(&self, blob: &BlobFile) -> u64 {
-        let version = self.shared.tree.current_version();
+        let version = self.tree.current_version();
         let Some(entry) = version.gc_stats().get(&blob.id()) else {
             return 0;
         };

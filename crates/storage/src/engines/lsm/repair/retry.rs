@@ -5,10 +5,11 @@ use std::sync::atomic::Ordering;
 
 use lsm_tree::{AbstractTree as _, UserKey};
 
+use super::Repairer;
 use crate::engines::fjall::MAX_L0_RUNS;
 use crate::engines::fjall::verify::is_corruption;
 use crate::engines::lsm::files::{FileId, TreeFile};
-use crate::engines::lsm::{Shared, convert, filter};
+use crate::engines::lsm::{convert, filter};
 use crate::error::Error;
 
 /// Number of level-0 runs that the WAL may still flush after writes have been rejected.
@@ -17,7 +18,7 @@ const RESERVED_L0_RUNS: usize = 8;
 /// Number of tables per run that a compaction may be reading near its last reported position.
 const NEAR_TABLES: usize = 2;
 
-impl Shared {
+impl Repairer {
     /// Runs `compact`. Fails with [`Error::Closed`] if it was aborted, with [`Error::Full`] if it did
     /// not fit on the disk, and with [`Error::Corrupt`] if an input is beyond repair. Any other error
     /// fails the tree.
@@ -27,17 +28,17 @@ impl Shared {
     ) -> Result<(), Error> {
         let mut last_suspect = None;
         loop {
-            self.check()?;
-            let gate = self.repairs.gate.read();
-            let state = self.repairs.state.lock();
+            self.tree.check()?;
+            let gate = self.gate.read();
+            let state = self.state.lock();
             if let Some(cause) = &state.stall {
                 return Err(Error::Corrupt(cause.clone()));
             }
             let (completed, first_table) = (state.completed, self.tree.next_table_id());
             drop(state);
             let finished = self.filters.finished();
-            let mut tables = self.tables().into_iter();
-            let invalid = tables.find(|it| self.has_valid_links(it).is_ok_and(|valid| !valid));
+            let mut tables = self.tree.tables().into_iter();
+            let invalid = tables.find(|it| self.tree.has_valid_links(it).is_ok_and(|valid| !valid));
             let outcome = match invalid {
                 Some(_) => Ok(Err(lsm_tree::Error::Unrecoverable)),
                 None => catch_unwind(AssertUnwindSafe(&compact)),
@@ -50,35 +51,30 @@ impl Shared {
                     return Err(self.fail_after_panic());
                 }
             };
-            let mut state = self.repairs.state.lock();
+            let mut state = self.state.lock();
             state.leftovers = Some(state.leftovers.unwrap_or(first_table).min(first_table));
             drop(state);
             let is_interrupted = self.filters.is_interrupted.load(Ordering::Relaxed);
             drop(gate);
             if self.filters.is_out_of_room(&error, finished) {
-                let _gate = self.repairs.gate.write();
+                let _gate = self.gate.write();
                 self.remove_leftovers();
                 return Err(Error::Full);
             }
             match (filter::is_abort(&error), is_interrupted) {
                 (true, true) => continue,
                 (true, false) => return Err(Error::Closed),
-                (false, _) if !is_corruption(&error) => return Err(self.fail(&convert(error))),
-                (false, _) => {}
+                (false, _) if is_corruption(&error) => {}
+                (false, _) => return Err(self.tree.fail(&convert(error))),
             }
             match self.find_damage(invalid.map(TreeFile::Table))? {
                 Some((id, cause)) if last_suspect.replace(id) != Some(id) => {
                     self.wait_for_repair(id, &cause)?;
                 }
                 // A read may have started the repair first. The lock waits for its end.
-                None if (
-                    self.repairs.gate.read(),
-                    self.repairs.state.lock().completed,
-                )
-                    .1
-                    != completed => {}
+                None if (self.gate.read(), self.state.lock().completed).1 != completed => {}
                 // Either a write has failed, or the repair has not helped.
-                _ => return Err(self.fail(&convert(error))),
+                _ => return Err(self.tree.fail(&convert(error))),
             }
         }
     }
@@ -87,10 +83,11 @@ impl Shared {
     /// repaired. Reopening helps only if no file is damaged.
     fn fail_after_panic(&self) -> Error {
         if let Ok(Some((_, cause))) = self.find_damage(None) {
-            self.repairs.report(None, &cause);
-            self.repairs.lose_store(&cause);
+            self.tree.suspects.report(None, &cause);
+            self.tree.suspects.lose_store(&cause);
         }
-        self.fail(&Error::Broken("a compaction panicked".to_owned()))
+        self.tree
+            .fail(&Error::Broken("a compaction panicked".to_owned()))
     }
 
     /// Returns a damaged file and its fault. lsm-tree does not tell the inputs of a failed
@@ -111,8 +108,8 @@ impl Shared {
         let fragmented = blobs.filter(|blob| version.gc_stats().contains_key(&blob.id()));
         let likely = tables.chain(fragmented.cloned().map(TreeFile::Blob));
         let mut verified = std::collections::BTreeSet::new();
-        for file in suspect.into_iter().chain(likely).chain(self.files()) {
-            if self.repairs.state.lock().is_closing {
+        for file in suspect.into_iter().chain(likely).chain(self.tree.files()) {
+            if self.tree.suspects.is_closing() {
                 return Err(Error::Closed);
             }
             if verified.insert(file.id())
@@ -127,22 +124,12 @@ impl Shared {
     /// Starts the repair of a file and waits for its end. If the file is beyond repair, stops all
     /// compactions, because each attempt would leave more files behind.
     fn wait_for_repair(&self, id: FileId, cause: &str) -> Result<(), Error> {
-        let repairs = &self.repairs;
-        repairs.report(Some(id), cause);
-        let mut state = repairs.state.lock();
-        (repairs.changed).wait_while(&mut state, |it| it.suspects.contains(&id) && !it.is_closing);
-        if state.is_closing {
-            return Err(Error::Closed);
-        }
-        let Some(cause) = state.abandoned.get(&id).cloned() else {
+        self.tree.suspects.report(Some(id), cause);
+        let Some(cause) = self.tree.suspects.wait_for(id)? else {
             return Ok(());
         };
-        state.stall = Some(cause.clone());
-        drop(state);
-        let _gate = repairs
-            .gate
-            .try_write()
-            .inspect(|_| self.remove_leftovers());
+        self.state.lock().stall = Some(cause.clone());
+        let _gate = self.gate.try_write().inspect(|_| self.remove_leftovers());
         self.reject_writes_if_stalled();
         Err(Error::Corrupt(cause))
     }
@@ -150,8 +137,8 @@ impl Shared {
     /// Makes the store reject writes before level 0 of a tree without compactions is full. A flush
     /// would then fail, and the reads with it.
     pub(in crate::engines::lsm) fn reject_writes_if_stalled(&self) {
-        let stall = self.repairs.state.lock().stall.clone();
-        if let (Some(cause), Some(corruption)) = (stall, self.repairs.corruption.get())
+        let stall = self.state.lock().stall.clone();
+        if let (Some(cause), Some(corruption)) = (stall, self.tree.suspects.corruption.get())
             && self.tree.l0_run_count() + RESERVED_L0_RUNS >= MAX_L0_RUNS
         {
             corruption.reject_writes(&cause);
@@ -160,11 +147,11 @@ impl Shared {
 
     /// Deletes the output of unfinished compactions. The caller must hold the gate exclusively.
     pub(super) fn remove_leftovers(&self) {
-        let _writing = self.writing.lock();
+        let _writing = self.writer.lock();
         // After a failure, the manifest on disk may list files that the tree does not.
-        let leftovers = self.repairs.state.lock().leftovers.take();
-        if let Some(first_table) = leftovers.filter(|_| self.check().is_ok()) {
-            self.remove_partial_files(first_table);
+        let leftovers = self.state.lock().leftovers.take();
+        if let Some(first_table) = leftovers.filter(|_| self.tree.check().is_ok()) {
+            self.tree.published.remove_others(&self.tree, first_table);
         }
     }
 }

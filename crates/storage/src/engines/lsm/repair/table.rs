@@ -44,9 +44,9 @@ struct Replacement<'a> {
 impl Repair<'_> {
     /// Returns the number of lost ranges.
     pub(super) fn replace_table(&self, damaged: &Table) -> Result<usize, Obstacle> {
-        let (tree, meta) = (&self.shared.tree, &damaged.metadata);
+        let (tree, meta) = (&self.tree.inner, &damaged.metadata);
         let id = tree.get_next_table_id();
-        let path = self.shared.dir.join(TABLES).join(id.to_string());
+        let path = self.tree.dir.join(TABLES).join(id.to_string());
         let write = || -> Result<_, Obstacle> {
             let writer = Writer::new(path.clone(), id, 0)?
                 .use_data_block_compression(meta.data_block_compression)
@@ -76,10 +76,10 @@ impl Repair<'_> {
                 )
             };
             let table = replacement.writer.finish()?.map(open).transpose()?;
-            let lost = self.shared.pinned.uncovered(&replacement.lost);
+            let lost = self.writer.pinned.uncovered(&replacement.lost);
             let removal = self.begin_removal(&lost)?;
-            self.shared.restore_pinned(&replacement.lost)?;
-            (self.shared).exchange_table(damaged, table.as_ref(), garbage)?;
+            self.writer.restore_pinned(&replacement.lost)?;
+            self.exchange_table(damaged, table.as_ref(), garbage)?;
             drop(removal);
             Ok(lost.len())
         };
@@ -87,7 +87,7 @@ impl Repair<'_> {
         match &result {
             Ok(_) => damaged.is_deleted.store(true, Ordering::Release),
             // The manifest of a failed tree may already list the new table.
-            Err(_) if self.shared.check().is_err() => {}
+            Err(_) if self.tree.check().is_err() => {}
             Err(_) => drop(std::fs::remove_file(&path)),
         }
         result
@@ -106,7 +106,7 @@ impl Repair<'_> {
             None => None,
         };
         let stored = bytes.and_then(|it| Block::from_reader(&mut &it[..], compression).ok());
-        let id = self.shared.global_id(table.id());
+        let id = self.tree.global_id(table.id());
         let block = stored.or_else(|| table.cache.get_block(id, BlockOffset(offset)));
         Ok(block.filter(|block| block.header.block_type == kind))
     }
@@ -133,7 +133,7 @@ fn stored_bytes(header: &Header) -> u64 {
 
 impl<'a> Replacement<'a> {
     fn new(repair: &'a Repair<'a>, damaged: &'a Table, writer: Writer) -> Replacement<'a> {
-        let mut tables = repair.shared.tables().into_iter();
+        let mut tables = repair.tree.tables().into_iter();
         let newer = tables.by_ref().take_while(|it| it.id() != damaged.id());
         Replacement {
             repair,
@@ -196,7 +196,7 @@ impl<'a> Replacement<'a> {
         let Some(pointer) = Pointer::of(&entry) else {
             return Ok(self.writer.write(entry)?);
         };
-        let version = self.repair.shared.tree.current_version();
+        let version = self.repair.tree.current_version();
         if !version.blob_files.contains_key(pointer.file) {
             let key = entry.key.user_key;
             if is_newest && !self.is_shadowed(&key) {
@@ -237,7 +237,7 @@ impl<'a> Replacement<'a> {
             return Ok(());
         }
         let range = start.clone()..after(through);
-        let pinned = &self.repair.shared.pinned;
+        let pinned = &self.repair.writer.pinned;
         let uncovered = pinned.uncovered(std::slice::from_ref(&range));
         if self.repair.corruption.is_fatal(&uncovered) {
             return Err(Obstacle::Fatal);

@@ -17,8 +17,9 @@ use tempfile::TempDir;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::backend::{Backend, Batch, Op};
+use crate::engines::lsm::compaction::Compactor;
 use crate::engines::lsm::files::TreeFile;
-use crate::engines::lsm::{BLOBS, Lsm, Shared, TABLES};
+use crate::engines::lsm::{BLOBS, Lsm, TABLES};
 use crate::error::Error;
 use crate::integrity::loss::{LossExtent, Losses, Owner};
 use crate::layers::cached::Cached;
@@ -66,7 +67,7 @@ fn flip(path: &Path, offset: u64, bit: u64) {
 /// An open tree with the layers that handle corruption.
 struct Open {
     backend: Fenced<Cached<Checksummed<Lsm>>>,
-    shared: Weak<Shared>,
+    compactor: Weak<Compactor>,
     losses: Arc<Losses>,
 }
 
@@ -74,14 +75,14 @@ impl Open {
     fn new(dir: &Path, open: fn(&Path, MemoryLimits) -> Result<Lsm, Error>) -> Result<Open, Error> {
         let (limits, corruption) = (MemoryLimits::default(), CorruptionLog::open(dir)?);
         let lsm = open(&dir.join("lsm"), limits)?;
-        let shared = Arc::downgrade(&lsm.shared);
+        let compactor = Arc::downgrade(&lsm.compactor);
         corruption.losses().set_repairable(true);
         Ok(Open {
             backend: Fenced::new(
                 checksummed_and_cached(lsm, &corruption, limits),
                 &corruption,
             )?,
-            shared,
+            compactor,
             losses: Arc::clone(corruption.losses()),
         })
     }
@@ -132,7 +133,7 @@ impl Subject {
                     .chain(metadata.filter(|_| has_metadata)),
             );
             if level > 0 {
-                let tree = &subject.shared().tree;
+                let tree = &subject.compactor().tree;
                 tree.compact(Arc::new(PullDown(0, level)), 0).unwrap();
             }
         }
@@ -175,13 +176,13 @@ impl Subject {
         &self.open.as_ref().unwrap().losses
     }
 
-    fn shared(&self) -> Arc<Shared> {
-        self.open.as_ref().unwrap().shared.upgrade().unwrap()
+    fn compactor(&self) -> Arc<Compactor> {
+        self.open.as_ref().unwrap().compactor.upgrade().unwrap()
     }
 
     /// Returns the paths of the tables, newest first, and then those of the blob files.
     fn paths(&self) -> Vec<PathBuf> {
-        let mut files = self.shared().files();
+        let mut files = self.compactor().tree.files();
         files.sort_by_key(|file| matches!(file, TreeFile::Blob(_)).then(|| file.id()));
         files.iter().map(|file| file.path().to_owned()).collect()
     }
@@ -275,7 +276,7 @@ impl Subject {
     }
 
     fn wait_for_repairs(&self) {
-        eventually(|| self.shared().repairs.state.lock().suspects.is_empty());
+        eventually(|| self.compactor().tree.suspects.is_empty());
     }
 
     fn is_store_lost(&self) -> bool {
@@ -360,7 +361,7 @@ fn run_cases(seed: u64, positions: u64) {
     let template = Subject::build(seed, true);
     let mut outcomes = BTreeMap::<_, u32>::new();
     let subject = template.copy();
-    let tables = subject.shared().tables();
+    let tables = subject.compactor().tree.tables();
     for (file, path) in subject.paths().iter().enumerate() {
         let length = path.metadata().unwrap().len();
         let (kind, footer) = match tables.get(file) {

@@ -7,22 +7,23 @@
 
 use std::fs;
 use std::io::{self, ErrorKind};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use lsm_tree::blob_tree::FragmentationMap;
 use lsm_tree::compaction::MoveDown;
 use lsm_tree::{AbstractTree as _, AnyTree, Config, KvSeparationOptions, Table};
 
-use crate::engines::lsm::{Shared, convert};
+use super::Repair;
+use crate::engines::lsm::convert;
 use crate::error::Error;
 
 /// A directory for the temporary files of a repair, which is deleted with this.
 pub(super) struct Scratch(pub(super) PathBuf);
 
 impl Scratch {
-    pub(super) fn create(shared: &Shared) -> io::Result<Scratch> {
-        let dir = shared.dir.with_extension("repair");
+    pub(super) fn create(tree_dir: &Path) -> io::Result<Scratch> {
+        let dir = tree_dir.with_extension("repair");
         // A crash may have left it behind.
         match fs::remove_dir_all(&dir) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
@@ -37,7 +38,7 @@ impl Drop for Scratch {
     }
 }
 
-impl Shared {
+impl Repair<'_> {
     /// Atomically replaces the table `old`, at its position among the levels. `garbage` has the
     /// blobs that only `old` refers to. The caller must exclude compactions.
     pub(super) fn exchange_table(
@@ -46,22 +47,15 @@ impl Shared {
         new: Option<&Table>,
         garbage: FragmentationMap,
     ) -> Result<(), Error> {
-        let scratch = Scratch::create(self).map_err(|error| Error::from_io(&error))?;
-        let _writing = self.writing.lock();
+        let scratch = Scratch::create(&self.tree.dir).map_err(|error| Error::from_io(&error))?;
+        let _writing = self.writer.lock();
         // Only a failed flush leaves a sealed memtable, which the new version would lack.
-        self.check()?;
+        self.tree.check()?;
         let builder = self.build(&scratch, old, new, garbage).map_err(convert)?;
         let mut version = builder.get_version_history_lock().latest_version();
         version.active_memtable = self.tree.active_memtable();
         self.tree.get_version_history_lock().append_version(version);
-        self.rewrite_manifest()
-    }
-
-    /// Writes a new manifest from memory. The caller must hold `writing`.
-    pub(in crate::engines::lsm) fn rewrite_manifest(&self) -> Result<(), Error> {
-        let written = self.tree.register_tables(&[], None, None, &[], 0);
-        let released = written.and_then(|()| self.release_versions());
-        released.map_err(|error| self.fail(&convert(error)))
+        self.tree.rewrite_manifest()
     }
 
     /// Returns a tree in `scratch` whose version is the desired one.
@@ -100,9 +94,13 @@ impl Shared {
     fn open_builder(&self, scratch: &Scratch, manifest: u64) -> lsm_tree::Result<AnyTree> {
         let dir = &scratch.0;
         let open = || {
-            Config::new(dir, self.next_seqno.clone(), self.visible_seqno.clone())
-                .with_kv_separation(Some(KvSeparationOptions::default()))
-                .open()
+            Config::new(
+                dir,
+                self.tree.next_seqno.clone(),
+                self.tree.visible_seqno.clone(),
+            )
+            .with_kv_separation(Some(KvSeparationOptions::default()))
+            .open()
         };
         drop(open()?);
         // A manifest's number is only in its name and at the start of `current`.

@@ -15,18 +15,22 @@ fn subject() -> Subject {
 /// Runs `step` while no ordinary compaction runs. The one that follows an open may start at any
 /// time, and would repair a deleted or truncated table before the test finds it.
 fn without_compactions(subject: &mut Subject, step: impl FnOnce(&mut Subject)) {
-    let shared = subject.shared();
-    let _upper = shared.compactions.upper.lock();
+    let compactor = subject.compactor();
+    let _upper = compactor.upper.lock();
     step(subject);
 }
 
 /// Returns a key whose current value is in a blob file, with that file and the value's offset.
 fn current_blob(subject: &Subject) -> (Bytes, PathBuf, u64) {
-    let shared = subject.shared();
+    let compactor = subject.compactor();
     let locate = |key: &Bytes| {
-        let entry = shared.tree.get_internal_entry(key, u64::MAX).unwrap()?;
+        let entry = compactor.tree.get_internal_entry(key, u64::MAX).unwrap()?;
         let pointer = Pointer::of(&entry)?;
-        let path = shared.dir.join(BLOBS).join(pointer.file.to_string());
+        let path = compactor
+            .tree
+            .dir
+            .join(BLOBS)
+            .join(pointer.file.to_string());
         Some((key.clone(), path, pointer.offset))
     };
     subject.model.keys().find_map(locate).unwrap()
@@ -88,7 +92,7 @@ fn compaction_repairs_its_input_and_leaves_no_files() {
     subject.backend().compact().unwrap();
     assert_eq!(subject.losses().pending(Owner::Groups).len(), 1);
     subject.recover();
-    eventually(|| subject.file_count(TABLES) == subject.shared().tree.table_count());
+    eventually(|| subject.file_count(TABLES) == subject.compactor().tree.table_count());
     subject.check_whole();
 }
 
@@ -113,7 +117,7 @@ fn writes_during_a_repair_are_kept() {
 #[test]
 fn damaged_index_filter_and_footer_lose_nothing() {
     let mut subject = subject();
-    let table = subject.shared().tables().swap_remove(1);
+    let table = subject.compactor().tree.tables().swap_remove(1);
     let (path, data_bytes) = (table.path.to_path_buf(), table.metadata.file_size);
     drop(table);
     let file = OpenOptions::new().write(true).open(path).unwrap();
@@ -172,11 +176,12 @@ fn deleted_or_truncated_file_loses_its_keys() {
             let mut subject = template.copy();
             let path = subject.paths().swap_remove(file);
             let id = subject
-                .shared()
+                .compactor()
+                .tree
                 .files()
                 .into_iter()
                 .find(|it| it.path() == path);
-            subject.shared().close_descriptor(id.unwrap().id());
+            subject.compactor().tree.close_descriptor(id.unwrap().id());
             without_compactions(&mut subject, |subject| {
                 match length {
                     None => fs::remove_file(path).unwrap(),
@@ -192,7 +197,7 @@ fn deleted_or_truncated_file_loses_its_keys() {
             for _ in 0..2 {
                 subject.backend().compact().unwrap();
             }
-            assert!(file == 1 || subject.shared().tree.blob_file_count() == 0);
+            assert!(file == 1 || subject.compactor().tree.blob_file_count() == 0);
         }
     }
 }
@@ -249,7 +254,7 @@ fn damaged_list_of_blob_files_does_not_reach_a_compaction() {
     // The high bytes of the count and of the first file's number.
     for field in [3, 11] {
         let mut subject = template.copy();
-        let table = subject.shared().tables().swap_remove(4);
+        let table = subject.compactor().tree.tables().swap_remove(4);
         flip(
             &table.path,
             *table.regions.linked_blob_files.unwrap().offset() + field,
@@ -273,12 +278,12 @@ fn metadata_damaged_before_opening_loses_the_store_but_leaves_it_readable() {
         Err(Error::Corrupt(_))
     ));
     assert!(subject.is_store_lost() && paths[0].exists());
-    assert!(get_in(&subject.shared().tables()[0], &[0, 1]).is_err());
+    assert!(get_in(&subject.compactor().tree.tables()[0], &[0, 1]).is_err());
     // Without compactions, writes are rejected before they would fail the tree.
     let mut batch = Batch::default();
     batch.put(key(KEYS + 1), Bytes::new());
     eventually(|| subject.backend().sync().is_ok() && subject.backend().apply(&batch).is_err());
-    assert!(subject.shared().check().is_ok());
+    assert!(subject.compactor().tree.check().is_ok());
     assert!(subject.backend().get(&key(KEYS / 2)).is_ok());
     subject.open = None;
     assert_eq!(
@@ -293,7 +298,7 @@ fn scrub_rewrites_a_damaged_manifest() {
     let dir = subject.dir().join("lsm");
     for is_deleted in [false, true] {
         for is_current in [false, true] {
-            let manifest = format!("v{}", subject.shared().tree.current_version().id());
+            let manifest = format!("v{}", subject.compactor().tree.current_version().id());
             let path = dir.join(if is_current { "current" } else { &manifest });
             match is_deleted {
                 true => fs::remove_file(path).unwrap(),
