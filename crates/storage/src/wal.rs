@@ -386,7 +386,7 @@ impl<B: Backend> Wal<B> {
     }
 
     /// Prepares the segment for a batch that may write to Raft or change logs. Must precede it.
-    fn note_log_writes(&self, log: &mut Log, batch: &Batch) {
+    fn record_log_writes(&self, log: &mut Log, batch: &Batch) {
         let shared = &self.shared;
         let mut ops = batch
             .ops
@@ -412,7 +412,7 @@ impl<B: Backend> Wal<B> {
         let table = Arc::clone(&self.shared.tables.read().active);
         let first = (log.bytes() == 0).then(|| number::begin(batch, log.name().number, log.before));
         let batch = first.as_ref().unwrap_or(batch);
-        self.note_log_writes(log, batch);
+        self.record_log_writes(log, batch);
         log.add(batch);
         let bytes = self.memtable_bytes.load(Ordering::Relaxed);
         let bytes = bytes.saturating_add_signed(table.write(&batch.ops));

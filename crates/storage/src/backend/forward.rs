@@ -2,13 +2,20 @@
 
 /// Implements methods of [`Backend`](crate::Backend) or [`Store`](crate::Store) by calling the same
 /// method of a field: `forward!([shared.engine] layout, stats)`. The types in their signatures must
-/// be in scope.
+/// be in scope. With `forward!((helper) stats)`, the method `helper` receives the call as a closure,
+/// and supplies the backend.
 macro_rules! forward {
     (@fn [$($field:ident).+] $method:ident($($argument:ident: $type:ty),*) $(-> $output:ty)?) => {
         fn $method(&self, $($argument: $type),*) $(-> $output)? {
             self.$($field).+.$method($($argument),*)
         }
     };
+    (@fn ($helper:ident) $method:ident($($argument:ident: $type:ty),*) $(-> $output:ty)?) => {
+        fn $method(&self, $($argument: $type),*) $(-> $output)? {
+            self.$helper(|backend| backend.$method($($argument),*))
+        }
+    };
+    ($to:tt apply) => { forward!(@fn $to apply(batch: &Batch) -> Result<(), Error>); };
     ($to:tt push) => { forward!(@fn $to push() -> Result<(), Error>); };
     ($to:tt sync) => { forward!(@fn $to sync() -> Result<(), Error>); };
     ($to:tt scan) => { forward!(@fn $to scan(start: &[u8], end: &[u8]) -> Scan); };

@@ -553,13 +553,7 @@ impl Backend for Memory {
         Box::new(self.collect(start, end).into_iter().map(Ok))
     }
 
-    fn page(
-        &self,
-        start: &[u8],
-        end: &[u8],
-        entries: usize,
-        bytes: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>, Error> {
+    fn page(&self, start: &[u8], end: &[u8], entries: usize, bytes: usize) -> Result<Page, Error> {
         Ok(self.page_in(start, end, Direction::Forward, PageLimit { entries, bytes }))
     }
 
@@ -569,7 +563,7 @@ impl Backend for Memory {
         end: &[u8],
         entries: usize,
         bytes: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>, Error> {
+    ) -> Result<Page, Error> {
         Ok(self.page_in(
             start,
             end,

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use crate::backend::page::Page;
 use crate::backend::{Batch, Scan};
 use crate::error::Error;
 use crate::key_encoding::after;
@@ -22,13 +23,7 @@ const PAGE_BYTES: usize = 1 << 20;
 pub(crate) trait Live: Send + Sync + 'static {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error>;
     fn apply(&self, batch: &Batch) -> Result<(), Error>;
-    fn page(
-        &self,
-        start: &[u8],
-        end: &[u8],
-        entries: usize,
-        bytes: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>, Error>;
+    fn page(&self, start: &[u8], end: &[u8], entries: usize, bytes: usize) -> Result<Page, Error>;
 }
 
 /// Wraps an engine to add snapshot scans.

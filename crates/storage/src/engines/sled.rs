@@ -19,6 +19,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use crate::backend::forward::forward;
+use crate::backend::page::Page;
 use crate::backend::{Backend, Batch, Op, Scan, Stats, take_page};
 use crate::disk::files::sync_dir;
 use crate::engines::preimage::{Live, Preimages};
@@ -186,13 +188,7 @@ impl Live for Tree {
         self.0.apply_batch(changes).map_err(|e| convert(&e))
     }
 
-    fn page(
-        &self,
-        start: &[u8],
-        end: &[u8],
-        entries: usize,
-        bytes: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>, Error> {
+    fn page(&self, start: &[u8], end: &[u8], entries: usize, bytes: usize) -> Result<Page, Error> {
         if start >= end {
             return Ok(Vec::new());
         }
@@ -201,13 +197,8 @@ impl Live for Tree {
 }
 
 impl Backend for Sled {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        self.entries.live.get(key)
-    }
-
-    fn apply(&self, batch: &Batch) -> Result<(), Error> {
-        self.entries.apply(batch)
-    }
+    forward!([entries.live] get, page);
+    forward!([entries] apply, scan);
 
     fn push(&self) -> Result<(), Error> {
         self.database.flush().map_err(|e| convert(&e))?;
@@ -235,27 +226,13 @@ impl Backend for Sled {
         synced
     }
 
-    fn scan(&self, start: &[u8], end: &[u8]) -> Scan {
-        self.entries.scan(start, end)
-    }
-
-    fn page(
-        &self,
-        start: &[u8],
-        end: &[u8],
-        entries: usize,
-        bytes: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>, Error> {
-        self.entries.live.page(start, end, entries, bytes)
-    }
-
     fn page_back(
         &self,
         start: &[u8],
         end: &[u8],
         entries: usize,
         bytes: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>, Error> {
+    ) -> Result<Page, Error> {
         if start >= end {
             return Ok(Vec::new());
         }
@@ -265,9 +242,7 @@ impl Backend for Sled {
     fn stats(&self) -> Stats {
         Stats {
             bytes: self.database.size_on_disk().unwrap_or(0),
-            entries: None,
-            damaged: 0,
-            compaction: None,
+            ..Stats::default()
         }
     }
 }

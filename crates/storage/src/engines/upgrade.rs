@@ -355,14 +355,9 @@ impl Backend for Upgradable {
             State::Current(new) => new.apply(batch),
             State::Migrating { old, new, cursor } => {
                 let (below, above) = batch.ops.iter().cloned().partition(|op| *op.key() < cursor);
-                new.apply(&Batch {
-                    ops: below,
-                    ..*batch
-                })?;
-                old.apply(&Batch {
-                    ops: above,
-                    ..*batch
-                })
+                let part = |ops| Batch { ops, ..*batch };
+                new.apply(&part(below))?;
+                old.apply(&part(above))
             }
         }
     }
@@ -458,11 +453,8 @@ impl Backend for Upgradable {
     /// During a migration only the tree is compacted, because the database is about to be deleted.
     fn compact(&self) -> Result<Compacted, Error> {
         let before_bytes = self.stats().bytes;
-        self.shared
-            .state()
-            .engines()
-            .take(1)
-            .try_for_each(|engine| engine.compact().map(drop))?;
+        let compact = |engine: &dyn Backend| engine.compact().map(drop);
+        (self.shared.state().engines().take(1)).try_for_each(compact)?;
         Ok(Compacted {
             before_bytes,
             after_bytes: self.stats().bytes,

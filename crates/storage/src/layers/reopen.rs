@@ -17,8 +17,8 @@ use bytes::Bytes;
 use parking_lot::{Condvar, MappedRwLockReadGuard, Mutex, RwLock, RwLockReadGuard};
 
 use crate::backend::discard::Discard;
+use crate::backend::forward::forward;
 use crate::backend::layout::{Compacted, Layout};
-use crate::backend::span::{Span, SpanRequest};
 use crate::backend::{Backend, Batch, Scan, Stats};
 use crate::disk::headroom::{Headroom, reserve};
 use crate::disk::watch::DirWatch;
@@ -376,11 +376,23 @@ impl Drop for Reopening {
     }
 }
 
-impl Backend for Reopening {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        let guard = self.shared.engine()?;
-        self.shared.watch(guard, |engine| engine.get(key))
+impl Reopening {
+    /// Calls the engine, which is reopened if the call breaks it.
+    fn watched<T>(&self, call: impl FnOnce(&dyn Backend) -> Result<T, Error>) -> Result<T, Error> {
+        self.shared.watch(self.shared.engine()?, call)
     }
+
+    /// Calls the engine, or returns the default value while it is unavailable.
+    fn or_default<T: Default>(&self, call: impl FnOnce(&dyn Backend) -> T) -> T {
+        let guard = self.shared.engine();
+        guard.map(|it| call(&**it.engine)).unwrap_or_default()
+    }
+}
+
+impl Backend for Reopening {
+    forward!((watched) get, page, page_back, read_span, compact, upgrade_layout);
+    forward!((or_default) expect, takes_at_once, discards_concurrently, take_damaged);
+    forward!((or_default) memory_use, stats, is_congested);
 
     fn look(&self, key: &[u8], see: &mut dyn FnMut(Option<&[u8]>)) -> Result<(), Error> {
         // A panic of the caller is no failure of the engine.
@@ -391,21 +403,10 @@ impl Backend for Reopening {
         seen.map_or_else(|panic| resume_unwind(panic), |()| result)
     }
 
-    fn expect(&self, keys: &[&[u8]]) {
-        if let Ok(guard) = self.shared.engine() {
-            guard.engine.expect(keys);
-        }
-    }
-
     fn apply(&self, batch: &Batch) -> Result<(), Error> {
         self.shared.admit(batch)?;
         let guard = self.shared.engine_to_write()?;
         self.shared.watch(guard, |engine| engine.apply(batch))
-    }
-
-    fn takes_at_once(&self) -> bool {
-        let guard = self.shared.engine();
-        guard.is_ok_and(|guard| guard.engine.takes_at_once())
     }
 
     /// Declines after a few megabytes, which sends a write through the writer thread and triggers a
@@ -418,36 +419,19 @@ impl Backend for Reopening {
             return None;
         }
         let guard = shared.engine().ok()?;
-        let (mut applied, mut bytes) = (None, 0);
-        let watched = shared.watch(guard, |engine| {
-            applied = engine.apply_at_once(&mut || {
-                let batch = make();
-                bytes = batch.bytes() as u64;
-                batch
-            });
-            applied.clone().unwrap_or(Ok(()))
-        });
+        let mut bytes = 0;
+        let mut counted = || {
+            let batch = make();
+            bytes = batch.bytes() as u64;
+            batch
+        };
+        let applied = shared.watch(guard, |it| it.apply_at_once(&mut counted).transpose());
         shared.inline_bytes.fetch_add(bytes, Ordering::Relaxed);
-        match (applied, watched) {
-            (None, Ok(())) => None,
-            (_, watched) => Some(watched),
-        }
+        applied.transpose()
     }
 
     fn push_at_once(&self) -> Option<Result<(), Error>> {
-        let guard = match self.shared.engine() {
-            Ok(guard) => guard,
-            Err(error) => return Some(Err(error)),
-        };
-        let mut pushed = None;
-        let watched = self.shared.watch(guard, |engine| {
-            pushed = engine.push_at_once();
-            pushed.clone().unwrap_or(Ok(()))
-        });
-        match (pushed, watched) {
-            (None, Ok(())) => None,
-            (_, watched) => Some(watched),
-        }
+        self.watched(|it| it.push_at_once().transpose()).transpose()
     }
 
     fn life(&self) -> u64 {
@@ -471,36 +455,6 @@ impl Backend for Reopening {
         }
     }
 
-    fn page(
-        &self,
-        start: &[u8],
-        end: &[u8],
-        entries: usize,
-        bytes: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>, Error> {
-        let guard = self.shared.engine()?;
-        self.shared
-            .watch(guard, |engine| engine.page(start, end, entries, bytes))
-    }
-
-    fn page_back(
-        &self,
-        start: &[u8],
-        end: &[u8],
-        entries: usize,
-        bytes: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>, Error> {
-        let guard = self.shared.engine()?;
-        self.shared
-            .watch(guard, |engine| engine.page_back(start, end, entries, bytes))
-    }
-
-    fn read_span(&self, request: SpanRequest<'_>, span: &mut Span) -> Result<(), Error> {
-        let guard = self.shared.engine()?;
-        self.shared
-            .watch(guard, |engine| engine.read_span(request, span))
-    }
-
     fn drop_range(&self, start: &[u8], end: &[u8]) -> Result<u64, Error> {
         let guard = self.shared.engine_to_write()?;
         self.shared
@@ -510,27 +464,12 @@ impl Backend for Reopening {
     fn tidy(&self, live: u64, prepare: &dyn Fn() -> Result<(), Error>) -> Result<(), Error> {
         // A compaction would fail the engine, which could then not be reopened for reads.
         self.shared.dir_error().map_or(Ok(()), Err)?;
-        let guard = self.shared.engine()?;
-        self.shared
-            .watch(guard, |engine| engine.tidy(live, prepare))
+        self.watched(|engine| engine.tidy(live, prepare))
     }
 
     fn discard(&self, discard: &Arc<Discard>) -> Result<(), Error> {
         // A reopen loses unpushed deletes, so push them in the same generation.
-        let guard = self.shared.engine()?;
-        self.shared.watch(guard, |engine| {
-            engine.discard(discard).and_then(|()| engine.push())
-        })
-    }
-
-    fn discards_concurrently(&self) -> bool {
-        let guard = self.shared.engine();
-        guard.is_ok_and(|guard| guard.engine.discards_concurrently())
-    }
-
-    fn compact(&self) -> Result<Compacted, Error> {
-        let guard = self.shared.engine()?;
-        self.shared.watch(guard, |engine| engine.compact())
+        self.watched(|engine| engine.discard(discard).and_then(|()| engine.push()))
     }
 
     /// Reports [`Layout::Released`] while the engine is being reopened.
@@ -539,34 +478,10 @@ impl Backend for Reopening {
         guard.map_or(Layout::Released, |guard| guard.engine.layout())
     }
 
-    fn upgrade_layout(&self) -> Result<(), Error> {
-        let guard = self.shared.engine()?;
-        self.shared.watch(guard, |engine| engine.upgrade_layout())
-    }
-
     fn scrub(&self, cursor: &[u8], max_bytes: u64) -> Result<ScrubStep, Error> {
         let guard = self.shared.engine()?;
         // A step that fails has written nothing, so it is no reason to reopen the engine.
         guard.engine.scrub(cursor, max_bytes)
-    }
-
-    fn take_damaged(&self) -> Vec<Bytes> {
-        let guard = self.shared.engine();
-        guard
-            .map(|guard| guard.engine.take_damaged())
-            .unwrap_or_default()
-    }
-
-    fn memory_use(&self) -> MemoryUse {
-        let guard = self.shared.engine();
-        guard
-            .map(|guard| guard.engine.memory_use())
-            .unwrap_or_default()
-    }
-
-    fn stats(&self) -> Stats {
-        let guard = self.shared.engine();
-        guard.map(|guard| guard.engine.stats()).unwrap_or_default()
     }
 
     fn problems(&self) -> Vec<Problem> {
@@ -580,11 +495,6 @@ impl Backend for Reopening {
 
     fn refusal(&self) -> Option<Error> {
         self.shared.write_error()
-    }
-
-    fn is_congested(&self) -> bool {
-        let guard = self.shared.engine();
-        guard.is_ok_and(|guard| guard.engine.is_congested())
     }
 
     fn is_lost(&self) -> bool {

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use bytes::Bytes;
 
 use super::findings::Gap;
+use crate::backend::forward::forward;
 use crate::backend::{Backend, Batch, Op, Scan, Stats};
 use crate::error::Error;
 use crate::key_encoding::{Space, after};
@@ -259,7 +260,7 @@ impl Recovered {
         self.scratch.apply(&batch)
     }
 
-    fn note_range(&self, start: &[u8], end: &[u8]) {
+    fn record_range(&self, start: &[u8], end: &[u8]) {
         let has_gap = self.newest_gap(start, end).is_some();
         self.has_read_suspect.fetch_or(has_gap, Ordering::Relaxed);
     }
@@ -278,9 +279,11 @@ fn readable(entry: Entry, has_read_suspect: &AtomicBool) -> Option<(Bytes, Bytes
 }
 
 impl Backend for Recovered {
+    forward!([scratch] stats);
+
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
         let Some(entry) = self.entry(key)? else {
-            self.note_range(key, &after(key));
+            self.record_range(key, &after(key));
             return Ok(None);
         };
         Ok(readable(entry, &self.has_read_suspect).map(|(_, value)| value))
@@ -305,7 +308,7 @@ impl Backend for Recovered {
     }
 
     fn scan(&self, start: &[u8], end: &[u8]) -> Scan {
-        self.note_range(start, end);
+        self.record_range(start, end);
         let (gaps, flag) = (self.gaps.clone(), self.has_read_suspect.clone());
         Box::new(self.scratch.scan(start, end).filter_map(move |stored| {
             let entry = stored.map(|stored| readable(decode(&gaps, stored), &flag));
@@ -320,15 +323,10 @@ impl Backend for Recovered {
         entries: usize,
         bytes: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, Error> {
-        self.note_range(start, end);
+        self.record_range(start, end);
         let page = self.scratch.page_back(start, end, entries, bytes)?;
         let page = page.into_iter().map(|stored| decode(&self.gaps, stored));
-        Ok(page
-            .filter_map(|entry| readable(entry, &self.has_read_suspect))
-            .collect())
-    }
-
-    fn stats(&self) -> Stats {
-        self.scratch.stats()
+        let page = page.filter_map(|entry| readable(entry, &self.has_read_suspect));
+        Ok(page.collect())
     }
 }

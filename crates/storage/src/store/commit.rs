@@ -319,9 +319,7 @@ impl Store for Writer {
         }
         let backend = Arc::downgrade(&self.backend);
         let tidy = move || {
-            let compacted = backend
-                .upgrade()
-                .map(|backend| backend.tidy(live, &|| Ok(())));
+            let compacted = backend.upgrade().map(|it| it.tidy(live, &|| Ok(())));
             if let Some(Err(error)) = compacted {
                 tracing::debug!(target: "rkv_storage::commit", %error, "compaction failed");
             }
@@ -335,10 +333,7 @@ impl Store for Writer {
         let mut problems: Vec<Problem> = injected.into_iter().collect();
         let slow = self.latency.problem(Instant::now());
         for problem in self.backend.problems().into_iter().chain(slow) {
-            if !problems
-                .iter()
-                .any(|existing| existing.kind == problem.kind)
-            {
+            if problems.iter().all(|it| it.kind != problem.kind) {
                 problems.push(problem);
             }
         }

@@ -75,11 +75,8 @@ impl Store for Direct {
     }
 
     fn problems(&self) -> Vec<Problem> {
-        self.faults
-            .problem()
-            .into_iter()
-            .chain(self.backend.problems())
-            .collect()
+        let injected = self.faults.problem().into_iter();
+        injected.chain(self.backend.problems()).collect()
     }
 
     fn refusal(&self) -> Option<Error> {

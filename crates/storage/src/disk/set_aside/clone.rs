@@ -61,7 +61,7 @@ fn directory(
             directory(root, staging_dir, &relative, successor)?;
         } else if metadata.is_file() {
             let cloned = match may_change(&relative, metadata.len(), successor) {
-                true => copy(&from, &to),
+                true => copy_file(&from, &to),
                 false => link(&from, &to),
             };
             cloned.map_err(at(&from))?;
@@ -103,11 +103,11 @@ fn may_change(relative: &Path, bytes: u64, successor: Successor) -> bool {
 
 /// Links a file, or copies it if the file system cannot.
 fn link(from: &Path, to: &Path) -> io::Result<()> {
-    fs::hard_link(from.canonicalize()?, to).or_else(|_| copy(from, to))
+    fs::hard_link(from.canonicalize()?, to).or_else(|_| copy_file(from, to))
 }
 
 /// Copies a file durably. Leaves holes for zeros, of which a preallocated journal mostly consists.
-fn copy(from: &Path, to: &Path) -> io::Result<()> {
+fn copy_file(from: &Path, to: &Path) -> io::Result<()> {
     let (mut source, target) = (File::open(from)?, File::create_new(to)?);
     let (mut chunk, zeros) = (vec![0; CHUNK_BYTES], vec![0; CHUNK_BYTES]);
     let mut offset = 0;

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use parking_lot::RwLock;
 
 use super::{CustomBackend, Engine};
+use crate::backend::forward::forward;
 use crate::backend::page::{Direction, Page, PageLimit};
 use crate::backend::{Backend, Batch, Op, Scan, Stats};
 use crate::engines::preimage::{Live, Preimages};
@@ -143,13 +144,8 @@ impl Live for Guarded {
 }
 
 impl Backend for Adapter {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        self.entries.live.get(key)
-    }
-
-    fn apply(&self, batch: &Batch) -> Result<(), Error> {
-        self.entries.apply(batch)
-    }
+    forward!([entries.live] get, page);
+    forward!([entries] apply, scan);
 
     fn push(&self) -> Result<(), Error> {
         match self.is_volatile {
@@ -163,14 +159,6 @@ impl Backend for Adapter {
             true => Ok(()),
             false => self.entries.live.call("sync", |engine| engine.sync()),
         }
-    }
-
-    fn scan(&self, start: &[u8], end: &[u8]) -> Scan {
-        self.entries.scan(start, end)
-    }
-
-    fn page(&self, start: &[u8], end: &[u8], entries: usize, bytes: usize) -> Result<Page, Error> {
-        self.entries.live.page(start, end, entries, bytes)
     }
 
     fn page_back(
