@@ -11,16 +11,19 @@
 //! - `environment`: what the crate needs from its process.
 //! - `replicas`: the entries and marks of one node.
 //! - `cluster`: the operations on all nodes.
+//! - `replay`: restores a backup.
 //! - `fault`: the bugs that the simulator injects.
 
 mod cluster;
 mod environment;
 mod fault;
+mod replay;
 mod replicas;
 
 pub use cluster::Cluster;
 pub use environment::Environment;
 pub use fault::Fault;
+pub use replay::replay;
 pub use replicas::{Backlog, EntryPage, Export, LogLimits, Replicas, Ticket};
 
 /// The result of an operation that may be cancelled, and repeated after any error.

@@ -3,7 +3,7 @@
 //! The ring lists the keyspaces. Properties that it leaves unset come from the node's `default.*`
 //! settings.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
@@ -121,7 +121,7 @@ impl KeyspaceTable {
     fn new(definitions: &Keyspaces, defaults: &Defaults) -> KeyspaceTable {
         // Strong keyspaces are served by Raft groups.
         let eventual = definitions
-            .all()
+            .visible()
             .filter(|(_, definition)| definition.rule.is_eventual());
         let served = eventual.map(|(id, definition)| {
             Arc::new(Keyspace {
@@ -136,8 +136,10 @@ impl KeyspaceTable {
                 },
             })
         });
+        let mut all = Vec::from_iter(served);
+        all.sort_by_key(|keyspace| keyspace.name != DEFAULT_NAME);
         KeyspaceTable {
-            all: served.collect(),
+            all,
             definitions: definitions.clone(),
             defaults: *defaults,
         }
@@ -154,7 +156,7 @@ impl KeyspaceTable {
         properties.flatten().filter_map(policy).collect()
     }
 
-    /// Returns all keyspaces in ID order, starting with `default`.
+    /// Returns `default`, and then the other keyspaces in ID order. Staged ones are not listed.
     pub fn all(&self) -> &[Arc<Keyspace>] {
         &self.all
     }
@@ -167,10 +169,37 @@ impl KeyspaceTable {
     }
 }
 
+/// The keyspace `default` under each ID that it has had. Callers may still borrow the earlier ones.
+struct DefaultKeyspace {
+    keyspace: Keyspace,
+    successor: OnceLock<Box<DefaultKeyspace>>,
+}
+
+impl DefaultKeyspace {
+    fn new(keyspace: Keyspace, id: u32) -> DefaultKeyspace {
+        DefaultKeyspace {
+            keyspace: Keyspace { id, ..keyspace },
+            successor: OnceLock::new(),
+        }
+    }
+
+    fn current(&self) -> &DefaultKeyspace {
+        self.successor.get().map_or(self, |next| next.current())
+    }
+
+    fn renumber(&self, id: u32) {
+        let current = self.current();
+        if current.keyspace.id != id {
+            let next = || Box::new(DefaultKeyspace::new(current.keyspace.clone(), id));
+            current.successor.get_or_init(next);
+        }
+    }
+}
+
 /// The current eventual keyspaces of this node.
 pub struct KeyspaceCatalog {
     /// The keyspace `default` according to this node's `default.*` settings.
-    default: Keyspace,
+    default: DefaultKeyspace,
     table: ArcSwap<KeyspaceTable>,
 }
 
@@ -182,13 +211,14 @@ impl KeyspaceCatalog {
         fault: Fault,
     ) -> Arc<KeyspaceCatalog> {
         let table = ArcSwap::from_pointee(build_table(keyspaces, &default.defaults, fault));
+        let default = DefaultKeyspace::new(default, keyspaces.default_number());
         Arc::new(KeyspaceCatalog { default, table })
     }
 
     /// Returns the keyspace `default` as configured on this node, ignoring its properties in the
-    /// ring.
+    /// ring. Its ID changes when a restore or a standby replaces its contents.
     pub fn default_keyspace(&self) -> &Keyspace {
-        &self.default
+        &self.default.current().keyspace
     }
 
     /// Returns the named keyspace, or `default` for `None`. Fails if there is no such eventual
@@ -218,8 +248,9 @@ impl KeyspaceCatalog {
     ) {
         let current = self.table();
         if current.definitions != *keyspaces {
-            let table = build_table(keyspaces, &self.default.defaults, fault);
+            let table = build_table(keyspaces, &current.defaults, fault);
             prepare(&current, &table);
+            self.default.renumber(keyspaces.default_number());
             self.table.store(Arc::new(table));
         }
     }
@@ -291,5 +322,25 @@ mod tests {
         assert!(!catalog.is_current(&first));
         assert_eq!(catalog.keyspace(None).unwrap().ttl_ms, Some(500));
         assert_eq!(catalog.default_keyspace().ttl_ms, None);
+    }
+
+    #[test]
+    fn staged_keyspace_is_hidden_until_it_replaces_default() {
+        let (catalog, mut keyspaces) = (Foundation::new(&ring()).catalog(), ring().keyspaces);
+        let mut apply = |change| {
+            keyspaces = keyspaces.after(&change, 3).unwrap();
+            catalog.update(&keyspaces, Fault::default(), |_, _| {});
+            let ids = Vec::from_iter(catalog.table().all().iter().map(|it| it.id));
+            assert_eq!(catalog.default_keyspace().id, ids[0]);
+            ids
+        };
+        let (name, settings) = ("orders".to_owned(), Settings::default());
+        apply(KeyspaceChange::Create { name, settings });
+        for (old, new) in [(0, 2), (2, 3)] {
+            let (name, settings) = (DEFAULT_NAME.to_owned(), Settings::default());
+            assert_eq!(apply(KeyspaceChange::Stage { name, settings }), [old, 1]);
+            let staged = format!("default:staged-{new}");
+            assert_eq!(apply(KeyspaceChange::Swap { staged }), [new, 1]);
+        }
     }
 }

@@ -13,10 +13,13 @@ use std::sync::{Arc, OnceLock};
 use rkv_messages::message::{ServiceId, VnodeId};
 use rkv_ring::preflist::{self, Preflist};
 use rkv_ring::walk::Walk;
-use rkv_ring::{FlushWatermarks, NodeName, Partition, Ring, RingId, Status};
+use rkv_ring::{DEFAULT_KEYSPACE, FlushWatermarks, NodeName, Partition, Ring, RingId, Status};
 
 #[doc(hidden)]
 pub use crate::compat::view_names::*;
+
+/// The key-value service.
+const KEY_VALUE: ServiceId = ServiceId(1);
 
 /// The services that a program runs: their names by ID.
 pub type ServiceNames = BTreeMap<ServiceId, String>;
@@ -41,6 +44,8 @@ struct ByRing {
     id: RingId,
     walk: Arc<Walk>,
     floors: FlushWatermarks,
+    /// See [`View::floors_of`].
+    service_floors: FlushWatermarks,
     /// Whether this node may own partitions and coordinate requests.
     serves: bool,
     /// Whether this node is an owner, per partition.
@@ -49,11 +54,20 @@ struct ByRing {
     holds_rows: bool,
 }
 
+/// Returns the watermarks with that of `default` under the number 0, if it has another number.
+fn service_floors(ring: &Ring) -> Option<FlushWatermarks> {
+    let number = Some(ring.keyspaces.default_number()).filter(|it| *it != DEFAULT_KEYSPACE)?;
+    let mut table = ring.keyspaces.clone();
+    table.0.insert(DEFAULT_KEYSPACE, table.0[&number].clone());
+    Some(table.floors())
+}
+
 impl ByRing {
     fn new(me: &NodeName, ring: Arc<Ring>, walk: Arc<Walk>, floors: FlushWatermarks) -> ByRing {
         let member = ring.members.get(me);
         let is_mine = |row: &Vec<NodeName>| row.iter().take(2).all(|node| node == me);
         ByRing {
+            service_floors: service_floors(&ring).unwrap_or_else(|| floors.clone()),
             holds_rows: ring.rows.iter().any(is_mine),
             id: ring.id(),
             serves: member.is_some_and(|m| matches!(m.status, Status::Valid | Status::Leaving)),
@@ -229,6 +243,25 @@ impl View {
     /// Returns the flush watermarks of all keyspaces.
     pub fn floors(&self) -> &FlushWatermarks {
         &self.by_ring.floors
+    }
+
+    /// Returns the flush watermarks that apply to a service's entries.
+    ///
+    /// **Invariant:** the number 0 never counts as dropped for a custom service, whose entries stay
+    /// under it when `default` is replaced.
+    pub(crate) fn floors_of(&self, service: ServiceId) -> &FlushWatermarks {
+        match service {
+            KEY_VALUE => self.floors(),
+            _ => &self.by_ring.service_floors,
+        }
+    }
+
+    /// Returns the number under which a service stores the entries of the keyspace `default`.
+    pub(crate) fn default_of(&self, service: ServiceId) -> u32 {
+        match service {
+            KEY_VALUE => self.ring().keyspaces.default_number(),
+            _ => DEFAULT_KEYSPACE,
+        }
     }
 
     /// Returns the ring's ID, which fences requests.

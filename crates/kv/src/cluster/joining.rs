@@ -318,7 +318,7 @@ impl JoinGate {
             .any(|replica| replica.live > 0 || replica.counting)
     }
 
-    /// Returns the keyspaces besides `default` in which this node has keys.
+    /// Returns the keyspaces in which this node has keys, except the original `default`.
     fn keyspaces_with_keys(&self) -> Vec<String> {
         let report = self.node.host().report();
         let copies = report.copies.iter();

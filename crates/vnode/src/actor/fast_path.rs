@@ -40,7 +40,10 @@ impl Actor {
         };
         self.serves_by_itself(view)
             && view.owns(self.id.partition)
-            && self.replica.floors().is_same(view.floors())
+            && self
+                .replica
+                .floors()
+                .is_same(view.floors_of(self.id.service))
             && !self.replica.is_full()
             && self.replica.is_place_of(key)
     }

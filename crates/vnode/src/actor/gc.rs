@@ -10,7 +10,7 @@ use crate::phase::Phase;
 impl Actor {
     /// Applies the flush watermarks of the current ring.
     pub(super) fn apply_watermarks(&mut self, cx: &Cx<'_>) {
-        let floors = cx.view.floors();
+        let floors = cx.view.floors_of(self.id.service);
         if self.replica.floors().is_same(floors) || !cx.has_entries {
             return;
         }

@@ -7,8 +7,8 @@
 //! meant for data that arrives only now, so the one node that has such a value restamps it above
 //! them.
 //!
-//! Only the keyspace `default` is imported, because other keyspace IDs mean something else in the
-//! new cluster. A node with keys in other keyspaces is not allowed to join.
+//! Only keyspace 0 is imported, into the new cluster's `default`, because other keyspace IDs mean
+//! something else there. A node with keys in other keyspaces is not allowed to join.
 
 use bytes::Bytes;
 use rkv_quorum::clock::Timestamp;
@@ -21,6 +21,7 @@ use super::writes::Continuation;
 use crate::cx::Cx;
 use crate::effect::Effect;
 use crate::phase::Phase;
+use crate::view::View;
 
 /// Limits on the entries and bytes converted per batch.
 const PAGE_ENTRIES: usize = 1024;
@@ -52,12 +53,7 @@ impl Actor {
         if !self.importing || self.replica.in_flight() > 0 {
             return;
         }
-        let options = ImportOptions {
-            floors: cx.view.floors().clone(),
-            boot: cx.settings.boot,
-            is_foreign: true,
-        };
-        match self.turn_to_hints(cx.store, &options) {
+        match self.import(cx.store, cx.view, cx.settings.boot, true) {
             Ok(_) => {
                 self.importing = false;
                 self.cluster = cx.view.id().cluster;
@@ -77,6 +73,31 @@ impl Actor {
         store: &dyn Store,
         options: &ImportOptions,
     ) -> Result<u64, Error> {
+        self.convert(store, options, DEFAULT_KEYSPACE)
+    }
+
+    /// Like [`Actor::turn_to_hints`], for the cluster of `view`.
+    pub(crate) fn import(
+        &mut self,
+        store: &dyn Store,
+        view: &View,
+        boot: u64,
+        is_foreign: bool,
+    ) -> Result<u64, Error> {
+        let options = ImportOptions {
+            floors: view.floors_of(self.id.service).clone(),
+            boot,
+            is_foreign,
+        };
+        self.convert(store, &options, view.default_of(self.id.service))
+    }
+
+    fn convert(
+        &mut self,
+        store: &dyn Store,
+        options: &ImportOptions,
+        default: u32,
+    ) -> Result<u64, Error> {
         let mut turned = 0;
         let (mut from, to) = self.replica.range(Space::Data);
         loop {
@@ -91,9 +112,10 @@ impl Actor {
                 ..Batch::default()
             };
             for (key, entry) in page {
-                let alive = self.replica.above(&key, entry);
-                if let Some(entry) = alive.and_then(|entry| self.lifted(&key, entry, options)) {
-                    let hint_key = StoreKey::respace(&key, Space::Hint);
+                if let Some(entry) = self.replica.above(&key, entry)
+                    && let Some(hint_key) = hint_key(&key, options.is_foreign, default)
+                    && let Some(entry) = self.lifted(&hint_key, entry, options)
+                {
                     let hint = self.contents().hint_of_foreign(store, &hint_key, entry)?;
                     batch.put(hint_key, hint.encode());
                     turned += 1;
@@ -108,11 +130,7 @@ impl Actor {
     }
 
     fn lifted(&self, key: &[u8], entry: Bytes, options: &ImportOptions) -> Option<Bytes> {
-        let keyspace = StoreKey::keyspace_of(key)?;
-        if options.is_foreign && keyspace != DEFAULT_KEYSPACE {
-            return None;
-        }
-        let floor = options.floors.of(keyspace);
+        let floor = options.floors.of(StoreKey::keyspace_of(key)?);
         if floor == 0 {
             return Some(entry);
         }
@@ -123,5 +141,60 @@ impl Actor {
             seq: u32::MAX,
         };
         self.vnode.lifted(&entry, floor, stamp)
+    }
+}
+
+/// Returns the key of an entry's hint, or `None` if the entry is not imported.
+fn hint_key(key: &[u8], is_foreign: bool, default: u32) -> Option<Bytes> {
+    let mut hint_key = Vec::from(StoreKey::respace(key, Space::Hint));
+    if is_foreign {
+        StoreKey::keyspace_of(key).filter(|it| *it == DEFAULT_KEYSPACE)?;
+        // This keeps the bit that identifies an element.
+        let number = hint_key[4..8].iter_mut().zip(default.to_be_bytes());
+        number.for_each(|(byte, bits)| *byte |= bits);
+    }
+    Some(hint_key.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use rkv_messages::message::{ServiceId, VnodeId};
+    use rkv_ring::keyspace::Settings;
+    use rkv_ring::{KeyspaceChange, Ring};
+
+    use super::*;
+    use crate::fixtures::{Fixture, ID, TestVnode, VALUE};
+
+    #[test]
+    fn import_follows_a_replaced_default_only_for_the_key_value_service() {
+        let Fixture { view, store, .. } = Fixture::new(&["a"]);
+        let mut ring = Ring::clone(view.ring());
+        let (name, settings) = ("default".to_owned(), Settings::default());
+        let staged = "default:staged-1".to_owned();
+        for change in [
+            KeyspaceChange::Stage { name, settings },
+            KeyspaceChange::Swap { staged },
+        ] {
+            ring.keyspaces = ring.keyspaces.after(&change, 1).unwrap();
+        }
+        let (cluster, partitions) = (ring.cluster, ring.partitions);
+        let view = view.with_ring(ring.into());
+        for (service, number) in [(ServiceId(1), 1), (ServiceId(7), 0)] {
+            let key = |space, number| StoreKey::entry(space, service.0, 0, number, b"k");
+            let mut batch = Batch::default();
+            batch.put(key(Space::Data, 0), VALUE);
+            store.apply(&batch).unwrap();
+            let (id, vnode) = (VnodeId { service, ..ID }, Box::new(TestVnode));
+            let mut actor = Actor::new(id, cluster, partitions, Phase::Absent, vnode, 1);
+            actor.import(&store, &view, 1, true).unwrap();
+            let hint = actor.replica.get(&store, &key(Space::Hint, number));
+            assert!(hint.unwrap().is_some(), "{service:?}");
+            assert!(
+                actor
+                    .replica
+                    .above(&key(Space::Data, number), VALUE)
+                    .is_some()
+            );
+        }
     }
 }

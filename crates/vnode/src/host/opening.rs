@@ -8,7 +8,7 @@ use rkv_storage::{Error, Space, Store, StoreKey};
 
 use super::BootKind;
 use super::mailbox::Running;
-use crate::actor::{Actor, ImportOptions};
+use crate::actor::Actor;
 use crate::fault::Fault;
 use crate::gc::reaping::Reaping;
 use crate::phase::{Phase, Record, phase_key};
@@ -96,17 +96,9 @@ impl Opening<'_> {
             let (vnode, seed) = (service.vnode(partition), self.settings.boot);
             let mut actor = Actor::new(vnode_id, cluster, from, Phase::Absent, vnode, seed);
             actor.load(self.store)?;
-            actor.turn_to_hints(self.store, &self.import_options(is_foreign))?;
+            actor.import(self.store, self.view, self.settings.boot, is_foreign)?;
         }
         Ok(())
-    }
-
-    fn import_options(&self, is_foreign: bool) -> ImportOptions {
-        ImportOptions {
-            floors: self.view.floors().clone(),
-            boot: self.settings.boot,
-            is_foreign,
-        }
     }
 
     fn open_replica(&self, service: &dyn Service, partition: Partition) -> Result<Actor, Error> {
@@ -139,7 +131,7 @@ impl Opening<'_> {
         }
         actor.assignment.places = places;
         actor.reaping = Reaping::new(reaped);
-        let floors = self.view.floors();
+        let floors = self.view.floors_of(vnode_id.service);
         if !foreign && self.settings.fault.active() != Fault::FloorNotAppliedAtOpening {
             actor.open_under(floors);
         }
@@ -149,7 +141,7 @@ impl Opening<'_> {
             false => actor.begin_load(self.store, COUNT_AT_OPEN)?,
         }
         if foreign && !founded && actor.replica.totals().entries > 0 {
-            actor.turn_to_hints(self.store, &self.import_options(is_foreign))?;
+            actor.import(self.store, self.view, self.settings.boot, is_foreign)?;
         }
         actor.open_under(floors);
         actor.write_phase(self.store)?;
