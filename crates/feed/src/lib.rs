@@ -12,6 +12,7 @@
 //! - `replicas`: the entries and marks of one node.
 //! - `cluster`: the operations on all nodes.
 //! - `replay`: restores a backup.
+//! - [`sites`]: the replication between two sites.
 //! - `fault`: the bugs that the simulator injects.
 
 mod cluster;
@@ -19,6 +20,7 @@ mod environment;
 mod fault;
 mod replay;
 mod replicas;
+pub mod sites;
 
 pub use cluster::Cluster;
 pub use environment::Environment;
