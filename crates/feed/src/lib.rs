@@ -10,6 +10,7 @@
 //!
 //! - `environment`: what the crate needs from its process.
 //! - `replicas`: the entries and marks of one node.
+//! - `local`: their implementation on the vnodes.
 //! - `cluster`: the operations on all nodes.
 //! - `replay`: restores a backup.
 //! - [`sites`]: the replication between two sites.
@@ -18,6 +19,7 @@
 mod cluster;
 mod environment;
 mod fault;
+mod local;
 mod replay;
 mod replicas;
 pub mod sites;
@@ -25,6 +27,7 @@ pub mod sites;
 pub use cluster::Cluster;
 pub use environment::Environment;
 pub use fault::Fault;
+pub use local::local_replicas;
 pub use replay::replay;
 pub use replicas::{Backlog, EntryPage, Export, LogLimits, Replicas, Ticket};
 

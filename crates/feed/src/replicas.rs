@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use rkv_changes::quorum::Entry;
 use rkv_ring::{NodeName, Partition, RingId};
+pub use rkv_vnode::LogLimits;
 use serde::{Deserialize, Serialize};
 
 use crate::Pending;
@@ -51,17 +52,6 @@ pub struct EntryPage {
     pub entries: Vec<Entry>,
     /// The start of the next page, which may be in the next partition; `None` after the last slot.
     pub next: Option<Bytes>,
-}
-
-/// What the state of a log permits the replicas of its keyspace. The default permits nothing.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct LogLimits {
-    /// A replica that is being filled need not mark a new entry from before this Unix time.
-    pub exported_ms: u64,
-    /// The Unix time up to which the other site needs no tombstones.
-    pub horizon_ms: u64,
-    /// Whether the keyspace has all but the latest writes of the other site.
-    pub is_current: bool,
 }
 
 /// The replicas of one node. Every entry that they return is synced to disk.

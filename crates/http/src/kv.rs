@@ -100,9 +100,7 @@ pub(crate) async fn get(
         return Ok(Json(show_value(found.then_some(&value))));
     }
     let (keyspace, key) = operation.target(node_core)?;
-    node_core
-        .role_gate()
-        .check_unmirrored_read(&keyspace.name)?;
+    node_core.check_mirrored(keyspace.id, &keyspace.name)?;
     let options = operation.get_options();
     if keyspace.strings == StringMode::Siblings {
         let read = await_callback(|done| node_core.siblings().get(&keyspace, &key, &options, done));

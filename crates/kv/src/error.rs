@@ -123,6 +123,9 @@ pub enum KvError {
     /// Retryable or unknown; see [`QuorumError`].
     #[error(transparent)]
     Quorum(Box<QuorumError>),
+    /// Retryable: this standby has no complete copy of the keyspace yet.
+    #[error("this standby is still copying the keyspace from the primary; try again")]
+    Copying,
 }
 
 impl From<QuorumError> for KvError {
@@ -140,7 +143,9 @@ impl KvError {
             KvError::NoCollections { .. } | KvError::NotMirrored(_) => "refused",
             KvError::Keyspace(_) | KvError::NotCounted(_) | KvError::Siblings => "usage",
             KvError::NotServing | KvError::Drift { .. } | KvError::Joins(_) => "refused",
-            KvError::AwaitsJoin | KvError::Counting | KvError::ReadOnly => "refused",
+            KvError::AwaitsJoin | KvError::Counting | KvError::Copying | KvError::ReadOnly => {
+                "refused"
+            }
             KvError::NotFlushed { .. } | KvError::NotListed { .. } => "refused",
             KvError::MaybeFlushed { .. } => "timeout",
             KvError::Quorum(error) => error.kind.as_str(),
@@ -166,6 +171,7 @@ impl KvError {
             KvError::MaybeFlushed { .. } => "maybe_flushed",
             KvError::NotListed { .. } => "not_listed",
             KvError::Counting => "counting",
+            KvError::Copying => "loading",
             KvError::Quorum(error) => error.kind.reason(),
         }
     }
@@ -194,7 +200,7 @@ impl KvError {
             KvError::Quorum(error) => error.to_string(),
             KvError::ReadOnly => format!("READONLY {self}"),
             KvError::NotServing => format!("CLUSTERDOWN {self}"),
-            KvError::AwaitsJoin | KvError::Counting => format!("LOADING {self}"),
+            KvError::AwaitsJoin | KvError::Counting | KvError::Copying => format!("LOADING {self}"),
             KvError::Drift { .. }
             | KvError::NotFlushed { .. }
             | KvError::NotListed { .. }

@@ -142,9 +142,10 @@ impl RequestResult {
             KvError::NotServing | KvError::ReadOnly | KvError::Drift { .. } | KvError::Joins(_) => {
                 RequestResult::Refused
             }
-            KvError::AwaitsJoin | KvError::Counting | KvError::NotMirrored(_) => {
-                RequestResult::Refused
-            }
+            KvError::AwaitsJoin
+            | KvError::Counting
+            | KvError::Copying
+            | KvError::NotMirrored(_) => RequestResult::Refused,
             KvError::NotFlushed { .. } | KvError::NotListed { .. } => RequestResult::Refused,
             KvError::MaybeFlushed { .. } => RequestResult::Timeout,
             KvError::Policy(_) | KvError::Key { .. } | KvError::Value { .. } => {

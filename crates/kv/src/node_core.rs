@@ -195,6 +195,19 @@ impl NodeCore {
         self.node.role_gate()
     }
 
+    /// Admits a client's read of a quorum keyspace. A standby needs a complete copy of it.
+    #[doc(hidden)]
+    pub fn check_mirrored(&self, keyspace: u32, name: &str) -> Result<(), crate::KvError> {
+        if !self.role_gate().is_standby() {
+            return Ok(());
+        }
+        match &self.host().view_now().ring().change_log.quorum.pairing {
+            Some(pairing) if pairing.links.contains_key(&keyspace) => Ok(()),
+            Some(_) => Err(crate::KvError::Copying),
+            None => self.role_gate().check_unmirrored_read(name),
+        }
+    }
+
     /// Returns the state of a join to another cluster.
     pub fn join_gate(&self) -> &Arc<JoinGate> {
         &self.join_gate

@@ -31,6 +31,7 @@
 //! - `exchange`: both sides of anti-entropy exchanges.
 //! - `catch_up`, `repair`: recovery after a restart or data loss, and routine anti-entropy.
 //! - `gc`: frees dead data.
+//! - `marks`: exports and merges entries for the change log.
 //! - `step`: the current transfer steps, for the simulator.
 //!
 //! Components that hold waiting requests:
@@ -54,6 +55,7 @@ mod handoff_target;
 mod hints;
 mod import;
 mod listing;
+mod marks;
 mod repair;
 mod replicate;
 mod replications;
@@ -68,10 +70,11 @@ use std::collections::VecDeque;
 
 use rkv_messages::message::{Message, ReplicaState, Totals, VnodeId};
 use rkv_ring::{ClusterId, FlushWatermarks, NodeName, PartitionCount, RingId};
-use rkv_storage::{Error, Store};
+use rkv_storage::{Done, Error, Store};
 
 use crate::gc::collections::CollectionPurge;
 use crate::gc::expiry::ExpiryScan;
+use crate::gc::proof::RequestedProof;
 use crate::gc::reaping::Reaping;
 use crate::gc::sweep::Sweep;
 use crate::handoff::hint_delivery::HintDelivery;
@@ -92,6 +95,8 @@ pub use crate::phase::phase_key;
 pub(crate) use commands::CommandEnv;
 pub use event::{Event, Request};
 pub use import::ImportOptions;
+#[doc(hidden)]
+pub use marks::{LockedReplica, MarkedEntries};
 pub use step::Step;
 
 pub(crate) use resize::Successor;
@@ -129,6 +134,8 @@ pub struct Actor {
     /// The number of failed writes.
     failures: u64,
     gates: Gates,
+    /// Callbacks that wait for all writes up to a token, in token order.
+    write_waiters: Vec<(u64, Done)>,
     pub(crate) outgoing: OutgoingHandoff,
     incoming: Option<HandoffIn>,
     /// Writes being replicated to the other owners.
@@ -146,6 +153,7 @@ pub struct Actor {
     expiry_scan: ExpiryScan,
     purge: CollectionPurge,
     pub(crate) reaping: Reaping,
+    requested_proof: RequestedProof,
     sweep: Sweep,
     ids: Ids,
     /// A reusable buffer for effects. Empty between steps.
@@ -181,6 +189,7 @@ impl Actor {
             then: VecDeque::new(),
             failures: 0,
             gates: Gates::default(),
+            write_waiters: Vec::new(),
             outgoing: OutgoingHandoff::new(seed),
             incoming: None,
             replications: Replications::default(),
@@ -195,6 +204,7 @@ impl Actor {
             expiry_scan: ExpiryScan::default(),
             purge: CollectionPurge::default(),
             reaping: Reaping::default(),
+            requested_proof: RequestedProof::default(),
             sweep: Sweep::default(),
             ids: Ids::new(id, seed),
             effects: Vec::new(),
@@ -294,6 +304,7 @@ impl Actor {
             || !self.replica.is_counted()
             || self.is_left_over()
             || self.replica.is_masked()
+            || self.replica.marks.unloaded_since().is_some()
             || self.replica.hints() > 0
             || self.outgoing.out.is_some()
             || self.outgoing.is_due()
@@ -390,6 +401,7 @@ impl Actor {
         if self.importing {
             return self.absorb(cx, effects);
         }
+        self.run_marks(cx, effects);
         self.run_reaping(cx, effects);
         self.release_gates(cx, effects);
         self.gates.expire_reads(cx.now_ms);

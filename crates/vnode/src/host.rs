@@ -19,6 +19,7 @@
 //! - `counting`: counts the replicas' entries in the background.
 //! - `peer_hints`: which peers hold hints for a replica that is catching up.
 //! - `gc_barrier`: whether tombstones may be reaped.
+//! - `marks`: access for the change logs of quorum keyspaces.
 //! - `report`: the data for `rkv status`.
 //! - `alarms`: this node's active alarms.
 //! - `store_watch`: raises alarms for storage problems.
@@ -33,6 +34,7 @@ mod fence;
 mod gc_barrier;
 mod losses;
 mod mailbox;
+mod marks;
 mod opening;
 mod peer_hints;
 mod repair;
@@ -56,6 +58,7 @@ use crate::actor::{Actor, Event};
 use crate::effect::ReplyTo;
 use crate::fault::Fault;
 use crate::ids::asking_copy;
+use crate::logs::NodeLogs;
 use crate::metrics::{Counters, Metrics};
 use crate::phase::Phase;
 use crate::service::Service;
@@ -100,6 +103,7 @@ pub struct Host {
     parked: Mutex<Vec<Parked>>,
     hints: Mutex<PeerHints>,
     gc_barrier: Mutex<GcBarrier>,
+    logs: Arc<NodeLogs>,
     events: OnceLock<Arc<dyn HostEvents>>,
     sweep: AtomicUsize,
     /// Whether this node's clock agrees with its peers' clocks. False until reported otherwise.
@@ -184,6 +188,7 @@ impl Host {
         let rollback = rollback::RollbackWatch::open(&opening)?;
         Ok(Arc::new_cyclic(|this| Host {
             this: this.clone(),
+            logs: NodeLogs::new(env.clone()),
             env,
             store,
             next_id: Mutex::new(settings.boot),

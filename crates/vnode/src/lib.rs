@@ -18,6 +18,7 @@
 //! - [`phase`]: a replica's persisted state. `resize` converts it to another partition count.
 //! - [`transfer`]: limits on the concurrency, bandwidth and CPU time of transfers.
 //! - `cx`, `effect`, `ids`: the context, the output and the request IDs of a replica's step.
+//! - `logs`: what the change logs of quorum keyspaces require of the replicas.
 //! - [`replica_store`]: a replica's entries and hints.
 //! - [`repair`]: anti-entropy and catch-up.
 //! - [`handoff`]: ownership handoff and hinted handoff.
@@ -56,6 +57,7 @@ pub mod handoff;
 mod history;
 pub mod host;
 mod ids;
+mod logs;
 pub mod metrics;
 pub mod phase;
 pub mod repair;
@@ -73,6 +75,8 @@ pub mod world;
 pub use compat::*;
 pub use fault::Fault;
 pub use host::{BootKind, Host, HostEvents, is_replicated};
+#[doc(hidden)]
+pub use logs::LogLimits;
 pub use phase::Phase;
 pub use rkv_messages::handler::{Entries, Handler, HandlerError};
 pub use router::Router;

@@ -16,6 +16,7 @@
 //! - `hint_writes`, `merge`: the writes that store hints, and entries from other replicas.
 //! - `watermarks`, [`mask`]: entries deleted by a flush, and the filter that hides them.
 //! - `collections`: collections and their elements.
+//! - `marks`: the entries that the change log has yet to receive.
 //! - `inherit`: takes over other replicas' contents when the partition count changes.
 
 mod collections;
@@ -25,6 +26,7 @@ pub mod hint;
 mod hint_writes;
 mod inherit;
 mod initial_count;
+pub(crate) mod marks;
 pub mod mask;
 mod merge;
 mod tree;
@@ -39,6 +41,7 @@ use rkv_storage::key_encoding::after;
 use rkv_storage::{Batch, Error, Space, Store, StoreKey};
 use smallvec::SmallVec;
 
+use crate::cx::Cx;
 use crate::effect::Effect;
 use crate::replica_store::hint::{Hint, HintCounts};
 use crate::replica_store::mask::Mask;
@@ -47,6 +50,7 @@ use crate::service::{EntryMeta, FlushFilter, SizedMeta, Vnode, WriteMeta};
 use count::{Tally, newest_of_hint, note_newest};
 use due::{Due, DueIndex};
 use initial_count::InitialCount;
+use marks::{MARK_SPACE, Marks, mark_key};
 
 pub(crate) use count::entry_hash;
 pub(crate) use initial_count::CountLimit;
@@ -101,8 +105,8 @@ impl Write {
                 let entry = Hint::decode(value.clone()).and_then(|hint| hint.entry);
                 entry.is_some_and(|entry| vnode.nature(&entry).trace_ms.is_none())
             }
-            Some(Space::Meta) => false,
-            Some(Space::Foreign | Space::Log) | None => true,
+            Some(Space::Meta | MARK_SPACE) => false,
+            Some(Space::Log) | None => true,
         }
     }
 
@@ -160,6 +164,9 @@ pub struct ReplicaStore {
     has_unstamped: bool,
     /// Keys of collections that may have deleted elements to purge.
     purge_queue: BTreeSet<Bytes>,
+    /// Expired collections, by the horizon at which their elements may be purged.
+    deferred_purges: BTreeSet<(u64, Bytes)>,
+    pub(crate) marks: Marks,
     /// Hides flushed entries.
     mask: Mask,
     /// Tokens of in-flight range deletions.
@@ -190,6 +197,8 @@ impl ReplicaStore {
             newest: BTreeMap::new(),
             has_unstamped: false,
             purge_queue: BTreeSet::new(),
+            deferred_purges: BTreeSet::new(),
+            marks: Marks::default(),
             mask: Mask::new(cut),
             drops: BTreeSet::new(),
             miscounted: false,
@@ -290,6 +299,11 @@ impl ReplicaStore {
     /// Returns a lower bound on the deletion times of all tombstones. `None` if there are none.
     pub fn oldest_trace_ms(&self) -> Option<u64> {
         self.due.earliest_ms(Due::Tombstone)
+    }
+
+    /// Returns the Unix time up to which both their age and the horizon let tombstones be reaped.
+    pub(crate) fn reap_cutoff_ms(&self, cx: &Cx<'_>) -> u64 {
+        cx.reap_cutoff_ms(cx.wall_ms).min(self.marks.horizon_ms())
     }
 
     /// Returns the number of hints.
@@ -431,11 +445,19 @@ impl ReplicaStore {
         };
         let mut keys = SmallVec::new();
         for write in writes {
-            self.recount(store, vnode, &write);
+            if let Some(mark) = self.recount(store, vnode, &write) {
+                if !volatile {
+                    self.leaving
+                        .insert(mark.clone(), (token, Some(Bytes::new())));
+                    keys.push(mark.clone());
+                }
+                batch.put(mark, Bytes::new());
+            }
             batch.without_values &= !write.needs_capacity(vnode);
             let Write { key, value, .. } = write;
             if !volatile {
-                if sync || value.is_none() || !self.is_place_of(&key) {
+                let is_put = value.is_some() && self.is_place_of(&key);
+                if sync || !(is_put || StoreKey::space_of(&key) == Some(MARK_SPACE)) {
                     self.barrier = token;
                 }
                 self.leaving.insert(key.clone(), (token, value.clone()));
@@ -455,12 +477,13 @@ impl ReplicaStore {
     }
 
     /// Returns whether a write of `key` may reach the store before the in-flight writes. It may if
-    /// they only put entries under other keys.
+    /// they only put entries, or write marks, under other keys.
     pub fn may_overtake(&self, key: &[u8]) -> bool {
         let is_behind_barrier = |(token, _): &(u64, _)| *token > self.barrier;
         self.in_flight == self.keys.len()
             && self.keys.front().is_none_or(is_behind_barrier)
             && !self.is_leaving(key)
+            && !self.is_mark_in_flight(key)
     }
 
     /// Applies one write inline. It must not be acknowledged before [`Store::land`] has persisted
@@ -473,11 +496,14 @@ impl ReplicaStore {
     ) -> Option<Result<(), Error>> {
         let applied = store.apply_at_once(&mut || {
             self.last_token += 1;
-            self.recount(store, vnode, &write);
+            let mark = self.recount(store, vnode, &write);
             let mut batch = Batch {
                 without_values: !write.needs_capacity(vnode),
                 ..Batch::default()
             };
+            if let Some(mark) = mark {
+                batch.put(mark, Bytes::new());
+            }
             match &write.value {
                 Some(value) => batch.put(write.key.clone(), value.clone()),
                 None => batch.delete(write.key.clone()),
@@ -488,15 +514,22 @@ impl ReplicaStore {
         Some(applied)
     }
 
-    fn recount(&mut self, store: &dyn Store, vnode: &dyn Vnode, write: &Write) {
+    /// Accounts for a write. Returns the key of the mark that its batch must store, if any.
+    fn recount(&mut self, store: &dyn Store, vnode: &dyn Vnode, write: &Write) -> Option<Bytes> {
         match StoreKey::space_of(&write.key) {
-            Some(Space::Data) => self.recount_entry(store, vnode, write),
+            Some(Space::Data) => {
+                return self
+                    .recount_entry(store, vnode, write)
+                    .then(|| mark_key(&write.key));
+            }
             Some(Space::Hint) => self.recount_hint(store, vnode, write),
-            Some(Space::Meta | Space::Foreign | Space::Log) | None => {}
+            Some(Space::Meta | MARK_SPACE | Space::Log) | None => {}
         }
+        None
     }
 
-    fn recount_entry(&mut self, store: &dyn Store, vnode: &dyn Vnode, write: &Write) {
+    /// Returns whether the write must store a mark.
+    fn recount_entry(&mut self, store: &dyn Store, vnode: &dyn Vnode, write: &Write) -> bool {
         let key = &write.key;
         let weighed = |entry: Bytes| SizedMeta {
             bytes: entry.len(),
@@ -509,7 +542,8 @@ impl ReplicaStore {
         };
         let Ok(previous) = previous else {
             self.miscounted = true;
-            return;
+            return write.value.is_some()
+                && (self.marks.insert(key, None) || self.is_mark_in_flight(key));
         };
         debug_assert!(
             look().is_ok_and(|seen| seen == previous) || look().is_err(),
@@ -538,7 +572,12 @@ impl ReplicaStore {
                 self.tally.add(key, &SizedMeta { bytes, nature });
             }
             self.note_entry(key, &nature, may_lack_collection);
+            if self.marks.is_change(key, previous, &nature) {
+                // A mark that is in flight may still fail.
+                return self.marks.insert(key, Some(nature.digest)) || self.is_mark_in_flight(key);
+            }
         }
+        false
     }
 
     /// Updates the time bounds for a newly stored entry.
@@ -589,6 +628,7 @@ impl ReplicaStore {
 
     fn write_finished(&mut self, store: &dyn Store, vnode: &dyn Vnode, result: &Result<(), Error>) {
         if result.is_err() {
+            self.marks.write_failed();
             self.miscounted = true;
             // The failed batch may have been deleting flushed entries.
             self.mask.set(true);
@@ -598,6 +638,7 @@ impl ReplicaStore {
 
     /// Records that inline writes failed to persist. The next completed write triggers a recount.
     pub fn has_lost(&mut self) {
+        self.marks.write_failed();
         self.miscounted = true;
         self.mask.set(true);
     }
@@ -642,15 +683,20 @@ impl ReplicaStore {
             Space::Data => {
                 self.tally = self.empty_tally();
                 self.purge_queue.clear();
+                self.deferred_purges.clear();
                 self.skip_count();
             }
             Space::Hint => self.hints = HintCounts::default(),
-            Space::Meta | Space::Foreign | Space::Log => {}
+            MARK_SPACE => self.marks.reset(),
+            Space::Meta | Space::Log => {}
         }
         self.in_flight += 1;
         self.barrier = token;
         self.drops.insert(token);
         effects.push(Effect::Drop { token, start, end });
+        if space == Space::Data && self.marks.is_enabled() {
+            self.drop_all(MARK_SPACE, effects);
+        }
         token
     }
 }

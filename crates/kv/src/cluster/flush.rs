@@ -100,8 +100,12 @@ impl Flusher {
         if let Err(error) = self.join_gate.check_joined() {
             return done(Err(error));
         }
-        if self.node.role_gate().is_read_only(self.node.view().ring()) {
-            return done(Err(KvError::ReadOnly));
+        if let Err(error) = self
+            .node
+            .role_gate()
+            .check_write(self.node.view().ring(), keyspace.id)
+        {
+            return done(Err(error));
         }
         let n = self.node.view().ring().replicas;
         let policy = PutPolicy::new(&PutOptions::default(), &keyspace.defaults, n);
@@ -127,6 +131,9 @@ impl Flusher {
     /// Flushes all eventual keyspaces. When all flushes have completed, calls `done` with the first
     /// error, if any.
     pub fn flush_all(self: &Arc<Self>, done: Done<Result<(), KvError>>) {
+        if self.node.role_gate().is_read_only(self.node.view().ring()) {
+            return done(Err(KvError::ReadOnly));
+        }
         let keyspaces = self.catalog.table();
         let left = keyspaces.all().len();
         let all = Arc::new(Mutex::new((left, Ok(()), Some(done))));

@@ -42,7 +42,16 @@ impl RoleGate {
         self.is_deposed() || ring.is_read_only()
     }
 
-    /// Admits a client's read of a quorum keyspace or a state machine. Fails on a standby, where the
+    /// Admits a write to a quorum keyspace. A standby accepts those that both sites share.
+    #[inline]
+    pub(crate) fn check_write(&self, ring: &Ring, keyspace: u32) -> Result<(), KvError> {
+        match self.is_deposed() || (ring.is_read_only() && !ring.is_shared(keyspace)) {
+            true => Err(KvError::ReadOnly),
+            false => Ok(()),
+        }
+    }
+
+    /// Admits a client's read of data that is not mirrored. Fails on a standby, where the
     /// primary's keys would seem to be missing. Backups and exports read the local data regardless.
     pub fn check_unmirrored_read(&self, keyspace: &str) -> Result<(), KvError> {
         match self.is_standby() {

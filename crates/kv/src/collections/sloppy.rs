@@ -23,15 +23,18 @@
 //! an element that moved to a newer version would restore increments that a DEL had removed. So a
 //! DEL, SET or expiry of a counter also removes later increments to elements that predate it.
 //!
+//! In a keyspace that two sites write, a read is also partial while this site lags behind the other,
+//! except for a counter: its owners are reachable, so it continues its element.
+//!
 //! All of these records are valid for every release that supports the value's type.
 
-use rkv_quorum::object::{Expiry, Object};
+use rkv_quorum::object::{CollectionVersion, Expiry, Object};
 use rkv_quorum::outcome::Replicas;
 use rkv_quorum::policy::{PutPolicy, majority};
 use rkv_quorum::put::WriteOp;
 use rkv_quorum::tally::Role;
 use rkv_ring::NodeName;
-use rkv_vnode::View;
+use rkv_vnode::{Host, View};
 
 use crate::keyspace::Keyspace;
 use crate::store::Reachable;
@@ -44,6 +47,28 @@ const RENEWAL_REUSE_MS: u64 = 2_000;
 pub(super) fn may_be_partitioned(view: &View, w: u8) -> bool {
     let is_down = |node: &&NodeName| view.known(node) == Some(false);
     view.peers().filter(is_down).count() >= usize::from(w)
+}
+
+/// Returns whether another site may have written to `keyspace` unseen for more than a moment.
+pub(super) fn lags_other_site(host: &Host, keyspace: u32) -> bool {
+    let view = host.view_now();
+    let log = || view.ring().keyspaces.log_of(keyspace);
+    view.ring().is_shared(keyspace) && log().is_none_or(|it| !host.log_limits(it.0).is_current)
+}
+
+/// Returns whether the other site may reap `collection` as empty before a new element arrives. It
+/// would then take that element for a deleted one.
+pub(super) fn may_be_reaped_elsewhere(
+    host: &Host,
+    keyspace: u32,
+    collection: CollectionVersion,
+) -> bool {
+    let age_ms = || {
+        host.wall_ms()
+            .saturating_sub(collection.as_stamp().wall_ms())
+    };
+    host.view_now().ring().is_shared(keyspace)
+        && age_ms() > host.vnode_settings().delete_grace_ms / 2
 }
 
 /// Returns `keyspace` with defaults under which the reads that belong to a write succeed whenever

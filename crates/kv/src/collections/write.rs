@@ -19,7 +19,7 @@ use rkv_ring::{AdminError, KeyspaceChange, Slot};
 
 use super::fan_out::fan_out;
 use super::read::CollectionReader;
-use super::sloppy::may_be_partitioned;
+use super::sloppy::{lags_other_site, may_be_partitioned, may_be_reaped_elsewhere};
 use super::{KeyRead, KeyType, element_location, key_location};
 use crate::clock::ClockGuard;
 use crate::cluster::RingRequests;
@@ -168,7 +168,12 @@ impl CollectionWriter {
         let lives = lives.is_some_and(|collection| collection.of == collection_type);
         let at_ms = head.ends_ms().filter(|_| lives);
         writing.has_ttl = at_ms.is_some();
+        let (host, keyspace) = (self.node.host(), writing.keyspace.id);
+        writing.is_partial |= lags_other_site(host, keyspace);
+        let is_old =
+            matches!(under, WriteVersion::Birth(it) if may_be_reaped_elsewhere(host, keyspace, it));
         let renews = match collection_type {
+            _ if is_old && !writing.has_ttl => true,
             Collection::Text => {
                 writing.is_partial || may_be_partitioned(&self.node.view(), writing.policy.w)
             }

@@ -67,9 +67,9 @@ impl RecordStore {
         length: usize,
     ) -> Result<(), KvError> {
         self.may_read(view, keyspace, key)?;
-        if self.node.role_gate().is_read_only(view.ring()) {
-            return Err(KvError::ReadOnly);
-        }
+        self.node
+            .role_gate()
+            .check_write(view.ring(), keyspace.id)?;
         if keyspace.id != DEFAULT_KEYSPACE {
             self.join_gate.check_not_joining(view, keyspace)?;
         }

@@ -329,8 +329,7 @@ impl Connection {
         match commands::handler(name) {
             Some(Handler::Quorum(_)) if is_read(name.spec()) => scope
                 .node_core
-                .role_gate()
-                .check_unmirrored_read(&scope.keyspace.name),
+                .check_mirrored(scope.keyspace.id, &scope.keyspace.name),
             _ => Ok(()),
         }
     }

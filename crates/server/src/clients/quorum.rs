@@ -114,7 +114,7 @@ fn get(
         Ok(keyspace) => keyspace,
         Err(error) => return done(reply::from_kv_error(&error), Bytes::new()),
     };
-    if let Err(error) = node_core.role_gate().check_unmirrored_read(&keyspace.name) {
+    if let Err(error) = node_core.check_mirrored(keyspace.id, &keyspace.name) {
         return done(reply::from_kv_error(&error), Bytes::new());
     }
     // The node core stores this callback, so a strong reference would form a cycle.

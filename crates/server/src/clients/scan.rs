@@ -48,7 +48,7 @@ fn scan_quorum_keyspace(node_core: &Arc<NodeCore>, scan: ScanRequest, done: Done
         Ok(keyspace) => keyspace,
         Err(error) => return done(reply::from_kv_error(&error), Bytes::new()),
     };
-    if let Err(error) = node_core.role_gate().check_unmirrored_read(&keyspace.name) {
+    if let Err(error) = node_core.check_mirrored(keyspace.id, &keyspace.name) {
         return done(reply::from_kv_error(&error), Bytes::new());
     }
     let (reply, pattern) = (reply::executed_here(node_core), scan.pattern);

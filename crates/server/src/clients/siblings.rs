@@ -56,7 +56,7 @@ pub(super) fn begin(
         Err(error) => done(reply::from_kv_error(&error), Bytes::new()),
     };
     if request.deed == SiblingsOp::Get {
-        if let Err(error) = node_core.role_gate().check_unmirrored_read(&keyspace.name) {
+        if let Err(error) = node_core.check_mirrored(keyspace.id, &keyspace.name) {
             return respond(Err(error));
         }
         let options = GetOptions {

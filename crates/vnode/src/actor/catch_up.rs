@@ -86,6 +86,7 @@ impl Actor {
                 reason,
             ));
         }
+        self.requested_proof = Default::default();
         self.repair = RepairSchedule::default();
         self.catch_up = None;
         self.enter(cx, phase, Continuation::LossRecorded, effects);

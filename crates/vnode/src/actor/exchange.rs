@@ -77,7 +77,7 @@ impl Actor {
                 ..
             } => {
                 let range = RangeRequest {
-                    spared_ms: spares.then(|| cx.reap_cutoff_ms(cx.wall_ms)),
+                    spared_ms: spares.then(|| self.replica.reap_cutoff_ms(cx)),
                     from: start,
                     to: end,
                     both_ways,

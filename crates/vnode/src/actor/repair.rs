@@ -37,6 +37,7 @@ impl Actor {
         }
         if exchange.is_certain() {
             self.reaping.compared(&exchange.with, began_ms);
+            self.requested_proof.compared(&exchange.with, began_ms);
         }
     }
 

@@ -23,6 +23,10 @@ pub(super) enum Continuation {
     Nothing,
     /// Count a loss of entries as recorded.
     LossRecorded,
+    /// End the recovery of lost marks.
+    MarksRecovered,
+    /// Complete the requested proof that began at this time.
+    ProofSynced(u64),
     /// Send a reply. With a gate, wait until the handoff target has confirmed the forwarded write.
     Answer(PendingReply, Option<Gate>),
     /// Accept a handoff session.
@@ -74,9 +78,14 @@ impl Actor {
         then: Continuation,
         effects: &mut Vec<Effect>,
     ) {
+        self.replica.marks.is_filling = matches!(
+            self.phase,
+            Phase::Receiving { .. } | Phase::CatchingUp { lost: true, .. }
+        );
         let token = self
             .replica
             .write(cx.store, &*self.vnode, writes, sync, effects);
+        self.replica.marks.is_filling = false;
         self.then.push_back((token, then));
     }
 
@@ -185,10 +194,12 @@ impl Actor {
     ) {
         self.replica.landed(cx.store, &*self.vnode, token, &result);
         let then = self.take_continuation(token);
+        self.notify_write_waiters(&result);
         match &result {
             Ok(()) => self.run_continuation(cx, then, effects),
             Err(error) => {
                 self.failures += 1;
+                self.requested_proof = Default::default();
                 self.repeat_rebuild(cx);
                 self.write_failed(cx, then, error, effects);
             }
@@ -203,6 +214,8 @@ impl Actor {
         match then {
             Continuation::Nothing => {}
             Continuation::LossRecorded => self.recorded_losses += 1,
+            Continuation::MarksRecovered => self.replica.end_mark_recovery(),
+            Continuation::ProofSynced(began_ms) => self.requested_proof.synced(began_ms),
             Continuation::Answer(pending, Some(gate)) => {
                 self.pass_gate(cx, (gate, pending), effects)
             }
@@ -272,7 +285,11 @@ impl Actor {
             // session that was ready, only an epoch can end the handoff.
             Continuation::Forwarding { .. } => self.abort_handoff(cx, error.to_string(), effects),
             Continuation::UnlessFailed { then, .. } => self.write_failed(cx, *then, error, effects),
-            Continuation::Nothing | Continuation::LossRecorded | Continuation::Compared { .. } => {}
+            Continuation::Nothing
+            | Continuation::LossRecorded
+            | Continuation::MarksRecovered
+            | Continuation::ProofSynced(_)
+            | Continuation::Compared { .. } => {}
         }
     }
 }

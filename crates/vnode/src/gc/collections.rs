@@ -32,6 +32,7 @@ impl CollectionPurge {
         vnode: &dyn Vnode,
         effects: &mut Vec<Effect>,
     ) -> Vec<Write> {
+        replica.resume_purges();
         let (mut left, mut writes) = (PAGE_ENTRIES, Vec::new());
         while left > 0
             && let Some(key) = replica.next_buried().cloned()
@@ -69,12 +70,23 @@ impl CollectionPurge {
         let page = replica.page(cx.store, &from.unwrap_or(start), &end, max, PAGE_BYTES)?;
         let expired_ms = cx.wall_ms.saturating_sub(2 * cx.settings.max_drift_ms);
         let checked = page.entries.len();
+        let (horizon_ms, mut due_ms) = (replica.marks.horizon_ms(), None);
         for (key, element) in page.entries {
             match vnode.fate(&head, &element, expired_ms) {
                 ElementAction::Stays => {}
+                // The other site may have removed the TTL, and would send only the metadata record.
+                ElementAction::Becomes(tombstone)
+                    if horizon_ms < expired_ms
+                        && vnode.fate(&head, &element, horizon_ms) == ElementAction::Stays =>
+                {
+                    due_ms = vnode.nature(&tombstone).trace_ms.max(Some(horizon_ms + 1));
+                }
                 ElementAction::Becomes(tombstone) => writes.push(Write::put(key, tombstone)),
                 ElementAction::Goes => writes.push(Write::delete(key)),
             }
+        }
+        if let Some(due_ms) = due_ms {
+            replica.defer_purge(key, due_ms);
         }
         match page.next {
             Some(next) => self.cursor = Some(next),

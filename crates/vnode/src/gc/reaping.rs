@@ -15,8 +15,9 @@
 //! key at or below that timestamp is rejected and restamped. A new ring or a clock jump restarts
 //! the proof. An owner that still has such a tombstone sends it in anti-entropy only if the peer
 //! has an older version (`crate::repair::range_diff`).
-
-use std::collections::BTreeSet;
+//!
+//! A marked entry is not reaped. With a second site, the tombstone must also be within the horizon
+//! (`crate::logs`), both as it was known before C and as it is now.
 
 use bytes::Bytes;
 use rkv_messages::message::VnodeId;
@@ -24,8 +25,9 @@ use rkv_quorum::clock::Timestamp;
 use rkv_ring::{NodeName, RingId};
 use rkv_storage::{Error, StoreKey};
 
+use super::proof::Proof;
 use super::scan::DueScan;
-use crate::cx::{BarrierTime, Cx};
+use crate::cx::Cx;
 use crate::effect::{Effect, is_writing};
 use crate::fault::Fault;
 use crate::replica_store::due::Due;
@@ -41,20 +43,18 @@ pub(crate) struct Reaping {
     /// The highest HLC timestamp of any reaped tombstone.
     watermark: u64,
     proof: Option<Proof>,
+    horizon: Option<KnownHorizon>,
     scan: DueScan,
     paused_until_ms: u64,
 }
 
-/// The progress of the proof that tombstones may be reaped.
-#[derive(Debug)]
-struct Proof {
+/// The horizon as it was before the time C of the current or next proof.
+#[derive(Debug, Clone, Copy)]
+struct KnownHorizon {
     ring: RingId,
-    /// The time C at which no node held a hint or stray replica.
-    quiet: BarrierTime,
-    /// The owners with which an exchange has completed since.
-    compared: BTreeSet<NodeName>,
-    /// The time at which the last of those exchanges had completed.
-    complete_ms: Option<u64>,
+    horizon_ms: u64,
+    /// The monotonic time at which it was read. `None` if it is unlimited.
+    read_ms: Option<u64>,
 }
 
 impl Reaping {
@@ -82,10 +82,8 @@ impl Reaping {
 
     /// Records a complete exchange with `with` that started at `began_ms`.
     pub(crate) fn compared(&mut self, with: &NodeName, began_ms: u64) {
-        if let Some(proof) = self.proof.as_mut()
-            && began_ms > proof.quiet.now_ms
-        {
-            proof.compared.insert(with.clone());
+        if let Some(proof) = &mut self.proof {
+            proof.compared(with, began_ms);
         }
     }
 
@@ -107,46 +105,33 @@ impl Reaping {
         if !can_run || cx.now_ms < self.paused_until_ms {
             return Vec::new();
         }
-        match self.proven_at(cx, vnode_id) {
-            Some(quiet_ms) => {
-                self.reap_page(cx, replica, vnode, cx.reap_cutoff_ms(quiet_ms), effects)
-            }
+        match self.proven_cutoff_ms(cx, vnode_id, replica.marks.horizon_ms()) {
+            Some(cutoff_ms) => self.reap_page(cx, replica, vnode, cutoff_ms, effects),
             None => Vec::new(),
         }
     }
 
-    /// Returns the time C as Unix time in milliseconds, or `None` if the proof is incomplete.
-    fn proven_at(&mut self, cx: &Cx<'_>, vnode_id: VnodeId) -> Option<u64> {
+    /// Returns the Unix time up to which tombstones may be reaped, once the proof is complete.
+    fn proven_cutoff_ms(&mut self, cx: &Cx<'_>, vnode_id: VnodeId, horizon_ms: u64) -> Option<u64> {
         if cx.settings.fault.active() == Fault::ReapByAgeAlone {
-            return Some(cx.wall_ms);
+            return Some(cx.reap_cutoff_ms(cx.wall_ms));
         }
-        let ring = cx.view.id();
-        let max_drift_ms = cx.settings.max_drift_ms;
-        let holds = |proof: &Proof| {
-            let quiet = proof.quiet;
-            proof.ring == ring && quiet.is_credible(cx.now_ms, cx.wall_ms, max_drift_ms)
-        };
-        if self.proof.as_ref().is_some_and(|it| !holds(it)) {
+        if self.proof.as_ref().is_some_and(|it| !it.holds(cx)) {
             *self = Reaping::new(self.watermark);
         }
+        let ring = cx.view.id();
+        self.horizon.take_if(|it| it.ring != ring);
+        let known = self.horizon.get_or_insert(KnownHorizon {
+            ring,
+            horizon_ms,
+            read_ms: (horizon_ms < u64::MAX).then_some(cx.now_ms),
+        });
+        known.horizon_ms = known.horizon_ms.min(horizon_ms);
         if self.proof.is_none() {
-            self.proof = cx.quiet_at.map(|quiet| Proof {
-                ring,
-                quiet,
-                compared: BTreeSet::new(),
-                complete_ms: None,
-            });
+            self.proof = Proof::begin(cx, known.read_ms);
         }
-        let proof = self.proof.as_mut()?;
-        let mut others = cx.view.others_of(vnode_id).into_iter();
-        let ignores_down = cx.settings.fault.active() == Fault::ReapDespiteHints;
-        let is_ignored = |owner: &NodeName| ignores_down && !cx.view.is_up(owner);
-        if !others.all(|owner| proof.compared.contains(&owner) || is_ignored(&owner)) {
-            return None;
-        }
-        let complete_ms = *proof.complete_ms.get_or_insert(cx.now_ms);
-        let requests_expired = cx.now_ms.saturating_sub(complete_ms) >= cx.settings.void_after_ms;
-        requests_expired.then_some(proof.quiet.wall_ms)
+        let quiet = self.proof.as_mut()?.completed(cx, vnode_id)?;
+        Some(cx.reap_cutoff_ms(quiet.wall_ms).min(known.horizon_ms))
     }
 
     /// Reaps the next tombstones that date from `cutoff_ms` or earlier. A completed scan
@@ -167,7 +152,7 @@ impl Reaping {
             let nature = vnode.nature(entry);
             let contents = Contents::new(replica, vnode);
             let due_ms = match reapable_ms(cx, contents, (&key, entry), &nature) {
-                Ok(Some(gone_ms)) if gone_ms <= cutoff_ms => {
+                Ok(Some(gone_ms)) if gone_ms <= cutoff_ms && !replica.marks.may_contain(&key) => {
                     self.watermark = self.watermark.max(nature.newest);
                     if let Some((collection, ..)) = StoreKey::split_part(&key) {
                         // This may be the last element, so another scan must check its collection.
@@ -189,7 +174,7 @@ impl Reaping {
         effects.extend(failure.map(|error| Effect::Warn(error.to_string())));
         cx.figures.reaped(writes.len() as u64);
         if !self.is_in_progress() {
-            self.proof = None;
+            (self.proof, self.horizon) = (None, None);
             self.paused_until_ms = cx.now_ms + PAUSE_MS;
         }
         writes
@@ -211,7 +196,7 @@ impl Reaping {
 /// Returns whether the replica has tombstones that are old enough to reap.
 pub(crate) fn has_old_tombstones(cx: &Cx<'_>, replica: &ReplicaStore) -> bool {
     let oldest = replica.oldest_trace_ms();
-    oldest.is_some_and(|oldest| oldest <= cx.reap_cutoff_ms(cx.wall_ms))
+    oldest.is_some_and(|oldest| oldest <= replica.reap_cutoff_ms(cx))
 }
 
 /// Returns the Unix time at which an entry was deleted. `None` if it holds data or has elements
@@ -233,6 +218,7 @@ fn reapable_ms(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cx::BarrierTime;
     use crate::fixtures::{Fixture, ID, TOMBSTONE, TestVnode, VALUE, WRITTEN_AT, key};
 
     #[test]

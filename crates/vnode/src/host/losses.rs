@@ -63,6 +63,9 @@ impl Host {
         let (now_ms, partitions) = (self.env.now_ms(), self.view().ring().partitions);
         current.take_if(|it| (it.loss, it.partitions) != (loss.id, partitions));
         let is_new = current.is_none();
+        if is_new {
+            self.begin_mark_recovery(&loss);
+        }
         let marking = current.get_or_insert_with(|| Marking {
             loss: loss.id,
             partitions,
@@ -73,7 +76,7 @@ impl Host {
             let recorded = |mailbox| self.look(mailbox, |actor| actor.recorded_losses);
             self.mailbox(*id).is_none_or(|it| recorded(it) == *before)
         });
-        if marking.replicas.is_empty() {
+        if marking.replicas.is_empty() && !self.is_recovering_marks() {
             // The server clears this once no replica is being rebuilt.
             losses.set_rebuilding(true);
             losses.acknowledge(Owner::Vnodes, loss.id);

@@ -295,7 +295,7 @@ impl Host {
     }
 
     /// Handles the events that were queued while this thread held the actor, and sends the output.
-    fn serve_queued(&self, mailbox: &Mailbox) {
+    pub(super) fn serve_queued(&self, mailbox: &Mailbox) {
         if !mailbox.queue.lock().is_empty() {
             let mut outbox = Outbox::default();
             self.drain_mailbox(mailbox, &mut outbox);
@@ -399,7 +399,7 @@ impl Host {
     }
 
     /// Takes the event out of `waiting`, steps the actor and executes the effects.
-    fn run(
+    pub(super) fn run(
         &self,
         view: &View,
         actor: &mut Actor,
@@ -449,6 +449,7 @@ impl Host {
         if matches!(event, Event::Tick) && has_old_tombstones(&cx, &actor.replica) {
             self.request_gc_barrier();
         }
+        self.configure_marks(view, actor);
         let is_command = matches!(event, Event::Command(_));
         let began_us = match event {
             Event::Command(_) => {
@@ -500,7 +501,7 @@ impl Host {
 
     /// Executes one effect. Returns the token and result of a write that completed immediately, as
     /// writes to a volatile store do.
-    fn execute(
+    pub(super) fn execute(
         &self,
         vnode_id: VnodeId,
         effect: Effect,

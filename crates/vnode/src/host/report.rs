@@ -27,7 +27,9 @@ impl Host {
             warnings: self.notes(),
             troubles: self.troubles(),
             vitals: self.vitals(),
-            reaping_waits_for: self.reaping_waits_for(),
+            reaping_waits_for: self
+                .reaping_waits_for()
+                .or_else(|| self.horizon_waits_for()),
             groups: self.groups(),
             hot_keys: self.hot_keys(),
             store: self.store_report(),

@@ -279,13 +279,13 @@ impl Exchange {
     /// Returns the Unix time up to which deleted or expired entries are not sent to a peer that
     /// lacks their key. Two serving owners both know of such a deletion already. `None` for all
     /// other aims, which must send every entry.
-    fn spared_ms(&self, cx: &Cx<'_>) -> Option<u64> {
-        matches!(self.mode, ExchangeMode::Mend(_)).then(|| cx.reap_cutoff_ms(cx.wall_ms))
+    fn spared_ms(&self, cx: &Cx<'_>, contents: Contents<'_>) -> Option<u64> {
+        matches!(self.mode, ExchangeMode::Mend(_)).then(|| contents.holding.reap_cutoff_ms(cx))
     }
 
     /// Returns whether to skip the entry of `key`, which the peer does not have.
     fn skips(&self, cx: &Cx<'_>, contents: Contents<'_>, key: &Bytes) -> Result<bool, Error> {
-        let Some(spared_ms) = self.spared_ms(cx) else {
+        let Some(spared_ms) = self.spared_ms(cx, contents) else {
             return Ok(false);
         };
         match contents.holding.get(cx.store, key)? {
@@ -474,7 +474,12 @@ impl Exchange {
             let mut lacking = Vec::with_capacity(page.entries.len());
             for (key, entry) in &page.entries {
                 compared += Amount::one(key, entry);
-                if range_diff::is_spared(cx.store, contents, (key, entry), self.spared_ms(cx))? {
+                if range_diff::is_spared(
+                    cx.store,
+                    contents,
+                    (key, entry),
+                    self.spared_ms(cx, contents),
+                )? {
                     self.has_spared = true;
                 } else {
                     lacking.push(key.clone());
@@ -498,7 +503,7 @@ impl Exchange {
             from: self.cursor.clone(),
             to,
             both_ways: self.both_ways(),
-            spares: self.spared_ms(cx).is_some(),
+            spares: self.spared_ms(cx, contents).is_some(),
             body: digests.finish(),
         };
         self.step = Step::Asked {

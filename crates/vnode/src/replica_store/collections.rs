@@ -64,6 +64,19 @@ impl ReplicaStore {
         self.purge_queue.first()
     }
 
+    /// Queues a collection again once the horizon has reached `due_ms`.
+    pub(crate) fn defer_purge(&mut self, key: &Bytes, due_ms: u64) {
+        self.deferred_purges.insert((due_ms, key.clone()));
+    }
+
+    /// Queues the deferred collections that are due.
+    pub(crate) fn resume_purges(&mut self) {
+        while (self.deferred_purges.first()).is_some_and(|it| it.0 <= self.marks.horizon_ms()) {
+            self.purge_queue
+                .extend(self.deferred_purges.pop_first().map(|it| it.1));
+        }
+    }
+
     /// Removes a collection from the purge queue.
     pub fn has_buried(&mut self, key: &Bytes) {
         self.purge_queue.remove(key);

@@ -30,6 +30,15 @@ impl Contents<'_> {
     /// malformed or belong to another partition, or if the store cannot be read.
     pub(crate) fn merge_items(&self, cx: &Cx<'_>, body: Bytes) -> Result<Vec<Write>, String> {
         let items = read_items(body).map_err(|e| e.to_string())?;
+        self.merge_entries(cx, items)
+    }
+
+    /// Like [`Contents::merge_items`], for decoded entries.
+    pub(crate) fn merge_entries(
+        &self,
+        cx: &Cx<'_>,
+        items: Vec<(Bytes, Bytes)>,
+    ) -> Result<Vec<Write>, String> {
         let mut writes: BTreeMap<Bytes, Bytes> = BTreeMap::new();
         for (key, entry) in items {
             if !self.holding.is_place_of(&key) {

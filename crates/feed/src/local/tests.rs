@@ -1,0 +1,317 @@
+//! Tests marks and the horizon on vnodes with simulated time.
+
+use futures::FutureExt;
+use rkv_kv::KvService;
+use rkv_messages::message::{Answer, Command};
+use rkv_quorum::clock::Timestamp;
+use rkv_quorum::object::{Collection, CollectionVersion, Expiry, Object};
+use rkv_ring::Ring;
+use rkv_ring::keyspace::{Keyspace, Rule};
+use rkv_ring::quorum_log::Pairing;
+use rkv_storage::DiskFault;
+use rkv_vnode::Settings;
+use rkv_vnode::test_ring::{SETTINGS, TestRing};
+
+use super::*;
+
+const LOG: u32 = 1;
+/// Long enough for an expiry scan and a reaping proof.
+const GC_MS: u64 = 12_000;
+
+/// Returns a cluster whose keyspace 0 is logged. Its clocks start at 100 s.
+fn cluster(others: &[&str]) -> TestRing {
+    let settings = Settings {
+        delete_grace_ms: 1_000,
+        void_after_ms: 1_000,
+        ..SETTINGS
+    };
+    let mut ring = TestRing::found("a", 2, settings, || vec![Arc::new(KvService)]);
+    ring.set_clocks(100_000);
+    others.iter().for_each(|name| ring.join(name));
+    for name in others.iter().chain(&["a"]) {
+        ring.host(name).clock_fits(true);
+    }
+    edit(&mut ring, |it| {
+        let log = Keyspace {
+            name: "default:log-0-1".to_owned(),
+            rule: Rule::Strong,
+            ..Keyspace::default()
+        };
+        it.keyspaces.raise(0, 1);
+        it.keyspaces.0.insert(LOG, log);
+        it.change_log.quorum.enabled = true;
+    });
+    ring.pass(100);
+    ring
+}
+
+fn edit(ring: &mut TestRing, change: impl FnOnce(&mut Ring)) {
+    let mut next = Ring::clone(&ring.ring);
+    change(&mut next);
+    next.epoch.0 += 1;
+    ring.adopt(next);
+}
+
+fn on(ring: &TestRing, name: &str) -> LocalReplicas {
+    LocalReplicas(ring.host(name).clone())
+}
+
+fn key(name: &str) -> Bytes {
+    StoreKey::entry(Space::Data, KV.0, 0, 0, name.as_bytes())
+}
+
+fn at(ms: u64) -> Timestamp {
+    Timestamp {
+        time: ms << 16,
+        boot: 1,
+        seq: 0,
+    }
+}
+
+fn value(ms: u64) -> Object {
+    Object::value(at(ms), "v".into())
+}
+
+fn ready<T>(pending: Pending<'_, T>) -> Result<T, Error> {
+    pending.now_or_never().expect("a memory store never waits")
+}
+
+fn merge(ring: &TestRing, name: &str, entries: impl IntoIterator<Item = (Bytes, Object)>) {
+    let entries = entries.into_iter().map(|it| (it.0, it.1.encode().into()));
+    let failed = ready(on(ring, name).merge(ring.ring.id(), entries.collect(), Vec::new()));
+    assert_eq!(failed.unwrap(), []);
+}
+
+fn export(ring: &TestRing, name: &str) -> Export {
+    let ages = vec![0; ring.ring.partitions.get().into()];
+    ready(on(ring, name).export(0, ages, 1 << 20)).unwrap()
+}
+
+/// Exports and clears the marks of `a`, and returns the number of entries.
+fn drain(ring: &TestRing) -> usize {
+    let export = export(ring, "a");
+    on(ring, "a").clear(export.ticket);
+    export.entries.len()
+}
+
+fn stored(ring: &TestRing, name: &str, key: &Bytes) -> Option<Bytes> {
+    let (mut entries, failed) =
+        ready(on(ring, name).read(ring.ring.id(), vec![key.clone()])).unwrap();
+    assert_eq!(failed, []);
+    entries.pop().map(|it| it.1)
+}
+
+fn has_stored_marks(ring: &TestRing) -> bool {
+    let (start, end) = StoreKey::range(Space::Foreign, KV.0, 0..=SLOTS - 1);
+    !ring.host("a").store().is_empty(&start, &end).unwrap()
+}
+
+fn pair(ring: &mut TestRing) {
+    edit(ring, |it| {
+        it.change_log.quorum.pairing = Some(Pairing::default())
+    });
+}
+
+fn set_horizon(ring: &TestRing, horizon_ms: u64) {
+    on(ring, "a").set_limits(
+        [(
+            LOG,
+            LogLimits {
+                horizon_ms,
+                ..LogLimits::default()
+            },
+        )]
+        .into(),
+    );
+    ring.pass(GC_MS);
+}
+
+#[test]
+fn mark_survives_an_older_ticket_and_a_restart() {
+    let mut ring = cluster(&[]);
+    let put = Command::Put {
+        key: key("k"),
+        hint_for: Vec::new(),
+    };
+    let (answer, _) = ring.ask("a", (KV, Slot(0)), put, value(1).encode().into());
+    assert_eq!(answer, Answer::Stored);
+    ring.pass(500);
+    let first = export(&ring, "a");
+    assert_eq!(on(&ring, "a").note(&first.digests).marks.len(), 1);
+    merge(&ring, "a", [(key("k"), value(2))]);
+    assert_eq!(on(&ring, "a").note(&first.digests).marks, []);
+    on(&ring, "a").clear(first.ticket);
+    assert_eq!(on(&ring, "a").backlog(0).oldest_age_ms, Some(0));
+    ring.restart("a");
+    ring.pass(200);
+    assert_eq!(on(&ring, "a").backlog(0).oldest_age_ms, Some(u64::MAX));
+    assert_eq!(drain(&ring), 1);
+    merge(&ring, "a", [(key("k"), value(2))]);
+    assert_eq!(on(&ring, "a").backlog(0), Backlog::default());
+    assert!(!has_stored_marks(&ring));
+}
+
+#[test]
+fn marks_beyond_the_index_are_exported() {
+    let ring = cluster(&[]);
+    let long = "k".repeat(60_000);
+    merge(
+        &ring,
+        "a",
+        (0..200).map(|n| (key(&format!("{n}{long}")), value(1))),
+    );
+    let round = |_| {
+        ring.pass(50);
+        drain(&ring)
+    };
+    assert_eq!((0..40).map(round).sum::<usize>(), 200);
+    assert_eq!(on(&ring, "a").backlog(0), Backlog::default());
+}
+
+#[test]
+fn mark_is_stored_after_a_failed_write_and_goes_with_its_log() {
+    let mut ring = cluster(&[]);
+    ring.faults("a").set(Some(DiskFault::Error));
+    let entries = vec![(key("k"), value(1).encode().into())];
+    assert!(ready(on(&ring, "a").merge(ring.ring.id(), entries, Vec::new())).is_err());
+    ring.faults("a").set(None);
+    merge(&ring, "a", [(key("k"), value(1))]);
+    assert!(has_stored_marks(&ring));
+    edit(&mut ring, |it| {
+        it.keyspaces.0.get_mut(&LOG).unwrap().dropped = true
+    });
+    ring.pass(200);
+    merge(&ring, "a", [(key("k"), value(2))]);
+    assert!(!has_stored_marks(&ring));
+}
+
+#[test]
+fn handoff_marks_only_entries_that_may_be_unexported() {
+    let mut ring = cluster(&[]);
+    merge(&ring, "a", [(key("old"), value(1)), (key("new"), value(9))]);
+    ring.start("b");
+    on(&ring, "b").set_limits(
+        [(
+            LOG,
+            LogLimits {
+                exported_ms: 5,
+                ..LogLimits::default()
+            },
+        )]
+        .into(),
+    );
+    ring.adopt(ring.joined("b"));
+    for _ in 0..20 {
+        ring.pass(500);
+        ring.complete_ready();
+    }
+    assert!(stored(&ring, "b", &key("old")).is_some());
+    assert_eq!(
+        export(&ring, "b").digests,
+        [(key("new"), value(9).digest())]
+    );
+}
+
+#[test]
+fn marked_tombstone_is_not_reaped() {
+    let ring = cluster(&[]);
+    merge(&ring, "a", [(key("k"), Object::tombstone(at(5)))]);
+    ring.pass(GC_MS);
+    assert_eq!(drain(&ring), 1);
+    ring.pass(GC_MS);
+    assert_eq!(stored(&ring, "a", &key("k")), None);
+}
+
+#[test]
+fn paired_site_reaps_only_up_to_its_horizon() {
+    let mut ring = cluster(&[]);
+    pair(&mut ring);
+    let deleted = [(key("old"), 5), (key("new"), 9)];
+    merge(
+        &ring,
+        "a",
+        deleted
+            .clone()
+            .map(|it| (it.0, Object::tombstone(at(it.1)))),
+    );
+    drain(&ring);
+    let kept = || {
+        deleted
+            .each_ref()
+            .map(|it| stored(&ring, "a", &it.0).is_some())
+    };
+    ring.pass(GC_MS);
+    assert_eq!(kept(), [true, true]);
+    assert!(
+        ring.host("a")
+            .report()
+            .reaping_waits_for
+            .unwrap()
+            .contains("other site")
+    );
+    set_horizon(&ring, 7);
+    assert_eq!(kept(), [false, true]);
+}
+
+#[test]
+fn expired_collection_keeps_its_elements_until_the_horizon() {
+    let mut ring = cluster(&[]);
+    pair(&mut ring);
+    let mut head = Object::birth(Collection::Hash, at(1), None);
+    let of = head.version().ending().unwrap();
+    head.merge(&Object::deadline(Expiry {
+        at_ms: Some(9),
+        stamp: at(3),
+        of,
+    }));
+    merge(&ring, "a", [(key("h"), head)]);
+    drain(&ring);
+    let field = StoreKey::part(&key("h"), Collection::Hash as u8, b"f");
+    let element = Object::part(
+        CollectionVersion::new(at(1).time, Collection::Hash),
+        at(2),
+        Some("v".into()),
+    );
+    let intact = Some(element.encode().into());
+    merge(&ring, "a", [(field.clone(), element)]);
+    assert_eq!(drain(&ring), 2, "an element has its metadata record");
+    set_horizon(&ring, 8);
+    assert_eq!(stored(&ring, "a", &field), intact);
+    assert_eq!(drain(&ring), 1, "the expiry is a change");
+    set_horizon(&ring, 9);
+    assert_ne!(stored(&ring, "a", &field), intact);
+}
+
+#[test]
+fn proof_leaves_earlier_writes_on_all_owners() {
+    let ring = cluster(&["b"]);
+    merge(&ring, "a", [(key("k"), value(1))]);
+    let (id, since_ms) = (ring.ring.id(), ring.now_ms());
+    while let Err(cause) = on(&ring, "a").prove(id, since_ms) {
+        assert!(ring.now_ms() < since_ms + GC_MS, "{cause}");
+        ring.pass(250);
+    }
+    assert_eq!(export(&ring, "b").entries.len(), 1);
+    assert!(on(&ring, "a").prove(id, ring.now_ms()).is_err());
+}
+
+#[test]
+fn scan_returns_exactly_the_entries_of_its_keyspace() {
+    let (ring, mut expected) = (cluster(&[]), Vec::new());
+    for slot in [0, 1, SLOTS / 2 - 1, SLOTS / 2, SLOTS - 1] {
+        for keyspace in [0, 2, 3] {
+            let heads = (0..70).map(|n| StoreKey::entry(Space::Data, KV.0, slot, keyspace, &[n]));
+            let keys = heads.flat_map(|it| [StoreKey::part(&it, 1, b"f"), it]);
+            expected.extend(keys.clone().filter(|_| keyspace == 2));
+            merge(&ring, "a", keys.map(|it| (it, value(1))));
+        }
+    }
+    let (mut found, mut next) = (Vec::new(), Some(Bytes::new()));
+    while let Some(from) = next {
+        let page = ready(on(&ring, "a").scan(ring.ring.id(), 2, from)).unwrap();
+        found.extend(page.entries.into_iter().map(|it| it.0));
+        next = page.next;
+    }
+    expected.sort();
+    assert_eq!(found, expected);
+}

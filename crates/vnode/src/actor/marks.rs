@@ -1,0 +1,290 @@
+//! The operations of a quorum keyspace's change log on one replica.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use rkv_quorum::object::Collection;
+use rkv_ring::{NodeName, RingId};
+use rkv_storage::{Done, Error, Space, StoreKey};
+
+use super::Actor;
+use super::writes::Continuation;
+use crate::cx::Cx;
+use crate::effect::{Effect, is_writing};
+use crate::phase::Phase;
+use crate::replica_store::Page;
+use crate::replica_store::marks::{Mark, Since};
+
+/// Marked entries, collected from several replicas.
+#[derive(Default)]
+pub struct MarkedEntries {
+    /// The entries, and the metadata record of each element.
+    pub entries: BTreeMap<Bytes, Bytes>,
+    /// The number of each key's last change, and the digest of its entry if it has one.
+    pub marks: BTreeMap<Bytes, (u64, Option<u64>)>,
+    /// The size of the keys and entries.
+    pub bytes: usize,
+}
+
+/// Exclusive access to a replica of the key-value service. Reads see in-flight writes.
+pub struct LockedReplica<'a> {
+    pub(crate) actor: &'a mut Actor,
+    pub(crate) cx: &'a Cx<'a>,
+    pub(crate) effects: &'a mut Vec<Effect>,
+}
+
+impl LockedReplica<'_> {
+    /// Returns whether the replica counts towards a read quorum under `ring`.
+    pub fn is_readable(&self, ring: RingId) -> bool {
+        self.cx.view.id() == ring && self.is_owned() && self.actor.phase == Phase::Serving
+    }
+
+    fn is_owned(&self) -> bool {
+        self.cx.view.owns(self.actor.id.partition)
+    }
+
+    /// Returns the entry of `key`.
+    pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+        self.actor.replica.get(self.cx.store, key)
+    }
+
+    /// Returns a page of the entries of all keyspaces.
+    pub fn page(&self, from: &Bytes, entries: usize, bytes: usize) -> Result<Page, Error> {
+        let end = self.actor.replica.range(Space::Data).1;
+        self.actor
+            .replica
+            .page(self.cx.store, from, &end, entries, bytes)
+    }
+
+    /// Returns whether the entry of `key` may be marked.
+    pub fn may_be_marked(&self, key: &[u8]) -> bool {
+        self.actor.replica.marks.may_contain(key)
+    }
+
+    /// Calls `done` when the writes in flight have completed, or one has failed.
+    pub fn after_writes(&mut self, done: Done) {
+        match self.actor.then.back() {
+            Some((token, _)) => self.actor.write_waiters.push((*token, done)),
+            None => done(Ok(())),
+        }
+    }
+
+    fn age_ms(&self, since: Since) -> u64 {
+        since.map_or(u64::MAX, |it| self.cx.now_ms.saturating_sub(it))
+    }
+
+    fn marks_of(&self, keyspace: u32) -> impl Iterator<Item = (&Bytes, &Mark)> {
+        let index = self.is_owned().then(|| self.actor.replica.marks.index());
+        (index.into_iter().flatten())
+            .filter(move |it| StoreKey::keyspace_of(it.0) == Some(keyspace))
+    }
+
+    /// Returns the age of an owner's oldest mark, which is `u64::MAX` if unknown.
+    pub fn oldest_age_ms(&self, keyspace: u32) -> Option<u64> {
+        let unloaded = self.actor.replica.marks.unloaded_since();
+        let indexed = self.marks_of(keyspace).map(|it| it.1.since);
+        let oldest = indexed.chain(unloaded.filter(|_| self.is_owned())).min();
+        oldest.map(|since| self.age_ms(since))
+    }
+
+    /// Adds an owner's oldest marked entries to `into`, until it has `max_bytes`. Returns whether
+    /// further marks are due.
+    pub fn export(
+        &self,
+        keyspace: u32,
+        min_age_ms: u64,
+        max_bytes: usize,
+        into: &mut MarkedEntries,
+    ) -> Result<bool, Error> {
+        let due = self
+            .marks_of(keyspace)
+            .filter(|it| self.age_ms(it.1.since) >= min_age_ms);
+        let mut due = Vec::from_iter(due);
+        due.sort_by_key(|it| it.1.since);
+        for (key, mark) in due {
+            if into.marks.contains_key(key) {
+                continue;
+            }
+            if into.bytes >= max_bytes {
+                return Ok(true);
+            }
+            let Some((head, kind, ..)) = StoreKey::split_part(key) else {
+                self.collect(key, Some(mark), into)?;
+                continue;
+            };
+            let index = self.actor.replica.marks.index();
+            if !into.entries.contains_key(&head) {
+                self.collect(&head, index.get(&head), into)?;
+            }
+            if kind != Collection::Text as u8 {
+                self.collect(key, Some(mark), into)?;
+                continue;
+            }
+            // The deletion of a sibling must not be visible before the one that replaces it.
+            let (start, end) = StoreKey::parts_from(&head, kind, 0);
+            for (key, mark) in index.range(start..end) {
+                self.collect(key, Some(mark), into)?;
+            }
+        }
+        Ok(false)
+    }
+
+    fn collect(
+        &self,
+        key: &Bytes,
+        mark: Option<&Mark>,
+        into: &mut MarkedEntries,
+    ) -> Result<(), Error> {
+        let entry = self.get(key)?;
+        if let Some(mark) = mark {
+            let digest = entry.as_ref().map(|it| self.actor.vnode.digest(it));
+            into.marks.insert(key.clone(), (mark.change, digest));
+        }
+        into.bytes += key.len() + entry.as_ref().map_or(0, Bytes::len);
+        into.entries.extend(entry.map(|entry| (key.clone(), entry)));
+        Ok(())
+    }
+
+    /// Returns the number of the last change of `key`, if it is marked and known to have `digest`.
+    pub fn change_with(&self, key: &[u8], digest: u64) -> Option<u64> {
+        let mark = self.actor.replica.marks.index().get(key)?;
+        let read = || Some(self.actor.vnode.digest(&self.get(key).ok()??));
+        (mark.digest.or_else(read) == Some(digest)).then_some(mark.change)
+    }
+
+    /// Deletes the marks whose last changes, as of `issued_ms`, have been exported.
+    pub fn clear(&mut self, changes: &[(Bytes, u64)], issued_ms: u64) {
+        let marks = &mut self.actor.replica.marks;
+        let deletes = changes
+            .iter()
+            .filter_map(|(key, change)| marks.clear(key, *change, issued_ms));
+        let deletes = deletes.collect();
+        self.actor
+            .write_in_background(self.cx, deletes, self.effects);
+    }
+
+    /// Returns the owners that this replica knows may lack acknowledged writes.
+    pub fn lacking(&self) -> Vec<NodeName> {
+        let (view, replica) = (self.cx.view, &self.actor.replica);
+        let owners = || view.owners(self.actor.id.partition);
+        let mut lacking = match &self.actor.phase {
+            Phase::CatchingUp { lost: true, .. } => vec![view.me().clone()],
+            Phase::Draining { to: Some(to) } if owners().contains(to) => vec![to.clone()],
+            Phase::Draining { .. } => owners(),
+            _ => Vec::new(),
+        };
+        if replica.addressed().has_votes() {
+            lacking.extend(
+                replica
+                    .addressed()
+                    .targets(view.id(), &owners())
+                    .into_keys(),
+            );
+        } else if replica.hints() == 0 && replica.may_have_hints() {
+            lacking.extend(owners());
+        }
+        lacking
+    }
+
+    /// Submits a merge of `entries`, with hints for the owners among `missing`. Returns `false` if
+    /// the replica cannot confirm writes under `ring` now. Fails if the store is full.
+    pub fn merge(
+        &mut self,
+        ring: RingId,
+        entries: Vec<(Bytes, Bytes)>,
+        missing: &[NodeName],
+    ) -> Result<bool, Error> {
+        let (actor, cx) = (&mut *self.actor, self.cx);
+        let is_busy = actor.replica.is_full() || matches!(actor.phase, Phase::Forwarding { .. });
+        if cx.view.id() != ring || !actor.is_owner(cx) || is_busy {
+            return Ok(false);
+        }
+        let mut recipients = cx.view.others_of(actor.id);
+        recipients.retain(|node| missing.contains(node));
+        let contents = actor.contents();
+        let hinted = entries.iter().filter(|_| !recipients.is_empty());
+        let hints = hinted.map(|(key, entry)| {
+            contents
+                .hint_of_key(cx, key, &recipients, Some(entry))
+                .map(|it| (key.clone(), it))
+        });
+        let hints: Result<BTreeMap<_, _>, _> = hints.collect();
+        let (Ok(hints), Ok(mut writes)) = (hints, contents.merge_entries(cx, entries)) else {
+            return Ok(false);
+        };
+        if let Some(error) = writes
+            .iter()
+            .find_map(|it| actor.capacity_error(cx.store, it))
+        {
+            return Err(error);
+        }
+        actor.outgoing.forward_all(&writes, self.effects);
+        writes.extend(hints.into_values());
+        actor.write_in_background(cx, writes, self.effects);
+        Ok(true)
+    }
+}
+
+impl Actor {
+    /// Continues to load or recover the marks.
+    pub(super) fn run_marks(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
+        if self.replica.marks.unloaded_since().is_none()
+            || self.replica.is_full()
+            || is_writing(effects)
+        {
+            return;
+        }
+        let writes = match self.replica.marks.is_recovering() {
+            true => self.replica.recover_marks(cx.store),
+            false => self
+                .replica
+                .load_marks(cx.store, self.phase == Phase::Absent)
+                .map(Some),
+        };
+        match writes {
+            Ok(Some(writes)) => self.write_in_background(cx, writes, effects),
+            Ok(None) => {
+                self.write_and_confirm(cx, None, true, Continuation::MarksRecovered, effects)
+            }
+            Err(error) => effects.push(Effect::Warn(error.to_string())),
+        }
+    }
+
+    /// Passes the result of a write to the callers of [`LockedReplica::after_writes`].
+    pub(super) fn notify_write_waiters(&mut self, result: &Result<(), Error>) {
+        let oldest = self.then.front().map_or(u64::MAX, |it| it.0);
+        let ready = self
+            .write_waiters
+            .partition_point(|it| result.is_err() || it.0 < oldest);
+        for (_, done) in self.write_waiters.drain(..ready) {
+            done(result.clone());
+        }
+    }
+
+    /// Advances a reaping proof that begins after `since_ms`. Fails with what it waits for.
+    pub(crate) fn prove(
+        &mut self,
+        cx: &Cx<'_>,
+        since_ms: u64,
+        effects: &mut Vec<Effect>,
+    ) -> Result<(), String> {
+        let proof = &mut self.requested_proof;
+        if proof.is_proven(cx.view.id(), since_ms) {
+            return Ok(());
+        }
+        if self.phase != Phase::Serving || !proof.begin(cx, since_ms) {
+            return Err("hints, handoffs and rebuilds to finish".to_owned());
+        }
+        let mut peers = proof.uncompared(cx, self.id);
+        if let Some(peer) = peers.first().cloned() {
+            peers.extend(self.repair.requested().iter().cloned());
+            self.repair.request(peers);
+            self.run_repair(cx, effects);
+            return Err(format!("anti-entropy with {peer}"));
+        }
+        if let Some(began_ms) = proof.completed(cx, self.id) {
+            self.write_and_confirm(cx, None, true, Continuation::ProofSynced(began_ms), effects);
+        }
+        Err("earlier requests to time out".to_owned())
+    }
+}
