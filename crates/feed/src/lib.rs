@@ -14,6 +14,7 @@
 //! - `cluster`: the operations on all nodes.
 //! - `replay`: restores a backup.
 //! - [`sites`]: the replication between two sites.
+//! - `watch`: resolves logged keys for watches.
 //! - `fault`: the bugs that the simulator injects.
 
 mod cluster;
@@ -23,6 +24,7 @@ mod local;
 mod replay;
 mod replicas;
 pub mod sites;
+mod watch;
 
 pub use cluster::Cluster;
 pub use environment::Environment;
@@ -30,6 +32,7 @@ pub use fault::Fault;
 pub use local::local_replicas;
 pub use replay::replay;
 pub use replicas::{Backlog, EntryPage, Export, LogLimits, Replicas, Ticket};
+pub use watch::{logged_keys, watched};
 
 /// The result of an operation that may be cancelled, and repeated after any error.
 pub type Pending<'a, T> = futures::future::BoxFuture<'a, Result<T, rkv_changes::Error>>;
