@@ -15,12 +15,29 @@
 //! - `replay`: restores a backup.
 //! - [`sites`]: the replication between two sites.
 //! - `watch`: resolves logged keys for watches.
+//! - `protocol` and `peers`: the calls between members.
+//! - `layout` and `quorums`: scans, reads and merges on a majority of the owners.
+//! - `log`: a log and its last known state.
+//! - `export`: appends the marked entries.
+//! - `progress`: the time up to which a log is complete.
+//! - `base`: scans of a whole keyspace.
+//! - `node`: [`Feed`], which assembles these.
 //! - `fault`: the bugs that the simulator injects.
 
+mod base;
 mod cluster;
 mod environment;
+mod export;
 mod fault;
+mod fuzz;
+mod layout;
 mod local;
+mod log;
+mod node;
+mod peers;
+mod progress;
+mod protocol;
+mod quorums;
 mod replay;
 mod replicas;
 pub mod sites;
@@ -29,7 +46,9 @@ mod watch;
 pub use cluster::Cluster;
 pub use environment::Environment;
 pub use fault::Fault;
+pub use fuzz::fuzz;
 pub use local::local_replicas;
+pub use node::Feed;
 pub use replay::replay;
 pub use replicas::{Backlog, EntryPage, Export, LogLimits, Replicas, Ticket};
 pub use watch::{logged_keys, watched};

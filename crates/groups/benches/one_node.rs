@@ -84,6 +84,7 @@ impl SingleNode {
             lets_go: false,
             read_only: false,
             change_consumers: Default::default(),
+            quorum_consumers: Default::default(),
             has_change_branches: true,
             format: rkv_types::Format::V2,
         };

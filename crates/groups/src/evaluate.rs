@@ -6,6 +6,7 @@
 //! - `scripts`, `script_slots` and `script_trace`: Lua scripts.
 //! - `import`: a keyspace that mirrors a running Redis server.
 //! - `mirror`: a keyspace that is being restored, follows another cluster or is fenced.
+//! - `quorum_log`: the log of a quorum keyspace.
 //! - `memory_status`: a shard's usage of `maxmemory`.
 
 pub(crate) mod budget;
@@ -14,6 +15,7 @@ pub(crate) mod memory_status;
 pub(crate) mod mirror;
 pub(crate) mod notifications;
 pub(crate) mod outcome;
+mod quorum_log;
 pub(crate) mod script_slots;
 pub(crate) mod script_trace;
 mod scripts;
@@ -152,6 +154,7 @@ impl Evaluated {
     pub(crate) fn has_effects(&self) -> bool {
         self.outcome.changes()
             || self.outcome.mirror.is_some()
+            || self.outcome.record.is_some()
             || !(self.changed.is_empty() && self.events.is_empty() && self.messages.is_empty())
     }
 }
@@ -298,8 +301,8 @@ pub(crate) fn evaluate_within(
     budget: &Budget,
 ) -> Result<Evaluated, String> {
     if let Some(mirror_request) = MirrorRequest::of(request) {
-        return mirror_request
-            .evaluate(source, &setting, budget)
+        return quorum_log::evaluate(request, source.table, &setting, budget)
+            .unwrap_or_else(|| mirror_request.evaluate(source, &setting, budget))
             .map_err(|error| {
                 budget
                     .exceeded()

@@ -48,6 +48,13 @@ pub struct ListedGroup {
     pub shards: (usize, usize),
 }
 
+impl ListedGroup {
+    /// Returns whether it serves the log of a quorum keyspace.
+    pub(crate) fn is_quorum_log(&self) -> bool {
+        rkv_ring::quorum_log::source_of(&self.keyspace).is_some()
+    }
+}
+
 /// A split or merge that the ring requests of a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ShardPlan {
@@ -96,6 +103,9 @@ pub struct View {
     pub read_only: bool,
     /// The backups and standby clusters for which the shards retain their changes.
     pub change_consumers: BTreeSet<String>,
+    /// The same for the logs of quorum keyspaces.
+    #[doc(hidden)]
+    pub quorum_consumers: BTreeSet<String>,
     /// Whether the change logs record the branches of their history.
     #[doc(hidden)]
     pub has_change_branches: bool,
@@ -357,6 +367,7 @@ pub(crate) mod tests {
             retired: BTreeSet::new(),
             lets_go: false,
             change_consumers: BTreeSet::new(),
+            quorum_consumers: BTreeSet::new(),
             has_change_branches: true,
             read_only: false,
             format: Format::V2,

@@ -35,6 +35,8 @@ pub(crate) struct MirrorContext {
     pub(crate) is_standby: bool,
     /// See [`ShardStatus::is_upgraded`].
     pub(crate) is_upgraded: bool,
+    /// Whether the shard is the log of a quorum keyspace, and is recording.
+    pub(crate) is_quorum_log: bool,
     pub(crate) fault: Fault,
 }
 

@@ -13,6 +13,8 @@ use crate::request::{put, take};
 const EMPTIES: u8 = 1;
 /// The flag for a [`MirrorState`] after the replies.
 const HAS_MIRROR: u8 = 4;
+/// The flag for [`Outcome::record`] after that.
+const HAS_RECORD: u8 = 32;
 const PUT: u8 = 1;
 const DELETE: u8 = 0;
 /// An upper bound of the size of an encoded [`MirrorState`].
@@ -33,6 +35,8 @@ pub(crate) struct Outcome {
     pub(crate) replies: Bytes,
     /// The state after a step of a mirror.
     pub(crate) mirror: Option<Box<MirrorState>>,
+    /// In the log of a quorum keyspace, the items to record instead of the writes.
+    pub(crate) record: Option<Bytes>,
     /// The encoded [`ChangedKeys`]; empty unless the shard keeps a change log.
     pub(crate) changed: Bytes,
     /// The writes, with keys under prefix 0.
@@ -43,16 +47,19 @@ impl Outcome {
     /// Returns whether an entry's body is an outcome.
     pub(crate) fn is_in(body: &[u8]) -> bool {
         body.first()
-            .is_some_and(|tag| tag & !(EMPTIES | HAS_MIRROR) == 0)
+            .is_some_and(|tag| tag & !(EMPTIES | HAS_MIRROR | HAS_RECORD) == 0)
     }
 
-    /// Returns the changed keys and the writes of an encoded outcome; `None` if it is corrupt.
+    /// Returns the items of an encoded outcome's change record; `None` if it is corrupt.
     pub(crate) fn items(mut body: Bytes) -> Option<Bytes> {
         let flags = *body.first().filter(|_| body.len() >= HEAD_BYTES)?;
         body.advance(HEAD_BYTES - size_of::<u32>());
         take(&mut body)?;
         if flags & HAS_MIRROR != 0 {
             take(&mut body)?;
+        }
+        if flags & HAS_RECORD != 0 {
+            return take(&mut body);
         }
         Some(body)
     }
@@ -67,7 +74,8 @@ impl Outcome {
             5 + self.changed.len()
         };
         let mirror = self.mirror.as_ref().map_or(0, |_| MAX_MIRROR_BYTES);
-        HEAD_BYTES + self.replies.len() + mirror + changed + writes
+        let record = self.record.as_ref().map_or(0, |it| 4 + it.len());
+        HEAD_BYTES + self.replies.len() + mirror + record + changed + writes
     }
 
     /// Returns whether the outcome changes the state.
@@ -78,14 +86,18 @@ impl Outcome {
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = Vec::with_capacity(self.bytes());
         let has_mirror = self.mirror.as_ref().map_or(0, |_| HAS_MIRROR);
-        out.push(has_mirror | if self.empties { EMPTIES } else { 0 });
+        let has_record = self.record.as_ref().map_or(0, |_| HAS_RECORD);
+        out.push(has_mirror | has_record | if self.empties { EMPTIES } else { 0 });
         out.extend_from_slice(&self.keys.to_be_bytes());
         out.extend_from_slice(&self.last_id.to_be_bytes());
         put(&mut out, &self.replies);
         if let Some(state) = &self.mirror {
             put(&mut out, &rkv_changes::protocol::encode(state));
         }
-        // The remainder is also that of the entry's change record.
+        if let Some(record) = &self.record {
+            put(&mut out, record);
+        }
+        // Otherwise the remainder is also that of the entry's change record.
         if !self.changed.is_empty() {
             out.push(ChangedKeys::TAG);
             put(&mut out, &self.changed);
@@ -116,6 +128,9 @@ impl Outcome {
         };
         if flags & HAS_MIRROR != 0 {
             outcome.mirror = Some(rkv_ring::msgpack::from_slice(&take(&mut bytes)?).ok()?);
+        }
+        if flags & HAS_RECORD != 0 {
+            outcome.record = Some(take(&mut bytes)?);
         }
         if bytes.first() == Some(&ChangedKeys::TAG) {
             bytes.advance(1);
@@ -152,6 +167,7 @@ mod tests {
             keys: -3,
             last_id: 9,
             mirror: Some(Box::default()),
+            record: Some("items".into()),
             changed: Bytes::from_static(&[0]),
             replies: Bytes::from_static(b":1\r\n"),
             writes: vec![
@@ -160,6 +176,7 @@ mod tests {
             ],
         };
         let bytes = outcome.encode();
+        assert_eq!(Outcome::items(bytes.clone()), outcome.record);
         assert_eq!(Outcome::decode(bytes.clone(), None), Some(outcome));
         assert_eq!(Outcome::decode(bytes.slice(..bytes.len() - 1), None), None);
         assert_eq!(Outcome::decode(Bytes::new(), None), None);

@@ -46,6 +46,7 @@ impl View {
             lets_go: member.is_none_or(|me| me.status == Status::Exiting),
             read_only: ring.is_read_only(),
             change_consumers: ring.change_log.consumers.clone(),
+            quorum_consumers: ring.change_log.quorum.all_consumers().cloned().collect(),
             has_change_branches: ring.change_log.has_branches,
             format: match ring.format_2 {
                 true => Format::V2,

@@ -65,6 +65,10 @@ impl RequestContext<'_, '_> {
             },
             mirror: MirrorContext {
                 is_standby: env.is_standby(),
+                is_quorum_log: self.state.recording(group_id).is_some()
+                    && env
+                        .ring_group(group_id)
+                        .is_some_and(ListedGroup::is_quorum_log),
                 fault: env.fault,
                 ..applied.mirror
             },

@@ -348,6 +348,7 @@ impl World {
             lets_go: self.removed.contains(name),
             read_only: self.is_standby,
             change_consumers: self.consumers.clone(),
+            quorum_consumers: Default::default(),
             has_change_branches: self.has_branches,
             format: self.format,
         }

@@ -97,7 +97,10 @@ impl ChangeRetention {
             .filter(|it| it.machine.is_none());
         if let Some((view, ring_group)) = view.zip(ring_group) {
             let retention_s = ring_group.policy.change_retention_s.unwrap_or(0);
-            let names = &view.change_consumers;
+            let names = match ring_group.is_quorum_log() {
+                true => &view.quorum_consumers,
+                false => &view.change_consumers,
+            };
             if retention_s != demand.retention_s || !demand.consumers.keys().eq(names) {
                 (demand.ring, demand.retention_s) = (Some(view.ring), retention_s);
                 demand.consumers.retain(|name, _| names.contains(name));
