@@ -1,4 +1,4 @@
-//! The change logs of this cluster's Raft keyspaces, for [`rkv_changes`].
+//! The change logs of this cluster's keyspaces, for [`rkv_changes`].
 
 mod space;
 
@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use rkv_changes::{Endpoint, Error, Transport};
 use rkv_groups::{Request, endpoint_result};
+use rkv_ring::Ring;
 
 use crate::raft::{Deadline, RaftCall, Strong};
 
@@ -16,6 +17,16 @@ pub(crate) use space::watch_space;
 
 /// The timeout of one call. It outlasts an election on a busy host.
 const TIMEOUT_MS: u64 = 10_000;
+
+/// Returns the name of the Raft keyspace that stores the change log of `keyspace`.
+#[doc(hidden)]
+pub fn log_name<'a>(ring: &'a Ring, keyspace: &'a str) -> &'a str {
+    let log = ring
+        .keyspaces
+        .named(keyspace)
+        .and_then(|it| ring.keyspaces.log_of(it.0));
+    log.map_or(keyspace, |it| &it.1.name)
+}
 
 /// Reaches the shards of a keyspace through this node. It checks no permissions, and does not keep
 /// the node alive between calls.
@@ -26,14 +37,31 @@ pub struct LocalTransport {
 }
 
 impl LocalTransport {
-    /// Returns a transport to a strong keyspace. Its first call creates the keyspace's Raft group.
+    /// Returns a transport to a strong keyspace, or to the current log of a quorum keyspace. Its
+    /// first call creates the Raft group.
     pub fn new(strong: Arc<Strong>, keyspace: &str) -> LocalTransport {
+        LocalTransport::from_weak(Arc::downgrade(&strong), keyspace)
+    }
+
+    pub(crate) fn from_weak(strong: Weak<Strong>, keyspace: &str) -> LocalTransport {
         LocalTransport {
-            strong: Arc::downgrade(&strong),
+            strong,
             keyspace: keyspace.to_owned(),
             created: Instant::now(),
         }
     }
+}
+
+/// Returns the log of `name`; `None` unless that is a quorum keyspace.
+fn quorum_log(strong: &Strong, name: &str) -> Option<Result<Arc<dyn Transport>, Error>> {
+    let feed = strong.feed().ok()?;
+    let view = feed.node().view();
+    let (number, keyspace) = view.ring().keyspaces.named(name)?;
+    if keyspace.group.is_none() {
+        // The groups may not know a new log yet.
+        strong.pass_view(feed.node());
+    }
+    keyspace.rule.is_eventual().then(|| feed.log(number))
 }
 
 impl Transport for LocalTransport {
@@ -46,6 +74,9 @@ impl Transport for LocalTransport {
         Box::pin(async move {
             let stopped = || Error::Unavailable("the node has stopped".to_owned());
             let strong = self.strong.upgrade().ok_or_else(stopped)?;
+            if let Some(log) = quorum_log(&strong, &self.keyspace) {
+                return log?.call(endpoint, slot, body).await;
+            }
             let request = Request::to_endpoint(endpoint, slot, body);
             let call = RaftCall::new(&self.keyspace, request, Deadline::AfterMs(TIMEOUT_MS));
             endpoint_result(strong.gateway().execute(call).await)

@@ -132,6 +132,10 @@ impl Clients {
         }
     }
 
+    pub(crate) fn is_draining(&self) -> bool {
+        self.draining.load(Ordering::Acquire)
+    }
+
     /// Checks a client's request, then dispatches or rejects it.
     pub(crate) fn request(
         self: &Arc<Self>,

@@ -19,6 +19,7 @@
 //! - [`standby`]: mirrors another cluster, and exchanges roles with it.
 //! - `maintenance`: scrubs, repairs, compacts and migrates the store, and monitors change logs.
 //! - [`membership`]: joins a cluster, and detects clones and wrong addresses.
+//! - `feed`: the environment of the change log of quorum keyspaces.
 //! - [`changes`]: access to the change logs, and their space.
 //! - `env`: the sockets and clocks behind the state machines.
 //! - [`raft`]: the Raft keyspaces, and the one entry for requests to them.
@@ -40,6 +41,7 @@ mod clock;
 mod compat;
 pub mod data_dir;
 mod env;
+mod feed;
 pub mod gossip;
 mod maintenance;
 pub mod membership;

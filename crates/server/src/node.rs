@@ -70,6 +70,8 @@ pub struct Node {
     standby_task: JoinHandle<()>,
     scrubber: Arc<Scrubber>,
     telemetry: Arc<TelemetryPeers>,
+    /// Owns the feed.
+    feed_task: JoinHandle<()>,
     ticker: JoinHandle<()>,
     join_task: JoinHandle<Option<()>>,
     space_task: tokio::task::JoinHandle<Option<()>>,
@@ -125,7 +127,9 @@ impl Node {
         let compactor = Arc::new(Compactor::new(node_core, env));
         let scrubber = Arc::new(Scrubber::spawn(settings, node_core, strong, env)?);
         let telemetry = Arc::new(TelemetryPeers::new(env));
+        let feed = crate::feed::open(node_core, strong, env);
         let inbox = Inbox {
+            feed: Arc::downgrade(&feed),
             telemetry: telemetry.clone(),
             compactor: compactor.clone(),
             scrubber: scrubber.clone(),
@@ -137,6 +141,7 @@ impl Node {
             clients: clients.clone(),
         };
         components.transport.start(Some(listener), Arc::new(inbox));
+        let feed_task = task::spawn(feed.run());
         let ticker = task::spawn(tick(
             Arc::downgrade(node_core),
             Arc::downgrade(strong),
@@ -192,6 +197,7 @@ impl Node {
             standby_task,
             scrubber,
             telemetry,
+            feed_task,
             ticker,
             join_task,
             probe_task,
@@ -294,6 +300,10 @@ impl Node {
             let signs = [
                 ("the tick task", self.ticker.is_finished()),
                 ("the ring driver", components.ring_driver.is_finished()),
+                (
+                    "the change log",
+                    self.feed_task.is_finished() && !self.clients.is_draining(),
+                ),
                 ("gossip", components.gossip.has_ended()),
                 ("the strong keyspaces", components.strong.has_ended()),
                 ("the storage writer", components.store.has_ended()),
@@ -365,6 +375,7 @@ impl Node {
         self.standby_task.abort();
         self.change_monitor.abort();
         self.clients.drain();
+        self.feed_task.abort();
         self.components.gossip.say_goodbye();
         self.join_task.abort();
     }
@@ -440,6 +451,8 @@ impl Node {
     async fn stop_tasks(self) -> anyhow::Result<Components> {
         self.standby_task.abort();
         let _ = self.standby_task.await;
+        self.feed_task.abort();
+        let _ = self.feed_task.await;
         self.ticker.abort();
         self.join_task.abort();
         self.probe_task.abort();

@@ -37,6 +37,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use rkv_feed::{Cluster, Feed};
 use rkv_groups::{Driver, Groups, Identity, Machines, ReplicaCounts, RequestId, View};
 use rkv_kv::{NodeCore, RoleGate};
 use rkv_messages::clock::ClockReading;
@@ -80,6 +81,7 @@ pub struct Strong {
     listener: OnceLock<Listener>,
     consumer_health: ConsumerHealth,
     redis_masters: RedisMasters,
+    feed: OnceLock<Weak<Feed>>,
 }
 
 /// The time from which a request that waits for the disk moves to a worker thread.
@@ -152,6 +154,7 @@ impl Strong {
             listener: OnceLock::new(),
             consumer_health: ConsumerHealth::default(),
             redis_masters: RedisMasters::default(),
+            feed: OnceLock::new(),
         });
         strong.driver.limit_workers(memory.workers);
         let _ = myself.set(Arc::downgrade(&strong));
@@ -233,6 +236,21 @@ impl Strong {
     /// Returns the entry for requests to the keyspaces.
     pub fn gateway(&self) -> &RaftGateway {
         &self.gateway
+    }
+
+    pub(crate) fn set_feed(&self, feed: &Arc<Feed>) {
+        let _ = self.feed.set(Arc::downgrade(feed));
+    }
+
+    /// Returns the access to the logs and entries of quorum keyspaces, while the node runs.
+    #[doc(hidden)]
+    pub fn feed(&self) -> Result<Arc<dyn Cluster>, rkv_changes::Error> {
+        match self.feed.get().and_then(Weak::upgrade) {
+            Some(feed) => Ok(feed),
+            None => Err(rkv_changes::Error::Unavailable(
+                "the node has stopped".to_owned(),
+            )),
+        }
     }
 
     /// Returns the registry in which backups and standbys record their errors and progress.

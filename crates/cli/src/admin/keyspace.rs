@@ -126,7 +126,10 @@ fn list(global: &Global) -> Result<Outcome, Failure> {
 
 /// Fails for an invalid name, which must not become part of a URL path.
 pub(crate) fn check_name(name: &str) -> Result<(), Failure> {
-    if !rkv_ring::keyspace::is_name(name) && name != rkv_ring::keyspace::USERS_NAME {
+    // Alarms name the log of a quorum keyspace, whose Raft group an operator may have to control.
+    let is_log = rkv_ring::quorum_log::source_of(name).is_some()
+        && name.split(':').all(rkv_ring::keyspace::is_name);
+    if !rkv_ring::keyspace::is_name(name) && !is_log && name != rkv_ring::keyspace::USERS_NAME {
         let text =
             format!("there is no keyspace {name:?}: `rkv keyspace list` lists all keyspaces");
         return Err(Failure::usage(text));

@@ -44,6 +44,7 @@ fn may_share_cluster(node_core: &NodeCore, node: &NodeName) -> bool {
 pub(crate) struct Inbox {
     pub(crate) node_core: Weak<NodeCore>,
     pub(crate) strong: Weak<Strong>,
+    pub(crate) feed: Weak<rkv_feed::Feed>,
     pub(crate) redis: Arc<RedisPeers>,
     pub(crate) env: Arc<NodeEnv>,
     pub(crate) clones: Arc<CloneDetector>,
@@ -82,6 +83,11 @@ impl Inbox {
             Message::Raft { message, body } => {
                 if let Some(strong) = self.strong.upgrade() {
                     strong.receive(from, *message, body);
+                }
+            }
+            Message::Feed { body } => {
+                if let Some(feed) = self.feed.upgrade() {
+                    feed.receive(from, body);
                 }
             }
             Message::Redis { message, body } => self.redis.receive(from, message, body),
