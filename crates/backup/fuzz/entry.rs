@@ -7,6 +7,7 @@ use super::{names, object, time};
 /// Parses `data` as each kind of payload and name, as a time, and as a position or a command of a
 /// watch. Results must encode to the same.
 pub(crate) fn backup(data: &[u8]) {
+    rkv_feed::fuzz(data);
     if let Some(records) = object::decode_records(data.to_vec().into()) {
         let mut payload = Vec::new();
         object::encode_records(&mut payload, &records);
