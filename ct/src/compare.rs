@@ -17,7 +17,7 @@
 //!   `handoff` (7, 8), `strong` (9), `types` (10), `large` (11), `groups` (12), `tls` (13),
 //!   `engines` (15), `node_failure` (16), `latency` (17), `thousand` (18), `ageing` (19),
 //!   `on_disk` (20 to 22), `scale_out` (23), `distant` (24), `scrub` (25), `goals` (26),
-//!   `tail_latency` (27), `beyond_memory` (28), `change_log` (29)
+//!   `tail_latency` (27), `beyond_memory` (28), `change_log` (29), `watches` (32)
 //! - [`commands`]: compares every data command with Valkey instead
 //! - [`before`]: compares with an older rkv binary instead
 
@@ -54,6 +54,7 @@ mod thousand;
 mod three_nodes;
 mod tls;
 mod types;
+mod watches;
 
 use anyhow::Result;
 
@@ -106,12 +107,13 @@ pub fn run(case: u8, extent: RunSize) -> Result<Vec<Line>> {
         27 => tail_latency::at_half_load(case, extent),
         28 => beyond_memory::against_kvrocks(case, extent),
         29 => change_log::against_no_log(case, extent),
+        32 => watches::costs(case, extent),
         _ => anyhow::bail!("there is no case {case}"),
     }
 }
 
 /// The cases, in the order in which they run. The first three make up the main table.
-pub const CASES: [Case; 27] = [
+pub const CASES: [Case; 28] = [
     Case {
         number: 20,
         what: "one node, database 0, against Valkey and Kvrocks without syncs",
@@ -219,6 +221,10 @@ pub const CASES: [Case; 27] = [
     Case {
         number: 29,
         what: "CPU per write with a continuous backup or retained changes, against neither",
+    },
+    Case {
+        number: 32,
+        what: "CPU and lag of a quorum keyspace's log, and CPU of idle watches",
     },
 ];
 

@@ -108,7 +108,7 @@ pub(super) struct System<'a> {
     port: u16,
     database: u8,
     epilogue: Option<&'static [&'static str]>,
-    cpu_seconds: Box<dyn Fn() -> Result<f64> + 'a>,
+    pub(super) cpu_seconds: Box<dyn Fn() -> Result<f64> + 'a>,
 }
 
 impl<'a> System<'a> {
@@ -122,7 +122,7 @@ impl<'a> System<'a> {
         }
     }
 
-    fn of_nodes(nodes: &'a Processes, port: u16, database: u8) -> System<'a> {
+    pub(super) fn of_nodes(nodes: &'a Processes, port: u16, database: u8) -> System<'a> {
         System {
             name: "rkv".to_owned(),
             port,
