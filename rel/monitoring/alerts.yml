@@ -108,7 +108,7 @@ groups:
       # All alarms that no other rule covers, including those of later versions.
       - alert: RkvNodeAlarm
         expr: |
-          rkv_trouble{cause!~"changes_dropped|backup_lag|standby_lag|no_leader|data_corrupt|disk_full|disk_failing|memory_full|replica_stopped|machine_missing|state_diverged"} == 1
+          rkv_trouble{cause!~"changes_dropped|backup_lag|standby_lag|export_lag|tombstones_retained|no_leader|data_corrupt|disk_full|disk_failing|memory_full|replica_stopped|machine_missing|state_diverged"} == 1
           unless (
             rkv_trouble{cause="certificate"}
               and on (job, instance) rkv_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
@@ -161,13 +161,13 @@ groups:
       # These alarms move between nodes with the leader of a keyspace.
       - alert: RkvBackupOrStandbyLagging
         expr: |
-          max by (job, cause) (max_over_time(rkv_trouble{cause=~"backup_lag|standby_lag"}[1m])) == 1
+          max by (job, cause) (max_over_time(rkv_trouble{cause=~"backup_lag|standby_lag|export_lag|tombstones_retained"}[1m])) == 1
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "The continuous backup or a standby is over a minute behind: {{ $labels.cause }}."
-          remedy: "`rkv status` names the keyspace and the last error. Check the object store or the standby."
+          summary: "A change log, the continuous backup or a standby is behind: {{ $labels.cause }}."
+          remedy: "`rkv status` names the keyspace and the last error. Check the members, the object store or the standby."
           runbook: "TROUBLESHOOTING.md#{{ $labels.cause }}"
 
       - alert: RkvChangesDropped

@@ -55,6 +55,10 @@ fn log_row(log: &ChangeLogReport) -> String {
         log.bytes.map(bytes),
         log.retained_ms.map(|ms| format!("covers {}", span(ms))),
         (log.retention_s > 0).then(|| format!("retention {} s", log.retention_s)),
+        log.export_lag_ms
+            .map(|ms| format!("export lag {}", span(ms))),
+        log.horizon_lag_ms
+            .map(|ms| format!("keeps {} of tombstones for the other site", span(ms))),
         (log.is_truncated).then(|| "cut short by its size limit".to_owned()),
         log.error.as_ref().map(|it| format!("state unknown: {it}")),
     ];

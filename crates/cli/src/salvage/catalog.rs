@@ -172,6 +172,10 @@ pub(super) fn read(
     let mut groups = rkv_groups::salvage::keyspaces(recovered, ring, &services.machines)?;
     let mut catalog = Catalog::default();
     for (number, definition) in ring.iter().flat_map(|ring| ring.keyspaces.all()) {
+        if rkv_ring::quorum_log::source_of(&definition.name).is_some() {
+            groups.remove(&Origin::Keyspace(number));
+            continue;
+        }
         catalog.datasets.push(match definition.rule.is_eventual() {
             true => quorum_dataset(dir, number, definition.clone()),
             false => {

@@ -50,6 +50,8 @@
  * @property {string} keyspace
  * @property {number | null} bytes
  * @property {number | null} retained_ms
+ * @property {number} [export_lag_ms]
+ * @property {number} [horizon_lag_ms]
  * @property {boolean} is_truncated
  * @property {{name: string, lag_ms: number, has_gap: boolean, activity: string | null, error: string | null}[]} consumers
  * @property {string | null} error

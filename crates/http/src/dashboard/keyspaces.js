@@ -53,7 +53,9 @@ const detail = (facts, problems) =>
  * @param {ChangeLog} log
  */
 const changeLog = log => [
-  detail(['change log', log.bytes !== null && bytes(log.bytes), log.retained_ms !== null && `covers ${duration(log.retained_ms)}`],
+  detail(['change log', log.bytes !== null && bytes(log.bytes), log.retained_ms !== null && `covers ${duration(log.retained_ms)}`,
+    log.export_lag_ms !== undefined && `export lag ${duration(log.export_lag_ms)}`,
+    log.horizon_lag_ms !== undefined && `keeps ${duration(log.horizon_lag_ms)} of tombstones for the other site`],
     [log.is_truncated && 'cut short by its size limit', log.error]),
   ...log.consumers.map(it => detail([`${it.name} is ${duration(it.lag_ms)} behind`, it.activity], [it.has_gap && 'has a gap', it.error])),
 ]

@@ -12,7 +12,7 @@ type Gauge = (
     fn(&ChangeLogReport) -> Option<f64>,
 );
 
-const GAUGES: [Gauge; 6] = [
+const GAUGES: [Gauge; 8] = [
     (
         "rkv_change_log_bytes",
         "Size of a keyspace's change log, counting one replica of each shard.",
@@ -42,6 +42,16 @@ const GAUGES: [Gauge; 6] = [
         "rkv_standby_lag_seconds",
         "Age of the oldest change that a standby has not applied.",
         |log| lag(log, false),
+    ),
+    (
+        "rkv_export_lag_seconds",
+        "Age of the oldest write that the change log of a quorum keyspace may lack.",
+        |log| log.export_lag_ms.map(seconds),
+    ),
+    (
+        "rkv_tombstone_horizon_seconds",
+        "Age of the oldest tombstones of a quorum keyspace that the other site may need.",
+        |log| log.horizon_lag_ms.map(seconds),
     ),
 ];
 

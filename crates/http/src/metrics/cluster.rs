@@ -70,6 +70,7 @@ pub(super) fn write(view: &View, report: &Report, text: &mut Text) {
 fn write_strong(view: &View, report: &Report, text: &mut Text) {
     let all = view.ring().keyspaces.all();
     let strong = all.filter(|(_, keyspace)| keyspace.group.is_some());
+    let strong = strong.filter(|it| rkv_ring::quorum_log::source_of(&it.1.name).is_none());
     let strong: Vec<_> = strong.collect();
     text.gauge_family(
         "rkv_strong_shards",

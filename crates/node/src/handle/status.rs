@@ -65,6 +65,8 @@ impl NodeStatus {
             is_up: view.is_up(name),
         });
         let replicas = strong.local_roles(&node_core).into_iter();
+        let replicas =
+            replicas.filter(|it| rkv_ring::quorum_log::source_of(&it.keyspace).is_none());
         let replicas = replicas.map(|replica| LocalReplica {
             keyspace: replica.keyspace,
             slots: replica.slots.0..replica.slots.1,

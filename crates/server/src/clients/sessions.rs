@@ -23,6 +23,7 @@ pub(super) fn offer(node_core: &NodeCore) -> Option<SessionOffer> {
     let keyspaces = view.ring().keyspaces.all();
     let keyspaces = keyspaces.filter(|(_, keyspace)| !keyspace.rule.is_eventual());
     let mut names: BTreeSet<String> = keyspaces.map(|(_, it)| it.name.clone()).collect();
+    names.retain(|it| rkv_ring::quorum_log::source_of(it).is_none());
     // These keyspaces are created by their first request.
     names.extend(custom_names(&view).0);
     let is_unlisted = |name: &&str| view.ring().keyspaces.named(name).is_none();

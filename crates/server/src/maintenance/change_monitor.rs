@@ -1,4 +1,5 @@
-//! Measures the change logs of the keyspaces whose first shard this node leads.
+//! Measures the change logs of the keyspaces whose first shard this node leads. While the log of a
+//! quorum keyspace has no leader, every node reports it.
 //!
 //! The lag comes from the shards and not from the consumers, so it also grows if a backup or a
 //! standby stops silently. `alarms` evaluates the reports.
@@ -9,14 +10,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures::future::{OptionFuture, join, join_all};
+use futures::future::{OptionFuture, join_all, join3};
+use rkv_changes::quorum::{self, LogState};
 use rkv_changes::{Reader, Status, Transport, mirror};
 use rkv_kv::NodeCore;
 use rkv_messages::change_report::{ChangeLogReport, ConsumerReport};
 use rkv_ring::Ring;
 use rkv_ring::keyspace::Rule;
 
-use crate::changes::LocalTransport;
+use crate::changes::{LocalTransport, log_name};
 use crate::raft::Strong;
 use crate::raft::consumer_health::ConsumerHealth;
 
@@ -31,11 +33,14 @@ const STANDBY: &str = "standby";
 /// Returns the name and `change_retention_s` of each keyspace that keeps or follows a change log.
 pub fn logged_keyspaces(ring: &Ring) -> impl Iterator<Item = (&str, u64)> {
     let includes_all = !ring.change_log.consumers.is_empty() || ring.is_read_only();
-    ring.keyspaces.visible().filter_map(move |(_, keyspace)| {
-        let retention_s = u64::from(keyspace.policy.change_retention_s.unwrap_or(0));
-        let is_logged = keyspace.rule == Rule::Strong && (includes_all || retention_s > 0);
-        is_logged.then_some((keyspace.name.as_str(), retention_s))
-    })
+    ring.keyspaces
+        .visible()
+        .filter_map(move |(number, keyspace)| {
+            let retention_s = u64::from(keyspace.retention_s().unwrap_or(0));
+            let is_logged = keyspace.rule == Rule::Strong && (includes_all || retention_s > 0)
+                || ring.keyspaces.log_of(number).is_some();
+            is_logged.then_some((keyspace.name.as_str(), retention_s))
+        })
 }
 
 /// Updates this node's reports and alarms until the node stops.
@@ -62,30 +67,49 @@ async fn measure_all(
     let mut roles = strong.local_roles(node_core);
     roles.retain(|it| it.slots.0 == 0 && it.leader.as_ref() == Some(view.me()));
     let mut led = BTreeMap::from_iter(logged_keyspaces(ring));
-    led.retain(|name, _| roles.iter().any(|it| it.keyspace == *name));
+    led.retain(|name, _| {
+        let log = log_name(ring, name);
+        roles.iter().any(|it| it.keyspace == log) || log != *name && strong.is_unserved(log)
+    });
     logs.retain(|name, _| led.contains_key(name.as_str()));
     health.retain(|name| led.contains_key(name));
 
-    let consumers = &ring.change_log.consumers;
+    let quorum_consumers = BTreeSet::from_iter(ring.change_log.quorum.all_consumers().cloned());
+    let is_paired = ring.change_log.quorum.pairing.is_some();
     let mut reads = Vec::new();
     for (name, retention_s) in &led {
-        let has_log = *retention_s > 0 || !consumers.is_empty();
-        let status = has_log.then(|| read_status(strong, name));
-        let lag_ms = ring
-            .is_read_only()
-            .then(|| mirror_lag_ms(node_core, strong, name));
-        reads.push(join(OptionFuture::from(status), OptionFuture::from(lag_ms)));
+        let is_quorum = log_name(ring, name) != *name;
+        let has_log = is_quorum || *retention_s > 0 || !ring.change_log.consumers.is_empty();
+        let status = OptionFuture::from(has_log.then(|| read_status(strong, name)));
+        let state = OptionFuture::from(is_quorum.then(|| read_state(strong, name)));
+        let is_mirror = ring.is_read_only() && !is_quorum;
+        let lag_ms = OptionFuture::from(is_mirror.then(|| mirror_lag_ms(node_core, strong, name)));
+        reads.push(join3(status, state, lag_ms));
     }
+    // Taken first, because an unavailable log delays the results of the others.
+    let started_ms = node_core.wall_ms();
     let statuses = join_all(reads).await;
     let (now_ms, mut reports) = (node_core.now_ms(), Vec::new());
-    for ((name, retention_s), (status, lag_ms)) in led.into_iter().zip(statuses) {
+    for ((name, retention_s), (status, state, lag_ms)) in led.into_iter().zip(statuses) {
         let log = logs.entry(name.to_owned()).or_default();
+        let consumers = if state.is_some() {
+            &quorum_consumers
+        } else {
+            &ring.change_log.consumers
+        };
         let mut report = match status {
             Some(status) => log.report(status, consumers, now_ms, node_core.wall_ms()),
             None => ChangeLogReport::default(),
         };
         (report.keyspace, report.retention_s) = (name.to_owned(), retention_s);
-        (report.consumers).extend(log.mirror(ring.is_read_only(), lag_ms.flatten(), now_ms));
+        match state {
+            Some(state) => log.add_quorum_lags(&mut report, &state, is_paired, now_ms, started_ms),
+            None => {
+                report
+                    .consumers
+                    .extend(log.mirror(ring.is_read_only(), lag_ms.flatten(), now_ms))
+            }
+        }
         log.add_consumer_states(&mut report, health, now_ms);
         reports.push(report);
     }
@@ -99,6 +123,13 @@ async fn read_status(strong: &Arc<Strong>, keyspace: &str) -> Result<Status, Str
         Ok(status) => status.map_err(|error| error.to_string()),
         Err(_) => Err("a shard's leader did not reply in time".to_owned()),
     }
+}
+
+/// Returns the state of a quorum keyspace's log. Its times are 0, or unknown, if the read fails.
+async fn read_state(strong: &Arc<Strong>, keyspace: &str) -> LogState {
+    let log = LocalTransport::new(strong.clone(), keyspace);
+    let state = tokio::time::timeout(STATUS_TIMEOUT, quorum::state(&log)).await;
+    state.ok().and_then(Result::ok).unwrap_or_default()
 }
 
 /// Returns how far a standby's keyspace is behind its source. `None` without a readable, complete copy.
@@ -118,6 +149,19 @@ async fn mirror_lag_ms(node_core: &NodeCore, strong: &Arc<Strong>, keyspace: &st
     Some(node_core.wall_ms().saturating_sub(status.position()?.ms))
 }
 
+/// The last measurement of a lag, and its time.
+#[derive(Default)]
+struct Lag(Option<(u64, u64)>);
+
+impl Lag {
+    /// Returns the lag if it applies. It grows while there is no measurement, at first from 0.
+    fn update(&mut self, applies: bool, measured_ms: Option<u64>, now_ms: u64) -> Option<u64> {
+        let last = measured_ms.map(|it| (it, now_ms)).or(self.0);
+        self.0 = applies.then(|| last.unwrap_or((0, now_ms)));
+        self.0.map(|(lag_ms, at_ms)| lag_ms + (now_ms - at_ms))
+    }
+}
+
 /// The last known state of one log. Times are on the node's monotonic clock.
 #[derive(Default)]
 struct MonitoredLog {
@@ -126,8 +170,10 @@ struct MonitoredLog {
     /// The time since which each failing consumer has reported errors.
     failing_since_ms: BTreeMap<String, u64>,
     truncated_until_ms: u64,
-    /// On a standby: the last measured lag, and its time.
-    mirror_lag_ms: Option<(u64, u64)>,
+    /// The lag behind the other site.
+    mirror_lag: Lag,
+    export_lag: Lag,
+    horizon_lag: Lag,
 }
 
 impl MonitoredLog {
@@ -189,19 +235,39 @@ impl MonitoredLog {
         }
     }
 
-    /// Returns the lag of this cluster behind its primary, or `None` if it is no standby. It grows
-    /// while there is no measurement.
+    /// Adds the lags of a quorum keyspace. Its consumers also lack the writes that its log lacks.
+    fn add_quorum_lags(
+        &mut self,
+        report: &mut ChangeLogReport,
+        state: &LogState,
+        is_paired: bool,
+        now_ms: u64,
+        wall_ms: u64,
+    ) {
+        let age_ms = |time_ms: u64| (time_ms > 0).then(|| wall_ms.saturating_sub(time_ms));
+        report.export_lag_ms = self
+            .export_lag
+            .update(true, age_ms(state.complete_ms), now_ms);
+        report.horizon_lag_ms =
+            self.horizon_lag
+                .update(is_paired, age_ms(state.horizon_ms), now_ms);
+        for consumer in &mut report.consumers {
+            consumer.lag_ms = consumer.lag_ms.max(report.export_lag_ms.unwrap_or(0));
+        }
+        report
+            .consumers
+            .extend(self.mirror(is_paired, age_ms(state.current_ms), now_ms));
+    }
+
+    /// Returns the lag of this cluster behind the other site, or `None` if it follows none.
     fn mirror(
         &mut self,
         is_standby: bool,
         measured_ms: Option<u64>,
         now_ms: u64,
     ) -> Option<ConsumerReport> {
-        let last = measured_ms.map(|it| (it, now_ms)).or(self.mirror_lag_ms);
-        self.mirror_lag_ms = is_standby.then(|| last.unwrap_or((0, now_ms)));
-        let (lag_ms, at_ms) = self.mirror_lag_ms?;
         Some(ConsumerReport {
-            lag_ms: lag_ms + (now_ms - at_ms),
+            lag_ms: self.mirror_lag.update(is_standby, measured_ms, now_ms)?,
             name: STANDBY.to_owned(),
             ..ConsumerReport::default()
         })
@@ -245,6 +311,32 @@ mod tests {
             log.add_consumer_states(&mut report, &health, now_ms);
             assert_eq!(report.consumers[0].lag_ms, lag_ms);
         }
+    }
+
+    #[test]
+    fn quorum_lags_grow_while_they_are_unknown() {
+        let mut log = MonitoredLog::default();
+        let mut lags = |state, is_paired, now_ms| {
+            let mut report = ChangeLogReport::default();
+            report.consumers.push(ConsumerReport::default());
+            log.add_quorum_lags(&mut report, &state, is_paired, now_ms, 1_000 + now_ms);
+            let consumers = Vec::from_iter(report.consumers.iter().map(|it| it.lag_ms));
+            (report.export_lag_ms, report.horizon_lag_ms, consumers)
+        };
+        let state = LogState {
+            complete_ms: 990,
+            current_ms: 980,
+            ..LogState::default()
+        };
+        assert_eq!(lags(state, true, 0), (Some(10), Some(0), vec![10, 20]));
+        assert_eq!(
+            lags(LogState::default(), true, 5),
+            (Some(15), Some(5), vec![15, 25])
+        );
+        assert_eq!(
+            lags(LogState::default(), false, 6),
+            (Some(16), None, vec![16])
+        );
     }
 
     #[test]

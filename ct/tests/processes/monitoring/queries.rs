@@ -12,8 +12,14 @@ const TARGET_LABELS: [&str; 2] = ["job", "instance"];
 const GROUPINGS: [&str; 4] = ["by", "without", "on", "ignoring"];
 const OPERATORS: [&str; 4] = ["and", "or", "unless", "bool"];
 
-/// The metrics that have samples, by keyspace, only while a backup or a standby is configured.
-pub(super) const LAG_METRICS: [&str; 2] = ["rkv_backup_lag_seconds", "rkv_standby_lag_seconds"];
+/// The metrics that have samples, by keyspace, only while a backup, a standby or the log of a
+/// quorum keyspace exists.
+pub(super) const LAG_METRICS: [&str; 4] = [
+    "rkv_export_lag_seconds",
+    "rkv_tombstone_horizon_seconds",
+    "rkv_backup_lag_seconds",
+    "rkv_standby_lag_seconds",
+];
 
 /// An alert rule, or one query of a panel.
 #[derive(Debug, Default)]

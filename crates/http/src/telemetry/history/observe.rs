@@ -67,7 +67,9 @@ pub(crate) fn observation(http: &Http) -> Observation {
     let view = http.node_core.view();
     let ring = view.ring();
     let members = ring.members.iter();
-    let keyspaces = ring.keyspaces.all().map(|(number, keyspace)| {
+    let keyspaces = ring.keyspaces.all();
+    let keyspaces = keyspaces.filter(|it| rkv_ring::quorum_log::source_of(&it.1.name).is_none());
+    let keyspaces = keyspaces.map(|(number, keyspace)| {
         let shards = keyspace.shards(number);
         let existing = shards.iter().filter(|shard| !shard.is_expected);
         (keyspace.name.clone(), existing.count())

@@ -5,8 +5,10 @@ use rkv_messages::alarm::AlarmKind;
 use rkv_messages::change_report::ChangeLogReport;
 use rkv_vnode::Host;
 
-/// The lag from which a backup or a standby raises its alarm.
+/// The lag from which an export, a backup or a standby raises its alarm.
 const MAX_LAG_MS: u64 = 60_000;
+/// The least age at which a horizon raises its alarm. Healthy sites advance it every few minutes.
+const MAX_HORIZON_LAG_MS: u64 = 900_000;
 
 const DROPPED_REMEDY: &str = "repair the lagging backup or standby, which then copies the keyspace \
     again; or free disk space, raise limits.change_log_bytes or lower change_retention_s";
@@ -14,12 +16,24 @@ const BACKUP_REMEDY: &str = "check backup.url, its credentials and its free spac
     the backup then catches up";
 const STANDBY_REMEDY: &str =
     "check the standby cluster and its link to the primary: rkv standby status";
+const EXPORT_REMEDY: &str = "start or remove the members that are down, and check the disks and \
+    links of the others; the log then catches up";
+const TOMBSTONES_REMEDY: &str = "start or remove the members that are down in either cluster, and \
+    check their link; if the other cluster is gone, run `rkv standby drop` on a primary, or \
+    `rkv standby promote` on a standby";
 
 pub(super) fn update(host: &Host, logs: &[ChangeLogReport]) {
+    let max_horizon_ms = MAX_HORIZON_LAG_MS.max(10 * host.vnode_settings().void_after_ms);
     for (kind, problem, remedy) in [
         (AlarmKind::ChangesDropped, dropped(logs), DROPPED_REMEDY),
         (AlarmKind::BackupLag, lagging(logs, true), BACKUP_REMEDY),
         (AlarmKind::StandbyLag, lagging(logs, false), STANDBY_REMEDY),
+        (AlarmKind::ExportLag, unexported(logs), EXPORT_REMEDY),
+        (
+            AlarmKind::TombstonesRetained,
+            retained(logs, max_horizon_ms),
+            TOMBSTONES_REMEDY,
+        ),
     ] {
         let Some(problem) = problem else {
             host.recovered(kind);
@@ -67,6 +81,37 @@ fn lagging(logs: &[ChangeLogReport], is_backup: bool) -> Option<String> {
     ))
 }
 
+/// Describes the largest export lag, if it is too large.
+fn unexported(logs: &[ChangeLogReport]) -> Option<String> {
+    let log = logs.iter().max_by_key(|it| it.export_lag_ms)?;
+    Some(format!(
+        "the change log of keyspace {} may lack the writes of the last {} s{}",
+        log.keyspace,
+        log.export_lag_ms.filter(|it| *it >= MAX_LAG_MS)? / 1_000,
+        log.error
+            .as_ref()
+            .map(|it| format!(": {it}"))
+            .unwrap_or_default()
+    ))
+}
+
+/// Describes the oldest horizon, if it is too old. It limits the reaping of all keyspaces.
+fn retained(logs: &[ChangeLogReport], max_ms: u64) -> Option<String> {
+    let log = logs.iter().max_by_key(|it| it.horizon_lag_ms)?;
+    let sites = log.consumers.iter().filter(|it| !it.is_backup());
+    let cause = sites
+        .flat_map(|it| [&it.error, &it.activity])
+        .chain([&log.error])
+        .flatten()
+        .next();
+    Some(format!(
+        "tombstones are kept, because the two clusters have not confirmed the deletes of keyspace {} for {} min: {}",
+        log.keyspace,
+        log.horizon_lag_ms.filter(|it| *it > max_ms)? / 60_000,
+        cause.map_or("that needs all members of both", String::as_str)
+    ))
+}
+
 #[cfg(test)]
 mod tests {
     use rkv_messages::change_report::ConsumerReport;
@@ -91,5 +136,15 @@ mod tests {
         assert_eq!((lagging(&logs, false), dropped(&logs)), (None, None));
         logs[0].consumers[1].has_gap = true;
         assert!(dropped(&logs).unwrap().ends_with("standby:b had not read"));
+
+        (logs[0].export_lag_ms, logs[0].horizon_lag_ms) = (Some(59_999), Some(120_000));
+        assert_eq!((unexported(&logs), retained(&logs, 120_000)), (None, None));
+        logs[0].export_lag_ms = Some(60_000);
+        assert!(unexported(&logs).unwrap().ends_with("the last 60 s"));
+        assert!(
+            retained(&logs, 1)
+                .unwrap()
+                .ends_with("orders for 2 min: access denied")
+        );
     }
 }
