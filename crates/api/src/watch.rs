@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// A long poll for the changes of a strong keyspace.
+/// A long poll for the changes of a keyspace.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct WatchRequest {

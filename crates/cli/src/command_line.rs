@@ -151,7 +151,7 @@ Examples:
         #[command(flatten)]
         args: kv::WriteArgs,
     },
-    /// Print the changes of a strong keyspace as they commit
+    /// Print the changes of a keyspace as they happen
     #[command(after_help = watch::HELP)]
     Watch {
         #[command(flatten)]

@@ -1,4 +1,4 @@
-//! `rkv watch`: prints the changes of a strong keyspace as they commit.
+//! `rkv watch`: prints the changes of a keyspace.
 
 use std::collections::VecDeque;
 use std::ffi::OsString;
@@ -25,9 +25,10 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(20);
 const MAX_CHARS: usize = 200;
 
 pub(crate) const HELP: &str = "\
-The keyspace must retain its changes: rkv keyspace set NAME change_retention_s=600. Quorum keyspaces
-have no change log and cannot be watched. Each line has a position, an operation, the key, and the
-start of a string's value; --json prints it all. If the node fails, another member takes over.
+The keyspace must retain its changes: rkv keyspace set NAME change_retention_s=600. Each line has a
+position, an operation, the key, and the start of a string's value; --json prints it all. A quorum
+keyspace reports the current state of each changed key, possibly more than once. If the node fails,
+another member takes over.
 
 Examples:
   rkv watch user: --keyspace orders
@@ -38,7 +39,7 @@ Examples:
 pub(crate) struct WatchArgs {
     /// Start of the keys to watch; not a pattern [default: all keys]
     prefix: Option<OsString>,
-    /// Keyspace to watch [default in standalone mode: that of database 0]
+    /// Keyspace to watch [default: `default`, or database 0 in standalone mode]
     #[arg(long, value_name = "K")]
     keyspace: Option<String>,
     /// Redis database to watch, instead of a keyspace

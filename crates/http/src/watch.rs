@@ -1,4 +1,4 @@
-//! `POST /v1/watch`: a long poll for the changes of a strong keyspace.
+//! `POST /v1/watch`: a long poll for the changes of a keyspace.
 
 use std::sync::Arc;
 

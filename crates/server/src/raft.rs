@@ -43,6 +43,7 @@ use rkv_kv::{NodeCore, RoleGate};
 use rkv_messages::clock::ClockReading;
 use rkv_messages::groups::{GroupMessage, GroupReport};
 use rkv_raft::{GroupId, Options};
+use rkv_ring::quorum_log::source_of;
 use rkv_ring::{NodeName, Ring};
 use rkv_storage::Store;
 use rkv_storage::stall_factor;
@@ -78,6 +79,7 @@ pub struct Strong {
     /// The last clock reading that was passed to the groups.
     clock: Mutex<Option<ClockReading>>,
     alarms_updated_at: AtomicU64,
+    pub(crate) watches: crate::watch::SharedWatches,
     listener: OnceLock<Listener>,
     consumer_health: ConsumerHealth,
     redis_masters: RedisMasters,
@@ -151,6 +153,7 @@ impl Strong {
             role_gate: node_core.role_gate().clone(),
             clock: Mutex::new(None),
             alarms_updated_at: AtomicU64::new(0),
+            watches: crate::watch::SharedWatches::default(),
             listener: OnceLock::new(),
             consumer_health: ConsumerHealth::default(),
             redis_masters: RedisMasters::default(),
@@ -387,9 +390,26 @@ impl Strong {
         done: impl FnOnce(Vec<String>) + Send + 'static,
     ) {
         let strong = self.clone();
-        self.driver.keyspaces_with_keys(move |keyspaces| {
+        self.driver.keyspaces_with_keys(move |mut keyspaces| {
+            keyspaces.retain(|it| source_of(it).is_none());
             join_data::without_replaceable_state(&strong.gateway, keyspaces, until_ms, done);
         });
+    }
+
+    /// Returns whether some groups lack a leader or are stalled here, and all of them are logs of
+    /// quorum keyspaces. Reads and writes do not need those.
+    #[doc(hidden)]
+    pub fn only_logs_are_failing(&self, node_core: &NodeCore) -> bool {
+        let status = self.driver.told();
+        let stalled = status
+            .reports
+            .iter()
+            .filter(|it| it.raft.as_ref().is_some_and(|it| it.is_stalled));
+        let mut groups = seen_by_groups(&node_core.view()).groups;
+        groups.retain(|group| stalled.clone().any(|it| it.group == group.group));
+        let leaderless = status.leaderless.iter().map(|it| &it.keyspace);
+        let names = Vec::from_iter(leaderless.chain(groups.iter().map(|it| &it.keyspace)));
+        !names.is_empty() && names.iter().all(|it| source_of(it).is_some())
     }
 
     /// Returns the number of in-flight requests.

@@ -1,8 +1,9 @@
 //! Watches through the `__changes__` streams, and the monitoring of change logs.
 
 mod failover;
+mod quorum;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result, bail, ensure};
 use rkv_ct::processes::{Node, Processes, Redis, Reply, eventually};
@@ -146,6 +147,29 @@ fn feed_has_each_change_and_resumes_within_a_transaction() -> Result<()> {
 }
 
 #[test]
+fn large_transaction_is_read_in_bounded_pages() -> Result<()> {
+    const KEYS: usize = 12_000;
+    let (_cluster, mut redis) = start("600", &[])?;
+    let (mut after, mut all) = (latest(&mut redis)?, Vec::new());
+    let pairs = Vec::from_iter((0..KEYS).map(|it| format!("user:{it} v")));
+    expect(&mut redis, &format!("MSET {}", pairs.join(" ")), "OK")?;
+    for count in [10, 10, 0, 0] {
+        let reply = call(
+            &mut redis,
+            &format!("XREAD COUNT {count} STREAMS {USERS} {after}"),
+        )?;
+        all.extend(first_stream(&reply)?);
+        after.clone_from(&all[all.len() - 1]["id"]);
+    }
+    assert_eq!(all.iter().position(|it| it["last"] == "1"), Some(KEYS - 1));
+    assert_eq!(
+        BTreeSet::from_iter(all.iter().map(|it| &it["key"])).len(),
+        KEYS
+    );
+    Ok(())
+}
+
+#[test]
 fn blocked_read_ends_with_a_change_an_unblock_or_its_client() -> Result<()> {
     let (cluster, mut redis) = start("600", &[])?;
     let mut watcher = connect(cluster.nodes[0].redis)?;
@@ -229,7 +253,7 @@ fn names_are_reserved_only_while_changes_are_retained() -> Result<()> {
     expect(
         &mut node.redis()?,
         &read,
-        "a quorum keyspace has no change log",
+        "rkv keyspace set default change_retention_s=",
     )?;
     expect(redis, &read, "rkv keyspace set orders change_retention_s=")?;
     expect(redis, &format!("XADD {USERS} 1-1 op real last 1"), "1-1")?;

@@ -1,6 +1,8 @@
-//! Watches: the committed changes of a strong keyspace, as a stream that survives node failures.
+//! Watches: the changes of a keyspace, as a stream that survives node failures.
 //!
-//! The keyspace needs the property `change_retention_s`. Quorum keyspaces have no change log.
+//! The keyspace needs the property `change_retention_s`. A strong keyspace reports its committed
+//! transactions in order. A quorum keyspace reports the current state of each changed key, possibly
+//! more than once, and in no order across keys; once writes stop, the last report is the final state.
 //!
 //! ```no_run
 //! # async fn example(client: rkv_client::Client) -> rkv_client::Result<()> {
@@ -115,7 +117,8 @@ impl Changes {
     }
 }
 
-/// A [`Stream`] of the changes after a token: each once, in order, without a gap.
+/// A [`Stream`] of the changes after a token, without a gap and, in a strong keyspace, each once
+/// and in order.
 ///
 /// If its node fails, the stream resumes on another. After a minute without success it yields a
 /// [retryable](Error::is_retryable) error, and can be polled again. Any other error ends it, such

@@ -65,7 +65,9 @@ pub(crate) async fn check(http: &Http, keyspace: Option<&str>) -> Option<NotRead
     let cluster_report = ClusterReport::take_within(http, REPORT_TIMEOUT_MS)
         .await
         .ok()?;
-    let why_not_ready = why_not_ready(&cluster_report);
+    let strong = http.parts.strong.as_ref();
+    let only_logs_fail = strong.is_some_and(|it| it.only_logs_are_failing(&http.node_core));
+    let why_not_ready = why_not_ready(&cluster_report, only_logs_fail);
     *readiness = Some((Instant::now(), why_not_ready.clone()));
     why_not_ready
 }
@@ -115,7 +117,7 @@ fn fails_requests(cause: AlarmKind) -> bool {
 }
 
 /// Returns why this node is not ready, or `None` if no other node would do better.
-fn why_not_ready(cluster_report: &ClusterReport) -> Option<NotReady> {
+fn why_not_ready(cluster_report: &ClusterReport, only_logs_fail: bool) -> Option<NotReady> {
     let (view, me) = (&cluster_report.view, cluster_report.view.me());
     if !view.serves() {
         let message = "this node is not a full member of its cluster: use another node";
@@ -141,7 +143,10 @@ fn why_not_ready(cluster_report: &ClusterReport) -> Option<NotReady> {
     let unaffected: Vec<&NodeName> = others.iter().filter(is_unaffected).copied().collect();
     let local = AlarmKind::ALL
         .iter()
-        .filter(|cause| fails_requests(**cause));
+        .filter(|cause| fails_requests(**cause))
+        .filter(|cause| {
+            !(only_logs_fail && matches!(cause, AlarmKind::NoLeader | AlarmKind::ReplicaStalled))
+        });
     let mut local =
         local.filter_map(|cause| cluster_report.alarms_of(me).find(|t| t.cause == *cause));
     if let Some(trouble) = local.next().filter(|_| !unaffected.is_empty()) {
@@ -228,7 +233,7 @@ mod tests {
     use crate::report::fixture::*;
 
     fn reason(cluster_report: &ClusterReport) -> Option<&'static str> {
-        why_not_ready(cluster_report).map(|why_not_ready| why_not_ready.reason)
+        why_not_ready(cluster_report, false).map(|why_not_ready| why_not_ready.reason)
     }
 
     /// Also verifies that nodes stay ready when all have the same alarm, except `replica_stopped`.
@@ -265,6 +270,7 @@ mod tests {
             AlarmKind::NoLeader,
         );
         assert_eq!(reason(&cluster_report), Some("no_leader"));
+        assert_eq!(why_not_ready(&cluster_report, true), None);
     }
 
     #[test]

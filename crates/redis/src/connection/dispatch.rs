@@ -66,12 +66,18 @@ impl Connection {
         }
         match (raft_keyspace, feed_read) {
             (Some(keyspace), None) => self.execute_on_raft(reply_options, &keyspace, spec, request),
-            (Some(keyspace), Some(kind)) => {
+            (raft_keyspace, Some(kind)) => {
+                let selected = || self.session.scope().keyspace.name.as_str().into();
+                let keyspace = raft_keyspace.clone().unwrap_or_else(selected);
                 self.pipeline.record_command(spec.name, &request.args);
                 let commands = [(spec.name, request.args.into_vec())];
                 self.submit_to_raft(reply_options, &keyspace, commands, kind);
+                if raft_keyspace.is_none() {
+                    // Later commands would bypass the queue, and run while this one blocks.
+                    self.pipeline.await_strong();
+                }
             }
-            (None, _) => {
+            (None, None) => {
                 hot_keys::record(self.session.scope(), &request.args);
                 self.execute(reply_options, spec.name, request, located);
             }
@@ -160,7 +166,7 @@ impl Connection {
         if self.transaction.is_some() && spec.has_flag("no_multi") {
             return Err(Reply::error("ERR Command not allowed inside a transaction"));
         }
-        spec.check_served(is_raft)
+        spec.check_served(is_raft || feed_read.is_some())
             .map_err(|rejection| unserved(spec, args, rejection))?;
         if self.admitted.server.config.is_standalone && spec.group == "cluster" {
             return Err(CommandError::ClusterDisabled.into());

@@ -6,7 +6,7 @@ use rkv_changes::{Change, Page, Position};
 use rkv_resp::Reply;
 use rkv_server::watch::{Watch, WatchError};
 
-use super::entries::{entry, error_reply, id, progress, restrict};
+use super::entries::{entry, error_reply, id, is_visible, progress, restrict};
 use crate::raft::request::StrongRequest;
 use crate::server::buffers::{BUFFERS_FULL, BufferShare};
 
@@ -61,10 +61,15 @@ impl<'a> Cursor<'a> {
     }
 
     async fn next_page(&mut self, wait_ms: u64) -> Result<Page<Change>, WatchError> {
-        let mut page = self.watch.read(self.position, wait_ms).await?;
+        let (rules, command) = (&self.request.rules, &self.request.commands[0]);
+        let may_see = |change: &Change| rules.iter().all(|it| is_visible(change, it, command));
+        let mut page = self
+            .watch
+            .read_visible(self.position, wait_ms, may_see)
+            .await?;
         self.position = page.through;
-        if let Some(rules) = &self.request.rules {
-            restrict(&mut page.items, rules, &self.request.commands[0]);
+        if let Some(rules) = rules {
+            restrict(&mut page.items, rules, command);
         }
         Ok(page)
     }

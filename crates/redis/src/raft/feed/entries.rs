@@ -41,12 +41,16 @@ pub(crate) fn error_reply(error: WatchError) -> Reply {
     })
 }
 
+/// Returns whether `rules` let `command` report a change.
+pub(super) fn is_visible(change: &Change, rules: &Rules, command: &[Bytes]) -> bool {
+    matches!(change.kind, ChangeKind::Flush { .. }) || rules.check(command, &[&change.key]).is_ok()
+}
+
 /// Removes the changes of the keys on which `rules` deny `command`, and the values of those on which
 /// they deny GET. The last remaining change of each transaction is marked as its end.
 pub(super) fn restrict(changes: &mut Vec<Change>, rules: &Rules, command: &[Bytes]) {
     for mut change in std::mem::take(changes) {
-        let is_flush = matches!(change.kind, ChangeKind::Flush { .. });
-        if is_flush || rules.check(command, &[&change.key]).is_ok() {
+        if is_visible(&change, rules, command) {
             let get = ["GET".into(), change.key.clone()];
             change
                 .value
