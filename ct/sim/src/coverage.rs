@@ -123,6 +123,28 @@ const SERVICE: [&str; 31] = [
     "xread $ woken",
 ];
 
+/// The events that a sweep with `--sites` must cover, in place of all others.
+pub const SITES: [&str; 18] = [
+    "base after a gap",
+    "clock jump",
+    "clocks of a site stepped",
+    "crash PowerCut",
+    "crash Wiped",
+    "cut both ways",
+    "flush",
+    "fork discarded",
+    "fork merged",
+    "link cut",
+    "long absence",
+    "node rolled back",
+    "partitions split",
+    "reaped",
+    "restore",
+    "switchover",
+    "transfer ownership",
+    "watch restarted",
+];
+
 /// The events of runs with storage faults.
 pub const STORAGE: [&str; 15] = [
     "corrupt applied entry",

@@ -32,6 +32,8 @@ pub enum Exemption {
     CounterReset,
     /// Writes to the keyspace whose n changes preceded a power cut or new replica sets.
     ReplicaSetsChanged,
+    /// A whole site was rolled back, and lost the writes that it had not passed on.
+    SiteRolledBack,
 }
 
 impl Exemption {
@@ -45,12 +47,13 @@ impl Exemption {
     ];
 
     /// The exemptions of individual requests. The check still applies to later requests.
-    pub const OF_REQUESTS: [Exemption; 5] = [
+    pub const OF_REQUESTS: [Exemption; 6] = [
         Exemption::SoleCopyLost,
         Exemption::FallbackVoted,
         Exemption::VotesOmitted,
         Exemption::CounterReset,
         Exemption::ReplicaSetsChanged,
+        Exemption::SiteRolledBack,
     ];
 }
 

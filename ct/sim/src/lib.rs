@@ -94,6 +94,16 @@ pub const CHANGE_FAULTS: [(rkv_raft::Fault, &str); 6] = [
     (rkv_raft::Fault::CopyReplacedInPlace, "35 last copy"),
 ];
 
+/// Faults of the log of quorum keyspaces, which the checks must catch in runs with `--sites`.
+pub const FEED_FAULTS: [rkv_feed::Fault; 6] = [
+    rkv_feed::Fault::MarksNotedLate,
+    rkv_feed::Fault::SurvivorsNotLogged,
+    rkv_feed::Fault::NoStandbyHorizon,
+    rkv_feed::Fault::NoPrimaryHorizon,
+    rkv_feed::Fault::NoEchoHorizon,
+    rkv_feed::Fault::ForkMerged,
+];
+
 /// Faults that show in less than one run in fifty, which is too slow for the system tier.
 pub const RARE_FAULTS: [Fault; 7] = [
     Fault::VoteNotSynced,

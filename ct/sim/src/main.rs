@@ -16,7 +16,7 @@ use rkv_ring::discovery;
 use rkv_sim::coverage::{self, ENOUGH_SEEDS};
 use rkv_sim::exemptions::ExemptionCounts;
 use rkv_sim::sweep::in_parallel;
-use rkv_sim::{CHANGE_FAULTS, OUTAGE_FAULTS, Options, StorageBug, World, fault_named};
+use rkv_sim::{CHANGE_FAULTS, FEED_FAULTS, OUTAGE_FAULTS, Options, StorageBug, World, fault_named};
 use rkv_vnode::Fault;
 
 /// The values of [`Options::fault`], [`Options::group_fault`] and [`Options::storage_bug`].
@@ -39,8 +39,9 @@ fn main() -> ExitCode {
         println!("usage: rkv-sim [SEEDS] [OPTIONS]; ct/sim/README.md describes the options");
         return ExitCode::SUCCESS;
     }
-    let is_own_option =
-        |name: &String| name == SILENT_SEEDS_IGNORED || name == READS_RELY_ON_PURGING;
+    let is_own_option = |name: &String| {
+        name == SILENT_SEEDS_IGNORED || name == READS_RELY_ON_PURGING || feed_fault(name).is_some()
+    };
     let Some(faults) = faults(value("--fault").filter(|name| !is_own_option(name))) else {
         eprintln!("unknown fault; the simulator's README lists them");
         return ExitCode::from(2);
@@ -55,7 +56,11 @@ fn main() -> ExitCode {
     }
     let count: u64 = args.first().and_then(|n| n.parse().ok()).unwrap_or(200);
     let from: u64 = value("--from").and_then(|n| n.parse().ok()).unwrap_or(0);
-    let mut occurred = coverage::none_yet();
+    let has_sites = options(from, faults, &args).sites;
+    let mut occurred = match has_sites {
+        true => coverage::SITES.map(|event| (event.to_owned(), 0)).into(),
+        false => coverage::none_yet(),
+    };
     if args.iter().any(|arg| arg == "--storage") {
         occurred.extend(coverage::STORAGE.map(|event| (event.to_owned(), 0)));
     }
@@ -131,6 +136,11 @@ fn check_coverage(occurred: &BTreeMap<String, u64>, is_third: bool) -> bool {
     never.is_empty() && is_third
 }
 
+fn feed_fault(name: &str) -> Option<rkv_feed::Fault> {
+    let mut all = FEED_FAULTS.into_iter();
+    all.find(|fault| format!("{fault:?}") == name)
+}
+
 /// Returns the faults that `--fault` selects, or `None` if the name is unknown.
 fn faults(name: Option<String>) -> Option<Faults> {
     let Some(name) = name else {
@@ -188,6 +198,11 @@ fn options(seed: u64, faults: Faults, args: &[String]) -> Options {
     if has("--changes") {
         options = options.with_changes();
     }
+    options.feed_fault = args
+        .iter()
+        .find_map(|it| feed_fault(it))
+        .unwrap_or_default();
+    options.sites = has("--sites") || options.feed_fault != rkv_feed::Fault::None;
     options.reads_rely_on_purging = has(READS_RELY_ON_PURGING);
     options.coverage_calls |= has("--coverage");
     options.shards |= has("--shards");

@@ -50,6 +50,11 @@ pub struct Options {
     pub shards: bool,
     /// Whether the clients of the change log replace those of the strong keyspace.
     pub changes: bool,
+    /// Whether two clusters replicate their quorum keyspaces. Such a run uses only `seed`,
+    /// `feed_fault` and `trace`.
+    pub sites: bool,
+    /// A deliberately injected bug in that replication; see [`crate::FEED_FAULTS`].
+    pub feed_fault: rkv_feed::Fault,
     /// Whether every other command on the strong keyspace is run by a Lua function.
     pub functions: bool,
     /// Whether clients use hashes of the keyspace `default`.
@@ -321,6 +326,8 @@ impl Options {
             replica_changes: seed % 19 == 18 && upheaval.is_none() && !volatile,
             scans: seed.is_multiple_of(11) || seed % 13 < 4,
             changes: false,
+            sites: false,
+            feed_fault: rkv_feed::Fault::None,
             coverage_calls: false,
             cursor_fault: None,
             slow_nodes: false,
@@ -590,6 +597,14 @@ impl Options {
             siblings: false,
             replica_changes: false,
             trouble_ms: self.trouble_ms.max(20_000),
+            ..self
+        }
+    }
+
+    /// Returns the run of the same seed with two sites.
+    pub fn with_sites(self) -> Options {
+        Options {
+            sites: true,
             ..self
         }
     }

@@ -31,6 +31,7 @@
 //! - `fault_overlap`, `coverage`: writes that overlap a fault; counts of transfers and crashes
 //! - `exemptions`: the checks that a run skipped
 //! - `discovery`: nodes that find each other through seeds; restarts on an empty disk
+//! - `sites`: two clusters that replicate their quorum keyspaces
 //! - `mass_join`: many nodes that join concurrently
 
 mod blocking;
@@ -64,6 +65,7 @@ mod scans;
 mod service;
 mod shards;
 mod siblings;
+mod sites;
 mod slow_nodes;
 mod splits;
 mod strong;
@@ -370,6 +372,8 @@ pub struct World {
     rollback_steps: usize,
     /// The start and end of the run's long absence or old rollback, once it has begun.
     absence: Option<(u64, u64)>,
+    /// Set if the cluster is one of two sites, which have their own clients and checks.
+    site: Option<sites::SitePort>,
 }
 
 const TICK_MS: u64 = 50;
@@ -439,6 +443,7 @@ impl World {
             restored_node: None,
             rollback_steps: 0,
             absence: None,
+            site: None,
             options,
         };
         for node in 0..world.options.nodes {
@@ -520,6 +525,9 @@ impl World {
     /// Runs until the cluster has converged and all keys have been read back, an invariant is
     /// violated, or the time limit is reached.
     pub fn live(mut self) -> Outcome {
+        if self.options.sites {
+            return sites::live(&self.options);
+        }
         let mut violation = None;
         while violation.is_none() {
             let Some((at, sim_event)) = self.queue.pop() else {
@@ -702,7 +710,8 @@ impl World {
 
     fn log(&self, what: impl FnOnce() -> String) {
         if self.options.trace {
-            println!("{:>7} {}", self.now(), what());
+            let site = self.site.as_ref().map(|it| format!("[{}] ", it.index));
+            println!("{:>7} {}{}", self.now(), site.unwrap_or_default(), what());
         }
     }
 

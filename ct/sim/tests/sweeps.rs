@@ -9,7 +9,7 @@ use rkv_raft::Fault as GroupFault;
 use rkv_sim::exemptions::Exemption;
 use rkv_sim::sweep::assert_invariants_hold;
 use rkv_sim::{
-    CHANGE_FAULTS, CursorFault, FAULTS, OUTAGE_FAULTS, Options, Outcome, RARE_FAULTS,
+    CHANGE_FAULTS, CursorFault, FAULTS, FEED_FAULTS, OUTAGE_FAULTS, Options, Outcome, RARE_FAULTS,
     STRONG_FAULTS, StorageBug, World,
 };
 use rkv_vnode::Fault;
@@ -161,6 +161,31 @@ fn every_known_fault_of_the_change_log_is_caught() {
         });
         println!("{group_fault:?}: {caught:?}");
         assert!(caught.is_some(), "{group_fault:?} goes unnoticed");
+    }
+}
+
+#[test]
+fn runs_with_two_sites_satisfy_the_invariants() {
+    assert_invariants_hold((0..32).map(|seed| Options::of_seed(seed).with_sites()));
+}
+
+#[test]
+fn every_known_fault_of_two_sites_is_caught() {
+    // The seed that showed the fault last is tried first, and then others with the same plot.
+    for (feed_fault, last_seen) in FEED_FAULTS.into_iter().zip([9, 26, 35, 18, 41, 37]) {
+        let caught = (last_seen..CAUGHT_WITHIN).step_by(8).find_map(|seed| {
+            let run = Options {
+                feed_fault,
+                ..Options::of_seed(seed).with_sites()
+            };
+            let violation = World::new(run).live().violation?;
+            let is_of_data = ["40 ", "41 ", "43 "]
+                .iter()
+                .any(|it| violation.starts_with(it));
+            is_of_data.then_some((seed, violation))
+        });
+        println!("{feed_fault:?}: {caught:?}");
+        assert!(caught.is_some(), "{feed_fault:?} goes unnoticed");
     }
 }
 

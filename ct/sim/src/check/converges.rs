@@ -18,7 +18,7 @@ pub fn settled(nodes: &[SimNode]) -> Result<(), String> {
 }
 
 /// Like [`settled`], but an owner may lack the entries for which `may_lack` holds.
-pub(super) fn settled_except(
+pub(crate) fn settled_except(
     nodes: &[SimNode],
     may_lack: impl Fn(&Bytes, &Version) -> bool,
 ) -> Result<(), String> {

@@ -35,6 +35,7 @@
 //! | [`last_copy`] | a node discards its store only if its groups keep a majority and a state |
 //! | [`one_cluster`] | nodes that list each other as seeds never serve as two clusters |
 //! | `change_log` | 30 to 34: readers and mirrors get exactly the committed changes |
+//! | `sites` | 40 to 47: two sites, a watcher and a restore converge, and no deleted key returns |
 //!
 //! In runs with only clock faults, `world/clocks.rs` also checks that no log time is more than 5 s
 //! ahead of true time.
@@ -85,6 +86,7 @@ pub mod round_trips;
 pub mod scans;
 pub mod siblings;
 pub mod single_owner;
+pub(crate) mod sites;
 pub mod unblocked;
 pub mod votes;
 pub mod writable;
@@ -402,6 +404,11 @@ impl Observer {
         let judged = self.clocks.step(history, now_ms);
         self.keep("13 clocks", judged.err());
         self.broken()
+    }
+
+    /// Notes which lost disks have been rebuilt, in a run that does not call [`Observer::step`].
+    pub(crate) fn track_disks(&mut self, nodes: &[SimNode], now_ms: u64) {
+        self.held.track_disks(nodes, now_ms);
     }
 
     /// Takes the first violation since the last call.

@@ -172,6 +172,12 @@ impl NoLostWrites {
             .retain(|name, since| *since + REBUILT_MS > now_ms || !is_rebuilt(name));
     }
 
+    /// Like [`NoLostWrites::step`], without any writes to check.
+    pub(super) fn track_disks(&mut self, nodes: &[SimNode], now_ms: u64) {
+        self.now_ms = now_ms;
+        self.note_rebuilt(nodes, false);
+    }
+
     /// Periodically scans all disks. Fails if an acknowledged write is on none.
     pub fn step(
         &mut self,

@@ -153,7 +153,7 @@ impl World {
             wishes: wishes.clone(),
             holds_groups: holds_groups.clone(),
         });
-        let boot_id = boot_id(node, sim.boot);
+        let boot_id = boot_id(node, sim.boot) | self.site.as_ref().map_or(0, |it| it.index << 7);
         let settings = Settings {
             boot: boot_id,
             max_drift_ms: MAX_DRIFT_MS,
@@ -166,6 +166,9 @@ impl World {
             fault: self.options.fault,
         };
         let mut services: Vec<Arc<dyn Service>> = vec![Arc::new(Ping), Arc::new(KvService)];
+        if self.site.is_some() {
+            services = vec![Arc::new(KvService)];
+        }
         if self.options.coverage_calls {
             services.push(super::coverage_calls::service());
         }

@@ -182,7 +182,7 @@ impl World {
         }
     }
 
-    fn store_clock(&mut self, node: usize, offset_ms: i64) {
+    pub(super) fn store_clock(&mut self, node: usize, offset_ms: i64) {
         let name = &self.nodes[node].name;
         self.log(|| format!("the clock of {name} is off by {offset_ms} ms"));
         let clock = &self.nodes[node].wall_offset_ms;

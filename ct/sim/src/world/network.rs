@@ -34,7 +34,9 @@ impl World {
             self.count("chunks ignored");
         }
         self.count_flow(from, &message);
-        self.observer.sends(&self.nodes, from, &message);
+        if self.site.is_none() {
+            self.observer.sends(&self.nodes, from, &message);
+        }
         if self.links.is_cut((from, to), Port::Peer) {
             return;
         }
@@ -65,7 +67,8 @@ impl World {
         if twice {
             self.count("message twice");
         }
-        let delay_ms = self.links.delay_ms((from, to));
+        let delay_ms =
+            self.links.delay_ms((from, to)) + self.site.as_ref().map_or(0, |it| it.delay_ms);
         if delay_ms > 0 {
             self.observer.hindered(from, to);
             self.disturb();
@@ -131,12 +134,15 @@ impl World {
         match &envelope.message {
             // Raft messages are too many to format, and their bodies capture their effect.
             Message::Raft { body, .. } => self.trace.update(body),
+            _ if self.site.is_some() => {}
             message => self.trace.update(format!("{message:?}").as_bytes()),
         }
         let names = (&self.nodes[from].name, &self.nodes[to].name);
         self.log(|| format!("{} -> {} {:?}", names.0, names.1, envelope.message));
-        self.observer
-            .message(&self.nodes, (from, to), speaks_as, &envelope.message);
+        if self.site.is_none() {
+            self.observer
+                .message(&self.nodes, (from, to), speaks_as, &envelope.message);
+        }
         let from = self.nodes[from].name.clone();
         match envelope.message {
             Message::Raft { message, body } => {
@@ -152,6 +158,13 @@ impl World {
                     body,
                 };
                 self.step_groups(to, heard);
+            }
+            Message::Feed { body } => {
+                let feed = self.site.as_ref().and_then(|it| it.feed(to));
+                self.with(to, |engine| {
+                    engine.clock().observe(&from, envelope.clock);
+                    feed.inspect(|it| it.receive(&from, body));
+                });
             }
             _ => self.with(to, |engine| engine.message(&from, envelope)),
         }

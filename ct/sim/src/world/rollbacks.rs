@@ -97,7 +97,7 @@ impl World {
         );
     }
 
-    fn plan_rollback_of_one(&mut self) {
+    pub(super) fn plan_rollback_of_one(&mut self) {
         let nodes = self.nodes.len();
         let node = self.rng.random_range(0..nodes);
         let other = (node + self.rng.random_range(1..nodes)) % nodes;

@@ -113,8 +113,12 @@ impl World {
 
     /// Handles a timer event of a node's groups.
     pub(super) fn groups_are_due(&mut self, node: usize) {
-        let now_ms = self.now();
-        if let Some(strong) = self.strong(node) {
+        let (now_ms, is_site) = (self.now(), self.site.is_some());
+        // A superseded timer would schedule another, which adds up in the long runs of two sites.
+        if let Some(strong) = self
+            .strong(node)
+            .filter(|it| !is_site || it.due_ms <= now_ms)
+        {
             strong.due_ms = u64::MAX;
             self.note(8, node);
             if strong_is_due(self.strong(node), now_ms) {
@@ -138,6 +142,7 @@ impl World {
         strong.tell(is_lost);
         if let Some(running) = &self.nodes[node].running
             && let Some(strong) = &running.strong
+            && self.site.is_none()
         {
             let is_readable = !self.nodes[node].disk.is_damaged();
             self.observer
@@ -148,7 +153,7 @@ impl World {
         }
         self.with(node, |_| ());
         self.plan_groups(node);
-        if !self.options.changes {
+        if !self.options.changes && self.site.is_none() {
             self.write_to_new_leader(node);
         }
     }
@@ -210,9 +215,10 @@ impl World {
                 let message = Message::Raft { message, body };
                 running.wishes.lock().push(NodeEffect::Send(to, message));
             }
-            Effect::Answer { ask, result } if ask.0 >= FIRST_ID => {
-                self.changes.scenario.runtime.complete(ask.0, result)
-            }
+            Effect::Answer { ask, result } if ask.0 >= FIRST_ID => match &self.site {
+                Some(site) => site.complete(ask.0, result),
+                None => self.changes.scenario.runtime.complete(ask.0, result),
+            },
             Effect::Answer { ask, result } => self.answered(ask.0 as usize, &result),
             Effect::Shards { keyspace, change } => {
                 self.log(|| format!("{} reports {change:?}", self.nodes[node].name));
@@ -360,7 +366,8 @@ impl World {
     /// Records the loss of a disk. If a group cannot tolerate it, acknowledged writes may be lost
     /// and the groups are no longer checked.
     pub(super) fn groups_lose_a_disk(&mut self) {
-        if self.options.strong && !self.groups_tolerate_disk_loss() {
+        // A site loses a disk only while its groups tolerate that, but may lose the same one twice.
+        if self.options.strong && self.site.is_none() && !self.groups_tolerate_disk_loss() {
             self.count("a group lost");
             self.observer.excuse_groups();
         }
@@ -401,7 +408,7 @@ impl World {
                 !members.is_joint() && members.voters.len() > 2 && voters.count() > 2
             })
         };
-        let was_any = self.observer.committed() > 0;
+        let was_any = self.observer.committed() > 0 || self.site.is_some();
         !was_any || (!groups.is_empty() && groups.values().all(bears))
     }
 

@@ -1,0 +1,214 @@
+//! The course of a run: random faults, the plot, and random faults during the recovery from it.
+
+use std::ops::Range;
+
+use futures::future::join;
+use rkv_ring::Status;
+
+use super::clients::{DELETED_KEY, Moment};
+use super::plan::{Churn, DEFAULT, Plot};
+use super::{SITES, Sites};
+use crate::disk::Crash;
+use crate::links::Port;
+use crate::options::Rollback;
+use crate::world::SimEvent;
+use crate::world::membership_faults::Backup;
+
+/// The duration of random faults.
+const BURST_MS: Range<u64> = 4_000..9_000;
+/// Long enough to reap a tombstone, if nothing prevents that.
+const LONG_MS: Range<u64> = 12_000..20_000;
+/// The time before the plot, in which the horizons begin to advance.
+const CALM_MS: Range<u64> = 6_000..20_000;
+
+impl Sites {
+    pub(super) async fn inject_faults(&self) {
+        let is_late = self.plan.plot == Plot::LatePairing;
+        let has_first_burst = self.runtime.one_in(2);
+        let churns_first = SITES.map(|_| has_first_burst && self.runtime.one_in(2));
+        if !is_late {
+            self.pair().await;
+        }
+        if has_first_burst {
+            // The faults often interrupt the first copy.
+            self.runtime.pause(0..3_000).await;
+            self.burst(churns_first).await;
+        }
+        self.until("link", || is_late || self.is_linked()).await;
+        self.write_timed_keys(Moment::BeforePlot).await;
+        self.runtime.pause(CALM_MS).await;
+        self.log(|| "the plot begins".to_owned());
+        self.play_plot(self.plan.victim).await;
+        self.log(|| "the plot ends".to_owned());
+        let recovery = async {
+            match self.plan.plot {
+                Plot::LatePairing => self.pair().await,
+                Plot::SiteRollback => {
+                    self.end_fork(self.plan.victim).await;
+                    self.verdict.borrow_mut().end_fork(self.runtime.now_ms());
+                }
+                _ => {}
+            }
+        };
+        join(recovery, self.burst(churns_first.map(|it| !it))).await;
+        self.is_over.set(true);
+        self.runtime.pause(0..3_000).await;
+        self.write_timed_keys(Moment::AfterRecovery).await;
+    }
+
+    /// Sleeps for a random time. Returns `false`, and early, if the faults have ended.
+    pub(super) async fn pause_unless_over(&self, range_ms: Range<u64>) -> bool {
+        let until_ms = self.runtime.now_ms() + self.runtime.random(range_ms);
+        while !self.is_over.get() && self.runtime.now_ms() < until_ms {
+            self.runtime
+                .sleep((until_ms - self.runtime.now_ms()).min(1_000))
+                .await;
+        }
+        !self.is_over.get()
+    }
+
+    /// Returns whether all nodes of a site are running members with complete replicas.
+    pub(super) fn is_stable(&self, site: usize) -> bool {
+        let (ring, world) = (self.ring(site), self.world(site));
+        ring.members.len() == world.nodes.iter().filter(|it| !it.left).count()
+            && ring.members.values().all(|it| it.status == Status::Valid)
+            && (ring.moves.is_empty() && ring.next.is_empty())
+            && (world.all_run() && !world.catches_up())
+            && (world.membership_fault_is_over() && world.rollback_steps == 0)
+    }
+
+    /// Runs the nemeses of both sites, and disturbs the link.
+    async fn burst(&self, churns: [bool; 2]) {
+        let runtime = &self.runtime;
+        for site in SITES {
+            let mut world = self.world(site);
+            (world.healed, world.loss_percent) = (false, runtime.pick(&[0, 0, 1, 3]));
+            world
+                .queue
+                .retain(|it| !matches!(it, SimEvent::Nemesis | SimEvent::DiskFails));
+            world.push(runtime.random(0..1_000), SimEvent::Nemesis);
+            if world.options.disks_fail {
+                world.push(runtime.random(0..3_000), SimEvent::DiskFails);
+            }
+            match self.plan.churn[site] {
+                Churn::Resizes => world.options.resizes = true,
+                Churn::Weights => world.options.fidgets = true,
+                Churn::Leave if churns[site] => world.options.leaves = true,
+                Churn::Fault(fault) if churns[site] => world.options.upheaval = Some(fault),
+                _ => {}
+            }
+        }
+        self.link.state.lock().is_lossy = true;
+        let until_ms = runtime.now_ms() + runtime.random(BURST_MS);
+        while runtime.now_ms() < until_ms {
+            self.link.state.lock().is_cut = SITES.map(|_| runtime.one_in(6));
+            if runtime.one_in(6) {
+                self.partition(runtime.pick(&SITES));
+            }
+            runtime.pause(300..2_000).await;
+        }
+        SITES.into_iter().for_each(|site| self.world(site).heal());
+        let mut link = self.link.state.lock();
+        (link.is_cut, link.is_lossy) = ([false; 2], false);
+    }
+
+    /// Divides the nodes of a site into two sides.
+    fn partition(&self, site: usize) {
+        self.count("site partitioned");
+        let mut world = self.world(site);
+        let (one, other): (Vec<_>, Vec<_>) =
+            (0..world.nodes.len()).partition(|_| self.runtime.one_in(2));
+        for (a, b) in one.iter().flat_map(|a| other.iter().map(move |b| (*a, *b))) {
+            world.cut_one_way(a, b, Port::ALL);
+            world.cut_one_way(b, a, Port::ALL);
+        }
+    }
+
+    /// Lets the plot's fault last.
+    async fn last_for(&self, range_ms: Range<u64>) {
+        self.write_timed_keys(Moment::EarlyInPlot).await;
+        self.runtime.pause(range_ms).await;
+        self.write_timed_keys(Moment::LateInPlot).await;
+        self.runtime.pause(0..2_000).await;
+    }
+
+    async fn play_plot(&self, site: usize) {
+        let (runtime, nodes) = (&self.runtime, self.world(site).nodes.len());
+        match self.plan.plot {
+            Plot::Switchovers | Plot::LatePairing => runtime.pause(0..LONG_MS.start).await,
+            Plot::Cut | Plot::Overflow => {
+                self.count("link cut");
+                self.link.state.lock().is_cut = SITES.map(|it| it == site || runtime.one_in(3));
+                self.last_for(LONG_MS).await;
+            }
+            Plot::Absence => {
+                self.until("stable site", || self.is_stable(site)).await;
+                self.count("long absence");
+                let node = runtime.random(0..nodes as u64) as usize;
+                // It still receives writes, but cannot export them.
+                for peer in (0..nodes).filter(|it| *it != node) {
+                    self.world(site).cut_one_way(node, peer, &[Port::Peer]);
+                }
+                runtime.pause(500..2_500).await;
+                self.world(site).crash(node, Crash::Kill);
+                self.world(site).restore_links();
+                self.last_for(LONG_MS).await;
+                self.world(site).push(1, SimEvent::Start { node });
+            }
+            Plot::NodeRollback => {
+                self.until("stable site", || {
+                    self.is_stable(site) && self.world(site).may_lose()
+                })
+                .await;
+                self.count("node rolled back");
+                self.world(site).options.rollback =
+                    Some(runtime.pick(&[Rollback::Recent, Rollback::Old]));
+                self.world(site).plan_rollback_of_one();
+                self.until("recovery", || {
+                    self.is_stable(site) && self.world(site).may_lose()
+                })
+                .await;
+            }
+            Plot::SiteRollback => self.roll_back(site).await,
+            Plot::SiteClocks => {
+                runtime.pause(0..LONG_MS.start).await;
+                self.count("clocks of a site stepped");
+                let offset_ms = runtime.random(1_000..12_000) as i64 * runtime.pick(&[-1, 1]);
+                (0..nodes).for_each(|it| self.world(site).store_clock(it, offset_ms));
+                self.last_for(1_000..12_000).await;
+                (0..nodes).for_each(|it| self.world(site).store_clock(it, 0));
+            }
+        }
+    }
+
+    /// Restarts all nodes of a site on copies of their data directories from one moment.
+    async fn roll_back(&self, site: usize) {
+        let runtime = &self.runtime;
+        self.until("stable site", || self.is_stable(site)).await;
+        let copies = Vec::from_iter(self.world(site).nodes.iter().map(Backup::of));
+        let references = self.verdict.borrow().references[site].clone();
+        self.last_for(0..6_000).await;
+        // Half of the copies have a key whose tombstone the other site has reaped.
+        let until_ms = runtime.now_ms() + runtime.pick(&[0, 2 * LONG_MS.end]);
+        let deleted = (DELETED_KEY.into(), None);
+        while runtime.now_ms() < until_ms
+            && self.stored(1 - site, DEFAULT).0.0.contains_key(&deleted)
+        {
+            runtime.sleep(2_000).await;
+        }
+        self.count("site rolled back");
+        self.verdict.borrow_mut().begin_fork(site, references);
+        for (node, copy) in copies.into_iter().enumerate() {
+            let mut world = self.world(site);
+            world.crash(node, Crash::Kill);
+            world
+                .queue
+                .retain(|it| !matches!(it, SimEvent::Deliver { .. }));
+            world.push(runtime.random(20..400), SimEvent::Start { node });
+            let sim = &mut world.nodes[node];
+            sim.disk.put_back(copy.entries);
+            (*sim.ring_file.lock(), sim.folder_boot) = (copy.ring, copy.boot);
+        }
+        runtime.pause(2_000..6_000).await;
+    }
+}

@@ -1,0 +1,127 @@
+//! The configuration of a run with two sites.
+
+use super::runtime::Runtime;
+use crate::batching::Batching;
+use crate::options::{FormatPlan, MembershipFault, Options};
+
+pub(super) const DEFAULT: &str = "default";
+/// The keyspace with the rule `siblings`.
+pub(super) const CARTS: &str = "carts";
+
+/// The long fault in the middle of a run. Reaping needs calm, so no random faults accompany it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Plot {
+    /// None; the roles are exchanged again and again.
+    Switchovers,
+    /// The link is cut, in one direction or both.
+    Cut,
+    /// The same, with logs that are too small for it.
+    Overflow,
+    /// A node is down, with marks that it has not exported.
+    Absence,
+    /// A node returns to an older copy of its data directory.
+    NodeRollback,
+    /// All nodes of a site do.
+    SiteRollback,
+    /// All clocks of a site are wrong.
+    SiteClocks,
+    /// None; the sites are paired only afterwards, so that the primary reaps without a horizon.
+    LatePairing,
+}
+
+/// A change of a site's members or partitions during the random faults.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Churn {
+    None,
+    Resizes,
+    Weights,
+    Leave,
+    Fault(MembershipFault),
+}
+
+#[derive(Debug)]
+pub(super) struct Plan {
+    seed: u64,
+    pub(super) trace: bool,
+    pub(super) fault: rkv_feed::Fault,
+    pub(super) plot: Plot,
+    /// The site at which the plot happens.
+    pub(super) victim: usize,
+    /// The site of the watcher and the backup.
+    pub(super) consumed: usize,
+    pub(super) churn: [Churn; 2],
+    pub(super) keyspaces: &'static [&'static str],
+    /// Whether the keyspaces have `sites=both`.
+    pub(super) is_shared: bool,
+    /// Most runs have no flush, because it can erase the evidence of a bug.
+    pub(super) flushes: bool,
+}
+
+impl Plan {
+    pub(super) fn new(options: &Options, runtime: &Runtime) -> Plan {
+        use MembershipFault::{OldDisk, Rejoin, RemoveDead, RemoveLive};
+        use Plot::*;
+        let plots = [
+            Switchovers,
+            Cut,
+            Overflow,
+            Absence,
+            NodeRollback,
+            SiteRollback,
+            SiteClocks,
+            LatePairing,
+        ];
+        let plot = plots[options.seed as usize % plots.len()];
+        let churn = |_| match runtime.random(0..12) {
+            0 | 1 => Churn::Resizes,
+            2 => Churn::Weights,
+            3 => Churn::Leave,
+            4 | 5 => Churn::Fault(Rejoin),
+            6 | 7 => Churn::Fault(runtime.pick(&[OldDisk, RemoveDead, RemoveLive])),
+            _ => Churn::None,
+        };
+        Plan {
+            seed: options.seed,
+            trace: options.trace,
+            fault: options.feed_fault,
+            plot,
+            victim: runtime.pick(&super::SITES),
+            consumed: usize::from(plot != LatePairing && runtime.one_in(2)),
+            churn: super::SITES.map(churn),
+            keyspaces: if runtime.one_in(4) {
+                &[DEFAULT, CARTS]
+            } else {
+                &[DEFAULT]
+            },
+            is_shared: options.seed / 8 % 3 != 1,
+            flushes: options.seed / 8 % 4 == 3,
+        }
+    }
+
+    /// Returns the options of a site before its first fault.
+    pub(super) fn options_of(&self, site: usize, runtime: &Runtime) -> Options {
+        let keeps_owners = matches!(self.churn[site], Churn::None | Churn::Resizes);
+        Options {
+            seed: 2 * self.seed + site as u64,
+            trace: self.trace,
+            format: FormatPlan::V2,
+            nodes: if keeps_owners {
+                runtime.pick(&[3, 3, 3, 3, 4, 5])
+            } else {
+                4
+            },
+            landing: runtime.pick(&[Batching::Together, Batching::Synced, Batching::OneByOne]),
+            late_one_in: runtime.pick(&[20, 200, 200]),
+            wrong_hours: runtime.one_in(5),
+            disks_fail: runtime.one_in(4),
+            // With a partner, reaping takes three proofs in a row, each of which waits this long.
+            delete_grace_ms: match self.plot {
+                Plot::NodeRollback | Plot::LatePairing => 3_000,
+                _ => 1_500,
+            },
+            strong: true,
+            lone_clock: false,
+            ..Options::of_seed(0)
+        }
+    }
+}
