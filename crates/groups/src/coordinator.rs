@@ -9,8 +9,10 @@
 //! - `blocking`: wake-ups and cancellation of blocking commands.
 //! - `parts`: commands on all keys of a sharded keyspace. `cross_shard` combines their replies.
 //! - `transfer`: large requests and replies.
+//! - `backlog`: nodes that reply slowly because they are overloaded.
 //! - `outage`: groups whose leader is out of reach.
 
+mod backlog;
 mod blocking;
 pub(crate) mod cross_shard;
 mod outage;
@@ -33,9 +35,10 @@ use crate::outbox::Outbox;
 use crate::request::EncodedRequest;
 use crate::request::client_writes::{ClientWrites, no_session, take_replies};
 use crate::request::slots::{CROSSES_SLOTS, SlotSpan};
+use backlog::Backlogs;
 use blocking::Waits;
 use outage::Outage;
-use request_batch::{PendingRequest, RequestBatch};
+use request_batch::{BatchTarget, PendingRequest, RequestBatch};
 use routes::Routes;
 use routing::Destination;
 
@@ -83,6 +86,7 @@ pub(crate) struct Coordinator {
     /// Whether writes are rejected.
     holds_writes: bool,
     outages: BTreeMap<GroupId, Outage>,
+    backlogs: Backlogs,
     /// See [`Coordinator::take_silent`].
     silent: BTreeSet<NodeName>,
     fault: Fault,
@@ -101,6 +105,8 @@ struct OpenRequest {
     /// Until this time, the latest attempt or its reply may be in transit. See `transfer`.
     transfer_until_ms: u64,
     due: u64,
+    /// When the latest attempt was sent.
+    sent_ms: u64,
     /// The target of the latest attempt, until it replies.
     at: Option<NodeName>,
     /// The group that the latest attempt addressed.
@@ -207,6 +213,7 @@ impl Coordinator {
             lanes: 0,
             holds_writes: false,
             outages: BTreeMap::new(),
+            backlogs: Backlogs::default(),
             silent: BTreeSet::new(),
             fault,
         }
@@ -236,13 +243,30 @@ impl Coordinator {
     fn start_new_requests(&mut self, now: u64, view: Option<&View>) {
         let new_requests = std::mem::take(&mut self.new_requests);
         let view = view.filter(|_| new_requests.len() > 1);
-        let routed = new_requests.into_iter().map(|it| {
-            let group = view.and_then(|view| self.group_of(view, &it.keyspace, &it.request));
-            (group, it)
-        });
-        for batch in RequestBatch::of(routed) {
-            let request = batch.request();
-            self.begin(now, request, batch.all);
+        for batch in self.batches(new_requests, view) {
+            self.begin(now, batch.request(), batch.all);
+        }
+    }
+
+    fn batches(&self, requests: Vec<PendingRequest>, view: Option<&View>) -> Vec<RequestBatch> {
+        let target = |it: &PendingRequest| match self.group_of(view?, &it.keyspace, &it.request) {
+            Some(group) => Some(BatchTarget::Group(group)),
+            None if it.request.is_alone || Routes::is_listed(view?, &it.keyspace) => None,
+            None => Some(BatchTarget::Unlisted),
+        };
+        RequestBatch::of(requests.into_iter().map(|it| (target(&it), it)))
+    }
+
+    /// Divides a batch whose keys belong to several shards, and rejects any other such request. It
+    /// must not have written anything, because the new batches have new numbers.
+    fn divide_by_shard(&mut self, now: u64, number: u64, view: &View) {
+        let batches = self.batches(self.open[&number].batch.clone(), Some(view));
+        if batches.len() < 2 {
+            return self.end(number, Err(Failure::Refused(CROSSES_SLOTS.to_owned())));
+        }
+        self.remove(number);
+        for batch in batches {
+            self.begin(now, batch.request(), batch.all);
         }
     }
 
@@ -482,6 +506,14 @@ impl Coordinator {
                 self.end(number, Err(failure));
                 continue;
             }
+            if open.silence == Silence::Failure
+                && open.waits.is_none()
+                && let Some(node) = &open.at
+                && let Some(until) = self.backlogs.wait_until(now, node, open.sent_ms)
+            {
+                self.wake(number, until);
+                continue;
+            }
             let Some(view) = view.filter(|_| !open.is_too_late_to_retry(now)) else {
                 self.wake(number, now + RETRY_MS);
                 continue;
@@ -505,10 +537,7 @@ impl Coordinator {
                 Destination::Crosses if self.open[&number].may_have_written() => {
                     self.end(number, Err(Failure::Unknown));
                 }
-                Destination::Crosses => {
-                    let text = CROSSES_SLOTS.to_owned();
-                    self.end(number, Err(Failure::Refused(text)));
-                }
+                Destination::Crosses => self.divide_by_shard(now, number, view),
                 Destination::Unlisted => self.request_listing(now, number, me),
             }
         }

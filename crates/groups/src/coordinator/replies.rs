@@ -26,6 +26,10 @@ impl Coordinator {
             return;
         };
         let is_latest = open.tries as u64 == attempt;
+        if open.waits.is_none() && (is_latest || open.is_unsure) {
+            self.backlogs
+                .record_reply(now, from, is_latest.then_some(open.sent_ms));
+        }
         let (group, turn_ms) = (open.group.filter(|_| !open.is_stale), open.turn_ms());
         let has_no_leader = matches!(reply, GroupReply::NotLeader { .. } | GroupReply::Unsure);
         // Any node may report that, so it does not show that the group has a leader.

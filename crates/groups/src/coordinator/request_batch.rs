@@ -30,31 +30,40 @@ impl PendingRequest {
     fn can_batch_with(&self, other: &PendingRequest) -> bool {
         self.request.can_batch_with(&other.request)
             && self.until_ms.abs_diff(other.until_ms) <= MAX_DEADLINE_SPREAD_MS
+            && self.keyspace == other.keyspace
     }
+}
+
+/// The destination that the requests of a batch share.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum BatchTarget {
+    Group(GroupId),
+    /// A keyspace without a group so far. The batch is divided if it gets several.
+    Unlisted,
 }
 
 /// Requests that are sent as one.
 #[derive(Debug, Default)]
 pub(crate) struct RequestBatch {
     pub(crate) all: Vec<PendingRequest>,
-    group: Option<GroupId>,
+    target: Option<BatchTarget>,
     commands: usize,
     bytes: usize,
 }
 
 impl RequestBatch {
-    /// Groups compatible requests into batches. A request without a group stays on its own.
+    /// Groups compatible requests into batches. A request without a target stays on its own.
     pub(crate) fn of(
-        all: impl IntoIterator<Item = (Option<GroupId>, PendingRequest)>,
+        all: impl IntoIterator<Item = (Option<BatchTarget>, PendingRequest)>,
     ) -> Vec<RequestBatch> {
         let mut batches: Vec<RequestBatch> = Vec::new();
-        for (group, pending) in all {
-            let mut fitting = batches.iter_mut().rev().filter(|it| it.group == group);
-            match group.and_then(|_| fitting.find(|batch| batch.has_room_for(&pending))) {
+        for (target, pending) in all {
+            let mut fitting = batches.iter_mut().rev().filter(|it| it.target == target);
+            match target.and_then(|_| fitting.find(|batch| batch.has_room_for(&pending))) {
                 Some(batch) => batch.add(pending),
                 None => {
                     batches.push(RequestBatch {
-                        group,
+                        target,
                         ..RequestBatch::default()
                     });
                     batches.last_mut().expect("just pushed").add(pending);
@@ -146,7 +155,7 @@ mod tests {
             number: 1,
             generation: 1,
         };
-        let batches = RequestBatch::of(all.map(|it| (Some(group), it)));
+        let batches = RequestBatch::of(all.map(|it| (Some(BatchTarget::Group(group)), it)));
         let asks = |batch: &RequestBatch| batch.all.iter().map(|it| it.request_id.0).collect();
         let found: Vec<Vec<u64>> = batches.iter().map(asks).collect();
         assert_eq!(

@@ -143,6 +143,7 @@ impl Coordinator {
             false => Silence::Failure,
         };
         open.tries += 1;
+        open.sent_ms = now;
         open.has_left_node |= to != me.node;
         open.at = Some(to.clone());
         let attempt = open.tries as u64;
@@ -199,9 +200,10 @@ impl Coordinator {
     /// Fails the unsent requests to a keyspace whose group the ring cannot list.
     pub(crate) fn cannot_begin(&mut self, keyspace: &str, text: &str) {
         let waits = |open: &OpenRequest| open.keyspace == keyspace && !open.may_be_logged();
-        let waiting = self.open.iter().filter(|(_, open)| waits(open));
-        let waiting: Vec<u64> = waiting.map(|(number, _)| *number).collect();
-        for number in waiting {
+        // A rejected batch reopens its requests under higher numbers.
+        let mut from = 0;
+        while let Some((&number, _)) = self.open.range(from..).find(|(_, open)| waits(open)) {
+            from = number + 1;
             self.end(number, Err(Failure::Refused(text.to_owned())));
         }
     }

@@ -313,3 +313,77 @@ fn write_that_every_node_rejects_fails_with_a_known_outcome() {
         assert_eq!(result, Err(Failure::NoLeader), "{round_trip_ms} ms");
     }
 }
+
+/// Returns the attempts that are due, each with its target and the ID for its reply.
+fn attempts(coordinator: &mut Coordinator, now: u64, view: &View) -> Vec<(NodeName, u64, u64)> {
+    let me = StoreAddress {
+        node: "a".into(),
+        store: StoreId(1),
+    };
+    let mut out = Outbox::default();
+    coordinator.settle(now, Some(view), &me, &mut out, &mut Vec::new());
+    let sent = out.take_remote(&"other".into(), |_, _| true).into_iter();
+    Vec::from_iter(sent.filter_map(|(to, message, _)| match message {
+        GroupMessage::Ask { id, attempt, .. } => Some((to, id.number, attempt)),
+        _ => None,
+    }))
+}
+
+fn increment(key: u64) -> Request {
+    Request::single(vec!["INCR".into(), key.to_string().into()])
+}
+
+#[test]
+fn requests_that_precede_their_shards_are_batched_by_shard() {
+    let mut coordinator = Coordinator::new("a".into(), 1, Fault::None);
+    for number in 0..256 {
+        ask(&mut coordinator, number, increment(number), 5_000);
+    }
+    assert_eq!(attempts(&mut coordinator, 0, &view_of(&[])), []);
+    let lower = view().groups[0].group;
+    let upper = GroupId { number: 2, ..lower };
+    let listed = view_of(&[(0, SLOTS / 2, lower), (SLOTS / 2, SLOTS, upper)]);
+    assert_eq!(attempts(&mut coordinator, RETRY_MS, &listed).len(), 2);
+    let batched = coordinator.open.values().map(|it| it.batch.len());
+    assert_eq!(batched.sum::<usize>(), 256);
+}
+
+/// The leader handles 50 attempts per second, and defers all requests for the first 15 s.
+#[test]
+fn retries_do_not_outgrow_a_slow_leader() {
+    const REQUESTS: u64 = 200;
+    let (mut coordinator, view) = (Coordinator::new("a".into(), 1, Fault::None), view());
+    let (leader, mut queue) = (NodeName::from("b"), std::collections::VecDeque::new());
+    for number in 0..REQUESTS {
+        // The deadlines are too far apart for a batch.
+        ask(
+            &mut coordinator,
+            number,
+            increment(number),
+            60_000 + 100 * number,
+        );
+    }
+    for now in (0..25_000).step_by(20) {
+        for (to, number, attempt) in attempts(&mut coordinator, now, &view) {
+            let id = ((1, number), attempt);
+            if to == leader {
+                queue.push_back(id);
+            } else {
+                let redirect = GroupReply::NotLeader {
+                    leader: Some(leader.clone()),
+                };
+                coordinator.answered(now, &to, id, redirect, Bytes::new());
+            }
+        }
+        assert!(queue.len() as u64 <= 2 * REQUESTS, "after {now} ms");
+        if let Some(id) = queue.pop_front() {
+            let reply = if now < 15_000 {
+                GroupReply::Busy
+            } else {
+                GroupReply::Done
+            };
+            coordinator.answered(now, &leader, id, reply, Bytes::new());
+        }
+    }
+    assert!(coordinator.open.is_empty());
+}
