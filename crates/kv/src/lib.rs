@@ -12,6 +12,7 @@
 //! - `key_store`: GET, SET and DEL.
 //! - [`store`]: quorum reads and writes of single records, and the inline fast path.
 //! - `range_read`: quorum reads of pages of keys or elements.
+//! - `trampoline`: bounds the stack of requests that complete inline.
 //! - [`coordinate`]: drives the state machines of in-flight requests.
 //! - [`replica`]: the key-value vnode.
 //! - [`collections`]: hashes, sets, sorted sets, counters and siblings.
@@ -45,6 +46,7 @@ pub mod service;
 pub mod store;
 #[doc(hidden)]
 pub mod test_node;
+mod trampoline;
 
 pub use clock::ClockGuard;
 pub use cluster::JoinGate;

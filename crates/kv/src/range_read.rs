@@ -1,9 +1,10 @@
 //! Reads one page of a range of store keys from a quorum of replicas.
 //!
 //! Collections, scans and searches share this driver, and merge the pages themselves.
-//! `page_quorum` makes its decisions.
+//! `page_quorum` makes its decisions, and `resend` schedules repeated queries.
 
 mod page_quorum;
+mod resend;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -21,8 +22,10 @@ use crate::environment::Done;
 use crate::error::KvError;
 use crate::local_node::LocalNode;
 use crate::replica::KV;
+use crate::trampoline;
 
 use page_quorum::{PageQuorum, Query, Status, Step};
+pub(crate) use resend::ResendTimer;
 
 /// A request for one page.
 pub(crate) struct RangeRequest {
@@ -108,21 +111,24 @@ impl RangeReader {
         })
     }
 
-    /// Reads one page, and calls `done` exactly once.
+    /// Reads one page, and calls `done` exactly once. It may start another read without growing
+    /// the stack.
     pub(crate) fn read(
         self: &Arc<Self>,
         request: RangeRequest,
         done: Done<Result<Pages, KvError>>,
     ) {
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
-        self.tick(Arc::new(Mutex::new(Some(RangeRead {
+        let shared = Arc::new(Mutex::new(Some(RangeRead {
             quorum: PageQuorum::new(request.policy, turn),
             request,
             began_ms: self.node.now_ms(),
             last_slot: u16::MAX,
             failure: None,
             done,
-        }))));
+        })));
+        let reader = self.clone();
+        trampoline::run(move || reader.tick(shared));
     }
 
     /// Advances the read now and on every tick until it completes.

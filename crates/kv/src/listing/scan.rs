@@ -29,6 +29,7 @@ use crate::error::KvError;
 use crate::keyspace::Keyspace;
 use crate::range_read::{Pages, RangeRequest, ReplicaPage};
 use crate::replica::KV;
+use crate::trampoline;
 
 /// Number of key hash bits in a cursor.
 const HASH_BITS: u32 = 38;
@@ -195,7 +196,7 @@ impl KeyScanner {
             if !key_read.is_ok_and(|key_read| key_read.what == KeyType::Nothing) {
                 page.keys.push(name);
             }
-            scanner.confirm_keys(space, page, unconfirmed, done);
+            trampoline::run(move || scanner.confirm_keys(space, page, unconfirmed, done));
         });
         let keyspace = keyspace.with_owner_reads(self.node.view().ring().replicas);
         self.reader
@@ -288,6 +289,26 @@ mod tests {
     }
 
     /// A replica may end its page among those tombstones. SCAN and backups must not miss keys then.
+    #[test]
+    fn chain_of_inline_pages_fits_a_small_stack() {
+        fn chain(node_core: Arc<NodeCore>, pages: u32, done: Done<Result<(), KvError>>) {
+            let scanner = node_core.scanner().clone();
+            let keyspace = node_core.catalog().keyspace(None).unwrap();
+            let on_page = move |page: Result<Page, KvError>| {
+                page.unwrap();
+                match pages {
+                    1 => done(Ok(())),
+                    _ => chain(node_core, pages - 1, done),
+                }
+            };
+            scanner.scan(&keyspace, 0, 1, Box::new(on_page));
+        }
+        let node_core = node_core(&ring());
+        let read = move || await_result(|done| chain(node_core, 4_096, done));
+        let thread = std::thread::Builder::new().stack_size(256 << 10);
+        thread.spawn(read).unwrap().join().unwrap();
+    }
+
     #[test]
     fn tombstones_of_another_keyspace_do_not_hide_keys() {
         let (node_core, [first, second]) = two_keyspaces();

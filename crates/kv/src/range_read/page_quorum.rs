@@ -3,7 +3,7 @@
 //! The owners are queried first, in the [`OwnerOrder`], and only as many as the quorum needs. Each
 //! overdue reply adds another owner. If some are unavailable and the others cannot reach the
 //! quorum, a sloppy read also queries one fallback for each, and waits for all replies. Those are
-//! the replicas that a put on this node would write to.
+//! the replicas that a put on this node would write to. Unanswered queries are resent.
 //!
 //! **Invariant:** all replies that count are from one replica set. The source and the target of a
 //! handoff would otherwise count as two replicas.
@@ -13,7 +13,7 @@ use rkv_quorum::policy::{GetPolicy, majority};
 use rkv_ring::{NodeName, Preflist};
 use smallvec::SmallVec;
 
-use super::ReplicaPage;
+use super::{ReplicaPage, ResendTimer};
 use crate::coordinate::{OwnerOrder, ReadKind};
 
 /// The state of one query.
@@ -65,6 +65,7 @@ struct Attempt {
     due_ms: u64,
     /// Whether a tick has found it pending after `due_ms`.
     was_overdue: bool,
+    resend: ResendTimer,
 }
 
 /// The queries for one page.
@@ -91,9 +92,11 @@ impl PageQuorum {
         }
     }
 
-    /// Records the result of a query.
+    /// Records the result of a query. One that was resent has several, and keeps its first page.
     pub(super) fn record(&mut self, query: &Query, result: Result<ReplicaPage, Status>) {
-        if let Some(attempt) = self.attempts.iter_mut().find(|it| it.query == *query) {
+        if let Some(attempt) = self.attempts.iter_mut().find(|it| it.query == *query)
+            && attempt.status != Status::Listed
+        {
             (attempt.status, attempt.page) = match result {
                 Ok(page) => (Status::Listed, Some(page)),
                 Err(status) => (status, None),
@@ -167,10 +170,10 @@ impl PageQuorum {
             let votes = places().filter(|it| it.node == *next).count();
             let hedge_ms = order.hedge_ms(ReadKind::Range, next, now_ms);
             let due_ms = now_ms + hedge_ms.min(self.policy.timeout_ms / 2);
-            return self.query(next, Role::Owner, votes, due_ms);
+            return self.query(next, Role::Owner, votes, now_ms, due_ms);
         }
         if pending > 0 {
-            return Step::Wait;
+            return self.wait_or_resend(now_ms);
         }
 
         let is_unavailable = |node| matches!(self.owner(node), None | Some(Status::Lost));
@@ -195,10 +198,10 @@ impl PageQuorum {
         let fallbacks = preflist.fallbacks.iter().filter(is_usable);
         let mut substitutes = busy.chain(fallbacks.take(unavailable));
         if let Some(next) = substitutes.find(|node| self.fallback(node).is_none()) {
-            return self.query(next, Role::Fallback, 1, u64::MAX);
+            return self.query(next, Role::Fallback, 1, now_ms, u64::MAX);
         }
         if self.votes(Role::Fallback, Status::Pending) > 0 {
-            return Step::Wait;
+            return self.wait_or_resend(now_ms);
         }
         match owners + self.votes(Role::Fallback, Status::Listed) >= usize::from(r) {
             true => Step::Done { is_partial: true },
@@ -206,7 +209,26 @@ impl PageQuorum {
         }
     }
 
-    fn query(&mut self, node: &NodeName, role: Role, votes: usize, due_ms: u64) -> Step {
+    /// Returns the next action of a read that has no further replica to query.
+    fn wait_or_resend(&mut self, now_ms: u64) -> Step {
+        let is_due = |it: &&mut Attempt| it.status == Status::Pending && it.resend.is_due(now_ms);
+        let Some(attempt) = self.attempts.iter_mut().find(is_due) else {
+            return Step::Wait;
+        };
+        attempt.resend.record_send(now_ms);
+        Step::Query(attempt.query.clone())
+    }
+
+    fn query(
+        &mut self,
+        node: &NodeName,
+        role: Role,
+        votes: usize,
+        now_ms: u64,
+        due_ms: u64,
+    ) -> Step {
+        let mut resend = ResendTimer::default();
+        resend.record_send(now_ms);
         self.queries_sent += 1;
         let (node, number) = (node.clone(), self.queries_sent);
         let query = Query { node, role, number };
@@ -217,6 +239,7 @@ impl PageQuorum {
             page: None,
             due_ms,
             was_overdue: false,
+            resend,
         });
         Step::Query(query)
     }
@@ -347,6 +370,28 @@ mod tests {
         let [] = due(&mut quorum, "bca", 900);
         quorum.record(&c, Ok(ReplicaPage::default()));
         assert_eq!(quorum.stragglers(), Some(vec![b.node]));
+    }
+
+    #[test]
+    fn unanswered_query_is_resent_and_keeps_its_first_page() {
+        let mut quorum = quorum(0);
+        let [a, b] = due(&mut quorum, "abC", 0);
+        quorum.record(&a, Ok(ReplicaPage::default()));
+        for at_ms in [1_000, 3_000] {
+            let [] = due(&mut quorum, "abC", at_ms - 1);
+            let [again] = due(&mut quorum, "abC", at_ms);
+            assert_eq!(again, b);
+        }
+        quorum.record(&b, Ok(ReplicaPage::default()));
+        quorum.record(&b, Err(Lost));
+        assert_eq!(quorum.into_pages().len(), 2);
+    }
+
+    #[test]
+    fn unanswered_query_to_a_fallback_is_resent() {
+        let mut quorum = quorum(0);
+        let [fallback] = due(&mut quorum, "ABC", 0);
+        assert_eq!(due(&mut quorum, "ABC", 1_000), [fallback]);
     }
 
     #[test]

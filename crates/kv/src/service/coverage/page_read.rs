@@ -15,6 +15,8 @@ use std::collections::BTreeMap;
 use rkv_messages::coverage::EntryPage;
 use rkv_ring::{NodeName, RingId};
 
+use crate::range_read::ResendTimer;
+
 /// The time for which an owner is skipped after it rejected a request.
 const RETRY_MS: u64 = 50;
 
@@ -45,6 +47,8 @@ enum Attempt {
 pub(super) struct PageRead {
     ring: Option<RingId>,
     attempts: BTreeMap<NodeName, Attempt>,
+    /// The timers of the owners that owe a reply.
+    resends: BTreeMap<NodeName, ResendTimer>,
     pages: BTreeMap<NodeName, EntryPage>,
     has_hedged: bool,
 }
@@ -64,15 +68,18 @@ impl PageRead {
             *self = PageRead::default();
             self.ring = Some(ring);
         }
-        let idle = owners.iter().copied();
-        let idle = idle.filter(|node| match self.attempts.get(*node) {
+        let owners_in_order = owners.iter().copied();
+        let is_resend_due =
+            |node: &&NodeName| self.resends.get(*node).is_some_and(|it| it.is_due(now_ms));
+        let silent = owners_in_order.clone().filter(is_resend_due);
+        let idle = owners_in_order.filter(|node| match self.attempts.get(*node) {
             Some(Attempt::Pending { .. } | Attempt::Hedged) => false,
             Some(Attempt::Rejected { at_ms }) => now_ms >= at_ms + RETRY_MS,
             None => true,
         });
         let is_read = |node: &NodeName| self.pages.contains_key(node);
         let completes = |node: &&NodeName| self.pages.len() + usize::from(!is_read(node)) >= r;
-        let evaluator = idle.clone().find(completes);
+        let evaluator = idle.clone().chain(silent.clone()).find(completes);
         let is_awaited = |node: &&NodeName| match self.attempts.get(*node) {
             Some(&Attempt::Pending { due_ms, is_query }) => {
                 now_ms < due_ms && (is_query || evaluator.is_none())
@@ -91,7 +98,9 @@ impl PageRead {
             None => {
                 // The best owner is left for the query.
                 let mut unread = idle.filter(|node| !is_read(node));
-                let best = unread.next()?;
+                let best = unread
+                    .next()
+                    .or(silent.clone().find(|node| !is_read(node)))?;
                 Step::Read(unread.next().unwrap_or(best).clone())
             }
         };
@@ -109,6 +118,10 @@ impl PageRead {
             is_query: evaluator.is_some(),
         };
         self.attempts.insert(node.clone(), pending);
+        self.resends
+            .entry(node.clone())
+            .or_default()
+            .record_send(now_ms);
         Some(step)
     }
 
@@ -133,6 +146,7 @@ impl PageRead {
         if self.ring != Some(ring) {
             return;
         }
+        self.resends.remove(&node);
         match page {
             Some(page) => {
                 self.attempts.remove(&node);
@@ -219,6 +233,22 @@ mod tests {
         assert_eq!(state.step_of(0, new, 2), read("c"));
         state.replied(0, old, "b".into(), Some(page(1)));
         assert_eq!(state.step_of(HEDGE_MS, new, 2), read("b"));
+    }
+
+    #[test]
+    fn unanswered_request_is_resent() {
+        let (mut state, ring) = (PageRead::default(), ring().id());
+        let owners = ["a", "b"].map(NodeName::from);
+        let step = |state: &mut PageRead, now_ms| {
+            state.step(now_ms, ring, &owners.each_ref(), 2, |_| HEDGE_MS)
+        };
+        assert_eq!(step(&mut state, 0), read("b"));
+        assert_eq!(step(&mut state, HEDGE_MS), read("a"));
+        state.replied(HEDGE_MS, ring, "a".into(), Some(page(1)));
+        for at_ms in [1_000, 3_000] {
+            assert_eq!(step(&mut state, at_ms - 1), None);
+            assert_eq!(step(&mut state, at_ms), cover("b", &[page(1)]));
+        }
     }
 
     #[test]
