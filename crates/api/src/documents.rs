@@ -232,6 +232,12 @@ pub struct Member {
     /// The number of replicas that it stores.
     #[serde(default)]
     pub vnodes: usize,
+    /// That number as a percentage of all replicas. Absent from the replies of older nodes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub vnodes_percent: Option<f64>,
+    /// The same percentage after all transfers complete, if any are pending.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pending_vnodes_percent: Option<f64>,
     /// Its peer address. In a plan, this and the following fields are null.
     #[serde(default)]
     pub peer: Option<String>,
@@ -265,6 +271,18 @@ pub struct Member {
     /// The offset of its clock from its peers'. Negative if it is behind.
     #[serde(default)]
     pub clock_ahead_ms: Option<i64>,
+}
+
+impl Member {
+    /// Returns its percentage of all replicas, now and after any pending transfers. Older nodes
+    /// report only the percentage of first replicas.
+    #[doc(hidden)]
+    pub fn shares(&self) -> (f64, Option<f64>) {
+        match self.vnodes_percent {
+            Some(current) => (current, self.pending_vnodes_percent),
+            None => (self.ring_percent, self.pending_percent),
+        }
+    }
 }
 
 fn yes() -> bool {

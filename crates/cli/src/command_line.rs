@@ -404,7 +404,7 @@ Example:
     Clear,
     /// Make a node that waits for its seeds serve as a new cluster without them
     Bootstrap,
-    /// List the members and their shares of the first replicas
+    /// List the members and their shares of all replicas
     Members,
     /// Show each node's share of all replicas, and the first owner of each partition
     Ring {

@@ -63,7 +63,8 @@ pub(crate) fn membership(members: &[Member]) -> String {
     let mut sorted: Vec<&Member> = members.iter().collect();
     sorted.sort_by(|a, b| (&a.status, &a.name).cmp(&(&b.status, &b.name)));
     for member in &sorted {
-        let pending = match member.pending_percent {
+        let (current, pending) = member.shares();
+        let pending = match pending {
             Some(share) => format!("{:5.1}%", percent(share)),
             None => "  --  ".to_owned(),
         };
@@ -77,7 +78,7 @@ pub(crate) fn membership(members: &[Member]) -> String {
             true => "",
             false => " (unreachable)",
         };
-        let (status, ring, name) = (&member.status, percent(member.ring_percent), &member.name);
+        let (status, ring, name) = (&member.status, percent(current), &member.name);
         let _ = writeln!(
             text,
             "{status:<8}  {ring:5.1}%    {pending}    {name}{zone}{away}"
@@ -567,6 +568,13 @@ Valid:3 / Leaving:0 / Exiting:0 / Joining:0 / Down:0
             rows[3],
             "Valid:1 / Leaving:0 / Exiting:0 / Joining:1 / Down:0"
         );
+    }
+
+    #[test]
+    fn membership_shares_count_all_replicas() {
+        let mut node = member("a", "valid", 37.5, Some(18.8));
+        (node.vnodes_percent, node.pending_vnodes_percent) = (Some(33.3), Some(20.8));
+        assert!(membership(&[node]).contains("valid      33.3%     20.8%    a"));
     }
 
     #[test]

@@ -26,6 +26,9 @@ pub(crate) struct Member {
     /// The number of replicas on this member.
     vnodes: usize,
     pending_vnodes: Option<usize>,
+    /// `vnodes` as a percentage of all replicas.
+    vnodes_percent: f64,
+    pending_vnodes_percent: Option<f64>,
     peer: String,
     redis: String,
     http: String,
@@ -48,7 +51,14 @@ pub(crate) struct Member {
 }
 
 /// Describes the member of `share`. Returns `None` if the ring does not list it.
-pub(crate) fn member(cluster_report: &ClusterReport, share: MemberShare) -> Option<Member> {
+/// The totals count the replicas of all members, now and after all transfers.
+fn member(
+    cluster_report: &ClusterReport,
+    share: MemberShare,
+    (total, pending_total): (usize, usize),
+) -> Option<Member> {
+    let percent =
+        |part: usize, total: usize| one_decimal(100.0 * part as f64 / total.max(1) as f64);
     let entry = cluster_report.ring().members.get(&share.name)?;
     let report = cluster_report.reports.get(&share.name);
     let vitals = cluster_report.vitals(&share.name);
@@ -65,6 +75,8 @@ pub(crate) fn member(cluster_report: &ClusterReport, share: MemberShare) -> Opti
         pending_percent: share.pending_percent.map(one_decimal),
         vnodes: share.copies,
         pending_vnodes: share.pending_copies,
+        vnodes_percent: percent(share.copies, total),
+        pending_vnodes_percent: share.pending_copies.map(|it| percent(it, pending_total)),
         peer: entry.addresses.peer.clone(),
         redis: entry.addresses.redis.clone(),
         http: entry.addresses.http.clone(),
@@ -82,9 +94,20 @@ fn one_decimal(percent: f64) -> f64 {
 
 /// Returns all members, ordered by name.
 pub(crate) fn members(cluster_report: &ClusterReport) -> Vec<Member> {
-    let shares = shares(cluster_report.ring()).into_iter();
-    shares
-        .filter_map(|share| member(cluster_report, share))
+    describe(cluster_report, &shares(cluster_report.ring()))
+}
+
+/// Describes the members of the ring or of a plan.
+pub(crate) fn describe(cluster_report: &ClusterReport, listed: &[MemberShare]) -> Vec<Member> {
+    // A plan omits the members that it removes, but their replicas still count.
+    let total = shares(cluster_report.ring())
+        .iter()
+        .map(|it| it.copies)
+        .sum();
+    let pending_total = listed.iter().filter_map(|it| it.pending_copies).sum();
+    listed
+        .iter()
+        .filter_map(|share| member(cluster_report, share.clone(), (total, pending_total)))
         .collect()
 }
 
@@ -144,7 +167,7 @@ mod tests {
                 "pending_percent": null, "vnodes": 16, "pending_vnodes": null, "peer": "127.0.0.1:8199",
                 "redis": "127.0.0.1:6179", "http": "127.0.0.1:8198", "zone": null, "weight": 1.0,
                 "version": "0.1.0", "up_since_ms": 55_000, "unreachable_since_ms": null, "disk_free_bytes": 1, "disk_bytes": 4,
-                "clock_ahead_ms": -2, "backend": "log",
+                "clock_ahead_ms": -2, "backend": "log", "vnodes_percent": 33.3, "pending_vnodes_percent": null,
             })
         );
         let third = &shown["members"][2];

@@ -11,7 +11,7 @@ use rkv_vnode::View;
 use serde::Serialize;
 
 use super::change::documents;
-use super::members::{Member, member};
+use super::members::{Member, describe};
 use crate::Http;
 use crate::awaited::staged;
 use crate::error::ApiError;
@@ -25,7 +25,7 @@ pub(crate) struct PlanDocument {
     plan: Option<String>,
     epoch: Epoch,
     changes: Vec<Change>,
-    /// The members after the commit, except that `ring_percent` is their current share.
+    /// The members after the commit, with their current and pending shares.
     members: Vec<Member>,
     transfers: Vec<PlannedTransfer>,
     /// Replicas that the commit loses, with the nodes that rebuild them from the other owners.
@@ -120,14 +120,11 @@ fn document(cluster_report: &ClusterReport, plan: Option<Plan>) -> PlanDocument 
         })
     });
     let strong: Vec<PlannedTransfer> = strong.collect();
-    let shares = plan.members.into_iter();
     PlanDocument {
         plan: Some(plan.id),
         epoch,
         changes: documents(&plan.changes),
-        members: shares
-            .filter_map(|share| member(cluster_report, share))
-            .collect(),
+        members: describe(cluster_report, &plan.members),
         transfers: plan
             .transfers
             .into_iter()
@@ -312,6 +309,8 @@ mod tests {
         assert_eq!(plan_json["members"][0]["pending_percent"], 37.5);
         assert_eq!(plan_json["members"][1]["status"], "valid");
         assert_eq!(plan_json["members"][1]["pending_vnodes"], 16);
+        assert_eq!(plan_json["members"][0]["vnodes_percent"], 100.0);
+        assert_eq!(plan_json["members"][0]["pending_vnodes_percent"], 33.3);
         assert_eq!(plan_json["transfers"].as_array().unwrap().len(), 32);
         let first = &plan_json["transfers"][0];
         assert_eq!(first["kind"], "ownership");

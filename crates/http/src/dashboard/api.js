@@ -6,8 +6,8 @@
  * @property {string} name
  * @property {string} status
  * @property {boolean} reachable
- * @property {number} ring_percent
- * @property {number | null} pending_percent
+ * @property {number} vnodes_percent
+ * @property {number | null} pending_vnodes_percent
  * @property {string} peer
  * @property {string} http
  * @property {string | null} zone

@@ -88,7 +88,7 @@ function details(status, { name, peer, version, zone, weight, clock_ahead_ms }) 
  * @param {Member} member
  */
 function row(state, status, member) {
-  const { name, ring_percent, pending_percent } = member
+  const { name, vnodes_percent: share, pending_vnodes_percent: pending } = member
   const reason = member.version === null ? 'The node did not report'
     : seriesOf(state.history, name) ? 'No recent sample' : 'No history yet. Older versions record none.'
   /** @type {(fields: Field[], format: (value: number) => string) => Child} */
@@ -104,7 +104,7 @@ function row(state, status, member) {
     current(['data_bytes'], bytes),
     known(member.disk_free_bytes, bytes),
     known(ledGroups(state, member), count),
-    pending_percent === null ? percent(ring_percent) : `${percent(ring_percent)} → ${percent(pending_percent)}`,
+    pending === null ? percent(share) : `${percent(share)} → ${percent(pending)}`,
   ]
   const [colour, text] = stateOf(status, member)
   const isSelected = state.selectedNode === name

@@ -392,7 +392,7 @@ fn members(snapshot: &Snapshot, order: Order, width: usize) -> Section {
             process(|it| format!("{:.0} %", it.processor_percent)),
             process(|it| bytes(it.memory_bytes as u64)),
             member.disk_free_bytes.map_or("--".to_owned(), bytes),
-            format!("{:.1} %", member.ring_percent),
+            format!("{:.1} %", member.shares().0),
             stat(|it| rate(it.commands_per_s)),
             since(member.up_since_ms.filter(|_| member.reachable)).unwrap_or("--".to_owned()),
         ];
