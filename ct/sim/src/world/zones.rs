@@ -39,14 +39,17 @@ impl World {
     }
 
     /// Returns the check for the error of a get or put of `key` that `node` starts now. `None`
-    /// unless the node has detected the loss of another zone.
+    /// unless the node has detected the loss of another zone, and no further node is down.
     pub(super) fn zone_obligation(
         &mut self,
         node: usize,
         key: &str,
         is_get: bool,
     ) -> Option<impl Fn(&KvError) + Send + use<>> {
-        if self.options.zones == 0 || self.split.as_ref()?.sides[node] == LOST {
+        let sides = &self.split.as_ref()?.sides;
+        let mut survivors = self.nodes.iter().zip(sides).filter(|(_, it)| **it != LOST);
+        let has_second_fault = survivors.any(|(it, _)| it.running.is_none());
+        if self.options.zones == 0 || sides[node] == LOST || has_second_fault {
             return None;
         }
         let request = self.obligation(node, key)?;
