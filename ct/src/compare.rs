@@ -16,8 +16,8 @@
 //! - the cases: `one_node` (1, 2), `three_nodes` (4), `replicated_write` (5), `memory` (6),
 //!   `handoff` (7, 8), `strong` (9), `types` (10), `large` (11), `groups` (12), `tls` (13),
 //!   `engines` (15), `node_failure` (16), `latency` (17), `thousand` (18), `ageing` (19),
-//!   `on_disk` (20 to 22), `scale_out` (23), `distant` (24), `scrub` (25), `goals` (26),
-//!   `tail_latency` (27), `beyond_memory` (28), `change_log` (29), `watches` (32)
+//!   `on_disk` (20 to 22), `scale_out` (23, 31), `distant` (24), `scrub` (25), `goals` (26),
+//!   `tail_latency` (27), `beyond_memory` (28), `change_log` (29), `quorum_cost` (30), `watches` (32)
 //! - [`commands`]: compares every data command with Valkey instead
 //! - [`before`]: compares with an older rkv binary instead
 
@@ -42,6 +42,7 @@ mod node_failure;
 mod on_disk;
 mod one_node;
 mod peers;
+mod quorum_cost;
 mod replicated_write;
 mod scale_out;
 mod scrub;
@@ -107,13 +108,15 @@ pub fn run(case: u8, extent: RunSize) -> Result<Vec<Line>> {
         27 => tail_latency::at_half_load(case, extent),
         28 => beyond_memory::against_kvrocks(case, extent),
         29 => change_log::against_no_log(case, extent),
+        30 => quorum_cost::against_valkey(case, extent),
+        31 => scale_out::total_cost(case, extent),
         32 => watches::costs(case, extent),
         _ => anyhow::bail!("there is no case {case}"),
     }
 }
 
 /// The cases, in the order in which they run. The first three make up the main table.
-pub const CASES: [Case; 28] = [
+pub const CASES: [Case; 30] = [
     Case {
         number: 20,
         what: "one node, database 0, against Valkey and Kvrocks without syncs",
@@ -221,6 +224,14 @@ pub const CASES: [Case; 28] = [
     Case {
         number: 29,
         what: "CPU per write with a continuous backup or retained changes, against neither",
+    },
+    Case {
+        number: 30,
+        what: "CPU per quorum request, three nodes, on disk, against Valkey with two replicas",
+    },
+    Case {
+        number: 31,
+        what: "total CPU and TCP segments per quorum request, 12 nodes against 3, on disk",
     },
     Case {
         number: 32,

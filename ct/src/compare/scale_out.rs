@@ -6,15 +6,17 @@
 //!
 //! More nodes on one host each serve fewer requests, so their timers and gossip weigh more than
 //! they would on separate hosts. The result is therefore also given without the idle load.
+//!
+//! Case 31 gives the CPU time of all nodes under the same load, and the host's TCP segments.
 
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use rkv_ring::Slot;
 
 use super::load::{Load, NUMBER, Target};
 use super::table::Line;
-use super::{RunSize, lines, servers};
+use super::{RunSize, in_turns, lines, servers};
 use crate::processes::{Processes, binary, eventually};
 
 const NODE_COUNTS: [usize; 3] = [3, 6, 12];
@@ -50,14 +52,47 @@ pub(super) fn busiest_node(case: u8, size: RunSize) -> Result<Vec<Line>> {
             let name = format!("{command} in {keyspace}, pipeline {pipeline}, {count} nodes");
             let names = ["busiest", "busiest, less idle", "mean"].map(|it| format!("{name}: {it}"));
             let figures = names.each_ref().map(|it| (&**it, &*against, "µs"));
+            let times = |round: &[f64; 4]| [round[0], round[1], round[2]];
             let pairs = larger[row]
                 .iter()
-                .copied()
-                .zip(results[0][row].iter().copied());
+                .map(times)
+                .zip(results[0][row].iter().map(times));
             all.extend(lines(case, figures, &Vec::from_iter(pairs)));
         }
     }
     Ok(all)
+}
+
+pub(super) fn total_cost(case: u8, size: RunSize) -> Result<Vec<Line>> {
+    // Both clusters run throughout, so that a change in the host's speed affects both.
+    let small = servers::cluster_as_usual(3, binary())?;
+    let large = servers::cluster_as_usual(12, binary())?;
+    let mut all = Vec::new();
+    for row in ROWS.into_iter().filter(|row| row.0 == "default") {
+        let round = |nodes: &Processes| -> Result<[f64; 2]> {
+            let [.., mean_us, segments] =
+                measure(nodes, row, 0.0, RunSize { rounds: 1, ..size })?[0];
+            Ok([mean_us * nodes.nodes.len() as f64, segments])
+        };
+        let pairs = in_turns(size.rounds, || round(&large), || round(&small))?;
+        let [cpu, segments] = ["CPU (goal 1.5)", "TCP segments per 100 requests"]
+            .map(|it| format!("{}, pipeline {}, 12 nodes: {it}", row.1, row.2));
+        all.extend(lines(
+            case,
+            [(&cpu, "3 nodes", "µs"), (&segments, "3 nodes", "")],
+            &pairs,
+        ));
+    }
+    Ok(all)
+}
+
+/// Returns the number of TCP segments that the host has sent.
+fn tcp_segments() -> Result<f64> {
+    let text = std::fs::read_to_string("/proc/net/snmp")?;
+    let mut rows = text.lines().filter(|line| line.starts_with("Tcp:"));
+    let mut row = || rows.next().unwrap_or_default().split(' ');
+    let sent = row().zip(row()).find(|(name, _)| *name == "OutSegs");
+    Ok(sent.context("no OutSegs in /proc/net/snmp")?.1.parse()?)
 }
 
 /// Starts a cluster with a sharded strong keyspace, and waits until its leaders are spread.
@@ -90,13 +125,14 @@ fn idle_load(nodes: &Processes, size: RunSize) -> Result<f64> {
 }
 
 /// Returns, for each round, CPU times per request of the whole cluster, in microseconds: that of
-/// the busiest node, the same without the `idle` load, and that of the mean node.
+/// the busiest node, the same without the `idle` load, and that of the mean node. The last
+/// element is the number of TCP segments per 100 requests.
 fn measure(
     nodes: &Processes,
     (keyspace, command, pipeline): (&str, &str, usize),
     idle: f64,
     size: RunSize,
-) -> Result<Vec<[f64; 3]>> {
+) -> Result<Vec<[f64; 4]>> {
     let (key, value) = (format!("key:{NUMBER}"), "v".repeat(100));
     let words = [command, &key, &value];
     let load = Load {
@@ -108,7 +144,7 @@ fn measure(
     };
     let targets = targets(nodes, keyspace)?;
     let round = |_| {
-        let before = cpu_seconds(nodes)?;
+        let (before, segments) = (cpu_seconds(nodes)?, tcp_segments()?);
         let completed = load.run(&targets)?;
         let after = cpu_seconds(nodes)?;
         let used = after
@@ -121,9 +157,12 @@ fn measure(
             max - idle * completed.seconds,
             sum / after.len() as f64,
         ];
-        Ok(times.map(|seconds| 1e6 * seconds / completed.requests))
+        let [max, busy, mean] = times.map(|seconds| 1e6 * seconds / completed.requests);
+        let segments = 100.0 * (tcp_segments()? - segments) / completed.requests;
+        Ok([max, busy, mean, segments])
     };
-    load.run(&targets)?;
+    let duration = load.duration / 3;
+    Load { duration, ..load }.run(&targets)?;
     (0..size.rounds).map(round).collect()
 }
 

@@ -93,13 +93,13 @@ pub(super) async fn client(nodes: &Processes) -> Result<Client> {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Operation {
+pub(super) enum Operation {
     Put,
     Get,
 }
 
 /// Returns the number of operations that all callers complete in `long`, each with one in flight.
-async fn callers(client: &Client, long: Duration, operation: Operation) -> Result<u64> {
+pub(super) async fn callers(client: &Client, long: Duration, operation: Operation) -> Result<u64> {
     let value: Arc<[u8]> = vec![b'v'; 100].into();
     let begun = Instant::now();
     let mut tasks = JoinSet::new();
