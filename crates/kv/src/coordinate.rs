@@ -1,8 +1,8 @@
 //! Coordinates requests, from the first message to the last reply.
 //!
-//! Any node can coordinate. A request's state machine (`rkv_quorum::Put` or `Get`) makes the
-//! decisions. The coordinator sends its messages, feeds it the replies and calls the caller back
-//! exactly once.
+//! Any node can coordinate. Puts and gets that arrive together start as a batch, which only counts
+//! replies. One that meets anything unusual gets a state machine (`rkv_quorum::Put` or `Get`). The
+//! coordinator sends its messages, feeds it the replies and calls the caller back exactly once.
 //!
 //! ```text
 //! caller --put/get--> Coordinator --commands--> Router --> local and remote vnodes
@@ -14,28 +14,35 @@
 //! so the messages of two steps may be reordered, just as they may be in the network.
 //!
 //! - `request`: the parameters and inputs of a request.
-//! - `in_flight`: the state of an in-flight request.
+//! - `operation`: a put or get as its caller submits it.
+//! - `batch`, `batch_replies`: the start of a batch, and its replies.
+//! - `in_flight`: a request with a state machine.
+//! - `table`: all in-flight batches and requests.
 //! - `joint_quorums`: additional write quorums while a keyspace's n changes.
 //! - `suspicion`: how long requests wait for suspected nodes.
 //! - `owner_order`: which owners a read queries first, and when it hedges.
 //! - `translate`: conversion to and from wire messages.
 
+mod batch;
+mod batch_replies;
 mod in_flight;
 mod joint_quorums;
+mod operation;
 mod owner_order;
 mod request;
 mod suspicion;
+mod table;
 mod translate;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use rkv_messages::message::{Answer, Command, RequestId, Role};
 use rkv_quorum::{
-    Clock, Get, GetOutcome, Object, Put, PutOutcome, PutPolicy, ReplicaRequestId, Timestamp,
-    WriteOp,
+    Clock, Get, GetOutcome, Object, PutOutcome, PutPolicy, ReplicaRequestId, Timestamp, WriteOp,
 };
 use rkv_ring::{NodeName, Preflist};
 use rkv_vnode::Router;
@@ -44,17 +51,22 @@ use smallvec::SmallVec;
 
 use crate::environment::Done;
 use crate::error::KvError;
+use crate::limits::NodeLimits;
+use crate::metrics::per_thread::PerThread;
 use crate::metrics::{Counters, Op, RequestResult, SAMPLE_INTERVAL};
 use crate::replica::KV;
 
-use in_flight::{InFlight, Machine, ONLY_SUB_REQUEST, Output, Table};
+use batch::Waiting;
+use in_flight::{InFlight, Machine, ONLY_SUB_REQUEST, Output};
 use joint_quorums::JointQuorums;
 use request::Event;
 use suspicion::ClosedConnections;
-use translate::{split_wire_id, wire_id, wire_role, within};
+use table::Table;
+use translate::{wire_id, wire_role, within};
 
 pub use crate::limits::MAX_REQUEST_BYTES;
 pub(crate) use in_flight::OnSuspicion;
+pub(crate) use operation::{Operation, ReadMode};
 pub(crate) use owner_order::{OwnerOrder, ReadKind, SharedOrder};
 pub use request::{KeyLocation, Now, Reply, RequestTiming, VnodeCommand};
 
@@ -67,6 +79,10 @@ const SHARDS: usize = 16;
 pub const MAX_REQUESTS: usize = 32_768;
 /// Number of low bits of a request ID that identify the sub-request ([`ReplicaRequestId`]).
 const SUB_REQUEST_BITS: u32 = 12;
+/// Number of high bits of a request number that hold the index of an operation in its batch.
+const INDEX_BITS: u32 = 8;
+/// Number of the remaining bits, which also select the table. An ID's top bit belongs to vnodes.
+const SEQUENCE_BITS: u32 = 63 - INDEX_BITS - SUB_REQUEST_BITS;
 /// The sub-request number of fire-and-forget commands: hints and read repairs.
 const FIRE_AND_FORGET: ReplicaRequestId = ReplicaRequestId((1 << SUB_REQUEST_BITS) - 1);
 /// Timeout that replicas apply to fire-and-forget commands.
@@ -79,9 +95,11 @@ pub struct Coordinator {
     clock: Arc<Clock>,
     counters: Counters,
     shards: Vec<Mutex<Table>>,
+    waiting: PerThread<Arc<Mutex<Waiting>>>,
     next: AtomicU64,
     in_flight: AtomicUsize,
     max_bytes: usize,
+    sparing_from: usize,
     order: SharedOrder,
     closed: ClosedConnections,
     joint: JointQuorums,
@@ -97,17 +115,20 @@ impl Coordinator {
             clock,
             counters: Counters::default(),
             shards: (0..SHARDS).map(|_| Mutex::default()).collect(),
-            next: AtomicU64::new(boot & (u64::MAX >> (SUB_REQUEST_BITS + 2))),
+            waiting: PerThread::default(),
+            next: AtomicU64::new(boot),
             in_flight: AtomicUsize::new(0),
             max_bytes: MAX_REQUEST_BYTES,
+            sparing_from: NodeLimits::default().sparing_from,
             closed: ClosedConnections::default(),
             joint: JointQuorums::default(),
         }
     }
 
-    /// Replaces the limit of [`MAX_REQUEST_BYTES`].
-    pub(crate) fn with_max_bytes(mut self, max_bytes: usize) -> Coordinator {
-        self.max_bytes = max_bytes;
+    /// Replaces the default limits.
+    pub(crate) fn with_limits(mut self, limits: NodeLimits) -> Coordinator {
+        self.max_bytes = limits.in_flight_bytes;
+        self.sparing_from = limits.sparing_from;
         self
     }
 
@@ -122,7 +143,7 @@ impl Coordinator {
     }
 
     fn fresh_number(&self) -> u64 {
-        self.next.fetch_add(1, Ordering::Relaxed) & (u64::MAX >> (SUB_REQUEST_BITS + 1))
+        self.next.fetch_add(1, Ordering::Relaxed) % (1 << SEQUENCE_BITS)
     }
 
     /// Returns the number of in-flight requests.
@@ -174,7 +195,7 @@ impl Coordinator {
         }
     }
 
-    /// Starts a put.
+    /// Starts a put outside of any batch.
     pub fn put(
         &self,
         (write_op, stamp): (WriteOp, Timestamp),
@@ -184,32 +205,11 @@ impl Coordinator {
         times: RequestTiming,
         done: Done<Result<PutOutcome, KvError>>,
     ) {
-        let op = match write_op {
-            WriteOp::Tombstone | WriteOp::Part { body: None, .. } => Op::Delete,
-            _ => Op::Put,
-        };
-        let bytes = location.key.len() + write_op.bytes();
-        let mut put = Put::new(policy, preflist, write_op, stamp, self.me.clone());
-        self.joint.impose(
-            &mut put,
-            &location.key,
-            preflist,
-            &self.clock,
-            times.now.ms(),
-        );
-        put.await_suspects(|node| !self.closed.contains(node));
-        let request = InFlight {
-            machine: Machine::Put(put, Some(done)),
-            op,
-            location,
-            times,
-            bytes,
-            first_sub_requests: 0,
-        };
-        self.begin(Box::new(request), policy.w);
+        let operation = Operation::put(location, (write_op, stamp), policy, done);
+        self.start_alone(operation, preflist, times);
     }
 
-    /// Starts a get that needs `r` replies.
+    /// Starts a get that needs `r` replies, outside of any batch.
     pub fn get(
         &self,
         mut get: Get,
@@ -278,19 +278,14 @@ impl Coordinator {
 
     /// Handles a replica's reply.
     pub fn answered(&self, id: RequestId, from: &NodeName, reply: Answer, body: Bytes, now: Now) {
-        let (number, sub_request) = split_wire_id(id);
-        if sub_request != FIRE_AND_FORGET {
-            self.handle(
-                number,
-                Event::Answer(from.clone(), sub_request, reply, body),
-                now,
-            );
-        }
+        self.answered_all(from, &mut std::iter::once((id, reply, body)), now);
     }
 
     /// Handles the loss of `node`. `undelivered` lists the requests that are known not to have been
     /// sent.
     pub fn node_lost(&self, node: &NodeName, undelivered: &[RequestId], now_ms: u64) {
+        let undelivered = BTreeSet::from_iter(undelivered);
+        self.detach_awaiting(node);
         let lost = self.select(|request| {
             let of_node = request.awaited().into_iter().filter(|(to, _)| *to == node);
             of_node
@@ -307,6 +302,7 @@ impl Coordinator {
     /// Reroutes the requests that do not use the current ring. Call it after adopting a ring.
     pub fn rerouted(&self, now_ms: u64) {
         let current = self.router.view().id();
+        self.detach_if(|_, votes| votes.preflist().ring != current);
         let behind = self.select(|it| (it.ring()? != current).then_some(it.location.slot));
         // Read the view after the requests, so that it is at least as new as any of their rings.
         let view = self.router.view();
@@ -319,6 +315,11 @@ impl Coordinator {
     /// Processes timeouts. Also reroutes requests that read the ring just before an adoption but
     /// entered the table just after it.
     pub fn tick(&self, now_ms: u64) {
+        // A thread that is blocked, or whose runtime has stopped, never ends its turn.
+        self.waiting.all().for_each(|it| self.start_waiting(it));
+        self.detach_if(|batch, votes| {
+            batch.began.ms().saturating_add(votes.patience_ms()) <= now_ms
+        });
         self.rerouted(now_ms);
         self.review_suspects(now_ms);
         for (number, ()) in self.select(|it| it.is_due(now_ms).then_some(())) {
@@ -343,6 +344,20 @@ impl Coordinator {
     /// Inserts a request into its table. If the table is full, fails the request immediately, so
     /// that the caller can back off or use another node, and returns `false`.
     fn admit(&self, number: u64, request: Box<InFlight>, quorum: u8) -> bool {
+        if let Some(mut table) = self.table_with_room(number) {
+            table.insert(number, request);
+            self.in_flight.fetch_add(1, Ordering::Relaxed);
+            return true;
+        }
+        self.counters.completed(request.op, RequestResult::Busy);
+        if let Some(completion) = request.busy(quorum) {
+            completion.call_back();
+        }
+        false
+    }
+
+    /// Locks the table of the request `number`, unless it is full.
+    fn table_with_room(&self, number: u64) -> Option<MutexGuard<'_, Table>> {
         let mut table = self.shard(number).lock();
         let mut has_memory = table.bytes() < self.max_bytes / SHARDS;
         if !has_memory {
@@ -351,17 +366,7 @@ impl Coordinator {
             has_memory = self.in_flight_bytes() < self.max_bytes;
             table = self.shard(number).lock();
         }
-        if has_memory && table.has_room() {
-            table.insert(number, request);
-            self.in_flight.fetch_add(1, Ordering::Relaxed);
-            return true;
-        }
-        drop(table);
-        self.counters.completed(request.op, RequestResult::Busy);
-        if let Some(completion) = request.busy(quorum) {
-            completion.call_back();
-        }
-        false
+        (has_memory && table.has_room()).then_some(table)
     }
 
     /// Passes an event to a request, if it is still in flight.
@@ -471,8 +476,8 @@ impl Coordinator {
         &self.shards[number as usize % SHARDS]
     }
 
-    /// Returns all items that `pick` yields for the in-flight requests, each with its request
-    /// number.
+    /// Returns all items that `pick` yields for the requests outside of batches, each with its
+    /// request number.
     fn select<I: IntoIterator>(&self, pick: impl Fn(&InFlight) -> I) -> Vec<(u64, I::Item)> {
         let mut picked = Vec::new();
         for shard in &self.shards {

@@ -100,7 +100,8 @@ impl KeyStore {
         };
         let write_op = match write {
             Write::Value { body, at_ms } => {
-                let at_ms = at_ms.or_else(|| keyspace.ends_ms(self.node.wall_ms()));
+                let at_ms =
+                    at_ms.or_else(|| Some(keyspace.ttl_ms?.saturating_add(self.node.wall_ms())));
                 WriteOp::Value { body, at_ms }
             }
             Write::Delete => WriteOp::Tombstone,

@@ -21,6 +21,7 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use rkv_messages::alarm::AlarmKind;
 use rkv_messages::message::{Answer, Envelope, Message, RequestId};
+use rkv_messages::packed::Answers;
 use rkv_quorum::clock::{Clock, Drift};
 use rkv_ring::cluster::{AdminReply, AdminRequest, ClusterMessage, Event, GossipState, Target};
 use rkv_ring::driver::RingIo;
@@ -90,7 +91,7 @@ impl NodeCore {
         let router = Router::new(host.clone(), env.clone());
         let node = LocalNode::new(host, env, limits);
         let coordinator = Coordinator::new(node.me().clone(), router, hlc.clone(), boot);
-        let coordinator = Arc::new(coordinator.with_max_bytes(limits.in_flight_bytes));
+        let coordinator = Arc::new(coordinator.with_limits(limits));
         let clock = ClockGuard::new(&node, hlc, drift);
 
         let ring = node.view().ring().clone();
@@ -396,13 +397,14 @@ impl NodeCore {
 
     /// Handles a delivery failure. The messages in `undelivered` are known not to have been sent.
     pub fn unreachable(&self, node: &NodeName, undelivered: &[Envelope]) {
-        let requests: Vec<RequestId> = undelivered
-            .iter()
-            .filter_map(|envelope| match &envelope.message {
-                Message::Command { id, .. } => Some(*id),
-                _ => None,
-            })
-            .collect();
+        let mut requests = Vec::new();
+        for envelope in undelivered {
+            match &envelope.message {
+                Message::Command { id, .. } => requests.push(*id),
+                Message::Commands(all) => requests.extend(all.iter().map(|it| it.id)),
+                _ => {}
+            }
+        }
         let now_ms = self.node.now_ms();
         self.coordinator.node_lost(node, &requests, now_ms);
     }
@@ -544,6 +546,12 @@ impl HostEvents for HostEventForwarder {
     fn answered(&self, id: RequestId, from: &NodeName, reply: Answer, body: Bytes) {
         if let Some(coordinator) = self.coordinator.upgrade() {
             coordinator.answered(id, from, reply, body, coordinator.now());
+        }
+    }
+
+    fn answered_batch(&self, from: &NodeName, answers: &Answers) {
+        if let Some(coordinator) = self.coordinator.upgrade() {
+            coordinator.answered_all(from, &mut answers.iter(), coordinator.now());
         }
     }
 

@@ -15,23 +15,21 @@ mod inspect;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rkv_quorum::Get;
 use rkv_quorum::clock::Timestamp;
 use rkv_quorum::outcome::{GetOutcome, PutOutcome};
-use rkv_quorum::policy::{GetOptions, GetPolicy, PutPolicy};
+use rkv_quorum::policy::{GetOptions, PutPolicy};
 use rkv_quorum::put::WriteOp;
-use rkv_ring::Preflist;
-use rkv_vnode::Fault;
 
 use crate::clock::ClockGuard;
 use crate::cluster::JoinGate;
-use crate::coordinate::{Coordinator, KeyLocation, RequestTiming};
+use crate::coordinate::{Coordinator, KeyLocation, Operation};
 use crate::environment::Done;
 use crate::error::KvError;
 use crate::keyspace::{Keyspace, StringMode};
 use crate::local_node::LocalNode;
 use crate::metrics::Op;
 
+pub(crate) use crate::coordinate::ReadMode;
 pub(crate) use admission::Reachable;
 pub use fast_path::{Located, PendingFlush};
 pub use inspect::ReplicaView;
@@ -62,17 +60,6 @@ impl Write {
             Write::Delete => Op::Delete,
         }
     }
-}
-
-/// The result of a read that reaches fewer than r owners, and too few fallbacks with the record.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ReadMode {
-    /// An error.
-    Quorum,
-    /// See [`Get::allow_lone_owner`]. The caller must not write what it has read.
-    LoneOwner,
-    /// See [`Get::allow_partial`].
-    Partial,
 }
 
 /// Reads and writes single records with a quorum.
@@ -119,14 +106,8 @@ impl RecordStore {
         policy: PutPolicy,
         done: Done<Result<PutOutcome, KvError>>,
     ) {
-        let view = self.node.host().view_now();
-        let preflist = view
-            .preflist(view.ring().partition_of(location.slot))
-            .clone();
-        drop(view);
-        let times = self.times(policy.timeout_ms);
-        self.coordinator
-            .put((write_op, stamp), policy, &preflist, location, times, done);
+        let operation = Operation::put(location, (write_op, stamp), policy, done);
+        self.coordinator.submit(operation);
     }
 
     /// Reads the key's own record, without its elements. The result may be partial if the keyspace
@@ -161,52 +142,8 @@ impl RecordStore {
             Ok(policy) => policy,
             Err(error) => return self.reject(Op::Get, error, done),
         };
-        let preflist = view
-            .preflist(view.ring().partition_of(location.slot))
-            .clone();
         drop(view);
-        let (host, keyspace) = (self.node.host().clone(), keyspace.id);
-        let done = Box::new(move |result: Result<GetOutcome, KvError>| {
-            // A replica may have replied before it learned of a flush that this node already knows.
-            let floor = host.view_now().floors().of(keyspace);
-            let seen = |mut got: GetOutcome| {
-                got.object = got.object.and_then(|object| object.above(floor));
-                got
-            };
-            done(result.map(seen));
-        });
-        self.start_get(&preflist, location, (policy, mode), done);
-    }
-
-    fn start_get(
-        &self,
-        preflist: &Arc<Preflist>,
-        location: KeyLocation,
-        (policy, mode): (GetPolicy, ReadMode),
-        done: Done<Result<GetOutcome, KvError>>,
-    ) {
-        let times = self.times(policy.timeout_ms);
-        let mut get = Get::new(policy, preflist);
-        match mode {
-            ReadMode::Quorum => {}
-            ReadMode::LoneOwner => get.allow_lone_owner(),
-            ReadMode::Partial => get.allow_partial(),
-        }
-        match self.node.host().fault() {
-            Fault::FallbackAbsenceVotes => get.count_absence(),
-            Fault::GetNeverHedges => get.never_hedge(),
-            _ => {}
-        }
-        self.coordinator
-            .spare(&mut get, self.node.limits().sparing_from, times.now.ms());
-        self.coordinator.get(get, policy.r, location, times, done);
-    }
-
-    fn times(&self, timeout_ms: u64) -> RequestTiming {
-        let now = self.node.now();
-        RequestTiming {
-            now,
-            until_ms: now.ms().saturating_add(timeout_ms),
-        }
+        let operation = Operation::get(location, (policy, mode), done);
+        self.coordinator.submit(operation);
     }
 }

@@ -428,6 +428,18 @@ impl Batch {
     /// Appends a message. Fails, leaving the batch unchanged, if the message is too large or cannot
     /// be encoded.
     pub fn push(&mut self, envelope: &Envelope) -> Result<(), FrameError> {
+        if self.version < compact::MIN_PACKED_VERSION
+            && let Some(singles) = envelope.message.singles()
+        {
+            let (clock, count) = (envelope.clock, self.ends.len());
+            for message in singles {
+                self.push(&Envelope { clock, message })
+                    .expect("packed items are within the size limits");
+            }
+            // The message may have had an effect as soon as its first frame is written.
+            self.ends.truncate(count + 1);
+            return Ok(());
+        }
         let body = envelope.message.body();
         let length = body.map_or(0, Bytes::len);
         let before = self.scratch.len();

@@ -20,6 +20,8 @@
 //! ASK_CUSTOM              within_ms u32 · has_cluster u8 · cluster u128 · service name ·
 //!                         key length u32 · key · command (rest)
 //! CUSTOM                  ring · partition u16 · node name · answer (rest)
+//! COMMANDS                service u8 · ring · items of `packed` (rest); the id is 0
+//! ANSWERS                 items of `packed` (rest); the id is 0
 //!
 //! name                    length u8 · UTF-8
 //! ring                    cluster u128 · lineage u64 · epoch u64
@@ -33,6 +35,7 @@ use rkv_quorum::tally;
 use rkv_ring::{ClusterId, Epoch, Partition, RingId, Slot};
 
 use crate::message::{Answer, Command, Envelope, Message, RequestId, Role, ServiceId};
+use crate::packed::{Answers, Commands};
 use crate::request::{Reply, Request};
 
 const PUT: u8 = 1;
@@ -47,9 +50,13 @@ const GOT: u8 = 9;
 const GOT_NONE: u8 = 10;
 const ASK_CUSTOM: u8 = 11;
 const CUSTOM: u8 = 12;
+const COMMANDS: u8 = 13;
+const ANSWERS: u8 = 14;
 
 /// The first protocol version with [`ASK_CUSTOM`] and [`CUSTOM`].
 const MIN_CUSTOM_VERSION: u16 = 2;
+/// The first protocol version with [`COMMANDS`] and [`ANSWERS`].
+pub(crate) const MIN_PACKED_VERSION: u16 = 5;
 
 /// Encodes an absent number.
 const NONE: u64 = u64::MAX;
@@ -110,6 +117,16 @@ fn try_write(envelope: &Envelope, version: u16, out: &mut Vec<u8>) -> Option<()>
             Answer::NotFound => head(NOT_FOUND, id),
             _ => return None,
         },
+        Message::Commands(commands) => {
+            head(COMMANDS, &RequestId(0));
+            out.put_u8(commands.service.0);
+            put_ring(&commands.ring, out);
+            out.put_slice(&commands.items);
+        }
+        Message::Answers(answers) => {
+            head(ANSWERS, &RequestId(0));
+            out.put_slice(&answers.0);
+        }
         Message::Request {
             id,
             within_ms,
@@ -280,6 +297,16 @@ pub(crate) fn read(header: &Bytes) -> Option<Envelope> {
                 _ => Answer::NotFound,
             };
             Message::Answer { id, answer, body }
+        }
+        COMMANDS if id.0 == 0 => {
+            let service = ServiceId(rest.try_get_u8().ok()?);
+            let ring = get_ring(&mut rest)?;
+            let items = header.slice_ref(std::mem::take(&mut rest));
+            Message::Commands(Commands::decode(service, ring, items)?)
+        }
+        ANSWERS if id.0 == 0 => {
+            let items = header.slice_ref(std::mem::take(&mut rest));
+            Message::Answers(Answers::decode(items)?)
         }
         ASK_PUT | ASK_GET => {
             let within_ms = rest.try_get_u32_le().ok()?;

@@ -14,6 +14,7 @@
 //! - [`handler`]: the typed interface of a service; [`service`] and [`coverage`] define its calls
 //! - [`session`]: client writes that can be retried through any node
 //! - [`items`]: many entries in one message body
+//! - `packed`: the commands of a coordinator's batch, and their replies
 //! - `chunks`: the hashes of parts of a large slot, for anti-entropy
 //! - [`groups`]: messages between Raft groups
 //! - [`raft_status`] and [`raft_control`]: inspection and control of those groups
@@ -44,6 +45,8 @@ mod lane;
 pub mod machine;
 pub mod machine_keys;
 pub mod message;
+#[doc(hidden)]
+pub mod packed;
 pub mod raft_control;
 pub mod raft_status;
 pub mod redis;

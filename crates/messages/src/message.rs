@@ -698,6 +698,16 @@ pub enum Message {
         #[serde(skip)]
         body: Bytes,
     },
+
+    // ---- Batches, which have only a compact layout ----
+    /// Several of [`Message::Command`].
+    #[doc(hidden)]
+    #[serde(skip)]
+    Commands(crate::packed::Commands),
+    /// Several of [`Message::Answer`].
+    #[doc(hidden)]
+    #[serde(skip)]
+    Answers(crate::packed::Answers),
 }
 
 /// A node's status report for operators.

@@ -93,3 +93,19 @@ impl crate::Version {
         self.linked_collection()
     }
 }
+
+impl crate::Put {
+    #[doc(hidden)]
+    #[deprecated(note = "always false: batches have replaced the fast path")]
+    pub fn is_fast(&self) -> bool {
+        false
+    }
+}
+
+impl crate::Get {
+    #[doc(hidden)]
+    #[deprecated(note = "always false: batches have replaced the fast path")]
+    pub fn is_fast(&self) -> bool {
+        false
+    }
+}

@@ -1,8 +1,7 @@
 //! The state machine of a quorum read.
 //!
-//! A get starts on the fast path if all owners are up. It stays there while their replies are
-//! identical, since there is nothing to merge or repair. Any other event switches it to the full
-//! state machine (`get/full.rs`), which replays the events so far. Callers see no difference.
+//! This is its interface; `get/full.rs` has the protocol. A get that meets nothing unusual completes
+//! in its batch (`batch.rs`) and needs no state machine.
 
 pub(crate) mod full;
 
@@ -11,9 +10,8 @@ use std::sync::Arc;
 use rkv_ring::{NodeName, Preflist, RingId};
 use smallvec::SmallVec;
 
-use crate::fast_tracker::FastTracker;
-use crate::object::{Kind, Object};
-use crate::outcome::{FINISHED, GetOutcome, QuorumError, ReplicaStatus};
+use crate::object::Object;
+use crate::outcome::{GetOutcome, QuorumError};
 use crate::policy::GetPolicy;
 use crate::tally::{Role, Tally};
 use crate::tracker::{
@@ -102,34 +100,15 @@ pub type Effects = SmallVec<[Effect; 4]>;
 /// A quorum read.
 #[derive(Debug, Clone)]
 pub struct Get {
-    state: State,
-}
-
-#[derive(Debug, Clone)]
-#[expect(clippy::large_enum_variant, reason = "nearly all gets stay fast")]
-enum State {
-    Fast(FastGet),
-    Full(Box<FullGet>),
+    full: Box<FullGet>,
 }
 
 impl Get {
     /// Creates a get over the first n positions of `preflist`. It does nothing until
     /// [`Event::Begin`].
     pub fn new(policy: GetPolicy, preflist: &Arc<Preflist>) -> Get {
-        let state = match FastTracker::of(preflist, policy.n, policy.timeout_ms) {
-            Some(tracker) => State::Fast(FastGet {
-                tracker,
-                policy,
-                hedge_ms: HEDGE_MS,
-                allows_partial: false,
-                allows_lone_owner: false,
-                begun_ms: None,
-                object: None,
-                is_decided: false,
-            }),
-            None => State::Full(Box::new(FullGet::new(policy, preflist))),
-        };
-        Get { state }
+        let full = Box::new(FullGet::new(policy, preflist));
+        Get { full }
     }
 
     /// Restricts the initial requests to as many owners as r requires. Call this at most once,
@@ -140,8 +119,9 @@ impl Get {
     /// as the chosen ones can no longer reach r, or after [`HEDGE_MS`]. Owners that are never
     /// queried get no read repair.
     pub fn spare(&mut self, first: &NodeName, turn: usize, is_slow: impl Fn(&NodeName) -> bool) {
-        let needed = self.policy().needed();
-        self.restrict(|owners| select_owners(owners, &needed, first, turn, is_slow));
+        let needed = self.full.policy.needed();
+        self.full
+            .restrict(|owners| select_owners(owners, &needed, first, turn, is_slow));
     }
 
     /// Like [`Get::spare`], but chooses the owners that `sort` puts first. The others are queried
@@ -152,8 +132,8 @@ impl Get {
         sort: impl FnOnce(&mut [&NodeName]),
         hedge_ms: impl Fn(&NodeName) -> u64,
     ) {
-        let (policy, mut delay_ms) = (self.policy(), 0);
-        self.restrict(|owners| {
+        let (policy, mut delay_ms) = (self.full.policy, 0);
+        self.full.restrict(|owners| {
             let mut order: SmallVec<[_; 4]> = owners.iter().map(|(node, _)| *node).collect();
             sort(&mut order);
             let mut chosen = Selection::from_elem(false, owners.len());
@@ -170,55 +150,38 @@ impl Get {
             chosen
         });
         let delay_ms = delay_ms.min(policy.timeout_ms / 2);
-        match &mut self.state {
-            State::Fast(fast) => fast.hedge_ms = delay_ms,
-            State::Full(full) => full.hedge_ms = delay_ms,
-        }
+        self.full.hedge_ms = delay_ms;
     }
 
-    /// Defers the owners that `select` omits. It gets each live owner with its number of positions.
-    fn restrict(&mut self, select: impl FnOnce(&[(&NodeName, usize)]) -> Selection) {
-        match &mut self.state {
-            State::Fast(fast) => fast.tracker.restrict(select),
-            State::Full(full) => full.restrict(select),
-        }
-    }
-
-    fn policy(&self) -> GetPolicy {
-        match &self.state {
-            State::Fast(fast) => fast.policy,
-            State::Full(full) => full.policy,
-        }
+    /// Queries the owners that do not satisfy `is_queried` only after `hedge_ms`.
+    pub(crate) fn defer_others(&mut self, is_queried: impl Fn(&NodeName) -> bool, hedge_ms: u64) {
+        self.full
+            .restrict(|owners| owners.iter().map(|(node, _)| is_queried(node)).collect());
+        self.full.hedge_ms = hedge_ms;
     }
 
     /// Lets a get that would fail for lack of owners succeed on any r replies, including those of
     /// fallbacks without an object. It first waits for every replica that it has queried. pr and
     /// `notfound_ok` still apply. Call this before [`Event::Begin`].
     pub fn allow_partial(&mut self) {
-        match &mut self.state {
-            State::Fast(fast) => fast.allows_partial = true,
-            State::Full(full) => full.allows_partial = true,
-        }
+        self.full.allows_partial = true;
     }
 
     /// Like [`Get::allow_partial`], but only if fewer than r owners are reachable, at least one is,
     /// all of these are serving, and some reply has the key. It has no effect if pr exceeds 1.
     #[doc(hidden)]
     pub fn allow_lone_owner(&mut self) {
-        match &mut self.state {
-            State::Fast(fast) => fast.allows_lone_owner = true,
-            State::Full(full) => full.allows_lone_owner = true,
-        }
+        self.full.allows_lone_owner = true;
     }
 
     /// Injects a bug to test the checkers: a fallback's "not found" counts towards r.
     pub fn count_absence(&mut self) {
-        self.with_full(|full| full.absence_votes = true);
+        self.full.absence_votes = true;
     }
 
     /// Injects a bug to test the checkers: owners skipped by [`Get::spare`] are never queried.
     pub fn never_hedge(&mut self) {
-        self.with_full(|full| full.never_hedges = true);
+        self.full.never_hedges = true;
     }
 
     /// Handles `event` and appends the resulting actions to `effects`.
@@ -231,192 +194,39 @@ impl Get {
         event: Event,
         effects: &mut Effects,
     ) -> Option<Result<GetOutcome, QuorumError>> {
-        match (&mut self.state, event) {
-            (State::Fast(fast), Event::Begin) if fast.begun_ms.is_none() => {
-                fast.begin(now_ms, effects);
-                None
-            }
-            (State::Fast(fast), Event::Answer { node, ask, answer }) if fast.expects(&answer) => {
-                fast.answered(&node, ask, answer, effects).map(Ok)
-            }
-            (_, event) => self.with_full(|full| full.step(now_ms, event, effects)),
-        }
-    }
-
-    /// Switches to the full state machine if necessary, and calls `with` on it.
-    fn with_full<T>(&mut self, with: impl FnOnce(&mut FullGet) -> T) -> T {
-        match &mut self.state {
-            State::Full(full) => with(full),
-            State::Fast(fast) => {
-                self.state = State::Full(Box::new(fast.to_full()));
-                self.with_full(with)
-            }
-        }
-    }
-
-    /// Returns whether the get is still on the fast path.
-    pub fn is_fast(&self) -> bool {
-        matches!(self.state, State::Fast(_))
+        self.full.step(now_ms, event, effects)
     }
 
     /// Returns whether the get has started and is still holding back requests to some owners.
     pub fn is_sparing(&self) -> bool {
-        match &self.state {
-            State::Fast(fast) => fast.begun_ms.is_some() && fast.tracker.is_sparing(),
-            State::Full(full) => full.is_sparing(),
-        }
+        self.full.is_sparing()
     }
 
     /// Returns the ID of the ring used to route requests.
     pub fn ring(&self) -> RingId {
-        match &self.state {
-            State::Fast(fast) => fast.tracker.preflist().ring,
-            State::Full(full) => full.ring(),
-        }
+        self.full.ring()
     }
 
     /// Lets the request wait, until its deadline, for owners that are down in its preference list
     /// but satisfy `is_connected`, if the others do not suffice. Call this before [`Event::Begin`].
     pub fn await_suspects(&mut self, is_connected: impl Fn(&NodeName) -> bool) {
-        if let State::Full(full) = &mut self.state {
-            full.await_suspects(is_connected);
-        }
+        self.full.await_suspects(is_connected);
     }
 
     /// Returns the nodes for which the request needs an [`Event::Liveness`] once they are no longer
     /// merely suspected.
     pub fn suspects(&self) -> Suspects<'_> {
-        match &self.state {
-            State::Fast(_) => Suspects::new(),
-            State::Full(full) => full.suspects(),
-        }
+        self.full.suspects()
     }
 
     /// Returns the requests that are awaiting a reply.
     pub fn awaited(&self) -> PendingRequests<'_> {
-        match &self.state {
-            State::Fast(fast) if fast.begun_ms.is_none() => PendingRequests::new(),
-            State::Fast(fast) => fast.tracker.awaited(),
-            State::Full(full) => full.awaited(),
-        }
+        self.full.awaited()
     }
 
     /// Returns when the next [`Event::Tick`] is due, or `None` if no timer is needed. Any event can
     /// change this time.
     pub fn next_tick_ms(&self) -> Option<u64> {
-        match &self.state {
-            State::Fast(fast) => fast.next_tick_ms(),
-            State::Full(full) => full.next_tick_ms(),
-        }
-    }
-}
-
-/// The state of a get that has so far seen only identical replies from owners.
-#[derive(Debug, Clone)]
-struct FastGet {
-    tracker: FastTracker,
-    policy: GetPolicy,
-    /// How long owners are deferred at most.
-    hedge_ms: u64,
-    /// See [`Get::allow_partial`].
-    allows_partial: bool,
-    /// See [`Get::allow_lone_owner`].
-    allows_lone_owner: bool,
-    begun_ms: Option<u64>,
-    /// The object that all replies so far contained.
-    object: Option<Object>,
-    /// Whether the result was returned to the caller.
-    is_decided: bool,
-}
-
-impl FastGet {
-    fn begin(&mut self, now_ms: u64, effects: &mut Effects) {
-        self.begun_ms = Some(now_ms);
-        effects.extend(
-            self.tracker
-                .request_ids()
-                .map(|(to, request_id)| Effect::Send {
-                    to: to.clone(),
-                    role: Role::Owner,
-                    ask: request_id,
-                }),
-        );
-    }
-
-    /// Returns whether `reply` can be handled on the fast path.
-    fn expects(&self, reply: &Answer) -> bool {
-        let received = match reply {
-            Answer::Found(object) => Some(object),
-            Answer::NotFound if self.policy.notfound_ok => None,
-            _ => return false,
-        };
-        let is_first = self.tracker.tally().nodes == 0;
-        self.begun_ms.is_some() && (is_first || self.object.as_ref() == received)
-    }
-
-    fn answered(
-        &mut self,
-        node: &NodeName,
-        request_id: ReplicaRequestId,
-        reply: Answer,
-        effects: &mut Effects,
-    ) -> Option<GetOutcome> {
-        if !self.tracker.count(node, request_id) {
-            return None;
-        }
-        if let Answer::Found(object) = reply {
-            self.object.get_or_insert(object);
-        }
-        if self.tracker.is_complete() {
-            effects.push(Effect::Finished);
-        }
-        if self.is_decided || !self.tracker.tally().meets(&self.policy.needed()) {
-            return None;
-        }
-        self.is_decided = true;
-        let word = match self.object.as_ref().and_then(|it| it.version().kind()) {
-            Some(Kind::Value) => ReplicaStatus::Ok,
-            _ => ReplicaStatus::NotFound,
-        };
-        Some(GetOutcome {
-            reason: FINISHED,
-            object: self.object.clone(),
-            replicas: self.tracker.results(&word),
-        })
-    }
-
-    fn next_tick_ms(&self) -> Option<u64> {
-        let begun_ms = self.begun_ms.filter(|_| !self.tracker.is_complete())?;
-        let wait_ms = match self.tracker.is_sparing() && !self.is_decided {
-            true => self.policy.timeout_ms.min(self.hedge_ms),
-            false => self.policy.timeout_ms,
-        };
-        Some(begun_ms.saturating_add(wait_ms))
-    }
-
-    /// Builds the full state machine by replaying the events so far. The resulting effects were
-    /// already performed and are discarded.
-    fn to_full(&self) -> FullGet {
-        let mut full = FullGet::new(self.policy, self.tracker.preflist());
-        full.allows_partial = self.allows_partial;
-        full.hedge_ms = self.hedge_ms;
-        let is_queried = |node: &NodeName| self.tracker.request_ids().any(|(to, _)| to == node);
-        full.restrict(|owners| owners.iter().map(|(node, _)| is_queried(node)).collect());
-        full.allows_lone_owner = self.allows_lone_owner;
-        let Some(begun_ms) = self.begun_ms else {
-            return full;
-        };
-        let mut discarded = Effects::new();
-        full.step(begun_ms, Event::Begin, &mut discarded);
-        for (node, request_id) in self.tracker.answered() {
-            let reply = self.object.clone().map_or(Answer::NotFound, Answer::Found);
-            let event = Event::Answer {
-                node,
-                ask: request_id,
-                answer: reply,
-            };
-            full.step(begun_ms, event, &mut discarded);
-        }
-        full
+        self.full.next_tick_ms()
     }
 }

@@ -13,14 +13,16 @@
 //! - [`tally`]: counting replies towards a quorum.
 //! - [`outcome`]: the result of a request.
 //! - [`tracker`]: per-replica state of a request.
-//! - [`put`] and [`get`]: one state machine per request, each with a fast path.
+//! - [`put`] and [`get`]: one state machine per request.
+//! - `batch`: stands in for them while all owners are up and agree.
 //! - [`repair`]: read repair.
 //!
 //! `ALGORITHM.md` in this crate states the guarantees and explains why they hold.
 
+#[doc(hidden)]
+pub mod batch;
 pub mod clock;
 mod compat;
-mod fast_tracker;
 pub mod get;
 pub mod object;
 pub mod outcome;
@@ -44,8 +46,6 @@ pub use rkv_ring::{Preflist, ReplicaPosition};
 pub use tally::Role;
 pub use tracker::{Liveness, Rejection, ReplicaRequestId};
 
-#[cfg(test)]
-mod fast_path_tests;
 #[cfg(test)]
 mod fixtures;
 #[cfg(test)]

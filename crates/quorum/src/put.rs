@@ -1,8 +1,7 @@
 //! The state machine of a quorum write.
 //!
-//! A put starts on the fast path if all owners are up: it sends one request to each and counts the
-//! acknowledgements. Any other event switches it to the full state machine (`put/full.rs`), which
-//! replays the events so far. Callers see no difference.
+//! This is its interface; `put/full.rs` has the protocol. A put that meets nothing unusual completes
+//! in its batch (`batch.rs`) and needs no state machine.
 
 pub(crate) mod full;
 
@@ -13,11 +12,10 @@ use rkv_ring::{NodeName, Preflist, RingId};
 use smallvec::SmallVec;
 
 use crate::clock::{Clock, Timestamp};
-use crate::fast_tracker::FastTracker;
 use crate::object::{Collection, CollectionVersion, Expiry, Object};
-use crate::outcome::{FINISHED, PutOutcome, QuorumError, ReplicaStatus};
+use crate::outcome::{PutOutcome, QuorumError};
 use crate::policy::PutPolicy;
-use crate::tally::{Role, Tally};
+use crate::tally::Role;
 use crate::tracker::{Liveness, PendingRequests, Rejection, ReplicaRequestId, Suspects};
 
 use full::FullPut;
@@ -260,14 +258,7 @@ pub type Effects = SmallVec<[Effect; 4]>;
 /// A quorum write of a value, tombstone or expiry.
 #[derive(Debug, Clone)]
 pub struct Put {
-    state: State,
-}
-
-#[derive(Debug, Clone)]
-#[expect(clippy::large_enum_variant, reason = "nearly all puts stay fast")]
-enum State {
-    Fast(FastPut),
-    Full(Box<FullPut>),
+    full: Box<FullPut>,
 }
 
 impl Put {
@@ -280,21 +271,8 @@ impl Put {
         stamp: Timestamp,
         me: NodeName,
     ) -> Put {
-        let state = match FastTracker::of(preflist, policy.n, policy.timeout_ms) {
-            Some(tracker) => State::Fast(FastPut {
-                tracker,
-                policy,
-                write_op,
-                stamp,
-                me,
-                begun_ms: None,
-                is_decided: false,
-            }),
-            None => State::Full(Box::new(FullPut::new(
-                policy, preflist, write_op, stamp, me,
-            ))),
-        };
-        Put { state }
+        let full = Box::new(FullPut::new(policy, preflist, write_op, stamp, me));
+        Put { full }
     }
 
     /// Handles `event` and appends the resulting actions to `effects`.
@@ -309,185 +287,45 @@ impl Put {
         clock: &Clock,
         effects: &mut Effects,
     ) -> Option<Result<PutOutcome, QuorumError>> {
-        let fast = match &mut self.state {
-            State::Fast(fast) => fast,
-            State::Full(full) => return full.step(now_ms, event, clock, effects),
-        };
-        match (fast.begun_ms, event) {
-            (None, Event::Begin) => {
-                fast.begin(now_ms, effects);
-                None
-            }
-            (None, _) => None,
-            (
-                Some(_),
-                Event::Answer {
-                    node,
-                    ask: request_id,
-                    answer: Answer::Stored,
-                },
-            ) => fast.stored(&node, request_id, effects).map(Ok),
-            (Some(_), event) => {
-                self.state = State::Full(Box::new(fast.to_full(clock)));
-                self.step(now_ms, event, clock, effects)
-            }
-        }
+        self.full.step(now_ms, event, clock, effects)
     }
 
     /// Makes an undecided put also satisfy `policy`, unless it already has a quorum for that n.
     /// Call this before [`Event::Begin`] or [`Event::Preflist`], with the same preference list.
-    pub fn require(&mut self, policy: PutPolicy, preflist: &Preflist, clock: &Clock) {
-        if let State::Fast(fast) = &self.state
-            && fast.policy.n != policy.n
-        {
-            self.state = State::Full(Box::new(fast.to_full(clock)));
-        }
-        if let State::Full(full) = &mut self.state {
-            full.require(policy, preflist);
-        }
-    }
-
-    /// Returns whether the put is still on the fast path.
-    pub fn is_fast(&self) -> bool {
-        matches!(self.state, State::Fast(_))
+    pub fn require(&mut self, policy: PutPolicy, preflist: &Preflist, _clock: &Clock) {
+        self.full.require(policy, preflist);
     }
 
     /// Returns the ID of the ring used to route requests.
     pub fn ring(&self) -> RingId {
-        match &self.state {
-            State::Fast(fast) => fast.tracker.preflist().ring,
-            State::Full(full) => full.ring(),
-        }
+        self.full.ring()
     }
 
     /// Returns the object to send, with the timestamp of the current round.
     pub fn object(&self, extent: Extent) -> Object {
-        match &self.state {
-            State::Fast(fast) => fast.write_op.object(fast.stamp, extent),
-            State::Full(full) => full.object(extent),
-        }
+        self.full.object(extent)
     }
 
     /// Lets the request wait, until its deadline, for owners that are down in its preference list
     /// but satisfy `is_connected`, if the others do not suffice. Call this before [`Event::Begin`].
     pub fn await_suspects(&mut self, is_connected: impl Fn(&NodeName) -> bool) {
-        if let State::Full(full) = &mut self.state {
-            full.await_suspects(is_connected);
-        }
+        self.full.await_suspects(is_connected);
     }
 
     /// Returns the nodes for which the request needs an [`Event::Liveness`] once they are no longer
     /// merely suspected.
     pub fn suspects(&self) -> Suspects<'_> {
-        match &self.state {
-            State::Fast(_) => Suspects::new(),
-            State::Full(full) => full.suspects(),
-        }
+        self.full.suspects()
     }
 
     /// Returns the requests that are awaiting a reply.
     pub fn awaited(&self) -> PendingRequests<'_> {
-        match &self.state {
-            State::Fast(fast) if fast.begun_ms.is_none() => PendingRequests::new(),
-            State::Fast(fast) => fast.tracker.awaited(),
-            State::Full(full) => full.awaited(),
-        }
+        self.full.awaited()
     }
 
     /// Returns when the next [`Event::Tick`] is due, or `None` if no timer is needed. Any event can
     /// change this time.
     pub fn next_tick_ms(&self) -> Option<u64> {
-        match &self.state {
-            State::Fast(fast) if fast.tracker.is_complete() => None,
-            State::Fast(fast) => Some(fast.begun_ms?.saturating_add(fast.policy.timeout_ms)),
-            State::Full(full) => full.next_tick_ms(),
-        }
-    }
-}
-
-/// The state of a put that has so far seen only acknowledgements from owners.
-#[derive(Debug, Clone)]
-struct FastPut {
-    tracker: FastTracker,
-    policy: PutPolicy,
-    write_op: WriteOp,
-    stamp: Timestamp,
-    me: NodeName,
-    begun_ms: Option<u64>,
-    /// Whether the result was returned to the caller.
-    is_decided: bool,
-}
-
-impl FastPut {
-    fn begin(&mut self, now_ms: u64, effects: &mut Effects) {
-        self.begun_ms = Some(now_ms);
-        effects.extend(
-            self.tracker
-                .request_ids()
-                .map(|(to, request_id)| Effect::Send {
-                    to: to.clone(),
-                    role: Role::Owner,
-                    ask: request_id,
-                    extent: Extent::Draft,
-                    hint_for: Vec::new(),
-                }),
-        );
-    }
-
-    fn stored(
-        &mut self,
-        node: &NodeName,
-        request_id: ReplicaRequestId,
-        effects: &mut Effects,
-    ) -> Option<PutOutcome> {
-        if !self.tracker.count(node, request_id) {
-            return None;
-        }
-        if self.tracker.is_complete() {
-            effects.push(Effect::Finished);
-        }
-        let w = usize::from(self.policy.w);
-        let needed = Tally {
-            places: w,
-            owners: usize::from(self.policy.pw),
-            nodes: w.min(self.tracker.nodes()),
-        };
-        if self.is_decided || !self.tracker.tally().meets(&needed) {
-            return None;
-        }
-        self.is_decided = true;
-        Some(PutOutcome {
-            reason: FINISHED,
-            stamp: self.stamp,
-            replicas: self.tracker.results(&ReplicaStatus::Ok),
-        })
-    }
-
-    /// Builds the full state machine by replaying the events so far. The resulting effects were
-    /// already performed and are discarded.
-    fn to_full(&self, clock: &Clock) -> FullPut {
-        let (write_op, me) = (self.write_op.clone(), self.me.clone());
-        let mut full = FullPut::new(
-            self.policy,
-            self.tracker.preflist(),
-            write_op,
-            self.stamp,
-            me,
-        );
-        let Some(begun_ms) = self.begun_ms else {
-            return full;
-        };
-        let mut discarded = Effects::new();
-        full.step(begun_ms, Event::Begin, clock, &mut discarded);
-        for (node, request_id) in self.tracker.answered() {
-            let reply = Answer::Stored;
-            let event = Event::Answer {
-                node,
-                ask: request_id,
-                answer: reply,
-            };
-            full.step(begun_ms, event, clock, &mut discarded);
-        }
-        full
+        self.full.next_tick_ms()
     }
 }

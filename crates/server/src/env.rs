@@ -301,16 +301,22 @@ impl World for NodeEnv {
         }
     }
 
-    fn wake_writer_soon(&self, wakeup: DeferredWakeup) {
+    fn defer(&self, work: Box<dyn FnOnce() + Send>) {
         // Outside of a task, nothing says that the thread's runtime is running.
         if tokio::task::try_id().is_some()
             && let Ok(runtime) = Handle::try_current()
         {
             task::spawn_on(&runtime, async {
                 tokio::task::yield_now().await;
-                drop(wakeup);
+                work();
             });
+        } else {
+            work();
         }
+    }
+
+    fn wake_writer_soon(&self, wakeup: DeferredWakeup) {
+        self.defer(Box::new(|| drop(wakeup)));
     }
 }
 

@@ -67,6 +67,7 @@ mod step;
 mod writes;
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use rkv_messages::message::{Message, ReplicaState, Totals, VnodeId};
 use rkv_ring::{ClusterId, FlushWatermarks, NodeName, PartitionCount, RingId};
@@ -94,6 +95,7 @@ pub use crate::ids::{Ids, asking_copy};
 pub use crate::phase::phase_key;
 pub(crate) use commands::CommandEnv;
 pub use event::{Event, Request};
+pub(crate) use fast_path::PendingCommit;
 pub use import::ImportOptions;
 #[doc(hidden)]
 pub use marks::{LockedReplica, MarkedEntries};
@@ -131,6 +133,8 @@ pub struct Actor {
     vnode: Box<dyn Vnode>,
     /// The continuation of each in-flight write, in token order.
     then: VecDeque<(u64, Continuation)>,
+    /// The commit of the last batch that wrote inline. It also covers the earlier batches.
+    pub(crate) pending_commit: Option<Arc<PendingCommit>>,
     /// The number of failed writes.
     failures: u64,
     gates: Gates,
@@ -187,6 +191,7 @@ impl Actor {
             replica: ReplicaStore::new(id, partitions, vnode.cut()),
             vnode,
             then: VecDeque::new(),
+            pending_commit: None,
             failures: 0,
             gates: Gates::default(),
             write_waiters: Vec::new(),

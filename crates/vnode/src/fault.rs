@@ -80,6 +80,9 @@ pub enum Fault {
     NumberReused,
     /// A Raft group applies a retried command twice.
     SessionForgotten,
+    /// A node acknowledges all puts of a batch, but stores only the first.
+    #[doc(hidden)]
+    BatchStoresFirstPutOnly,
 }
 
 rkv_ring::gate_injected_bugs!(Fault);

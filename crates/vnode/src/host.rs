@@ -14,6 +14,7 @@
 //! Submodules, in reading order:
 //!
 //! - `mailbox`: an actor's mailbox, and the execution of its effects.
+//! - `batch`: the puts and gets of a coordinator's batch.
 //! - `fence`: commands routed by a different ring.
 //! - `opening`: the phase in which a replica starts.
 //! - `counting`: counts the replicas' entries in the background.
@@ -29,6 +30,7 @@
 //! - `resize`: changes of the partition count.
 
 mod alarms;
+mod batch;
 mod counting;
 mod fence;
 mod gc_barrier;
@@ -51,6 +53,7 @@ use arc_swap::{ArcSwap, Guard};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rkv_messages::message::{Answer, Command, Message, RequestId, ServiceId, VnodeId};
+use rkv_messages::packed::Answers;
 use rkv_ring::{Incarnation, NodeName, Partition, Ring, RingId};
 use rkv_storage::{Error, Space, Store};
 
@@ -70,7 +73,7 @@ use crate::world::World;
 
 use fence::{Parked, no_such_service};
 use gc_barrier::GcBarrier;
-use mailbox::{Mailbox, Outbox, Running};
+use mailbox::{Mailbox, Outbox, Persistence, Running};
 use opening::Opening;
 use peer_hints::PeerHints;
 use resize::ResizeState;
@@ -128,6 +131,13 @@ pub struct Host {
 pub trait HostEvents: Send + Sync {
     /// Called when a replica replies to a request from this node.
     fn answered(&self, id: RequestId, from: &NodeName, answer: Answer, body: Bytes);
+    /// Like [`HostEvents::answered`], for several replies.
+    #[doc(hidden)]
+    fn answered_batch(&self, from: &NodeName, answers: &Answers) {
+        for (id, answer, body) in answers.iter() {
+            self.answered(id, from, answer, body);
+        }
+    }
     /// Called when the target of a handoff is ready to become an owner.
     fn move_ready(&self, partition: Partition, attempt: u32, to: &NodeName);
     /// Called when a handoff that was ready has failed.
@@ -265,7 +275,7 @@ impl Host {
             return Some((no_such_service(service), Bytes::new()));
         };
         let fence = (route.ring, route.role);
-        let (command, body) = match self.execute_inline(mailbox, fence, (command, body), false) {
+        let (command, body) = match self.try_inline(mailbox, fence, (command, body)) {
             Ok(answered) => return Some(answered),
             Err(returned) => returned,
         };
@@ -290,7 +300,8 @@ impl Host {
         let service = route.service;
         let mailbox = self.mailbox(VnodeId { service, partition })?;
         let fence = (route.ring, route.role);
-        self.execute_inline(mailbox, fence, (command, body), true)
+        let (command, wall_ms) = ((command, body), || self.wall_ms());
+        self.execute_inline(mailbox, fence, command, Persistence::Caller, wall_ms)
             .ok()
     }
 
@@ -345,6 +356,8 @@ impl Host {
                 }
                 None => self.events().answered(id, from, answer, body),
             },
+            Message::Commands(commands) => self.execute_batch(Some(from), &commands),
+            Message::Answers(answers) => self.events().answered_batch(from, &answers),
             // No ring check is needed: the attempt number identifies the handoff.
             Message::HandoffOpen { copy, ring, .. } => {
                 self.pull_if_newer(from, ring);

@@ -514,6 +514,19 @@ impl ReplicaStore {
         Some(applied)
     }
 
+    /// Counts the inline writes so far as one in-flight write without keys, and returns its token.
+    pub(crate) fn begin_commit(&mut self) -> u64 {
+        self.last_token += 1;
+        self.in_flight += 1;
+        self.keys.push_back((self.last_token, SmallVec::new()));
+        self.last_token
+    }
+
+    /// Returns whether a write is in flight whose keys [`ReplicaStore::is_leaving`] does not know.
+    pub(crate) fn is_committing(&self) -> bool {
+        self.keys.iter().any(|(_, keys)| keys.is_empty())
+    }
+
     /// Accounts for a write. Returns the key of the mark that its batch must store, if any.
     fn recount(&mut self, store: &dyn Store, vnode: &dyn Vnode, write: &Write) -> Option<Bytes> {
         match StoreKey::space_of(&write.key) {

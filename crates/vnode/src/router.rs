@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rkv_messages::message::{Answer, Command, Message};
+use rkv_messages::packed::Commands;
 use rkv_ring::NodeName;
 
 use crate::host::Host;
@@ -38,6 +39,28 @@ impl Router {
     /// Returns the corrected Unix time in milliseconds: see [`Host::wall_ms`].
     pub fn wall_ms(&self) -> u64 {
         self.host.wall_ms()
+    }
+
+    /// Returns the local vnodes.
+    #[doc(hidden)]
+    pub fn host(&self) -> &Arc<Host> {
+        &self.host
+    }
+
+    /// See [`World::defer`].
+    #[doc(hidden)]
+    pub fn defer(&self, task: Box<dyn FnOnce() + Send>) {
+        self.env.defer(task);
+    }
+
+    /// Sends commands to node `to`. Their replies arrive through [`crate::HostEvents`], possibly
+    /// before this returns.
+    #[doc(hidden)]
+    pub fn deliver_batch(&self, me: &NodeName, to: &NodeName, commands: Commands) {
+        match to == me {
+            true => self.host.execute_batch(None, &commands),
+            false => self.env.send(to, Message::Commands(commands)),
+        }
     }
 
     /// Sends a command to node `to`. Returns the reply if a local vnode answers immediately.

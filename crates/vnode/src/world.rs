@@ -26,6 +26,13 @@ pub trait World: Send + Sync + 'static {
     /// order.
     fn send(&self, to: &NodeName, message: Message);
 
+    /// Runs `task` once this thread has handled its other ready requests, so that they share a
+    /// batch. The default runs it immediately.
+    #[doc(hidden)]
+    fn defer(&self, task: Box<dyn FnOnce() + Send>) {
+        task();
+    }
+
     /// Drops `wakeup` once this thread has handled its other ready requests, so that their writes
     /// share a commit. The default drops it immediately.
     fn wake_writer_soon(&self, wakeup: DeferredWakeup) {

@@ -50,8 +50,9 @@ pub use secrets::Secrets;
 pub const PROTOCOL_MIN: u16 = 1;
 /// The newest protocol version that this build supports. Version 2 adds compact layouts for two
 /// existing messages. Version 3 accepts connections for [`Purpose::Control`]. Version 4 accepts
-/// Raft messages of up to [`MAX_NODE_BODY`](rkv_messages::codec::MAX_NODE_BODY).
-pub const PROTOCOL_MAX: u16 = 4;
+/// Raft messages of up to [`MAX_NODE_BODY`](rkv_messages::codec::MAX_NODE_BODY). Version 5 packs
+/// the puts and gets of a batch into one message.
+pub const PROTOCOL_MAX: u16 = 5;
 /// Maximum length in bytes of a node name, cluster name or address in the handshake.
 pub const MAX_TEXT: usize = 255;
 

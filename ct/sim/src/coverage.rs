@@ -13,7 +13,7 @@ use crate::world::OVERLAPPING_FAULTS;
 pub const ENOUGH_SEEDS: u64 = 2_000;
 
 /// Faults, membership changes and requests.
-const EVENTS: [&str; 66] = [
+const EVENTS: [&str; 68] = [
     "asked Cancel",
     "asked Clear",
     "asked Commit",
@@ -37,6 +37,8 @@ const EVENTS: [&str; 66] = [
     "command unknown",
     "command without leader",
     "batch completed for several replicas",
+    "batch of several operations",
+    "batch sent as single messages",
     "crash Kill",
     "crash PowerCut",
     "crash Wiped",

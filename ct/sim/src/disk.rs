@@ -9,6 +9,8 @@
 //!            lost by a kill   lost by a power cut   lost by a wipe
 //! ```
 //!
+//! An inline write is visible immediately, but a kill loses it until a later job has been applied.
+//!
 //! [`Batching`] selects how queued jobs are batched. A disk that rejects writes applies nothing,
 //! not even the ring's files. A full store still has a reserve: it rejects only the batches that
 //! need space for values. `damage` corrupts the contents.
@@ -17,6 +19,7 @@ mod damage;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -49,6 +52,8 @@ struct State {
     applied: BTreeMap<Bytes, Bytes>,
     synced: BTreeMap<Bytes, Bytes>,
     unsynced: Vec<(Batch, Option<(Bytes, Bytes)>)>,
+    /// For each inline write, its index in `unsynced` and the batch that reverts it.
+    inline: Vec<(usize, Batch)>,
     queue: VecDeque<Queued>,
     /// The applied batch whose completions have not been delivered yet.
     unreported: Option<AppliedBatch>,
@@ -74,6 +79,7 @@ pub struct BatchResult {
 /// One node's disk.
 pub struct SimDisk {
     volatile: bool,
+    takes_inline_writes: AtomicBool,
     /// The error for every write, if the disk rejects writes.
     refuses: Mutex<Option<Error>>,
     state: Mutex<State>,
@@ -86,10 +92,16 @@ impl SimDisk {
     pub fn new(volatile: bool) -> SimDisk {
         SimDisk {
             volatile,
+            takes_inline_writes: AtomicBool::new(volatile),
             refuses: Mutex::default(),
             state: Mutex::default(),
             wake: Mutex::new(Arc::new(|| {})),
         }
+    }
+
+    /// Enables [`Store::apply_at_once`], which a volatile disk always supports.
+    pub fn allow_inline_writes(&self) {
+        self.takes_inline_writes.store(true, Ordering::Relaxed);
     }
 
     /// Sets the callback that is called for each queued job.
@@ -242,6 +254,12 @@ impl SimDisk {
             apply(&mut state.applied, &job.batch, job.drop.as_ref());
             state.unsynced.push((job.batch, job.drop));
         }
+        for (index, undo) in std::mem::take(&mut state.inline).into_iter().rev() {
+            if index + 1 == state.unsynced.len() {
+                state.unsynced.pop();
+                apply(&mut state.applied, &undo, None);
+            }
+        }
         if how == Crash::PowerCut {
             let kept = survivors(state.unsynced.len());
             let unsynced = std::mem::take(&mut state.unsynced);
@@ -284,6 +302,7 @@ impl SimDisk {
 }
 
 fn sync(state: &mut State) {
+    state.inline.clear();
     for (batch, drop) in std::mem::take(&mut state.unsynced) {
         apply(&mut state.synced, &batch, drop.as_ref());
     }
@@ -344,6 +363,36 @@ impl Store for SimDisk {
             state.unsynced.push((batch.clone(), None));
         }
         Ok(())
+    }
+
+    fn takes_at_once(&self) -> bool {
+        self.takes_inline_writes.load(Ordering::Relaxed)
+    }
+
+    fn apply_at_once(&self, make: &mut dyn FnMut() -> Batch) -> Option<Result<(), Error>> {
+        if self.volatile {
+            return Some(self.apply(&make()));
+        }
+        if self.is_full() || self.accepts(&self.state.lock(), &Batch::default()).is_err() {
+            return None;
+        }
+        let (batch, mut undo) = (make(), Batch::default());
+        let mut state = self.state.lock();
+        for Op::Put(key, _) | Op::Delete(key) in &batch.ops {
+            match state.applied.get(key) {
+                Some(value) => undo.put(key.clone(), value.clone()),
+                None => undo.delete(key.clone()),
+            }
+        }
+        apply(&mut state.applied, &batch, None);
+        let index = state.unsynced.len();
+        state.inline.push((index, undo));
+        state.unsynced.push((batch, None));
+        Some(Ok(()))
+    }
+
+    fn land(&self, _: u64, done: Done) {
+        self.enqueue(Batch::default(), None, false, Completion::Done(done));
     }
 
     fn drop_now(&self, start: &[u8], end: &[u8]) -> Result<(), Error> {

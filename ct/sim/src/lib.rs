@@ -40,7 +40,7 @@ pub use world::{Outcome, World};
 use rkv_vnode::Fault;
 
 /// Every fault that the checks must catch.
-pub const FAULTS: [Fault; 21] = [
+pub const FAULTS: [Fault; 22] = [
     Fault::OverwriteInsteadOfMerge,
     Fault::AckBeforeForward,
     Fault::DeleteSourceEarly,
@@ -62,6 +62,7 @@ pub const FAULTS: [Fault; 21] = [
     Fault::OwnClockAlone,
     Fault::PartsOutliveDelete,
     Fault::NewReplicasCountAtOnce,
+    Fault::BatchStoresFirstPutOnly,
 ];
 
 /// Faults of strong groups that the checks must catch.

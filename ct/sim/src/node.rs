@@ -45,6 +45,17 @@ pub enum NodeEffect {
     Superseded,
     /// A warning.
     Warn(String),
+    /// Work for the end of its turn.
+    Defer(Deferred),
+}
+
+/// A task that was passed to [`World::defer`].
+pub struct Deferred(pub Box<dyn FnOnce() + Send>);
+
+impl std::fmt::Debug for Deferred {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Deferred")
+    }
 }
 
 /// The world as one boot of a node sees it.
@@ -70,6 +81,10 @@ impl World for NodeWorld {
     fn wall_ms(&self) -> u64 {
         let now = WALL_START_MS + self.now_ms();
         now.saturating_add_signed(self.wall_offset_ms.load(Ordering::Relaxed))
+    }
+
+    fn defer(&self, task: Box<dyn FnOnce() + Send>) {
+        self.wishes.lock().push(NodeEffect::Defer(Deferred(task)));
     }
 
     fn send(&self, to: &NodeName, message: Message) {

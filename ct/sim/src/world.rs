@@ -103,7 +103,7 @@ use crate::disk::SimDisk;
 use crate::exemptions::Exemption;
 use crate::history::History;
 use crate::links::Links;
-use crate::node::SimNode;
+use crate::node::{Deferred, SimNode};
 use crate::options::{ConsensusOptions, Options};
 
 /// The result of a run.
@@ -301,6 +301,8 @@ pub struct World {
     nodes: Vec<SimNode>,
     /// The paused nodes, each with its deferred events in order.
     paused: BTreeMap<usize, Vec<SimEvent>>,
+    /// While a client sends a pipeline: the work that its node has deferred.
+    pipeline: Option<Vec<Deferred>>,
     links: Links,
     stalls: disks::Stalls,
     damage: corruption::Damage,
@@ -376,6 +378,8 @@ pub struct World {
     site: Option<sites::SitePort>,
 }
 
+/// One in this many disks takes no inline writes, like an engine without the WAL.
+const QUEUED_WRITES_ONE_IN: u64 = 4;
 const TICK_MS: u64 = 50;
 const GOSSIP_MS: u64 = 100;
 /// Until this time only the network has faults, so that the first joins can complete.
@@ -393,6 +397,7 @@ impl World {
             queue: EventQueue::default(),
             nodes: Vec::new(),
             paused: BTreeMap::new(),
+            pipeline: None,
             links: Links::default(),
             stalls: disks::Stalls::default(),
             damage: corruption::Damage::default(),
@@ -470,6 +475,9 @@ impl World {
                 left: false,
                 power_cut: false,
             });
+            if !(world.options.seed / 3 + node as u64).is_multiple_of(QUEUED_WRITES_ONE_IN) {
+                world.nodes[node].disk.allow_inline_writes();
+            }
             world.push(1, SimEvent::Start { node });
             world.push(1_000, SimEvent::DiskSync { node });
             for number in 0..world.options.own_keys {

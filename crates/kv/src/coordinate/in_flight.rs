@@ -1,7 +1,5 @@
 //! An in-flight request: its state machine, its callback and the output of each step.
 
-use std::collections::BTreeMap;
-
 use rkv_messages::message::Command;
 use rkv_quorum::clock::Clock;
 use rkv_quorum::object::Object;
@@ -12,9 +10,9 @@ use rkv_quorum::{Get, Put, Role, get, put};
 use rkv_ring::{NodeName, RingId, Slot};
 use smallvec::{SmallVec, smallvec};
 
+use super::FIRE_AND_FORGET;
 use super::request::{Event, KeyLocation, Reply, RequestTiming};
 use super::translate::{get_event, put_event};
-use super::{FIRE_AND_FORGET, MAX_REQUESTS, SHARDS};
 use crate::environment::Done;
 use crate::error::KvError;
 use crate::metrics::{Op, RequestResult};
@@ -320,41 +318,5 @@ impl Completion {
             Completion::Get(done, result) => done(result.map_err(KvError::from)),
             Completion::Ask(done, reply) => done(reply),
         }
-    }
-}
-
-/// One shard of the in-flight requests, by request number.
-#[derive(Default)]
-pub(super) struct Table {
-    requests: BTreeMap<u64, Box<InFlight>>,
-    bytes: usize,
-}
-
-impl Table {
-    pub(super) fn has_room(&self) -> bool {
-        self.requests.len() < MAX_REQUESTS / SHARDS
-    }
-
-    pub(super) fn bytes(&self) -> usize {
-        self.bytes
-    }
-
-    pub(super) fn insert(&mut self, number: u64, request: Box<InFlight>) {
-        self.bytes += request.bytes;
-        self.requests.insert(number, request);
-    }
-
-    pub(super) fn get_mut(&mut self, number: u64) -> Option<&mut InFlight> {
-        self.requests.get_mut(&number).map(Box::as_mut)
-    }
-
-    pub(super) fn remove(&mut self, number: u64) -> Option<Box<InFlight>> {
-        let removed = self.requests.remove(&number)?;
-        self.bytes -= removed.bytes;
-        Some(removed)
-    }
-
-    pub(super) fn iter(&self) -> impl Iterator<Item = (u64, &InFlight)> {
-        self.requests.iter().map(|(number, it)| (*number, &**it))
     }
 }

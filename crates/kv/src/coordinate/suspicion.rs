@@ -47,6 +47,7 @@ impl Coordinator {
     /// Notifies the requests that await a reply from `node`, which the view now lists as down.
     pub(crate) fn node_suspected(&self, node: &NodeName, now_ms: u64) {
         let liveness = self.liveness(&self.router.view(), node);
+        self.detach_awaiting(node);
         let awaiting = self.select(|request| {
             let is_awaited = request.awaited().iter().any(|(to, _)| *to == node);
             is_awaited.then_some(())

@@ -1,4 +1,6 @@
-//! Tests requests that leave the fast path, and puts that wait for a slow disk.
+//! Tests requests that leave their batch, and puts that wait for a slow disk.
+
+mod batches;
 
 use std::collections::VecDeque;
 use std::sync::atomic::AtomicBool;
@@ -22,6 +24,7 @@ use crate::{NodeCore, Write};
 #[derive(Default)]
 struct SlowDisk {
     entries: Memory,
+    takes_at_once: bool,
     queue: Mutex<VecDeque<Job>>,
 }
 
@@ -73,6 +76,19 @@ impl Store for SlowDisk {
 
     fn apply(&self, batch: &Batch) -> Result<(), Error> {
         self.entries.apply(batch)
+    }
+
+    fn takes_at_once(&self) -> bool {
+        self.takes_at_once
+    }
+
+    fn apply_at_once(&self, make: &mut dyn FnMut() -> Batch) -> Option<Result<(), Error>> {
+        Some(self.entries.apply(&make()))
+    }
+
+    fn land(&self, _: u64, done: Done) {
+        let (batch, sync) = (Batch::default(), false);
+        self.submit(Job { batch, sync, done });
     }
 
     fn drop_now(&self, start: &[u8], end: &[u8]) -> Result<(), Error> {
@@ -244,17 +260,9 @@ fn reply_with(node_core: &NodeCore, number: u64, node: &str, answer: Answer, bod
     coordinator.answered(id, &node.into(), answer, body, now);
 }
 
-/// Returns the number of in-flight requests that have left the fast path.
-fn off_fast_path(node_core: &NodeCore) -> usize {
-    let is_off_fast_path = |request: &InFlight| match &request.machine {
-        Machine::Put(put, _) => !put.is_fast(),
-        Machine::Get(get, ..) => !get.is_fast(),
-        Machine::Ask(..) => false,
-    };
-    let off_fast_path = node_core
-        .coordinator()
-        .select(|it| is_off_fast_path(it).then_some(()));
-    off_fast_path.len()
+/// Returns the number of in-flight requests that have left their batch.
+fn detached(node_core: &NodeCore) -> usize {
+    node_core.coordinator().select(|_| Some(())).len()
 }
 
 fn fails() -> Answer {
@@ -277,10 +285,7 @@ fn put_completes_after_two_replies_and_stays_in_flight_for_the_third() {
     reply_from(&node_core, number, "b", Answer::Stored);
     assert_eq!(rx.try_recv().unwrap().unwrap().replicas.len(), 2);
     assert_eq!(
-        (
-            node_core.coordinator().in_flight(),
-            off_fast_path(&node_core)
-        ),
+        (node_core.coordinator().in_flight(), detached(&node_core)),
         (1, 0)
     );
     reply_from(&node_core, number, "c", Answer::Stored);
@@ -293,7 +298,7 @@ fn put_handles_failing_lost_and_silent_owners() {
     let (node_core, number) = among_three();
     let rx = put(&node_core, b"k", LONG_MS);
     reply_from(&node_core, number, "b", fails());
-    assert_eq!(off_fast_path(&node_core), 1);
+    assert_eq!(detached(&node_core), 1);
     reply_from(&node_core, number, "c", Answer::Stored);
     assert!(rx.try_recv().unwrap().is_ok());
     assert_eq!(
@@ -309,10 +314,7 @@ fn put_handles_failing_lost_and_silent_owners() {
     let coordinator = node_core.coordinator();
     coordinator.node_lost(&"c".into(), &[], node_core.now_ms());
     assert_eq!(
-        (
-            node_core.coordinator().in_flight(),
-            off_fast_path(&node_core)
-        ),
+        (node_core.coordinator().in_flight(), detached(&node_core)),
         (1, 0),
         "the put must wait only for b"
     );
@@ -323,7 +325,7 @@ fn put_handles_failing_lost_and_silent_owners() {
     let rx = put(&node_core, b"k", LONG_MS);
     let coordinator = node_core.coordinator();
     coordinator.tick(node_core.now_ms() + LONG_MS - 1_000);
-    assert_eq!(off_fast_path(&node_core), 0);
+    assert_eq!(detached(&node_core), 0);
     coordinator.tick(node_core.now_ms() + LONG_MS);
     let error = rx.try_recv().unwrap().unwrap_err();
     assert!(error.is_timeout() && error.was_maybe_applied(), "{error}");
@@ -397,7 +399,7 @@ fn get_handles_diverged_failing_and_lost_owners() {
     reply_from(&node_core, number, "b", Answer::NotFound);
     let outcome = got.try_recv().unwrap().unwrap();
     assert_eq!(outcome.object.as_ref(), Some(&held));
-    assert_eq!(off_fast_path(&node_core), 1, "the get must wait for c");
+    assert_eq!(detached(&node_core), 1, "the get must wait for c");
     holds(&node_core, number, "c", &held);
     assert_eq!(node_core.coordinator().in_flight(), 0);
     assert_eq!(
@@ -527,7 +529,7 @@ fn race<T>(races: &[&[Action]], begin: impl Fn(&Arc<NodeCore>) -> Receiver<T>) {
 #[test]
 #[ignore = "system tier: slow"]
 fn put_completes_once_under_concurrent_events() {
-    // A reply that arrives while the put is being sent, or is leaving the fast path, must be
+    // A reply that arrives while the put is being sent, or is leaving their batch, must be
     // counted exactly once.
     let races: [&[Action]; 6] = [
         &[b_stores, c_stores],

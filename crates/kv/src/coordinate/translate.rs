@@ -6,7 +6,18 @@ use rkv_quorum::tracker::{Rejection, ReplicaRequestId};
 use rkv_quorum::{get, put, tally};
 
 use super::request::Event;
-use super::{FIRE_AND_FORGET, SUB_REQUEST_BITS};
+use super::{FIRE_AND_FORGET, SEQUENCE_BITS, SUB_REQUEST_BITS};
+
+/// Returns the request number of the operation at `index` in the batch `batch`.
+pub(super) fn member_number(batch: u64, index: usize) -> u64 {
+    ((index as u64) << SEQUENCE_BITS) | batch
+}
+
+/// The inverse of [`member_number`].
+pub(super) fn split_number(number: u64) -> (u64, usize) {
+    let index = (number >> SEQUENCE_BITS) as usize;
+    (number % (1 << SEQUENCE_BITS), index)
+}
 
 /// Returns the wire ID of sub-request `sub_request` of request `number`.
 pub(super) fn wire_id(number: u64, sub_request: ReplicaRequestId) -> RequestId {

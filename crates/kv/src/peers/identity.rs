@@ -4,6 +4,7 @@
 //! the member. Its incarnation or its boot ID gives it away.
 
 use rkv_messages::message::Message;
+use rkv_messages::packed::Commands;
 use rkv_ring::{Incarnation, NodeName, boot};
 use rkv_vnode::Fault;
 
@@ -41,7 +42,7 @@ impl PeerTracker {
         match message {
             Message::Cluster(_) => SenderStatus::Stranger,
             // The command waits for its ring, which may list this incarnation.
-            Message::Command { ring, .. }
+            Message::Command { ring, .. } | Message::Commands(Commands { ring, .. })
                 if is_other_incarnation && ring.supersedes(&self.node.host().view_now().id()) =>
             {
                 SenderStatus::Stranger

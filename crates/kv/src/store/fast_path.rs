@@ -52,6 +52,13 @@ impl RecordStore {
         Located { slot, entry }
     }
 
+    /// Returns whether the fast path can apply to any key of `keyspace`.
+    #[doc(hidden)]
+    pub fn may_be_inline(&self, keyspace: &Keyspace) -> bool {
+        let view = self.node.host().view_now();
+        view.may_be_alone(keyspace.defaults.n.unwrap_or(view.ring().replicas))
+    }
+
     /// Prefetches the in-memory entries of keys that are about to be requested.
     pub fn prefetch<'a>(&self, located: impl Iterator<Item = &'a Located>) {
         self.prefetch_keys(located.map(|located| &located.entry));

@@ -20,6 +20,8 @@ const VIRTUAL_EPOCH_MS: u64 = 1_000_000;
 /// A message that has been sent, with its sender and its recipient.
 pub type InTransit = (NodeName, NodeName, Message);
 
+type Task = Box<dyn FnOnce() + Send>;
+
 /// The clock of some nodes, the messages between them, and the links that are cut. The test takes
 /// the messages and delivers them.
 #[derive(Default)]
@@ -31,6 +33,8 @@ pub struct TestNetwork {
     nodes: Mutex<BTreeSet<NodeName>>,
     in_transit: Mutex<VecDeque<InTransit>>,
     cut_links: Mutex<BTreeSet<(NodeName, NodeName)>>,
+    /// The deferred tasks, during [`TestNetwork::in_one_turn`].
+    turn: Mutex<Option<Vec<Task>>>,
 }
 
 impl TestNetwork {
@@ -73,6 +77,16 @@ impl TestNetwork {
     /// Advances the virtual time.
     pub fn advance(&self, ms: u64) {
         self.now_ms.fetch_add(ms, Ordering::Relaxed);
+    }
+
+    /// Calls `requests`, so that the operations that it starts on a node share a batch.
+    #[doc(hidden)]
+    pub fn in_one_turn<T>(&self, requests: impl FnOnce() -> T) -> T {
+        *self.turn.lock() = Some(Vec::new());
+        let result = requests();
+        let tasks = self.turn.lock().take();
+        tasks.into_iter().flatten().for_each(|task| task());
+        result
     }
 
     /// Cuts the links for which `is_cut` returns `true`, and restores all others.
@@ -146,6 +160,13 @@ impl World for TestEnvironment {
         }
         let since = SystemTime::now().duration_since(UNIX_EPOCH);
         since.map_or(0, |since| since.as_millis() as u64)
+    }
+
+    fn defer(&self, task: Task) {
+        if let Some(tasks) = &mut *self.network.turn.lock() {
+            return tasks.push(task);
+        }
+        task();
     }
 
     fn send(&self, to: &NodeName, message: Message) {

@@ -1,4 +1,4 @@
-//! The full state machine of a quorum read, for everything that the fast path does not handle.
+//! The full state machine of a quorum read, for everything that a batch does not handle.
 //!
 //! It queries all owners that are up, or initially only as many as r requires
 //! ([`super::Get::spare`]). Fallbacks are queried only if the available owners cannot reach r. A

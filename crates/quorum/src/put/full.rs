@@ -1,4 +1,4 @@
-//! The full state machine of a quorum write, for everything that the fast path does not handle.
+//! The full state machine of a quorum write, for everything that a batch does not handle.
 //!
 //! ```text
 //! New --> Waiting --> Collecting --quorum, or UNKNOWN--> Lingering --no reply pending--> Finished

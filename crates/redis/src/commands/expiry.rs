@@ -161,7 +161,7 @@ fn done(
 fn fail_if_exists(scope: &Arc<Scope>, key: &[u8], error: CommandError, handle: ReplyHandle) {
     let own_scope = scope.clone();
     let done = Box::new(move |got| {
-        handle.complete(match value_of(got, own_scope.node_core.wall_ms()) {
+        handle.complete(match value_of(got, || own_scope.node_core.wall_ms()) {
             Ok(None) => OpResult::Value(None::<Bytes>),
             Ok(Some(_)) => OpResult::Reply(error.into()),
             Err(error) => OpResult::Reply(failed(&error)),

@@ -75,7 +75,7 @@ impl Operation {
     pub(crate) fn begin(self, scope: &Arc<Scope>, handle: ReplyHandle) {
         let key = self.key;
         match self.op {
-            KeyOp::Get => get(scope.clone(), &key, handle),
+            KeyOp::Get => get(scope, &key, handle),
             KeyOp::Set(write) => set(scope, &key, write, handle),
             KeyOp::GetPart => get_part(scope.clone(), &key, handle),
             KeyOp::SetPart(write) => set_part(scope, &key, write, handle),
@@ -112,8 +112,8 @@ fn is_there(
 }
 
 /// GET
-fn get(scope: Arc<Scope>, key: &[u8], handle: ReplyHandle) {
-    let (own_scope, name) = (scope.clone(), Bytes::copy_from_slice(key));
+fn get(scope: &Arc<Scope>, key: &Bytes, handle: ReplyHandle) {
+    let (own_scope, name) = (scope.clone(), key.clone());
     let done = Box::new(move |got: Result<GetOutcome, KvError>| {
         if let Some(head) = collection_metadata(&got) {
             return is_there(&own_scope, &name, &head, |is_there| {
@@ -124,7 +124,7 @@ fn get(scope: Arc<Scope>, key: &[u8], handle: ReplyHandle) {
                 });
             });
         }
-        handle.complete(match value_of(got, own_scope.node_core.wall_ms()) {
+        handle.complete(match value_of(got, || own_scope.node_core.wall_ms()) {
             Ok(value) => OpResult::Value(value),
             Err(error) => OpResult::Reply(Reply::error(error.redis_text())),
         });
@@ -137,17 +137,19 @@ fn get(scope: Arc<Scope>, key: &[u8], handle: ReplyHandle) {
 /// Returns the value that is live at time `wall_ms`.
 pub(crate) fn value_of(
     got: Result<GetOutcome, KvError>,
-    wall_ms: u64,
+    wall_ms: impl FnOnce() -> u64,
 ) -> Result<Option<Bytes>, KvError> {
-    let object = got?.object;
-    Ok(object.and_then(|object| object.read(wall_ms).cloned()))
+    let live = got?.object.filter(|it| it.version().is_live_by(wall_ms));
+    Ok(live.map(Object::into_body))
 }
 
 /// One key of MGET.
 fn get_part(scope: Arc<Scope>, key: &[u8], handle: ReplyHandle) {
     let own_scope = scope.clone();
     let done = Box::new(move |got: Result<GetOutcome, KvError>| {
-        handle.complete(OpResult::Part(value_of(got, own_scope.node_core.wall_ms())));
+        handle.complete(OpResult::Part(value_of(got, || {
+            own_scope.node_core.wall_ms()
+        })));
     });
     let keyspace = &scope.keyspace;
     let options = GetOptions::default();

@@ -63,7 +63,8 @@ impl LookAhead {
         let located = None;
         let first = ParsedRequest { request, located };
         match scope {
-            Some(scope) if !input.is_empty() => {
+            // Otherwise the replicas prefetch the keys of each batch.
+            Some(scope) if !input.is_empty() && may_be_inline(scope) => {
                 self.requests.push_back(first);
                 self.look_ahead(parser, input, scope);
                 Ok(self.requests.pop_front())
@@ -108,6 +109,10 @@ impl LookAhead {
             .records()
             .prefetch(self.requests.iter().filter_map(|it| it.located.as_ref()));
     }
+}
+
+fn may_be_inline(scope: &Scope) -> bool {
+    scope.node_core.records().may_be_inline(&scope.keyspace)
 }
 
 /// Returns the key of a plain GET or SET.

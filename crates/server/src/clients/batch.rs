@@ -1,8 +1,7 @@
 //! Executes a Rust client's batch of gets or puts.
 //!
-//! Each key is authorised and coordinated like a single request. All keys start together, so the
-//! transport sends their commands to each replica in a few writes, and the replicas commit them
-//! together.
+//! Each key is authorised and coordinated like a single request. All keys start in one turn, so
+//! they share the coordinator's batches.
 
 use std::sync::Arc;
 

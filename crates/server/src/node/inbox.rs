@@ -30,6 +30,14 @@ fn key_of(envelope: &Envelope) -> Option<&Bytes> {
     }
 }
 
+/// Returns the number of gets and puts in a message.
+fn operations_in(envelope: &Envelope) -> usize {
+    match &envelope.message {
+        Message::Commands(all) => all.iter().count(),
+        _ => usize::from(key_of(envelope).is_some()),
+    }
+}
+
 /// Returns whether `node` may belong to this node's cluster: the ring lists it, it was
 /// force-removed and may still be handing off, or this node is joining and lacks that ring.
 fn may_share_cluster(node_core: &NodeCore, node: &NodeName) -> bool {
@@ -164,7 +172,7 @@ impl Handler for Inbox {
                 }
             }
             Role::Peer => {
-                rkv_yielding::came(envelopes.iter().filter_map(key_of).count());
+                rkv_yielding::came(envelopes.iter().map(operations_in).sum());
                 node_core
                     .records()
                     .prefetch_keys(envelopes.iter().filter_map(key_of));

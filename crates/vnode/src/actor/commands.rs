@@ -208,7 +208,7 @@ impl Actor {
                 // The entry may still be in flight to the disk or the handoff target, and the reply
                 // must wait for both. A forwarding replica may have entries that its target lacks,
                 // even after their session has ended.
-                let is_stored = !self.replica.is_leaving(&key);
+                let is_stored = !self.replica.is_leaving(&key) && !self.replica.is_committing();
                 let alone = self.outgoing.out.is_none() && self.gate_without_session().is_none();
                 if is_stored && hint_for.is_empty() && alone {
                     return send_reply(to, Answer::Stored, effects);

@@ -7,6 +7,8 @@
 //! An inline put overtakes queued puts of other keys. If it queued behind them, a busy replica
 //! would never return to the fast path.
 
+use std::sync::atomic::AtomicBool;
+
 use bytes::Bytes;
 use rkv_messages::message::{Answer, Command};
 use rkv_storage::{Error, Store};
@@ -17,6 +19,14 @@ use super::reply::failed;
 use crate::replica_store::Write;
 use crate::service::Decision;
 use crate::view::View;
+
+/// The job that persists the inline writes of one batch.
+pub(crate) struct PendingCommit {
+    /// The [`Store::life`] from before the writes.
+    pub(crate) generation: u64,
+    /// Set once the writes are persisted, or their replicas know that they have failed.
+    pub(crate) is_done: AtomicBool,
+}
 
 impl Actor {
     /// Returns whether this command, addressed to an owner, can take the fast path.

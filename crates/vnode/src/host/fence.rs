@@ -84,7 +84,7 @@ impl Host {
             return self.reply_remote(from, route.id, reply, Bytes::new());
         };
         let fence = (route.ring, route.role);
-        let (command, body) = match self.execute_inline(mailbox, fence, (command, body), false) {
+        let (command, body) = match self.try_inline(mailbox, fence, (command, body)) {
             Ok((reply, body)) => return self.reply_remote(from, route.id, reply, body),
             Err(returned) => returned,
         };

@@ -16,7 +16,7 @@ use rkv_storage::{Done, Error, Job, Listener, WriteResult, WriteTicket, defer_wa
 use smallvec::SmallVec;
 
 use super::{Host, HostEvents};
-use crate::actor::{Actor, CommandEnv, Event, Request};
+use crate::actor::{Actor, CommandEnv, Event, PendingCommit, Request};
 use crate::cx::Cx;
 use crate::effect::{Effect, ReplyTo};
 use crate::gc::reaping::has_old_tombstones;
@@ -108,6 +108,17 @@ fn withhold(host: &Host, view: &View, event: &mut Option<Event>, outbox: &mut Ou
         Some(Event::Tick) if view.peers_up().next().is_some() => *event = None,
         _ => {}
     }
+}
+
+/// Who persists an inline write to a disk-backed store.
+#[derive(Clone, Copy)]
+pub(super) enum Persistence<'a> {
+    /// Nobody, so such a write cannot be executed inline.
+    None,
+    /// The caller of [`Host::ask_at_once`].
+    Caller,
+    /// The job that ends a batch.
+    Batch(&'a Arc<PendingCommit>),
 }
 
 /// Guards a step, and marks the host as broken if the step panics.
@@ -346,6 +357,17 @@ impl Host {
         self.update_active(mailbox, &actor);
     }
 
+    /// Like [`Host::execute_inline`], for a single command whose reply is sent immediately.
+    pub(super) fn try_inline(
+        &self,
+        mailbox: &Mailbox,
+        fence: (RingId, Role),
+        command: (Command, Bytes),
+    ) -> Result<(Answer, Bytes), (Command, Bytes)> {
+        let wall_ms = || self.wall_ms();
+        self.execute_inline(mailbox, fence, command, Persistence::None, wall_ms)
+    }
+
     /// Executes a command on the fast path, which requires an idle actor and a matching ring.
     /// Otherwise returns the command without any effect.
     pub(super) fn execute_inline(
@@ -353,12 +375,14 @@ impl Host {
         mailbox: &Mailbox,
         (ring, role): (RingId, Role),
         (command, body): (Command, Bytes),
-        is_landed_by_caller: bool,
+        persistence: Persistence<'_>,
+        wall_ms: impl FnOnce() -> u64,
     ) -> Result<(Answer, Bytes), (Command, Bytes)> {
         let Some(mut actor) = mailbox.actor.try_lock() else {
             return Err((command, body));
         };
         let (view, store) = (self.view.load(), &*self.store);
+        let is_landed_by_caller = !matches!(persistence, Persistence::None);
         let is_inline = role == Role::Owner
             && view.id() == ring
             && actor.can_execute_inline(&view, store, &command, is_landed_by_caller)
@@ -375,10 +399,16 @@ impl Host {
         let env = CommandEnv {
             view: &view,
             store,
-            wall_ms: self.wall_ms(),
+            wall_ms: wall_ms(),
         };
+        let is_read = matches!(command, Command::Get { .. });
         let answered = actor.execute_inline(env, command, body);
-        self.update_active(mailbox, &actor);
+        if let (Persistence::Batch(commit), Answer::Stored) = (persistence, &answered.0) {
+            actor.pending_commit = Some(commit.clone());
+        }
+        if !is_read {
+            self.update_active(mailbox, &actor);
+        }
         drop(actor);
         self.serve_queued(mailbox);
         Ok(answered)
@@ -417,6 +447,9 @@ impl Host {
         let _step = PanicGuard {
             is_broken: &self.is_broken,
         };
+        if !matches!(event, Event::Landed { .. }) {
+            self.track_inline_writes(actor);
+        }
         let now_ms = self.env.now_ms();
         let hints_clear_since = match actor.phase {
             Phase::CatchingUp { .. } => self.hints_clear_since(view, actor.id, now_ms),
@@ -560,7 +593,7 @@ impl Host {
         None
     }
 
-    fn when_landed(&self, vnode_id: VnodeId, token: u64) -> Done {
+    pub(super) fn when_landed(&self, vnode_id: VnodeId, token: u64) -> Done {
         let host = self.this.clone();
         Box::new(move |result| {
             if let Some(host) = host.upgrade() {

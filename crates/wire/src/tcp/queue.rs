@@ -150,7 +150,7 @@ impl Queue {
             count += 1;
             let size = size(&queued.envelope);
             bytes += size;
-            if size >= MESSAGE_OVERHEAD_BYTES + LARGE_BODY_BYTES {
+            if queued.envelope.message.body().map_or(0, Bytes::len) >= LARGE_BODY_BYTES {
                 large_bytes += size;
             }
         }
@@ -238,7 +238,7 @@ impl Queue {
 }
 
 fn size(envelope: &Envelope) -> usize {
-    MESSAGE_OVERHEAD_BYTES + envelope.message.body().map_or(0, Bytes::len)
+    MESSAGE_OVERHEAD_BYTES + envelope.message.payload_bytes()
 }
 
 #[cfg(test)]

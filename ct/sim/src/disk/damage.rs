@@ -106,6 +106,7 @@ impl SimDisk {
     pub fn lose_unsynced(&self) {
         let state = &mut *self.state.lock();
         state.unsynced.clear();
+        state.inline.clear();
         state.applied = state.synced.clone();
         let cause = "simulated sync failure".to_owned();
         state.damage.losses.record(LossExtent::Unsynced, cause);

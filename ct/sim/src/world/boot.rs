@@ -261,6 +261,11 @@ impl World {
                 self.nodes[node].facts = Some(facts);
                 self.gossip_round(node);
             }
+            NodeEffect::Defer(_) if !self.runs(node, boot) => {}
+            NodeEffect::Defer(task) => match &mut self.pipeline {
+                Some(deferred) => deferred.push(task),
+                None => self.with(node, |_| task.0()),
+            },
             NodeEffect::DiskJob => self.queued(node, boot),
             NodeEffect::Written(by, result) => {
                 self.step_groups(node, rkv_groups::Event::Written { by, result });

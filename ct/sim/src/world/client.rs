@@ -24,10 +24,12 @@ const EXPIRY_RANGE_MS: u64 = 4_000;
 const PASSED_MS: u64 = 100;
 /// The time after its expiry at which `reads_rely_on_purging` assumes that a value is purged.
 const ASSUMED_PURGED_MS: u64 = 30_000;
+/// One in this many clients sends a pipeline, of up to `MAX_PIPELINE` requests.
+const PIPELINE_ONE_IN: u32 = 8;
+const MAX_PIPELINE: u64 = 8;
 
 impl World {
-    /// Sends one random request to a random node: a get, a put or delete (one writer per key at a
-    /// time), or an EXPIRE or PERSIST (at any time).
+    /// Sends a request to a random node, or a pipeline, which the node handles in one turn.
     pub(super) fn client(&mut self) {
         if self.now() >= self.options.trouble_ms + AFTERWARDS_MS {
             return;
@@ -36,7 +38,11 @@ impl World {
             true => 400,
             false => 40,
         };
-        let after = self.rng.random_range(1..rest);
+        let requests = match self.rng.random_range(0..PIPELINE_ONE_IN) {
+            0 => self.rng.random_range(2..=MAX_PIPELINE),
+            _ => 1,
+        };
+        let after = requests * self.rng.random_range(1..rest);
         self.push(after, SimEvent::Client);
         let node = self.rng.random_range(0..self.nodes.len());
         // A node has separate data until it joins; the shared keys belong to the first node's
@@ -45,6 +51,16 @@ impl World {
         if !(is_bootstrap_node || self.is_joined(node)) {
             return;
         }
+        self.pipeline = Some(Vec::new());
+        (0..requests).for_each(|_| self.random_request(node));
+        for task in self.pipeline.take().into_iter().flatten() {
+            self.with(node, |_| task.0());
+        }
+    }
+
+    /// Sends a get, a put or delete (one writer per key at a time), or an EXPIRE or PERSIST (at any
+    /// time).
+    fn random_request(&mut self, node: usize) {
         let flush_one_in = self.options.flush_one_in;
         if flush_one_in > 0 && self.rng.random_range(0..flush_one_in) == 0 {
             return self.flush(node);

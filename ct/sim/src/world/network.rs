@@ -17,7 +17,8 @@ use crate::links::Port;
 
 /// One in this many messages is duplicated.
 const TWICE_ONE_IN: u32 = 60;
-/// A node ignores the hashes of chunks, as older releases do, in one of this many runs.
+/// In one of this many runs, a node ignores the hashes of chunks and exchanges only single
+/// messages, as older releases do.
 const OLDER_PEER_ONE_IN: u64 = 11;
 const LATE_MS: u64 = 1_500;
 /// The size of a message without its body, which is not worth encoding to find out.
@@ -32,6 +33,17 @@ impl World {
             && chunks.take().is_some()
         {
             self.count("chunks ignored");
+        }
+        if let Some(singles) = message.singles() {
+            if [from, to].contains(&((self.options.seed % OLDER_PEER_ONE_IN) as usize)) {
+                self.count("batch sent as single messages");
+                return singles
+                    .into_iter()
+                    .for_each(|it| self.send(from, to, clock, it));
+            }
+            if singles.len() > 1 {
+                self.count("batch of several operations");
+            }
         }
         self.count_flow(from, &message);
         if self.site.is_none() {
@@ -96,7 +108,7 @@ impl World {
 
     /// Returns how long a message waits for the bandwidth of its link, or `None` if it is dropped.
     fn transmit(&mut self, from: usize, to: usize, message: &Message) -> Option<u64> {
-        let bytes = HEADER_BYTES + message.body().map_or(0, |body| body.len());
+        let bytes = HEADER_BYTES + message.payload_bytes();
         let queued_ms = self.links.transmit((from, to), bytes, self.now());
         if queued_ms != Some(0) {
             self.count("message queued");
@@ -131,17 +143,21 @@ impl World {
             }
         }
         self.note(1, to);
-        match &envelope.message {
-            // Raft messages are too many to format, and their bodies capture their effect.
-            Message::Raft { body, .. } => self.trace.update(body),
-            _ if self.site.is_some() => {}
-            message => self.trace.update(format!("{message:?}").as_bytes()),
-        }
-        let names = (&self.nodes[from].name, &self.nodes[to].name);
-        self.log(|| format!("{} -> {} {:?}", names.0, names.1, envelope.message));
-        if self.site.is_none() {
-            self.observer
-                .message(&self.nodes, (from, to), speaks_as, &envelope.message);
+        let singles = envelope.message.singles();
+        let alone = std::slice::from_ref(&envelope.message);
+        for message in singles.as_deref().unwrap_or(alone) {
+            match message {
+                // Raft messages are too many to format, and their bodies capture their effect.
+                Message::Raft { body, .. } => self.trace.update(body),
+                _ if self.site.is_some() => {}
+                message => self.trace.update(format!("{message:?}").as_bytes()),
+            }
+            let names = (&self.nodes[from].name, &self.nodes[to].name);
+            self.log(|| format!("{} -> {} {message:?}", names.0, names.1));
+            if self.site.is_none() {
+                self.observer
+                    .message(&self.nodes, (from, to), speaks_as, message);
+            }
         }
         let from = self.nodes[from].name.clone();
         match envelope.message {

@@ -1,0 +1,167 @@
+//! Counts the replies to a batch, and moves operations from it to state machines of their own.
+//!
+//! Each operation completes with its own quorum, whatever happens to the others. One that leaves
+//! keeps its request number and its table, so a reply finds it in one place or the other.
+
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use rkv_messages::message::{Answer, RequestId};
+use rkv_quorum::Timestamp;
+use rkv_quorum::batch::{Counted, Vote, Votes};
+use rkv_ring::NodeName;
+use smallvec::SmallVec;
+
+use super::operation::{GetDone, Kind, Operation, PutDone, hide_flushed};
+use super::request::Event;
+use super::table::{Batch, Table};
+use super::translate::{split_number, split_wire_id};
+use super::{Coordinator, FIRE_AND_FORGET, Now};
+use crate::metrics::{Op, RequestResult, SAMPLE_INTERVAL};
+
+/// The caller of an operation that has reached its quorum.
+enum Caller {
+    Put(PutDone, Timestamp, Op),
+    /// Also has the keyspace.
+    Get(GetDone, u32),
+}
+
+impl Caller {
+    fn take(operation: &mut Operation) -> Option<Caller> {
+        Some(match &mut operation.kind {
+            Kind::Put(_, _, stamp, done) => Caller::Put(done.take()?, *stamp, operation.op),
+            Kind::Get(_, _, done) => Caller::Get(done.take()?, operation.keyspace()),
+        })
+    }
+}
+
+/// The work that replies leave for after the table's lock is released.
+#[derive(Default)]
+struct Progress {
+    /// With the start time of each operation.
+    decided: SmallVec<[(Caller, Votes, Now); 1]>,
+    /// The number of operations that have all their replies.
+    finished: usize,
+}
+
+impl Coordinator {
+    /// Handles replies from one node.
+    pub(crate) fn answered_all(
+        &self,
+        from: &NodeName,
+        replies: &mut dyn Iterator<Item = (RequestId, Answer, Bytes)>,
+        now: Now,
+    ) {
+        let batch_of = |id| split_number(split_wire_id(id).0).0;
+        let (mut progress, mut events) = (Progress::default(), SmallVec::<[_; 1]>::new());
+        let mut next = replies.next();
+        while let Some(batch) = next.as_ref().map(|(id, ..)| batch_of(*id)) {
+            let mut table = self.shard(batch).lock();
+            let node = table.batch_mut(batch).and_then(|it| it.index_of(from));
+            while let Some(reply) = next.take_if(|(id, ..)| batch_of(*id) == batch) {
+                let (number, sub_request) = split_wire_id(reply.0);
+                let count = |node| self.count_reply(&mut table, node, &reply, now, &mut progress);
+                if sub_request != FIRE_AND_FORGET && node.and_then(count).is_none() {
+                    self.detach(&mut table, number);
+                    let event = Event::Answer(from.clone(), sub_request, reply.1, reply.2);
+                    events.push((number, event));
+                }
+                next = replies.next();
+            }
+        }
+        self.in_flight
+            .fetch_sub(progress.finished, Ordering::Relaxed);
+        for (caller, votes, began) in progress.decided {
+            self.complete(caller, votes, now.us().saturating_sub(began.us()));
+        }
+        for (number, event) in events {
+            self.handle(number, event, now);
+        }
+    }
+
+    /// Counts a reply from the node with this index. `None` if it needs a state machine.
+    fn count_reply(
+        &self,
+        table: &mut Table,
+        node: usize,
+        (id, answer, body): &(RequestId, Answer, Bytes),
+        now: Now,
+        progress: &mut Progress,
+    ) -> Option<()> {
+        let vote = match answer {
+            Answer::Stored => Vote::Stored,
+            Answer::Found => Vote::Found(body),
+            Answer::NotFound => Vote::NotFound,
+            _ => return None,
+        };
+        let (number, sub_request) = split_wire_id(*id);
+        let (batch, index) = split_number(number);
+        let is_sampled = (batch + index as u64).is_multiple_of(SAMPLE_INTERVAL);
+        let batch = table.batch_mut(batch)?;
+        let (began, count) = (batch.began, batch.members.len());
+        let member = batch.members.get_mut(index)?.as_mut()?;
+        let caller = match member.votes.count(node, sub_request, vote) {
+            Counted::Unusual => return None,
+            Counted::Nothing => None,
+            Counted::Quorum => Caller::take(&mut member.operation),
+        };
+        if is_sampled && batch.nodes[node] != self.me {
+            let us = now.us().saturating_sub(began.us());
+            self.counters.answered(&batch.nodes[node], us);
+        }
+        let votes = if member.votes.is_complete() {
+            progress.finished += 1;
+            table.remove_member(number).map(|(member, _)| member.votes)
+        } else {
+            caller.is_some().then(|| member.votes.clone())
+        };
+        if let (Some(caller), Some(votes)) = (caller, votes) {
+            if progress.decided.len() == 1 {
+                progress.decided.reserve(count - index);
+            }
+            progress.decided.push((caller, votes, began));
+        }
+        Some(())
+    }
+
+    fn complete(&self, caller: Caller, votes: Votes, us: u64) {
+        let record = |op, result| self.counters.record_requests(op, result, 1, Some(us));
+        match caller {
+            Caller::Put(done, stamp, op) => {
+                record(op, RequestResult::Ok);
+                done(Ok(votes.put_outcome(stamp)));
+            }
+            Caller::Get(done, keyspace) => {
+                let (mut got, wall_ms) = (votes.get_outcome(), || self.router.wall_ms());
+                hide_flushed(&mut got, &self.router.host().view_now(), keyspace);
+                record(
+                    Op::Get,
+                    RequestResult::of_object(got.object.as_ref(), wall_ms),
+                );
+                done(Ok(got));
+            }
+        }
+    }
+
+    /// Gives the request `number` a state machine, if it is part of a batch.
+    fn detach(&self, table: &mut Table, number: u64) {
+        if let Some((member, began)) = table.remove_member(number) {
+            table.insert(number, self.resume(member.operation, &member.votes, began));
+        }
+    }
+
+    /// Detaches the operations that an event other than a reply concerns.
+    pub(super) fn detach_if(&self, is_concerned: impl Fn(&Batch, &Votes) -> bool) {
+        for shard in &self.shards {
+            let mut table = shard.lock();
+            for number in table.find_members(&is_concerned) {
+                self.detach(&mut table, number);
+            }
+        }
+    }
+
+    /// Detaches the operations that await a reply from `node`.
+    pub(super) fn detach_awaiting(&self, node: &NodeName) {
+        self.detach_if(|batch, votes| votes.awaited().any(|(to, _)| batch.nodes[to] == *node));
+    }
+}

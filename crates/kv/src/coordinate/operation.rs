@@ -1,0 +1,231 @@
+//! A put or get as its caller submits it, and its conversion to a state machine.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rkv_quorum::batch::Votes;
+use rkv_quorum::{
+    Get, GetOutcome, GetPolicy, Object, Put, PutOutcome, PutPolicy, Timestamp, WriteOp,
+};
+use rkv_ring::Preflist;
+use rkv_storage::StoreKey;
+use rkv_vnode::{Fault, View};
+
+use super::in_flight::{InFlight, Machine};
+use super::{Coordinator, KeyLocation, Now, RequestTiming};
+use crate::environment::Done;
+use crate::error::KvError;
+use crate::metrics::Op;
+
+pub(super) type PutDone = Done<Result<PutOutcome, KvError>>;
+pub(super) type GetDone = Done<Result<GetOutcome, KvError>>;
+
+/// The result of a read that reaches fewer than r owners, and too few fallbacks with the record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ReadMode {
+    /// An error.
+    Quorum,
+    /// See [`Get::allow_lone_owner`]. The caller must not write what it has read.
+    LoneOwner,
+    /// See [`Get::allow_partial`].
+    Partial,
+}
+
+/// A put or get of one record.
+pub(crate) struct Operation {
+    pub(super) location: KeyLocation,
+    /// Size of the key and the written value.
+    pub(super) bytes: usize,
+    pub(super) op: Op,
+    pub(super) kind: Kind,
+}
+
+/// The parameters of an operation, and its callback until the caller has been answered.
+pub(super) enum Kind {
+    Put(PutPolicy, Content, Timestamp, Option<PutDone>),
+    Get(GetPolicy, ReadMode, Option<GetDone>),
+}
+
+/// A [`WriteOp`] whose rare and large variants are boxed.
+pub(super) enum Content {
+    Value(Bytes, Option<u64>),
+    Other(Box<WriteOp>),
+}
+
+impl Content {
+    fn write_op(&self) -> WriteOp {
+        match self {
+            Content::Value(body, at_ms) => WriteOp::Value {
+                body: body.clone(),
+                at_ms: *at_ms,
+            },
+            Content::Other(write_op) => WriteOp::clone(write_op),
+        }
+    }
+}
+
+impl Operation {
+    pub(crate) fn put(
+        location: KeyLocation,
+        (write_op, stamp): (WriteOp, Timestamp),
+        policy: PutPolicy,
+        done: PutDone,
+    ) -> Operation {
+        let bytes = location.key.len() + write_op.bytes();
+        let op = match write_op {
+            WriteOp::Tombstone | WriteOp::Part { body: None, .. } => Op::Delete,
+            _ => Op::Put,
+        };
+        let content = match write_op {
+            WriteOp::Value { body, at_ms } => Content::Value(body, at_ms),
+            other => Content::Other(Box::new(other)),
+        };
+        Operation {
+            location,
+            bytes,
+            op,
+            kind: Kind::Put(policy, content, stamp, Some(done)),
+        }
+    }
+
+    pub(crate) fn get(
+        location: KeyLocation,
+        (policy, mode): (GetPolicy, ReadMode),
+        done: GetDone,
+    ) -> Operation {
+        Operation {
+            bytes: location.key.len(),
+            location,
+            op: Op::Get,
+            kind: Kind::Get(policy, mode, Some(done)),
+        }
+    }
+
+    pub(super) fn keyspace(&self) -> u32 {
+        StoreKey::keyspace_of(&self.location.key).unwrap_or_default()
+    }
+
+    pub(super) fn preflist<'a>(&self, view: &'a View) -> &'a Arc<Preflist> {
+        view.preflist(view.ring().partition_of(self.location.slot))
+    }
+
+    /// Returns whether this node is the only owner that takes part.
+    pub(super) fn is_local(&self, view: &View) -> bool {
+        let (Kind::Put(PutPolicy { n, .. }, ..) | Kind::Get(GetPolicy { n, .. }, ..)) = self.kind;
+        let places = || self.preflist(view).places.iter().take(n.into());
+        view.may_be_alone(n) && places().all(|it| it.node == *view.me())
+    }
+
+    /// Returns the timing of the operation if it starts at `now`.
+    pub(super) fn times(&self, now: Now) -> RequestTiming {
+        let timeout_ms = match &self.kind {
+            Kind::Put(policy, ..) => policy.timeout_ms,
+            Kind::Get(policy, ..) => policy.timeout_ms,
+        };
+        let until_ms = now.ms().saturating_add(timeout_ms);
+        RequestTiming { now, until_ms }
+    }
+
+    /// Returns the object that a put sends first.
+    pub(super) fn object(&self) -> Option<Object> {
+        match &self.kind {
+            Kind::Put(_, Content::Value(body, None), stamp, _) => {
+                Some(Object::value(*stamp, body.clone()))
+            }
+            Kind::Put(_, content, stamp, _) => Some(content.write_op().stamped(*stamp)),
+            Kind::Get(..) => None,
+        }
+    }
+}
+
+/// Removes flushed data from a result. A replica may have replied before it learned of a flush that
+/// this node already knows.
+pub(super) fn hide_flushed(got: &mut GetOutcome, view: &View, keyspace: u32) {
+    let floor = view.floors().of(keyspace);
+    got.object = got.object.take().and_then(|object| object.above(floor));
+}
+
+impl Coordinator {
+    /// Starts an operation outside of any batch.
+    pub(super) fn start_alone(
+        &self,
+        operation: Operation,
+        preflist: &Arc<Preflist>,
+        times: RequestTiming,
+    ) {
+        let (Kind::Put(PutPolicy { w: quorum, .. }, ..)
+        | Kind::Get(GetPolicy { r: quorum, .. }, ..)) = operation.kind;
+        let mut request = self.request_of(operation, preflist, times);
+        let (key, now_ms) = (&request.location.key, times.now.ms());
+        match &mut request.machine {
+            Machine::Put(put, _) => {
+                self.joint.impose(put, key, preflist, &self.clock, now_ms);
+                put.await_suspects(|node| !self.closed.contains(node));
+            }
+            Machine::Get(get, ..) => {
+                self.spare(get, self.sparing_from, now_ms);
+                get.await_suspects(|node| !self.closed.contains(node));
+            }
+            Machine::Ask(..) => {}
+        }
+        self.begin(request, quorum);
+    }
+
+    /// Returns the state machine that continues an operation of a batch.
+    pub(super) fn resume(&self, operation: Operation, votes: &Votes, began: Now) -> Box<InFlight> {
+        let times = operation.times(began);
+        let mut request = self.request_of(operation, votes.preflist(), times);
+        request.first_sub_requests = votes.awaited().last().map_or(0, |(_, id)| id.0);
+        match &mut request.machine {
+            Machine::Put(put, _) => votes.replay_put(put, began.ms(), &self.clock),
+            Machine::Get(get, ..) => votes.replay_get(get, began.ms()),
+            Machine::Ask(..) => {}
+        }
+        request
+    }
+
+    fn request_of(
+        &self,
+        operation: Operation,
+        preflist: &Arc<Preflist>,
+        times: RequestTiming,
+    ) -> Box<InFlight> {
+        let keyspace = operation.keyspace();
+        let machine = match operation.kind {
+            Kind::Put(policy, content, stamp, done) => {
+                let put = Put::new(policy, preflist, content.write_op(), stamp, self.me.clone());
+                Machine::Put(put, done)
+            }
+            Kind::Get(policy, mode, done) => {
+                let (mut get, host) = (Get::new(policy, preflist), self.router.host().clone());
+                match mode {
+                    ReadMode::Quorum => {}
+                    ReadMode::LoneOwner => get.allow_lone_owner(),
+                    ReadMode::Partial => get.allow_partial(),
+                }
+                match host.fault() {
+                    Fault::FallbackAbsenceVotes => get.count_absence(),
+                    Fault::GetNeverHedges => get.never_hedge(),
+                    _ => {}
+                }
+                let done = done.map(|done| -> GetDone {
+                    Box::new(move |mut result| {
+                        if let Ok(got) = &mut result {
+                            hide_flushed(got, &host.view_now(), keyspace);
+                        }
+                        done(result);
+                    })
+                });
+                Machine::Get(get, done, Vec::new())
+            }
+        };
+        Box::new(InFlight {
+            machine,
+            op: operation.op,
+            location: operation.location,
+            times,
+            bytes: operation.bytes,
+            first_sub_requests: 0,
+        })
+    }
+}
