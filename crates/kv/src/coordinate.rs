@@ -366,7 +366,9 @@ impl Coordinator {
             has_memory = self.in_flight_bytes() < self.max_bytes;
             table = self.shard(number).lock();
         }
-        (has_memory && table.has_room()).then_some(table)
+        // So can a few large batches.
+        let has_room = table.has_room() || self.in_flight() < MAX_REQUESTS;
+        (has_memory && has_room).then_some(table)
     }
 
     /// Passes an event to a request, if it is still in flight.

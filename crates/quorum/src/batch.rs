@@ -212,7 +212,8 @@ impl Votes {
         }
     }
 
-    fn has_quorum(&self) -> bool {
+    /// Returns whether the operation has succeeded.
+    pub fn has_quorum(&self) -> bool {
         self.replied.count_ones() >= self.needed_positions.into()
             && self.replies >= self.needed_nodes
     }

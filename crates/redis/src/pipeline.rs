@@ -137,7 +137,7 @@ struct RequestRecord {
     /// Whether the command may block. Blocking does not count as latency.
     may_block: bool,
     /// The first arguments and the total argument count. `None` if they must not be logged.
-    args: Option<Box<(Args, usize)>>,
+    args: Option<(Box<[Bytes]>, usize)>,
     /// The number of commands that a Raft keyspace executes for it, indexed by [`Op`].
     raft_commands: [u32; Op::ALL.len()],
 }
@@ -286,7 +286,7 @@ impl Pipeline {
         let is_logged = !is_secret && self.server.slow_log.is_on();
         self.next_record = Some(RequestRecord {
             name: Some(name),
-            args: is_logged.then(|| Box::new((first(), args.len()))),
+            args: is_logged.then(|| (first(), args.len())),
             ..RequestRecord::nothing(self.now)
         });
     }
@@ -856,7 +856,7 @@ impl Pipeline {
             self.count_raft_commands(&record, reply, us);
         }
         // WAIT and WAITAOF are slow by design.
-        if let Some((args, count)) = record.args.as_deref()
+        if let Some((args, count)) = &record.args
             && name != Name::WAIT
             && name != const { Name::of("waitaof") }
             && self.server.slow_log.is_slow(us)

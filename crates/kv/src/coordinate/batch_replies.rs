@@ -10,14 +10,20 @@ use rkv_messages::message::{Answer, RequestId};
 use rkv_quorum::Timestamp;
 use rkv_quorum::batch::{Counted, Vote, Votes};
 use rkv_ring::NodeName;
+use rkv_vnode::View;
 use smallvec::SmallVec;
 
 use super::operation::{GetDone, Kind, Operation, PutDone, hide_flushed};
 use super::request::Event;
 use super::table::{Batch, Table};
 use super::translate::{split_number, split_wire_id};
-use super::{Coordinator, FIRE_AND_FORGET, Now};
+use super::{Coordinator, FIRE_AND_FORGET, MAX_REQUESTS, Now, SHARDS};
 use crate::metrics::{Op, RequestResult, SAMPLE_INTERVAL};
+
+/// The number of in-flight requests from which [`Coordinator::abandon_stragglers`] makes room.
+const CROWDED_REQUESTS: usize = MAX_REQUESTS / 8 * 7;
+/// The number of operations per table that it examines.
+const ABANDONED_PER_TABLE: usize = 64;
 
 /// The caller of an operation that has reached its quorum.
 enum Caller {
@@ -71,8 +77,10 @@ impl Coordinator {
         }
         self.in_flight
             .fetch_sub(progress.finished, Ordering::Relaxed);
+        let mut view = None;
         for (caller, votes, began) in progress.decided {
-            self.complete(caller, votes, now.us().saturating_sub(began.us()));
+            let view = view.get_or_insert_with(|| self.router.host().view_now());
+            self.complete(caller, votes, view, now.us().saturating_sub(began.us()));
         }
         for (number, event) in events {
             self.handle(number, event, now);
@@ -124,7 +132,7 @@ impl Coordinator {
         Some(())
     }
 
-    fn complete(&self, caller: Caller, votes: Votes, us: u64) {
+    fn complete(&self, caller: Caller, votes: Votes, view: &View, us: u64) {
         let record = |op, result| self.counters.record_requests(op, result, 1, Some(us));
         match caller {
             Caller::Put(done, stamp, op) => {
@@ -133,7 +141,7 @@ impl Coordinator {
             }
             Caller::Get(done, keyspace) => {
                 let (mut got, wall_ms) = (votes.get_outcome(), || self.router.wall_ms());
-                hide_flushed(&mut got, &self.router.host().view_now(), keyspace);
+                hide_flushed(&mut got, view, keyspace);
                 record(
                     Op::Get,
                     RequestResult::of_object(got.object.as_ref(), wall_ms),
@@ -154,8 +162,35 @@ impl Coordinator {
     pub(super) fn detach_if(&self, is_concerned: impl Fn(&Batch, &Votes) -> bool) {
         for shard in &self.shards {
             let mut table = shard.lock();
-            for number in table.find_members(&is_concerned) {
+            let concerned = table.members().filter(|it| is_concerned(it.1, it.2));
+            for number in Vec::from_iter(concerned.map(|it| it.0)) {
                 self.detach(&mut table, number);
+            }
+        }
+    }
+
+    /// If the tables are nearly full, stops waiting for the last owners of the oldest operations that
+    /// have succeeded. A slow owner then gets hints, instead of making new requests fail with BUSY.
+    pub(super) fn abandon_stragglers(&self, number: u64, now: Now) {
+        let is_crowded = |_: &_| self.in_flight() >= CROWDED_REQUESTS;
+        let shards = (number..).take(SHARDS).map(|it| self.shard(it));
+        for shard in shards.take_while(is_crowded) {
+            let (mut table, mut events) = (shard.lock(), Vec::new());
+            let oldest = table.members().take(ABANDONED_PER_TABLE);
+            for (number, batch, votes) in oldest.filter(|it| it.2.has_quorum()) {
+                for (node, id) in votes.awaited() {
+                    events.push((
+                        number,
+                        Event::Unreachable(batch.nodes[node].clone(), id, true),
+                    ));
+                }
+            }
+            for (number, _) in &events {
+                self.detach(&mut table, *number);
+            }
+            drop(table);
+            for (number, event) in events {
+                self.handle(number, event, now);
             }
         }
     }

@@ -142,7 +142,9 @@ impl Operation {
 /// this node already knows.
 pub(super) fn hide_flushed(got: &mut GetOutcome, view: &View, keyspace: u32) {
     let floor = view.floors().of(keyspace);
-    got.object = got.object.take().and_then(|object| object.above(floor));
+    if floor > 0 {
+        got.object = got.object.take().and_then(|object| object.above(floor));
+    }
 }
 
 impl Coordinator {

@@ -100,17 +100,18 @@ impl Table {
         Some((member, began))
     }
 
-    /// Returns the request numbers of the matching operations in all batches.
-    pub(super) fn find_members(&self, matches: impl Fn(&Batch, &Votes) -> bool) -> Vec<u64> {
-        let mut found = Vec::new();
-        for (number, batch) in &self.batches {
-            for (index, member) in batch.members.iter().enumerate() {
-                if member.as_ref().is_some_and(|it| matches(batch, &it.votes)) {
-                    found.push(member_number(*number, index));
-                }
-            }
-        }
-        found
+    /// Iterates over the operations in batches with their request numbers, oldest first.
+    pub(super) fn members(&self) -> impl Iterator<Item = (u64, &Batch, &Votes)> {
+        self.batches.iter().flat_map(|(number, batch)| {
+            let all = batch.members.iter().enumerate();
+            all.filter_map(move |(index, member)| {
+                Some((
+                    member_number(*number, index),
+                    batch,
+                    &member.as_ref()?.votes,
+                ))
+            })
+        })
     }
 
     /// Iterates over the requests that have a state machine.

@@ -221,3 +221,25 @@ fn batch_starts_when_it_is_full_or_at_the_next_tick() {
         assert_eq!(Vec::from_iter(sizes), [256, 44]);
     });
 }
+
+#[test]
+fn silent_owner_gets_hints_before_the_tables_are_full() {
+    let three = Three::new();
+    let results = three.put_all();
+    three.settle(&[0, 1]);
+    assert!(results.iter().all(|it| it.try_recv().unwrap().is_ok()));
+    let undecided = three.put_all();
+    let coordinator = three.nodes[0].coordinator();
+    coordinator
+        .in_flight
+        .fetch_add(MAX_REQUESTS, Ordering::Relaxed);
+    three.put_all();
+    assert_eq!(coordinator.in_flight(), MAX_REQUESTS + 2 * KEYS.len());
+    three.settle(&[0, 2]);
+    assert!(undecided.iter().all(|it| it.try_recv().unwrap().is_ok()));
+    let hints = three.nodes[0].host().report().hints;
+    assert_eq!(
+        hints.iter().map(|it| it.keys).sum::<u64>(),
+        KEYS.len() as u64
+    );
+}
