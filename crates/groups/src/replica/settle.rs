@@ -231,7 +231,9 @@ impl Replica {
         let is_congested = || store.is_congested();
         let submitted = (self.write_queue).submit(env.now, may_use_reserve, is_congested);
         if let Some((batch, sync)) = submitted {
-            if let Some(leader) = self.leader.as_mut().filter(|_| sync) {
+            // Proposals wait for `sync_finished`, so it must follow.
+            let reports_sync = self.write_queue.reports_sync();
+            if let Some(leader) = self.leader.as_mut().filter(|_| reports_sync) {
                 leader.proposal_batch.sync_started(env.now);
             }
             env.out.write(self.writer, batch, sync);

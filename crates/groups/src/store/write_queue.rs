@@ -257,6 +257,11 @@ impl WriteQueue {
         Some((batch.clone(), sync))
     }
 
+    /// Returns whether the batch in flight will be reported as synced. Its parts are not reported.
+    pub(crate) fn reports_sync(&self) -> bool {
+        self.in_flight.as_ref().is_some_and(|it| it.sync)
+    }
+
     /// Returns when a failed or waiting batch is to be submitted.
     pub(crate) fn due(&self) -> Option<u64> {
         self.again_at.or(self.deferred_until)
@@ -347,6 +352,7 @@ mod tests {
             let now = queue.due().unwrap_or(0);
             let (batch, sync) = queue.submit(now, false, || false).unwrap();
             assert_eq!((&batch.ops[..], sync), (&[put(number)][..], true));
+            assert!(!queue.reports_sync());
             queue.write_ahead([vec![put(4)]]);
             assert_eq!(queue.batch_written(now, &result), None);
             assert!(!queue.is_still());
