@@ -2,7 +2,7 @@
 //!
 //! The coordinator queries a read quorum of owners, so that at least one has every acknowledged
 //! write. Each returns its metadata record and a range of elements. The replies are merged, and the
-//! elements are filtered by the merged metadata only at the end. A collection that is deleted and
+//! elements are filtered by the merged metadata again at the end. A collection that is deleted and
 //! recreated during the read therefore never appears as a mix of both versions. If too few owners
 //! are available, fallbacks stand in for them (`range_read`).
 
@@ -86,10 +86,9 @@ struct CollectionRead {
     probe: Option<Bytes>,
     policy: GetPolicy,
     is_partial: bool,
-    /// The deadline of the current page.
-    until_ms: u64,
     head: Option<Object>,
     parts: BTreeMap<Bytes, Object>,
+    /// The size of the live elements.
     bytes: usize,
     done: Done<Result<KeyRead, KvError>>,
 }
@@ -201,7 +200,6 @@ impl CollectionReader {
             probe,
             policy,
             is_partial: false,
-            until_ms: self.node.now_ms().saturating_add(policy.timeout_ms),
             head: None,
             parts: BTreeMap::new(),
             bytes: 0,
@@ -209,22 +207,19 @@ impl CollectionReader {
         });
     }
 
-    /// Requests the next page.
+    /// Requests the next page. Each has its own timeout, since any number of tombstones may follow.
     fn read_next_page(self: &Arc<Self>, mut reading: CollectionRead) {
         let request = RangeRequest {
             slot: reading.location.slot,
             command: reading.command(),
-            policy: GetPolicy {
-                timeout_ms: reading.until_ms.saturating_sub(self.node.now_ms()),
-                ..reading.policy
-            },
+            policy: reading.policy,
             fails_fast: false,
         };
         let reader = self.clone();
         let callback = Box::new(move |pages: Result<Pages, KvError>| match pages {
             Ok(pages) => {
                 reading.is_partial |= pages.is_partial;
-                reading.take(pages.replies);
+                reading.take(pages.replies, reader.node.wall_ms());
                 reader.continue_read(reading);
             }
             Err(error) => (reading.done)(Err(error)),
@@ -249,13 +244,10 @@ impl CollectionReader {
             }
             return reading.end(floor, self.node.wall_ms());
         }
-        if let ElementSelection::Any | ElementSelection::Page { .. } = reading.selection {
-            // The page had too many deleted elements. Any number of them may follow.
-            reading.drop_deleted(self.node.wall_ms());
-            if reading.parts.len() < reading.page_elements.div_ceil(2) as usize {
-                reading.page_elements = MAX_PAGE_ELEMENTS.min(2 * reading.page_elements);
-            }
-            reading.until_ms = self.node.now_ms().saturating_add(reading.policy.timeout_ms);
+        if reading.parts.len() < reading.page_elements.div_ceil(2) as usize {
+            // The page had too many deleted elements.
+            let growth = if reading.parts.is_empty() { 4 } else { 2 };
+            reading.page_elements = MAX_PAGE_ELEMENTS.min(growth * reading.page_elements);
         }
         self.read_next_page(reading);
     }
@@ -273,7 +265,8 @@ impl CollectionRead {
     }
 
     /// Merges the replies up to the store key that all of them have covered.
-    fn take(&mut self, lists: Vec<ReplicaPage>) {
+    fn take(&mut self, lists: Vec<ReplicaPage>, wall_ms: u64) {
+        let mut page = BTreeMap::<Bytes, Object>::new();
         let ends = lists
             .iter()
             .map(|list| list.next.as_ref().unwrap_or(&self.to));
@@ -288,24 +281,26 @@ impl CollectionRead {
                     None => self.head = Some(object),
                 }
             } else if key < end {
-                let bytes = key.len() + object.body().len();
-                match self.parts.get_mut(&key) {
-                    Some(part) => part.merge(&object),
-                    None => {
-                        self.bytes += bytes;
-                        self.parts.insert(key, object);
-                    }
-                }
+                page.entry(key)
+                    .and_modify(|part| part.merge(&object))
+                    .or_insert(object);
             }
         }
         // Always advance, even if a reply is faulty.
         self.from = end.max(after(&self.from));
-    }
-
-    fn drop_deleted(&mut self, wall_ms: u64) {
-        if let Some(head) = &self.head {
-            let parts = &mut self.parts;
-            parts.retain(|_, part| head.version().holds(part.version(), wall_ms));
+        let head = self.head.as_ref().map(Object::version);
+        // Deleted elements must not accumulate. Those of the last page are filtered by `end`.
+        let is_last = self.from >= self.to;
+        page.retain(|key, part| {
+            let is_live = head.is_some_and(|head| head.holds(part.version(), wall_ms));
+            if is_live {
+                self.bytes += key.len() + part.body().len();
+            }
+            is_live || is_last || self.probe.as_ref() == Some(key)
+        });
+        match self.parts.is_empty() {
+            true => self.parts = page,
+            false => self.parts.extend(page),
         }
     }
 

@@ -147,3 +147,20 @@ fn read_by_name_takes_no_more_messages_after_removals() {
     cluster.change(0, Collection::Set, "member", false);
     assert_eq!(messages(&cluster, "other"), of_a_hit);
 }
+
+#[test]
+fn each_page_of_tombstones_has_its_own_timeout() {
+    let mut cluster = cluster_with_a_set();
+    // Long names fill the pages.
+    for number in 0..400 {
+        let name = format!("{number:8000}").leak();
+        cluster.change(0, Collection::Set, name, false);
+    }
+    let read = cluster.submit(0, ELEMENTS);
+    let began_ms = cluster.wall_ms();
+    while cluster.deliver_one() {
+        cluster.advance(1_500);
+    }
+    assert_eq!(read.try_recv(), Ok(Ok(())));
+    assert!(cluster.wall_ms() > began_ms + 10_000);
+}
