@@ -72,7 +72,9 @@ pub fn zone_warnings(ring: &Ring) -> Vec<String> {
             _ if partitions == 0 => "spread the members evenly over the zones",
             _ if !ring.next.is_empty() => "transfers are still pending",
             Placement::Balanced => "run `rkv cluster placement zones` and commit",
-            Placement::Zones => "see `rkv cluster placement --help`",
+            Placement::Zones => {
+                "run `rkv cluster placement zones` again and commit, with all members up"
+            }
         };
         let zone = zone.map_or("the nodes without a zone".to_owned(), |it| {
             format!("zone {it}")

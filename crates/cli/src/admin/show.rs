@@ -15,6 +15,9 @@ use crate::{Global, Outcome};
 /// Poll interval of `cluster wait`.
 const POLL: Duration = Duration::from_millis(100);
 
+/// How long `cluster wait` waits for unreachable members, which may have just been restarted.
+const RESTART_GRACE: Duration = Duration::from_secs(2);
+
 /// Minimum timeout of a request of `cluster wait`: the node itself waits a second for members.
 const MIN_POLL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -116,7 +119,14 @@ pub(crate) fn can_stop(global: &Global, node: Option<&str>) -> Result<Outcome, F
 /// `rkv cluster wait [--timeout T]`.
 pub(crate) fn wait(global: &Global, timeout: Duration) -> Result<Outcome, Failure> {
     let (node, output) = (global.node()?, global.output());
-    let (status, document) = settled(&node, timeout, &output)?;
+    let began = Instant::now();
+    let (status, document) = loop {
+        let (status, document) = settled_since(&node, (began, timeout), &output)?;
+        if status.unreachable.is_empty() || began.elapsed() + POLL >= timeout.min(RESTART_GRACE) {
+            break (status, document);
+        }
+        std::thread::sleep(POLL);
+    };
     output.result(&document, || match status.unreachable.join(", ") {
         names if names.is_empty() => format!("settled at epoch {}\n", status.epoch),
         names => format!("settled at epoch {}; unreachable: {names}\n", status.epoch),
@@ -133,7 +143,15 @@ pub(crate) fn settled(
     timeout: Duration,
     output: &Output,
 ) -> Result<(ClusterStatus, String), Failure> {
-    let until = Instant::now() + timeout;
+    settled_since(node, (Instant::now(), timeout), output)
+}
+
+fn settled_since(
+    node: &Node,
+    (began, timeout): (Instant, Duration),
+    output: &Output,
+) -> Result<(ClusterStatus, String), Failure> {
+    let until = began + timeout;
     let mut last_status: Option<ClusterStatus> = None;
     let mut last_message = String::new();
     loop {

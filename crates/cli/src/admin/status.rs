@@ -191,8 +191,12 @@ fn transfers(status: &Status) -> Option<String> {
         .map(|it| it.keys_total.saturating_sub(it.keys_done));
     let left: u64 = left.sum();
     let waiting = all.len() - active;
+    let note = match all.iter().all(|it| it.settled) {
+        true => " (only old replicas to remove, or data for unreachable members)",
+        false => "",
+    };
     (!all.is_empty()).then(|| {
-        format!("{active} active, {waiting} waiting, {left} keys left: rkv cluster transfers")
+        format!("{active} active, {waiting} waiting, {left} keys left{note}: rkv cluster transfers")
     })
 }
 
