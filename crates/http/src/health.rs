@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
+use rkv_ring::keyspace::STRONG_NAME;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -114,7 +115,10 @@ pub(crate) async fn ready(
     let view = node_core.view();
     let is_raft = |name: &str| {
         let keyspace = view.ring().keyspaces.named(name);
-        keyspace.is_some_and(|(_, keyspace)| !keyspace.rule.is_eventual())
+        // `strong` enters the ring on its first use.
+        keyspace.map_or(name == STRONG_NAME, |(_, keyspace)| {
+            !keyspace.rule.is_eventual()
+        })
     };
     let keyspace = params.keyspace.as_deref().filter(|name| !is_raft(name));
     let has_started = keyspace.is_some() || node_core.readiness().has_started();

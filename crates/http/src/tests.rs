@@ -149,6 +149,10 @@ async fn single_node_serves_health_data_and_cluster_routes() {
     assert_eq!((ready.0, &ready.1["reason"]), (503, &json!("starting")));
     node.state.set_ready();
     assert_eq!(node.get("/health/ready").await.0, 200);
+    for (keyspace, status) in [("default", 200), ("strong", 200), ("missing", 503)] {
+        let path = format!("/health/ready?keyspace={keyspace}");
+        assert_eq!(node.get(&path).await.0, status, "{keyspace}");
+    }
     let health = node.get("/health/cluster").await;
     assert_eq!((health.0, &health.1["health"]), (200, &json!("ok")));
 

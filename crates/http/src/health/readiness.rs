@@ -33,12 +33,15 @@ pub(crate) struct NotReady {
     pub(crate) message: String,
 }
 
-/// The cached result of the last check.
+/// The cached results of the last checks.
 #[derive(Debug, Default)]
-pub(crate) struct ReadinessCache(Mutex<Option<(Instant, Option<NotReady>)>>);
+pub(crate) struct ReadinessCache {
+    node: Mutex<Option<(Instant, Option<NotReady>)>>,
+    failing_stores: Mutex<Option<(Instant, Vec<NodeName>)>>,
+}
 
 /// Returns why this node is not ready, or `None` if it is. Queries other members only if there is a
-/// local problem and no quorum keyspace is named.
+/// local problem or a quorum keyspace is named.
 pub(crate) async fn check(http: &Http, keyspace: Option<&str>) -> Option<NotReady> {
     if http.parts.redis.is_cut_off() {
         let message = "this node cannot reach a majority, and rejects Redis clients: start the \
@@ -51,12 +54,15 @@ pub(crate) async fn check(http: &Http, keyspace: Option<&str>) -> Option<NotRead
         return Some(because("loading_users", message.to_owned()));
     }
     if let Some(name) = keyspace {
-        return check_keyspace(http, name);
+        return match check_keyspace(http, name, &[]) {
+            None => check_keyspace(http, name, &failing_stores(http).await),
+            not_ready => not_ready,
+        };
     }
     if is_healthy(http) {
         return None;
     }
-    let mut readiness = http.readiness.0.lock().await;
+    let mut readiness = http.readiness.node.lock().await;
     if let Some((at, why_not_ready)) = &*readiness
         && at.elapsed() < CACHE_TTL
     {
@@ -72,16 +78,33 @@ pub(crate) async fn check(http: &Http, keyspace: Option<&str>) -> Option<NotRead
     why_not_ready
 }
 
+/// Returns the members that report that they reject writes. A silent one may only be busy.
+async fn failing_stores(http: &Http) -> Vec<NodeName> {
+    let mut cached = http.readiness.failing_stores.lock().await;
+    if cached
+        .as_ref()
+        .is_none_or(|(at, _)| at.elapsed() >= CACHE_TTL)
+        && let Ok(report) = ClusterReport::take_within(http, REPORT_TIMEOUT_MS).await
+    {
+        let fails = |node: &&NodeName| report.alarms_of(node).any(|it| it.cause.refuses_writes());
+        let failing = report.reports.keys().filter(fails).cloned().collect();
+        *cached = Some((Instant::now(), failing));
+    }
+    cached
+        .as_ref()
+        .map_or_else(Vec::new, |(_, failing)| failing.clone())
+}
+
 /// Returns why this node cannot write all keys of the quorum keyspace `name`, or `None` if it can.
-fn check_keyspace(http: &Http, name: &str) -> Option<NotReady> {
+fn check_keyspace(http: &Http, name: &str, failing: &[NodeName]) -> Option<NotReady> {
     let node_core = &http.node_core;
     let keyspace = node_core.catalog().keyspace(Some(name));
-    match keyspace.and_then(|it| node_core.readiness().unwritable_partitions(&it)) {
+    match keyspace.and_then(|it| node_core.readiness().unwritable_partitions(&it, failing)) {
         Ok(0) => None,
         Ok(count) => {
             let all = node_core.view().ring().partitions.get();
             let message = format!(
-                "this node cannot reach the write quorum of keyspace {name} in {count} of {all} \
+                "this node cannot reach the quorums of keyspace {name} in {count} of {all} \
                  partitions: see `rkv status`"
             );
             Some(because("no_quorum", message))

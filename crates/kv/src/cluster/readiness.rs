@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use rkv_quorum::policy::{PutOptions, PutPolicy};
+use rkv_quorum::policy::{GetOptions, GetPolicy, PutOptions, PutPolicy, majority};
 use rkv_ring::{ClusterId, NodeName, Partition};
 
 use crate::error::KvError;
-use crate::keyspace::{Keyspace, KeyspaceCatalog};
+use crate::keyspace::{Keyspace, KeyspaceCatalog, StringMode};
 use crate::local_node::LocalNode;
 use crate::store::RecordStore;
 
@@ -54,9 +54,13 @@ impl Readiness {
         *self.started_in.lock() == Some(self.node.view().id().cluster)
     }
 
-    /// Counts the partitions for which this node cannot reach the w and pw of `keyspace`. Fails if
-    /// it may not coordinate writes at all.
-    pub fn unwritable_partitions(&self, keyspace: &Keyspace) -> Result<usize, KvError> {
+    /// Counts the partitions for which this node cannot reach the w, pw and pr of `keyspace`, if the
+    /// `failing` peers store nothing. Fails if it may not coordinate writes at all.
+    pub fn unwritable_partitions(
+        &self,
+        keyspace: &Keyspace,
+        failing: &[NodeName],
+    ) -> Result<usize, KvError> {
         let (view, host) = (self.node.view(), self.node.host());
         self.records
             .put_policy(&view, keyspace, b"", 0, &PutOptions::default())?;
@@ -67,9 +71,15 @@ impl Readiness {
             .write_quorums(keyspace.id, ring.replicas);
         let missing = host.vitals().unwrap_or_default().missing_ms;
         let refuses_writes = host.troubles().iter().any(|it| it.cause.refuses_writes());
+        // Every write of an element starts with a read, and increments need a majority.
+        let read = GetPolicy::new(&GetOptions::default(), &keyspace.defaults, ring.replicas)?;
+        let has_counters = keyspace.strings == StringMode::Counted;
+        let replies = |node: &&NodeName| {
+            *node == view.me() || (view.is_up(node) && !missing.contains_key(*node))
+        };
         let stores = |node: &&NodeName| match *node == view.me() {
             true => !refuses_writes,
-            false => view.is_up(node) && !missing.contains_key(*node),
+            false => replies(node) && !failing.contains(node),
         };
         let is_unwritable = |partition: &Partition| {
             let fallbacks = view
@@ -79,9 +89,12 @@ impl Readiness {
                 .filter(stores)
                 .count();
             quorums.iter().any(|&PutPolicy { n, w, pw, .. }| {
-                let row = ring.row(*partition).iter();
-                let owners = row.take(usize::from(n)).filter(stores).count();
-                owners < usize::from(pw) || owners + fallbacks < usize::from(w)
+                let w = if has_counters { w.max(majority(n)) } else { w };
+                let row = || ring.row(*partition).iter().take(usize::from(n));
+                let owners = row().filter(stores).count();
+                owners < usize::from(pw)
+                    || owners + fallbacks < usize::from(w)
+                    || row().filter(replies).count() < usize::from(read.pr.min(n))
             })
         };
         Ok(ring.partitions.partitions().filter(is_unwritable).count())

@@ -36,7 +36,7 @@ impl Cluster {
     /// Returns whether `node` has started, and whether it can write all keys.
     fn readiness(&mut self, node: usize) -> (bool, bool) {
         let result = self.run(node, |core, space, done| {
-            let unwritable = core.readiness().unwritable_partitions(space);
+            let unwritable = core.readiness().unwritable_partitions(space, &[]);
             done(unwritable.map(|count| (core.readiness().has_started(), count == 0)));
         });
         result.unwrap()
@@ -166,6 +166,8 @@ fn readiness_for_a_keyspace_follows_its_write_quorum_and_not_the_majority() {
         (("w", "2"), &[4], false),
         (("w", "2"), &[3, 4], true),
         (("pw", "1"), &[3, 4], false),
+        (("pr", "1"), &[2, 4], true),
+        (("pr", "2"), &[2, 4], false),
         (("quorum", "strict"), &[2, 4], false),
         (("quorum", "strict"), &[1, 2, 4], true),
     ] {
@@ -175,5 +177,19 @@ fn readiness_for_a_keyspace_follows_its_write_quorum_and_not_the_majority() {
         assert_eq!(cluster.readiness(4), (true, is_writable), "{property:?}");
         cluster.restart(4);
         assert_eq!(cluster.readiness(4), (false, is_writable), "{property:?}");
+    }
+}
+
+#[test]
+fn readiness_needs_a_majority_for_counters_and_peers_that_store() {
+    let mut cluster = Cluster::start(&[COUNTERS[0], ("w", "1")]);
+    cluster.partition(&[4]);
+    assert!(cluster.try_add(4, 1).is_err() && !cluster.readiness(4).1);
+    let mut cluster = Cluster::start(&[("quorum", "strict")]);
+    for (failing, expected) in [(&["n1".into()][..], 0), (&["n1".into(), "n2".into()], 8)] {
+        let unwritable = cluster.run(0, |core, space, done| {
+            done(core.readiness().unwritable_partitions(space, failing));
+        });
+        assert_eq!(unwritable, Ok(expected));
     }
 }
