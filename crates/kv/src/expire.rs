@@ -254,9 +254,9 @@ impl KeyExpiry {
 
     /// The same for a lasting expiry. `None` for strings, and until the ring has lasting TTLs.
     fn lasting_target(&self, version: &Version) -> Option<Timestamp> {
-        let collection = version.collection().filter(|_| !version.is_text())?;
+        let target = version.lasting_ending()?;
         let is_enabled = self.node.host().view_now().ring().lasting_ttls;
-        is_enabled.then(|| collection.as_lasting_stamp())
+        is_enabled.then_some(target)
     }
 
     fn expiry_write(&self, object: &Object, target: Timestamp, at_ms: Option<u64>) -> WriteOp {

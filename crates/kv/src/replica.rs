@@ -247,6 +247,9 @@ fn buries(version: &Version) -> u64 {
     match (version.linked_collection(), version.has_ended()) {
         (Some(_), _) if version.is_part() => 0,
         (Some(_), true) => version.buries(u64::MAX),
+        // Includes an expiry that had passed when the collection was created again, so that purged
+        // elements are restored if that expiry is replaced.
+        (Some(_), false) if version.ends_ms().is_none() => version.buries(version.created_ms()),
         (Some(_), false) => version.buries(0),
         (None, _) => 0,
     }

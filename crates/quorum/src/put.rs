@@ -105,13 +105,14 @@ impl WriteOp {
                 birth: collection,
                 body,
             } => Object::part(*collection, stamp, body.clone()),
-            WriteOp::Deadline {
-                at_ms, of: target, ..
-            } => Object::deadline(Expiry {
-                at_ms: *at_ms,
-                stamp,
-                of: *target,
-            }),
+            WriteOp::Deadline { at_ms, of, value } => {
+                let (at_ms, of) = (*at_ms, *of);
+                let mut object = Object::deadline(Expiry { at_ms, stamp, of });
+                if let Some(watermark) = value.version().expiry_as_watermark() {
+                    object.merge(&watermark);
+                }
+                object
+            }
         }
     }
 

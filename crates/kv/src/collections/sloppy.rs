@@ -26,6 +26,14 @@
 //! In a keyspace that two sites write, a read is also partial while this site lags behind the other,
 //! except for a counter: its owners are reachable, so it continues its element.
 //!
+//! Either side may change the TTL of a hash, set or sorted set unseen. With lasting TTLs, two rules
+//! apply after a partial read, and while w members are unreachable:
+//!
+//! - **Creating an expired collection again does not raise the watermark.** The expiry goes on
+//!   hiding the old elements, until a merge replaces it or a new TTL turns it into a watermark.
+//! - **The first write after a change of the TTL raises the version to the time of that change.**
+//!   Its elements are then above a watermark that the other side derives from an earlier TTL.
+//!
 //! All of these records are valid for every release that supports the value's type.
 
 use rkv_quorum::object::{CollectionVersion, Expiry, Object};

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use rkv_quorum::clock::Timestamp;
 use rkv_quorum::object::{Collection, CollectionVersion, Object, Version, WriteVersion};
 use rkv_quorum::outcome::{ErrorKind, GetOutcome, PutOutcome, QuorumError, Replicas};
-use rkv_quorum::policy::{PutOptions, PutPolicy};
+use rkv_quorum::policy::{PutOptions, PutPolicy, majority};
 use rkv_quorum::put::WriteOp;
 use rkv_ring::cluster::{AdminReply, AdminRequest};
 use rkv_ring::keyspace::Settings;
@@ -179,7 +179,9 @@ impl CollectionWriter {
             }
             _ => writing.is_partial && !writing.has_ttl,
         };
+        // Invariant: an expiry that another side may have replaced does not become a watermark here.
         let floor = match under {
+            WriteVersion::New(_) if self.may_have_other_ttl(&writing, &head) => head.stamp(),
             WriteVersion::New(floor) => floor,
             _ => head.stamp(),
         };
@@ -198,7 +200,13 @@ impl CollectionWriter {
                 }
                 Err(error) => self.records.reject(Op::Put, error, writing.done),
             },
-            WriteVersion::Birth(collection) if !renews => self.write_parts(writing, collection),
+            WriteVersion::Birth(collection) if !renews => match head.ttl_changed_at() {
+                Some(stamp) if self.may_have_other_ttl(&writing, &head) => {
+                    let of = collection_type;
+                    self.put_metadata(writing, (WriteOp::Birth { of, floor }, stamp));
+                }
+                _ => self.write_parts(writing, collection),
+            },
             _ if renews && collection_type == Collection::Text => {
                 let above = floor.map(Object::tombstone);
                 self.begin_collection(writing, (head, WriteOp::Renew { above, at_ms }));
@@ -211,6 +219,20 @@ impl CollectionWriter {
                 self.begin_collection(writing, (head, write_op));
             }
         }
+    }
+
+    /// Returns whether the hash, set or sorted set being written may have a different TTL on
+    /// another side of a partition.
+    fn may_have_other_ttl(&self, writing: &ElementWrite, head: &Version) -> bool {
+        let is_same_type = head
+            .collection()
+            .is_some_and(|it| it.of == writing.change.of);
+        if !is_same_type || head.is_text() {
+            return false;
+        }
+        let (view, PutPolicy { n, w, pw, .. }) = (self.node.view(), writing.policy);
+        view.ring().lasting_ttls
+            && (writing.is_partial || (pw < majority(n) && may_be_partitioned(&view, w)))
     }
 
     /// Creates a collection. If necessary, first enables collections in the ring, which requires
@@ -246,18 +268,29 @@ impl CollectionWriter {
         mut writing: ElementWrite,
         (head, write_op): (Version, WriteOp),
     ) {
+        let expired = Timestamp::last_of(head.buries(self.node.wall_ms()));
+        match self.clock.stamp_above(head.all_seen().max(Some(expired))) {
+            Ok(stamp) => {
+                writing.as_of = Some(stamp.time);
+                self.put_metadata(writing, (write_op, stamp));
+            }
+            Err(error) => self.records.reject(Op::Put, error, writing.done),
+        }
+    }
+
+    /// Writes a collection version, and then the elements under it.
+    fn put_metadata(
+        self: &Arc<Self>,
+        mut writing: ElementWrite,
+        (write_op, stamp): (WriteOp, Timestamp),
+    ) {
         let collection_type = writing.change.of;
-        let stamp = match self.clock.stamp_above(head.all_seen()) {
-            Ok(stamp) => stamp,
-            Err(error) => return self.records.reject(Op::Put, error, writing.done),
-        };
         let location = key_location(&writing.keyspace, &writing.key);
         let (policy, writer) = (writing.policy_at(self.node.now_ms()), self.clone());
         let callback = Box::new(move |put: Result<PutOutcome, KvError>| match put {
             Ok(put) => {
                 let time = put.stamp.time;
                 writing.replicas.extend(put.replicas);
-                writing.as_of = Some(time);
                 writer.write_parts(writing, CollectionVersion::new(time, collection_type));
             }
             Err(error) => (writing.done)(Err(error)),

@@ -314,6 +314,43 @@ impl Version {
         self.stamp().max(collection).max(expiry)
     }
 
+    /// Returns the Unix time in milliseconds of the highest collection version, or 0.
+    #[doc(hidden)]
+    pub fn created_ms(&self) -> u64 {
+        self.linked_collection()
+            .map_or(0, |it| it.as_stamp().wall_ms())
+    }
+
+    /// Returns a record that turns the expiry into a delete watermark, if the collection was
+    /// created again after it had passed.
+    ///
+    /// Invariant: a write that replaces such an expiry includes this record. Nothing else hides the
+    /// expired elements.
+    pub(crate) fn expiry_as_watermark(&self) -> Option<Object> {
+        let (collection, expiry) = (self.collection()?, self.deadline_of_births()?);
+        let floor = Some(Timestamp::last_of(expiry.stamp.time));
+        (expiry.at_ms? <= self.created_ms() && collection.time > self.ends_up_to(expiry))
+            .then(|| Object::birth(collection.of, collection.as_stamp(), floor))
+    }
+
+    /// Returns when a lasting TTL was set or the TTL was removed, if that is above the version. A
+    /// version at that time has the same TTL, but is above the watermarks of earlier expiries.
+    #[doc(hidden)]
+    pub fn ttl_changed_at(&self) -> Option<Timestamp> {
+        let expiry = self.deadline_of_collection();
+        let expiry = expiry.filter(|it| it.is_lasting() || it.at_ms.is_none())?;
+        (self.collection()?.time < expiry.stamp.time).then_some(expiry.stamp)
+    }
+
+    /// Like [`Version::ending`], for a lasting expiry. `None` for strings. It keeps the target of
+    /// the current expiry, so that concurrent changes of one TTL are ordered by their timestamps.
+    #[doc(hidden)]
+    pub fn lasting_ending(&self) -> Option<Timestamp> {
+        let collection = self.collection().filter(|_| !self.is_text())?;
+        let current = self.deadline_of_collection().filter(|it| it.is_lasting());
+        Some(current.map_or(collection.as_lasting_stamp(), |it| it.of))
+    }
+
     /// Returns the timestamp that a new expiry for the current value or collection must refer to,
     /// or `None` if there is nothing to expire.
     pub fn ending(&self) -> Option<Timestamp> {

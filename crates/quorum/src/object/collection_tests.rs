@@ -123,6 +123,39 @@ proptest! {
     }
 }
 
+proptest! {
+    /// One side changes a TTL. The other sees it pass, creates the key again, and may set a new one.
+    #[test]
+    fn recreation_spares_elements_written_after_an_unseen_change_of_the_ttl(
+        changed_ms in 3..40u64,
+        extended_ms in proptest::option::of(100..200u64),
+        recreated_ms in 10..30u64,
+        sets_ttl in any::<bool>(),
+    ) {
+        let expire = |head: &Object, now_ms, at_ms| {
+            let (of, value) = (head.version().lasting_ending().unwrap(), head.clone());
+            let write = crate::put::WriteOp::Deadline { at_ms, of, value };
+            merged(head, &write.stamped(at(clock::at(now_ms))))
+        };
+        let shows = |head: &Object, time| head.version().holds(field(time, time).version(), 50);
+        let (old, new) = (clock::at(1), clock::at(recreated_ms));
+        let shared = expire(&hash(old), 2, Some(10));
+        let one = expire(&shared, changed_ms, extended_ms);
+        let raised = one.version().ttl_changed_at().unwrap().time;
+        let one = merged(&one, &hash(raised));
+        prop_assert_eq!(one.version().ends_ms(), extended_ms);
+        let mut other = merged(&shared, &hash(new));
+        if sets_ttl {
+            other = expire(&other, recreated_ms + 1, Some(90));
+        }
+        prop_assert!(!shows(&other, old));
+        obeys(&shared, &one, &other)?;
+        let healed = merged(&one, &other);
+        prop_assert!(shows(&healed, raised) && shows(&healed, new));
+        prop_assert_eq!(shows(&healed, old), !sets_ttl);
+    }
+}
+
 #[test]
 fn rule_1_element_visibility_depends_on_its_own_version() {
     let (one, other) = (hash(5), hash(6));

@@ -81,6 +81,70 @@ fn field_written_after_an_unseen_ttl_has_passed_is_kept() {
     assert_eq!(cluster.elements(0), ["late"]);
 }
 
+/// Returns a partitioned cluster in which both sides know the TTL of a hash.
+fn divided_hash() -> Cluster {
+    let mut cluster = Cluster::start(COLLECTIONS);
+    cluster.upgrade();
+    cluster.hset(0, "old");
+    assert_eq!(cluster.expire(0, Some(TTL_MS)), Ok(true));
+    cluster.partition(&[2, 4]);
+    cluster
+}
+
+#[test]
+fn write_after_an_expiry_that_the_other_side_replaced_deletes_nothing() {
+    for (extender, other, ttl_ms) in [(0, 4, None), (0, 4, Some(1_000_000)), (4, 0, None)] {
+        let mut cluster = divided_hash();
+        cluster.hset(extender, "a");
+        assert_eq!(cluster.expire(extender, ttl_ms), Ok(true));
+        cluster.hset(extender, "b");
+        // Long enough for the other side to purge.
+        cluster.pass(3 * TTL_MS);
+        cluster.hset(other, "c");
+        assert_eq!(cluster.elements(other), ["c"]);
+        cluster.hset(extender, "d");
+        cluster.heal();
+        cluster.pass(3 * TTL_MS);
+        for owner in 0..3 {
+            cluster.partition(&[owner, 5]);
+            assert_eq!(cluster.elements(owner), ["a", "b", "c", "d", "old"]);
+        }
+        cluster.heal();
+        assert_eq!(cluster.expire(0, None), Ok(ttl_ms.is_some()));
+    }
+}
+
+#[test]
+fn new_ttl_makes_an_expiry_final_but_spares_writes_after_an_extension() {
+    for (extender, other) in [(0, 4), (4, 0)] {
+        let mut cluster = divided_hash();
+        cluster.hset(extender, "early");
+        cluster.hset(other, "expired");
+        assert_eq!(cluster.expire(extender, Some(9 * TTL_MS)), Ok(true));
+        cluster.hset(extender, "a");
+        cluster.pass(TTL_MS);
+        cluster.hset(other, "b");
+        assert_eq!(cluster.expire(other, Some(TTL_MS)), Ok(true));
+        assert_eq!(cluster.elements(other), ["b"]);
+        cluster.hset(extender, "c");
+        cluster.heal();
+        assert_eq!(cluster.elements(0), ["a", "b", "c"]);
+        cluster.pass(TTL_MS);
+        assert!(cluster.elements(0).is_empty());
+    }
+}
+
+#[test]
+fn later_change_of_a_ttl_wins_although_the_other_side_wrote_elements() {
+    let mut cluster = divided_hash();
+    cluster.hset(4, "a");
+    assert_eq!(cluster.expire(4, Some(TTL_MS)), Ok(true));
+    assert_eq!(cluster.expire(0, None), Ok(true));
+    cluster.heal();
+    cluster.pass(TTL_MS);
+    assert_eq!(cluster.elements(0), ["a", "old"]);
+}
+
 #[test]
 fn persist_on_either_side_keeps_all_fields() {
     for node in [0, 4] {
