@@ -301,3 +301,42 @@ fn change_is_complete_whether_or_not_the_fast_path_takes_all_of_it() {
         }
     }
 }
+
+#[test]
+fn standby_writes_a_shared_keyspace_with_new_versions_while_it_lags() {
+    use rkv_ring::quorum_log::{Link, Pairing};
+
+    let mut ring = ring();
+    let link = Link {
+        number: 0,
+        copied_at: None,
+    };
+    ring.change_log.standby.read_only = true;
+    ring.change_log.quorum.pairing = Some(Pairing {
+        links: [(0, link)].into(),
+        ..Pairing::default()
+    });
+    assert_eq!(
+        crate::RoleGate::default().check_write(&ring, 0),
+        Err(KvError::ReadOnly)
+    );
+    ring.keyspaces.0.get_mut(&0).unwrap().properties.both_sites = true;
+    let node = test_node::node_core(&ring);
+    node.role_gate().set_standby(true);
+    assert_eq!(node.check_mirrored(0, "default"), Ok(()));
+    assert_eq!(node.check_mirrored(1, "other"), Err(KvError::Copying));
+    let [first, second] = ["a", "b"].map(|field| {
+        change(&node, "h", Collection::Hash, &[(field, Some("v"))]);
+        named(&node, "h", Collection::Hash, &[field])
+            .head
+            .unwrap()
+            .digest()
+    });
+    assert_ne!(first, second);
+    assert_eq!(all(&node, "h").1.len(), 2);
+    node.role_gate().set_deposed(true);
+    assert_eq!(
+        node.role_gate().check_write(&ring, 0),
+        Err(KvError::ReadOnly)
+    );
+}

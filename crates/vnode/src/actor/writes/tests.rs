@@ -213,3 +213,34 @@ fn rebuild_completes_only_once_its_entries_are_stored() {
     assert_eq!(actors[0].phase, Phase::Serving);
     assert_eq!(store.get(&key(1)), Ok(Some(VALUE)));
 }
+
+#[test]
+fn inline_put_does_not_overtake_the_deletion_of_its_mark() {
+    use crate::logs::{Logs, NodeLogs};
+
+    struct Stopped;
+    impl crate::World for Stopped {
+        fn now_ms(&self) -> u64 {
+            0
+        }
+        fn wall_ms(&self) -> u64 {
+            0
+        }
+        fn send(&self, _: &NodeName, _: Message) {}
+    }
+
+    let node = Fixture::new(&["a"]);
+    let mut ring = rkv_ring::Ring::clone(node.view.ring());
+    ring.keyspaces.0.entry(1).or_default().name = "default:log-0-1".to_owned();
+    ring.change_log.quorum.enabled = true;
+    let mut replica = node.replica_with(&[]);
+    let logs = Logs::of(&ring, &NodeLogs::new(Arc::new(Stopped)));
+    replica.marks.configure(logs, ring.partitions);
+    node.apply(&mut replica, [Write::put(key(1), VALUE)]);
+    let delete = replica.marks.clear(&key(1), 0, 0);
+    replica.write(&disk(), &WriteOnce, delete, false, &mut Vec::new());
+    assert_eq!(
+        [1, 2].map(|it| replica.may_overtake(&key(it))),
+        [false, true]
+    );
+}
