@@ -58,7 +58,7 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// Decodes a record, and skips the write of the log's own state.
+    /// Decodes a record. Writes outside [`ENTRY_PREFIX`] are skipped.
     pub fn of_record(record: &Record) -> Result<Batch, Error> {
         let RecordContents { writes, .. } = record.contents()?;
         let writes = writes
@@ -247,6 +247,68 @@ mod tests {
             batch.map(|it| it.info.complete_ms)
         });
         assert_eq!(logged, [None, None, Some(2_000), Some(9_000), None]);
+    }
+
+    #[test]
+    fn random_appends_keep_the_watermark_and_the_fences() {
+        let (mut rng, mut state) = (rkv_testkit::Rng(1), LogState::default());
+        for now_ms in (0..500_000).step_by(500) {
+            let (before, error) = (state.clone(), rng.below(2));
+            let (generation, revision) = (state.generation ^ error, state.revision ^ error);
+            let entries = vec![(Bytes::from_static(b"\x01\x01key"), "value".into())];
+            let (kind, floor) = (rng.below(5), rng.below(state.floor + 2));
+            let action = match kind {
+                0 => Action::Entries {
+                    generation,
+                    entries: entries.clone(),
+                },
+                1 => Action::Marker {
+                    generation,
+                    marker: Marker::default(),
+                },
+                2 => Action::Checkpoint {
+                    revision,
+                    checkpoint: "c".into(),
+                    horizon_ms: rng.below(2),
+                    current_ms: now_ms,
+                },
+                3 => Action::Progress {
+                    complete_ms: Some(rng.below(2 * now_ms + 1)),
+                },
+                _ => Action::Relogged,
+            };
+            assert_eq!(state.accepts(&action), kind > 2 || error == 0);
+            if !state.accepts(&action) {
+                continue;
+            }
+            let batch = state.apply(Append { floor, action }, now_ms);
+            assert_eq!(decode(&encode(&state)).as_ref(), Ok(&state));
+            assert_eq!(state.floor, floor.max(before.floor));
+            assert!((before.complete_ms..=now_ms).contains(&state.complete_ms));
+            assert_eq!(
+                state.horizon_revision > before.revision,
+                state.horizon_ms != before.horizon_ms
+            );
+            assert!(kind == 3 || batch.is_some() == (kind < 2 || floor > before.floor));
+            let Some(batch) = batch else { continue };
+            assert_eq!(
+                (batch.info.flushes, batch.entries == entries),
+                (floor > before.floor, kind == 0)
+            );
+            let writes = batch
+                .clone()
+                .into_items()
+                .map(|it| (it.0, Some(it.1)))
+                .collect();
+            let body = RecordContents {
+                writes,
+                ..RecordContents::default()
+            }
+            .encode();
+            let parse = |body| Batch::of_record(&(crate::Position::default(), body).into());
+            assert!(parse(body.slice(..body.len() - 1)).is_err());
+            assert_eq!(parse(body), Ok(batch));
+        }
     }
 
     #[test]

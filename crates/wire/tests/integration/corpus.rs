@@ -342,6 +342,7 @@ fn samples() -> Vec<(&'static str, Message)> {
                 body: body.clone(),
             },
         ),
+        ("feed", Message::Feed { body: body.clone() }),
         (
             "fill",
             Message::Fill {

@@ -3,7 +3,10 @@
 use rkv_ring::change_log::{MAX_CONSUMERS, StandbyChange, StandbyRecord};
 use rkv_ring::cluster::{AdminRequest, Fault};
 use rkv_ring::keyspace::Settings;
-use rkv_ring::{AdminError, ChangeLog, ChangeLogChange, KeyspaceChange, WITH_CHANGE_LOG};
+use rkv_ring::quorum_log::{Link, Pairing, QuorumChange};
+use rkv_ring::{
+    AdminError, ChangeLog, ChangeLogChange, KeyspaceChange, WITH_CHANGE_LOG, WITH_QUORUM_LOG,
+};
 
 use crate::members::network::{Network, name};
 
@@ -117,4 +120,112 @@ fn consumers_are_bounded() {
     assert!(full.after(&add(MAX_CONSUMERS)).is_err());
     let fewer = full.after(&ChangeLogChange::RemoveConsumer("0".to_owned()));
     assert!(fewer.unwrap().after(&add(MAX_CONSUMERS)).is_ok());
+}
+
+fn quorum(change: QuorumChange) -> AdminRequest {
+    AdminRequest::ChangeLog(ChangeLogChange::Quorum(Box::new(change)))
+}
+
+fn logged(network: &Network) -> Vec<u32> {
+    network.ring("a").keyspaces.logs().map(|it| it.0).collect()
+}
+
+#[test]
+fn quorum_log_needs_version_14_and_ends_with_its_last_user() {
+    let consumer = || "backup".to_owned();
+    for (start, stop) in [
+        (AdminRequest::Keyspace(create("lww")), drop_orders()),
+        (
+            quorum(QuorumChange::AddConsumer(consumer())),
+            AdminRequest::ChangeLog(ChangeLogChange::RemoveConsumer(consumer())),
+        ),
+    ] {
+        let mut network = started();
+        (network.old, network.old_version) = ([name("b")].into(), WITH_QUORUM_LOG - 1);
+        network.run(2_000);
+        network.answer("a", AdminRequest::Upgrade).unwrap();
+        let raft_only = ChangeLogChange::AddConsumer(consumer());
+        network
+            .answer("a", AdminRequest::ChangeLog(raft_only))
+            .unwrap();
+        assert_eq!(
+            network.answer("a", start.clone()),
+            Err(AdminError::TooOld { node: name("b") })
+        );
+        assert!(logged(&network).is_empty());
+        network.old.clear();
+        network.run(2_000);
+        network.answer("a", start).unwrap();
+        assert_eq!(logged(&network).len(), 1);
+        network.answer("a", stop).unwrap();
+        assert!(logged(&network).is_empty());
+        assert_eq!(network.ring("a").version(), WITH_QUORUM_LOG);
+    }
+}
+
+#[test]
+fn paired_standby_accepts_flushes_only_for_linked_keyspaces() {
+    let mut network = started();
+    network.answer("a", AdminRequest::Upgrade).unwrap();
+    let pair = |expected, next, version, keyspaces| {
+        let record = StandbyRecord {
+            version,
+            read_only: true,
+            state: Vec::new(),
+        };
+        let standby = Some(Box::new(StandbyChange {
+            record,
+            ..StandbyChange::default()
+        }));
+        quorum(QuorumChange::Pair {
+            expected,
+            next,
+            standby,
+            keyspaces,
+        })
+    };
+    let link = Link {
+        number: 9,
+        copied_at: None,
+    };
+    let linked = || {
+        Some(Pairing {
+            links: [(0, link)].into(),
+            ..Pairing::default()
+        })
+    };
+    let copied_flush = |keyspace| quorum(QuorumChange::Flush { keyspace, floor: 5 });
+    let own_flush = || AdminRequest::Flush {
+        keyspace: 0,
+        floor: 7,
+    };
+    network
+        .answer("a", pair(None, linked(), 1, vec![create("lww")]))
+        .unwrap();
+    let orders = network.ring("a").keyspaces.named("orders").unwrap().0;
+    assert_eq!(logged(&network), [0, orders]);
+    for (request, error) in [
+        (pair(None, None, 2, Vec::new()), AdminError::RoleChanged),
+        (copied_flush(orders), AdminError::RoleChanged),
+        (own_flush(), AdminError::ReadOnly),
+        (drop_orders(), AdminError::ReadOnly),
+    ] {
+        assert_eq!(network.answer("a", request), Err(error));
+    }
+    network.answer("a", copied_flush(0)).unwrap();
+    assert_eq!(network.ring("a").keyspaces.floors().of(0), 5);
+
+    let share = KeyspaceChange::Set {
+        name: "default".to_owned(),
+        settings: Settings::of(&[("sites", "both")]),
+    };
+    network
+        .answer("a", pair(linked(), linked(), 2, vec![share]))
+        .unwrap();
+    network.answer("a", own_flush()).unwrap();
+    network
+        .answer("a", pair(linked(), None, 3, Vec::new()))
+        .unwrap();
+    assert!(!network.ring("a").is_shared(0));
+    assert_eq!(logged(&network), [orders]);
 }
