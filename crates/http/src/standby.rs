@@ -5,6 +5,7 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use rkv_changes::Error;
+use rkv_kv::listing::key_count::KeyCounts;
 use rkv_messages::change_report::ConsumerReport;
 use rkv_server::membership::await_ring_adoption;
 use rkv_server::standby::{MirrorStatus, Role, Standby, StandbyStatus};
@@ -65,10 +66,22 @@ pub(crate) async fn status(
     if status.role == Role::Standby {
         let report = ClusterReport::take(&http).await?;
         add_activity(&mut status, &report);
+        add_quorum_keys(&mut status, &report);
         status.error = status.error.or(check_stores(&report).err());
     }
     let in_sync = status.is_in_sync();
     Ok(Json(StatusResponse { status, in_sync }))
+}
+
+fn add_quorum_keys(status: &mut StandbyStatus, report: &ClusterReport) {
+    let counts = KeyCounts::of(&report.view, &report.reports, 0);
+    for keyspace in status.keyspaces.iter_mut().filter(|_| counts.is_complete()) {
+        if let Some((number, local)) = report.view.ring().keyspaces.named(&keyspace.name)
+            && local.rule.is_eventual()
+        {
+            keyspace.keys = Some(counts.total(number).0);
+        }
+    }
 }
 
 /// Adds the progress and the errors that only the node of each mirror knows.
@@ -158,8 +171,8 @@ pub(crate) async fn promote(
     Body(request): Body<PromoteRequest>,
 ) -> Accepted {
     if !request.accept_data_loss {
-        let text = "a promotion loses the writes that have not been applied, and empties keyspaces \
-                    without a complete copy; emptying redis:users restores the configured \
+        let text = "a promotion loses the writes that have not been applied, and empties Raft \
+                    keyspaces without a complete copy; emptying redis:users restores the configured \
                     users and passwords. Make sure that the primary is stopped, and retry with \
                     --accept-data-loss";
         return Err(ApiError::refused("data_loss", text));

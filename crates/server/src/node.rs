@@ -149,7 +149,12 @@ impl Node {
             Arc::downgrade(env),
             components.watchdog.clone(),
         ));
-        let standby = Arc::new(Standby::new(settings, node_core.clone(), strong.clone()));
+        let standby = Arc::new(Standby::new(
+            settings,
+            node_core.clone(),
+            strong.clone(),
+            Arc::downgrade(env),
+        ));
         let standby_task = task::spawn(standby.clone().run(components.first_contact.clone()));
         let seed_driver = SeedDriver {
             seeds: settings.seeds.clone(),

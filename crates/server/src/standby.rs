@@ -1,10 +1,11 @@
-//! A standby cluster, which mirrors the Redis-type Raft keyspaces of a primary.
+//! A standby cluster, which mirrors the keyspaces of a primary.
 //!
 //! Each of the two *sites* stores its phase in its own ring, and polls that of the other. Any node
 //! can therefore continue a switchover, and no command has to stay connected.
 //!
-//! **Invariant:** unless an operator forces a promotion, at most one site accepts writes, and it
-//! has all acknowledged ones. If two claim the primary's role, one yields when it reaches the other.
+//! **Invariant:** unless an operator forces a promotion, at most one site accepts writes to a
+//! keyspace without `sites=both`, and it has all acknowledged ones. If two claim the primary's role,
+//! one yields when it reaches the other.
 //!
 //! - `phase`: the stored state, and the pure decisions about it.
 //! - `definitions`: compares the keyspace tables of the sites.
@@ -12,7 +13,8 @@
 //! - `site`: access to the local ring and keyspaces.
 //! - `divergence`: decides whether the primary has lost writes that the standby has.
 //! - `coordinator`: executes the decisions.
-//! - `followers`: runs the mirror of each keyspace.
+//! - `followers`: runs the mirror of each Raft keyspace.
+//! - `quorum`, `pairing`: replicate the quorum keyspaces, and compare, repair and fence them.
 //! - `first_contact`: asks the partner before a restarted primary serves.
 //! - `unmirrored`: the settings and the data that a standby does not receive.
 //! - `commands`, `status`, `progress`: the operator's interface.
@@ -24,9 +26,11 @@ mod divergence;
 mod first_contact;
 mod followers;
 mod link;
+mod pairing;
 mod phase;
 mod progress;
 mod protocol;
+mod quorum;
 pub(crate) mod service;
 mod site;
 mod status;
@@ -34,6 +38,7 @@ mod unmirrored;
 
 pub use commands::Standby;
 pub(crate) use first_contact::FirstContact;
+pub(crate) use pairing::FORKED;
 pub(crate) use protocol::is_standby;
 #[doc(hidden)]
 pub use status::role_of;

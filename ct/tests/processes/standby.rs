@@ -3,6 +3,7 @@
 //! The slow scenarios run with `scripts/system --ignored standby::slow`.
 
 mod lag;
+mod quorum;
 mod rollback;
 mod second_copy;
 mod slow;
@@ -73,7 +74,7 @@ fn standby_mirrors_data_and_definitions_and_rejects_writes() -> Result<()> {
     set_all(&mut primary.redis()?, entries(0..200))?;
     expect_failure(stranger, &follow, "cluster.standby_secret")?;
     expect_failure(primary, &follow, "belongs to this cluster")?;
-    ensure!(standby.cli(&follow)?["omitted"][0] == "default");
+    ensure!(standby.cli(&follow)?["omitted"] == serde_json::json!([]));
     expect_all(&mut standby.redis()?, entries(0..200))?;
 
     for database in ["0", "1"] {
@@ -198,11 +199,11 @@ fn unused_standalone_database_takes_properties_and_its_standby_rejects_flushall(
 }
 
 #[test]
-fn switchover_needs_equal_settings_and_consent_to_leave_unmirrored_keys() -> Result<()> {
+fn switchover_needs_equal_settings() -> Result<()> {
     let mut sites = [start("a", "shared")?, start("b", "shared")?];
     let [primary, standby] = sites.each_mut().map(|it| &mut it.nodes[0]);
     let follow = ["standby", "follow", &primary.peer_address()];
-    let switchover = ["standby", "switchover", "--leave-unmirrored"];
+    let switchover = ["standby", "switchover"];
     expect(primary, "1", &["SET", "k", "v"], "OK")?;
     ensure!(standby.cli(&follow)?["in_sync"] == true);
     ensure!(primary.cli(&["standby", "status"])?["in_sync"] == true);
@@ -221,23 +222,12 @@ fn switchover_needs_equal_settings_and_consent_to_leave_unmirrored_keys() -> Res
     }
     standby.kill()?;
     standby.start()?;
-    for read in [
-        &["GET", "k"][..],
-        &["HLEN", "h"],
-        &["DBSIZE"],
-        &["SCAN", "0"],
-        &["RKV.GET", "k"],
-    ] {
-        expect(standby, "1", read, "is not mirrored")?;
-    }
-    expect_failure(standby, &["get", "k"], "not_mirrored")?;
     standby.cli(&follow)?;
-    expect_failure(standby, &switchover[..2], "default (keys: 1)")?;
+    ensure!(standby.cli(&["get", "k"])?.to_string().contains("\"v\""));
     standby.cli(&switchover)?;
-    expect(primary, "1", &["GET", "k"], "is not mirrored")?;
+    expect(standby, "1", &["DBSIZE"], "1")?;
     let backup = tempfile::tempdir()?;
     primary.cli(&["backup", &backup.path().to_string_lossy()])?;
-    primary.cli(&switchover[..2])?;
     await_reply(primary, "1", &["GET", "k"], "v")
 }
 

@@ -105,7 +105,7 @@ fn standby_takes_over_with_the_keys_of_its_primary() -> Result<()> {
     let (primary, standby) = (&sites.nodes[0], &sites.nodes[1]);
     standby.cli(&["standby", "follow", &primary.peer_address()])?;
     write_keys(primary)?;
-    standby.cli(&["standby", "switchover", "--leave-unmirrored"])?;
+    standby.cli(&["standby", "switchover"])?;
     expect_all(&mut standby.database(1)?, entries(0..100))?;
     let reply = primary.database(1)?.call(&["SET", "k", "v"])?.text();
     ensure!(reply.starts_with("READONLY "), "{reply}");

@@ -26,7 +26,7 @@ const ERROR_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) enum Command {
     /// Make this cluster the read-only standby of another, and wait for the first copy
     #[command(after_help = "\
-Raft keyspaces, users and functions are mirrored. Quorum keyspaces and state machines are not.
+Keyspaces, users and functions are mirrored. State machines and services are not.
 Both clusters need the same cluster.standby_secret, which defaults to cluster.secret.
 
 Example:
@@ -34,7 +34,7 @@ Example:
     Follow {
         /// Peer address of any node of the primary
         address: String,
-        /// Replace the data in this cluster's Raft keyspaces
+        /// Replace the data in this cluster's keyspaces
         #[arg(long)]
         discard_data: bool,
         /// Maximum time to wait; the copy continues afterwards
@@ -45,7 +45,7 @@ Example:
     Status,
     /// Make this standby the primary, and the primary its standby, without losing a write
     Switchover {
-        /// Leave the data of quorum keyspaces, state machines and services on the old primary
+        /// Leave the data that is not mirrored, such as state machines and services, on the old primary
         #[arg(long)]
         leave_unmirrored: bool,
         #[command(flatten)]
@@ -265,8 +265,22 @@ fn render(status: &StandbyStatus) -> String {
         Some(_) if first_error(status).is_some() => text += "Not in sync\n",
         Some(cause) => text += &format!("Not in sync: {cause}\n"),
     }
-    let omitted = status.omitted.join(", ");
-    text + &format!("Quorum keyspaces and state machines are not mirrored: {omitted}\n")
+    if !status.omitted.is_empty() && !is_alone(status) {
+        let _ = writeln!(
+            text,
+            "These keyspaces are not mirrored: {}",
+            status.omitted.join(", ")
+        );
+        if status
+            .omitted
+            .iter()
+            .any(|it| it == rkv_ring::keyspace::DEFAULT_NAME)
+        {
+            text += "To add the quorum keyspaces, upgrade all nodes of both clusters and repeat \
+                     `rkv standby follow`\n";
+        }
+    }
+    text
 }
 
 #[cfg(test)]

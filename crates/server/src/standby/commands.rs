@@ -1,23 +1,26 @@
 //! The operator's commands. Each stores a phase and returns; the coordinator does the rest.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use rkv_changes::{ChangeKind, Error, KeyFilter, Reader, mirror};
 use rkv_kv::NodeCore;
 use rkv_ring::keyspace::Settings as KeyspaceSettings;
-use rkv_ring::ring::WITH_STAGING;
+use rkv_ring::quorum_log::Pairing;
+use rkv_ring::ring::{WITH_QUORUM_LOG, WITH_STAGING};
 use rkv_ring::{ChangeLogChange, ClusterId};
 
 use super::coordinator::Coordinator;
 use super::first_contact::FirstContact;
-use super::link::{Connection, LinkCache, RemoteKeyspace};
+use super::link::{Connection, LinkCache};
+use super::pairing::{self, Repair};
 use super::phase::{ByKeyspace, Partner, Phase};
 use super::protocol::{Description, SiteRequest, State, consumer_name, decode};
 use super::site::{LocalSite, Snapshot, wall_ms};
 use super::status::{self, StandbyStatus};
-use super::{definitions, divergence, followers, unmirrored};
+use super::{definitions, divergence, followers, quorum, unmirrored};
+use crate::env::NodeEnv;
 use crate::raft::Strong;
 use crate::settings::Settings;
 
@@ -36,7 +39,8 @@ fn refuse<T>(text: impl Into<String>) -> Result<T, Error> {
 /// [`Error::Unavailable`], one may still take effect.
 pub struct Standby {
     site: LocalSite,
-    links: LinkCache,
+    links: Arc<LinkCache>,
+    env: Weak<NodeEnv>,
 }
 
 impl Standby {
@@ -44,10 +48,12 @@ impl Standby {
         settings: &Settings,
         node_core: Arc<NodeCore>,
         strong: Arc<Strong>,
+        env: Weak<NodeEnv>,
     ) -> Standby {
         Standby {
             site: LocalSite { node_core, strong },
-            links: LinkCache::new(settings),
+            links: Arc::new(LinkCache::new(settings)),
+            env,
         }
     }
 
@@ -56,7 +62,8 @@ impl Standby {
         let (site, links) = (&self.site, &self.links);
         tokio::join!(
             Coordinator::run(site, links, first_contact),
-            followers::run(site, links)
+            followers::run(site, links),
+            quorum::run(site, links)
         );
     }
 
@@ -100,13 +107,24 @@ impl Standby {
             },
             Vec::new(),
         );
-        if matches!(state.phase, Phase::Primary | Phase::Deposed) {
+        let is_joining = matches!(state.phase, Phase::Primary | Phase::Deposed);
+        if is_joining {
             self.site.change_ring(ChangeLogChange::Enable).await?;
-            let phase = if discards_data {
-                Phase::Following
-            } else {
-                self.check_empty(&before).await?;
-                Phase::Joining
+        }
+        let can_pair = primary.quorum.is_some() && self.supports_pairing(&before);
+        // Under any other pairing, copies replace the quorum keyspaces.
+        let continued = before
+            .pairing()
+            .map(|it| it.id)
+            .filter(|id| !is_joining && Some(*id) == primary.pairing_id());
+        if !discards_data && state.phase.is_steady() {
+            self.check_empty(&before, is_joining, can_pair && continued.is_none())
+                .await?;
+        }
+        if is_joining {
+            let phase = match discards_data {
+                true => Phase::Following,
+                false => Phase::Joining,
             };
             next = state.pair(
                 phase,
@@ -122,24 +140,45 @@ impl Standby {
                 changes = definitions::removals(&before.ring.keyspaces, &next.outdated);
             }
         }
+        let mut paired = before.pairing();
         // During a switchover, the command only corrects the partner's address.
         if state.phase.is_steady() {
             let register = SiteRequest::Register {
                 standby: before.as_partner(),
                 stamp: state.stamp,
+                can_pair,
             };
-            connection
+            let reply = connection
                 .call(&register, Bytes::new())
                 .await
                 .map_err(failed)?;
+            let id = (!reply.is_empty()).then(|| decode(&reply)).transpose()?;
+            if continued.is_some() && continued != id {
+                return refuse(IS_CHANGING);
+            }
+            paired = id.map(|id| pairing::new(id, partner.cluster));
         }
         match state.phase {
             Phase::Following => {
-                self.follow_again(&before, partner, &primary, discards_data)
+                self.follow_again(&before, partner, &primary, paired, discards_data)
                     .await
             }
-            _ => self.site.store(&before, &next, changes).await,
+            _ => {
+                self.site
+                    .store_paired(&before, &next, changes, paired)
+                    .await
+            }
         }
+    }
+
+    /// Returns whether all members are known to replicate quorum keyspaces.
+    fn supports_pairing(&self, Snapshot { ring, .. }: &Snapshot) -> bool {
+        let (me, env) = (self.site.node_core.me(), self.env.upgrade());
+        let supports = |node| {
+            env.as_ref()
+                .is_some_and(|it| it.reads(node, WITH_QUORUM_LOG))
+        };
+        ring.version() >= WITH_QUORUM_LOG || ring.members.keys().all(|it| it == me || supports(it))
     }
 
     /// Returns the keyspaces whose data stays until a staged copy replaces it, each with the number
@@ -165,18 +204,20 @@ impl Standby {
 
     /// Stores the primary's address, and retries the copies that lacked room. With `discards_data`, it
     /// deletes their old copies first, and lets new copies replace the diverged ones. Otherwise it
-    /// then fails if the standby has diverged.
+    /// merges the quorum keyspaces, and then fails if the standby has diverged.
     async fn follow_again(
         &self,
         before: &Snapshot,
         partner: Partner,
         primary: &Description,
+        paired: Option<Pairing>,
         discards_data: bool,
     ) -> Result<(), Error> {
         let diverged = match discards_data {
             true => self.diverged(before, &partner, &primary.keyspaces).await?,
             false => ByKeyspace::new(),
         };
+        let repair = Repair::plan(&self.site, &self.links.to(&partner), discards_data).await?;
         let change = |now: &Snapshot| {
             let (table, mut next, mut changes) =
                 (&now.ring.keyspaces, now.state.clone(), Vec::new());
@@ -198,7 +239,10 @@ impl Standby {
             } else if !primary.has_lost_source_of(&next) {
                 next.partner_ring = primary.ring;
             }
-            (next.stamp == before.state.stamp).then_some((next, changes))
+            let continued =
+                |new: Pairing| now.pairing().filter(|it| it.id == new.id).unwrap_or(new);
+            let paired = paired.clone().map(|it| repair.apply(continued(it)));
+            (next.stamp == before.state.stamp).then_some((next, changes, paired))
         };
         self.site.update(change).await?;
         // The status reports a mirror that cannot be examined.
@@ -206,9 +250,10 @@ impl Standby {
             && divergence::examine(&self.site, &self.links, &self.site.snapshot()?).await
                 == Ok(true)
         {
-            return refuse(divergence::message());
+            let merge = repair.refusal.map(|it| format!(", and {it}"));
+            return refuse(divergence::message() + &merge.unwrap_or_default());
         }
-        Ok(())
+        repair.refusal.map_or(Ok(()), refuse)
     }
 
     /// Returns the mirrors that may have writes which their source lacks.
@@ -223,14 +268,8 @@ impl Standby {
             let Some(&(number, _)) = keyspaces.get(&name) else {
                 return Ok(None);
             };
-            let source = RemoteKeyspace {
-                link: link.clone(),
-                standby,
-                name,
-                number,
-            };
-            let (mut source, mirror) =
-                (Reader::new(Arc::new(source)), mirror::status(&local).await?);
+            let source = link.keyspace(standby, &name, number);
+            let (mut source, mirror) = (Reader::new(source), mirror::status(&local).await?);
             // A later epoch belongs to a phase that this site's ring has lost.
             let is_ahead = mirror.epoch() > before.state.epoch;
             Ok((is_ahead || mirror.has_diverged(&mut source).await?).then_some(()))
@@ -238,7 +277,8 @@ impl Standby {
         self.site.on_keyspaces(&before.ring, check).await
     }
 
-    async fn check_empty(&self, before: &Snapshot) -> Result<(), Error> {
+    /// Fails if the Raft or the quorum keyspaces, as selected, have data.
+    async fn check_empty(&self, before: &Snapshot, raft: bool, quorum: bool) -> Result<(), Error> {
         let standby = before.state.consumer();
         let describe = |name, local| async move {
             let keys = mirror::status(&local).await?.keys();
@@ -255,13 +295,20 @@ impl Standby {
                 None => (keys > 0).then(|| format!("{name} (keys: {keys})")),
             })
         };
-        let keyspaces = self.site.on_keyspaces(&before.ring, describe).await?;
-        if keyspaces.is_empty() {
+        let mut list = Vec::new();
+        if raft {
+            let keyspaces = self.site.on_keyspaces(&before.ring, describe).await?;
+            list.extend(keyspaces.into_values().map(|(_, text)| text));
+        }
+        if quorum {
+            list.extend(unmirrored::quorum_keys(&self.site.node_core).await?);
+        }
+        if list.is_empty() {
             return Ok(());
         }
-        let list = Vec::from_iter(keyspaces.into_values().map(|(_, text)| text)).join(", ");
+        let list = list.join(", ");
         refuse(format!(
-            "following would replace the data in this cluster's Raft keyspaces: {list}. Save it with \
+            "following would replace the data in this cluster's keyspaces: {list}. Save it with \
              `rkv backup` or `rkv export`, then retry with --discard-data"
         ))
     }

@@ -9,16 +9,17 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use rkv_changes::mirror::{self, Fence, MirrorError};
-use rkv_changes::{Error, Position, Transport};
+use rkv_changes::{Error, Position};
 use rkv_ring::KeyspaceChange;
 use tokio::time::{sleep, timeout};
 
 use super::first_contact::FirstContact;
-use super::link::{LinkCache, RemoteKeyspace};
+use super::link::LinkCache;
 use super::phase::{ByKeyspace, Phase, Step};
 use super::protocol::{Description, State};
 use super::site::{LocalSite, Snapshot, wall_ms};
-use super::{definitions, divergence};
+use super::{definitions, divergence, pairing, unmirrored};
+use crate::membership::await_ring_adoption;
 
 /// Interval between rounds while the phase is steady.
 const STEADY_INTERVAL: Duration = Duration::from_millis(250);
@@ -148,7 +149,8 @@ impl Coordinator<'_> {
             return self.site.store(&before, &next, changes).await;
         }
         let is_fencing = matches!(step, Step::Fence { .. } | Step::VerifyEmpty);
-        let work = self.execute(&before, step);
+        let mut quorum_fences = ByKeyspace::new();
+        let work = self.execute(&before, step, &mut quorum_fences);
         let phase = match attempt.0 {
             Some(_) => timeout(ATTEMPT_ROUND_TIMEOUT, work)
                 .await
@@ -167,6 +169,7 @@ impl Coordinator<'_> {
             result => return result.map(drop),
         };
         let mut next = state.enter(phase, observed, wall_ms());
+        next.quorum_fences = quorum_fences;
         next.partner_ring = partner.map_or(state.partner_ring, |it| it.ring);
         let mut changes = Vec::new();
         match (&state.phase, &next.phase) {
@@ -189,6 +192,7 @@ impl Coordinator<'_> {
         &self,
         before: &Snapshot,
         step: Step<'_, Fence>,
+        quorum_fences: &mut ByKeyspace<Position>,
     ) -> Result<Option<Phase<Fence>>, Error> {
         let (site, ring, epoch) = (self.site, &before.ring, before.state.epoch);
         Ok(Some(match step {
@@ -196,10 +200,9 @@ impl Coordinator<'_> {
             Step::Enter(phase) => phase,
             Step::Fence { attempt } => {
                 let fence = |_, local| async move { mirror::fence(&local, epoch).await.map(Some) };
-                Phase::Fenced {
-                    attempt,
-                    fences: site.on_keyspaces(ring, fence).await?,
-                }
+                let fences = site.on_keyspaces(ring, fence).await?;
+                *quorum_fences = pairing::fence(site, ring).await?;
+                Phase::Fenced { attempt, fences }
             }
             Step::Drain { attempt, fences } => Phase::Ready {
                 attempt,
@@ -255,7 +258,12 @@ impl Coordinator<'_> {
                     mirror::fence(&local, epoch).await?;
                     Ok((mirror::status(&local).await?.keys() > 0).then_some(()))
                 };
-                match site.on_keyspaces(ring, has_keys).await?.is_empty() {
+                let mut is_empty = site.on_keyspaces(ring, has_keys).await?.is_empty();
+                if before.pairing().is_some() {
+                    await_ring_adoption(&site.node_core).await;
+                    is_empty &= unmirrored::quorum_keys(&site.node_core).await?.is_empty();
+                }
+                match is_empty {
                     true => Phase::Following,
                     false => Phase::Reopening,
                 }
@@ -280,22 +288,23 @@ impl Coordinator<'_> {
             return Err(Error::Failed("the cluster has no primary".to_owned()));
         };
         let link = &self.links.to(primary);
+        let is_fenced = |it: &Arc<Description>| matches!(it.state.phase, Phase::Fenced { attempt, .. } if Some(attempt) == before.state.phase.attempt());
+        let Some(fenced) = self.observed.lock().clone().filter(is_fenced) else {
+            return Err(Error::Unavailable("the primary is not fenced".to_owned()));
+        };
+        let mut positions = pairing::drain(self.site, &before.ring, link, &fenced).await?;
         let prepare = |name: String, local| async move {
             let Some((number, fence)) = fences.get(&name) else {
                 return Ok(None);
             };
-            let source: Arc<dyn Transport> = Arc::new(RemoteKeyspace {
-                link: link.clone(),
-                standby: before.ring.cluster,
-                name,
-                number: *number,
-            });
+            let source = link.keyspace(before.ring.cluster, &name, *number);
             fence.verify(&source, &local).await?;
             mirror::prepare_takeover(&local, epoch, fence)
                 .await
                 .map(Some)
         };
-        self.site.on_keyspaces(&before.ring, prepare).await
+        positions.extend(self.site.on_keyspaces(&before.ring, prepare).await?);
+        Ok(positions)
     }
 }
 

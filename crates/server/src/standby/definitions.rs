@@ -2,20 +2,41 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use rkv_feed::sites::adopted_settings;
 use rkv_ring::keyspace::staging::staged_name;
-use rkv_ring::keyspace::{Keyspace, Rule, STRONG_NAME, Settings};
-use rkv_ring::{KeyspaceChange, Keyspaces};
+use rkv_ring::keyspace::{DEFAULT_NAME, Keyspace, Rule, STRONG_NAME, Settings};
+use rkv_ring::{KeyspaceChange, Keyspaces, Ring};
 
 use super::phase::ByKeyspace;
 
-/// Returns the keyspaces that have a change log.
+/// Returns the Redis-type Raft keyspaces.
 pub(super) fn covered(table: &Keyspaces) -> impl Iterator<Item = (u32, &Keyspace)> {
     table.visible().filter(|(_, it)| it.rule == Rule::Strong)
 }
 
-/// Returns the names of all other keyspaces.
-pub(super) fn omitted(table: &Keyspaces) -> Vec<String> {
-    let others = table.all().filter(|(_, it)| it.rule != Rule::Strong);
+/// Returns whether a standby receives the keyspaces with this rule.
+pub(super) fn is_mirrored(ring: &Ring, rule: Rule) -> bool {
+    rule == Rule::Strong || rule.is_eventual() && ring.change_log.quorum.pairing.is_some()
+}
+
+/// Returns the numbers and names of the quorum keyspaces, if they are mirrored.
+pub(super) fn paired(ring: &Ring) -> Vec<(u32, String)> {
+    let mirrored = ring
+        .keyspaces
+        .visible()
+        .filter(|it| is_mirrored(ring, it.1.rule));
+    mirrored
+        .filter(|it| it.1.rule.is_eventual())
+        .map(|it| (it.0, it.1.name.clone()))
+        .collect()
+}
+
+/// Returns the names of the keyspaces that are not mirrored.
+pub(super) fn omitted(ring: &Ring) -> Vec<String> {
+    let others = ring
+        .keyspaces
+        .visible()
+        .filter(|it| !is_mirrored(ring, it.1.rule));
     others.map(|(_, it)| it.name.clone()).collect()
 }
 
@@ -26,9 +47,16 @@ pub(super) fn describe(table: &Keyspaces) -> ByKeyspace<Settings> {
         .collect()
 }
 
-/// Returns the change that creates a Raft keyspace.
+/// Returns the rule of a definition. Only those of quorum keyspaces state it.
+fn rule_of(settings: &Settings) -> &str {
+    settings.0.get("rule").map_or("strong", String::as_str)
+}
+
+/// Returns the change that creates a keyspace.
 pub(super) fn creation(name: &str, mut settings: Settings) -> KeyspaceChange {
-    settings.0.insert("rule".to_owned(), "strong".to_owned());
+    settings
+        .0
+        .insert("rule".to_owned(), rule_of(&settings).to_owned());
     KeyspaceChange::Create {
         name: name.to_owned(),
         settings,
@@ -98,7 +126,8 @@ pub(super) struct Plan {
     pub(super) errors: BTreeMap<String, String>,
 }
 
-/// Compares the standby's `table`, which mirrors `sources`, with the primary's definitions.
+/// Compares the standby's `table`, which mirrors `sources`, with the primary's definitions. If these
+/// include quorum keyspaces, the standby's own are empty or an operator has given them up.
 pub(super) fn plan(
     table: &Keyspaces,
     replicas: u8,
@@ -106,12 +135,24 @@ pub(super) fn plan(
     primary: &ByKeyspace<Settings>,
 ) -> Plan {
     let (mut plan, mut table) = (Plan::default(), table.clone());
-    for (name, number) in sources {
-        match primary.get(name) {
+    let is_paired = primary
+        .get(DEFAULT_NAME)
+        .is_some_and(|it| rule_of(&it.1) != "strong");
+    for (number, Keyspace { name, rule, .. }) in table.clone().visible() {
+        let is_mirror = match rule.is_eventual() {
+            true => is_paired,
+            false => sources.contains_key(name),
+        };
+        match primary
+            .get(name)
+            .filter(|it| rule_of(&it.1) == rule.as_str())
+        {
+            _ if !is_mirror => {}
             None => plan.apply(&mut table, replicas, name, removal(name)),
-            Some(source) if source.0 == *number => {}
+            Some(source) if sources.get(name).is_none_or(|it| *it == source.0) => {}
             Some(_) => {
-                plan.outdated.extend(table.named(name).map(|it| it.0));
+                plan.outdated
+                    .extend((*rule == Rule::Strong).then_some(number));
                 let unstage = table.staged_for(name).and_then(|(_, it)| removal(&it.name));
                 plan.apply(&mut table, replicas, name, unstage);
             }
@@ -124,7 +165,7 @@ pub(super) fn plan(
         plan.apply(&mut table, replicas, name, staged);
         let change = match table.named(name) {
             None => Some(creation(name, settings.clone())),
-            Some((_, local)) if local.rule == Rule::Strong => update(local, settings),
+            Some((_, local)) if local.rule.as_str() == rule_of(settings) => update(local, settings),
             Some(_) => {
                 let error = "the standby has another kind of keyspace with this name: drop it";
                 plan.errors.insert(name.clone(), error.to_owned());
@@ -163,6 +204,10 @@ impl Plan {
 }
 
 fn update(local: &Keyspace, settings: &Settings) -> Option<KeyspaceChange> {
+    if local.rule.is_eventual() {
+        let (name, settings) = (local.name.clone(), adopted_settings(local, settings));
+        return Some(KeyspaceChange::Set { name, settings });
+    }
     let current = local.policy.set();
     (current != *settings).then(|| {
         let resets = current
@@ -221,6 +266,33 @@ mod tests {
                 .for_each(|(name, it)| it.0 = sources[name]);
             assert_eq!(mirrored, describe(&primary));
         }
+    }
+
+    #[test]
+    fn paired_standby_adopts_the_quorum_keyspaces_and_drops_its_own() {
+        let lww = |name, value| Settings::of(&[("rule", "lww"), (name, value)]);
+        let apply = |table: Keyspaces, change: &KeyspaceChange| table.after(change, 3).unwrap();
+        let own = ["kept", "retyped", "extra"].map(|it| creation(it, lww("w", "1")));
+        let standby = own.iter().fold(Keyspaces::default(), apply);
+        let definitions = [
+            ("default", lww("r", "1")),
+            ("kept", lww("sites", "both")),
+            ("retyped", Settings::default()),
+        ];
+        let primary = definitions
+            .map(|(name, it)| (name.to_owned(), (7, it)))
+            .into();
+        let first = plan(&standby, 3, &BTreeMap::new(), &primary);
+        let standby = first.changes.iter().fold(standby, apply);
+        assert_eq!(
+            standby.0[&1].properties.set(),
+            Settings::of(&[("sites", "both")])
+        );
+        assert_eq!(
+            (standby.visible().count(), covered(&standby).count()),
+            (3, 1)
+        );
+        assert_eq!(plan(&standby, 3, &first.sources, &primary).changes, []);
     }
 
     #[test]

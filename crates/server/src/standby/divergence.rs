@@ -13,7 +13,8 @@ use rkv_changes::mirror::{self, MirrorError};
 use rkv_changes::{Error, Reader, Transport};
 use tokio::time::timeout;
 
-use super::link::{LinkCache, RemoteKeyspace};
+use super::link::LinkCache;
+use super::pairing;
 use super::protocol::{Description, State};
 use super::site::{LocalSite, Snapshot};
 
@@ -66,16 +67,20 @@ pub(super) async fn examine(
         else {
             return Ok(None);
         };
-        let source = RemoteKeyspace {
-            link: link.clone(),
-            standby: ring.cluster,
-            name,
-            number,
-        };
-        Ok(has_diverged(&local, Arc::new(source)).await?.then_some(()))
+        let source = link.keyspace(ring.cluster, &name, number);
+        Ok(has_diverged(&local, source).await?.then_some(()))
     };
-    match timeout(COMPARE_TIMEOUT, site.on_keyspaces(ring, compare)).await {
-        Ok(diverged) => Ok(!diverged?.is_empty()),
+    let verdict = async {
+        if !site.on_keyspaces(ring, compare).await?.is_empty() {
+            return Ok(true);
+        }
+        let quorum = pairing::compare(site, ring, link, primary).await?;
+        Ok(quorum
+            .values()
+            .any(|(_, it)| it.own.is_forked && it.has_diverged()))
+    };
+    match timeout(COMPARE_TIMEOUT, verdict).await {
+        Ok(verdict) => verdict,
         Err(_) => Err(Error::Unavailable(
             "failed to verify the primary's history: a keyspace did not respond in time".to_owned(),
         )),

@@ -1,10 +1,10 @@
-//! Runs the mirror of each keyspace on the node that leads its first shard.
+//! Runs the mirror of each Raft keyspace on the node that leads its first shard.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rkv_changes::mirror::{Follower, MirrorError, Round, StagingFollower, Target};
+use rkv_changes::mirror::{Follower, MirrorError, Progress, Round, StagingFollower, Target};
 use rkv_changes::{Error, Transport};
 use rkv_ring::KeyspaceChange;
 use tokio::task::{AbortHandle, JoinSet};
@@ -42,7 +42,8 @@ struct Assignment {
 impl Assignment {
     /// Returns `None` unless the site follows the keyspace.
     fn of(Snapshot { ring, state }: &Snapshot, name: &str) -> Option<Assignment> {
-        let (local_number, _) = ring.keyspaces.named(name)?;
+        let (local_number, _) =
+            definitions::covered(&ring.keyspaces).find(|it| it.1.name == name)?;
         Some(Assignment {
             primary: state.partner.clone().filter(|_| state.phase.follows())?,
             source_number: *state.sources.get(name)?,
@@ -159,18 +160,8 @@ async fn follow(site: LocalSite, source: Arc<RemoteKeyspace>, assignment: Assign
             }
             was_copying = is_copying;
         }
-        site.strong
-            .consumer_health()
-            .update(HEALTH_NAME, name, |health| {
-                health.error = result.as_ref().err().map(ToString::to_string);
-                let Some(progress) = progress else { return };
-                let percent = progress.copied_percent.unwrap_or(100);
-                health.activity = progress.is_loading.then(|| format!("copying, {percent} %"));
-                if !progress.is_loading {
-                    health.current_at_ms =
-                        Some(site.node_core.now_ms().saturating_sub(progress.lag_ms));
-                }
-            });
+        let error = result.as_ref().err().map(ToString::to_string);
+        report(&site, name, progress, error);
         match result {
             // The next assignment is for the new keyspace, or awaits the operator.
             Ok(Round::Swap | Round::NoRoom) => return,
@@ -178,6 +169,27 @@ async fn follow(site: LocalSite, source: Arc<RemoteKeyspace>, assignment: Assign
             Err(_) => sleep(RETRY_INTERVAL).await,
         }
     }
+}
+
+/// Passes the result of a round to the monitor.
+pub(super) fn report(
+    site: &LocalSite,
+    name: &str,
+    progress: Option<Progress>,
+    error: Option<String>,
+) {
+    site.strong
+        .consumer_health()
+        .update(HEALTH_NAME, name, |health| {
+            health.error = error;
+            let Some(progress) = progress else { return };
+            let percent = progress.copied_percent.unwrap_or(100);
+            health.activity = progress.is_loading.then(|| format!("copying, {percent} %"));
+            if !progress.is_loading {
+                health.current_at_ms =
+                    Some(site.node_core.now_ms().saturating_sub(progress.lag_ms));
+            }
+        });
 }
 
 /// Connects the follower of one keyspace to the ring.
@@ -238,7 +250,7 @@ impl RunningMirror<'_> {
             let mut next = now.state.clone();
             next.lacks_room
                 .extend((round == Round::NoRoom).then_some(assignment.local_number));
-            is_current.then(|| (next, vec![change.clone()]))
+            is_current.then(|| (next, vec![change.clone()], now.pairing()))
         };
         let failed = |error| {
             Error::Failed(format!(

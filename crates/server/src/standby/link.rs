@@ -192,6 +192,21 @@ impl Link {
         }
     }
 
+    /// Returns the transport with which the cluster `me` reads a keyspace of the partner.
+    pub(super) fn keyspace(
+        self: &Arc<Self>,
+        me: ClusterId,
+        name: &str,
+        number: u32,
+    ) -> Arc<dyn Transport> {
+        Arc::new(RemoteKeyspace {
+            link: self.clone(),
+            standby: me,
+            name: name.to_owned(),
+            number,
+        })
+    }
+
     fn addresses(&self) -> Vec<&String> {
         let Partner { seed, members, .. } = &self.partner;
         seed.iter()

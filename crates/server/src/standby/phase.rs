@@ -165,6 +165,9 @@ pub(super) struct SiteState<F> {
     /// Whether the primary has lost writes that this standby has. It then adopts no definitions.
     #[serde(default)]
     pub(super) has_diverged: bool,
+    /// In `Fenced`, the last position of each quorum keyspace.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) quorum_fences: ByKeyspace<Position>,
 }
 
 /// The next action of a site's coordinator. Work on the keyspaces is idempotent.
@@ -210,6 +213,7 @@ impl<F: Clone> SiteState<F> {
             outdated: BTreeSet::new(),
             lacks_room: BTreeSet::new(),
             has_diverged: false,
+            quorum_fences: BTreeMap::new(),
         }
     }
 
@@ -240,6 +244,7 @@ impl<F: Clone> SiteState<F> {
     /// Returns the state in `phase`. `observed` is the partner's state that led to it.
     pub(super) fn enter(&self, phase: Phase<F>, observed: Option<&Self>, wall_ms: u64) -> Self {
         let mut next = self.clone();
+        next.quorum_fences.clear();
         // The partner may have seen a later stamp than this site has kept.
         next.stamp = self
             .next_stamp(wall_ms)

@@ -4,9 +4,12 @@ use std::sync::Arc;
 
 use futures::{StreamExt, stream};
 use rkv_changes::mirror::{self, MirrorError};
-use rkv_changes::{Error, Position, Reader, Status, Transport};
+use rkv_changes::{Error, Position, Reader, Status, Transport, quorum};
+use rkv_feed::sites::{Comparison, SiteView};
 use rkv_ring::ClusterId;
 
+use super::definitions;
+use super::pairing::FORKED;
 use super::protocol::{Description, consumer_name};
 use super::site::{LocalSite, MAX_CONCURRENT_KEYSPACES, Snapshot};
 use super::status::MirrorStatus;
@@ -26,7 +29,7 @@ pub(super) async fn of_mirrors(
     (primary, to_source): (Option<&Description>, Connect<'_>),
 ) -> Vec<MirrorStatus> {
     let (state, mut tasks) = (&standby.state, Vec::new());
-    let sources = match primary {
+    let mut sources = match primary {
         Some(primary) => primary
             .keyspaces
             .iter()
@@ -34,12 +37,24 @@ pub(super) async fn of_mirrors(
             .collect(),
         None => state.sources.clone(),
     };
+    let paired = primary.unwrap_or(standby).paired();
+    for (name, (number, _)) in paired.map(|it| it.keyspaces.clone()).unwrap_or_default() {
+        sources.insert(name, number);
+    }
     for (name, source_number) in sources {
         tasks.push(async move {
             let mut keyspace = MirrorStatus {
                 name: name.clone(),
                 ..MirrorStatus::default()
             };
+            if let Some(own) = standby.paired().filter(|it| it.number(&name).is_some()) {
+                let source = primary
+                    .and_then(Description::paired)
+                    .map(|it| (it, to_source(&name, source_number)));
+                let result = keyspace.compare_quorum((own, to_mirror), source).await;
+                keyspace.error = result.err().map(|it| it.to_string());
+                return keyspace;
+            }
             let Some((&(number, _), &copied)) =
                 standby.keyspaces.get(&name).zip(state.sources.get(&name))
             else {
@@ -83,7 +98,12 @@ pub(super) async fn acknowledged(
         }
         Ok(Some(keyspace))
     };
-    let keyspaces = site.on_keyspaces(&snapshot.ring, progress).await?;
+    let mut keyspaces = site
+        .on_each(definitions::paired(&snapshot.ring), progress)
+        .await?;
+    // A log does not count the keys of its quorum keyspace.
+    keyspaces.values_mut().for_each(|it| it.1.keys = None);
+    keyspaces.extend(site.on_keyspaces(&snapshot.ring, progress).await?);
     Ok(keyspaces.into_values().map(|(_, it)| it).collect())
 }
 
@@ -109,6 +129,52 @@ impl MirrorStatus {
             } else if applied.is_some() {
                 self.add_lag(&log, standby, applied);
             }
+        }
+        Ok(())
+    }
+
+    async fn compare_quorum(
+        &mut self,
+        (standby, to_mirror): (&SiteView, Connect<'_>),
+        source: Option<(&SiteView, Arc<dyn Transport>)>,
+    ) -> Result<(), Error> {
+        let name = &self.name;
+        let Some((number, link)) = standby.number(name).zip(standby.link(name)) else {
+            self.activity = Some("incomplete copy; a promotion keeps the earlier keys".to_owned());
+            return Ok(());
+        };
+        let log = to_mirror(name, number);
+        let copied_ms = link.copied_at.unwrap_or_default().0;
+        self.applied_ms = Some(match quorum::state(&*log).await?.current_ms {
+            0 => copied_ms,
+            ms => ms,
+        });
+        let Some((primary, source)) = source else {
+            return Ok(());
+        };
+        if standby.link_to(primary, name).is_none() {
+            self.activity = Some(NEEDS_COPY.to_owned());
+            return Ok(());
+        }
+        let Some(sites) = Comparison::read(name, (standby, log), (primary, source)).await? else {
+            let text = "the primary has not accepted the copy yet; it must reach the standby";
+            return Err(Error::Unavailable(text.to_owned()));
+        };
+        if sites.has_diverged() {
+            return Err(Error::Failed(FORKED.to_owned()));
+        }
+        let mut sides = vec![sites.own];
+        sides.extend(primary.property(name, "sites").map(|_| sites.other));
+        let current_ms = sides.iter().map(|it| it.state.current_ms).min();
+        if sides
+            .iter()
+            .any(|it| it.is_merge_due() || it.checkpoint.base_start.is_some())
+        {
+            self.activity = Some("merging a base".to_owned());
+        } else {
+            self.lag_ms = current_ms
+                .filter(|ms| *ms > 0)
+                .map(|ms| standby.wall_ms.saturating_sub(ms));
         }
         Ok(())
     }

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use rkv_changes::mirror::Fence;
 use rkv_changes::{Endpoint, Error};
+use rkv_feed::sites::SiteView;
 use rkv_ring::keyspace::Settings;
 use rkv_ring::{ClusterId, Ring};
 use serde::de::DeserializeOwned;
@@ -21,11 +22,18 @@ pub(super) type State = SiteState<Fence>;
 pub(super) enum SiteRequest {
     /// Returns a [`Description`].
     Describe,
-    /// Makes the sender, whose state has this stamp, the receiver's standby.
-    Register { standby: Partner, stamp: u64 },
+    /// Makes the sender, whose state has this stamp, the receiver's standby. Returns the ID of
+    /// their pairing, or nothing unless both can replicate quorum keyspaces.
+    Register {
+        standby: Partner,
+        stamp: u64,
+        #[serde(default)]
+        can_pair: bool,
+    },
     /// Returns a text for each part of the data that is not mirrored.
     Unmirrored,
-    /// Passes the body to a shard. A primary sends its own ID, and reads only a mirror's state.
+    /// Passes the body to a shard. A primary sends its own ID, and reads only a mirror's state
+    /// and the logs of quorum keyspaces.
     Read {
         standby: ClusterId,
         keyspace: String,
@@ -43,7 +51,7 @@ pub(super) struct Description {
     pub(super) ring: (u64, u64),
     pub(super) state: State,
     pub(super) keyspaces: ByKeyspace<Settings>,
-    /// The keyspaces without a change log.
+    /// The keyspaces that are not mirrored.
     pub(super) omitted: Vec<String>,
     /// The Redis address for clients.
     pub(super) redis_master: Option<String>,
@@ -56,9 +64,28 @@ pub(super) struct Description {
     /// The numbers of all keyspaces, including omitted and staged ones.
     #[serde(default)]
     pub(super) used_numbers: Vec<u32>,
+    /// The quorum keyspaces, unless the node's release cannot replicate them.
+    #[serde(default)]
+    pub(super) quorum: Option<SiteView>,
 }
 
 impl Description {
+    /// Returns the quorum keyspaces, if the site has a pairing.
+    pub(super) fn paired(&self) -> Option<&SiteView> {
+        self.quorum.as_ref().filter(|it| it.pairing.is_some())
+    }
+
+    /// Returns the ID of the site's pairing.
+    pub(super) fn pairing_id(&self) -> Option<u64> {
+        Some(self.quorum.as_ref()?.pairing.as_ref()?.id)
+    }
+
+    /// Returns the number of a Raft or quorum keyspace.
+    fn number(&self, name: &str) -> Option<u32> {
+        let raft = self.keyspaces.get(name).map(|it| it.0);
+        raft.or_else(|| self.quorum.as_ref()?.number(name))
+    }
+
     /// Returns whether the node's release lacks [`SiteRequest::Unmirrored`] and a primary's reads.
     pub(super) fn is_of_older_release(&self) -> bool {
         self.highest_keyspace.is_none()
@@ -67,14 +94,14 @@ impl Description {
     /// Returns whether this primary has dropped, replaced or lost a keyspace that `standby` mirrors.
     pub(super) fn lacks_source_of(&self, standby: &State) -> bool {
         let mut sources = standby.sources.iter();
-        sources.any(|(name, number)| self.keyspaces.get(name).is_none_or(|it| it.0 != *number))
+        sources.any(|(name, number)| self.number(name) != Some(*number))
     }
 
     /// Returns whether this primary may have lost, rather than dropped or replaced, a keyspace that
     /// `standby` mirrors. Within one history, numbers only increase and are never reused.
     pub(super) fn has_lost_source_of(&self, standby: &State) -> bool {
         standby.sources.iter().any(|(name, &number)| {
-            let current = self.keyspaces.get(name).map(|it| it.0);
+            let current = self.number(name);
             current != Some(number)
                 && (self.ring.0 != standby.partner_ring.0
                     || self.ring < standby.partner_ring
@@ -152,6 +179,7 @@ mod tests {
                 settings: Values::new(),
                 highest_keyspace: Some(highest),
                 used_numbers: vec![number],
+                quorum: None,
             };
             assert_eq!(primary.has_lost_source_of(&standby), is_lost, "{primary:?}");
             // A quorum keyspace or a staged one has taken the number.

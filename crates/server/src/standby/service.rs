@@ -6,15 +6,15 @@ use bytes::Bytes;
 use rkv_changes::{Endpoint, Error};
 use rkv_kv::NodeCore;
 use rkv_messages::request::{Reply, Request};
-use rkv_ring::Partition;
 use rkv_ring::keyspace::{STRONG_NAME, Settings};
+use rkv_ring::{AdminError, Partition};
 use rkv_wire::handshake::PeerInfo;
 use rkv_wire::login::STANDBY_USER;
 
 use super::phase::{Partner, Phase};
 use super::protocol::{Description, SERVICE, SiteRequest, consumer_name, decode, encode};
 use super::site::{LocalSite, Snapshot, wall_ms};
-use super::{definitions, unmirrored};
+use super::{definitions, pairing, unmirrored};
 use crate::membership::await_ring_adoption;
 use crate::raft::Strong;
 use crate::reply::{self, Done};
@@ -65,8 +65,13 @@ async fn execute(site: &LocalSite, command: &[u8], body: Bytes) -> Result<Bytes,
         SiteRequest::Unmirrored => unmirrored::data(&site.node_core)
             .await
             .map(|it| encode(&it)),
-        SiteRequest::Register { standby, stamp } => {
-            register(site, standby, stamp).await.map(|()| Bytes::new())
+        SiteRequest::Register {
+            standby,
+            stamp,
+            can_pair,
+        } => {
+            let id = register(site, standby, stamp, can_pair).await?;
+            Ok(id.map(|it| encode(&it)).unwrap_or_default())
         }
         SiteRequest::Read {
             standby,
@@ -76,9 +81,17 @@ async fn execute(site: &LocalSite, command: &[u8], body: Bytes) -> Result<Bytes,
             slot,
         } => {
             let ring = site.node_core.view().ring().clone();
+            let (consumer, log) = (consumer_name(standby), &ring.change_log);
+            let is_paired = ring.keyspaces.log_of(number).is_some()
+                && log
+                    .quorum
+                    .pairing
+                    .as_ref()
+                    .is_some_and(|it| it.consumer == consumer);
             let error = if endpoint == Endpoint::MirrorWrite {
                 "a standby cannot write to its primary"
-            } else if !(ring.change_log.consumers.contains(&consumer_name(standby))
+            } else if !(is_paired
+                || log.consumers.contains(&consumer)
                 || endpoint == Endpoint::MirrorRead
                     && site.snapshot()?.state.is_paired_with(standby))
             {
@@ -89,6 +102,9 @@ async fn execute(site: &LocalSite, command: &[u8], body: Bytes) -> Result<Bytes,
                 .is_none_or(|it| it.0 != number)
             {
                 "the other cluster has dropped or replaced the keyspace"
+            } else if is_paired {
+                let log = site.strong.feed()?.log(number)?;
+                return log.call(endpoint, slot, body).await;
             } else {
                 return site.keyspace(&keyspace).call(endpoint, slot, body).await;
             };
@@ -119,7 +135,13 @@ fn describe(site: &LocalSite) -> Result<Description, Error> {
     })
 }
 
-async fn register(site: &LocalSite, standby: Partner, stamp: u64) -> Result<(), Error> {
+/// Returns the ID of the pairing, if all members of both sites support one.
+async fn register(
+    site: &LocalSite,
+    standby: Partner,
+    stamp: u64,
+    can_pair: bool,
+) -> Result<Option<u64>, Error> {
     let before = site.snapshot()?;
     let state = &before.state;
     if !matches!(state.phase, Phase::Primary) {
@@ -136,8 +158,27 @@ async fn register(site: &LocalSite, standby: Partner, stamp: u64) -> Result<(), 
     let is_missing = before.ring.keyspaces.named(STRONG_NAME).is_none();
     let creation = is_missing.then(|| definitions::creation(STRONG_NAME, Settings::default()));
     let stamp = stamp.max(state.partner_stamp);
+    let cluster = standby.cluster;
     let next = state.pair(Phase::Primary, Some((standby, stamp)), wall_ms());
-    site.store(&before, &next, Vec::from_iter(creation)).await?;
+    let paired = before
+        .pairing()
+        .unwrap_or_else(|| pairing::new(next.stamp, cluster));
+    let store = |it| site.store_paired(&before, &next, Vec::from_iter(creation.clone()), it);
+    let too_old = |node| Error::Failed(AdminError::TooOld { node }.message());
+    let mut id = can_pair.then_some(paired.id);
+    match store(can_pair.then_some(paired)).await {
+        Err(error)
+            if before
+                .ring
+                .members
+                .keys()
+                .any(|it| error == too_old(it.clone())) =>
+        {
+            id = None;
+            store(None).await?;
+        }
+        result => result?,
+    }
     await_ring_adoption(&site.node_core).await;
-    Ok(())
+    Ok(id)
 }

@@ -6,15 +6,17 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use futures::{StreamExt, stream};
 use rkv_changes::mirror::MirrorError;
 use rkv_changes::{Error, Transport};
+use rkv_feed::sites::SiteView;
 use rkv_kv::NodeCore;
 use rkv_ring::change_log::{StandbyChange, StandbyRecord};
 use rkv_ring::cluster::AdminRequest;
 use rkv_ring::keyspace::USERS_NAME;
+use rkv_ring::quorum_log::{Pairing, QuorumChange};
 use rkv_ring::{AdminError, ChangeLogChange, KeyspaceChange, Ring};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
-use super::phase::{ByKeyspace, Partner};
+use super::phase::{ByKeyspace, Partner, Phase};
 use super::protocol::{Description, State, consumer_name, encode, state_of};
 use super::{definitions, unmirrored};
 use crate::changes::LocalTransport;
@@ -46,6 +48,10 @@ pub(super) struct Snapshot {
 }
 
 impl Snapshot {
+    pub(super) fn pairing(&self) -> Option<Pairing> {
+        self.ring.change_log.quorum.pairing.clone()
+    }
+
     /// Returns this site as its partner stores it.
     pub(super) fn as_partner(&self) -> Partner {
         let voters = self.ring.members.values().filter(|it| it.status.votes());
@@ -85,7 +91,8 @@ impl LocalSite {
             ring: (ring.lineage, ring.epoch.0),
             state: state.clone(),
             keyspaces: definitions::describe(&ring.keyspaces),
-            omitted: definitions::omitted(&ring.keyspaces),
+            omitted: definitions::omitted(ring),
+            quorum: Some(SiteView::of_ring(ring, self.node_core.wall_ms())),
             redis_master: None,
             settings: unmirrored::shared_settings(&self.node_core),
             highest_keyspace: Some(ring.keyspaces.highest()),
@@ -97,6 +104,9 @@ impl LocalSite {
     pub(super) fn plan(&self, snapshot: &Snapshot, primary: &Description) -> definitions::Plan {
         let (Snapshot { ring, state }, view) = (snapshot, self.node_core.view());
         let mut keyspaces = primary.keyspaces.clone();
+        if let Some((_, quorum)) = snapshot.pairing().zip(primary.quorum.as_ref()) {
+            keyspaces.extend(quorum.keyspaces.clone());
+        }
         let defers_users = !ring.keyspaces.has_users()
             && view.peers().any(|node| !view.is_up(node))
             && keyspaces.remove(USERS_NAME).is_some();
@@ -114,8 +124,22 @@ impl LocalSite {
         &self,
         before: &Snapshot,
         next: &State,
-        mut keyspaces: Vec<KeyspaceChange>,
+        keyspaces: Vec<KeyspaceChange>,
     ) -> Result<(), Error> {
+        self.store_paired(before, next, keyspaces, before.pairing())
+            .await
+    }
+
+    /// Like [`LocalSite::store`], and replaces the pairing. That ends with the partnership, and when
+    /// the site is deposed.
+    pub(super) async fn store_paired(
+        &self,
+        before: &Snapshot,
+        next: &State,
+        mut keyspaces: Vec<KeyspaceChange>,
+        pairing: Option<Pairing>,
+    ) -> Result<(), Error> {
+        let pairing = pairing.filter(|_| next.partner.is_some() && next.phase != Phase::Deposed);
         let (table, mut next) = (&before.ring.keyspaces, next.clone());
         // Neither a follower's nor a restore's staged keyspace can be completed in the other role.
         if before.state.phase.is_standby() != next.phase.is_standby() {
@@ -135,23 +159,33 @@ impl LocalSite {
             added_consumers: Vec::from_iter(next.consumer().map(consumer_name)),
             keyspaces,
         };
-        self.change_ring(ChangeLogChange::Standby(Box::new(change)))
-            .await
+        let expected = before.pairing();
+        let change = match pairing == expected && (pairing.is_none() || change.keyspaces.is_empty())
+        {
+            true => ChangeLogChange::Standby(Box::new(change)),
+            false => ChangeLogChange::Quorum(Box::new(QuorumChange::Pair {
+                expected,
+                next: pairing,
+                standby: Some(Box::new(change)),
+                keyspaces: Vec::new(),
+            })),
+        };
+        self.change_ring(change).await
     }
 
     /// Stores the result of `change`, and derives it again if another update came first. Fails if
     /// it returns `None`.
     pub(super) async fn update(
         &self,
-        change: impl Fn(&Snapshot) -> Option<(State, Vec<KeyspaceChange>)>,
+        change: impl Fn(&Snapshot) -> Option<(State, Vec<KeyspaceChange>, Option<Pairing>)>,
     ) -> Result<(), Error> {
         let conflict = Err(Error::Failed(AdminError::RoleChanged.message()));
         for _ in 0..MAX_UPDATE_ATTEMPTS {
             let before = self.snapshot()?;
-            let Some((next, keyspaces)) = change(&before) else {
+            let Some((next, keyspaces, pairing)) = change(&before) else {
                 break;
             };
-            let result = self.store(&before, &next, keyspaces).await;
+            let result = self.store_paired(&before, &next, keyspaces, pairing).await;
             if result != conflict {
                 return result;
             }
@@ -196,9 +230,23 @@ impl LocalSite {
     where
         F: Future<Output = Result<Option<T>, MirrorError>>,
     {
+        let covered = Vec::from_iter(
+            definitions::covered(&ring.keyspaces).map(|it| (it.0, it.1.name.clone())),
+        );
+        self.on_each(covered, work).await
+    }
+
+    /// Like [`LocalSite::on_keyspaces`], for the keyspaces with these numbers and names.
+    pub(super) async fn on_each<T, F>(
+        &self,
+        keyspaces: Vec<(u32, String)>,
+        work: impl Fn(String, Arc<dyn Transport>) -> F,
+    ) -> Result<ByKeyspace<T>, Error>
+    where
+        F: Future<Output = Result<Option<T>, MirrorError>>,
+    {
         let mut tasks = Vec::new();
-        for (number, keyspace) in definitions::covered(&ring.keyspaces) {
-            let name = keyspace.name.clone();
+        for (number, name) in keyspaces {
             let task = work(name.clone(), self.keyspace(&name));
             tasks.push(async move {
                 match task.await {
@@ -232,7 +280,6 @@ mod tests {
 
     use super::*;
     use crate::raft::{Deadline, RaftCall, admission};
-    use crate::standby::phase::Phase;
     use crate::{FaultSwitches, Node, Settings};
 
     async fn write(site: &LocalSite) -> String {

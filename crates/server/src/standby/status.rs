@@ -1,12 +1,10 @@
 //! The role of a cluster and the progress of its mirrors, from the stored state of both sites.
 
-use std::sync::Arc;
-
-use rkv_changes::{Error, Transport};
+use rkv_changes::Error;
 use rkv_ring::{ClusterId, Ring};
 use serde::{Deserialize, Serialize};
 
-use super::link::{LinkCache, RemoteKeyspace};
+use super::link::LinkCache;
 use super::phase::{Phase, SiteState};
 use super::protocol::{Description, state_of};
 use super::site::{LocalSite, Snapshot};
@@ -53,7 +51,7 @@ pub struct StandbyStatus {
     pub error: Option<String>,
     /// The mirrored keyspaces.
     pub keyspaces: Vec<MirrorStatus>,
-    /// The quorum keyspaces and state machines, which are not mirrored.
+    /// The keyspaces that are not mirrored.
     pub omitted: Vec<String>,
 }
 
@@ -67,7 +65,8 @@ pub struct MirrorStatus {
     /// The primary's log time, in Unix milliseconds, up to which the standby has all changes. `None`
     /// without a complete copy. Such a primary reports the last acknowledgement instead.
     pub applied_ms: Option<u64>,
-    /// The age of the oldest change that the standby has not acknowledged, or 0 if it has all.
+    /// The age of the oldest change that the standby has not acknowledged, or 0 if it has all. For a
+    /// quorum keyspace, the time since it last had all.
     pub lag_ms: Option<u64>,
     /// The progress of a copy.
     pub activity: Option<String>,
@@ -177,7 +176,10 @@ pub(super) async fn collect(site: &LocalSite, links: &LinkCache) -> Result<Stand
         return Ok(status);
     };
     let link = links.to(partner);
+    let requested_ms = site.node_core.wall_ms();
     let other = link.describe().await;
+    let paired = other.as_ref().ok().and_then(Description::paired);
+    let clock_error = paired.and_then(|it| it.check_clock(&site.node_core, requested_ms).err());
     status.partner.clone_from(&partner.members);
     status.partner_role = other.as_ref().ok().map(|it| role(&it.state.phase));
     status.error = match &other {
@@ -186,14 +188,7 @@ pub(super) async fn collect(site: &LocalSite, links: &LinkCache) -> Result<Stand
     };
     let other = other.ok().filter(|_| status.error.is_none());
     let here = |name: &str, _| site.keyspace(name);
-    let there = |name: &str, number| -> Arc<dyn Transport> {
-        Arc::new(RemoteKeyspace {
-            link: link.clone(),
-            standby: ring.cluster,
-            name: name.to_owned(),
-            number,
-        })
-    };
+    let there = |name: &str, number| link.keyspace(ring.cluster, name, number);
     status.keyspaces = match (status.role, other.as_ref()) {
         (Role::Primary, Some(standby)) if standby.state.phase.follows() => {
             progress::of_mirrors((standby, &there), (Some(&local), &here)).await
@@ -210,7 +205,8 @@ pub(super) async fn collect(site: &LocalSite, links: &LinkCache) -> Result<Stand
     status.error = match site.node_core.view().hears_majority() {
         true => adoption_error(&local, &other)
             .or_else(|| adoption_error(&other, &local))
-            .or_else(|| unmirrored::difference(&local.settings, &other.settings)),
+            .or_else(|| unmirrored::difference(&local.settings, &other.settings))
+            .or(clock_error.map(|it| it.to_string())),
         false => Some("this node cannot reach a majority of its cluster".to_owned()),
     };
     if state.phase.follows() {
@@ -242,6 +238,10 @@ fn pairing_error(local: &Description, other: &Description) -> Option<String> {
         || divergence::keeps_missing_source(&other.state, local)
     {
         Some(divergence::message())
+    } else if local.pairing_id() != other.pairing_id() {
+        let text = "the replication of quorum keyspaces has ended on one cluster: repeat \
+                    `rkv standby follow ADDRESS` on the standby";
+        Some(text.to_owned())
     } else {
         let text =
             "the standby's version cannot show its copies here: upgrade it, or use its own status";

@@ -7,6 +7,7 @@ use rkv_kv::replica::KV;
 use rkv_ring::keyspace::Rule;
 use tokio::sync::oneshot;
 
+use super::definitions;
 use crate::settings::drift::Values;
 
 /// The settings that decide where clients find a key, and whether they can read it.
@@ -38,8 +39,27 @@ pub(super) fn difference(local: &Values, other: &Values) -> Option<String> {
     })
 }
 
-/// Lists the quorum keyspaces, state machines and services that have data, or may have.
+/// Lists the unmirrored keyspaces and the services that have data, or may have.
 pub(super) async fn data(node_core: &NodeCore) -> Result<Vec<String>, Error> {
+    let ring = node_core.view().ring().clone();
+    list(
+        node_core,
+        |rule| !definitions::is_mirrored(&ring, rule),
+        true,
+    )
+    .await
+}
+
+/// Lists the quorum keyspaces that have keys, or may have.
+pub(super) async fn quorum_keys(node_core: &NodeCore) -> Result<Vec<String>, Error> {
+    list(node_core, Rule::is_eventual, false).await
+}
+
+async fn list(
+    node_core: &NodeCore,
+    includes: impl Fn(Rule) -> bool,
+    includes_services: bool,
+) -> Result<Vec<String>, Error> {
     let stopped = |_| Error::Unavailable("the node is stopping".to_owned());
     // This waits for restarted replicas to count their keys. The reports show whether they have.
     let (sender, counted) = oneshot::channel();
@@ -53,8 +73,9 @@ pub(super) async fn data(node_core: &NodeCore) -> Result<Vec<String>, Error> {
     node_core.queries().reports(REPORT_TIMEOUT_MS, done);
     let (reports, view) = (reports.await.map_err(stopped)?, node_core.view());
     let (counts, mut found) = (KeyCounts::of(&view, &reports, 0), Vec::new());
-    for (number, keyspace) in view.ring().keyspaces.all() {
+    for (number, keyspace) in view.ring().keyspaces.visible() {
         let contents = match (keyspace.rule, counts.total(number).0) {
+            (rule, _) if !includes(rule) => continue,
             (Rule::Machine, _) if keyspace.group.is_some() => "a state machine".to_owned(),
             (Rule::Strong | Rule::Machine, _) => continue,
             (_, 0) if counts.is_complete() => continue,
@@ -64,7 +85,7 @@ pub(super) async fn data(node_core: &NodeCore) -> Result<Vec<String>, Error> {
         found.push(format!("{} ({contents})", keyspace.name));
     }
     let mut replicas = reports.values().flat_map(|it| &it.copies);
-    if replicas.any(|it| it.copy.service != KV && it.live > 0) {
+    if includes_services && replicas.any(|it| it.copy.service != KV && it.live > 0) {
         found.push("custom services".to_owned());
     }
     Ok(found)

@@ -23,7 +23,7 @@ fn sites() -> Result<[Processes; 2]> {
 }
 
 /// Restarts a node on a saved directory, and saves the present one as `replaced`.
-fn restart_on(node: &mut Node, saved: &str, replaced: &str) -> Result<()> {
+pub(super) fn restart_on(node: &mut Node, saved: &str, replaced: &str) -> Result<()> {
     node.kill()?;
     std::fs::rename(node.data(), node.data().with_extension(replaced))?;
     std::fs::rename(node.data().with_extension(saved), node.data())?;
@@ -35,7 +35,14 @@ fn write(primary: &Node, standby: &Node, database: &str) -> Result<()> {
     await_reply(standby, database, &["GET", "k"], "lost")
 }
 
-fn await_error(node: &Node, part: &str) -> Result<()> {
+/// Writes to `default`. The second value shows that the standby has stored the first one's position.
+pub(super) fn write_quorum_key(primary: &Node, standby: &Node) -> Result<()> {
+    await_reply(primary, "1", &["SET", "k", "first"], "OK")?;
+    await_reply(standby, "1", &["GET", "k"], "first")?;
+    write(primary, standby, "1")
+}
+
+pub(super) fn await_error(node: &Node, part: &str) -> Result<()> {
     eventually(part, || {
         expect_failure(node, &["standby", "status"], part).is_ok()
     })
@@ -83,6 +90,7 @@ fn other_mirror_reveals_a_rollback_until_it_is_undone() -> Result<()> {
     let mut sites = sites()?;
     let [primary, standby] = sites.each_mut().map(|it| &mut it.nodes[0]);
     write(primary, standby, "0")?;
+    write_quorum_key(primary, standby)?;
     write(primary, standby, "2")?;
     standby.kill()?;
     restart_on(primary, "older", "newer")?;

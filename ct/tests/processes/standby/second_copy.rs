@@ -41,7 +41,8 @@ fn overflow_change_log(primary: &Node) -> Result<()> {
     set_all(&mut primary.redis()?, generation("b"))?;
     eventually("a gap in the change log", || {
         let status = primary.document("status").unwrap_or_default();
-        status["change_logs"][0]["consumers"][0]["has_gap"] == true
+        let mut logs = status["change_logs"].as_array().into_iter().flatten();
+        logs.any(|it| it["keyspace"] == "strong" && it["consumers"][0]["has_gap"] == true)
     })
 }
 

@@ -119,7 +119,19 @@ fn standby_backup_and_watch_continue_without_a_new_copy() -> Result<()> {
         !first_bases.is_empty() && bases()?.stdout == first_bases,
         "the backup took a new base"
     );
+    // Quorum keyspaces are mirrored only once `follow` is repeated.
+    ensure!(primary.redis()?.call(&["SET", "k", "v"])?.text() == "OK");
+    let read = || anyhow::Ok(standby.redis()?.call(&["GET", "k"])?.text());
+    if standby.cli(&["standby", "status"])?["omitted"][0] == "default" {
+        ensure!(read()?.contains("is not mirrored"));
+        let (_, refusal) = standby.cli_raw(&["standby", "switchover"])?;
+        ensure!(refusal.to_string().contains("default (keys: 1)"), refusal);
+        standby.cli(&["standby", "switchover", "--leave-unmirrored"])?;
+        primary.cli(&["standby", "switchover"])?;
+        standby.cli(&["standby", "follow", &primary.peer_address()])?;
+    }
     standby.cli(&["standby", "switchover"])?;
+    ensure!(read()? == "v");
     standby.cli(&["restore", &url, "--keyspace", "strong", "--as", "copy"])?;
     ensure!(Some(standby.keyspace("copy")?.call(&["GET", "n"])?.text()) == values.pop());
     Ok(())

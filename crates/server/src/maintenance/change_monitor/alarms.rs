@@ -5,6 +5,8 @@ use rkv_messages::alarm::AlarmKind;
 use rkv_messages::change_report::ChangeLogReport;
 use rkv_vnode::Host;
 
+use crate::standby::FORKED;
+
 /// The lag from which an export, a backup or a standby raises its alarm.
 const MAX_LAG_MS: u64 = 60_000;
 /// The least age at which a horizon raises its alarm. Healthy sites advance it every few minutes.
@@ -62,12 +64,12 @@ fn dropped(logs: &[ChangeLogReport]) -> Option<String> {
 
 /// Describes the largest lag of the backup or of the standbys, if it is too large or cannot end.
 fn lagging(logs: &[ChangeLogReport], is_backup: bool) -> Option<String> {
-    let diverged = Some(MirrorError::Diverged.to_string());
+    let diverged = [MirrorError::Diverged.to_string(), FORKED.to_owned()].map(Some);
     let (log, consumer) = logs
         .iter()
         .flat_map(|log| log.consumers.iter().map(move |it| (log, it)))
         .filter(|(_, it)| {
-            it.is_backup() == is_backup && (it.lag_ms >= MAX_LAG_MS || it.error == diverged)
+            it.is_backup() == is_backup && (it.lag_ms >= MAX_LAG_MS || diverged.contains(&it.error))
         })
         .max_by_key(|(_, it)| it.lag_ms)?;
     let causes = [&consumer.error, &log.error, &consumer.activity];

@@ -1,0 +1,176 @@
+//! The part of the commands and of a switchover that concerns quorum keyspaces.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::future::{FutureExt, select_ok};
+use rkv_changes::mirror::MirrorError;
+use rkv_changes::{Error, Position};
+use rkv_feed::sites::{self, Comparison, SiteView};
+use rkv_ring::quorum_log::Pairing;
+use rkv_ring::{ClusterId, Ring};
+use tokio::time::sleep;
+
+use super::definitions;
+use super::link::Link;
+use super::phase::ByKeyspace;
+use super::protocol::{Description, consumer_name};
+use super::site::{LocalSite, wall_ms};
+use crate::membership::await_ring_adoption;
+
+/// The error of a quorum keyspace whose histories disagree.
+pub(crate) const FORKED: &str = "one of the clusters was recovered by force or restarted on older \
+    data, so they exchange no writes to this keyspace. Repeat `rkv standby follow ADDRESS` on the \
+    standby, which merges them or says why it cannot";
+/// How long `follow` waits for the logs of both sites to have leaders.
+const COMPARE_TIMEOUT: Duration = Duration::from_secs(15);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Returns a pairing without links.
+pub(super) fn new(id: u64, partner: ClusterId) -> Pairing {
+    Pairing {
+        id,
+        consumer: consumer_name(partner),
+        ..Pairing::default()
+    }
+}
+
+/// Compares the keyspaces that both sites have linked to each other.
+pub(super) async fn compare(
+    site: &LocalSite,
+    ring: &Ring,
+    link: &Arc<Link>,
+    other: &Description,
+) -> Result<ByKeyspace<Comparison>, Error> {
+    let own = &SiteView::of_ring(ring, 0);
+    let other = &other.quorum.clone().unwrap_or_default();
+    let compare = |name: String, log| async move {
+        let Some(number) = other.number(&name) else {
+            return Ok(None);
+        };
+        let source = link.keyspace(ring.cluster, &name, number);
+        Ok(Comparison::read(&name, (own, log), (other, source)).await?)
+    };
+    site.on_each(definitions::paired(ring), compare).await
+}
+
+/// What a repeated `follow` does to the quorum keyspaces of a standby.
+#[derive(Default)]
+pub(super) struct Repair {
+    /// The keyspaces that a new copy replaces.
+    unlinked: Vec<u32>,
+    /// The request to merge new bases, or 0.
+    merge_request: u64,
+    /// Why they are not merged.
+    pub(super) refusal: Option<String>,
+}
+
+impl Repair {
+    /// Plans new copies of the keyspaces that cannot continue if `discards_data`, or else a merge.
+    pub(super) async fn plan(
+        site: &LocalSite,
+        link: &Arc<Link>,
+        discards_data: bool,
+    ) -> Result<Repair, Error> {
+        let started = Instant::now();
+        let (ring, primary, compared) = loop {
+            let (ring, primary) = (site.snapshot()?.ring, link.describe().await?);
+            match compare(site, &ring, link, &primary).await {
+                Err(_) if started.elapsed() < COMPARE_TIMEOUT => sleep(RETRY_INTERVAL).await,
+                result => break (ring, primary.quorum.unwrap_or_default(), result?),
+            }
+        };
+        let mut repair = Repair::default();
+        if discards_data {
+            for (number, name) in definitions::paired(&ring) {
+                let is_stuck = compared.get(&name).is_none_or(|it| it.1.has_diverged());
+                if is_stuck && ring.change_log.quorum.link(number).is_some() {
+                    repair.unlinked.push(number);
+                }
+            }
+            return Ok(repair);
+        }
+        repair.refusal = compared
+            .iter()
+            .find_map(|(name, it)| refusal(name, &it.1, &primary));
+        if repair.refusal.is_none() {
+            let sides = compared.values().flat_map(|it| [&it.1.own, &it.1.other]);
+            let requests = sides.map(|it| it.checkpoint.merge_request + 1);
+            repair.merge_request = requests.fold(wall_ms(), u64::max);
+        }
+        Ok(repair)
+    }
+
+    pub(super) fn apply(&self, mut pairing: Pairing) -> Pairing {
+        pairing.links.retain(|it, _| !self.unlinked.contains(it));
+        pairing.merge_request = pairing.merge_request.max(self.merge_request);
+        pairing
+    }
+}
+
+/// Returns the reason against a merge. One never silently undoes a rollback of the only writer.
+fn refusal(name: &str, sites: &Comparison, primary: &SiteView) -> Option<String> {
+    let is_shared = primary.property(name, "sites").is_some();
+    let cause = if !sites.can_merge {
+        "a cluster has returned to data so old that deleted keys would reappear".to_owned()
+    } else if sites.own.is_forked && !sites.own.is_source_recovered() && !is_shared {
+        format!(
+            "that would undo the primary's return to older data. To permit it, run \
+             `rkv keyspace set {name} sites=both` there"
+        )
+    } else {
+        return None;
+    };
+    Some(format!(
+        "no quorum keyspace is merged, because in keyspace {name} {cause}. To replace the standby's \
+         copies instead, save them with `rkv backup` and add --discard-data"
+    ))
+}
+
+/// Returns the positions that include all writes which a read-only primary has acknowledged.
+pub(super) async fn fence(site: &LocalSite, ring: &Ring) -> Result<ByKeyspace<Position>, Error> {
+    let fence = |name: String, _| async move {
+        let (feed, number) = (site.strong.feed()?, number_of(ring, &name)?);
+        let without_all_members = async {
+            await_ring_adoption(&site.node_core).await;
+            sites::fence_by_time(&*feed, number).await
+        };
+        let fences = [
+            sites::fence(&*feed, number).boxed(),
+            without_all_members.boxed(),
+        ];
+        let position = select_ok(fences).await?.0;
+        Ok(Some(position))
+    };
+    site.on_each(definitions::paired(ring), fence).await
+}
+
+/// Returns the local numbers of the fenced keyspaces. Fails until all have reached their fences.
+pub(super) async fn drain(
+    site: &LocalSite,
+    ring: &Ring,
+    link: &Arc<Link>,
+    primary: &Description,
+) -> Result<ByKeyspace<Position>, Error> {
+    let fences = &primary.state.quorum_fences;
+    let reach = |name: String, _| async move {
+        let (feed, number) = (site.strong.feed()?, number_of(ring, &name)?);
+        match fences.get(&name) {
+            Some(&(_, at)) if sites::has_reached(&*feed, number, at).await? => Ok(Some(at)),
+            _ => Err(MirrorError::Incomplete),
+        }
+    };
+    let reached = site.on_each(definitions::paired(ring), reach).await?;
+    let compared = compare(site, ring, link, primary).await?;
+    for (name, (number, _)) in fences {
+        let is_mirror = |it: &Comparison| it.own.checkpoint.number == *number && !it.has_diverged();
+        if !compared.get(name).is_some_and(|it| is_mirror(&it.1)) {
+            return Err(Error::Failed(format!("keyspace {name} is not mirrored")));
+        }
+    }
+    Ok(reached)
+}
+
+fn number_of(ring: &Ring, name: &str) -> Result<u32, Error> {
+    Ok(ring.keyspaces.named(name).ok_or(Error::Disabled)?.0)
+}
