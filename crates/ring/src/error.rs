@@ -331,7 +331,12 @@ impl AdminError {
                 "{node} runs a version that is too old for this: upgrade it first; `rkv \
                  cluster members` shows each member's version"
             ),
-            AdminError::HasKeyspaceData { keyspaces } => format!(
+            AdminError::HasKeyspaceData { keyspaces } if *keyspaces == [crate::keyspace::DEFAULT_NAME] => {
+                "this node has keys in database 0, which it cannot bring along after a restore, \
+                 or into a primary or a standby: copy the data that you need to the cluster, run \
+                 `FLUSHDB` on this node, and retry".into()
+}
+AdminError::HasKeyspaceData { keyspaces } => format!(
                 "this node has keys in its own keyspaces ({}), which would mix with the \
                  cluster's: copy the data that you need, then run `rkv keyspace drop` on this \
                  node and retry",

@@ -18,6 +18,7 @@ use super::versions::joins_too_old;
 use super::{Cluster, Effect, Joining, RESEND_MS, Target};
 use crate::change::Change;
 use crate::claimant;
+use crate::keyspace::DEFAULT_NAME;
 use crate::member::{Member, NodeName, Status};
 use crate::plan::{self, AdminError};
 use crate::ring::{RING_VERSION, Ring, RingDigest, RingId};
@@ -307,6 +308,16 @@ impl Cluster {
         }
         if ring.cluster == mine.cluster || mine.members.len() > 1 {
             return;
+        }
+        // The timestamps of this node's keys may lie before markers that the other site has applied.
+        if ring.change_log.quorum.pairing.is_some()
+            && !self.joiner.is_empty
+            && self.joiner.call.is_some()
+            && !self.is_bound()
+        {
+            let keyspaces = vec![DEFAULT_NAME.to_owned()];
+            self.withdraw_join(effects);
+            return self.finish_join_call(Err(AdminError::HasKeyspaceData { keyspaces }), effects);
         }
         let joining = self.stored.joining.as_ref();
         let (contact, bound) = match joining.filter(|joining| joining.cluster == ring.cluster) {

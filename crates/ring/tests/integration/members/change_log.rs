@@ -111,6 +111,38 @@ fn standby_stages_no_keyspace_beside_a_member_of_version_11() {
 }
 
 #[test]
+fn only_an_empty_node_joins_a_paired_cluster() {
+    use rkv_ring::{cluster::Event, quorum_log};
+
+    let mut network = started();
+    network.answer("a", AdminRequest::Upgrade).unwrap();
+    let pair = quorum_log::QuorumChange::Pair {
+        expected: None,
+        next: Some(quorum_log::Pairing::default()),
+        standby: None,
+        keyspaces: Vec::new(),
+    };
+    network
+        .answer(
+            "a",
+            AdminRequest::ChangeLog(ChangeLogChange::Quorum(Box::new(pair))),
+        )
+        .unwrap();
+    network.add_single("d", 16);
+    for is_empty in [false, true] {
+        network.deliver(&name("d"), Event::DataChecked { is_empty });
+        let peer = "a:7379".to_owned();
+        let error = network.answer("d", AdminRequest::Join { peer }).err();
+        assert_eq!(
+            error.map(|it| it.word()),
+            (!is_empty).then_some("has_keyspace_data")
+        );
+        network.run(20_000);
+        assert_eq!(network.ring("a").members.contains_key(&name("d")), is_empty);
+    }
+}
+
+#[test]
 fn consumers_are_bounded() {
     let add = |number: usize| ChangeLogChange::AddConsumer(number.to_string());
     let full = (0..MAX_CONSUMERS).fold(ChangeLog::default(), |log, number| {
