@@ -1,5 +1,7 @@
 //! The documents of continuous backup.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 /// The response of `GET /v1/backup`, and of starting and stopping.
@@ -15,7 +17,7 @@ pub struct BackupStatus {
     pub now_ms: u64,
     /// The covered keyspaces that have been used. Only `GET` lists them, and only while enabled.
     pub keyspaces: Vec<KeyspaceSpan>,
-    /// The quorum keyspaces and state machines, which are not covered.
+    /// The keyspaces, state machines and services that are not covered.
     pub omitted: Vec<String>,
     /// The reason why a restore of all keyspaces would fail, or yield another cluster's data.
     #[serde(default)]
@@ -63,6 +65,20 @@ pub struct StageRequest {
     /// Whether the staged keyspace must have one shard.
     #[serde(default)]
     pub single_shard: bool,
+    /// The properties in which it differs from the keyspace.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub properties: BTreeMap<String, String>,
+}
+
+impl StageRequest {
+    /// Returns the request for a keyspace, with its current properties.
+    pub fn of(keyspace: &str) -> StageRequest {
+        StageRequest {
+            keyspace: keyspace.to_owned(),
+            single_shard: false,
+            properties: BTreeMap::new(),
+        }
+    }
 }
 
 /// The response of those routes, and the body of `POST /v1/restore/swap`.
@@ -76,6 +92,6 @@ pub struct StagedKeyspace {
 /// The response of `POST /v1/restore/step`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoreStepReply {
-    /// The shard's encoded status.
+    /// The shard's encoded status; empty for a quorum keyspace.
     pub status_base64: String,
 }

@@ -8,14 +8,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{BackupError, Result};
 use crate::names::{CATALOGS, CHAINS, CatalogId, parse_all};
-use crate::{Store, object};
+use crate::{CONSUMER, Store, object};
+
+/// The property that has a keyspace's rule.
+pub const RULE: &str = "rule";
 
 /// The keyspaces at one time.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Catalog {
     /// The keyspaces that the backup covers, in the order of their numbers.
     pub keyspaces: Vec<Definition>,
-    /// The names of the quorum keyspaces and state machines.
+    /// The names of the other keyspaces, the state machines and the services.
     pub omitted: Vec<String>,
     /// Whether the cluster was not a primary. A standby logs writes at the time of their arrival.
     #[serde(default)]
@@ -24,22 +27,41 @@ pub struct Catalog {
     pub highest_number: u32,
 }
 
-/// A Raft keyspace with Redis types.
+/// A keyspace with Redis types.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Definition {
     /// Its name.
     pub name: String,
     /// Its number in the ring.
     pub number: u32,
-    /// Its properties, as `rkv keyspace create` takes them.
+    /// Its properties, as `rkv keyspace create` takes them. Only a quorum keyspace has [`RULE`].
     pub properties: BTreeMap<String, String>,
     /// Whether it has had a request. Until then it is empty and has no log.
     pub is_used: bool,
 }
 
+impl Definition {
+    /// Returns whether this is a quorum keyspace.
+    pub fn is_quorum(&self) -> bool {
+        self.properties.contains_key(RULE)
+    }
+
+    /// Returns the name of its rule.
+    pub fn rule(&self) -> &str {
+        self.properties
+            .get(RULE)
+            .map_or(Rule::Strong.as_str(), String::as_str)
+    }
+}
+
 impl Catalog {
     /// Describes the keyspaces of a ring.
     pub fn of(ring: &Ring) -> Catalog {
+        Catalog::covering(ring, ring.change_log.quorum.consumers.contains(CONSUMER))
+    }
+
+    /// Describes the keyspaces of a ring, for a backup with or without the quorum keyspaces.
+    pub(crate) fn covering(ring: &Ring, covers_quorum: bool) -> Catalog {
         let mut catalog = Catalog {
             highest_number: ring.keyspaces.highest(),
             is_read_only: ring.is_read_only(),
@@ -54,6 +76,16 @@ impl Catalog {
                     properties: keyspace.policy.set().0,
                     is_used: keyspace.group.is_some(),
                 }),
+                Rule::Lww | Rule::Siblings if covers_quorum => {
+                    let mut properties = keyspace.properties.set().0;
+                    properties.insert(RULE.to_owned(), keyspace.rule.as_str().to_owned());
+                    catalog.keyspaces.push(Definition {
+                        name,
+                        number,
+                        properties,
+                        is_used: true,
+                    });
+                }
                 Rule::Lww | Rule::Siblings | Rule::Machine => catalog.omitted.push(name),
             }
         }

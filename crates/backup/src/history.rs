@@ -5,7 +5,9 @@
 //!
 //! - `verifier`: reads the objects; `sample` limits that on a node
 //! - `forks`: compares their histories
+//! - `completeness`: detects a stalled export of a quorum keyspace
 
+mod completeness;
 mod forks;
 pub(crate) mod sample;
 mod verifier;

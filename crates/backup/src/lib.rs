@@ -1,7 +1,7 @@
-//! Object storage, and the continuous backup of Raft keyspaces. `README.md` has the format.
+//! Object storage, and continuous backup. `README.md` has the format.
 //!
 //! **Invariant:** the uploader acknowledges a position only after the store has all records of its
-//! chain up to it. A restore yields the state at the requested time, or an error.
+//! chain up to it. A restore yields the log's state at the requested time, or an error.
 //!
 //! Modules in reading order:
 //!

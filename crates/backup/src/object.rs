@@ -17,7 +17,9 @@ use crate::error::{BackupError, Result};
 use crate::store::Download;
 
 /// The magic bytes and the format version.
-const HEADER: &[u8] = b"rkvb\0\0\0\x01";
+pub(crate) const HEADER: &[u8] = b"rkvb\0\0\0\x01";
+/// That of a quorum keyspace's manifests. An earlier release would restore them as Raft data.
+pub(crate) const QUORUM_HEADER: &[u8] = b"rkvb\0\0\0\x02";
 const CHECKSUM_BYTES: usize = 16;
 const MAGIC_BYTES: usize = 4;
 /// A larger object is read into memory only after a first pass has verified it.
@@ -36,8 +38,17 @@ fn checksum(name: &str, header: &[u8], payload: &[u8]) -> [u8; CHECKSUM_BYTES] {
 }
 
 pub(crate) async fn write(store: &Store, name: &str, payload: Bytes) -> Result<()> {
-    let checksum = Bytes::copy_from_slice(&checksum(name, HEADER, &payload));
-    store.put(name, &[HEADER.into(), payload, checksum]).await
+    write_as(HEADER, store, name, payload).await
+}
+
+pub(crate) async fn write_as(
+    header: &'static [u8],
+    store: &Store,
+    name: &str,
+    payload: Bytes,
+) -> Result<()> {
+    let checksum = Bytes::copy_from_slice(&checksum(name, header, &payload));
+    store.put(name, &[header.into(), payload, checksum]).await
 }
 
 /// Verifies the frame of an object whose bytes arrive in chunks.
@@ -84,7 +95,7 @@ impl FrameCheck {
             Err(self.corrupt("it is truncated"))
         } else if self.checksum != self.hasher.digest128().to_be_bytes() {
             Err(self.corrupt("checksum mismatch"))
-        } else if self.header != HEADER {
+        } else if self.header != HEADER && self.header != QUORUM_HEADER {
             Err(BackupError::TooNew(self.url.clone()))
         } else {
             Ok(())

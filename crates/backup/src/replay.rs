@@ -1,10 +1,11 @@
-//! Applies a [`Plan`] to a keyspace, which rejects writes meanwhile.
+//! Applies a [`Plan`] to a keyspace that clients cannot write meanwhile.
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures::future::try_join_all;
 use rkv_changes::mirror::{Mirror, MirrorError};
-use rkv_changes::{Position, Record, Transport};
+use rkv_changes::{Endpoint, Position, Record, Transport, quorum};
 
 use crate::chain::batch_length;
 use crate::history::{OnProgress, Plan};
@@ -44,8 +45,8 @@ pub async fn retry<T>(
     }
 }
 
-/// Restores a keyspace, and returns its number of keys. It must be empty, unless `replaces` is set
-/// or it holds an unfinished restore.
+/// Restores a Raft keyspace, and returns its number of keys. It must be empty, unless `replaces` is
+/// set or it holds an unfinished restore.
 pub async fn restore(
     store: &Store,
     plan: &Plan,
@@ -92,6 +93,44 @@ pub async fn restore(
     }
     retry(target, async || mirror.finish(target).await).await?;
     Ok(mirror.keys())
+}
+
+/// Merges the plan of a quorum keyspace into a staged one. Each step has the encoding of a part.
+pub async fn merge(
+    store: &Store,
+    plan: &Plan,
+    target: &Arc<dyn Transport>,
+    progress: OnProgress<'_>,
+) -> Result<(), ReplayError> {
+    let mut send = async |items: &[quorum::Entry], bytes: u64| {
+        let pages = pages(items, bytes, |(key, value)| key.len() + value.len());
+        for (page, bytes) in pages.into_iter().filter(|it| !it.0.is_empty()) {
+            let mut step = Vec::new();
+            object::encode_entries(&mut step, page);
+            let step = Bytes::from(step);
+            retry(target, async || {
+                Ok(target.call(Endpoint::MirrorWrite, 0, step.clone()).await?)
+            })
+            .await?;
+            progress(bytes);
+        }
+        Ok::<_, MirrorError>(())
+    };
+    for index in 0..plan.manifest.parts {
+        let name = plan.chain.part(plan.base.scan, index);
+        let (items, bytes) = object::read(store, &name, object::decode_entries).await?;
+        send(&items, bytes).await?;
+    }
+    let mut cursor = LogCursor::new(plan);
+    while let Some(Batch { records, bytes, .. }) = cursor.next(store).await? {
+        let mut items = Vec::new();
+        for record in &records {
+            let batch = quorum::Batch::of_record(record).map_err(MirrorError::from)?;
+            items.extend(batch.into_items());
+        }
+        send(&items, bytes).await?;
+    }
+    Ok(())
 }
 
 /// Divides `items` into at least one page, each with its share of the `stored_bytes`.

@@ -1,7 +1,7 @@
 //! Runs continuous backup on a node.
 //!
-//! While the ring lists the consumer, the leader of each keyspace's first shard runs its uploader.
-//! The uploader of the first keyspace also does the housekeeping.
+//! While the ring lists the consumer, the leader of each keyspace's first shard, or of its log,
+//! runs its uploader. The uploader of the first keyspace also does the housekeeping.
 
 mod node_host;
 
@@ -15,6 +15,7 @@ use rkv_config::backup::{Backup, Location};
 use rkv_ring::NodeName;
 use rkv_ring::keyspace::DEFAULT_NAME;
 use rkv_server::Node;
+use rkv_server::changes::log_name;
 use rkv_server::data_dir::permissions;
 use tokio::sync::{OnceCell, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
@@ -69,6 +70,11 @@ impl BackupService {
             .contains(CONSUMER)
     }
 
+    /// Returns the keyspaces, state machines and services that the backup does not cover.
+    pub fn omitted(&self) -> Vec<String> {
+        self.host.catalog().omitted
+    }
+
     /// Returns the time before which retention may soon delete objects; `None` while stopped.
     pub fn expiring_before_ms(&self) -> Option<u64> {
         // The last twentieth of the period leaves a restore time to complete.
@@ -102,7 +108,9 @@ impl BackupService {
                 return Err(catalog::other_cluster(store));
             }
             _ => {
-                host.catalog()
+                let covers_quorum = self.host.node_core.view().ring().change_log.quorum.enabled;
+                self.host
+                    .catalog_covering(covers_quorum)
                     .append(store, host.cluster(), host.wall_ms())
                     .await?
             }
@@ -230,7 +238,11 @@ impl BackupService {
         }
         let mut roles = self.host.strong.local_roles(&self.host.node_core);
         roles.retain(|role| role.slots.0 == 0 && role.leader.as_ref() == Some(me));
-        keyspaces.retain(|it| roles.iter().any(|role| role.keyspace == it.name));
+        let view = self.host.node_core.view();
+        keyspaces.retain(|it| {
+            let name = log_name(view.ring(), &it.name);
+            roles.iter().any(|role| role.keyspace == name)
+        });
         keyspaces
             .into_iter()
             .map(|it| (Some(it.number), Some(it)))

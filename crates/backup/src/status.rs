@@ -38,7 +38,7 @@ pub struct Status {
 #[derive(Debug, Default)]
 pub struct Coverage {
     /// The first and last time of its last restorable range; `None` without an intact base
-    /// from the keyspace's history.
+    /// from the keyspace's history. It ends where a current stall of the export began.
     pub span: Option<(u64, u64)>,
     /// The time of the base that restores the last time.
     pub base_ms: Option<u64>,
@@ -164,8 +164,15 @@ async fn cover(
         plan = history.latest_plan(u64::MAX, &mut |_| {}).await?;
     }
     history.mark_corrupt_objects().await;
+    let (mut span, mut unverified) = (history.ranges().pop(), unverified);
+    if let (Some((first_ms, last_ms)), Some(plan)) = (&mut span, &plan) {
+        match history.incomplete_from_ms(plan).await {
+            Err(error) if error.is_damage() => unverified = Some(error.to_string()),
+            result => *last_ms = result?.map_or(*last_ms, |it| it.max(*first_ms)),
+        }
+    }
     Ok(Coverage {
-        span: history.ranges().pop(),
+        span,
         base_ms: plan.as_ref().map(|it| it.base.unix_ms),
         problem: history.shortfall(plan.as_ref()).or(unverified),
         unread_objects: plan.map_or(0, |it| it.unread_objects),

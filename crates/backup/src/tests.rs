@@ -7,6 +7,7 @@ use std::fs;
 use std::future::ready;
 
 use bytes::Bytes;
+use rkv_changes::quorum::Batch;
 use rkv_changes::{Position, Record, RecordContents, RecordHeader};
 use rkv_config::backup::Location;
 use rkv_testkit::Rng;
@@ -29,6 +30,7 @@ fn position(unix_ms: u64) -> Position {
 struct Fixture {
     store: Store,
     chain: ChainId,
+    keyspace: Definition,
     dir: TempDir,
 }
 
@@ -37,7 +39,12 @@ impl Fixture {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(&Location::Directory(dir.path().to_owned())).unwrap();
         let chain = ChainId::parse("1_1_0_orders").unwrap();
-        Fixture { store, chain, dir }
+        Fixture {
+            store,
+            chain,
+            keyspace: Definition::default(),
+            dir,
+        }
     }
 
     /// Has bases at 0..5 and 62..65, and segments of 10 ms up to 100, whose paths it returns.
@@ -68,7 +75,7 @@ impl Fixture {
             unix_ms,
         };
         let manifest = BaseManifest {
-            keyspace: Default::default(),
+            keyspace: self.keyspace.clone(),
             source: Default::default(),
             parts: 1,
         };
@@ -108,6 +115,39 @@ impl Fixture {
             is_idle: false,
         };
         self.write(&self.chain.segment(&id), payload.into()).await
+    }
+
+    /// Has a quorum base at 1..2 s, and a segment every 10 s up to 100 s. Each record is given by
+    /// its time and its complete time, in seconds.
+    async fn of_quorum(records: &[(u64, u64)]) -> Fixture {
+        let mut fixture = Fixture::empty();
+        fixture
+            .keyspace
+            .properties
+            .insert("rule".to_owned(), "lww".to_owned());
+        fixture.base(1_000, 2_000).await;
+        for index in 0..10 {
+            let mut payload = Vec::new();
+            for (at_s, complete_s) in records.iter().filter(|it| it.0 / 10 == index) {
+                let (mut batch, mut contents) = (Batch::default(), RecordContents::default());
+                batch.info.complete_ms = complete_s * 1_000;
+                contents.header.clock_offset_ms = OFFSET_MS.cast_signed();
+                contents.writes = batch.into_items().map(|it| (it.0, Some(it.1))).collect();
+                let record = Record::from((position(at_s * 1_000), contents.encode()));
+                object::encode_records(&mut payload, &[record]);
+            }
+            let unix_ms = 10_000 * (index + 1);
+            let id = SegmentId {
+                after: position(unix_ms - 10_000),
+                through: position(unix_ms),
+                unix_ms,
+                is_idle: payload.is_empty(),
+            };
+            fixture
+                .write(&fixture.chain.segment(&id), payload.into())
+                .await;
+        }
+        fixture
     }
 
     /// Returns the verified ranges and the number of problems.
@@ -417,5 +457,33 @@ fn mutations_of_the_fuzz_corpus_round_trip_or_are_rejected() {
             }
             fuzz::backup(&data);
         }
+    }
+}
+
+#[tokio::test]
+async fn stalled_export_is_distinguished_from_an_idle_log() {
+    for (records, at_s, expected_s) in [
+        (&[][..], 50, None),
+        (&[(11, 10)], 50, None),
+        (&[(11, 10), (71, 70)], 50, None),
+        // The log had no leader, so only a later segment shows the stall.
+        (&[(11, 10), (71, 20), (72, 71)], 50, Some(20)),
+        (&[(11, 10), (71, 20), (72, 71)], 24, None),
+        (&[(11, 10), (71, 20), (72, 71)], 100, None),
+        (&[(11, 10), (41, 20)], 45, Some(20)),
+        (&[(11, 10), (41, 20)], 100, Some(20)),
+        // The base has the writes from before its start.
+        (&[(3, 0)], 50, None),
+        (&[(31, 0)], 30, Some(1)),
+    ] {
+        let fixture = Fixture::of_quorum(records).await;
+        let mut history = History::list(&fixture.store, "orders").await.unwrap();
+        let plan = history.plan(Some(at_s * 1_000), &mut |_| {}).await.unwrap();
+        let from_ms = history.incomplete_from_ms(&plan).await.unwrap();
+        assert_eq!(
+            from_ms,
+            expected_s.map(|it| it * 1_000),
+            "{records:?} at {at_s}"
+        );
     }
 }

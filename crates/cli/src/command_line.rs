@@ -175,7 +175,7 @@ interrupted backup leaves that one intact. Every file has a checksum.
 Examples:
   rkv backup /mnt/backup/rkv
   rkv backup s3://acme/daily --rate 20M   Uses the AWS_* environment variables
-  rkv backup --continuous start           Upload all changes of Raft keyspaces to backup.url
+  rkv backup --continuous start           Upload the changes of all keyspaces to backup.url
   rkv backup --continuous base            Upload a new full copy of each of them
   rkv backup /mnt/backup/rkv --check      Verify the backup and report a corrupt file")]
     Backup {

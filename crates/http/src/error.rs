@@ -110,6 +110,11 @@ impl ApiError {
         ApiError::new("refused", reason, message)
     }
 
+    /// Returns whether a member's release is too old for the request.
+    pub(crate) fn is_too_old(&self) -> bool {
+        self.document.reason == "too_old"
+    }
+
     /// Returns whether the request awaits the operator's consent to a loss.
     pub(crate) fn is_data_loss(&self) -> bool {
         self.document.reason == "data_loss"

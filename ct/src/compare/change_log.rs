@@ -57,11 +57,14 @@ fn measure(
             let [_, cpu_us] = system.measure(&row, duration)?;
             // A backup that fails or drops changes would appear cheap.
             let status = node.document("status")?;
-            let error = &status["change_logs"][0]["consumers"][0]["error"];
+            let logs = status["change_logs"].as_array().into_iter().flatten();
+            let error = logs
+                .map(|it| &it["consumers"][0]["error"])
+                .find(|it| !it.is_null());
             let alarms = status["troubles"].to_string();
             ensure!(
-                error.is_null() && !alarms.contains("changes_dropped"),
-                "{error} {alarms}"
+                error.is_none() && !alarms.contains("changes_dropped"),
+                "{error:?} {alarms}"
             );
             Ok([cpu_us])
         };

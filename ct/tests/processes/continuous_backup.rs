@@ -1,6 +1,7 @@
 //! Continuous backup, and restores to a point in time.
 
 mod bank;
+mod quorum;
 mod repair;
 mod s3;
 mod sample;
@@ -12,7 +13,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use anyhow::{Context, Result, ensure};
 use rkv_ct::clock::WrongClock;
 use rkv_ct::processes::{Node, Processes, Redis, eventually};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::redis_users::expect;
@@ -41,6 +42,14 @@ pub(super) fn await_backup(node: &Node) -> Result<u64> {
     restorable_ms.context("no keyspace")
 }
 
+/// Returns the element of a document's `keyspaces` with this name, or null.
+fn named<'a>(document: &'a Value, name: &str) -> &'a Value {
+    let mut keyspaces = document["keyspaces"].as_array().into_iter().flatten();
+    keyspaces
+        .find(|it| it["name"] == name)
+        .unwrap_or(&Value::Null)
+}
+
 fn expect_refusal(node: &Node, args: &[&str], text: &str) -> Result<String> {
     let (code, document) = node.cli_raw(args)?;
     let message = document["error"]["message"].as_str().unwrap_or_default();
@@ -60,12 +69,18 @@ struct Site {
 
 impl Site {
     fn start(nodes: usize, settings: &[(&str, &str)]) -> Result<Site> {
+        let site = Site::stopped(nodes, settings)?;
+        site.cluster.nodes[0].cli(&["backup", "--continuous", "start"])?;
+        Ok(site)
+    }
+
+    /// Starts the cluster, but not its backup.
+    fn stopped(nodes: usize, settings: &[(&str, &str)]) -> Result<Site> {
         let dir = tempfile::tempdir()?;
         let url = dir.path().join("backup").display().to_string();
 
         let settings = [&[("RKV_BACKUP__URL", url.as_str())], settings].concat();
         let cluster = Processes::cluster_with(nodes, "fjall", &settings)?;
-        cluster.nodes[0].cli(&["backup", "--continuous", "start"])?;
         Ok(Site {
             cluster,
             url,
@@ -131,7 +146,7 @@ fn flushall_is_undone_and_the_backup_outlives_all_nodes() -> Result<()> {
     await_backup(node)?;
     let report = site.cluster.nodes[1].cli(&restore)?;
     ensure!(
-        report["omitted"][0] == "default" && report["kept"][1] == "redis:users",
+        report["omitted"] == json!([]) && report["kept"][1] == "redis:users",
         "{report}"
     );
     bank.verify(&mut node.redis()?, at_ms)?;
@@ -148,10 +163,7 @@ fn flushall_is_undone_and_the_backup_outlives_all_nodes() -> Result<()> {
         "another cluster",
     )?;
     let report = fresh.cli(&["restore", url])?;
-    let mut keyspaces = report["keyspaces"].as_array().into_iter().flatten();
-    let at_ms = keyspaces
-        .find(|it| it["name"] == database)
-        .and_then(|it| it["at_ms"].as_u64());
+    let at_ms = named(&report, database)["at_ms"].as_u64();
     ensure!(at_ms >= Some(uploaded_ms), "{report}");
     bank.verify(&mut fresh.redis()?, at_ms.context("no time")?)?;
     sample::verify_server_state(&fresh)
@@ -198,14 +210,15 @@ fn chain_continues_through_splits_kills_and_retention() -> Result<()> {
     let node = &site.cluster.nodes[0];
     let has_expired = || {
         node.document("backup")
-            .is_ok_and(|it| it["keyspaces"][0]["from_ms"].as_u64() > Some(first_ms))
+            .is_ok_and(|it| named(&it, "bank")["from_ms"].as_u64() > Some(first_ms))
     };
     bank.during(node, || eventually("retention", has_expired))?;
     let at_ms = now_ms() - 500;
     await_backup(node)?;
     node.cli(&["backup", "--continuous", "stop"])?;
     let chains = Vec::from_iter(fs::read_dir(format!("{}/chains", site.url))?.flatten());
-    let is_first = |it: &fs::DirEntry| it.file_name().to_string_lossy().starts_with("1_1_");
+    let is_first =
+        |it: &fs::DirEntry| it.file_name().to_string_lossy().split('_').nth(1) == Some("1");
     ensure!(chains.iter().all(is_first), "{chains:?}");
     ensure!(node.document("keyspaces/bank")?["shards"][1].is_object());
     bank.verify(&mut site.copy_at("bank", at_ms)?, at_ms)

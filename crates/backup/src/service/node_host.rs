@@ -5,7 +5,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -44,6 +44,9 @@ pub(super) struct NodeHost {
     /// Each peer's writer ID, and the time of its last hello.
     peers: Mutex<BTreeMap<NodeName, (u64, u64)>>,
     audit_requests: AtomicU64,
+    /// Whether the backup covered the quorum keyspaces when it last ran. Its jobs outlive a stop
+    /// briefly, and must not take those keyspaces for dropped.
+    covers_quorum: AtomicBool,
 }
 
 fn random() -> u64 {
@@ -73,7 +76,19 @@ impl NodeHost {
             writer: writer_id(data_dir),
             peers: Mutex::default(),
             audit_requests: AtomicU64::new(0),
+            covers_quorum: AtomicBool::new(false),
         }
+    }
+
+    /// Like [`Catalog::covering`], with the services among the omissions.
+    pub(super) fn catalog_covering(&self, covers_quorum: bool) -> Catalog {
+        let view = self.node_core.view();
+        let mut catalog = Catalog::covering(view.ring(), covers_quorum);
+        let services = rkv_server::custom_names(&view).1.into_iter();
+        catalog
+            .omitted
+            .extend(services.map(|it| format!("service:{it}")));
+        catalog
     }
 
     pub(super) fn send_to_peers(&self, message: Message) {
@@ -148,7 +163,13 @@ impl Host for NodeHost {
     }
 
     fn catalog(&self) -> Catalog {
-        Catalog::of(self.node_core.view().ring())
+        let view = self.node_core.view();
+        let log = &view.ring().change_log;
+        if log.consumers.contains(CONSUMER) {
+            let covers_quorum = log.quorum.consumers.contains(CONSUMER);
+            self.covers_quorum.store(covers_quorum, Ordering::Relaxed);
+        }
+        self.catalog_covering(self.covers_quorum.load(Ordering::Relaxed))
     }
 
     fn transport(&self, keyspace: &str) -> Arc<dyn Transport> {

@@ -72,13 +72,16 @@ pub(super) async fn copy(uploader: &Uploader<'_>, chain: &ChainId, shipping: &Sh
     if health.retry(Job::Bases, verify).await.is_none() {
         return false;
     }
-    uploader
-        .put(
-            Job::Bases,
-            &chain.base(&base),
-            object::encode_json(&manifest),
-        )
-        .await;
+    let header = match manifest.keyspace.is_quorum() {
+        true => object::QUORUM_HEADER,
+        false => object::HEADER,
+    };
+    let (store, name) = (&uploader.destination.store, chain.base(&base));
+    let write = || async {
+        uploader.destination.lease.confirm().await?;
+        object::write_as(header, store, &name, object::encode_json(&manifest)).await
+    };
+    health.retry(Job::Bases, write).await;
     tracing::info!(keyspace = %chain.keyspace, bytes = copied_bytes, "uploaded a base");
     true
 }

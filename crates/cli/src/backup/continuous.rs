@@ -2,9 +2,11 @@
 //!
 //! - [`check`]: `rkv backup --check`
 //! - [`restore`]: `rkv restore --at`; `selection` chooses its keyspaces, and `transport` writes them
+//! - `restore_quorum`: its steps for quorum keyspaces
 
 pub(super) mod check;
 pub(crate) mod restore;
+mod restore_quorum;
 mod selection;
 mod transport;
 
@@ -15,6 +17,7 @@ use rkv_api::backup::BackupStatus;
 use rkv_backup::history::MAX_AHEAD_MS;
 use rkv_backup::{Store, catalog, time};
 use rkv_config::backup::Location;
+use rkv_ring::keyspace::DEFAULT_NAME;
 use serde_json::json;
 use tokio::runtime::Runtime;
 
@@ -128,7 +131,12 @@ fn describe(status: &BackupStatus, action: Action) -> String {
     if action != Action::Status {
         text += "`rkv backup --continuous status` shows when the keyspaces can be restored\n";
     }
-    text + &describe_omitted(&status.omitted)
+    text += &describe_omitted(&status.omitted);
+    if status.omitted.iter().any(|it| it == DEFAULT_NAME) {
+        text += "to add the quorum keyspaces, upgrade all members and repeat \
+                 `rkv backup --continuous start`\n";
+    }
+    text
 }
 
 fn describe_range((from_ms, to_ms): (u64, u64)) -> String {
@@ -140,8 +148,12 @@ fn describe_range((from_ms, to_ms): (u64, u64)) -> String {
 }
 
 fn describe_omitted(names: &[String]) -> String {
+    if names.is_empty() {
+        return String::new();
+    }
+    // The catalogs of earlier releases list no services.
     format!(
-        "not covered: quorum keyspaces, state machines and services ({}); they need `rkv backup DIR`\n",
+        "not covered: {}, nor any state machine or service; they need `rkv backup DIR`\n",
         names.join(", ")
     )
 }

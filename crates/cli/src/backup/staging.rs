@@ -1,4 +1,4 @@
-//! Replaces a Raft keyspace through a [staged one](rkv_ring::keyspace::staging).
+//! Replaces a keyspace through a [staged one](rkv_ring::keyspace::staging).
 
 use rkv_api::backup::{StageRequest, StagedKeyspace};
 
@@ -15,11 +15,20 @@ pub(super) async fn replace<T>(
     fill: impl AsyncFnOnce(&str) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
     let request = StageRequest {
-        keyspace: keyspace.to_owned(),
         single_shard,
+        ..StageRequest::of(keyspace)
     };
+    replace_with(node, &request, fill).await
+}
+
+/// Like [`replace`], for any request.
+pub(super) async fn replace_with<T>(
+    node: &Node,
+    request: &StageRequest,
+    fill: impl AsyncFnOnce(&str) -> Result<T, Failure>,
+) -> Result<T, Failure> {
     let staged: StagedKeyspace = node
-        .post("/v1/restore/stage", &request, RESPONSE_TIMEOUT)?
+        .post("/v1/restore/stage", request, RESPONSE_TIMEOUT)?
         .read()?;
     let result = fill(&staged.staged).await.map_err(|failure| {
         // It may have filled the disks. If it remains, the alarm `restoring` says so.
@@ -42,10 +51,7 @@ pub(super) async fn fill_in_place<T>(
 
 /// Drops a staged keyspace, given its name or its target's. Returns whether there was one.
 pub(super) fn discard(node: &Node, keyspace: &str) -> Result<bool, Failure> {
-    let request = StageRequest {
-        keyspace: keyspace.to_owned(),
-        single_shard: false,
-    };
+    let request = StageRequest::of(keyspace);
     match node.post("/v1/restore/unstage", &request, RESPONSE_TIMEOUT) {
         // A cluster with a member of an older release has no staged keyspaces.
         Err(failure) if failure.has_reason("unknown_path") => Ok(false),

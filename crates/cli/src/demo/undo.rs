@@ -65,6 +65,7 @@ impl Demo<'_> {
         let backup = backup.ok_or_else(|| Failure::internal("the backup has disappeared"))?;
         let options = RestoreOptions {
             at_ms: Some(at_ms),
+            keyspace: Some(rkv_ring::keyspace::STRONG_NAME),
             ..RestoreOptions::default()
         };
         restore::run(*self.output, &api, &backup, options)?;

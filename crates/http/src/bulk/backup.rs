@@ -1,4 +1,4 @@
-//! Starts, stops and shows continuous backup, and passes the steps of a restore to the shards.
+//! Starts, stops and shows continuous backup, and passes the steps of a restore to a keyspace.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,19 +7,23 @@ use axum::Json;
 use axum::extract::{Request, State};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
 use rkv_api::backup::{BackupStatus, KeyspaceSpan, RestorePrepared, RestoreStepReply};
-use rkv_backup::catalog::Catalog;
 use rkv_backup::service::BackupService;
-use rkv_backup::{BackupError, CONSUMER};
+use rkv_backup::{BackupError, CONSUMER, object};
+use rkv_changes::quorum::Batch;
 use rkv_changes::{Endpoint, Error, Transport};
 use rkv_kv::KvError;
 use rkv_ring::cluster::AdminRequest;
 use rkv_ring::keyspace::Rule;
+use rkv_ring::quorum_log::QuorumChange;
 use rkv_ring::{AdminError, ChangeLogChange, SLOTS};
+use rkv_server::Strong;
 use rkv_server::changes::LocalTransport;
 use rkv_server::membership::await_ring_adoption;
 use serde::Deserialize;
 
+use super::staging::staged_quorum;
 use crate::Http;
 use crate::awaited::change;
 use crate::error::ApiError;
@@ -68,7 +72,7 @@ fn status(http: &Http, service: &BackupService, enabled: bool) -> Json<BackupSta
         retention_s: service.settings().retention_s,
         now_ms: http.node_core.wall_ms(),
         keyspaces: Vec::new(),
-        omitted: Catalog::of(http.node_core.view().ring()).omitted,
+        omitted: service.omitted(),
         problem: None,
     })
 }
@@ -99,7 +103,14 @@ pub(crate) async fn show(State(http): State<Arc<Http>>) -> Result<Json<BackupSta
 pub(crate) async fn start(State(http): State<Arc<Http>>) -> Result<Json<BackupStatus>, ApiError> {
     let service = service(&http)?;
     within_timeout(service.claim_location()).await?;
-    change_ring(&http, ChangeLogChange::AddConsumer(CONSUMER.to_owned())).await?;
+    let for_all = QuorumChange::AddConsumer(CONSUMER.to_owned());
+    match change_ring(&http, ChangeLogChange::Quorum(for_all.into())).await {
+        // The response names the quorum keyspaces as omitted.
+        Err(error) if error.is_too_old() => {
+            change_ring(&http, ChangeLogChange::AddConsumer(CONSUMER.to_owned())).await?;
+        }
+        result => result?,
+    }
     Ok(status(&http, service, true))
 }
 
@@ -168,22 +179,22 @@ pub(crate) async fn restore_step(
             "bad_query",
             format!("slot must be below {SLOTS}"),
         ));
-    } else if ring
-        .keyspaces
-        .named(&keyspace)
-        .is_none_or(|(_, it)| it.rule != Rule::Strong)
-    {
-        return Err(KvError::Keyspace(keyspace).into());
     }
+    let strong = http.parts.strong.clone().ok_or_else(unsupported)?;
+    let rule = ring.keyspaces.named(&keyspace).map(|it| it.1.rule);
     let endpoint = match body.is_empty() {
         true => Endpoint::MirrorRead,
         false => Endpoint::MirrorWrite,
     };
-    let transport = LocalTransport::new(
-        http.parts.strong.clone().ok_or_else(unsupported)?,
-        &keyspace,
-    );
-    match transport.call(endpoint, slot, body.freeze()).await {
+    let result = match staged_quorum(&ring, &keyspace) {
+        Some(staged) => merge_step(&strong, staged, body.freeze()).await,
+        None if rule == Some(Rule::Strong) => {
+            let transport = LocalTransport::new(strong, &keyspace);
+            transport.call(endpoint, slot, body.freeze()).await
+        }
+        None => return Err(KvError::Keyspace(keyspace).into()),
+    };
+    match result {
         Ok(status) => Ok(Json(RestoreStepReply {
             status_base64: STANDARD.encode(status),
         })),
@@ -192,4 +203,12 @@ pub(crate) async fn restore_step(
         }
         Err(error) => Err(ApiError::refused("rejected", error.to_string())),
     }
+}
+
+/// Applies a step of [`rkv_backup::replay::merge`]. Its reply is empty.
+async fn merge_step(strong: &Strong, staged: u32, step: Bytes) -> Result<Bytes, Error> {
+    let malformed = || Error::Failed("the step is malformed".to_owned());
+    let batch = Batch::of_items(object::decode_entries(step).ok_or_else(malformed)?)?;
+    rkv_feed::replay(&*strong.feed()?, staged, batch).await?;
+    Ok(Bytes::new())
 }

@@ -6,10 +6,10 @@ use axum::Json;
 use axum::extract::State;
 use rkv_api::backup::{StageRequest, StagedKeyspace};
 use rkv_changes::{Transport, mirror};
-use rkv_ring::KeyspaceChange;
 use rkv_ring::cluster::AdminRequest;
 use rkv_ring::keyspace::Settings;
 use rkv_ring::keyspace::staging::target_of;
+use rkv_ring::{KeyspaceChange, Ring};
 use rkv_server::changes::LocalTransport;
 use rkv_server::membership::await_ring_adoption;
 
@@ -36,10 +36,10 @@ pub(crate) async fn stage(
     State(http): State<Arc<Http>>,
     Body(request): Body<StageRequest>,
 ) -> Result<Json<StagedKeyspace>, ApiError> {
-    let settings = match request.single_shard {
-        true => Settings::of(&[("shards", "1")]),
-        false => Settings::default(),
-    };
+    let mut settings = Settings(request.properties);
+    if request.single_shard {
+        settings.0.insert("shards".to_owned(), "1".to_owned());
+    }
     let name = request.keyspace.clone();
     change_ring(&http, KeyspaceChange::Stage { name, settings }).await?;
     let missing = || ApiError::busy("unavailable", "the keyspace is being changed concurrently");
@@ -48,18 +48,37 @@ pub(crate) async fn stage(
         .ok_or_else(missing)
 }
 
-/// `POST /v1/restore/swap`. Fails unless every shard has finished a restore.
+/// `POST /v1/restore/swap`. Only the caller knows whether a quorum keyspace is complete.
 pub(crate) async fn swap(
     State(http): State<Arc<Http>>,
     Body(request): Body<StagedKeyspace>,
 ) -> Result<Json<StagedKeyspace>, ApiError> {
+    let staged = request.staged.clone();
+    if staged_quorum(http.node_core.view().ring(), &staged).is_none() {
+        check_restored(&http, &staged).await?;
+    }
+    change_ring(&http, KeyspaceChange::Swap { staged }).await?;
+    Ok(Json(request))
+}
+
+/// Returns the number of the keyspace `name`, if it is a staged quorum keyspace.
+pub(super) fn staged_quorum(ring: &Ring, name: &str) -> Option<u32> {
+    let mut staged = ring.keyspaces.staged();
+    Some(
+        staged
+            .find(|(_, it)| it.name == name && it.rule.is_eventual())?
+            .0,
+    )
+}
+
+/// Fails unless every shard has finished a restore.
+async fn check_restored(http: &Http, staged: &str) -> Result<(), ApiError> {
     let strong = http
         .parts
         .strong
         .clone()
         .ok_or_else(super::backup::unsupported)?;
-    let staged = request.staged.clone();
-    let transport: Arc<dyn Transport> = Arc::new(LocalTransport::new(strong, &staged));
+    let transport: Arc<dyn Transport> = Arc::new(LocalTransport::new(strong, staged));
     let status = mirror::status(&transport).await;
     let status = status.map_err(|error| ApiError::busy("unavailable", error.to_string()))?;
     if !status.is_writable() || status.shards.iter().any(|it| it.state.exact_from.is_none()) {
@@ -68,8 +87,7 @@ pub(crate) async fn swap(
             format!("{staged} has no complete restore"),
         ));
     }
-    change_ring(&http, KeyspaceChange::Swap { staged }).await?;
-    Ok(Json(request))
+    Ok(())
 }
 
 /// `POST /v1/restore/unstage`, with the name of a staged keyspace or of its target. Returns the

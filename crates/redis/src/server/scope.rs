@@ -49,7 +49,10 @@ impl Scope {
         }
         let table = server.node_core.catalog().table();
         let keyspace = Keyspace::clone(table.named(name)?);
-        Ok(Scope::with(server, keyspace, None))
+        let mut scope = Scope::with(server, keyspace, None);
+        // With a later table, the scope would never be renewed after a restore.
+        Arc::make_mut(&mut scope).table = table;
+        Ok(scope)
     }
 
     pub(crate) fn server(&self) -> &Arc<Server> {

@@ -137,7 +137,12 @@ pub(super) fn report_restoring(node_core: &NodeCore, reports: &[GroupReport]) {
         let mut groups = seen_by_groups(&node_core.view()).groups.into_iter();
         Some(groups.find(|it| it.group == report.group)?.keyspace)
     });
-    let Some(name) = keyspace else {
+    // A quorum keyspace has no leader. On a standby, it is staged for a copy instead.
+    let view = node_core.view();
+    let is_reporter = view.ring().claimant == *view.me() && !view.ring().is_read_only();
+    let mut staged = view.ring().keyspaces.staged().map(|it| it.1);
+    let quorum = staged.find(|it| is_reporter && it.rule.is_eventual());
+    let Some(name) = keyspace.or_else(|| Some(quorum?.name.clone())) else {
         node_core.host().recovered(AlarmKind::Restoring);
         return;
     };
@@ -146,7 +151,7 @@ pub(super) fn report_restoring(node_core: &NodeCore, reports: &[GroupReport]) {
         None => (name.as_str(), "rejects writes"),
     };
     let problem = format!("keyspace {name} is being restored and {effect}");
-    let remedy = restoring_remedy(name, node_core.view().ring().is_read_only());
+    let remedy = restoring_remedy(name, view.ring().is_read_only());
     (node_core.host()).troubled(AlarmKind::Restoring, problem, &remedy);
 }
 

@@ -7,12 +7,12 @@ use anyhow::{Context, Result, ensure};
 use rkv_ct::processes::{Node, eventually};
 
 use super::sample::{last_entry, write_server_state};
-use super::{Site, await_backup, expect, expect_refusal};
+use super::{Site, await_backup, expect, expect_refusal, named};
 
 const STATUS: [&str; 3] = ["backup", "--continuous", "status"];
 
 fn base_ms(node: &Node) -> Option<u64> {
-    node.cli(&STATUS).ok()?["keyspaces"][0]["base_ms"].as_u64()
+    named(&node.cli(&STATUS).ok()?, "strong")["base_ms"].as_u64()
 }
 
 #[test]

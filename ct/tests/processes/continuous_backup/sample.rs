@@ -90,7 +90,7 @@ pub(super) fn last_entry(dir: &Path, suffix: &str) -> Result<PathBuf> {
 }
 
 /// Kills a slow restore once it has begun to fill its staged keyspace.
-fn interrupt_restore(node: &Node, url: &str) -> Result<()> {
+pub(super) fn interrupt_restore(node: &Node, url: &str, keyspace: &str) -> Result<()> {
     eventually("the end of the last restore", || {
         !super::has_alarm(node, "restoring")
     })?;
@@ -99,7 +99,7 @@ fn interrupt_restore(node: &Node, url: &str) -> Result<()> {
         "restore",
         url,
         "--keyspace",
-        "orders",
+        keyspace,
         "--replace",
         "--rate",
         "1",
@@ -136,10 +136,10 @@ fn verify_archive(archive: &str) -> Result<()> {
     // New collections must not reuse the IDs of restored ones.
     write_keys(node, "new:")?;
     verify_keys(node, &["base:", "log:", "new:"])?;
-    interrupt_restore(node, url)?;
+    interrupt_restore(node, url, "orders")?;
     ensure!(node.cli(&["restore", "--abandon", "orders"])?["abandoned"] == true);
     verify_keys(node, &["base:", "log:", "new:"])?;
-    interrupt_restore(node, url)?;
+    interrupt_restore(node, url, "orders")?;
     node.cli(&["restore", url, "--replace"])?;
     verify_keys(node, &["last:"])?;
 

@@ -3,8 +3,8 @@
 //! All targets are checked, and all objects verified, before any keyspace is changed.
 
 use rkv_api::backup::RestorePrepared;
-use rkv_api::documents::{KeyspaceRequest, Keyspaces};
-use rkv_backup::catalog::{self, Definition};
+use rkv_api::documents::{Keyspace, KeyspaceRequest, Keyspaces};
+use rkv_backup::catalog::{self, Definition, RULE};
 use rkv_backup::history::{self, History, Plan};
 use rkv_backup::replay::{self, ReplayError};
 use rkv_backup::{BackupError, Store, time};
@@ -15,6 +15,7 @@ use rkv_server::access::internal_keyspaces::is_internal;
 use serde::Serialize;
 use serde_json::json;
 
+use super::restore_quorum::{self, is_quorum};
 use super::{ContinuousBackup, describe_omitted, progress, selection, transport};
 use crate::api::{Node, RESPONSE_TIMEOUT, libraries};
 use crate::backup::server_state::{self, ServerState, StateChange};
@@ -47,6 +48,7 @@ pub(crate) struct RestoreReport {
     kept: Vec<String>,
     server_state: Vec<StateChange>,
     absent: Vec<String>,
+    skipped: Vec<String>,
     omitted: Vec<String>,
     /// Whether the backup's cluster was not the primary at that time.
     from_standby: bool,
@@ -58,6 +60,8 @@ struct RestoredKeyspace {
     keys: u64,
     /// `None` for a keyspace that had never been used.
     at_ms: Option<u64>,
+    /// The time from which writes may be missing, if the export of a quorum keyspace had stalled.
+    incomplete_from_ms: Option<u64>,
 }
 
 /// The treatment of a target keyspace.
@@ -87,6 +91,15 @@ impl From<MirrorError> for Failure {
     }
 }
 
+impl From<ReplayError> for Failure {
+    fn from(error: ReplayError) -> Failure {
+        match error {
+            ReplayError::Backup(error) => error.into(),
+            ReplayError::Target(error) => error.into(),
+        }
+    }
+}
+
 /// `rkv restore URL`.
 pub(crate) fn run(
     output: Output,
@@ -108,13 +121,20 @@ pub(crate) fn run(
 
 /// `rkv restore --abandon KEYSPACE`.
 pub(crate) fn abandon(global: &Global, keyspace: &str) -> Result<Outcome, Failure> {
-    let target = transport::to(&global.node()?, keyspace);
-    let runtime = bucket::runtime()?;
-    let was_unfinished = runtime.block_on(mirror::status(&target))?.is_mirror();
-    runtime.block_on(replay::retry(&target, async || {
-        mirror::abandon(&target).await
-    }))?;
-    let was_staged = staging::discard(&global.node()?, keyspace)?;
+    let (node, mut was_unfinished) = (global.node()?, false);
+    let all: Keyspaces = node.get_json("/v1/keyspaces")?;
+    if !all
+        .keyspaces
+        .iter()
+        .any(|it| it.name == keyspace && is_quorum(it))
+    {
+        let (target, runtime) = (transport::to(&node, keyspace), bucket::runtime()?);
+        was_unfinished = runtime.block_on(mirror::status(&target))?.is_mirror();
+        runtime.block_on(replay::retry(&target, async || {
+            mirror::abandon(&target).await
+        }))?;
+    }
+    let was_staged = staging::discard(&node, keyspace)?;
     let document = json!({"ok": true, "abandoned": was_unfinished || was_staged});
     global
         .output()
@@ -173,6 +193,7 @@ impl Restore<'_> {
         let (mut report, mut targets, mut jobs) =
             (RestoreReport::default(), Vec::new(), Vec::new());
         report.absent = selection.absent;
+        report.skipped = selection.skipped;
         report.from_standby = selection.catalog.is_read_only;
         for (name, history) in selection.keyspaces {
             // A catalog alone never justifies deleting keys: the backup may have been stopped.
@@ -190,7 +211,11 @@ impl Restore<'_> {
         }
         let mut unrestorable = Vec::new();
         for (name, history, treatment) in targets {
-            let mut plan = None;
+            let (mut plan, mut incomplete_from_ms) = (None, None);
+            let target = existing
+                .keyspaces
+                .iter()
+                .find(|it| it.name == new_name.unwrap_or(&name));
             if let Some(mut history) = history {
                 let plan = match self.plan(&name, &mut history).await {
                     Err(error @ BackupError::Refused(_)) => {
@@ -199,28 +224,37 @@ impl Restore<'_> {
                     }
                     result => plan.insert(result?),
                 };
-                self.check_fit(
-                    (new_name.unwrap_or(&name), treatment),
-                    &history,
-                    plan,
-                    &prepared,
-                )
-                .await?;
+                check_rule(target, plan.keyspace())?;
+                incomplete_from_ms = self
+                    .check_fit(
+                        (new_name.unwrap_or(&name), treatment),
+                        &history,
+                        plan,
+                        &prepared,
+                    )
+                    .await?;
             }
             let in_base = plan.as_ref().map(Plan::keyspace);
             let in_catalog = selection.catalog.named(&name);
             let in_catalog =
                 in_catalog.filter(|it| in_base.is_none_or(|base| base.number == it.number));
-            let definition = Definition {
+            let mut definition = Definition {
                 name: new_name.map_or(name, str::to_owned),
                 ..in_catalog.or(in_base).cloned().unwrap_or_default()
             };
-            jobs.push((definition, plan, treatment));
+            if let Some(plan) = plan.as_ref().filter(|_| definition.is_quorum()) {
+                let target = (target, is_same_cluster);
+                restore_quorum::choose_properties(self.store, plan, &mut definition, target)
+                    .await?;
+            }
+            jobs.push((definition, plan, treatment, incomplete_from_ms));
         }
+        // A cluster with an older member rejects these, before any keys have been replaced.
+        jobs.sort_by_key(|it| !it.0.is_quorum());
         if !unrestorable.is_empty() {
             return Err(self.refusal(unrestorable, jobs.iter().any(|it| it.1.is_some())));
         }
-        for (definition, plan, _) in jobs.iter().filter(|it| it.2 == Treatment::Create) {
+        for (definition, plan, ..) in jobs.iter().filter(|it| it.2 == Treatment::Create) {
             let Definition {
                 name,
                 mut properties,
@@ -230,14 +264,14 @@ impl Restore<'_> {
                 // The base is older than this property, which is set after the restore.
                 properties.remove(SHARDS);
             }
-            properties.insert("rule".to_owned(), "strong".to_owned());
+            properties.insert(RULE.to_owned(), definition.rule().to_owned());
             self.node.post(
                 "/v1/keyspaces/create",
                 &KeyspaceRequest { name, properties },
                 RESPONSE_TIMEOUT,
             )?;
         }
-        for (definition, plan, treatment) in jobs {
+        for (definition, plan, treatment, incomplete_from_ms) in jobs {
             let changes = &mut report.server_state;
             let result = self
                 .write_and_compare(&definition, plan.as_ref(), treatment, changes)
@@ -250,6 +284,7 @@ impl Restore<'_> {
                 name,
                 keys,
                 at_ms: plan.map(|it| it.at_ms),
+                incomplete_from_ms,
             });
         }
         Ok(RestoreReport {
@@ -329,11 +364,11 @@ impl Restore<'_> {
             return Ok(Treatment::Create);
         };
         if keyspace.rule != "strong" {
-            let text = format!(
-                "keyspace {name} has rule={}, not strong: choose another name with --as",
-                keyspace.rule
-            );
-            return Err(Failure::new(Kind::Refused, "wrong_rule", text));
+            // The rules are compared once the base is known.
+            return match self.options.replace || !is_quorum(keyspace) {
+                true => Ok(Treatment::Replace),
+                false => restore_quorum::ensure_empty(self.node, name).map(|()| Treatment::Fill),
+            };
         }
         let status = self.status(name).await?;
         if !status.is_mirror() {
@@ -362,13 +397,14 @@ impl Restore<'_> {
     }
 
     /// Fails if the restore of a keyspace could break off, or replace its keys with the wrong ones.
+    /// Returns [`History::incomplete_from_ms`].
     async fn check_fit(
         &self,
         (name, treatment): (&str, Treatment),
         history: &History<'_>,
         plan: &Plan,
         target: &RestorePrepared,
-    ) -> Result<(), Failure> {
+    ) -> Result<Option<u64>, Failure> {
         let refuse = |text: &str| {
             Err(Failure::new(
                 Kind::Refused,
@@ -382,6 +418,7 @@ impl Restore<'_> {
             );
         }
         if plan.needs_single_shard()
+            && !plan.keyspace().is_quorum()
             && treatment == Treatment::Fill
             && self.status(name).await?.shards.len() > 1
         {
@@ -402,7 +439,13 @@ impl Restore<'_> {
             Some(text) => self.output.warn(&text),
             None => {}
         }
-        Ok(())
+        match history.incomplete_from_ms(plan).await? {
+            Some(from_ms) if replaces && at_ms.is_some() => refuse(&format!(
+                "{}; restore that time, or inspect the result with --as and a new name",
+                describe_stall(from_ms)
+            )),
+            from_ms => Ok(from_ms),
+        }
     }
 
     async fn status(&self, name: &str) -> Result<mirror::Status, MirrorError> {
@@ -442,15 +485,15 @@ impl Restore<'_> {
         };
         let keys = match plan {
             None => 0,
+            Some(plan) if keyspace.is_quorum() => {
+                let (backup, replaces) = ((self.store, plan), self.options.replace);
+                restore_quorum::write(self.node, backup, keyspace, replaces, &mut on_progress)
+                    .await?
+            }
             Some(plan) => {
                 let fill = async |name: &str| {
                     let target = transport::to(self.node, name);
-                    match replay::restore(self.store, plan, &target, false, &mut on_progress).await
-                    {
-                        Ok(keys) => Ok(keys),
-                        Err(ReplayError::Backup(error)) => Err(error.into()),
-                        Err(ReplayError::Target(error)) => Err(error.into()),
-                    }
+                    Ok(replay::restore(self.store, plan, &target, false, &mut on_progress).await?)
                 };
                 let (status, single_shard) = (self.status(name).await?, plan.needs_single_shard());
                 match replaces && (status.keys() > 0 || single_shard && status.shards.len() > 1) {
@@ -473,6 +516,23 @@ impl Restore<'_> {
     }
 }
 
+/// Fails if the target exists with another rule than the backup's keyspace.
+fn check_rule(target: Option<&Keyspace>, source: &Definition) -> Result<(), Failure> {
+    let Some(Keyspace { name, rule, .. }) = target.filter(|it| it.rule != source.rule()) else {
+        return Ok(());
+    };
+    let text = format!(
+        "keyspace {name} has rule={rule}, not {}: choose another name with --as",
+        source.rule()
+    );
+    Err(Failure::new(Kind::Refused, "wrong_rule", text))
+}
+
+fn describe_stall(from_ms: u64) -> String {
+    let from = time::format(from_ms);
+    format!("the export to the change log had stalled, so writes from {from} on may be missing")
+}
+
 /// Quotes a word for a shell, if necessary.
 fn quote(word: &str) -> String {
     match word
@@ -487,7 +547,16 @@ fn quote(word: &str) -> String {
 impl RestoreReport {
     pub(crate) fn print(&self, output: Output) -> Result<Outcome, Failure> {
         let mut text = String::new();
-        for RestoredKeyspace { name, keys, at_ms } in &self.keyspaces {
+        for RestoredKeyspace {
+            name,
+            keys,
+            at_ms,
+            incomplete_from_ms,
+        } in &self.keyspaces
+        {
+            if let Some(from_ms) = *incomplete_from_ms {
+                output.warn(&format!("{name}: {}", describe_stall(from_ms)));
+            }
             text += &match at_ms {
                 Some(at_ms) => format!("{name}: {keys} keys as of {}\n", time::format(*at_ms)),
                 None => format!("{name}: empty, because it had not been used\n"),
@@ -507,6 +576,9 @@ impl RestoreReport {
                 "left unchanged, because the backup has no data of theirs for that time: {}\n",
                 self.absent.join(", ")
             );
+        }
+        if !self.skipped.is_empty() {
+            text += &format!("not selected: {}\n", self.skipped.join(", "));
         }
         if self.from_standby {
             output.warn(

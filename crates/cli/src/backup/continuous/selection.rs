@@ -22,6 +22,8 @@ pub(super) struct Selection<'a> {
     pub(super) keyspaces: Vec<(String, Option<History<'a>>)>,
     /// The keyspaces that the backup has only for other times.
     pub(super) absent: Vec<String>,
+    /// The keyspaces that the command line has excluded.
+    pub(super) skipped: Vec<String>,
 }
 
 /// Selects the keyspace `only`, or all that existed at the time and are not `skipped`.
@@ -32,7 +34,7 @@ pub(super) async fn select<'a>(
     only: Option<&str>,
     skipped: &[String],
 ) -> Result<Selection<'a>, Failure> {
-    let catalog = match Catalog::at(store, at_ms.unwrap_or(u64::MAX)).await {
+    let mut catalog = match Catalog::at(store, at_ms.unwrap_or(u64::MAX)).await {
         // A base has its keyspace's definition too.
         Err(error) if error.is_damage() && only.is_some() => {
             output.warn(&error.to_string());
@@ -48,15 +50,14 @@ pub(super) async fn select<'a>(
     let mut given = skipped.iter().map(String::as_str).chain(only);
     if let Some(name) = given.find(|it| !names.contains(*it)) {
         let names = Vec::from_iter(names).join(", ");
-        let among =
-            format!("in this continuous backup, which covers only Raft keyspaces ({names})");
+        let among = format!("in this continuous backup, which covers only {names}");
         return Err(no_such_keyspace(name, &among));
     }
     let (mut keyspaces, mut absent) = (Vec::new(), Vec::new());
-    for name in names
+    let (selected, skipped): (Vec<_>, _) = names
         .into_iter()
-        .filter(|name| only.is_none_or(|it| it == name) && !skipped.contains(name))
-    {
+        .partition(|name| only.is_none_or(|it| it == name) && !skipped.contains(name));
+    for name in selected {
         let (history, definition) = (History::list(store, &name).await?, catalog.named(&name));
         // The catalog may trail the chains.
         let has_chain = match at_ms {
@@ -77,10 +78,14 @@ pub(super) async fn select<'a>(
             }
         }
     }
+    catalog
+        .omitted
+        .retain(|name| keyspaces.iter().all(|it| it.0 != *name));
     Ok(Selection {
         catalog,
         keyspaces,
         absent,
+        skipped,
     })
 }
 

@@ -1,0 +1,68 @@
+//! Finds the times at which the log of a quorum keyspace lacked acknowledged writes.
+
+use rkv_changes::quorum::{Batch, STALL_MS};
+
+use super::{History, Plan};
+use crate::error::Result;
+use crate::names::SegmentId;
+use crate::object;
+
+/// The Unix time of a record, and the time up to which the earlier records have all writes.
+type Times = (u64, u64);
+
+impl History<'_> {
+    /// Returns the time from which a plan may lack writes, if the export had stalled by its time.
+    pub async fn incomplete_from_ms(&self, plan: &Plan) -> Result<Option<u64>> {
+        if !plan.keyspace().is_quorum() {
+            return Ok(None);
+        }
+        let Some((logged_ms, complete_ms)) = self.nearest_record(plan).await? else {
+            return Ok(None);
+        };
+        // A base has the writes from before its start, whether or not they were logged.
+        let scan_ms = plan.base.end.ms.saturating_sub(plan.base.scan.start.ms);
+        let complete_ms = complete_ms.max(plan.base.unix_ms.saturating_sub(scan_ms));
+        let lag_ms = logged_ms.min(plan.at_ms).saturating_sub(complete_ms);
+        Ok((lag_ms > STALL_MS).then_some(complete_ms))
+    }
+
+    /// Returns the first record that the plan leaves out, or else its last one. A stalled log gets
+    /// a record every second, so it has been idle since a last record that shows no stall.
+    async fn nearest_record(&self, plan: &Plan) -> Result<Option<Times>> {
+        let chain = self.chains.iter().find(|it| it.0.id == plan.chain);
+        let mut later = Vec::from_iter(chain.into_iter().flat_map(|it| it.1.keys()));
+        later.retain(|it| !it.is_idle && it.unix_ms >= plan.at_ms);
+        let mut last = None;
+        for segment in later {
+            let times = match self.times(plan, segment).await {
+                // Damage after a time does not prevent its restore.
+                Err(error) if error.is_damage() => break,
+                result => result?,
+            };
+            if let Some(next) = times.iter().find(|it| it.0 >= plan.at_ms) {
+                return Ok(Some(*next));
+            }
+            last = last.max(times.last().copied());
+        }
+        match plan.segments.iter().rfind(|it| !it.is_idle) {
+            Some(segment) if last.is_none() => Ok(self.times(plan, segment).await?.pop()),
+            _ => Ok(last),
+        }
+    }
+
+    async fn times(&self, plan: &Plan, segment: &SegmentId) -> Result<Vec<Times>> {
+        let decode = |payload| {
+            let records = object::decode_records(payload)?.into_iter();
+            records
+                .map(|it| {
+                    Some((
+                        it.unix_ms().ok()?,
+                        Batch::of_record(&it).ok()?.info.complete_ms,
+                    ))
+                })
+                .collect()
+        };
+        let name = plan.chain.segment(segment);
+        Ok(object::read(self.verifier.store, &name, decode).await?.0)
+    }
+}
