@@ -1,19 +1,23 @@
 //! A relay in front of a node's peer port, which can drop incoming TCP while UDP still passes.
+//! It can also delay or drop only the connections of a primary or a standby.
 
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use parking_lot::Mutex;
 
 use crate::processes::free_ports;
 
 /// Interval at which the threads check whether the relay has been dropped.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The name that the other site has in the first message of its handshake.
+const OTHER_SITE: &[u8] = b"standby";
 
 /// A relay from a free local port to a node's peer port. The node must advertise
 /// [`Firewall::address`].
@@ -26,6 +30,8 @@ pub struct Firewall {
 #[derive(Default)]
 struct State {
     drops_tcp: AtomicBool,
+    is_site_cut: AtomicBool,
+    site_delay: Mutex<Duration>,
     is_closed: AtomicBool,
 }
 
@@ -40,6 +46,16 @@ impl Firewall {
         let (socket, shared) = (UdpSocket::bind(address)?, state.clone());
         thread::spawn(move || relay_datagrams(&socket, target, &shared));
         Ok(Firewall { address, state })
+    }
+
+    /// Delays each direction of the other site's connections.
+    pub fn delay_other_site(&self, delay: Duration) {
+        *self.state.site_delay.lock() = delay;
+    }
+
+    /// Like [`Firewall::drop_tcp`], for the other site's connections.
+    pub fn cut_other_site(&self, is_cut: bool) {
+        self.state.is_site_cut.store(is_cut, Ordering::Relaxed);
     }
 
     /// Starts or stops discarding all data of the connections to the node.
@@ -64,22 +80,45 @@ fn relay_connections(listener: &TcpListener, target: SocketAddr, state: &Arc<Sta
         let Ok(server) = TcpStream::connect(target) else {
             continue;
         };
-        let (client, server) = (Arc::new(client), Arc::new(server));
-        for (from, to) in [(client.clone(), server.clone()), (server, client)] {
-            let state = state.clone();
-            thread::spawn(move || copy(&from, &to, &state));
+        let state = state.clone();
+        thread::spawn(move || {
+            let mut hello = [0; 512];
+            let _ = client.peek(&mut hello);
+            let is_site = hello.windows(OTHER_SITE.len()).any(|it| it == OTHER_SITE);
+            thread::scope(|scope| {
+                for (from, to) in [(&client, &server), (&server, &client)] {
+                    let (sender, receiver) = mpsc::sync_channel(256);
+                    scope.spawn(|| read_chunks(from, sender, &state, is_site));
+                    scope.spawn(|| write_chunks(receiver, to));
+                }
+            });
+        });
+    }
+}
+
+/// Data, with the time at which it is due.
+type Chunk = (Instant, Vec<u8>);
+
+/// Reads one direction of a connection. It is closed instead of being resumed after a gap.
+fn read_chunks(mut from: &TcpStream, to: mpsc::SyncSender<Chunk>, state: &State, is_site: bool) {
+    let (mut buffer, mut has_gap) = ([0; 16 << 10], false);
+    while let Ok(length @ 1..) = from.read(&mut buffer) {
+        let due = Instant::now() + *state.site_delay.lock() * u32::from(is_site);
+        if state.drops_tcp.load(Ordering::Relaxed)
+            || is_site && state.is_site_cut.load(Ordering::Relaxed)
+        {
+            has_gap = true;
+        } else if has_gap || to.send((due, buffer[..length].to_vec())).is_err() {
+            break;
         }
     }
 }
 
-/// Copies one direction of a connection. It is closed instead of being resumed after a gap.
-fn copy(mut from: &TcpStream, mut to: &TcpStream, state: &State) {
-    let (mut buffer, mut has_gap) = ([0; 16 << 10], false);
+fn write_chunks(from: mpsc::Receiver<Chunk>, mut to: &TcpStream) {
     let _ = to.set_nodelay(true);
-    while let Ok(length @ 1..) = from.read(&mut buffer) {
-        if state.drops_tcp.load(Ordering::Relaxed) {
-            has_gap = true;
-        } else if has_gap || to.write_all(&buffer[..length]).is_err() {
+    for (due, data) in from {
+        thread::sleep(due.saturating_duration_since(Instant::now()));
+        if to.write_all(&data).is_err() {
             break;
         }
     }

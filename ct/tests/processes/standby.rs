@@ -8,6 +8,7 @@ mod rollback;
 mod second_copy;
 mod slow;
 mod switchover;
+mod two_sites;
 
 use anyhow::{Context, Result, ensure};
 use rkv_ct::processes::{Node, Processes, Reply, entries, eventually, expect_all, set_all};

@@ -1,5 +1,6 @@
 //! The quorum keyspaces of a standby: first copies, switchovers and forks.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::thread;
 use std::time::Duration;
@@ -22,6 +23,16 @@ pub(super) fn count_bases(sites: &[Processes]) -> Result<usize> {
     }
     ensure!(count > 0, "the logs do not show the first copy");
     Ok(count)
+}
+
+/// Returns the lines of a keyspace's export.
+pub(super) fn dump(node: &Node, keyspace: &str) -> Result<BTreeSet<String>> {
+    let file = node.data().with_extension("jsonl");
+    node.cli(&["export", "--keyspace", keyspace, &file.to_string_lossy()])?;
+    Ok(std::fs::read_to_string(file)?
+        .lines()
+        .map(str::to_owned)
+        .collect())
 }
 
 #[test]
