@@ -44,6 +44,8 @@ impl Host {
             let mailbox = self.mailbox_in(&view, VnodeId { service, partition })?;
             let (fence, command) = ((commands.ring, Role::Owner), commands.unpack(item));
             self.execute_inline(mailbox, fence, command, persistence, || wall_ms)
+                // The attempt may have held the actor, and a fenced command does not return to it.
+                .inspect_err(|_| self.serve_queued(mailbox))
                 .ok()
         };
         let chunks = items.chunks(PREFETCH_KEYS);
