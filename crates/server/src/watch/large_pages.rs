@@ -95,12 +95,14 @@ impl LargePages {
         log: u32,
         filter: &KeyFilter,
         after: Position,
-        page: Page<Change>,
+        mut page: Page<Change>,
         taken: usize,
     ) {
         if page.items[taken..].iter().map(bytes_of).sum::<usize>() < MIN_REST_BYTES {
             return;
         }
+        // Later changes may have been committed by the time the page is read again.
+        page.has_more = true;
         let (bytes, page) = (page.items.iter().map(bytes_of).sum(), Arc::new(page));
         let (own, shared) = (Arc::downgrade(&page), self.0.clone());
         let mut all = self.0.lock();
@@ -154,6 +156,8 @@ mod tests {
         pages.offer(1, &filter, at(5), page, 10);
         let is_kept = [4, 5, 19_999, 20_000].map(|ms| pages.get(1, &filter, at(ms)).is_some());
         assert_eq!(is_kept, [false, true, true, false]);
+        let kept = pages.get(1, &filter, at(15)).unwrap();
+        assert!(part(&kept, at(15), 1, is_visible).has_more);
         assert!(pages.get(2, &filter, at(5)).is_none());
         assert!(
             pages
