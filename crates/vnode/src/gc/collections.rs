@@ -6,6 +6,7 @@
 //! removed locally, and anti-entropy restores them from replicas that still have them.
 
 use bytes::Bytes;
+use rkv_quorum::clock::Timestamp;
 
 use crate::cx::Cx;
 use crate::effect::Effect;
@@ -70,9 +71,18 @@ impl CollectionPurge {
         let page = replica.page(cx.store, &from.unwrap_or(start), &end, max, PAGE_BYTES)?;
         let expired_ms = cx.wall_ms.saturating_sub(2 * cx.settings.max_drift_ms);
         let checked = page.entries.len();
-        let (horizon_ms, mut due_ms) = (replica.marks.horizon_ms(), None);
+        let (horizon_ms, mut due_ms) = (replica.marks.horizon_ms(), None::<u64>);
+        let buried_ms = Timestamp::last_of(vnode.nature(&head).buries).wall_ms() + 1;
+        let is_recent = buried_ms.abs_diff(cx.wall_ms) <= 2 * cx.settings.max_drift_ms;
         for (key, element) in page.entries {
             match vnode.fate(&head, &element, expired_ms) {
+                // Nothing else queues a collection that was created again just after its expiry.
+                ElementAction::Stays
+                    if is_recent
+                        && vnode.fate(&head, &element, buried_ms) != ElementAction::Stays =>
+                {
+                    due_ms = due_ms.max(Some(buried_ms));
+                }
                 ElementAction::Stays => {}
                 // The other site may have removed the TTL, and would send only the metadata record.
                 ElementAction::Becomes(tombstone)

@@ -48,8 +48,12 @@ impl ReplicaStore {
             is_found = entry.is_some();
             is_dead = entry.is_some_and(|head| {
                 // If the metadata record is a tombstone, its expiry time has passed.
-                let has_expired = vnode.nature(head).trace_ms.is_some();
-                let wall_ms = if has_expired { u64::MAX } else { 0 };
+                let nature = vnode.nature(head);
+                let wall_ms = match nature.trace_ms {
+                    Some(_) => u64::MAX,
+                    // So has that of an expiry which the delete watermark includes.
+                    None => Timestamp::last_of(nature.buries).wall_ms() + 1,
+                };
                 vnode.fate(head, part, wall_ms) != ElementAction::Stays
             });
         });
