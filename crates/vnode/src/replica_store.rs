@@ -555,8 +555,7 @@ impl ReplicaStore {
         };
         let Ok(previous) = previous else {
             self.miscounted = true;
-            return write.value.is_some()
-                && (self.marks.insert(key, None) || self.is_mark_in_flight(key));
+            return write.value.is_some() && self.marks.insert(key, None);
         };
         debug_assert!(
             look().is_ok_and(|seen| seen == previous) || look().is_err(),
@@ -586,8 +585,7 @@ impl ReplicaStore {
             }
             self.note_entry(key, &nature, may_lack_collection);
             if self.marks.is_change(key, previous, &nature) {
-                // A mark that is in flight may still fail.
-                return self.marks.insert(key, Some(nature.digest)) || self.is_mark_in_flight(key);
+                return self.marks.insert(key, Some(nature.digest));
             }
         }
         false

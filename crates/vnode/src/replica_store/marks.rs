@@ -36,8 +36,7 @@ pub(crate) struct Mark {
     pub(crate) since: Since,
     /// The number of the entry's last change.
     pub(crate) change: u64,
-    /// The entry's digest. `None` after a load or a failed write; the next change then stores the
-    /// mark again.
+    /// The entry's digest. `None` after a load or a failed write.
     pub(crate) digest: Option<u64>,
 }
 
@@ -146,8 +145,9 @@ impl Marks {
         };
         let change = logs.next_change();
         if let Some(mark) = self.index.get_mut(key) {
-            mark.change = change;
-            return std::mem::replace(&mut mark.digest, digest).is_none();
+            (mark.change, mark.digest) = (change, digest);
+            // The write that stored the mark may still fail.
+            return true;
         }
         let now = Some(logs.now_ms());
         if self.bytes >= self.max_bytes {
