@@ -172,7 +172,13 @@ impl Coordinator {
     /// If the tables are nearly full, stops waiting for the last owners of the oldest operations that
     /// have succeeded. A slow owner then gets hints, instead of making new requests fail with BUSY.
     pub(super) fn abandon_stragglers(&self, number: u64, now: Now) {
-        let is_crowded = |_: &_| self.in_flight() >= CROWDED_REQUESTS;
+        let crowded_bytes = self.max_bytes / 8 * 7;
+        // Other tables are locked only if this one has used its share.
+        let has_large_table = self.shard(number).lock().bytes() >= crowded_bytes / SHARDS;
+        let is_crowded = |_: &_| {
+            self.in_flight() >= CROWDED_REQUESTS
+                || has_large_table && self.in_flight_bytes() >= crowded_bytes
+        };
         let shards = (number..).take(SHARDS).map(|it| self.shard(it));
         for shard in shards.take_while(is_crowded) {
             let (mut table, mut events) = (shard.lock(), Vec::new());

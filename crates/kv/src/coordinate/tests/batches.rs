@@ -16,6 +16,10 @@ struct Three {
 
 impl Three {
     fn new() -> Three {
+        Three::with_limits(NodeLimits::default())
+    }
+
+    fn with_limits(limits: NodeLimits) -> Three {
         let (network, ring) = (TestNetwork::with_virtual_time(), Arc::new(ring_of_three()));
         let disks = NAMES.map(|_| {
             Arc::new(SlowDisk {
@@ -27,14 +31,7 @@ impl Three {
             let (name, boot) = (NodeName::from(NAMES[at]), at as u64 + 1);
             let env = Arc::new(network.attach(name.clone()));
             let (disk, clock) = (disks[at].clone(), Arc::new(Clock::new(boot, 500)));
-            start(
-                (name, boot),
-                ring.clone(),
-                disk,
-                env,
-                clock,
-                NodeLimits::default(),
-            )
+            start((name, boot), ring.clone(), disk, env, clock, limits)
         });
         let three = Three {
             network,
@@ -242,4 +239,17 @@ fn silent_owner_gets_hints_before_the_tables_are_full() {
         hints.iter().map(|it| it.keys).sum::<u64>(),
         KEYS.len() as u64
     );
+}
+
+#[test]
+fn silent_owner_gets_hints_before_the_memory_limit_is_reached() {
+    let three = Three::with_limits(NodeLimits {
+        in_flight_bytes: 1_000,
+        ..NodeLimits::default()
+    });
+    for _ in 0..500 {
+        let results = three.put_all();
+        three.settle(&[0, 1]);
+        assert!(results.iter().all(|it| it.try_recv().unwrap().is_ok()));
+    }
 }
