@@ -9,8 +9,9 @@ use crate::standby::FORKED;
 
 /// The lag from which an export, a backup or a standby raises its alarm.
 const MAX_LAG_MS: u64 = 60_000;
-/// The least age at which a horizon raises its alarm. Healthy sites advance it every few minutes.
-const MAX_HORIZON_LAG_MS: u64 = 900_000;
+/// The least age at which a horizon raises its alarm. A healthy one can be ten minutes and four
+/// reaping proofs old.
+const MAX_HORIZON_LAG_MS: u64 = 1_800_000;
 
 const DROPPED_REMEDY: &str = "repair the lagging backup or standby, which then copies the keyspace \
     again; or free disk space, raise limits.change_log_bytes or lower change_retention_s";
