@@ -418,7 +418,7 @@ impl Standby {
             deposed: Some(partner.cluster),
             ..state.pair(Phase::Promoting, None, wall_ms())
         };
-        self.site.store(&before, &next, Vec::new()).await
+        self.separate(&before, &next).await
     }
 
     /// Makes this primary forget its standby, and accept writes if it did not.
@@ -432,13 +432,17 @@ impl Standby {
             }
             _ => return refuse("this cluster is the standby: run the command on the primary"),
         };
-        self.site
-            .store(
-                &before,
-                &before.state.pair(phase, None, wall_ms()),
-                Vec::new(),
-            )
-            .await
+        let next = before.state.pair(phase, None, wall_ms());
+        self.separate(&before, &next).await
+    }
+
+    /// Stores a state without a partner, unless the phase has changed since `before`. A copy that
+    /// completes meanwhile changes the pairing, but is no conflict.
+    async fn separate(&self, before: &Snapshot, next: &State) -> Result<(), Error> {
+        let change = |now: &Snapshot| {
+            (now.state.stamp == before.state.stamp).then(|| (next.clone(), Vec::new(), None))
+        };
+        self.site.update(change).await
     }
 }
 
