@@ -76,14 +76,32 @@ pub async fn fence(cluster: &dyn Cluster, keyspace: u32) -> Result<Position, Err
     last_position(cluster, keyspace).await
 }
 
-/// Like [`fence`], but slower, and works while fewer than w members are down. It has no timeout.
+/// Like [`fence`], but slower, and works while fewer than w members are down. It retries
+/// transient errors, and has no timeout.
 pub async fn fence_by_time(cluster: &dyn Cluster, keyspace: u32) -> Result<Position, Error> {
-    let (node, log) = (cluster.node(), cluster.log(keyspace)?);
+    let node = cluster.node();
     let time_ms = node.wall_ms() + node.host().vnode_settings().max_drift_ms;
-    while quorum::state(&*log).await?.complete_ms < time_ms {
+    loop {
+        match position_if_complete(cluster, keyspace, time_ms).await {
+            Ok(Some(position)) => return Ok(position),
+            Ok(None) | Err(Error::Unavailable(_) | Error::Disabled) => {}
+            Err(error) => return Err(error),
+        }
         cluster.env().sleep(POLL_INTERVAL_MS).await;
     }
-    last_position(cluster, keyspace).await
+}
+
+/// Returns the last position, if the log is complete up to `time_ms`.
+async fn position_if_complete(
+    cluster: &dyn Cluster,
+    keyspace: u32,
+    time_ms: u64,
+) -> Result<Option<Position>, Error> {
+    let log = cluster.log(keyspace)?;
+    if quorum::state(&*log).await?.complete_ms < time_ms {
+        return Ok(None);
+    }
+    last_position(cluster, keyspace).await.map(Some)
 }
 
 /// Logs the ring's flush watermark, and returns the position of the last record.

@@ -27,7 +27,7 @@ const STEADY_INTERVAL: Duration = Duration::from_millis(250);
 const BUSY_INTERVAL: Duration = Duration::from_millis(20);
 /// The pause after the partner did not reply.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// Timeout of a round during an attempt, after which the decision is made again.
+/// Timeout of the Raft fences and of a drain, after which the decision is made again.
 const ATTEMPT_ROUND_TIMEOUT: Duration = Duration::from_secs(10);
 /// A failure is logged once it has lasted this long, and then at this interval.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
@@ -107,12 +107,13 @@ impl Coordinator<'_> {
         }
     }
 
-    /// Performs one step. `attempt` is the current attempt, with the time at which it was first seen.
+    /// Performs one step. `attempt` is the stamp of an attempt's phase, and when it was first seen.
     async fn round(&self, attempt: &mut (Option<u64>, Instant)) -> Result<(), Error> {
         let before = self.site.snapshot()?;
         let state = &before.state;
-        if attempt.0 != state.phase.attempt() {
-            *attempt = (state.phase.attempt(), Instant::now());
+        let stamp = state.phase.attempt().map(|_| state.stamp);
+        if attempt.0 != stamp {
+            *attempt = (stamp, Instant::now());
         }
         let partner = self.observed.lock().clone();
         let partner = partner
@@ -152,9 +153,14 @@ impl Coordinator<'_> {
         let mut quorum_fences = ByKeyspace::new();
         let work = self.execute(&before, step, &mut quorum_fences);
         let phase = match attempt.0 {
+            // A quorum fence loses its progress if it is cancelled.
+            Some(_) if is_fencing => tokio::select! {
+                phase = work => phase,
+                () = self.await_end_of_fencing(&before, attempt.1) => Err(timed_out()),
+            },
             Some(_) => timeout(ATTEMPT_ROUND_TIMEOUT, work)
                 .await
-                .map_err(|_| Error::Unavailable("a keyspace did not respond in time".to_owned()))?,
+                .map_err(|_| timed_out())?,
             None => work.await,
         };
         let phase = match phase {
@@ -187,6 +193,24 @@ impl Coordinator<'_> {
         Ok(())
     }
 
+    /// Returns once the phase has changed since `before`, or its next step is no longer to fence.
+    async fn await_end_of_fencing(&self, before: &Snapshot, since: Instant) {
+        let Snapshot { ring, state } = before;
+        let is_fencing = || {
+            let partner = self.observed.lock().clone();
+            let observed = partner
+                .as_deref()
+                .filter(|it| state.is_paired_with(it.site.cluster))
+                .map(|it| &it.state);
+            let step = state.decide(ring.cluster, observed, since.elapsed().as_millis() as u64);
+            let now = self.site.snapshot();
+            matches!(step, Step::Fence { .. }) && now.is_ok_and(|it| it.state.stamp == state.stamp)
+        };
+        while is_fencing() {
+            sleep(STEADY_INTERVAL).await;
+        }
+    }
+
     /// Performs the work of a step, and returns the phase to enter.
     async fn execute(
         &self,
@@ -200,7 +224,9 @@ impl Coordinator<'_> {
             Step::Enter(phase) => phase,
             Step::Fence { attempt } => {
                 let fence = |_, local| async move { mirror::fence(&local, epoch).await.map(Some) };
-                let fences = site.on_keyspaces(ring, fence).await?;
+                let fences = timeout(ATTEMPT_ROUND_TIMEOUT, site.on_keyspaces(ring, fence))
+                    .await
+                    .map_err(|_| timed_out())??;
                 *quorum_fences = pairing::fence(site, ring).await?;
                 Phase::Fenced { attempt, fences }
             }
@@ -306,6 +332,10 @@ impl Coordinator<'_> {
         positions.extend(self.site.on_keyspaces(&before.ring, prepare).await?);
         Ok(positions)
     }
+}
+
+fn timed_out() -> Error {
+    Error::Unavailable("a keyspace did not respond in time".to_owned())
 }
 
 /// Returns the update that adopts the partner's addresses and definitions, if they have changed.

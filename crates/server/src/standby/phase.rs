@@ -19,10 +19,10 @@ use rkv_changes::Position;
 use rkv_ring::ClusterId;
 use serde::{Deserialize, Serialize};
 
-/// How long a primary rejects writes for a switchover before it gives up.
+/// How long a primary stays in `Fencing`, and then in `Fenced`, before it gives up.
 const FENCE_TIMEOUT_MS: u64 = 20_000;
 /// How long a standby waits for the fences and their last records.
-const REQUEST_TIMEOUT_MS: u64 = 30_000;
+const REQUEST_TIMEOUT_MS: u64 = 2 * FENCE_TIMEOUT_MS + 10_000;
 
 /// A value for each keyspace, by name, with the keyspace's number on the site that computed it.
 pub(super) type ByKeyspace<T> = BTreeMap<String, (u32, T)>;
@@ -337,7 +337,7 @@ impl<F: Clone> SiteState<F> {
     }
 
     /// Returns the next step of the cluster `me`. `observed` is a past state of the partner, and
-    /// `attempt_ms` the age of the current attempt.
+    /// `attempt_ms` the time that an attempt has spent in the current phase.
     pub(super) fn decide<'a>(
         &'a self,
         me: ClusterId,
