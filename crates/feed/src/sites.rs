@@ -32,8 +32,10 @@ use futures::future::{AbortHandle, BoxFuture, Either, abortable, join, select};
 use futures::stream::{FuturesUnordered, StreamExt};
 use rkv_changes::quorum::{self, Action};
 use rkv_changes::{Error, Position, Reader};
+use rkv_kv::NodeCore;
 
 use crate::Cluster;
+use crate::layout::Layout;
 use assignment::{Assignment, Task};
 pub use checkpoint::Checkpoint;
 pub use comparison::{Comparison, Side};
@@ -89,6 +91,11 @@ pub async fn fence_by_time(cluster: &dyn Cluster, keyspace: u32) -> Result<Posit
         }
         cluster.env().sleep(POLL_INTERVAL_MS).await;
     }
+}
+
+/// Returns how many members may be down during [`fence_by_time`].
+pub fn spare_members(node: &NodeCore, keyspace: u32) -> Result<usize, Error> {
+    Ok(Layout::of(node, keyspace)?.min_copies() - 1)
 }
 
 /// Returns the last position, if the log is complete up to `time_ms`.

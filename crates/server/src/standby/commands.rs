@@ -325,7 +325,10 @@ impl Standby {
         let before = self.site.snapshot()?;
         let state = &before.state;
         match state.phase {
-            Phase::Following => self.check_in_sync().await?,
+            Phase::Following => {
+                self.check_can_fence(state).await?;
+                self.check_in_sync().await?;
+            }
             _ if state.partner.is_none() => return refuse("this cluster is not a standby"),
             Phase::Deposed => {
                 return refuse("this cluster is not a standby: run `rkv standby follow`");
@@ -353,6 +356,18 @@ impl Standby {
                 Vec::new(),
             )
             .await
+    }
+
+    /// Fails if the primary would stop its writes in vain. The status reports an unreachable one.
+    async fn check_can_fence(&self, state: &State) -> Result<(), Error> {
+        let Some(primary) = &state.partner else {
+            return Ok(());
+        };
+        let primary = self.links.to(primary).describe().await;
+        match primary.ok().and_then(|it| it.fence_obstacle) {
+            Some(cause) => refuse(format!("not ready for a switchover: {cause}")),
+            None => Ok(()),
+        }
     }
 
     async fn check_in_sync(&self) -> Result<(), Error> {

@@ -127,6 +127,33 @@ fn refusal(name: &str, sites: &Comparison, primary: &SiteView) -> Option<String>
     ))
 }
 
+/// Returns why [`fence`] cannot succeed with the members that are up.
+pub(super) fn fence_obstacle(site: &LocalSite) -> Option<String> {
+    let view = site.node_core.view();
+    let down = view.peers().filter(|node| !view.is_up(node));
+    let down = Vec::from_iter(down.map(ToString::to_string));
+    if down.is_empty() {
+        return None;
+    }
+    let keyspaces = definitions::paired(view.ring());
+    keyspaces.into_iter().find_map(|(number, name)| {
+        // This fails only if the keyspace was just dropped.
+        let spare = sites::spare_members(&site.node_core, number).ok()?;
+        too_many_down(&name, spare, &down)
+    })
+}
+
+fn too_many_down(keyspace: &str, spare: usize, down: &[String]) -> Option<String> {
+    (down.len() > spare).then(|| {
+        format!(
+            "the w of keyspace {keyspace} allows acknowledged writes to be only on members of the \
+             primary that are down: {}. Start them, or remove them from the cluster if they are \
+             lost, then retry",
+            down.join(", ")
+        )
+    })
+}
+
 /// Returns the positions that include all writes which a read-only primary has acknowledged.
 pub(super) async fn fence(site: &LocalSite, ring: &Ring) -> Result<ByKeyspace<Position>, Error> {
     let fence = |name: String, _| async move {
@@ -173,4 +200,17 @@ pub(super) async fn drain(
 
 fn number_of(ring: &Ring, name: &str) -> Result<u32, Error> {
     Ok(ring.keyspaces.named(name).ok_or(Error::Disabled)?.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fence_needs_all_but_the_spare_members() {
+        let down = ["node3".to_owned()];
+        assert_eq!(too_many_down("cache", 1, &down), None);
+        let text = too_many_down("cache", 0, &down).unwrap();
+        assert!(text.contains("cache") && text.contains("node3"), "{text}");
+    }
 }

@@ -67,6 +67,9 @@ pub(super) struct Description {
     /// The quorum keyspaces, unless the node's release cannot replicate them.
     #[serde(default)]
     pub(super) quorum: Option<SiteView>,
+    /// Why the site cannot fence its quorum keyspaces now.
+    #[serde(default)]
+    pub(super) fence_obstacle: Option<String>,
 }
 
 impl Description {
@@ -180,6 +183,7 @@ mod tests {
                 highest_keyspace: Some(highest),
                 used_numbers: vec![number],
                 quorum: None,
+                fence_obstacle: None,
             };
             assert_eq!(primary.has_lost_source_of(&standby), is_lost, "{primary:?}");
             // A quorum keyspace or a staged one has taken the number.

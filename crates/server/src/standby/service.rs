@@ -131,6 +131,7 @@ fn describe(site: &LocalSite) -> Result<Description, Error> {
     let master = site.strong.redis_masters().local().or(local_address);
     Ok(Description {
         redis_master: master.filter(|it| !it.is_empty() && state.phase.is_writable()),
+        fence_obstacle: pairing::fence_obstacle(site),
         ..site.describe(&snapshot)
     })
 }

@@ -83,7 +83,7 @@ impl LocalSite {
         Ok(Snapshot { ring, state })
     }
 
-    /// Describes this site, without its Redis master.
+    /// Describes this site, without its Redis master and the condition of its members.
     pub(super) fn describe(&self, snapshot: &Snapshot) -> Description {
         let Snapshot { ring, state } = snapshot;
         Description {
@@ -94,6 +94,7 @@ impl LocalSite {
             omitted: definitions::omitted(ring),
             quorum: Some(SiteView::of_ring(ring, self.node_core.wall_ms())),
             redis_master: None,
+            fence_obstacle: None,
             settings: unmirrored::shared_settings(&self.node_core),
             highest_keyspace: Some(ring.keyspaces.highest()),
             used_numbers: ring.keyspaces.all().map(|it| it.0).collect(),
