@@ -240,7 +240,7 @@ impl Clients {
         done: Done,
     ) {
         if standby_service::is_other_site(from) {
-            return standby_service::begin(node_core, self.env.strong(), request, body, done);
+            return standby_service::begin(node_core, self.env.clone(), request, body, done);
         }
         let admission = |session| Admission {
             node_core,

@@ -8,7 +8,7 @@ use rkv_changes::{ChangeKind, Error, KeyFilter, Reader, mirror};
 use rkv_kv::NodeCore;
 use rkv_ring::keyspace::Settings as KeyspaceSettings;
 use rkv_ring::quorum_log::Pairing;
-use rkv_ring::ring::{WITH_QUORUM_LOG, WITH_STAGING};
+use rkv_ring::ring::WITH_STAGING;
 use rkv_ring::{ChangeLogChange, ClusterId};
 
 use super::coordinator::Coordinator;
@@ -111,7 +111,8 @@ impl Standby {
         if is_joining {
             self.site.change_ring(ChangeLogChange::Enable).await?;
         }
-        let can_pair = primary.quorum.is_some() && self.supports_pairing(&before);
+        let can_pair = primary.can_pair
+            && pairing::is_supported(&self.site.node_core, self.env.upgrade().as_deref());
         // Under any other pairing, copies replace the quorum keyspaces.
         let continued = before
             .pairing()
@@ -169,16 +170,6 @@ impl Standby {
                     .await
             }
         }
-    }
-
-    /// Returns whether all members are known to replicate quorum keyspaces.
-    fn supports_pairing(&self, Snapshot { ring, .. }: &Snapshot) -> bool {
-        let (me, env) = (self.site.node_core.me(), self.env.upgrade());
-        let supports = |node| {
-            env.as_ref()
-                .is_some_and(|it| it.reads(node, WITH_QUORUM_LOG))
-        };
-        ring.version() >= WITH_QUORUM_LOG || ring.members.keys().all(|it| it == me || supports(it))
     }
 
     /// Returns the keyspaces whose data stays until a staged copy replaces it, each with the number

@@ -7,7 +7,9 @@ use futures::future::{FutureExt, select_ok};
 use rkv_changes::mirror::MirrorError;
 use rkv_changes::{Error, Position};
 use rkv_feed::sites::{self, Comparison, SiteView};
+use rkv_kv::NodeCore;
 use rkv_ring::quorum_log::Pairing;
+use rkv_ring::ring::WITH_QUORUM_LOG;
 use rkv_ring::{ClusterId, Ring};
 use tokio::time::sleep;
 
@@ -16,6 +18,7 @@ use super::link::Link;
 use super::phase::ByKeyspace;
 use super::protocol::{Description, consumer_name};
 use super::site::{LocalSite, wall_ms};
+use crate::env::NodeEnv;
 use crate::membership::await_ring_adoption;
 
 /// The error of a quorum keyspace whose histories disagree.
@@ -25,6 +28,14 @@ pub(crate) const FORKED: &str = "one of the clusters was recovered by force or r
 /// How long `follow` waits for the logs of both sites to have leaders.
 const COMPARE_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Returns whether all members are known to replicate quorum keyspaces.
+pub(super) fn is_supported(node_core: &NodeCore, env: Option<&NodeEnv>) -> bool {
+    let (me, ring) = (node_core.me(), node_core.view().ring().clone());
+    let mut others = ring.members.keys().filter(|it| *it != me);
+    ring.version() >= WITH_QUORUM_LOG
+        || others.all(|node| env.is_some_and(|it| it.reads(node, WITH_QUORUM_LOG)))
+}
 
 /// Returns a pairing without links.
 pub(super) fn new(id: u64, partner: ClusterId) -> Pairing {

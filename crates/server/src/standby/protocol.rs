@@ -67,6 +67,9 @@ pub(super) struct Description {
     /// The quorum keyspaces, unless the node's release cannot replicate them.
     #[serde(default)]
     pub(super) quorum: Option<SiteView>,
+    /// Whether all members are known to replicate quorum keyspaces.
+    #[serde(default)]
+    pub(super) can_pair: bool,
     /// Why the site cannot fence its quorum keyspaces now.
     #[serde(default)]
     pub(super) fence_obstacle: Option<String>,
@@ -183,6 +186,7 @@ mod tests {
                 highest_keyspace: Some(highest),
                 used_numbers: vec![number],
                 quorum: None,
+                can_pair: false,
                 fence_obstacle: None,
             };
             assert_eq!(primary.has_lost_source_of(&standby), is_lost, "{primary:?}");

@@ -15,8 +15,8 @@ use super::phase::{Partner, Phase};
 use super::protocol::{Description, SERVICE, SiteRequest, consumer_name, decode, encode};
 use super::site::{LocalSite, Snapshot, wall_ms};
 use super::{definitions, pairing, unmirrored};
+use crate::env::NodeEnv;
 use crate::membership::await_ring_adoption;
-use crate::raft::Strong;
 use crate::reply::{self, Done};
 
 /// Returns whether a client has proved the secret that the sites share.
@@ -27,7 +27,7 @@ pub(crate) fn is_other_site(client: &PeerInfo) -> bool {
 /// Starts a request of a client for which [`is_other_site`] holds.
 pub(crate) fn begin(
     node_core: &Arc<NodeCore>,
-    strong: Option<Arc<Strong>>,
+    env: Arc<NodeEnv>,
     request: Request,
     body: Bytes,
     done: Done,
@@ -41,7 +41,7 @@ pub(crate) fn begin(
             return done(reply::no_permission(text), Bytes::new());
         }
     };
-    let Some(strong) = strong else {
+    let Some(strong) = env.strong() else {
         return done(reply::draining(), Bytes::new());
     };
     let site = LocalSite {
@@ -49,7 +49,7 @@ pub(crate) fn begin(
         strong,
     };
     tokio::spawn(async move {
-        let result = execute(&site, &command, body).await;
+        let result = execute(&site, &env, &command, body).await;
         let reply = Reply::Custom {
             node: site.node_core.me().clone(),
             partition: Partition(0),
@@ -59,9 +59,14 @@ pub(crate) fn begin(
     });
 }
 
-async fn execute(site: &LocalSite, command: &[u8], body: Bytes) -> Result<Bytes, Error> {
+async fn execute(
+    site: &LocalSite,
+    env: &NodeEnv,
+    command: &[u8],
+    body: Bytes,
+) -> Result<Bytes, Error> {
     match decode(command)? {
-        SiteRequest::Describe => describe(site).map(|it| encode(&it)),
+        SiteRequest::Describe => describe(site, env).map(|it| encode(&it)),
         SiteRequest::Unmirrored => unmirrored::data(&site.node_core)
             .await
             .map(|it| encode(&it)),
@@ -113,7 +118,7 @@ async fn execute(site: &LocalSite, command: &[u8], body: Bytes) -> Result<Bytes,
     }
 }
 
-fn describe(site: &LocalSite) -> Result<Description, Error> {
+fn describe(site: &LocalSite, env: &NodeEnv) -> Result<Description, Error> {
     let view = site.node_core.view();
     if !view.hears_majority() {
         return Err(Error::Unavailable(format!(
@@ -132,6 +137,7 @@ fn describe(site: &LocalSite) -> Result<Description, Error> {
     Ok(Description {
         redis_master: master.filter(|it| !it.is_empty() && state.phase.is_writable()),
         fence_obstacle: pairing::fence_obstacle(site),
+        can_pair: pairing::is_supported(&site.node_core, Some(env)),
         ..site.describe(&snapshot)
     })
 }

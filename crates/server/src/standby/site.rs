@@ -94,6 +94,7 @@ impl LocalSite {
             omitted: definitions::omitted(ring),
             quorum: Some(SiteView::of_ring(ring, self.node_core.wall_ms())),
             redis_master: None,
+            can_pair: false,
             fence_obstacle: None,
             settings: unmirrored::shared_settings(&self.node_core),
             highest_keyspace: Some(ring.keyspaces.highest()),
