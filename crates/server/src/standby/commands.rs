@@ -446,7 +446,8 @@ impl Standby {
     /// completes meanwhile changes the pairing, but is no conflict.
     async fn separate(&self, before: &Snapshot, next: &State) -> Result<(), Error> {
         let change = |now: &Snapshot| {
-            (now.state.stamp == before.state.stamp).then(|| (next.clone(), Vec::new(), None))
+            (now.state.stamp == before.state.stamp)
+                .then(|| (next.clone(), Vec::new(), now.pairing()))
         };
         self.site.update(change).await
     }

@@ -133,7 +133,7 @@ impl LocalSite {
     }
 
     /// Like [`LocalSite::store`], and replaces the pairing. That ends with the partnership, and when
-    /// the site is deposed.
+    /// the site is deposed. It lasts through a promotion, because its links admit clients.
     pub(super) async fn store_paired(
         &self,
         before: &Snapshot,
@@ -141,7 +141,8 @@ impl LocalSite {
         mut keyspaces: Vec<KeyspaceChange>,
         pairing: Option<Pairing>,
     ) -> Result<(), Error> {
-        let pairing = pairing.filter(|_| next.partner.is_some() && next.phase != Phase::Deposed);
+        let is_needed = next.partner.is_some() || next.phase == Phase::Promoting;
+        let pairing = pairing.filter(|_| is_needed && next.phase != Phase::Deposed);
         let (table, mut next) = (&before.ring.keyspaces, next.clone());
         // Neither a follower's nor a restore's staged keyspace can be completed in the other role.
         if before.state.phase.is_standby() != next.phase.is_standby() {
