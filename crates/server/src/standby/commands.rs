@@ -21,6 +21,7 @@ use super::site::{LocalSite, Snapshot, wall_ms};
 use super::status::{self, StandbyStatus};
 use super::{definitions, divergence, followers, quorum, unmirrored};
 use crate::env::NodeEnv;
+use crate::membership::await_ring_adoption;
 use crate::raft::Strong;
 use crate::settings::Settings;
 
@@ -119,8 +120,12 @@ impl Standby {
             .map(|it| it.id)
             .filter(|id| !is_joining && Some(*id) == primary.pairing_id());
         if !discards_data && state.phase.is_steady() {
-            self.check_empty(&before, is_joining, can_pair && continued.is_none())
+            let replaces_quorum = can_pair && continued.is_none();
+            self.check_empty(&before, is_joining, replaces_quorum)
                 .await?;
+            if replaces_quorum && !is_joining {
+                self.unlink_if_empty(&before).await?;
+            }
         }
         if is_joining {
             let phase = match discards_data {
@@ -266,6 +271,39 @@ impl Standby {
             Ok((is_ahead || mirror.has_diverged(&mut source).await?).then_some(()))
         };
         self.site.on_keyspaces(&before.ring, check).await
+    }
+
+    /// Stops the writes to shared keyspaces by removing their links, and restores those unless the
+    /// quorum keyspaces are still empty.
+    ///
+    /// **Invariant:** without consent, a copy replaces only a keyspace that was found empty after
+    /// it stopped admitting writes.
+    async fn unlink_if_empty(&self, before: &Snapshot) -> Result<(), Error> {
+        let Some(linked) = before.pairing() else {
+            return Ok(());
+        };
+        let mut unlinked = linked.clone();
+        unlinked.links.retain(|it, _| !before.ring.is_shared(*it));
+        self.replace_pairing(&linked, &unlinked).await?;
+        await_ring_adoption(&self.site.node_core).await;
+        let is_adopted = self.site.node_core.view().all_reachable_agree();
+        let result = match is_adopted {
+            true => self.check_empty(before, false, true).await,
+            false => refuse("not all members have stopped accepting writes yet: try again"),
+        };
+        if result.is_err() {
+            self.replace_pairing(&unlinked, &linked).await?;
+        }
+        result
+    }
+
+    /// Stores `next`. Fails unless this is a standby with the pairing `expected`.
+    async fn replace_pairing(&self, expected: &Pairing, next: &Pairing) -> Result<(), Error> {
+        let change = |now: &Snapshot| {
+            (now.state.phase.follows() && now.pairing().as_ref() == Some(expected))
+                .then(|| (now.state.clone(), Vec::new(), Some(next.clone())))
+        };
+        self.site.update(change).await
     }
 
     /// Fails if the Raft or the quorum keyspaces, as selected, have data.
