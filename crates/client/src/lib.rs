@@ -12,7 +12,7 @@
 //! - [`scan`] streams the keys of a keyspace
 //! - [`strong`], [`keyspaces`] add strongly consistent values and their sharding
 //! - [`lock`], [`redis`], [`blocking`] add locks, Redis commands and a blocking facade
-//! - [`changes`] watches a strong keyspace
+//! - [`changes`] watches a keyspace
 //! - [`raft`] inspects and controls their Raft groups
 //! - [`machine`] calls user-defined state machines
 //! - [`registry`] registers and lists keyspaces, and changes their policies

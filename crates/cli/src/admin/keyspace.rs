@@ -28,6 +28,8 @@ Properties (all optional; unset ones use each node's `default.*` configuration):
   ttl_ms             TTL of values that are written without one
   collections=true   Allow hashes, sets and sorted sets; irreversible. Implied by data format 2
   counters=true      Make INCR and related commands add up across nodes (CRDT); irreversible
+  change_retention_s Keep changes for this many seconds, so that clients can watch them
+  sites=both         Let a standby cluster accept writes too (default: primary)
   rule=lww           Last write wins. The rule cannot be changed after creation
   rule=siblings      Keep concurrent writes until a client that has read them overwrites them
   rule=strong        Make commands atomic and linearizable, replicated to a majority by Raft
