@@ -309,7 +309,7 @@ impl Actor {
             || !self.replica.is_counted()
             || self.is_left_over()
             || self.replica.is_masked()
-            || self.replica.marks.unloaded_since().is_some()
+            || self.replica.marks.has_unloaded()
             || self.replica.hints() > 0
             || self.outgoing.out.is_some()
             || self.outgoing.is_due()

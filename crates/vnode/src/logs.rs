@@ -72,9 +72,9 @@ impl Logs {
         self.by_keyspace.get(&StoreKey::keyspace_of(key)?).copied()
     }
 
-    /// Returns whether every keyspace that `other` logs is still logged.
-    pub(crate) fn includes(&self, other: &Logs) -> bool {
-        (other.by_keyspace.keys()).all(|it| self.by_keyspace.contains_key(it))
+    /// Returns the numbers of the logged keyspaces.
+    pub(crate) fn keyspaces(&self) -> impl Iterator<Item = u32> {
+        self.by_keyspace.keys().copied()
     }
 
     pub(crate) fn exported_ms(&self, log: u32) -> u64 {

@@ -315,3 +315,30 @@ fn scan_returns_exactly_the_entries_of_its_keyspace() {
     expected.sort();
     assert_eq!(found, expected);
 }
+
+#[test]
+fn backlog_of_one_keyspace_does_not_stall_another() {
+    let mut ring = cluster(&[]);
+    edit(&mut ring, |it| {
+        for (number, name, rule) in [(2, "other", Rule::Lww), (3, "other:log-2-3", Rule::Strong)] {
+            let keyspace = Keyspace {
+                name: name.to_owned(),
+                rule,
+                ..Keyspace::default()
+            };
+            it.keyspaces.0.insert(number, keyspace);
+        }
+    });
+    let long = "k".repeat(60_000);
+    let other = |n: u32| {
+        let mut key = key(&format!("{n}{long}")).to_vec();
+        key[4..8].copy_from_slice(&2_u32.to_be_bytes());
+        (Bytes::from(key), value(1))
+    };
+    merge(&ring, "a", (0..200).map(other));
+    ring.pass(500);
+    merge(&ring, "a", [(key("k"), value(1))]);
+    assert_eq!(drain(&ring), 1);
+    assert_eq!(on(&ring, "a").backlog(0), Backlog::default());
+    assert!(on(&ring, "a").backlog(2).oldest_age_ms.is_some());
+}

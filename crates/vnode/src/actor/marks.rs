@@ -73,17 +73,10 @@ impl LockedReplica<'_> {
         since.map_or(u64::MAX, |it| self.cx.now_ms.saturating_sub(it))
     }
 
-    fn marks_of(&self, keyspace: u32) -> impl Iterator<Item = (&Bytes, &Mark)> {
-        let index = self.is_owned().then(|| self.actor.replica.marks.index());
-        (index.into_iter().flatten())
-            .filter(move |it| StoreKey::keyspace_of(it.0) == Some(keyspace))
-    }
-
     /// Returns the age of an owner's oldest mark, which is `u64::MAX` if unknown.
-    pub fn oldest_age_ms(&self, keyspace: u32) -> Option<u64> {
-        let unloaded = self.actor.replica.marks.unloaded_since();
-        let indexed = self.marks_of(keyspace).map(|it| it.1.since);
-        let oldest = indexed.chain(unloaded.filter(|_| self.is_owned())).min();
+    pub fn oldest_age_ms(&mut self, keyspace: u32) -> Option<u64> {
+        let oldest = self.actor.replica.marks.oldest(keyspace);
+        let oldest = oldest.filter(|_| self.is_owned());
         oldest.map(|since| self.age_ms(since))
     }
 
@@ -96,8 +89,12 @@ impl LockedReplica<'_> {
         max_bytes: usize,
         into: &mut MarkedEntries,
     ) -> Result<bool, Error> {
-        let due = self
-            .marks_of(keyspace)
+        let index = self.actor.replica.marks.index(keyspace);
+        let Some(index) = index.filter(|_| self.is_owned()) else {
+            return Ok(false);
+        };
+        let due = index
+            .iter()
             .filter(|it| self.age_ms(it.1.since) >= min_age_ms);
         let mut due = Vec::from_iter(due);
         due.sort_by_key(|it| it.1.since);
@@ -112,7 +109,6 @@ impl LockedReplica<'_> {
                 self.collect(key, Some(mark), into)?;
                 continue;
             };
-            let index = self.actor.replica.marks.index();
             if !into.entries.contains_key(&head) {
                 self.collect(&head, index.get(&head), into)?;
             }
@@ -147,7 +143,7 @@ impl LockedReplica<'_> {
 
     /// Returns the number of the last change of `key`, if it is marked and known to have `digest`.
     pub fn change_with(&self, key: &[u8], digest: u64) -> Option<u64> {
-        let mark = self.actor.replica.marks.index().get(key)?;
+        let mark = self.actor.replica.marks.get(key)?;
         let read = || Some(self.actor.vnode.digest(&self.get(key).ok()??));
         (mark.digest.or_else(read) == Some(digest)).then_some(mark.change)
     }
@@ -228,10 +224,7 @@ impl LockedReplica<'_> {
 impl Actor {
     /// Continues to load or recover the marks.
     pub(super) fn run_marks(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
-        if self.replica.marks.unloaded_since().is_none()
-            || self.replica.is_full()
-            || is_writing(effects)
-        {
+        if !self.replica.marks.has_unloaded() || self.replica.is_full() || is_writing(effects) {
             return;
         }
         let writes = match self.replica.marks.is_recovering() {

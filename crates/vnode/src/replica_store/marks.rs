@@ -4,8 +4,10 @@
 //! the keyspace is logged and the replica exists, only the number of its last change clears a mark.
 //!
 //! A bounded index holds the marks in memory. The others are *unloaded*, and are read in pages.
+//! Each keyspace has its own index and loads on its own, so a stalled log does not block the others.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use bytes::Bytes;
 use rkv_quorum::clock::Timestamp;
@@ -20,10 +22,12 @@ use crate::service::EntryMeta;
 pub(crate) const MARK_SPACE: Space = Space::Foreign;
 
 /// The memory that writes may fill in all indexes of a node. Loading may use as much again, so that
-/// writes cannot starve it.
+/// writes cannot starve it. A keyspace may fill its reserve even if the others have used it all.
 const INDEX_BYTES: usize = 32 << 20;
 /// The memory of an indexed mark, without its key.
 const MARK_BYTES: usize = 128;
+/// Stands for all keyspaces without a log. Loading their marks deletes them.
+const UNLOGGED: u32 = u32::MAX;
 /// Limits on the reads of one step.
 const PAGE_ENTRIES: usize = 1_024;
 const PAGE_BYTES: usize = 1 << 20;
@@ -49,15 +53,49 @@ struct Load {
     next_since: Option<Since>,
 }
 
+/// The marks of one keyspace in one replica.
+#[derive(Default)]
+struct KeyspaceMarks {
+    /// By the key of the entry.
+    index: BTreeMap<Bytes, Mark>,
+    bytes: usize,
+    /// The lowest time in the index, if it has been computed.
+    oldest: Option<Since>,
+    load: Option<Load>,
+}
+
+impl KeyspaceMarks {
+    /// Indexes a mark, unless its key has one.
+    fn add(&mut self, key: Bytes, mark: Mark) {
+        if let Entry::Vacant(entry) = self.index.entry(key) {
+            self.bytes += entry.key().len() + MARK_BYTES;
+            self.oldest = self.oldest.map(|it| it.min(mark.since));
+            entry.insert(mark);
+        }
+    }
+
+    /// Records that the store has marks from `since` on that the index lacks.
+    fn schedule_load(&mut self, since: Since) {
+        let load = self.load.get_or_insert(Load {
+            since,
+            cursor: Bytes::new(),
+            next_since: None,
+        });
+        load.since = load.since.min(since);
+        if !load.cursor.is_empty() {
+            load.next_since = Some(load.next_since.map_or(since, |it| it.min(since)));
+        }
+    }
+}
+
 /// The marks of one replica.
 #[derive(Default)]
 pub(crate) struct Marks {
     logs: Option<Logs>,
-    /// By the key of the entry.
-    index: BTreeMap<Bytes, Mark>,
-    bytes: usize,
+    /// The logged keyspaces and [`UNLOGGED`].
+    keyspaces: BTreeMap<u32, KeyspaceMarks>,
     max_bytes: usize,
-    load: Option<Load>,
+    reserve_bytes: usize,
     /// The next entry to mark again, after the store has lost marks. Empty at the start.
     recovery: Option<Bytes>,
     /// Whether the current write belongs to a handoff or rebuild.
@@ -75,16 +113,26 @@ impl Marks {
             *self = Marks::default();
             return;
         };
-        match &self.logs {
-            None => self.schedule_load(None),
-            Some(before) if logs.includes(before) => {}
-            Some(_) => {
-                self.index.retain(|key, _| logs.log_of(key).is_some());
-                self.bytes = self.index.keys().map(|key| key.len() + MARK_BYTES).sum();
-                self.schedule_load(Some(logs.now_ms()));
+        // A new log takes over the marks that have not been deleted yet.
+        let leftover = match self.logs {
+            Some(_) => self.unloaded_since(UNLOGGED),
+            None => Some(None),
+        };
+        let mut before = std::mem::take(&mut self.keyspaces);
+        for keyspace in logs.keyspaces().chain([UNLOGGED]) {
+            let mut marks = KeyspaceMarks::default();
+            match (before.remove(&keyspace), leftover) {
+                (Some(kept), _) => marks = kept,
+                (None, Some(since)) => marks.schedule_load(since),
+                (None, None) => {}
             }
+            if keyspace == UNLOGGED && !before.is_empty() {
+                marks.schedule_load(Some(logs.now_ms()));
+            }
+            self.keyspaces.insert(keyspace, marks);
         }
         self.max_bytes = INDEX_BYTES / usize::from(partitions.get());
+        self.reserve_bytes = (self.max_bytes / self.keyspaces.len()).max(MARK_BYTES);
         self.logs = Some(logs);
     }
 
@@ -98,16 +146,36 @@ impl Marks {
         self.logs.as_ref().map_or(u64::MAX, Logs::horizon_ms)
     }
 
-    pub(crate) fn index(&self) -> &BTreeMap<Bytes, Mark> {
-        &self.index
+    pub(crate) fn index(&self, keyspace: u32) -> Option<&BTreeMap<Bytes, Mark>> {
+        self.keyspaces.get(&keyspace).map(|it| &it.index)
     }
 
-    /// Returns the time of the oldest mark that may be missing from the index, if any may.
-    pub(crate) fn unloaded_since(&self) -> Option<Since> {
+    /// Returns the indexed mark of `key`.
+    pub(crate) fn get(&self, key: &[u8]) -> Option<&Mark> {
+        self.index(StoreKey::keyspace_of(key)?)?.get(key)
+    }
+
+    /// Returns whether a load or a recovery is unfinished.
+    pub(crate) fn has_unloaded(&self) -> bool {
+        self.is_recovering() || self.keyspaces.values().any(|it| it.load.is_some())
+    }
+
+    /// Returns the time of the oldest mark that may be missing from an index, if any may.
+    fn unloaded_since(&self, keyspace: u32) -> Option<Since> {
         match self.recovery {
             Some(_) => Some(None),
-            None => self.load.as_ref().map(|load| load.since),
+            None => Some(self.keyspaces.get(&keyspace)?.load.as_ref()?.since),
         }
+    }
+
+    /// Returns the time of a keyspace's oldest mark, if it may have any.
+    pub(crate) fn oldest(&mut self, keyspace: u32) -> Option<Since> {
+        let unloaded = self.unloaded_since(keyspace);
+        let marks = self.keyspaces.get_mut(&keyspace)?;
+        if marks.oldest.is_none() {
+            marks.oldest = marks.index.values().map(|it| it.since).min();
+        }
+        marks.oldest.into_iter().chain(unloaded).min()
     }
 
     fn is_logged(&self, key: &[u8]) -> bool {
@@ -116,7 +184,8 @@ impl Marks {
 
     /// Returns whether the entry of `key` may be marked.
     pub(crate) fn may_contain(&self, key: &[u8]) -> bool {
-        self.is_logged(key) && (self.unloaded_since().is_some() || self.index.contains_key(key))
+        let unloaded = || self.unloaded_since(StoreKey::keyspace_of(key)?);
+        self.is_logged(key) && (unloaded().is_some() || self.get(key).is_some())
     }
 
     /// Returns whether a put that replaces `old` with `new` needs a mark.
@@ -140,25 +209,30 @@ impl Marks {
 
     /// Records a change. Returns whether its batch must store the mark.
     pub(super) fn insert(&mut self, key: &[u8], digest: Option<u64>) -> bool {
-        let Some(logs) = self.logs.as_ref().filter(|it| it.log_of(key).is_some()) else {
+        let (Some(logs), Some(keyspace)) = (&self.logs, StoreKey::keyspace_of(key)) else {
+            return false;
+        };
+        let bytes = self.keyspaces.get(&keyspace).map_or(0, |it| it.bytes);
+        let is_full = bytes >= self.reserve_bytes && bytes >= self.limit(keyspace);
+        let unloaded = self.unloaded_since(keyspace);
+        let Some(marks) = self.keyspaces.get_mut(&keyspace) else {
             return false;
         };
         let change = logs.next_change();
-        if let Some(mark) = self.index.get_mut(key) {
+        if let Some(mark) = marks.index.get_mut(key) {
             (mark.change, mark.digest) = (change, digest);
             // The write that stored the mark may still fail.
             return true;
         }
         let now = Some(logs.now_ms());
-        if self.bytes >= self.max_bytes {
-            self.schedule_load(now);
+        if is_full {
+            marks.schedule_load(now);
             return true;
         }
         // The key may have an older, unloaded mark.
-        let since = self.unloaded_since().unwrap_or(now);
-        self.bytes += key.len() + MARK_BYTES;
+        let since = unloaded.unwrap_or(now);
         // The key shares its buffer with a whole message.
-        self.index.insert(
+        marks.add(
             Bytes::copy_from_slice(key),
             Mark {
                 since,
@@ -172,33 +246,40 @@ impl Marks {
     /// Records the export of `change`, which was the last one at `issued_ms`. Returns the deletion
     /// of the mark, unless the entry has changed again.
     pub(crate) fn clear(&mut self, key: &[u8], change: u64, issued_ms: u64) -> Option<Write> {
-        let mark = self.index.get_mut(key)?;
+        let marks = self.keyspaces.get_mut(&StoreKey::keyspace_of(key)?)?;
+        let mark = marks.index.get_mut(key)?;
+        if marks.oldest == Some(mark.since) {
+            marks.oldest = None;
+        }
         if mark.change != change {
             mark.since = mark.since.max(Some(issued_ms));
             return None;
         }
-        self.index.remove(key);
-        self.bytes -= key.len() + MARK_BYTES;
+        marks.index.remove(key);
+        marks.bytes -= key.len() + MARK_BYTES;
         Some(Write::delete(mark_key(key)))
     }
 
-    /// Records that the store has marks from `since` on that the index lacks.
+    /// Schedules a load for every keyspace.
     fn schedule_load(&mut self, since: Since) {
-        let load = self.load.get_or_insert(Load {
-            since,
-            cursor: Bytes::new(),
-            next_since: None,
-        });
-        load.since = load.since.min(since);
-        if !load.cursor.is_empty() {
-            load.next_since = Some(load.next_since.map_or(since, |it| it.min(since)));
+        for marks in self.keyspaces.values_mut() {
+            marks.schedule_load(since);
         }
+    }
+
+    /// Returns the memory that writes may fill in the index of `keyspace`.
+    fn limit(&self, keyspace: u32) -> usize {
+        let others = self.keyspaces.iter().filter(|it| *it.0 != keyspace);
+        let used: usize = others.map(|it| it.1.bytes).sum();
+        self.max_bytes.saturating_sub(used).max(self.reserve_bytes)
     }
 
     /// Handles a failed write, which may have stored or deleted any mark.
     pub(super) fn write_failed(&mut self) {
         if let Some(now_ms) = self.logs.as_ref().map(Logs::now_ms) {
-            self.index.values_mut().for_each(|mark| mark.digest = None);
+            for marks in self.keyspaces.values_mut() {
+                marks.index.values_mut().for_each(|mark| mark.digest = None);
+            }
             self.recovery.iter_mut().for_each(Bytes::clear);
             self.schedule_load(Some(now_ms));
         }
@@ -206,8 +287,10 @@ impl Marks {
 
     /// Forgets all marks, because the replica is dropped.
     pub(super) fn reset(&mut self) {
-        self.index.clear();
-        (self.bytes, self.load, self.recovery) = (0, None, None);
+        for marks in self.keyspaces.values_mut() {
+            *marks = KeyspaceMarks::default();
+        }
+        self.recovery = None;
     }
 
     /// Starts to mark all entries again.
@@ -221,16 +304,34 @@ impl Marks {
 }
 
 impl ReplicaStore {
-    /// Indexes the next page of unloaded marks, if there is room. Returns the deletions of those
-    /// without a log, or of all if the replica `is_absent`.
+    /// Indexes the next page of unloaded marks of each keyspace that has room. Returns the deletions
+    /// of those without a log, or of all if the replica `is_absent`.
     pub(crate) fn load_marks(
         &mut self,
         store: &dyn Store,
         is_absent: bool,
     ) -> Result<Vec<Write>, Error> {
-        let room = (2 * self.marks.max_bytes).saturating_sub(self.marks.bytes);
+        let loading = self.marks.keyspaces.iter().filter(|it| it.1.load.is_some());
+        let loading: Vec<u32> = loading.map(|it| *it.0).collect();
+        for keyspace in loading {
+            let deletes = self.load_marks_of(keyspace, store, is_absent)?;
+            if !deletes.is_empty() {
+                return Ok(deletes);
+            }
+        }
+        Ok(Vec::new())
+    }
+
+    fn load_marks_of(
+        &mut self,
+        keyspace: u32,
+        store: &dyn Store,
+        is_absent: bool,
+    ) -> Result<Vec<Write>, Error> {
+        let marks = &self.marks.keyspaces[&keyspace];
+        let room = (2 * self.marks.limit(keyspace)).saturating_sub(marks.bytes);
         let may_load = room >= MARK_BYTES && self.drops.is_empty();
-        let (Some(load), Some(logs), true) = (&self.marks.load, &self.marks.logs, may_load) else {
+        let (Some(load), Some(logs), true) = (&marks.load, &self.marks.logs, may_load) else {
             return Ok(Vec::new());
         };
         let (start, end) = self.range(MARK_SPACE);
@@ -244,28 +345,31 @@ impl ReplicaStore {
             room,
         )?;
         let mut deletes = Vec::new();
+        let marks = self.marks.keyspaces.entry(keyspace).or_default();
         for (stored, _) in page.entries {
             let key = StoreKey::respace(&stored, Space::Data);
-            if is_absent || logs.log_of(&key).is_none() {
+            let logged = logs.log_of(&key).and(StoreKey::keyspace_of(&key));
+            if logged.unwrap_or(UNLOGGED) != keyspace {
+                continue;
+            }
+            if is_absent || logged.is_none() {
                 deletes.push(Write::delete(stored));
                 continue;
             }
-            self.marks.index.entry(key).or_insert_with(|| {
-                self.marks.bytes += stored.len() + MARK_BYTES;
-                Mark {
-                    since,
-                    change: logs.next_change(),
-                    digest: None,
-                }
-            });
+            let mark = Mark {
+                since,
+                change: logs.next_change(),
+                digest: None,
+            };
+            marks.add(key, mark);
         }
-        self.marks.load = page.next.map(|cursor| Load {
+        marks.load = page.next.map(|cursor| Load {
             since,
             cursor,
             next_since,
         });
-        if let (None, Some(since)) = (&self.marks.load, next_since) {
-            self.marks.schedule_load(since);
+        if let (None, Some(since)) = (&marks.load, next_since) {
+            marks.schedule_load(since);
         }
         Ok(deletes)
     }
