@@ -115,6 +115,19 @@ mod tests {
     use crate::fixtures::{Fixture, TestVnode, VALUE, flushed, key};
 
     #[test]
+    fn watermark_of_another_keyspace_causes_no_recount() {
+        let node = Fixture::new(&["a"]);
+        let mut replica = node.replica_with(&[(1, VALUE)]);
+        let mut keyspaces = rkv_ring::Keyspaces::default();
+        keyspaces.0.insert(0, Default::default());
+        keyspaces.0.entry(1).or_default().dropped = true;
+        // A recount would find nothing in this store.
+        let empty = Fixture::new(&["a"]);
+        replica.keep_to(&keyspaces.floors(), &empty.store, &TestVnode);
+        assert!(replica.newest() > 0 && !replica.is_masked());
+    }
+
+    #[test]
     fn mask_stays_on_if_a_write_fails_during_the_sweep() {
         for (failures, stays_masked) in [(0, false), (1, true)] {
             let node = Fixture::new(&["a"]);

@@ -22,8 +22,15 @@ impl ReplicaStore {
     }
 
     /// Applies new watermarks: entries at or below them are hidden and no longer counted. Recounts
-    /// the replica unless all of its entries are flushed.
+    /// the replica unless all of its entries are flushed, or none can be.
     pub fn keep_to(&mut self, floors: &FlushWatermarks, store: &dyn Store, vnode: &dyn Vnode) {
+        // Without a mask or a miscount, `newest` has the keyspace of every entry and hint.
+        let is_unaffected = !self.is_masked()
+            && !self.miscounted
+            && self
+                .newest
+                .keys()
+                .all(|it| floors.of(*it) == self.floors().of(*it));
         self.mask.set_floors(floors.clone());
         self.mask.set(true);
         if !self.is_counted() {
@@ -45,6 +52,9 @@ impl ReplicaStore {
             }
         } else if !self.drops.is_empty() {
             self.miscounted = true;
+            Ok(())
+        } else if is_unaffected {
+            self.unmask();
             Ok(())
         } else {
             self.count(store, vnode)
