@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::channel::oneshot;
+use parking_lot::Mutex;
 use rkv_changes::Error;
 use rkv_changes::quorum::Entry;
 use rkv_kv::NodeCore;
@@ -29,10 +30,13 @@ const PREFIX: [u8; 2] = [Space::Data as u8, KV.0];
 
 /// Returns the replicas of `node`.
 pub fn local_replicas(node: Arc<NodeCore>) -> Arc<dyn Replicas> {
-    Arc::new(LocalReplicas(node.host().clone()))
+    Arc::new(LocalReplicas(node.host().clone(), Mutex::default()))
 }
 
-struct LocalReplicas(Arc<Host>);
+/// By keyspace, the ring and [`Host::mark_changes`] before the last export that found no mark.
+type IdleExports = BTreeMap<u32, (RingId, u64)>;
+
+struct LocalReplicas(Arc<Host>, Mutex<IdleExports>);
 
 fn unavailable(cause: impl ToString) -> Error {
     Error::Unavailable(cause.to_string())
@@ -185,15 +189,25 @@ impl Replicas for LocalReplicas {
             let (host, view) = (&self.0, self.0.view());
             let (mut barrier, mut export) = (SyncBarrier::new(host), Export::default());
             export.ticket.issued_ms = host.monotonic_ms();
-            let partitions = view.ring().partitions.partitions().zip(min_age_ms);
-            let due = partitions
-                .filter(|it| view.owns(it.0))
-                .filter_map(|(partition, min_ms)| {
-                    let age_ms =
-                        host.with_replica(&view, partition, |it| it.oldest_age_ms(keyspace))??;
-                    (age_ms >= min_ms).then_some((Reverse(age_ms), partition, min_ms))
-                });
-            let (mut due, mut marked) = (Vec::from_iter(due), MarkedEntries::default());
+            let state = (view.id(), host.mark_changes());
+            if self.1.lock().get(&keyspace) == Some(&state) {
+                return Ok(export);
+            }
+            let (mut due, mut marked, mut is_idle) = (Vec::new(), MarkedEntries::default(), true);
+            for (partition, min_ms) in view.ring().partitions.partitions().zip(&min_age_ms) {
+                if !view.owns(partition) {
+                    continue;
+                }
+                let age_ms = host.with_replica(&view, partition, |it| it.oldest_age_ms(keyspace));
+                is_idle &= age_ms == Some(None);
+                if let Some(age_ms) = age_ms.flatten().filter(|it| it >= min_ms) {
+                    due.push((Reverse(age_ms), partition, *min_ms));
+                }
+            }
+            // The caller may have had a ring with fewer partitions.
+            if is_idle && min_age_ms.len() == usize::from(view.ring().partitions.get()) {
+                self.1.lock().insert(keyspace, state);
+            }
             due.sort_unstable();
             for (_, partition, min_ms) in due {
                 let has_more = host.with_replica(&view, partition, |replica| {

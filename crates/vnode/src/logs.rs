@@ -42,6 +42,10 @@ impl NodeLogs {
         })
     }
 
+    pub(crate) fn changes(&self) -> u64 {
+        self.changes.load(Ordering::Acquire)
+    }
+
     pub(crate) fn limits_of(&self, log: u32) -> LogLimits {
         self.limits.load().get(&log).copied().unwrap_or_default()
     }
@@ -107,6 +111,6 @@ impl Logs {
 
     /// Returns a number that no other change has in this boot.
     pub(crate) fn next_change(&self) -> u64 {
-        self.node.changes.fetch_add(1, Ordering::Relaxed)
+        self.node.changes.fetch_add(1, Ordering::Release)
     }
 }

@@ -53,7 +53,7 @@ fn edit(ring: &mut TestRing, change: impl FnOnce(&mut Ring)) {
 }
 
 fn on(ring: &TestRing, name: &str) -> LocalReplicas {
-    LocalReplicas(ring.host(name).clone())
+    LocalReplicas(ring.host(name).clone(), Mutex::default())
 }
 
 fn key(name: &str) -> Bytes {
@@ -341,4 +341,20 @@ fn backlog_of_one_keyspace_does_not_stall_another() {
     assert_eq!(drain(&ring), 1);
     assert_eq!(on(&ring, "a").backlog(0), Backlog::default());
     assert!(on(&ring, "a").backlog(2).oldest_age_ms.is_some());
+}
+
+#[test]
+fn idle_export_resumes_after_a_write() {
+    let ring = cluster(&[]);
+    let (replicas, ages) = (on(&ring, "a"), vec![0; ring.ring.partitions.get().into()]);
+    let entries = || {
+        ready(replicas.export(0, ages.clone(), 1 << 20))
+            .unwrap()
+            .entries
+            .len()
+    };
+    assert_eq!(entries(), 0);
+    assert!(replicas.1.lock().contains_key(&0));
+    merge(&ring, "a", [(key("k"), value(1))]);
+    assert_eq!([entries(), entries()], [1, 1]);
 }

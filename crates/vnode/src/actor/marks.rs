@@ -133,6 +133,7 @@ impl LockedReplica<'_> {
     ) -> Result<(), Error> {
         let entry = self.get(key)?;
         if let Some(mark) = mark {
+            // The mark's digest may be that of a write which the store has just lost.
             let digest = entry.as_ref().map(|it| self.actor.vnode.digest(it));
             into.marks.insert(key.clone(), (mark.change, digest));
         }

@@ -97,6 +97,12 @@ impl Host {
         self.logs.limits.store(Arc::new(limits));
     }
 
+    /// Returns a number that rises, under the replica's lock, whenever a mark is indexed.
+    #[doc(hidden)]
+    pub fn mark_changes(&self) -> u64 {
+        self.logs.changes()
+    }
+
     /// Returns the limits of a log.
     #[doc(hidden)]
     pub fn log_limits(&self, log: u32) -> LogLimits {
