@@ -85,6 +85,16 @@ impl BackupService {
 
     /// Marks the location as this cluster's. Fails if it cannot be written or has another backup.
     pub async fn claim_location(&self) -> Result<()> {
+        self.claim(true).await
+    }
+
+    /// Like [`Self::claim_location`], for a cluster that cannot log quorum keyspaces.
+    #[doc(hidden)]
+    pub async fn claim_location_for_raft(&self) -> Result<()> {
+        self.claim(false).await
+    }
+
+    async fn claim(&self, expects_quorum: bool) -> Result<()> {
         let Destination {
             host, store, lease, ..
         } = self.open(true).await?;
@@ -108,7 +118,10 @@ impl BackupService {
                 return Err(catalog::other_cluster(store));
             }
             _ => {
-                let covers_quorum = self.host.node_core.view().ring().change_log.quorum.enabled;
+                // The start may still fail, which must leave an existing backup restorable.
+                let is_first = !self.is_enabled() && !may_have_owner;
+                let covers_quorum = (expects_quorum && is_first)
+                    || self.host.node_core.view().ring().change_log.quorum.enabled;
                 self.host
                     .catalog_covering(covers_quorum)
                     .append(store, host.cluster(), host.wall_ms())

@@ -107,6 +107,7 @@ pub(crate) async fn start(State(http): State<Arc<Http>>) -> Result<Json<BackupSt
     match change_ring(&http, ChangeLogChange::Quorum(for_all.into())).await {
         // The response names the quorum keyspaces as omitted.
         Err(error) if error.is_too_old() => {
+            within_timeout(service.claim_location_for_raft()).await?;
             change_ring(&http, ChangeLogChange::AddConsumer(CONSUMER.to_owned())).await?;
         }
         result => result?,

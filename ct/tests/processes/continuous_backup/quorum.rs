@@ -76,6 +76,8 @@ fn start_site(nodes: usize) -> Result<Site> {
     write_keys(node, "base:")?;
     expect(&mut node.redis()?, "SET deleted a", "OK")?;
     node.cli(&["backup", "--continuous", "start"])?;
+    let catalogs = Path::new(&site.url).join("catalogs");
+    ensure!(catalogs.is_dir() && !contains(&catalogs, r#""omitted":["default""#));
     eventually("the bases", || {
         node.cli(&["backup", "--continuous", "status"]).is_ok()
     })?;
