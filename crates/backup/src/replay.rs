@@ -95,6 +95,28 @@ pub async fn restore(
     Ok(mirror.keys())
 }
 
+/// Returns whether the plan of a quorum keyspace has any entry, even a tombstone.
+#[doc(hidden)]
+pub async fn has_entries(store: &Store, plan: &Plan) -> Result<bool, ReplayError> {
+    for index in 0..plan.manifest.parts {
+        let name = plan.chain.part(plan.base.scan, index);
+        let (items, _) = object::read(store, &name, object::decode_entries).await?;
+        if items.iter().any(|it| it.0 != quorum::INFO_KEY) {
+            return Ok(true);
+        }
+    }
+    let mut cursor = LogCursor::new(plan);
+    while let Some(Batch { records, .. }) = cursor.next(store).await? {
+        for record in &records {
+            let batch = quorum::Batch::of_record(record).map_err(MirrorError::from)?;
+            if !batch.entries.is_empty() {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
+}
+
 /// Merges the plan of a quorum keyspace into a staged one. Each step has the encoding of a part.
 pub async fn merge(
     store: &Store,

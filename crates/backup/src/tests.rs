@@ -131,6 +131,13 @@ impl Fixture {
             for (at_s, complete_s) in records.iter().filter(|it| it.0 / 10 == index) {
                 let (mut batch, mut contents) = (Batch::default(), RecordContents::default());
                 batch.info.complete_ms = complete_s * 1_000;
+                // The records of odd seconds have an entry.
+                if at_s % 2 == 1 {
+                    batch.entries.push((
+                        Bytes::from_static(b"\x01\x01\0\0\0\0\0\0\0\0\0\0\0\0k"),
+                        Bytes::from_static(b"v"),
+                    ));
+                }
                 contents.header.clock_offset_ms = OFFSET_MS.cast_signed();
                 contents.writes = batch.into_items().map(|it| (it.0, Some(it.1))).collect();
                 let record = Record::from((position(at_s * 1_000), contents.encode()));
@@ -472,6 +479,8 @@ async fn stalled_export_is_distinguished_from_an_idle_log() {
         (&[(11, 10), (71, 20), (72, 71)], 100, None),
         (&[(11, 10), (41, 20)], 45, Some(20)),
         (&[(11, 10), (41, 20)], 100, Some(20)),
+        // The stall delayed no write.
+        (&[(11, 10), (72, 20), (83, 71)], 50, None),
         // The base has the writes from before its start.
         (&[(3, 0)], 50, None),
         (&[(31, 0)], 30, Some(1)),

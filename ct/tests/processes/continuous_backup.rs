@@ -144,7 +144,10 @@ fn flushall_is_undone_and_the_backup_outlives_all_nodes() -> Result<()> {
     let restore = ["restore", url, "--at", &at_ms.to_string()];
     expect(&mut node.redis()?, "FLUSHALL", "OK")?;
     await_backup(node)?;
+    // The backup has no entry of `default` for that time.
+    expect(&mut node.keyspace("default")?, "SET later a", "OK")?;
     let report = site.cluster.nodes[1].cli(&restore)?;
+    expect(&mut node.keyspace("default")?, "GET later", "a")?;
     ensure!(
         report["omitted"] == json!([]) && report["kept"][1] == "redis:users",
         "{report}"

@@ -7,8 +7,9 @@ use crate::error::Result;
 use crate::names::SegmentId;
 use crate::object;
 
-/// The Unix time of a record, and the time up to which the earlier records have all writes.
-type Times = (u64, u64);
+/// The Unix time of a record, the time up to which the earlier records have all writes, and whether
+/// it changes data.
+type Times = (u64, u64, bool);
 
 impl History<'_> {
     /// Returns the time from which a plan may lack writes, if the export had stalled by its time.
@@ -16,14 +17,42 @@ impl History<'_> {
         if !plan.keyspace().is_quorum() {
             return Ok(None);
         }
-        let Some((logged_ms, complete_ms)) = self.nearest_record(plan).await? else {
+        let Some((logged_ms, complete_ms, _)) = self.nearest_record(plan).await? else {
             return Ok(None);
         };
         // A base has the writes from before its start, whether or not they were logged.
         let scan_ms = plan.base.end.ms.saturating_sub(plan.base.scan.start.ms);
         let complete_ms = complete_ms.max(plan.base.unix_ms.saturating_sub(scan_ms));
         let lag_ms = logged_ms.min(plan.at_ms).saturating_sub(complete_ms);
-        Ok((lag_ms > STALL_MS).then_some(complete_ms))
+        let may_lack_writes = lag_ms > STALL_MS && !self.caught_up_unchanged(plan).await?;
+        Ok(may_lack_writes.then_some(complete_ms))
+    }
+
+    /// Returns whether the log became complete up to the plan's time without a further change, as it
+    /// does after an idle cluster was down. Only an unbroken run of segments can show that.
+    async fn caught_up_unchanged(&self, plan: &Plan) -> Result<bool> {
+        let chain = self.chains.iter().find(|it| it.0.id == plan.chain);
+        let mut run = plan.segments.clone();
+        for segment in chain.into_iter().flat_map(|it| it.1.keys()) {
+            if run.last().is_some_and(|it| it.through == segment.after) {
+                run.push(*segment);
+            }
+        }
+        run.retain(|it| !it.is_idle && it.unix_ms >= plan.at_ms);
+        for segment in &run {
+            let times = match self.times(plan, segment).await {
+                Err(error) if error.is_damage() => break,
+                result => result?,
+            };
+            for (logged_ms, complete_ms, changes_data) in times {
+                if complete_ms >= plan.at_ms {
+                    return Ok(true);
+                } else if changes_data && logged_ms >= plan.at_ms {
+                    return Ok(false);
+                }
+            }
+        }
+        Ok(false)
     }
 
     /// Returns the first record that the plan leaves out, or else its last one. A stalled log gets
@@ -55,10 +84,9 @@ impl History<'_> {
             let records = object::decode_records(payload)?.into_iter();
             records
                 .map(|it| {
-                    Some((
-                        it.unix_ms().ok()?,
-                        Batch::of_record(&it).ok()?.info.complete_ms,
-                    ))
+                    let Batch { info, entries } = Batch::of_record(&it).ok()?;
+                    let changes_data = info.flushes || !entries.is_empty();
+                    Some((it.unix_ms().ok()?, info.complete_ms, changes_data))
                 })
                 .collect()
         };

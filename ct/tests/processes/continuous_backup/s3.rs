@@ -156,8 +156,6 @@ fn backups_on_s3_are_restored() -> Result<()> {
             CONTINUOUS,
             "--at",
             &at_ms.to_string(),
-            "--keyspace",
-            "strong",
             "--as",
             "copy",
         ],

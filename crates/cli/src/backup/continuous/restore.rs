@@ -158,6 +158,9 @@ impl Restore<'_> {
         self.node.check_reachable()?;
         let mut selection =
             selection::select(self.output, self.store, at_ms, keyspace, skipped).await?;
+        if new_name.is_some() {
+            selection.prefer_sole_raft_keyspace();
+        }
         if new_name.is_some() && selection.keyspaces.len() > 1 {
             return Err(Failure::usage(
                 "the backup contains several keyspaces: select one with --keyspace",
@@ -195,16 +198,27 @@ impl Restore<'_> {
         report.absent = selection.absent;
         report.skipped = selection.skipped;
         report.from_standby = selection.catalog.is_read_only;
-        for (name, history) in selection.keyspaces {
+        for (name, mut history) in selection.keyspaces {
             // A catalog alone never justifies deleting keys: the backup may have been stopped.
             if history.is_none() && existing.keyspaces.iter().any(|it| it.name == name) {
                 report.absent.push(name);
                 continue;
             }
-            match self
+            let treatment = self
                 .treatment(&existing, new_name.unwrap_or(&name), is_same_cluster)
-                .await?
+                .await;
+            if let (Err(failure), Some(history)) = (&treatment, &mut history)
+                && selection
+                    .catalog
+                    .named(&name)
+                    .is_some_and(Definition::is_quorum)
+                && let Ok(plan) = self.plan(&name, history).await
+                && self.may_leave_out(&plan, failure).await?
             {
+                report.absent.push(name);
+                continue;
+            }
+            match treatment? {
                 Treatment::Keep => report.kept.push(name),
                 treatment => targets.push((name, history, treatment)),
             }
@@ -225,14 +239,21 @@ impl Restore<'_> {
                     result => plan.insert(result?),
                 };
                 check_rule(target, plan.keyspace())?;
-                incomplete_from_ms = self
+                let fit = self
                     .check_fit(
                         (new_name.unwrap_or(&name), treatment),
                         &history,
                         plan,
                         &prepared,
                     )
-                    .await?;
+                    .await;
+                if let Err(failure) = &fit
+                    && self.may_leave_out(plan, failure).await?
+                {
+                    report.absent.push(name);
+                    continue;
+                }
+                incomplete_from_ms = fit?;
             }
             let in_base = plan.as_ref().map(Plan::keyspace);
             let in_catalog = selection.catalog.named(&name);
@@ -292,6 +313,15 @@ impl Restore<'_> {
             omitted: selection.catalog.omitted,
             ..report
         })
+    }
+
+    /// Returns whether the restore continues without a keyspace that it has refused. That loses
+    /// nothing: the target keeps its keys, and the backup has none to add.
+    async fn may_leave_out(&self, plan: &Plan, failure: &Failure) -> Result<bool, Failure> {
+        Ok(failure.kind == Kind::Refused
+            && self.options.keyspace.or(self.options.new_name).is_none()
+            && plan.keyspace().is_quorum()
+            && !replay::has_entries(self.store, plan).await?)
     }
 
     /// Returns the error for keyspaces that cannot be restored, with the command for the others.

@@ -26,6 +26,27 @@ pub(super) struct Selection<'a> {
     pub(super) skipped: Vec<String>,
 }
 
+impl Selection<'_> {
+    /// Returns whether the catalog lists `name` as a quorum keyspace.
+    fn is_quorum(&self, name: &str) -> bool {
+        self.catalog.named(name).is_some_and(|it| it.is_quorum())
+    }
+
+    /// Skips the quorum keyspaces if there is exactly one other, and it has been used.
+    pub(super) fn prefer_sole_raft_keyspace(&mut self) {
+        let raft = Vec::from_iter(self.keyspaces.iter().filter(|it| !self.is_quorum(&it.0)));
+        if raft.len() != 1 || raft[0].1.is_none() {
+            return;
+        }
+        for keyspace in std::mem::take(&mut self.keyspaces) {
+            match self.is_quorum(&keyspace.0) {
+                true => self.skipped.push(keyspace.0),
+                false => self.keyspaces.push(keyspace),
+            }
+        }
+    }
+}
+
 /// Selects the keyspace `only`, or all that existed at the time and are not `skipped`.
 pub(super) async fn select<'a>(
     output: Output,
