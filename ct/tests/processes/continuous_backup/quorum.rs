@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use rkv_ct::processes::{Node, Processes, Reply, eventually};
+use serde_json::json;
 
 use super::sample::{interrupt_restore, last_entry};
-use super::{Site, await_backup, expect, expect_refusal, has_alarm, named};
+use super::{Site, await_backup, expect, expect_refusal, has_alarm, named, now_ms};
 
 /// Has the directory `backup`, and the data directory `node1` with marks and unacknowledged records.
 const SAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/samples/quorum-log-1.tar.gz");
@@ -84,6 +85,48 @@ fn start_site(nodes: usize) -> Result<Site> {
     write_keys(node, "log:")?;
     expect(&mut node.redis()?, "DEL deleted", "1")?;
     Ok(site)
+}
+
+#[test]
+fn restore_to_a_second_before_flushdb_has_all_keys_written_five_seconds_before_it() -> Result<()> {
+    let site = start_site(3)?;
+    let (nodes, url) = (&site.cluster.nodes, site.url.as_str());
+    let mut clients = nodes.iter().map(Node::redis).collect::<Result<Vec<_>>>()?;
+    let (end_ms, mut writes) = (now_ms() + 6_500, Vec::new());
+    while now_ms() < end_ms {
+        let (index, sent_ms) = (writes.len(), now_ms());
+        expect(
+            &mut clients[index % 3],
+            &format!("SET key{index} {index}"),
+            "OK",
+        )?;
+        writes.push((sent_ms, now_ms()));
+        sleep(Duration::from_millis(5));
+    }
+    let flush_ms = now_ms();
+    expect(&mut clients[0], "FLUSHDB", "OK")?;
+    expect(&mut clients[0], "EXISTS key0 base:text", "0")?;
+    expect(&mut nodes[0].keyspace("carts")?, "FLUSHDB", "OK")?;
+
+    let at_ms = flush_ms - 1_000;
+    let report = nodes[1].cli(&["restore", url, "--at", &at_ms.to_string()])?;
+    ensure!(report["omitted"] == json!([]), "{report}");
+    verify_keys(&nodes[2], &["base:", "log:"])?;
+    // These connections are older than the restored keyspace.
+    for (index, (sent_ms, acknowledged_ms)) in writes.into_iter().enumerate() {
+        let reply = clients[index % 3].call(&["GET", &format!("key{index}")])?;
+        let is_correct = match reply {
+            Reply::Bulk(None) => acknowledged_ms > flush_ms - 5_000,
+            _ => reply.text() == index.to_string() && sent_ms <= at_ms,
+        };
+        ensure!(
+            is_correct,
+            "key{index} of {sent_ms}: {reply:?} after {report}"
+        );
+    }
+    expect(&mut clients[0], "INCR log:count", "5")?;
+    expect(&mut clients[1], "FLUSHDB", "OK")?;
+    expect(&mut clients[1], "EXISTS key0 log:count", "0")
 }
 
 fn verify_backup(url: &str) -> Result<()> {
