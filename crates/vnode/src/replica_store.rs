@@ -164,7 +164,7 @@ pub struct ReplicaStore {
     has_unstamped: bool,
     /// Keys of collections that may have deleted elements to purge.
     purge_queue: BTreeSet<Bytes>,
-    /// Expired collections, by the horizon at which their elements may be purged.
+    /// Expired collections, by the Unix time from which their elements may be purged.
     deferred_purges: BTreeSet<(u64, Bytes)>,
     pub(crate) marks: Marks,
     /// Hides flushed entries.

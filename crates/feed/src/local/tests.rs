@@ -283,6 +283,25 @@ fn expired_collection_keeps_its_elements_until_the_horizon() {
 }
 
 #[test]
+fn elements_of_an_expired_version_are_purged_beside_a_later_version() {
+    let ring = cluster(&[]);
+    let expiry_ms = ring.host("a").wall_ms() + 2_000;
+    let expired = CollectionVersion::new(at(1).time, Collection::Hash);
+    let mut head = Object::birth(Collection::Hash, at(expiry_ms), None);
+    let (at_ms, stamp, of) = (Some(expiry_ms), at(3), expired.as_lasting_stamp());
+    head.merge(&Object::deadline(Expiry { at_ms, stamp, of }));
+    let field = StoreKey::part(&key("h"), Collection::Hash as u8, b"f");
+    let element = Object::part(expired, at(2), Some("v".into()));
+    let intact = Some(element.encode().into());
+    merge(&ring, "a", [(field.clone(), element)]);
+    merge(&ring, "a", [(key("h"), head)]);
+    ring.pass(1_500);
+    assert_eq!(stored(&ring, "a", &field), intact);
+    ring.pass(GC_MS);
+    assert_ne!(stored(&ring, "a", &field), intact);
+}
+
+#[test]
 fn proof_leaves_earlier_writes_on_all_owners() {
     let ring = cluster(&["b"]);
     merge(&ring, "a", [(key("k"), value(1))]);

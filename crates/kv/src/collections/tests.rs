@@ -340,3 +340,36 @@ fn standby_writes_a_shared_keyspace_with_new_versions_while_it_lags() {
         Err(KvError::ReadOnly)
     );
 }
+
+#[test]
+fn new_expiry_does_not_restore_the_fields_of_an_expired_version() {
+    use rkv_quorum::put::WriteOp;
+
+    let (node, of, options) = (node_core(), Collection::Hash, PutOptions::default());
+    let keyspace = node.catalog().default_keyspace();
+    let expire = |at_ms| {
+        let (at_ms, when) = (Some(at_ms), ExpiryCondition::Always);
+        let change = ExpiryChange { at_ms, when };
+        await_result(|done| node.expiry().change(keyspace, b"h", change, &options, done));
+    };
+    change(&node, "h", of, &[("expired", Some("v"))]);
+    expire(1);
+    // The version of a writer that has not seen the expiry.
+    let birth = (
+        WriteOp::Birth { of, floor: None },
+        node.clock().stamp(&node.view()),
+    );
+    let policy = node
+        .records()
+        .put_policy(&node.view(), keyspace, b"h", 0, &options)
+        .unwrap();
+    await_result(|done| {
+        node.records()
+            .start_put(keyspace, b"h", birth, policy, done)
+    });
+    change(&node, "h", of, &[("later", Some("v"))]);
+    let at_ms = node.wall_ms() + 60_000;
+    expire(at_ms);
+    assert_eq!(Vec::from_iter(all(&node, "h").1.into_keys()), ["later"]);
+    assert_eq!(named(&node, "h", of, &["later"]).ends_ms(), Some(at_ms));
+}

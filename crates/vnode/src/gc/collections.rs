@@ -6,7 +6,6 @@
 //! removed locally, and anti-entropy restores them from replicas that still have them.
 
 use bytes::Bytes;
-use rkv_quorum::clock::Timestamp;
 
 use crate::cx::Cx;
 use crate::effect::Effect;
@@ -33,7 +32,7 @@ impl CollectionPurge {
         vnode: &dyn Vnode,
         effects: &mut Vec<Effect>,
     ) -> Vec<Write> {
-        replica.resume_purges();
+        replica.resume_purges(expired_ms(cx).min(replica.marks.horizon_ms()));
         let (mut left, mut writes) = (PAGE_ENTRIES, Vec::new());
         while left > 0
             && let Some(key) = replica.next_buried().cloned()
@@ -69,30 +68,23 @@ impl CollectionPurge {
         };
         let from = self.cursor.take().filter(|at| start <= *at && *at < end);
         let page = replica.page(cx.store, &from.unwrap_or(start), &end, max, PAGE_BYTES)?;
-        let expired_ms = cx.wall_ms.saturating_sub(2 * cx.settings.max_drift_ms);
+        let expired_ms = expired_ms(cx);
         let checked = page.entries.len();
-        let (horizon_ms, mut due_ms) = (replica.marks.horizon_ms(), None::<u64>);
-        let buried_ms = Timestamp::last_of(vnode.nature(&head).buries).wall_ms() + 1;
-        let is_recent = buried_ms.abs_diff(cx.wall_ms) <= 2 * cx.settings.max_drift_ms;
+        let mut due_ms = None;
+        // The other site may have removed the TTL, and would send only the metadata record.
+        let purged_ms = expired_ms.min(replica.marks.horizon_ms());
+        // The expiry scan queues a collection whose own expiry is still to come.
+        let may_defer = vnode.nature(&head).ends_ms.is_none();
         for (key, element) in page.entries {
-            match vnode.fate(&head, &element, expired_ms) {
-                // Nothing else queues a collection that was created again just after its expiry.
-                ElementAction::Stays
-                    if is_recent
-                        && vnode.fate(&head, &element, buried_ms) != ElementAction::Stays =>
-                {
-                    due_ms = due_ms.max(Some(buried_ms));
-                }
-                ElementAction::Stays => {}
-                // The other site may have removed the TTL, and would send only the metadata record.
-                ElementAction::Becomes(tombstone)
-                    if horizon_ms < expired_ms
-                        && vnode.fate(&head, &element, horizon_ms) == ElementAction::Stays =>
-                {
-                    due_ms = vnode.nature(&tombstone).trace_ms.max(Some(horizon_ms + 1));
-                }
-                ElementAction::Becomes(tombstone) => writes.push(Write::put(key, tombstone)),
-                ElementAction::Goes => writes.push(Write::delete(key)),
+            if vnode.fate(&head, &element, expired_ms) == ElementAction::Goes {
+                writes.push(Write::delete(key));
+            } else if let ElementAction::Becomes(tombstone) = vnode.fate(&head, &element, purged_ms)
+            {
+                writes.push(Write::put(key, tombstone));
+            } else if may_defer
+                && let ElementAction::Becomes(tombstone) = vnode.fate(&head, &element, u64::MAX)
+            {
+                due_ms = vnode.nature(&tombstone).trace_ms.max(Some(purged_ms + 1));
             }
         }
         if let Some(due_ms) = due_ms {
@@ -104,6 +96,11 @@ impl CollectionPurge {
         }
         Ok(checked)
     }
+}
+
+/// Returns a Unix time that the clocks of all nodes have passed.
+fn expired_ms(cx: &Cx<'_>) -> u64 {
+    cx.wall_ms.saturating_sub(2 * cx.settings.max_drift_ms)
 }
 
 #[cfg(test)]

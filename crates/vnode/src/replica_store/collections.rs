@@ -47,13 +47,10 @@ impl ReplicaStore {
         let looked = self.look(store, &collection_key, &mut |entry| {
             is_found = entry.is_some();
             is_dead = entry.is_some_and(|head| {
-                // If the metadata record is a tombstone, its expiry time has passed.
-                let nature = vnode.nature(head);
-                let wall_ms = match nature.trace_ms {
-                    Some(_) => u64::MAX,
-                    // So has that of an expiry which the delete watermark includes.
-                    None => Timestamp::last_of(nature.buries).wall_ms() + 1,
-                };
+                // The expiry scan queues only a collection whose own expiry is still to come.
+                let meta = vnode.nature(head);
+                let has_expired = meta.trace_ms.is_some() || meta.ends_ms.is_none();
+                let wall_ms = if has_expired { u64::MAX } else { 0 };
                 vnode.fate(head, part, wall_ms) != ElementAction::Stays
             });
         });
@@ -68,14 +65,14 @@ impl ReplicaStore {
         self.purge_queue.first()
     }
 
-    /// Queues a collection again once the horizon has reached `due_ms`.
+    /// Queues a collection again once the clocks and the horizon have reached `due_ms`.
     pub(crate) fn defer_purge(&mut self, key: &Bytes, due_ms: u64) {
         self.deferred_purges.insert((due_ms, key.clone()));
     }
 
-    /// Queues the deferred collections that are due.
-    pub(crate) fn resume_purges(&mut self) {
-        while (self.deferred_purges.first()).is_some_and(|it| it.0 <= self.marks.horizon_ms()) {
+    /// Queues the deferred collections that are due at `unix_ms`.
+    pub(crate) fn resume_purges(&mut self, unix_ms: u64) {
+        while (self.deferred_purges.first()).is_some_and(|it| it.0 <= unix_ms) {
             self.purge_queue
                 .extend(self.deferred_purges.pop_first().map(|it| it.1));
         }
