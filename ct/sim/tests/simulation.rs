@@ -16,8 +16,8 @@ fn sample_of_seeds_satisfies_the_invariants() {
 #[test]
 fn injected_bug_is_caught_and_its_seed_reproduces_it() {
     let run = Options {
-        fault: Fault::UntriedTakenForDead,
-        ..Options::of_seed(4).in_format_1()
+        fault: Fault::BatchStoresFirstPutOnly,
+        ..Options::of_seed(0).in_format_1()
     };
     let outcome = World::new(run.clone()).live();
     assert!(outcome.violation.is_some());
