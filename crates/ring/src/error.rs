@@ -338,8 +338,8 @@ impl AdminError {
 }
 AdminError::HasKeyspaceData { keyspaces } => format!(
                 "this node has keys in its own keyspaces ({}), which would mix with the \
-                 cluster's: copy the data that you need, then run `rkv keyspace drop` on this \
-                 node and retry",
+                 cluster's: copy the data that you need, then run `rkv keyspace drop`, or FLUSHDB \
+                 for `default`, on this node and retry",
                 keyspaces.join(", ")
             ),
             AdminError::HasStrongData { keyspaces } => format!(
