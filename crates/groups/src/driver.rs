@@ -83,6 +83,7 @@ pub type Done = Box<dyn FnOnce(Result<Bytes, Failure>) + Send>;
 /// A callback that receives the names of the keyspaces that hold keys.
 type Keys = Box<dyn FnOnce(Vec<String>) + Send>;
 
+#[allow(clippy::large_enum_variant, reason = "nearly every order is an event")]
 enum Order {
     Event(Event),
     Keys(Keys),

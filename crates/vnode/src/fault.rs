@@ -81,7 +81,6 @@ pub enum Fault {
     /// A Raft group applies a retried command twice.
     SessionForgotten,
     /// A node acknowledges all puts of a batch, but stores only the first.
-    #[doc(hidden)]
     BatchStoresFirstPutOnly,
 }
 

@@ -62,7 +62,7 @@ proptest! {
             prop_assert_eq!(waits(&votes, &nodes), (put.awaited(), put.next_tick_ms()));
             let (node, ask) = pick(&votes, at);
             let counted = votes.count(node, ask, Vote::Stored);
-            let result = (counted == Counted::Quorum).then(|| Ok(votes.put_outcome(STAMP)));
+            let result = (counted == Counted::Quorum).then(|| votes.put_outcome(STAMP)).map(Ok);
             let (node, answer) = (nodes[node].clone(), put::Answer::Stored);
             let event = put::Event::Answer { node, ask, answer };
             prop_assert_eq!(result, put.step(BEGUN_MS, event, &clock, &mut effects));
@@ -107,7 +107,7 @@ proptest! {
                 next = event;
                 break;
             }
-            let result = (counted == Counted::Quorum).then(|| Ok(votes.clone().get_outcome()));
+            let result = (counted == Counted::Quorum).then(|| votes.clone().get_outcome()).map(Ok);
             prop_assert_eq!(result, get.step(BEGUN_MS, event, &mut effects));
         }
         let finished = votes.is_complete().then_some(get::Effect::Finished);
