@@ -7,7 +7,8 @@
 //! More nodes on one host each serve fewer requests, so their timers and gossip weigh more than
 //! they would on separate hosts. The result is therefore also given without the idle load.
 //!
-//! Case 31 gives the CPU time of all nodes under the same load, and the host's TCP segments.
+//! Case 31 gives the CPU time of all nodes under the same load, including the idle load, and the
+//! host's TCP segments.
 
 use std::time::{Duration, Instant};
 
@@ -15,6 +16,7 @@ use anyhow::{Context, Result};
 use rkv_ring::Slot;
 
 use super::load::{Load, NUMBER, Target};
+use super::on_disk::System;
 use super::table::Line;
 use super::{RunSize, in_turns, lines, servers};
 use crate::processes::{Processes, binary, eventually};
@@ -67,6 +69,10 @@ pub(super) fn total_cost(case: u8, size: RunSize) -> Result<Vec<Line>> {
     // Both clusters run throughout, so that a change in the host's speed affects both.
     let small = servers::cluster_as_usual(3, binary())?;
     let large = servers::cluster_as_usual(12, binary())?;
+    // The timed SETs would leave more keys missing in the slower cluster.
+    for nodes in [&small, &large] {
+        System::of_nodes(nodes, nodes.nodes[0].redis, 0).fill()?;
+    }
     let mut all = Vec::new();
     for row in ROWS.into_iter().filter(|row| row.0 == "default") {
         let round = |nodes: &Processes| -> Result<[f64; 2]> {
