@@ -98,9 +98,10 @@ impl World {
     }
 
     pub(super) fn plan_rollback_of_one(&mut self) {
-        let nodes = self.nodes.len();
-        let node = self.rng.random_range(0..nodes);
-        let other = (node + self.rng.random_range(1..nodes)) % nodes;
+        let members = Vec::from_iter((0..self.nodes.len()).filter(|it| !self.nodes[*it].left));
+        let at = self.rng.random_range(0..members.len());
+        let other = members[(at + self.rng.random_range(1..members.len())) % members.len()];
+        let node = members[at];
         let is_old = self.options.rollback == Some(Rollback::Old);
         let age_ms = self
             .rng
