@@ -191,13 +191,11 @@ fn transfers(status: &Status) -> Option<String> {
         .map(|it| it.keys_total.saturating_sub(it.keys_done));
     let left: u64 = left.sum();
     let waiting = all.len() - active;
-    let note = match all.iter().all(|it| it.settled) {
-        true => " (only old replicas to remove, or data for unreachable members)",
-        false => "",
+    let summary = match all.iter().all(|it| it.settled) {
+        true => format!("{} for old or unreachable replicas", all.len()),
+        false => format!("{active} active, {waiting} waiting, {left} keys left"),
     };
-    (!all.is_empty()).then(|| {
-        format!("{active} active, {waiting} waiting, {left} keys left{note}: rkv cluster transfers")
-    })
+    (!all.is_empty()).then(|| format!("{summary}: rkv cluster transfers"))
 }
 
 /// Describes each Raft snapshot that has begun to arrive.
