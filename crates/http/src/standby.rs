@@ -123,11 +123,13 @@ pub(crate) async fn follow(
             format!("expected a node's peer address, such as 10.0.0.1:7379, not {address:?}");
         return Err(ApiError::usage("bad_address", text));
     }
-    accepted(
-        &http,
-        standby(&http)?.follow(address, request.discard_data).await,
-    )
-    .await
+    let merging = standby(&http)?
+        .follow_or_merge(address, request.discard_data)
+        .await
+        .map_err(convert)?;
+    let mut response = accepted(&http, Ok(())).await?;
+    response.0["merging"] = json!(merging);
+    Ok(response)
 }
 
 /// `POST /v1/standby/switchover`

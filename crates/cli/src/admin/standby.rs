@@ -91,10 +91,17 @@ pub(crate) fn run(global: &Global, command: Command) -> Result<Outcome, Failure>
             discard_data,
             timeout,
         } => {
-            post(
+            let reply = post(
                 "follow",
                 json!({ "address": address, "discard_data": discard_data }),
             )?;
+            let reply: Value = reply.read()?;
+            let merging = reply["merging"].as_array().into_iter().flatten();
+            for name in merging.filter_map(Value::as_str) {
+                global
+                    .output()
+                    .inform(&format!("began to merge both clusters' writes to {name}"));
+            }
             (Role::Standby, timeout)
         }
         Command::Switchover {

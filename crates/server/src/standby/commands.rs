@@ -70,12 +70,29 @@ impl Standby {
 
     /// Returns the cluster's role and the standby's progress.
     pub async fn status(&self) -> Result<StandbyStatus, Error> {
-        status::collect(&self.site, &self.links).await
+        let mut status = status::collect(&self.site, &self.links).await?;
+        let ring = self.site.node_core.view().ring().clone();
+        if status.error == Some(divergence::message())
+            && ring.keyspaces.visible().any(|it| ring.is_shared(it.0))
+        {
+            status.error = Some(divergence::message_with_merge());
+        }
+        Ok(status)
     }
 
     /// Makes this cluster the standby of the one with a peer listener at `address`. Fails if that
     /// would overwrite keys, unless `discards_data`.
     pub async fn follow(&self, address: &str, discards_data: bool) -> Result<(), Error> {
+        self.follow_or_merge(address, discards_data).await.map(drop)
+    }
+
+    /// Like [`Standby::follow`]. Returns the quorum keyspaces that it has begun to merge.
+    #[doc(hidden)]
+    pub async fn follow_or_merge(
+        &self,
+        address: &str,
+        discards_data: bool,
+    ) -> Result<Vec<String>, Error> {
         let failed = |error| {
             Error::Failed(format!(
                 "failed to follow the cluster with the peer address (listen.peer) {address}: {error}"
@@ -172,7 +189,8 @@ impl Standby {
             _ => {
                 self.site
                     .store_paired(&before, &next, changes, paired)
-                    .await
+                    .await?;
+                Ok(Vec::new())
             }
         }
     }
@@ -208,7 +226,7 @@ impl Standby {
         primary: &Description,
         paired: Option<Pairing>,
         discards_data: bool,
-    ) -> Result<(), Error> {
+    ) -> Result<Vec<String>, Error> {
         let diverged = match discards_data {
             true => self.diverged(before, &partner, &primary.keyspaces).await?,
             false => ByKeyspace::new(),
@@ -246,10 +264,17 @@ impl Standby {
             && divergence::examine(&self.site, &self.links, &self.site.snapshot()?).await
                 == Ok(true)
         {
+            if !repair.merging.is_empty() {
+                return refuse(format!(
+                    "began to merge both clusters' writes to {}. Other keyspaces cannot be merged: {}",
+                    repair.merging.join(", "),
+                    divergence::message()
+                ));
+            }
             let merge = repair.refusal.map(|it| format!(", and {it}"));
             return refuse(divergence::message() + &merge.unwrap_or_default());
         }
-        repair.refusal.map_or(Ok(()), refuse)
+        repair.refusal.map_or(Ok(repair.merging), refuse)
     }
 
     /// Returns the mirrors that may have writes which their source lacks.

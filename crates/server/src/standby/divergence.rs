@@ -29,6 +29,16 @@ pub(super) fn message() -> String {
     )
 }
 
+/// Like [`message`], for a standby with writes of its own, which a new copy would delete.
+pub(super) fn message_with_merge() -> String {
+    format!(
+        "the clusters have diverged. First run `rkv standby follow ADDRESS` on the standby once \
+         without --discard-data, to merge the writes to keyspaces with sites=both. For the keyspaces \
+         that it does not merge: {}",
+        message()
+    )
+}
+
 /// Returns whether the standby has diverged, and the primary lacks a keyspace that it mirrors.
 pub(super) fn keeps_missing_source(standby: &State, primary: &Description) -> bool {
     primary.has_lost_source_of(standby) || standby.has_diverged && primary.lacks_source_of(standby)

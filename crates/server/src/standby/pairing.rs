@@ -72,6 +72,8 @@ pub(super) struct Repair {
     unlinked: Vec<u32>,
     /// The request to merge new bases, or 0.
     merge_request: u64,
+    /// The names of the keyspaces that it merges.
+    pub(super) merging: Vec<String>,
     /// Why they are not merged.
     pub(super) refusal: Option<String>,
 }
@@ -108,6 +110,7 @@ impl Repair {
             let sides = compared.values().flat_map(|it| [&it.1.own, &it.1.other]);
             let requests = sides.map(|it| it.checkpoint.merge_request + 1);
             repair.merge_request = requests.fold(wall_ms(), u64::max);
+            repair.merging = compared.keys().cloned().collect();
         }
         Ok(repair)
     }

@@ -87,8 +87,13 @@ fn rollback_of_the_primary_is_merged_only_on_request() -> Result<()> {
     await_reply(primary, "1", &["KEYS", "*"], "later")?;
     await_reply(standby, "1", &["KEYS", "*"], "k")?;
     primary.cli(&["keyspace", "set", "default", "sites=both"])?;
+    await_error(primary, "without --discard-data")?;
     // This fails if the Raft keyspace has diverged too, but merges nevertheless.
-    standby.cli_raw(&follow[..3])?;
+    let (code, report) = standby.cli_raw(&follow[..3])?;
+    ensure!(
+        code == Some(0) || report.to_string().contains("began to merge"),
+        "{report}"
+    );
     for node in [&primary, &standby] {
         await_reply(node, "1", &["MGET", "k", "later"], "lost v")?;
     }

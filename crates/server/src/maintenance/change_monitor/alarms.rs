@@ -72,7 +72,8 @@ fn lagging(logs: &[ChangeLogReport], is_backup: bool) -> Option<String> {
         .filter(|(_, it)| {
             it.is_backup() == is_backup && (it.lag_ms >= MAX_LAG_MS || diverged.contains(&it.error))
         })
-        .max_by_key(|(_, it)| it.lag_ms)?;
+        // A merge must precede the remedy for a Raft keyspace, which discards data.
+        .max_by_key(|(_, it)| (it.error.as_deref() == Some(FORKED), it.lag_ms))?;
     let causes = [&consumer.error, &log.error, &consumer.activity];
     let cause = causes.into_iter().flatten().next();
     Some(format!(
