@@ -253,6 +253,10 @@ fn primary_that_has_forgotten_a_switchover_accepts_no_write() -> Result<()> {
     }
     await_phase(old, "deposed")?;
     expect_failure(old, &["standby", "status"], "has taken over")?;
+    eventually("the alarm", || {
+        old.document("status")
+            .is_ok_and(|it| it.to_string().contains("has taken over"))
+    })?;
     expect_failure(new, &["standby", "status"], "is deposed")?;
     old.cli(&["standby", "follow", &new.peer_address(), "--discard-data"])?;
     await_reply(old, "0", &["GET", "k"], "v")

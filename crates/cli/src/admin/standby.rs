@@ -272,16 +272,18 @@ fn render(status: &StandbyStatus) -> String {
         Some(_) if first_error(status).is_some() => text += "Not in sync\n",
         Some(cause) => text += &format!("Not in sync: {cause}\n"),
     }
-    if !status.omitted.is_empty() && !is_alone(status) {
+    if !status.omitted.is_empty() && !is_alone(status) && status.role != Role::Deposed {
         let _ = writeln!(
             text,
             "These keyspaces are not mirrored: {}",
             status.omitted.join(", ")
         );
-        if status
-            .omitted
-            .iter()
-            .any(|it| it == rkv_ring::keyspace::DEFAULT_NAME)
+        // After an error, the cause may be another than an old release.
+        if status.error.is_none()
+            && status
+                .omitted
+                .iter()
+                .any(|it| it == rkv_ring::keyspace::DEFAULT_NAME)
         {
             text += "To add the quorum keyspaces, upgrade all nodes of both clusters and repeat \
                      `rkv standby follow`\n";
@@ -294,6 +296,22 @@ fn render(status: &StandbyStatus) -> String {
 mod tests {
     use super::*;
     use crate::output::time_format::timestamp;
+
+    #[test]
+    fn upgrade_is_advised_only_to_a_working_pair() {
+        for (role, error, is_advised) in [
+            ("standby", None, true),
+            ("standby", Some("dropped"), false),
+            ("deposed", None, false),
+        ] {
+            let status = json!({
+                "role": role, "phase": "", "partner": ["a:1"], "omitted": ["default"],
+                "keyspaces": [], "error": error,
+            });
+            let text = render(&serde_json::from_value(status).unwrap());
+            assert_eq!(text.contains("upgrade"), is_advised, "{text}");
+        }
+    }
 
     #[test]
     fn restore_accepts_the_printed_times() {

@@ -21,6 +21,7 @@ use rkv_ring::keyspace::Rule;
 use crate::changes::{LocalTransport, log_name};
 use crate::raft::Strong;
 use crate::raft::consumer_health::ConsumerHealth;
+use crate::standby::{Role, role_of};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// Limits the time for which an unavailable keyspace delays the reports of the others.
@@ -113,7 +114,9 @@ async fn measure_all(
         log.add_consumer_states(&mut report, health, now_ms);
         reports.push(report);
     }
-    alarms::update(node_core.host(), &reports);
+    // Only a node with reports is sure to run again, and so to clear the alarm.
+    let is_deposed = !reports.is_empty() && role_of(ring) == Some(Role::Deposed);
+    alarms::update(node_core.host(), &reports, is_deposed);
     (node_core.host()).update_store_report(|it| it.change_logs = reports);
 }
 

@@ -19,6 +19,10 @@ use crate::env::NodeEnv;
 use crate::membership::await_ring_adoption;
 use crate::reply::{self, Done};
 
+/// The error of a standby that its primary has dropped.
+pub(crate) const NOT_LISTED: &str =
+    "the primary does not list this standby: run `rkv standby follow` again";
+
 /// Returns whether a client has proved the secret that the sites share.
 pub(crate) fn is_other_site(client: &PeerInfo) -> bool {
     client.user.as_deref() == Some(STANDBY_USER)
@@ -100,7 +104,7 @@ async fn execute(
                 || endpoint == Endpoint::MirrorRead
                     && site.snapshot()?.state.is_paired_with(standby))
             {
-                "the primary does not list this standby: run `rkv standby follow` again"
+                NOT_LISTED
             } else if ring
                 .keyspaces
                 .named(&keyspace)

@@ -6,9 +6,12 @@ use rkv_messages::change_report::ChangeLogReport;
 use rkv_vnode::Host;
 
 use crate::standby::FORKED;
+use crate::standby::service::NOT_LISTED;
 
 /// The lag from which an export, a backup or a standby raises its alarm.
 const MAX_LAG_MS: u64 = 60_000;
+/// The same for a standby that its primary does not list, as happens briefly in a change of roles.
+const MAX_UNLISTED_LAG_MS: u64 = 10_000;
 /// The least age at which a horizon raises its alarm. A healthy one can be ten minutes and four
 /// reaping proofs old.
 const MAX_HORIZON_LAG_MS: u64 = 1_800_000;
@@ -19,18 +22,25 @@ const BACKUP_REMEDY: &str = "check backup.url, its credentials and its free spac
     the backup then catches up";
 const STANDBY_REMEDY: &str =
     "check the standby cluster and its link to the primary: rkv standby status";
+const DEPOSED: &str = "this cluster rejects writes, because the other cluster has taken over";
+const DEPOSED_REMEDY: &str = "send clients to the other cluster, and run `rkv standby follow ADDRESS` \
+    here; see `rkv standby status`";
 const EXPORT_REMEDY: &str = "start or remove the members that are down, and check the disks and \
     links of the others; the log then catches up";
 const TOMBSTONES_REMEDY: &str = "start or remove the members that are down in either cluster, and \
     check their link; if the other cluster is gone, run `rkv standby drop` on a primary, or \
     `rkv standby promote` on a standby";
 
-pub(super) fn update(host: &Host, logs: &[ChangeLogReport]) {
+pub(super) fn update(host: &Host, logs: &[ChangeLogReport], is_deposed: bool) {
+    let (standby, standby_remedy) = match is_deposed {
+        true => (Some(DEPOSED.to_owned()), DEPOSED_REMEDY),
+        false => (lagging(logs, false), STANDBY_REMEDY),
+    };
     let max_horizon_ms = MAX_HORIZON_LAG_MS.max(10 * host.vnode_settings().void_after_ms);
     for (kind, problem, remedy) in [
         (AlarmKind::ChangesDropped, dropped(logs), DROPPED_REMEDY),
         (AlarmKind::BackupLag, lagging(logs, true), BACKUP_REMEDY),
-        (AlarmKind::StandbyLag, lagging(logs, false), STANDBY_REMEDY),
+        (AlarmKind::StandbyLag, standby, standby_remedy),
         (AlarmKind::ExportLag, unexported(logs), EXPORT_REMEDY),
         (
             AlarmKind::TombstonesRetained,
@@ -70,7 +80,11 @@ fn lagging(logs: &[ChangeLogReport], is_backup: bool) -> Option<String> {
         .iter()
         .flat_map(|log| log.consumers.iter().map(move |it| (log, it)))
         .filter(|(_, it)| {
-            it.is_backup() == is_backup && (it.lag_ms >= MAX_LAG_MS || diverged.contains(&it.error))
+            let max_ms = match it.error.as_deref() {
+                Some(NOT_LISTED) => MAX_UNLISTED_LAG_MS,
+                _ => MAX_LAG_MS,
+            };
+            it.is_backup() == is_backup && (it.lag_ms >= max_ms || diverged.contains(&it.error))
         })
         // A merge must precede the remedy for a Raft keyspace, which discards data.
         .max_by_key(|(_, it)| (it.error.as_deref() == Some(FORKED), it.lag_ms))?;
@@ -150,5 +164,11 @@ mod tests {
                 .unwrap()
                 .ends_with("orders for 2 min: access denied")
         );
+
+        logs[0].consumers[1].error = Some(NOT_LISTED.to_owned());
+        assert!(lagging(&logs, false).unwrap().ends_with(NOT_LISTED));
+        logs[0].consumers[0] = consumer("standby", 0);
+        logs[0].consumers[0].error = Some(FORKED.to_owned());
+        assert!(lagging(&logs, false).unwrap().ends_with(FORKED));
     }
 }
