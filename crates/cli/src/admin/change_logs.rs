@@ -67,8 +67,15 @@ fn log_row(log: &ChangeLogReport) -> String {
 
 fn consumer_row(keyspace: &str, consumer: &ConsumerReport) -> String {
     let lag = span(consumer.lag_ms);
+    let text = match consumer.name.as_str() {
+        "standby" => format!("this cluster is {lag} behind the other"),
+        name if name.starts_with("standby:") => {
+            format!("the other cluster is {lag} behind this one")
+        }
+        name => format!("{name} is {lag} behind"),
+    };
     join([
-        Some(format!("{} is {lag} behind in {keyspace}", consumer.name)),
+        Some(format!("{text} in {keyspace}")),
         consumer.has_gap.then(|| "has a gap".to_owned()),
         consumer.activity.clone(),
         consumer.error.as_ref().map(|it| format!("failing: {it}")),
@@ -98,5 +105,16 @@ mod tests {
         let rows = status_rows(&[log("a", 90_000), log("b", 2_000)]);
         assert_eq!(rows[0].1, "a: state unknown: no leader");
         assert_eq!(rows[2..], [("Lag", "backup is 90 s behind in a".into())]);
+        for (name, expected) in [
+            ("standby", "this cluster is 90 s behind the other in a"),
+            (
+                "standby:1",
+                "the other cluster is 90 s behind this one in a",
+            ),
+        ] {
+            let mut log = log("a", 90_000);
+            log.consumers[0].name = name.to_owned();
+            assert_eq!(status_rows(&[log])[1].1, expected);
+        }
     }
 }

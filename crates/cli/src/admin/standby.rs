@@ -24,7 +24,7 @@ const ERROR_TIMEOUT: Duration = Duration::from_secs(60);
 /// The subcommands of `rkv standby`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Make this cluster the read-only standby of another, and wait for the first copy
+    /// Make this cluster the standby of another, and wait for the first copy
     #[command(after_help = "\
 Keyspaces, users and functions are mirrored. State machines and services are not.
 Both clusters need the same cluster.standby_secret, which defaults to cluster.secret.
@@ -178,7 +178,12 @@ fn await_role(global: &Global, role: Role, timeout: Duration) -> Result<Outcome,
         }
         if reported_at.elapsed() >= PROGRESS_INTERVAL {
             reported_at = Instant::now();
-            global.output().inform(&progress);
+            // A new keyspace also reports this at first. If it lasts, the timeout shows it.
+            let is_starting = progress.ends_with("its upgrade to data format 2");
+            global.output().inform(match is_starting {
+                true => "waiting for the keyspaces to become ready",
+                false => progress.as_str(),
+            });
         }
         std::thread::sleep(POLL_INTERVAL);
     }
@@ -242,7 +247,7 @@ fn render(status: &StandbyStatus) -> String {
             "This cluster is a primary without a standby\n".to_owned()
         }
         Role::Primary => format!("This cluster is the primary of {partner}\n"),
-        Role::Standby => format!("This cluster is the read-only standby of {partner}\n"),
+        Role::Standby => format!("This cluster is the standby of {partner}\n"),
         Role::Deposed => format!("This cluster is read-only, because {partner} has taken over\n"),
         Role::Changing => format!("This cluster's role is changing: {}\n", status.phase),
     };

@@ -57,7 +57,8 @@ pub(crate) fn status(status: &Status, health: &str, alarm: impl Fn(&str) -> Stri
     }
     if let Some(role) = &status.standby_role {
         let effect = match role.as_str() {
-            "standby" | "deposed" => ", read-only",
+            "standby" => ", read-only unless sites=both",
+            "deposed" => ", read-only",
             _ => "",
         };
         row("Role", format!("{role}{effect}; see `rkv standby status`"));

@@ -173,7 +173,14 @@ impl LocalSite {
                 keyspaces: Vec::new(),
             })),
         };
-        self.change_ring(change).await
+        self.change_ring(change).await?;
+        if !before.state.phase.is_standby() && next.phase.is_standby() && table.staged().count() > 0
+        {
+            tracing::warn!(
+                "abandoned an unfinished restore, because this cluster is now a standby"
+            );
+        }
+        Ok(())
     }
 
     /// Stores the result of `change`, and derives it again if another update came first. Fails if

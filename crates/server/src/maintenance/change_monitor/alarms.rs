@@ -90,9 +90,13 @@ fn lagging(logs: &[ChangeLogReport], is_backup: bool) -> Option<String> {
         .max_by_key(|(_, it)| (it.error.as_deref() == Some(FORKED), it.lag_ms))?;
     let causes = [&consumer.error, &log.error, &consumer.activity];
     let cause = causes.into_iter().flatten().next();
+    let subject = match consumer.name.as_str() {
+        name if is_backup => name,
+        super::STANDBY => "this cluster",
+        _ => "the other cluster",
+    };
     Some(format!(
-        "{} is {} s behind in keyspace {}{}",
-        consumer.name,
+        "{subject} is {} s behind in keyspace {}{}",
         consumer.lag_ms / 1_000,
         log.keyspace,
         cause.map(|it| format!(": {it}")).unwrap_or_default()
