@@ -126,6 +126,9 @@ pub enum KvError {
     /// Retryable: this standby has no complete copy of the keyspace yet.
     #[error("this standby is still copying the keyspace from the primary; try again")]
     Copying,
+    /// Retryable once the keyspace has been looked up again by its name.
+    #[error("the keyspace was replaced or dropped during the request; try again")]
+    Replaced,
 }
 
 impl From<QuorumError> for KvError {
@@ -146,7 +149,7 @@ impl KvError {
             KvError::AwaitsJoin | KvError::Counting | KvError::Copying | KvError::ReadOnly => {
                 "refused"
             }
-            KvError::NotFlushed { .. } | KvError::NotListed { .. } => "refused",
+            KvError::NotFlushed { .. } | KvError::NotListed { .. } | KvError::Replaced => "refused",
             KvError::MaybeFlushed { .. } => "timeout",
             KvError::Quorum(error) => error.kind.as_str(),
         }
@@ -172,6 +175,7 @@ impl KvError {
             KvError::NotListed { .. } => "not_listed",
             KvError::Counting => "counting",
             KvError::Copying => "loading",
+            KvError::Replaced => "keyspace_replaced",
             KvError::Quorum(error) => error.kind.reason(),
         }
     }
@@ -204,6 +208,7 @@ impl KvError {
             KvError::Drift { .. }
             | KvError::NotFlushed { .. }
             | KvError::NotListed { .. }
+            | KvError::Replaced
             | KvError::Joins(_) => format!("TRYAGAIN {self}"),
             KvError::MaybeFlushed { .. } => format!("UNKNOWN {self}"),
             other => format!("ERR {other}"),

@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use rkv_quorum::policy::{Defaults, PutOptions, PutPolicy, majority};
-use rkv_ring::keyspace::{DEFAULT_NAME, Properties, Quorum, Rule};
+use rkv_ring::keyspace::{DEFAULT_NAME, DROPPED, Properties, Quorum, Rule};
 use rkv_ring::{DEFAULT_KEYSPACE, Keyspaces, Slot};
 use rkv_storage::{Space, StoreKey};
 use rkv_vnode::{Fault, View};
@@ -85,6 +85,9 @@ impl Keyspace {
     /// too old to know the keyspace.
     pub(crate) fn check_exists(&self, view: &View) -> Result<(), KvError> {
         match self.id == MISSING_ID || view.floors().is_dropped(self.id) {
+            true if self.id != MISSING_ID && view.ring().keyspaces.named(&self.name).is_some() => {
+                Err(KvError::Replaced)
+            }
             true => Err(KvError::Keyspace(self.name.clone())),
             false => Ok(()),
         }
@@ -104,6 +107,17 @@ impl Keyspace {
     /// Returns the default expiry time of a value written at `wall_ms`.
     pub(crate) fn ends_ms(&self, wall_ms: u64) -> Option<u64> {
         self.ttl_ms.map(|ttl_ms| wall_ms.saturating_add(ttl_ms))
+    }
+}
+
+/// Returns the flush watermark to apply to the result of a read.
+///
+/// **Invariant:** a read of a dropped keyspace fails. Its watermark hides every key, although the
+/// keyspace that has replaced it may have them.
+pub(crate) fn read_watermark(view: &View, keyspace: u32) -> Result<u64, KvError> {
+    match view.floors().of(keyspace) {
+        DROPPED => Err(KvError::Replaced),
+        floor => Ok(floor),
     }
 }
 

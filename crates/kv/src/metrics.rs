@@ -145,6 +145,7 @@ impl RequestResult {
             KvError::AwaitsJoin
             | KvError::Counting
             | KvError::Copying
+            | KvError::Replaced
             | KvError::NotMirrored(_) => RequestResult::Refused,
             KvError::NotFlushed { .. } | KvError::NotListed { .. } => RequestResult::Refused,
             KvError::MaybeFlushed { .. } => RequestResult::Timeout,

@@ -20,6 +20,7 @@ use smallvec::SmallVec;
 use crate::coordinate::{Coordinator, OnSuspicion, ReadKind, Reply, VnodeCommand};
 use crate::environment::Done;
 use crate::error::KvError;
+use crate::keyspace::read_watermark;
 use crate::local_node::LocalNode;
 use crate::replica::KV;
 use crate::trampoline;
@@ -29,6 +30,7 @@ pub(crate) use resend::ResendTimer;
 
 /// A request for one page.
 pub(crate) struct RangeRequest {
+    pub(crate) keyspace: u32,
     /// The slot that selects the partition.
     pub(crate) slot: Slot,
     /// [`Command::Keys`] or [`Command::Parts`].
@@ -146,6 +148,14 @@ impl RangeReader {
             return;
         };
         let (view, now_ms, slot) = (self.node.view(), self.node.now_ms(), read.request.slot);
+        if let Err(error) = read_watermark(&view, read.request.keyspace) {
+            let read = state.take();
+            drop(state);
+            if let Some(read) = read {
+                (read.done)(Err(error));
+            }
+            return;
+        }
         event(read, now_ms);
         let partition = view.ring().partition_of(slot);
         let preflist = view.preflist(partition);

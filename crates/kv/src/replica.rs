@@ -54,6 +54,10 @@ impl KvVnode {
             Ok(version) => version,
             Err(error) => return failed(error.to_string()),
         };
+        let flushed = StoreKey::keyspace_of(&key).map_or(0, |keyspace| cx.floors.of(keyspace));
+        if flushed == DROPPED {
+            return dropped();
+        }
         if let Some(collection) = incoming.linked_collection().filter(|_| incoming.is_part()) {
             match is_gone(cx, &key, collection) {
                 Ok(false) => {}
@@ -67,10 +71,6 @@ impl KvVnode {
             return failed(error.to_string());
         }
         let reaped = (cx.reaped > 0 && existing.is_none()).then(|| Timestamp::last_of(cx.reaped));
-        let flushed = StoreKey::keyspace_of(&key).map_or(0, |keyspace| cx.floors.of(keyspace));
-        if flushed == DROPPED {
-            return failed("the keyspace was dropped".to_owned());
-        }
         let dead = (flushed > 0).then(|| Timestamp::last_of(flushed));
         let floor = cx.floor.max(dead).max(reaped);
         let floor = floor.filter(|floor| incoming.written() <= Some(*floor));
@@ -142,6 +142,9 @@ impl KvVnode {
     fn get(&self, cx: &Context<'_>, key: &Bytes) -> Decision {
         match (cx.held)(key) {
             Ok(Some(object)) => Decision::Answer(Answer::Found, object),
+            Ok(None) if StoreKey::keyspace_of(key).is_some_and(|it| cx.floors.is_dropped(it)) => {
+                dropped()
+            }
             Ok(None) => Decision::Answer(Answer::NotFound, Bytes::new()),
             Err(error) => failed(error.to_string()),
         }
@@ -426,6 +429,10 @@ fn stored(
             nature: nature(Some(&version)),
         }),
     }
+}
+
+fn dropped() -> Decision {
+    failed("the keyspace was dropped or replaced".to_owned())
 }
 
 fn failed(text: String) -> Decision {

@@ -87,7 +87,7 @@ pub(crate) fn from_kv_error(error: &KvError) -> Reply {
         error if error.was_maybe_applied() => Remedy::Unknown,
         KvError::NotServing | KvError::Drift { .. } | KvError::Joins(_) => Remedy::Elsewhere,
         KvError::AwaitsJoin => Remedy::Elsewhere,
-        KvError::Quorum(_) | KvError::Copying => Remedy::Again,
+        KvError::Quorum(_) | KvError::Copying | KvError::Replaced => Remedy::Again,
         _ => Remedy::Yours,
     };
     let text = match error {

@@ -16,11 +16,13 @@ pub(crate) fn is_transient(failure: &Failure) -> bool {
         }
         // `not_listed`: the owners cannot list their keys right now. `clock_drift`: an overloaded
         // node's clock can briefly appear to be off.
-        Kind::Refused => ["not_listed", "clock_drift"].iter().any(|reason| {
-            failure
-                .document()
-                .contains(&format!(r#""reason":"{reason}""#))
-        }),
+        Kind::Refused => ["not_listed", "clock_drift", "keyspace_replaced"]
+            .iter()
+            .any(|reason| {
+                failure
+                    .document()
+                    .contains(&format!(r#""reason":"{reason}""#))
+            }),
         _ => false,
     }
 }
@@ -47,6 +49,7 @@ mod tests {
         for (kind, reason, passes) in [
             ("refused", "clock_drift", true),
             ("refused", "not_listed", true),
+            ("refused", "keyspace_replaced", true),
             ("refused", "has_keys", false),
             ("busy", "draining", true),
             ("timeout", "timeout", true),

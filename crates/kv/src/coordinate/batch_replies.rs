@@ -140,13 +140,14 @@ impl Coordinator {
                 done(Ok(votes.put_outcome(stamp)));
             }
             Caller::Get(done, keyspace) => {
-                let (mut got, wall_ms) = (votes.get_outcome(), || self.router.wall_ms());
-                hide_flushed(&mut got, view, keyspace);
-                record(
-                    Op::Get,
-                    RequestResult::of_object(got.object.as_ref(), wall_ms),
-                );
-                done(Ok(got));
+                let (mut result, wall_ms) = (Ok(votes.get_outcome()), || self.router.wall_ms());
+                hide_flushed(&mut result, view, keyspace);
+                let end = match &result {
+                    Ok(got) => RequestResult::of_object(got.object.as_ref(), wall_ms),
+                    Err(error) => RequestResult::of_error(error),
+                };
+                record(Op::Get, end);
+                done(result);
             }
         }
     }

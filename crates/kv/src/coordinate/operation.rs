@@ -15,6 +15,7 @@ use super::in_flight::{InFlight, Machine};
 use super::{Coordinator, KeyLocation, Now, RequestTiming};
 use crate::environment::Done;
 use crate::error::KvError;
+use crate::keyspace::read_watermark;
 use crate::metrics::Op;
 
 pub(super) type PutDone = Done<Result<PutOutcome, KvError>>;
@@ -139,11 +140,16 @@ impl Operation {
 }
 
 /// Removes flushed data from a result. A replica may have replied before it learned of a flush that
-/// this node already knows.
-pub(super) fn hide_flushed(got: &mut GetOutcome, view: &View, keyspace: u32) {
-    let floor = view.floors().of(keyspace);
-    if floor > 0 {
-        got.object = got.object.take().and_then(|object| object.above(floor));
+/// this node already knows. Replaces the result with an error if the keyspace was dropped.
+pub(super) fn hide_flushed(result: &mut Result<GetOutcome, KvError>, view: &View, keyspace: u32) {
+    match read_watermark(view, keyspace) {
+        Ok(0) => {}
+        Ok(floor) => {
+            if let Ok(got) = result {
+                got.object = got.object.take().and_then(|object| object.above(floor));
+            }
+        }
+        Err(error) => *result = Err(error),
     }
 }
 
@@ -212,9 +218,7 @@ impl Coordinator {
                 }
                 let done = done.map(|done| -> GetDone {
                     Box::new(move |mut result| {
-                        if let Ok(got) = &mut result {
-                            hide_flushed(got, &host.view_now(), keyspace);
-                        }
+                        hide_flushed(&mut result, &host.view_now(), keyspace);
                         done(result);
                     })
                 });

@@ -19,7 +19,7 @@ use rkv_vnode::View;
 use crate::cluster::ClusterQueries;
 use crate::environment::Done;
 use crate::error::KvError;
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Keyspace, read_watermark};
 use crate::local_node::LocalNode;
 use crate::replica::KV;
 
@@ -42,6 +42,8 @@ pub struct KeyCounts {
     partitions: Vec<Vec<KeyCount>>,
     /// Whether the counts of a partition are those of a replica that is still counting.
     is_counting: bool,
+    /// Whether a member has a newer ring, and so may have omitted a keyspace that was replaced.
+    has_stale_ring: bool,
     /// For each Raft group number, its key count and how many of those keys have a TTL.
     groups: BTreeMap<u64, (u64, u64)>,
     /// For each Raft group whose leader knows it, the mean expiry time of those keys.
@@ -149,6 +151,10 @@ impl KeyCounts {
             at_ms,
             partitions: replicas.iter().map(live).collect(),
             is_counting: replicas.iter().flatten().any(|replica| lacks_keys(replica)),
+            has_stale_ring: reports
+                .values()
+                .filter_map(|report| report.ring)
+                .any(|ring| ring.supersedes(&view.id())),
             groups,
             mean_expiry_ms,
             hashes_with_ttls,
@@ -238,9 +244,9 @@ impl KeyCounter {
     /// Calls `done` with the number of live keys in `keyspace`. Fails if restarted replicas do not
     /// count them in time.
     pub fn count(self: &Arc<Self>, keyspace: &Keyspace, done: Done<Result<u64, KvError>>) {
-        let (n, keyspace) = (keyspace.defaults.n, keyspace.id);
-        self.complete_counts(n, move |key_counts| {
-            done(key_counts.map(|it| it.total(keyspace).0))
+        let id = keyspace.id;
+        self.complete_counts(keyspace, move |key_counts| {
+            done(key_counts.map(|it| it.total(id).0))
         });
     }
 
@@ -350,22 +356,31 @@ impl KeyCounter {
         KeyCounts::of(&self.node.view(), &local, self.node.now_ms())
     }
 
-    /// Like [`KeyCounter::finished_counts`], but fails if replicas are still counting.
+    /// Like [`KeyCounter::finished_counts`], but fails if keys of `keyspace` may be uncounted.
     pub(super) fn complete_counts(
         self: &Arc<Self>,
-        n: Option<u8>,
+        keyspace: &Keyspace,
         done: impl FnOnce(Result<Arc<KeyCounts>, KvError>) + Send + 'static,
     ) {
+        let (node, id) = (self.node.clone(), keyspace.id);
         self.finished_counts(
-            n,
-            Box::new(move |key_counts| match key_counts.is_counting {
-                true => done(Err(KvError::Counting)),
-                false => done(Ok(key_counts)),
+            keyspace.defaults.n,
+            Box::new(move |key_counts| {
+                let watermark = read_watermark(&node.view(), id);
+                done(match watermark {
+                    Err(error) => Err(error),
+                    Ok(_) if key_counts.is_counting => Err(KvError::Counting),
+                    Ok(_) if key_counts.has_stale_ring => Err(KvError::NotListed {
+                        why: "this node's ring is out of date".to_owned(),
+                    }),
+                    Ok(_) => Ok(key_counts),
+                });
             }),
         );
     }
 
-    /// Counts the keyspaces with this `n`. Waits a while for replicas that are still counting.
+    /// Counts the keyspaces with this `n`. Waits a while for replicas that are still counting,
+    /// and for a newer ring that another member has.
     pub(crate) fn finished_counts(self: &Arc<Self>, n: Option<u8>, done: Done<Arc<KeyCounts>>) {
         self.await_counts(n, self.node.now_ms() + COUNTING_TIMEOUT_MS, done);
     }
@@ -375,7 +390,8 @@ impl KeyCounter {
         self.fresh_counts(
             Sources::Owners { n },
             Box::new(move |key_counts| {
-                match key_counts.is_counting && key_counts.at_ms < until_ms {
+                let may_lack_keys = key_counts.is_counting || key_counts.has_stale_ring;
+                match may_lack_keys && key_counts.at_ms < until_ms {
                     true => counter.node.defer(&counter, move |counter| {
                         counter.await_counts(n, until_ms, done)
                     }),
@@ -486,6 +502,7 @@ mod tests {
         let key_counts = KeyCounts {
             at_ms: 0,
             is_counting: false,
+            has_stale_ring: false,
             groups: BTreeMap::new(),
             mean_expiry_ms: BTreeMap::new(),
             hashes_with_ttls: BTreeMap::new(),
@@ -501,5 +518,15 @@ mod tests {
             (key_counts.find(3, 5), key_counts.total(9).0),
             (Some(Partition(1)), 0)
         );
+    }
+
+    #[test]
+    fn report_under_a_newer_ring_is_detected() {
+        use crate::test_node::{node_core, ring, with_default_replaced};
+
+        let [old, new] = [ring(), with_default_replaced(ring())].map(|it| node_core(&it));
+        let reports = BTreeMap::from([(new.me().clone(), new.host().report())]);
+        assert!(KeyCounts::of(&old.view(), &reports, 0).has_stale_ring);
+        assert!(!KeyCounts::of(&new.view(), &reports, 0).has_stale_ring);
     }
 }

@@ -128,6 +128,7 @@ impl KeyScanner {
             false => n - defaults.w.unwrap_or(majority(n)).clamp(1, n) + 1,
         };
         let request = RangeRequest {
+            keyspace: walk.keyspace.id,
             slot: Slot(slot_of(walk.position).unwrap_or_default()),
             command: Command::Keys {
                 from: start_key(walk.position, walk.keyspace.id),

@@ -54,10 +54,10 @@ impl KeyScanner {
             return done(Err(error));
         }
         let scanner = self.clone();
-        let (n, keyspace) = (keyspace.defaults.n, keyspace.clone());
+        let owned = keyspace.clone();
         self.key_counter
-            .complete_counts(n, move |key_counts| match key_counts {
-                Ok(key_counts) => scanner.random_key_of(&keyspace, &key_counts, done),
+            .complete_counts(keyspace, move |key_counts| match key_counts {
+                Ok(key_counts) => scanner.random_key_of(&owned, &key_counts, done),
                 Err(error) => done(Err(error)),
             });
     }
@@ -142,8 +142,18 @@ impl KeyScanner {
         let Some((from, to)) = search.ranges.last().cloned().filter(|_| !is_over) else {
             return (search.done)(Ok((search.live, search.keys)));
         };
+        // A replica checks that the keyspace in which the range starts still exists.
+        let from = match StoreKey::keyspace_of(&from) == Some(search.keyspace) {
+            true => from,
+            false => next_in_keyspace(&from, search.keyspace),
+        };
+        if from >= to {
+            search.ranges.pop();
+            return self.search(search);
+        }
         let most = search.named.saturating_sub(search.keys.len() as u32);
         let request = RangeRequest {
+            keyspace: search.keyspace,
             slot: search.slot,
             command: Command::Keys { from, to, most },
             policy: search.policy,

@@ -49,6 +49,20 @@ pub(crate) fn ring_with(property: &str, value: &str) -> Ring {
     ring
 }
 
+/// Returns the successor of `ring` in which `default` has the number 1 instead of 0.
+pub(crate) fn with_default_replaced(mut ring: Ring) -> Ring {
+    let (name, staged) = ("default".to_owned(), "default:staged-1".to_owned());
+    let settings = rkv_ring::keyspace::Settings::default();
+    for change in [
+        KeyspaceChange::Stage { name, settings },
+        KeyspaceChange::Swap { staged },
+    ] {
+        ring.keyspaces = ring.keyspaces.after(&change, 3).unwrap();
+    }
+    ring.epoch = rkv_ring::Epoch(ring.epoch.0 + 1);
+    ring
+}
+
 /// The lowest components of node `a`, for testing another component without a node core. Time is
 /// virtual, and messages to other members stay in the network.
 pub(crate) struct Foundation {

@@ -8,10 +8,10 @@ use bytes::Bytes;
 use rkv_messages::message::{Answer, Command, Role};
 use rkv_messages::service::{CallScope, VnodeRequest};
 use rkv_ring::NodeName;
-use rkv_storage::{Error, Store};
+use rkv_storage::{Error, Store, StoreKey};
 
 use super::gates::Gate;
-use super::reply::{PendingReply, bad_key, failed, send_reply};
+use super::reply::{PendingReply, bad_key, failed, rejected, send_reply};
 use super::writes::Continuation;
 use super::{Actor, Request};
 use crate::cx::Cx;
@@ -56,6 +56,15 @@ impl Actor {
                 answer: Answer::Held(self.state()),
                 body: stored.unwrap_or_default(),
             });
+        }
+        // The ring may have changed while the command was queued. An empty page would be wrong.
+        if let Command::Keys { from: key, .. } | Command::Parts { whole: key, .. } =
+            &request.command
+            && cx.is_coordinated
+            && StoreKey::keyspace_of(key).is_some_and(|it| self.replica.floors().is_dropped(it))
+        {
+            let reply = rejected("the keyspace was dropped or replaced");
+            return send_reply(request.to, reply, effects);
         }
         if let Command::Keys {
             from,

@@ -51,6 +51,10 @@ impl Host {
                 });
             }
         }
+        // Keys that a later ring has hidden must not be reported as missing under this one.
+        if self.view().floors() != view.floors() {
+            return self.report();
+        }
         report
     }
 }

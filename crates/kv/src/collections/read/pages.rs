@@ -25,7 +25,7 @@ use crate::environment::Done;
 
 use crate::coordinate::KeyLocation;
 use crate::error::KvError;
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Keyspace, read_watermark};
 use crate::range_read::{Pages, RangeRequest, ReplicaPage};
 
 /// Maximum number of elements per reply.
@@ -210,6 +210,7 @@ impl CollectionReader {
     /// Requests the next page. Each has its own timeout, since any number of tombstones may follow.
     fn read_next_page(self: &Arc<Self>, mut reading: CollectionRead) {
         let request = RangeRequest {
+            keyspace: reading.keyspace.id,
             slot: reading.location.slot,
             command: reading.command(),
             policy: reading.policy,
@@ -238,7 +239,10 @@ impl CollectionReader {
             }));
         }
         if is_complete || reading.has_enough(self.node.wall_ms()) {
-            let floor = self.node.view().floors().of(reading.keyspace.id);
+            let floor = match read_watermark(&self.node.view(), reading.keyspace.id) {
+                Ok(floor) => floor,
+                Err(error) => return (reading.done)(Err(error)),
+            };
             if self.node.host().fault() == Fault::PartsOutliveDelete {
                 return reading.end_with_all(self.node.wall_ms());
             }

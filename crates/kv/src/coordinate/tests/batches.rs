@@ -253,3 +253,29 @@ fn silent_owner_gets_hints_before_the_memory_limit_is_reached() {
         assert!(results.iter().all(|it| it.try_recv().unwrap().is_ok()));
     }
 }
+
+#[test]
+fn gets_fail_if_their_keyspace_is_replaced_before_the_replies_arrive() {
+    for leaves_batch in [false, true] {
+        let three = Three::new();
+        let (node, options) = (&three.nodes[0], GetOptions::default());
+        let keyspace = node.catalog().default_keyspace();
+        let results = three.network.in_one_turn(|| {
+            KEYS.map(|key| {
+                let (done, result) = crate::test_node::callback();
+                node.keys().get(keyspace, key, &options, done);
+                result
+            })
+        });
+        three.settle(&[1, 2]);
+        if leaves_batch {
+            node.coordinator().detach_if(|_, _| true);
+        }
+        let ring = crate::test_node::with_default_replaced(ring_of_three());
+        node.host().adopt(Arc::new(ring));
+        three.deliver(0);
+        for result in results {
+            assert_eq!(result.try_recv().unwrap().err(), Some(KvError::Replaced));
+        }
+    }
+}
