@@ -293,6 +293,13 @@ impl Restore<'_> {
             )?;
         }
         for (definition, plan, treatment, incomplete_from_ms) in jobs {
+            let target = existing
+                .keyspaces
+                .iter()
+                .find(|it| it.name == definition.name);
+            if let Some(warning) = target.and_then(restore_quorum::other_site_warning) {
+                self.output.warn(&warning);
+            }
             let changes = &mut report.server_state;
             let result = self
                 .write_and_compare(&definition, plan.as_ref(), treatment, changes)

@@ -24,6 +24,18 @@ pub(super) fn is_quorum(keyspace: &Keyspace) -> bool {
     matches!(keyspace.rule.as_str(), "lww" | "siblings")
 }
 
+/// Returns the warning for a target to which another site may write.
+pub(super) fn other_site_warning(target: &Keyspace) -> Option<String> {
+    (target.properties.get("sites")?.as_str() == Some("both")).then(|| {
+        format!(
+            "{} has sites=both: the other site's writes are discarded, including those that it \
+             acknowledges after this restore, until it has the new copy; stop its writers until \
+             `rkv standby status` there shows that it has caught up",
+            target.name
+        )
+    })
+}
+
 /// Fails unless a keyspace is empty.
 pub(super) fn ensure_empty(node: &Node, name: &str) -> Result<(), Failure> {
     if ExportStream::from(node, name, 0).has_no_key()? {
@@ -92,4 +104,21 @@ pub(super) async fn write(
     let all: Keyspaces = retry(|| node.get_json("/v1/keyspaces"))?;
     let restored = all.keyspaces.iter().find(|it| it.name == *name);
     Ok(restored.map_or(0, |it| it.keys))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn only_a_target_with_two_writable_sites_gets_a_warning() {
+        let warning = |properties: Value| {
+            let target = json!({"name": "a", "rule": "lww", "properties": properties, "keys": 0});
+            other_site_warning(&serde_json::from_value::<Keyspace>(target).unwrap())
+        };
+        assert!(warning(json!({"sites": "both"})).is_some());
+        assert_eq!(warning(json!({"w": 1})), None);
+    }
 }
