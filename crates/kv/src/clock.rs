@@ -5,6 +5,7 @@
 //! whether it may purge data that has expired (`majority`).
 
 mod majority;
+mod pause;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,6 +20,7 @@ use crate::error::KvError;
 use crate::local_node::LocalNode;
 
 use majority::MajorityClock;
+use pause::PauseDetector;
 
 /// A reading of both clocks that takes longer is repeated.
 const MAX_CLOCK_READ_MS: u64 = 2;
@@ -31,6 +33,7 @@ pub struct ClockGuard {
     /// Lock-free copy of `drift.may_stamp()`.
     may_stamp: AtomicBool,
     majority: Mutex<MajorityClock>,
+    pauses: Mutex<PauseDetector>,
 }
 
 impl ClockGuard {
@@ -41,6 +44,7 @@ impl ClockGuard {
             may_stamp: AtomicBool::new(drift.may_stamp()),
             majority: Mutex::new(MajorityClock::new(drift.max_drift_ms())),
             drift: Mutex::new(drift),
+            pauses: Mutex::default(),
         })
     }
 
@@ -132,9 +136,15 @@ impl ClockGuard {
         if clock != 0 {
             let wall_ms = self.node.env().wall_ms();
             let local = self.hlc.reading(wall_ms);
-            self.update_drift(|drift| drift.observe(from, clock, local, wall_ms));
-            self.hlc.witness(clock, wall_ms);
             let (now_ms, unix_ms) = (self.node.now_ms(), Timestamp::last_of(clock).wall_ms());
+            let lag_ms = wall_ms.saturating_sub(unix_ms);
+            self.update_drift(|drift| {
+                // A reading that was queued during a pause is no evidence for or against the clock.
+                if lag_ms <= drift.max_drift_ms() || !self.pauses.lock().explains(lag_ms, now_ms) {
+                    drift.observe(from, clock, local, wall_ms);
+                }
+            });
+            self.hlc.witness(clock, wall_ms);
             self.majority.lock().observe(from, now_ms, unix_ms);
         }
     }
@@ -147,6 +157,7 @@ impl ClockGuard {
     /// Returns whether the wall clock has been stepped since the last call. If so, the caller
     /// should obtain new readings from the peers.
     pub(crate) fn detect_step(&self, now_ms: u64) -> bool {
+        self.pauses.lock().tick(now_ms);
         let wall_ms = self.node.env().wall_ms();
         let local = self.hlc.reading(wall_ms);
         let has_stepped = self.update_drift(|drift| drift.passes(now_ms, wall_ms, local));
@@ -215,5 +226,27 @@ mod tests {
         let seen = Timestamp::last_of((node.wall_ms() + HOUR_MS) << 16);
         assert!(clock.stamp_above(Some(seen)).unwrap() > seen);
         assert!(clock.next_stamp() < seen, "other keys must be unaffected");
+    }
+
+    #[test]
+    fn readings_queued_during_a_pause_are_not_drift() {
+        for (later_ms, lag_ms) in [(0, 60_000), (1_500, 7_000)] {
+            let base = Foundation::new(&ring_of_three());
+            let tick = || base.clock.detect_step(base.node.now_ms());
+            let accepts_writes = |lag_ms: u64| {
+                let reading = (base.node.wall_ms() - lag_ms) << 16;
+                for peer in ["b", "c"].map(NodeName::from) {
+                    base.clock.observe(&peer, reading);
+                }
+                base.clock.check_drift().is_ok()
+            };
+            tick();
+            base.network.advance(8_000);
+            assert!(accepts_writes(7_000), "before the next tick");
+            tick();
+            assert!(accepts_writes(7_000));
+            base.network.advance(later_ms);
+            assert!(!accepts_writes(lag_ms), "the pause does not explain this");
+        }
     }
 }
