@@ -122,9 +122,9 @@ fn every_known_bug_of_storage_faults_is_caught() {
         let last_seen = match bug {
             StorageBug::CorruptionReadAsMissing => 0,
             StorageBug::SoleCopyDiscarded => 0,
-            StorageBug::FailedSyncIgnored => 5,
+            StorageBug::FailedSyncIgnored => 0,
             StorageBug::LogDamageLosesStore => 2,
-            StorageBug::StoreReplacedAtOnce => 38,
+            StorageBug::StoreReplacedAtOnce => 58,
         };
         let seeds = std::iter::once(last_seen).chain(0..CAUGHT_WITHIN);
         let runs = seeds.map(|seed| Options::of_seed(seed).with_storage_faults());
@@ -148,7 +148,7 @@ fn runs_with_a_change_log_satisfy_the_invariants() {
 #[test]
 fn every_known_fault_of_the_change_log_is_caught() {
     // The seed that showed the fault last is tried first.
-    for ((group_fault, check), last_seen) in CHANGE_FAULTS.into_iter().zip([0, 0, 0, 13, 0, 3]) {
+    for ((group_fault, check), last_seen) in CHANGE_FAULTS.into_iter().zip([1, 0, 0, 13, 0, 3]) {
         let caught = std::iter::once(last_seen).chain(0..SEEDS).find(|seed| {
             let run = Options {
                 group_fault,
@@ -243,26 +243,26 @@ fn last_seen(fault: Fault) -> u64 {
     match fault {
         Fault::OverwriteInsteadOfMerge => 1,
         Fault::AckBeforeForward => 20,
-        Fault::DeleteSourceEarly => 53,
-        Fault::HintToOldOwner => 2,
-        Fault::ExpireRewritesValue => 18,
+        Fault::DeleteSourceEarly => 6,
+        Fault::HintToOldOwner => 12,
+        Fault::ExpireRewritesValue => 12,
         Fault::FloorNotAppliedAtOpening => 8,
-        Fault::MajoritySkipped => 30,
-        Fault::HintAckedBeforeSync => 23,
-        Fault::ReapByAgeAlone => 4,
+        Fault::MajoritySkipped => 2,
+        Fault::HintAckedBeforeSync => 16,
+        Fault::ReapByAgeAlone => 2,
         Fault::FallbackAbsenceVotes => 8,
         Fault::MergeIntoLeftover => 4,
         Fault::DeadIdentityReused => 23,
-        Fault::ReapDespiteHints => 12,
-        Fault::UntriedTakenForDead => 4,
+        Fault::ReapDespiteHints => 52,
+        Fault::UntriedTakenForDead => 8,
         Fault::OwnClockAlone => 0,
-        Fault::ReadyByGossip => 37,
-        Fault::FirstClockTrusted => 16,
+        Fault::ReadyByGossip => 5,
+        Fault::FirstClockTrusted => 0,
         Fault::PartsOutliveDelete => 40,
-        Fault::NewReplicasCountAtOnce => 132,
+        Fault::NewReplicasCountAtOnce => 18,
         Fault::NumberReused => 3,
-        Fault::EntryNotSynced => 232,
-        Fault::NoStones => 11,
+        Fault::EntryNotSynced => 178,
+        Fault::NoStones => 192,
         _ => 0,
     }
 }
@@ -305,11 +305,11 @@ fn every_known_fault_of_outages_is_caught() {
     for group_fault in OUTAGE_FAULTS {
         // The seed that showed the fault last is tried first.
         let (last_seen, check) = match group_fault {
-            GroupFault::LocalReadWithoutLease => (104, "14 linear"),
-            GroupFault::EmptyWaitWithoutBarrier => (126, "14 linear"),
-            GroupFault::BlockedStayWithOldLeader => (37, "23 unblocked"),
+            GroupFault::LocalReadWithoutLease => (346, "14 linear"),
+            GroupFault::EmptyWaitWithoutBarrier => (114, "14 linear"),
+            GroupFault::BlockedStayWithOldLeader => (5, "23 unblocked"),
             GroupFault::PopWithoutClaim => (26, "26 departed"),
-            GroupFault::FullStoreBlocksGroup => (37, "22 available"),
+            GroupFault::FullStoreBlocksGroup => (5, "22 available"),
             _ => (26, "22 available"),
         };
         let seeds = std::iter::once(last_seen).chain(0..CAUGHT_WITHIN);
