@@ -218,7 +218,8 @@ pub(super) fn next_in_keyspace(key: &[u8], keyspace: u32) -> Bytes {
 /// Returns the store key range of a keyspace within a slot.
 fn slot_range(slot: Slot, keyspace: u32) -> (Bytes, Bytes) {
     let (start, end) = StoreKey::range(Space::Data, KV.0, slot.0..=slot.0);
-    let from = [&start[..], &keyspace.to_be_bytes()].concat();
+    // `StoreKey::keyspace_of` needs a whole header.
+    let from = [&start[..], &keyspace.to_be_bytes(), &[0; HASH_BYTES]].concat();
     let to = match keyspace.checked_add(1) {
         Some(next) => Bytes::from([&start[..], &next.to_be_bytes()].concat()),
         None => end,
