@@ -507,7 +507,9 @@ fn race<T>(races: &[&[Action]], begin: impl Fn(&Arc<NodeCore>) -> Receiver<T>) {
             for action in *actions {
                 let (node_core, is_sent) = (&node_core, &is_sent);
                 scope.spawn(move || {
-                    while node_core.coordinator().in_flight() == 0
+                    // `in_flight` also counts a queued operation, to which no peer can reply yet.
+                    let table = node_core.coordinator().shard(number);
+                    while table.lock().members().next().is_none()
                         && !is_sent.load(Ordering::Acquire)
                     {
                         // With fewer cores than threads, spinning would starve the sender.
@@ -529,7 +531,7 @@ fn race<T>(races: &[&[Action]], begin: impl Fn(&Arc<NodeCore>) -> Receiver<T>) {
 #[test]
 #[ignore = "system tier: slow"]
 fn put_completes_once_under_concurrent_events() {
-    // A reply that arrives while the put is being sent, or is leaving their batch, must be
+    // A reply that arrives while the put is being sent, or is leaving its batch, must be
     // counted exactly once.
     let races: [&[Action]; 6] = [
         &[b_stores, c_stores],
