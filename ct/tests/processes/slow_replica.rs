@@ -65,6 +65,9 @@ fn cluster(has_services: bool) -> Result<Processes> {
     Ok(cluster)
 }
 
+/// The number of rounds after which the keys repeat.
+const KEY_SETS: usize = 160;
+
 /// Adds `round_trip_ms` to the links between the last node and the other members.
 fn delay_last_node(cluster: &Processes, round_trip_ms: u64) -> Result<()> {
     let others = cluster.nodes[..2].iter();
@@ -85,7 +88,7 @@ fn timed<T>(
 
 fn run_commands(redis: &mut Redis, round: usize, samples: &mut Samples) -> Result<()> {
     for request in REQUESTS.split("; ") {
-        let line = request.replace('#', &(1 + round * 37 % 160).to_string());
+        let line = request.replace('#', &(1 + round * 37 % KEY_SETS).to_string());
         let args = Vec::from_iter(line.split(' '));
         let reply = timed(samples, request, || redis.call(&args))?;
         ensure!(!matches!(reply, Reply::Error(_)), "{line}: {reply:?}");
@@ -197,6 +200,10 @@ fn distant_replica_adds_little_to_any_median_or_99th_percentile() -> Result<()> 
     let (cluster, runtime) = (cluster(true)?, Runtime::new()?);
     let client = runtime.block_on(crate::own_services::client(&cluster))?;
     let mut redis = cluster.nodes[0].redis()?;
+    // Writes all keys and tombstones first, so that scans have the same work in both phases.
+    for round in 0..KEY_SETS {
+        run_commands(&mut redis, round, &mut Samples::new())?;
+    }
     let mut run_for = |duration| -> Result<Samples> {
         let (started, mut samples) = (Instant::now(), Samples::new());
         for round in (0..).take_while(|_| started.elapsed() < duration) {
@@ -205,8 +212,7 @@ fn distant_replica_adds_little_to_any_median_or_99th_percentile() -> Result<()> 
         }
         Ok(samples)
     };
-    // Fills the store with the tombstones that scans skip.
-    run_for(phase / 4)?;
+
     let healthy = run_for(phase)?;
     delay_last_node(&cluster, setting("RKV_ROUND_TRIP_MS", 300)?)?;
     // The time in which nodes and clients measure the new distance.
