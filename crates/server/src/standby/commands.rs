@@ -412,7 +412,7 @@ impl Standby {
             .await
     }
 
-    /// Fails if the primary would stop its writes in vain. The status reports an unreachable one.
+    /// Fails if the primary cannot complete a switchover. The status reports an unreachable one.
     async fn check_can_fence(&self, state: &State) -> Result<(), Error> {
         let Some(primary) = &state.partner else {
             return Ok(());
