@@ -32,10 +32,12 @@
 //! - `catch_up`, `repair`: recovery after a restart or data loss, and routine anti-entropy.
 //! - `gc`: frees dead data.
 //! - `marks`: exports and merges entries for the change log.
+//! - `report`: the progress of that work, for operators.
 //! - `step`: the current transfer steps, for the simulator.
 //!
 //! Components that hold waiting requests:
 //!
+//! - `pending_writes`: writes that the store has yet to complete.
 //! - `gates`: replies that depend on the target of a handoff.
 //! - `replications`: writes that the other owners have yet to store.
 //! - `confirmation`: commands that wait until the replica has the writes of other owners.
@@ -56,28 +58,26 @@ mod hints;
 mod import;
 mod listing;
 mod marks;
+mod pending_writes;
 mod repair;
 mod replicate;
 mod replications;
 mod reply;
+mod report;
 mod resize;
 mod ring_change;
 mod service_requests;
 mod step;
 mod writes;
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 use rkv_messages::message::{Message, ReplicaState, Totals, VnodeId};
-use rkv_ring::{ClusterId, FlushWatermarks, NodeName, PartitionCount, RingId};
-use rkv_storage::{Done, Error, Store};
+use rkv_ring::{ClusterId, NodeName, PartitionCount, RingId};
+use rkv_storage::{Error, Store};
 
-use crate::gc::collections::CollectionPurge;
-use crate::gc::expiry::ExpiryScan;
-use crate::gc::proof::RequestedProof;
+use crate::gc::Collector;
 use crate::gc::reaping::Reaping;
-use crate::gc::sweep::Sweep;
 use crate::handoff::hint_delivery::HintDelivery;
 use crate::handoff::target::HandoffIn;
 use crate::phase::Phase;
@@ -101,14 +101,16 @@ pub use import::ImportOptions;
 pub use marks::{LockedReplica, MarkedEntries};
 pub use step::Step;
 
+pub(crate) use report::{Reporter, repair_report};
 pub(crate) use resize::Successor;
 
 use confirmation::Confirmation;
 use drop_replica::Leaving;
 use gates::Gates;
 use handoff_source::OutgoingHandoff;
+use pending_writes::PendingWrites;
 use replications::Replications;
-pub(crate) use ring_change::Assignment;
+use ring_change::Assignment;
 use writes::Continuation;
 
 #[doc(hidden)]
@@ -116,7 +118,7 @@ pub use crate::compat::actor_names::*;
 
 /// The state machine of one replica.
 pub struct Actor {
-    pub(crate) id: VnodeId,
+    id: VnodeId,
     /// The cluster to which the data belongs.
     cluster: ClusterId,
     /// The ring that was last applied to this replica.
@@ -127,45 +129,48 @@ pub struct Actor {
     is_closed: bool,
     /// Whether the vnode is between [`Vnode::start`] and [`Vnode::stop`].
     is_started: bool,
-    pub(crate) phase: Phase,
-    pub(crate) assignment: Assignment,
-    pub(crate) replica: ReplicaStore,
+    phase: Phase,
+    assignment: Assignment,
+    replica: ReplicaStore,
     vnode: Box<dyn Vnode>,
-    /// The continuation of each in-flight write, in token order.
-    then: VecDeque<(u64, Continuation)>,
-    /// The commit of the last batch that wrote inline. It also covers the earlier batches.
-    pub(crate) pending_commit: Option<Arc<PendingCommit>>,
-    /// The number of failed writes.
-    failures: u64,
+    writes: PendingWrites<Continuation>,
     gates: Gates,
-    /// Callbacks that wait for all writes up to a token, in token order.
-    write_waiters: Vec<(u64, Done)>,
-    pub(crate) outgoing: OutgoingHandoff,
+    outgoing: OutgoingHandoff,
     incoming: Option<HandoffIn>,
     /// Writes being replicated to the other owners.
     replications: Replications,
-    pub(crate) confirmation: Confirmation,
-    pub(crate) hint_delivery: HintDelivery,
-    pub(crate) leaving: Leaving,
+    confirmation: Confirmation,
+    hint_delivery: HintDelivery,
+    leaving: Leaving,
     catch_up: Option<CatchUp>,
-    /// The number of times that the response to [`Event::Damaged`] has become durable.
-    pub(crate) recorded_losses: u64,
     /// Held while a catch-up exchange runs.
     catch_up_permit: Option<TransferPermit>,
-    pub(crate) repair: RepairSchedule,
-    pub(crate) backfill: Backfill,
-    expiry_scan: ExpiryScan,
-    purge: CollectionPurge,
-    pub(crate) reaping: Reaping,
-    requested_proof: RequestedProof,
-    sweep: Sweep,
+    repair: RepairSchedule,
+    backfill: Backfill,
+    gc: Collector,
     ids: Ids,
-    /// A reusable buffer for effects. Empty between steps.
-    pub(crate) effects: Vec<Effect>,
+    host_state: HostState,
+    counters: Counters,
+}
+
+/// The totals of a replica's activity.
+#[derive(Default)]
+pub(crate) struct Counters {
     /// The number of entries repaired by anti-entropy, for metrics and for convergence checks.
     pub(crate) repairs: u64,
     /// The number of commands handled by the service, to identify hot partitions.
-    pub(crate) commands_handled: u64,
+    commands_handled: u64,
+    /// The number of times that the response to [`Event::Damaged`] has become durable.
+    pub(crate) recorded_losses: u64,
+}
+
+/// State that the host keeps under the actor's lock. The actor never reads it.
+#[derive(Default)]
+pub(crate) struct HostState {
+    /// The commit of the last batch that wrote inline. It also covers the earlier batches.
+    pub(crate) pending_commit: Option<Arc<PendingCommit>>,
+    /// A reusable buffer for effects. Empty between steps.
+    pub(crate) effects: Vec<Effect>,
 }
 
 impl Actor {
@@ -190,11 +195,8 @@ impl Actor {
             assignment: Assignment::default(),
             replica: ReplicaStore::new(id, partitions, vnode.cut()),
             vnode,
-            then: VecDeque::new(),
-            pending_commit: None,
-            failures: 0,
+            writes: PendingWrites::new(),
             gates: Gates::default(),
-            write_waiters: Vec::new(),
             outgoing: OutgoingHandoff::new(seed),
             incoming: None,
             replications: Replications::default(),
@@ -202,20 +204,49 @@ impl Actor {
             hint_delivery: HintDelivery::default(),
             leaving: Leaving::default(),
             catch_up: None,
-            recorded_losses: 0,
             catch_up_permit: None,
             repair: RepairSchedule::default(),
             backfill: Backfill::default(),
-            expiry_scan: ExpiryScan::default(),
-            purge: CollectionPurge::default(),
-            reaping: Reaping::default(),
-            requested_proof: RequestedProof::default(),
-            sweep: Sweep::default(),
+            gc: Collector::default(),
             ids: Ids::new(id, seed),
-            effects: Vec::new(),
-            repairs: 0,
-            commands_handled: 0,
+            host_state: HostState::default(),
+            counters: Counters::default(),
         }
+    }
+
+    /// Restores the persisted replica positions and reap watermark. Call before the first event.
+    pub(crate) fn restore(&mut self, places: Option<u8>, reaped: u64) {
+        self.assignment.places = places;
+        self.gc.reaping = Reaping::new(reaped);
+    }
+
+    pub(crate) fn id(&self) -> VnodeId {
+        self.id
+    }
+
+    pub(crate) fn phase(&self) -> &Phase {
+        &self.phase
+    }
+
+    pub(crate) fn replica(&self) -> &ReplicaStore {
+        &self.replica
+    }
+
+    pub(crate) fn replica_mut(&mut self) -> &mut ReplicaStore {
+        &mut self.replica
+    }
+
+    pub(crate) fn counters(&self) -> &Counters {
+        &self.counters
+    }
+
+    pub(crate) fn host_state(&mut self) -> &mut HostState {
+        &mut self.host_state
+    }
+
+    /// Returns whether a call waits for [`Event::Confirmed`].
+    pub(crate) fn has_confirmed_call(&self) -> bool {
+        self.confirmation.has_confirmed()
     }
 
     /// Loads the totals from the store. Call once, before the first event.
@@ -237,11 +268,6 @@ impl Actor {
     pub(crate) fn count_step(&mut self, store: &dyn Store) -> Result<(), Error> {
         self.replica
             .count_step(store, &*self.vnode, CountLimit::STEP)
-    }
-
-    /// Sets the initial flush watermarks. Call before [`Actor::load`].
-    pub(crate) fn open_under(&mut self, floors: &FlushWatermarks) {
-        self.replica.rename_floors(floors);
     }
 
     /// Returns whether the replica has every write that it ever acknowledged, and acknowledges
@@ -316,9 +342,8 @@ impl Actor {
             || self.hint_delivery.drain().is_some()
             || self.repair.is_in_progress()
             || self.backfill.next_peer().is_some()
-            || self.expiry_scan.is_in_progress()
+            || self.gc.is_in_progress()
             || self.replica.next_buried().is_some()
-            || self.reaping.is_in_progress()
             || !self.gates.is_empty()
             || !self.replications.is_empty()
             || self.confirmation.is_in_progress()
@@ -412,7 +437,9 @@ impl Actor {
         self.gates.expire_reads(cx.now_ms);
         self.run_sweep(cx, effects);
         self.run_handoff(cx, effects);
-        self.watch_incoming(cx);
+        if let Some(incoming) = &mut self.incoming {
+            incoming.watch_source(cx);
+        }
         self.run_drain(cx, effects);
         self.run_catch_up(cx, effects);
         self.run_repair(cx, effects);

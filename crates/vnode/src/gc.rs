@@ -15,3 +15,28 @@ pub(crate) mod proof;
 pub(crate) mod reaping;
 mod scan;
 pub(crate) mod sweep;
+
+use rkv_ring::NodeName;
+
+/// The scans and proofs of one replica.
+#[derive(Default)]
+pub(crate) struct Collector {
+    pub(crate) expiry_scan: expiry::ExpiryScan,
+    pub(crate) purge: collections::CollectionPurge,
+    pub(crate) reaping: reaping::Reaping,
+    pub(crate) requested_proof: proof::RequestedProof,
+    pub(crate) sweep: sweep::Sweep,
+}
+
+impl Collector {
+    /// Returns whether the expiry scan or reaping needs the next tick.
+    pub(crate) fn is_in_progress(&self) -> bool {
+        self.expiry_scan.is_in_progress() || self.reaping.is_in_progress()
+    }
+
+    /// Counts a completed exchange with `peer` towards both proofs.
+    pub(crate) fn compared(&mut self, peer: &NodeName, began_ms: u64) {
+        self.reaping.compared(peer, began_ms);
+        self.requested_proof.compared(peer, began_ms);
+    }
+}

@@ -601,15 +601,16 @@ impl Host {
 
     /// Returns whether this node has no replicas and no hints left to hand off.
     pub fn is_drained(&self) -> bool {
-        let is_empty =
-            |actor: &Actor| matches!(actor.phase, Phase::Absent) && !actor.replica.may_have_hints();
+        let is_empty = |actor: &Actor| {
+            matches!(actor.phase(), Phase::Absent) && !actor.replica().may_have_hints()
+        };
         self.mailboxes().all(|mailbox| self.look(mailbox, is_empty))
     }
 
     /// Returns the number of local entries repaired by anti-entropy since boot.
     pub fn repairs(&self) -> u64 {
         self.mailboxes()
-            .map(|mailbox| self.look(mailbox, |actor| actor.repairs))
+            .map(|mailbox| self.look(mailbox, |actor| actor.counters().repairs))
             .sum()
     }
 
@@ -626,7 +627,7 @@ impl Host {
         look: impl FnOnce(&Phase, &Actor) -> T,
     ) -> Option<T> {
         let mailbox = self.mailbox(vnode_id)?;
-        Some(self.look(mailbox, |actor| look(&actor.phase, actor)))
+        Some(self.look(mailbox, |actor| look(actor.phase(), actor)))
     }
 
     /// Returns all entries of a replica that readers can see, for tests and checkers.
@@ -638,9 +639,9 @@ impl Host {
         if !actor.answers() {
             return Ok(Vec::new());
         }
-        let (from, to) = actor.replica.range(Space::Data);
+        let (from, to) = actor.replica().range(Space::Data);
         let all = usize::MAX;
-        let page = actor.replica.page(&*self.store, &from, &to, all, all)?;
+        let page = actor.replica().page(&*self.store, &from, &to, all, all)?;
         Ok(page.entries)
     }
 

@@ -125,6 +125,10 @@ impl Phase {
             Phase::Serving | Phase::CatchingUp { .. } | Phase::Forwarding { .. }
         )
     }
+
+    pub(crate) fn relays_reads(&self) -> bool {
+        matches!(self, Phase::Forwarding { .. })
+    }
 }
 
 /// The stored record of a replica.

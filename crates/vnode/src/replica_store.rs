@@ -710,4 +710,11 @@ impl ReplicaStore {
         }
         token
     }
+
+    /// Returns whether another replica may be dropped because this one has its entries. It may not
+    /// while this node also holds counted hints as a fallback. A write stored only on these two
+    /// nodes would be left with one replica although two acknowledged it.
+    pub(crate) fn may_cover(&self) -> bool {
+        !self.addressed().has_votes()
+    }
 }

@@ -13,7 +13,9 @@ use std::sync::{Arc, OnceLock};
 use rkv_messages::message::{ServiceId, VnodeId};
 use rkv_ring::preflist::{self, Preflist};
 use rkv_ring::walk::Walk;
-use rkv_ring::{DEFAULT_KEYSPACE, FlushWatermarks, NodeName, Partition, Ring, RingId, Status};
+use rkv_ring::{
+    DEFAULT_KEYSPACE, FlushWatermarks, Move, NodeName, Partition, Ring, RingId, Status,
+};
 
 #[doc(hidden)]
 pub use crate::compat::view_names::*;
@@ -369,6 +371,11 @@ impl View {
                 |node| !self.is_down(node),
             ))
         })
+    }
+
+    /// Returns whether this node is the source of `handoff` and the target runs `service`.
+    pub(crate) fn hands_off(&self, handoff: &Move, service: ServiceId) -> bool {
+        handoff.from == self.me && self.offers(&handoff.to, service)
     }
 }
 

@@ -28,7 +28,7 @@ impl Actor {
         self.pump_exchanges(cx, effects);
         let done = self.catch_up.as_ref().is_some_and(|c| {
             c.is_done(cx.view, self.id)
-                && c.is_stored(self.then.front().map(|(token, _)| *token))
+                && c.is_stored(self.writes.oldest_token())
                 && c.has_settled(cx.now_ms, cx.view)
                 && cx.hints_clear_since >= Some(c.since_ms())
         });
@@ -65,7 +65,7 @@ impl Actor {
             phase => Some(phase.incomplete()),
         };
         let Some(mut phase) = phase else {
-            self.recorded_losses += 1;
+            self.counters.recorded_losses += 1;
             return;
         };
         if let Phase::Receiving { since, .. } = &mut phase {
@@ -86,7 +86,7 @@ impl Actor {
                 reason,
             ));
         }
-        self.requested_proof = Default::default();
+        self.gc.requested_proof = Default::default();
         self.repair = RepairSchedule::default();
         self.catch_up = None;
         self.enter(cx, phase, Continuation::LossRecorded, effects);
@@ -94,7 +94,7 @@ impl Actor {
     }
 
     /// Returns the catch-up exchange in progress.
-    pub(crate) fn catching_up_with(&self) -> Option<&Exchange> {
+    pub(super) fn catching_up_with(&self) -> Option<&Exchange> {
         self.catch_up.as_ref().and_then(CatchUp::comparison)
     }
 }

@@ -99,7 +99,7 @@ impl Actor {
             request.command,
             Command::Put { .. } | Command::Repair { .. }
         );
-        if self.relays_reads() && !writes {
+        if self.phase.relays_reads() && !writes {
             return self.relay(cx, request, effects);
         }
         self.decide(cx, request, CallScope::default(), effects);
@@ -273,7 +273,7 @@ impl Actor {
         env: CommandEnv<'_>,
         call: impl FnOnce(&mut dyn Vnode, &Context<'_>, &ReplicaStore) -> T,
     ) -> T {
-        self.commands_handled += 1;
+        self.counters.commands_handled += 1;
         let CommandEnv {
             view,
             store,
@@ -288,7 +288,7 @@ impl Actor {
             wall_ms,
             floor: self.phase.floor(),
             floors: self.replica.floors(),
-            reaped: self.reaping.watermark(),
+            reaped: self.gc.reaping.watermark(),
             held: &held,
             look: &look,
         };

@@ -163,6 +163,6 @@ impl Actor {
     fn drop_entries(&mut self, effects: &mut Vec<Effect>) {
         self.leaving.dropping = true;
         let token = self.replica.drop_all(Space::Data, effects);
-        self.then.push_back((token, Continuation::Nothing));
+        self.writes.push(token, Continuation::Nothing);
     }
 }

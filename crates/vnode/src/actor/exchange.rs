@@ -125,13 +125,6 @@ impl Actor {
         answers || incoming.is_some_and(|incoming| incoming.from == *from)
     }
 
-    /// Returns whether another replica may be dropped because this one has its entries. It may not
-    /// while this node also holds counted hints as a fallback. A write stored only on these two
-    /// nodes would be left with one replica although two acknowledged it.
-    fn may_cover(&self) -> bool {
-        !self.replica.addressed().has_votes()
-    }
-
     fn answer_sums(
         &mut self,
         cx: &Cx<'_>,
@@ -144,7 +137,7 @@ impl Actor {
             Some(Answer::NotOwner(cx.view.id()))
         } else if !self.replica.is_counted() {
             Some(Answer::Busy)
-        } else if !both_ways && !self.may_cover() {
+        } else if !both_ways && !self.replica.may_cover() {
             Some(rejected(HOLDS_HINTS))
         } else {
             None
@@ -165,7 +158,7 @@ impl Actor {
             id,
             refused,
             differ,
-            reaped: self.reaping.watermark(),
+            reaped: self.gc.reaping.watermark(),
             equal_chunks,
         };
         self.answer_comparison(cx, to, message, immediately, effects);
@@ -255,7 +248,7 @@ impl Actor {
         let (start, both_ways) = (request.from.clone(), request.both_ways);
         let answered = if !self.is_comparable(cx, &to) {
             Err(Answer::NotOwner(cx.view.id()))
-        } else if !both_ways && !self.may_cover() {
+        } else if !both_ways && !self.replica.may_cover() {
             Err(rejected(HOLDS_HINTS))
         } else if both_ways && !cx.budget.allows(Urgency::Repair, cx.now_ms) {
             Err(Answer::Busy)
@@ -406,7 +399,7 @@ impl Actor {
     /// Counts repaired entries. Entries received during catch-up do not count as repairs.
     fn count_repairs(&mut self, entries: u32) {
         if self.phase == Phase::Serving {
-            self.repairs += u64::from(entries);
+            self.counters.repairs += u64::from(entries);
         }
     }
 

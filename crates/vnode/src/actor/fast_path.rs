@@ -60,7 +60,7 @@ impl Actor {
 
     /// Records that inline writes failed to persist.
     pub(crate) fn has_lost(&mut self) {
-        self.failures += 1;
+        self.writes.count_inline_failure();
         self.replica.has_lost();
     }
 
@@ -91,7 +91,7 @@ impl Actor {
                     // The retry takes the normal path.
                     None => failed(&Error::Busy),
                     Some(Err(error)) => {
-                        self.failures += 1;
+                        self.writes.count_inline_failure();
                         failed(&error)
                     }
                 };

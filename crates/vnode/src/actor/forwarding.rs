@@ -90,10 +90,6 @@ impl Actor {
         }
     }
 
-    pub(super) fn relays_reads(&self) -> bool {
-        matches!(self.phase, Phase::Forwarding { .. })
-    }
-
     /// Relays a read to the handoff target, which may already be the owner.
     pub(super) fn relay(&mut self, cx: &Cx<'_>, request: Request, effects: &mut Vec<Effect>) {
         let Phase::Forwarding {

@@ -23,17 +23,17 @@ impl Actor {
             return;
         }
         self.replica.keep_to(floors, cx.store, &*self.vnode);
-        self.sweep = Sweep::default();
+        self.gc.sweep = Sweep::default();
     }
 
     pub(super) fn run_sweep(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
-        let is_in_flight = |token| self.then.iter().any(|(write, _)| *write == token);
-        let deletes = self
-            .sweep
-            .run(cx, &mut self.replica, self.failures, is_in_flight, effects);
+        let is_in_flight = |token| self.writes.iter().any(|(write, _)| *write == token);
+        let (replica, failures) = (&mut self.replica, self.writes.failures());
+        let sweep = &mut self.gc.sweep;
+        let deletes = sweep.run(cx, replica, failures, is_in_flight, effects);
         if !deletes.is_empty() {
             self.write(cx, deletes, false, Continuation::Nothing, effects);
-            self.sweep.submitted(self.replica.last_token());
+            self.gc.sweep.submitted(self.replica.last_token());
         }
     }
 
@@ -49,15 +49,15 @@ impl Actor {
 
     /// Frees expired values and the elements of deleted collections.
     pub(super) fn run_purges(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
-        self.expiry_scan.start_delay(cx.now_ms);
+        self.gc.expiry_scan.start_delay(cx.now_ms);
         if self.may_rewrite(cx, effects) {
-            let writes = self
-                .expiry_scan
-                .run(cx, &mut self.replica, &*self.vnode, effects);
+            let (replica, vnode) = (&mut self.replica, &*self.vnode);
+            let writes = self.gc.expiry_scan.run(cx, replica, vnode, effects);
             self.write_in_background(cx, writes, effects);
         }
         if self.may_rewrite(cx, effects) {
-            let writes = self.purge.run(cx, &mut self.replica, &*self.vnode, effects);
+            let (replica, vnode) = (&mut self.replica, &*self.vnode);
+            let writes = self.gc.purge.run(cx, replica, vnode, effects);
             self.write_in_background(cx, writes, effects);
         }
     }
@@ -67,7 +67,7 @@ impl Actor {
             return;
         }
         let (replica, vnode) = (&mut self.replica, &*self.vnode);
-        let mut writes = self.reaping.run(cx, self.id, replica, vnode, effects);
+        let mut writes = self.gc.reaping.run(cx, self.id, replica, vnode, effects);
         if !writes.is_empty() {
             writes.push(self.record(&self.phase));
             self.write(cx, writes, false, Continuation::Nothing, effects);
@@ -76,7 +76,7 @@ impl Actor {
 
     /// Adopts and persists a peer's reap watermark.
     pub(super) fn learn_reaped(&mut self, cx: &Cx<'_>, reaped: u64, effects: &mut Vec<Effect>) {
-        if self.reaping.adopt_watermark(cx, reaped) {
+        if self.gc.reaping.adopt_watermark(cx, reaped) {
             let record = self.record(&self.phase);
             self.write(cx, [record], false, Continuation::Nothing, effects);
         }

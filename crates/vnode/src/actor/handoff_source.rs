@@ -130,6 +130,20 @@ impl OutgoingHandoff {
             });
         }
     }
+
+    pub(super) fn forwarding_written(
+        &mut self,
+        cx: &Cx<'_>,
+        session: SessionId,
+        effects: &mut Vec<Effect>,
+    ) {
+        if let Some(out) = self.session(session) {
+            out.stage = Stage::Ready;
+            out.note_quiet(cx.now_ms);
+            self.permit = None;
+            self.report_ready(cx.now_ms, effects);
+        }
+    }
 }
 
 impl Actor {
@@ -139,7 +153,7 @@ impl Actor {
             return;
         }
         let handoff = cx.view.ring().moves.get(&self.id.partition);
-        let Some(handoff) = handoff.filter(|m| self.moves_by(cx, m)) else {
+        let Some(handoff) = handoff.filter(|m| cx.view.hands_off(m, self.id.service)) else {
             return;
         };
         self.repeat_readiness(cx, effects);
@@ -148,11 +162,6 @@ impl Actor {
         } else {
             self.begin_session(cx, handoff, effects);
         }
-    }
-
-    /// Returns whether this node is the source of `handoff` and the target runs the service.
-    pub(super) fn moves_by(&self, cx: &Cx<'_>, handoff: &Move) -> bool {
-        handoff.from == *cx.view.me() && cx.view.offers(&handoff.to, self.id.service)
     }
 
     fn repeat_readiness(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
@@ -181,7 +190,11 @@ impl Actor {
             let reason = format!("{} timed out", out.to);
             return self.abort_handoff(cx, reason, effects);
         }
-        out.ask(cx.now_ms, (cx.view.id(), self.reaping.watermark()), effects);
+        out.ask(
+            cx.now_ms,
+            (cx.view.id(), self.gc.reaping.watermark()),
+            effects,
+        );
         self.pump_handoff(cx, effects);
     }
 
@@ -211,7 +224,7 @@ impl Actor {
         let mut out = HandoffOut::new(self.id, to, session, attempt, resume, cx.now_ms);
         out.ask(
             cx.now_ms.max(1_000),
-            (cx.view.id(), self.reaping.watermark()),
+            (cx.view.id(), self.gc.reaping.watermark()),
             effects,
         );
         self.outgoing.out = Some(out);
@@ -326,20 +339,6 @@ impl Actor {
             lost: false,
         };
         self.enter(cx, phase, Continuation::Forwarding { session }, effects);
-    }
-
-    pub(super) fn forwarding_written(
-        &mut self,
-        cx: &Cx<'_>,
-        session: SessionId,
-        effects: &mut Vec<Effect>,
-    ) {
-        if let Some(out) = self.outgoing.session(session) {
-            out.stage = Stage::Ready;
-            out.note_quiet(cx.now_ms);
-            self.outgoing.permit = None;
-            self.outgoing.report_ready(cx.now_ms, effects);
-        }
     }
 
     /// Aborts the session. If it was not ready yet, the replica continues to serve alone. Otherwise

@@ -127,7 +127,7 @@ impl Actor {
         if let Some(incoming) = self.incoming_session(&from, session) {
             let kept = incoming.kept;
             let opening = |then: &Continuation| matches!(then, Continuation::Opened { .. });
-            if !self.then.iter().any(|(_, then)| opening(then)) {
+            if !self.writes.iter().any(|(_, then)| opening(then)) {
                 effects.push(session_opened(self.id, from, session, Ok(kept), false));
             }
             return;
@@ -161,7 +161,7 @@ impl Actor {
         let kept = keeps.then(|| self.replica.totals());
         if kept.is_none() {
             let token = self.replica.drop_all(Space::Data, effects);
-            self.then.push_back((token, Continuation::Nothing));
+            self.writes.push(token, Continuation::Nothing);
         }
         self.incoming = Some(incoming(kept));
         let phase = Phase::Receiving {
@@ -197,20 +197,6 @@ impl Actor {
             Err(format!("its replica is in state {:?}", self.state()))
         } else {
             Ok(handoff.since)
-        }
-    }
-
-    /// Releases the permit of an incoming handoff whose source is down or silent.
-    pub(super) fn watch_incoming(&mut self, cx: &Cx<'_>) {
-        let Some(incoming) = self.incoming.as_mut() else {
-            return;
-        };
-        if !cx.view.is_up(&incoming.from) {
-            incoming.give_place_back();
-        } else if cx.is_paused() {
-            incoming.note_heard(cx.now_ms);
-        } else {
-            incoming.give_idle_place_back(cx.now_ms);
         }
     }
 

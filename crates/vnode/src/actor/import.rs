@@ -21,6 +21,7 @@ use super::writes::Continuation;
 use crate::cx::Cx;
 use crate::effect::Effect;
 use crate::phase::Phase;
+use crate::service::Vnode;
 use crate::view::View;
 
 /// Limits on the entries and bytes converted per batch.
@@ -35,6 +36,22 @@ pub struct ImportOptions {
     pub boot: u64,
     /// Whether the data comes from another cluster.
     pub is_foreign: bool,
+}
+
+impl ImportOptions {
+    fn lift(&self, vnode: &dyn Vnode, key: &[u8], entry: Bytes) -> Option<Bytes> {
+        let floor = self.floors.of(StoreKey::keyspace_of(key)?);
+        if floor == 0 {
+            return Some(entry);
+        }
+        // No restamped request uses this sequence number.
+        let stamp = Timestamp {
+            time: floor.saturating_add(1),
+            boot: self.boot,
+            seq: u32::MAX,
+        };
+        vnode.lifted(&entry, floor, stamp)
+    }
 }
 
 impl Actor {
@@ -114,7 +131,7 @@ impl Actor {
             for (key, entry) in page {
                 if let Some(entry) = self.replica.above(&key, entry)
                     && let Some(hint_key) = hint_key(&key, options.is_foreign, default)
-                    && let Some(entry) = self.lifted(&hint_key, entry, options)
+                    && let Some(entry) = options.lift(&*self.vnode, &hint_key, entry)
                 {
                     let hint = self.contents().hint_of_foreign(store, &hint_key, entry)?;
                     batch.put(hint_key, hint.encode());
@@ -124,23 +141,9 @@ impl Actor {
             }
             store.apply(&batch)?;
         }
-        self.open_under(&options.floors);
+        self.replica.rename_floors(&options.floors);
         self.load(store)?;
         Ok(turned)
-    }
-
-    fn lifted(&self, key: &[u8], entry: Bytes, options: &ImportOptions) -> Option<Bytes> {
-        let floor = options.floors.of(StoreKey::keyspace_of(key)?);
-        if floor == 0 {
-            return Some(entry);
-        }
-        // No restamped request uses this sequence number.
-        let stamp = Timestamp {
-            time: floor.saturating_add(1),
-            boot: options.boot,
-            seq: u32::MAX,
-        };
-        self.vnode.lifted(&entry, floor, stamp)
     }
 }
 

@@ -67,7 +67,7 @@ impl Actor {
             (Role::Fallback, _) => Space::Data,
             (_, Some(rejection)) => return send_reply(to, rejection, effects),
             // The handoff target may have newer data, and the other owners can serve the request.
-            _ if self.relays_reads() => return send_reply(to, Answer::Busy, effects),
+            _ if self.phase.relays_reads() => return send_reply(to, Answer::Busy, effects),
             _ => Space::Data,
         };
         match element_page(cx, self.contents(), command, space) {

@@ -63,10 +63,7 @@ impl LockedReplica<'_> {
 
     /// Calls `done` when the writes in flight have completed, or one has failed.
     pub fn after_writes(&mut self, done: Done) {
-        match self.actor.then.back() {
-            Some((token, _)) => self.actor.write_waiters.push((*token, done)),
-            None => done(Ok(())),
-        }
+        self.actor.writes.after_all(done);
     }
 
     fn age_ms(&self, since: Since) -> u64 {
@@ -244,17 +241,6 @@ impl Actor {
         }
     }
 
-    /// Passes the result of a write to the callers of [`LockedReplica::after_writes`].
-    pub(super) fn notify_write_waiters(&mut self, result: &Result<(), Error>) {
-        let oldest = self.then.front().map_or(u64::MAX, |it| it.0);
-        let ready = self
-            .write_waiters
-            .partition_point(|it| result.is_err() || it.0 < oldest);
-        for (_, done) in self.write_waiters.drain(..ready) {
-            done(result.clone());
-        }
-    }
-
     /// Advances a reaping proof that begins after `since_ms`. Fails with what it waits for.
     pub(crate) fn prove(
         &mut self,
@@ -262,7 +248,7 @@ impl Actor {
         since_ms: u64,
         effects: &mut Vec<Effect>,
     ) -> Result<(), String> {
-        let proof = &mut self.requested_proof;
+        let proof = &mut self.gc.requested_proof;
         if proof.is_proven(cx.view.id(), since_ms) {
             return Ok(());
         }

@@ -36,8 +36,7 @@ impl Actor {
             self.replica.doubt(cx.store, &*self.vnode);
         }
         if exchange.is_certain() {
-            self.reaping.compared(&exchange.with, began_ms);
-            self.requested_proof.compared(&exchange.with, began_ms);
+            self.gc.compared(&exchange.with, began_ms);
         }
     }
 

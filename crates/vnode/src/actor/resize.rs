@@ -13,7 +13,6 @@ use super::reply::send_reply;
 use super::{Actor, Event};
 use crate::cx::Cx;
 use crate::effect::Effect;
-use crate::gc::reaping::Reaping;
 use crate::gc::sweep::Sweep;
 use crate::handoff::hint_delivery::HintDelivery;
 use crate::phase::{Phase, Record};
@@ -52,7 +51,7 @@ impl Actor {
         self.repair = RepairSchedule::default();
         self.backfill = Backfill::default();
         self.hint_delivery = HintDelivery::default();
-        self.sweep = Sweep::default();
+        self.gc.sweep = Sweep::default();
         self.leaving.begin_proof();
         self.gates.reject_reads(cx.view.id(), effects);
         self.gates.fail_writes(cx.view.id(), effects);
@@ -101,8 +100,9 @@ impl Actor {
         let phase = record.as_ref().map_or(Phase::Absent, |it| it.phase.clone());
         let mut successor = Actor::new(id, cluster, partitions, phase, vnode, seed);
         successor.leaving = Leaving::since(now_ms);
-        successor.assignment.places = record.as_ref().and_then(|record| record.places);
-        successor.reaping = Reaping::new(record.map_or(0, |record| record.reaped));
+        if let Some(record) = record {
+            successor.restore(record.places, record.reaped);
+        }
         let replicas: Vec<_> = predecessors
             .iter()
             .map(|predecessor| &predecessor.replica)
@@ -116,7 +116,7 @@ impl Actor {
             successor
                 .replications
                 .take_over(&mut predecessor.replications, is_mine);
-            successor.repairs += std::mem::take(&mut predecessor.repairs);
+            successor.counters.repairs += std::mem::take(&mut predecessor.counters.repairs);
         }
         successor
     }

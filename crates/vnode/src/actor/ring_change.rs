@@ -63,7 +63,7 @@ impl Actor {
         }
         self.hint_delivery.ring_changed();
         let handoff = cx.view.ring().moves.get(&self.id.partition);
-        let mine = handoff.filter(|m| self.moves_by(cx, m));
+        let mine = handoff.filter(|m| cx.view.hands_off(m, self.id.service));
         self.align_session(cx, mine, effects);
         self.set_started(cx.view.owns(self.id.partition));
         let before = std::mem::replace(

@@ -38,7 +38,7 @@ impl Actor {
             }
             VnodeRequest::Mark => return self.report_mark(cx, request.to, effects),
             // The handoff target may already be the owner and have later writes.
-            _ if self.relays_reads() => Err(Answer::Busy),
+            _ if self.phase.relays_reads() => Err(Answer::Busy),
             VnodeRequest::Call {
                 key,
                 command,
@@ -110,7 +110,7 @@ impl Actor {
         scope: CallScope,
         effects: &mut Vec<Effect>,
     ) {
-        if !self.relays_reads() {
+        if !self.phase.relays_reads() {
             self.decide(cx, request, scope, effects);
         } else if scope == CallScope::default() {
             self.relay(cx, request, effects);
@@ -133,7 +133,7 @@ impl Actor {
     pub(super) fn run_confirmation(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
         let (replica, ids) = (&self.replica, &mut self.ids);
         self.confirmation
-            .advance(cx, self.id, replica, self.failures, ids, effects);
+            .advance(cx, self.id, replica, self.writes.failures(), ids, effects);
     }
 
     /// Replies with this replica's mark, unless it may have lost writes that it acknowledged.
@@ -212,7 +212,7 @@ impl Actor {
         let live = covered.filter(|(_, entry)| self.vnode.nature(entry).is_live(cx.wall_ms));
         let entries = live.filter_map(|(key, entry)| Some((user_key(&key)?, entry)));
         let entries = entries.collect();
-        self.commands_handled += 1;
+        self.counters.commands_handled += 1;
         let items = self.vnode.handle_coverage(query, entries);
         let items = items.map_err(rejected)?;
         Ok(ResultPage { items, next })

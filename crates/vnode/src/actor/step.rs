@@ -84,7 +84,7 @@ impl Actor {
             (self.leaving.dropping, Step::Dropping),
             (self.hint_delivery.drain().is_some(), Step::DrainingHints),
             (self.repair.exchange().is_some(), Step::Mending),
-            (self.reaping.is_proving(), Step::Reaping),
+            (self.gc.reaping.is_proving(), Step::Reaping),
         ];
         let others = others.into_iter().filter(|(is_in, _)| *is_in);
         let others = others.map(|(_, step)| step);

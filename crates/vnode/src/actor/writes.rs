@@ -86,7 +86,7 @@ impl Actor {
             .replica
             .write(cx.store, &*self.vnode, writes, sync, effects);
         self.replica.marks.is_filling = false;
-        self.then.push_back((token, then));
+        self.writes.push(token, then);
     }
 
     /// Like [`Actor::write`], for a continuation that also confirms entries which the replica seemed
@@ -99,7 +99,7 @@ impl Actor {
         then: Continuation,
         effects: &mut Vec<Effect>,
     ) {
-        let (then, failures) = (Box::new(then), self.failures);
+        let (then, failures) = (Box::new(then), self.writes.failures());
         let then = Continuation::UnlessFailed { then, failures };
         self.write(cx, writes, sync, then, effects);
     }
@@ -134,13 +134,6 @@ impl Actor {
         );
     }
 
-    /// Removes and returns the continuation of the write `token`.
-    fn take_continuation(&mut self, token: u64) -> Continuation {
-        let at = self.then.binary_search_by_key(&token, |(write, _)| *write);
-        let taken = at.ok().and_then(|at| self.then.remove(at));
-        taken.map_or(Continuation::Nothing, |(_, then)| then)
-    }
-
     /// Returns the write that persists `phase`.
     pub(super) fn record(&self, phase: &Phase) -> Write {
         let record = self.record_in(phase);
@@ -153,7 +146,7 @@ impl Actor {
             cluster: self.cluster,
             phase: phase.clone(),
             places: self.assignment.places,
-            reaped: self.reaping.watermark(),
+            reaped: self.gc.reaping.watermark(),
         })
     }
 
@@ -193,13 +186,12 @@ impl Actor {
         effects: &mut Vec<Effect>,
     ) {
         self.replica.landed(cx.store, &*self.vnode, token, &result);
-        let then = self.take_continuation(token);
-        self.notify_write_waiters(&result);
+        let then = self.writes.complete(token, &result);
+        let then = then.unwrap_or(Continuation::Nothing);
         match &result {
             Ok(()) => self.run_continuation(cx, then, effects),
             Err(error) => {
-                self.failures += 1;
-                self.requested_proof = Default::default();
+                self.gc.requested_proof = Default::default();
                 self.repeat_rebuild(cx);
                 self.write_failed(cx, then, error, effects);
             }
@@ -213,9 +205,9 @@ impl Actor {
     fn run_continuation(&mut self, cx: &Cx<'_>, then: Continuation, effects: &mut Vec<Effect>) {
         match then {
             Continuation::Nothing => {}
-            Continuation::LossRecorded => self.recorded_losses += 1,
+            Continuation::LossRecorded => self.counters.recorded_losses += 1,
             Continuation::MarksRecovered => self.replica.end_mark_recovery(),
-            Continuation::ProofSynced(began_ms) => self.requested_proof.synced(began_ms),
+            Continuation::ProofSynced(began_ms) => self.gc.requested_proof.synced(began_ms),
             Continuation::Answer(pending, Some(gate)) => {
                 self.pass_gate(cx, (gate, pending), effects)
             }
@@ -233,12 +225,14 @@ impl Actor {
             Continuation::Marked { session, forwards } => {
                 self.equal_and_synced(session, forwards, effects)
             }
-            Continuation::Forwarding { session } => self.forwarding_written(cx, session, effects),
+            Continuation::Forwarding { session } => {
+                self.outgoing.forwarding_written(cx, session, effects)
+            }
             Continuation::Filled { to, id, changed } => {
                 effects.push(filled(to, id, changed, Answer::Stored));
             }
             Continuation::Compared { to, message } => effects.push(Effect::Send { to, message }),
-            Continuation::UnlessFailed { then, failures } if failures == self.failures => {
+            Continuation::UnlessFailed { then, failures } if failures == self.writes.failures() => {
                 self.run_continuation(cx, *then, effects);
             }
             Continuation::UnlessFailed { then, .. } => {

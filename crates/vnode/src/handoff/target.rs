@@ -156,6 +156,17 @@ impl HandoffIn {
         }
         None
     }
+
+    /// Releases the permit if the source is down or silent.
+    pub(crate) fn watch_source(&mut self, cx: &Cx<'_>) {
+        if !cx.view.is_up(&self.from) {
+            self.give_place_back();
+        } else if cx.is_paused() {
+            self.note_heard(cx.now_ms);
+        } else {
+            self.give_idle_place_back(cx.now_ms);
+        }
+    }
 }
 
 #[cfg(test)]

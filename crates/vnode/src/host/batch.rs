@@ -165,7 +165,7 @@ impl Host {
         let mut outbox = super::Outbox::default();
         for partition in partitions {
             if let Some(mailbox) = self.mailbox_in(&view, VnodeId { service, partition }) {
-                let token = mailbox.actor.lock().replica.begin_commit();
+                let token = mailbox.actor.lock().replica_mut().begin_commit();
                 let result = Err(error.clone());
                 self.deliver(mailbox, Event::Landed { token, result }, &mut outbox);
             }
@@ -175,10 +175,10 @@ impl Host {
 
     /// Turns the replica's unpersisted inline writes, if any, into an ordinary in-flight write.
     pub(super) fn track_inline_writes(&self, actor: &mut Actor) {
-        if let Some(commit) = actor.pending_commit.take()
+        if let Some(commit) = actor.host_state().pending_commit.take()
             && !commit.is_done.load(Ordering::Acquire)
         {
-            let done = self.when_landed(actor.id, actor.replica.begin_commit());
+            let done = self.when_landed(actor.id(), actor.replica_mut().begin_commit());
             self.store.land(commit.generation, done);
         }
     }

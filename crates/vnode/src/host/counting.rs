@@ -66,14 +66,14 @@ impl Host {
     fn uncounted(&self) -> impl Iterator<Item = (VnodeId, &Mailbox)> {
         let vnode_ids = self.active_replicas().into_iter();
         let mailboxes = vnode_ids.filter_map(|vnode_id| Some((vnode_id, self.mailbox(vnode_id)?)));
-        mailboxes.filter(|(_, mailbox)| !self.look(mailbox, |actor| actor.replica.is_counted()))
+        mailboxes.filter(|(_, mailbox)| !self.look(mailbox, |actor| actor.replica().is_counted()))
     }
 
     /// Takes one step. Returns whether the count has finished.
     fn count_step(&self, mailbox: &Mailbox) -> Result<bool, Error> {
         let result = mailbox.actor.lock().count_step(&*self.store);
         // Also handles the events that were queued in the meantime.
-        let is_counted = self.look(mailbox, |actor| actor.replica.is_counted());
+        let is_counted = self.look(mailbox, |actor| actor.replica().is_counted());
         result.map(|()| is_counted)
     }
 }

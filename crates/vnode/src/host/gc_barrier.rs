@@ -55,8 +55,8 @@ impl Host {
         let ignores_hints = self.settings.fault.active() == Fault::ReapDespiteHints;
         let is_unsettled = |actor: &Actor| {
             let is_plain =
-                matches!(actor.phase, Phase::Serving | Phase::Absent) && !actor.is_left_over();
-            let has_hints = actor.replica.may_have_hints();
+                matches!(actor.phase(), Phase::Serving | Phase::Absent) && !actor.is_left_over();
+            let has_hints = actor.replica().may_have_hints();
             !is_plain || (has_hints && !ignores_hints) || actor.is_moving()
         };
         let is_unsettled = |vnode_id: &VnodeId| {

@@ -44,7 +44,7 @@ pub fn is_replicated(ring: &Ring, me: &NodeName, default_n: Option<u8>) -> bool 
 }
 
 fn is_affected(actor: &Actor, loss: &Loss) -> bool {
-    let ranges = [Space::Data, Space::Hint].map(|space| actor.replica.range(space));
+    let ranges = [Space::Data, Space::Hint].map(|space| actor.replica().range(space));
     ranges.iter().any(|(start, end)| loss.overlaps(start, end))
 }
 
@@ -73,7 +73,7 @@ impl Host {
             replicas: self.affected_by(&loss),
         });
         marking.replicas.retain(|id, before| {
-            let recorded = |mailbox| self.look(mailbox, |actor| actor.recorded_losses);
+            let recorded = |mailbox| self.look(mailbox, |actor| actor.counters().recorded_losses);
             self.mailbox(*id).is_none_or(|it| recorded(it) == *before)
         });
         if marking.replicas.is_empty() && !self.is_recovering_marks() {
@@ -89,15 +89,16 @@ impl Host {
     }
 
     fn affected_by(&self, loss: &Loss) -> BTreeMap<VnodeId, u64> {
-        let affected =
-            |actor: &Actor| is_affected(actor, loss).then_some((actor.id, actor.recorded_losses));
+        let affected = |actor: &Actor| {
+            is_affected(actor, loss).then_some((actor.id(), actor.counters().recorded_losses))
+        };
         let mailboxes = self.repairable(None);
         mailboxes.filter_map(|it| self.look(it, affected)).collect()
     }
 
     /// Returns the number of replicas that may lack acknowledged writes and are being rebuilt.
     pub fn rebuilding(&self) -> usize {
-        let is_lost = |actor: &Actor| matches!(actor.phase, Phase::CatchingUp { lost: true, .. });
+        let is_lost = |actor: &Actor| matches!(actor.phase(), Phase::CatchingUp { lost: true, .. });
         let mailboxes = self.repairable(None);
         mailboxes.filter(|it| self.look(it, is_lost)).count()
     }

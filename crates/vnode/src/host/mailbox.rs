@@ -404,7 +404,7 @@ impl Host {
         let is_read = matches!(command, Command::Get { .. });
         let answered = actor.execute_inline(env, command, body);
         if let (Persistence::Batch(commit), Answer::Stored) = (persistence, &answered.0) {
-            actor.pending_commit = Some(commit.clone());
+            actor.host_state().pending_commit = Some(commit.clone());
         }
         if !is_read {
             self.update_active(mailbox, &actor);
@@ -421,9 +421,9 @@ impl Host {
             mailbox.active.store(active, Ordering::Relaxed);
             let mut all = self.active.lock();
             if active {
-                all.insert(actor.id);
+                all.insert(actor.id());
             } else {
-                all.remove(&actor.id);
+                all.remove(&actor.id());
             }
         }
     }
@@ -451,18 +451,18 @@ impl Host {
             self.track_inline_writes(actor);
         }
         let now_ms = self.env.now_ms();
-        let hints_clear_since = match actor.phase {
-            Phase::CatchingUp { .. } => self.hints_clear_since(view, actor.id, now_ms),
+        let hints_clear_since = match actor.phase() {
+            Phase::CatchingUp { .. } => self.hints_clear_since(view, actor.id(), now_ms),
             _ => None,
         };
         let quiet_at = match event {
-            Event::Tick if actor.replica.oldest_trace_ms().is_some() => {
-                self.quiet_at(view, actor.id)
+            Event::Tick if actor.replica().oldest_trace_ms().is_some() => {
+                self.quiet_at(view, actor.id())
             }
             _ => None,
         };
         let mut running = self.services.iter();
-        let running = running.find(|r| r.service.id() == actor.id.service);
+        let running = running.find(|r| r.service.id() == actor.id().service);
         let cx = Cx {
             now_ms,
             wall_ms: self.wall_ms(),
@@ -479,7 +479,7 @@ impl Host {
             has_entries: running.is_some_and(|running| running.service.has_entries()),
             is_coordinated: running.is_some_and(|running| running.service.is_coordinated()),
         };
-        if matches!(event, Event::Tick) && has_old_tombstones(&cx, &actor.replica) {
+        if matches!(event, Event::Tick) && has_old_tombstones(&cx, actor.replica()) {
             self.request_gc_barrier();
         }
         self.configure_marks(view, actor);
@@ -497,7 +497,7 @@ impl Host {
             | Event::MoveOn
             | Event::CompareOn => Some(self.env.now_us()),
         };
-        let mut effects = std::mem::take(&mut actor.effects);
+        let mut effects = std::mem::take(&mut actor.host_state().effects);
         let mut landed: SmallVec<[(u64, Result<(), Error>); 2]> = SmallVec::new();
         loop {
             // Each step must see the writes of the previous one, so execute effects in between.
@@ -507,7 +507,7 @@ impl Host {
             } else if waiting.is_some() && actor.is_behind(view) {
                 waiting.take_if(|event| matches!(event, Event::View));
                 Some(Event::View)
-            } else if actor.confirmation.has_confirmed() {
+            } else if actor.has_confirmed_call() {
                 Some(Event::Confirmed)
             } else {
                 waiting.take()
@@ -517,12 +517,12 @@ impl Host {
             };
             actor.step(&cx, next, &mut effects);
             for effect in effects.drain(..) {
-                if let Some(at_once) = self.execute(actor.id, effect, outbox) {
+                if let Some(at_once) = self.execute(actor.id(), effect, outbox) {
                     landed.push(at_once);
                 }
             }
         }
-        actor.effects = effects;
+        actor.host_state().effects = effects;
         if !is_command {
             outbox.freed += self.permits.take_freed();
         }
@@ -666,7 +666,7 @@ impl Host {
         let mut mailboxes =
             with_entries.filter_map(|r| r.mailboxes(partitions).get(partition.index()));
         mailboxes.all(|mailbox| {
-            self.look(mailbox, |actor| match &actor.phase {
+            self.look(mailbox, |actor| match actor.phase() {
                 Phase::Forwarding {
                     attempt: current, ..
                 } => *current == attempt,

@@ -19,9 +19,12 @@ use crate::view::View;
 impl Host {
     /// Passes a new ring's logs to a replica. It accepts no write under that ring before.
     pub(super) fn configure_marks(&self, view: &View, actor: &mut Actor) {
-        if actor.id.service == KV && actor.is_behind(view) {
+        if actor.id().service == KV && actor.is_behind(view) {
             let logs = Logs::of(view.ring(), &self.logs);
-            actor.replica.marks.configure(logs, view.ring().partitions);
+            actor
+                .replica_mut()
+                .marks
+                .configure(logs, view.ring().partitions);
         }
     }
 
@@ -121,7 +124,7 @@ impl Host {
             .filter(|it| view.owns(*it))
         {
             let proven = self.with_replica(&view, partition, |it| {
-                let quiet_at = self.quiet_at(it.cx.view, it.actor.id);
+                let quiet_at = self.quiet_at(it.cx.view, it.actor.id());
                 it.actor
                     .prove(&Cx { quiet_at, ..*it.cx }, since_ms, it.effects)
             });
@@ -141,8 +144,8 @@ impl Host {
         let logs = Logs::of(self.view.load().ring(), &self.logs)?;
         let cutoff_ms = self.wall_ms().saturating_sub(self.settings.delete_grace_ms);
         let retains = |actor: &Actor| {
-            let oldest_ms = actor.replica.oldest_trace_ms();
-            oldest_ms.is_some_and(|it| actor.replica.marks.horizon_ms() < it && it <= cutoff_ms)
+            let oldest_ms = actor.replica().oldest_trace_ms();
+            oldest_ms.is_some_and(|it| actor.replica().marks.horizon_ms() < it && it <= cutoff_ms)
         };
         let is_waiting = self.mailboxes().any(|it| self.look(it, retains));
         is_waiting.then(|| logs.horizon_cause().to_owned())
@@ -152,10 +155,10 @@ impl Host {
     pub(super) fn begin_mark_recovery(&self, loss: &Loss) {
         for mailbox in self.mailboxes() {
             let mut actor = mailbox.actor.lock();
-            let (start, end) = actor.replica.range(MARK_SPACE);
+            let (start, end) = actor.replica().range(MARK_SPACE);
             if loss.overlaps(&start, &end) {
                 self.configure_marks(&self.view.load(), &mut actor);
-                actor.replica.marks.begin_recovery();
+                actor.replica_mut().marks.begin_recovery();
             }
             drop(actor);
             self.serve_queued(mailbox);
@@ -164,6 +167,6 @@ impl Host {
 
     pub(super) fn is_recovering_marks(&self) -> bool {
         self.mailboxes()
-            .any(|it| self.look(it, |actor| actor.replica.marks.is_recovering()))
+            .any(|it| self.look(it, |actor| actor.replica().marks.is_recovering()))
     }
 }

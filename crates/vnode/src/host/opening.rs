@@ -10,7 +10,6 @@ use super::BootKind;
 use super::mailbox::Running;
 use crate::actor::Actor;
 use crate::fault::Fault;
-use crate::gc::reaping::Reaping;
 use crate::phase::{Phase, Record, phase_key};
 use crate::replica_store::CountLimit;
 use crate::resize::{self, Records};
@@ -129,21 +128,21 @@ impl Opening<'_> {
         if !service.has_entries() {
             return Ok(actor);
         }
-        actor.assignment.places = places;
-        actor.reaping = Reaping::new(reaped);
+        actor.restore(places, reaped);
+        // The entries are counted under the flush watermarks, so those come first.
         let floors = self.view.floors_of(vnode_id.service);
         if !foreign && self.settings.fault.active() != Fault::FloorNotAppliedAtOpening {
-            actor.open_under(floors);
+            actor.replica_mut().rename_floors(floors);
         }
         // Another cluster's entries must all become hints, so they must all be readable.
         match is_foreign {
             true => actor.load(self.store)?,
             false => actor.begin_load(self.store, COUNT_AT_OPEN)?,
         }
-        if foreign && !founded && actor.replica.totals().entries > 0 {
+        if foreign && !founded && actor.replica().totals().entries > 0 {
             actor.import(self.store, self.view, self.settings.boot, is_foreign)?;
         }
-        actor.open_under(floors);
+        actor.replica_mut().rename_floors(floors);
         actor.write_phase(self.store)?;
         Ok(actor)
     }

@@ -39,7 +39,7 @@ impl Host {
         let holds = |vnode_id: &VnodeId| {
             let mailbox = self.mailbox(*vnode_id);
             mailbox
-                .is_some_and(|mailbox| self.look(mailbox, |actor| actor.replica.may_have_hints()))
+                .is_some_and(|mailbox| self.look(mailbox, |actor| actor.replica().may_have_hints()))
         };
         let not_owned = vnode_ids.into_iter().filter(|c| !view.owns(c.partition));
         not_owned.filter(holds).collect()
@@ -69,7 +69,7 @@ impl Host {
         let vnode_ids = self.active_replicas();
         vnode_ids.into_iter().any(|vnode_id| {
             let mailbox = self.mailbox(vnode_id);
-            let catches_up = |actor: &Actor| matches!(actor.phase, Phase::CatchingUp { .. });
+            let catches_up = |actor: &Actor| matches!(actor.phase(), Phase::CatchingUp { .. });
             mailbox.is_some_and(|mailbox| self.look(mailbox, catches_up))
         })
     }

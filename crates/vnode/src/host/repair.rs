@@ -1,11 +1,11 @@
 //! Starts anti-entropy on request and reports its state.
 
 use rkv_messages::message::{RepairReport, VnodeId};
-use rkv_ring::{NodeName, Partition};
+use rkv_ring::Partition;
 
 use super::Host;
 use super::mailbox::Mailbox;
-use crate::actor::{Actor, Event};
+use crate::actor::{Event, repair_report};
 use crate::phase::Phase;
 use crate::transfer::budget::ChunkSizes;
 
@@ -31,7 +31,7 @@ impl Host {
         };
         let serving = |mailbox: &Mailbox| {
             let actor = mailbox.actor.lock();
-            (actor.phase == Phase::Serving && has_peer_up(actor.id)).then_some(actor.id)
+            (*actor.phase() == Phase::Serving && has_peer_up(actor.id())).then_some(actor.id())
         };
         let vnode_ids: Vec<VnodeId> = self.repairable(partition).filter_map(serving).collect();
         for vnode_id in &vnode_ids {
@@ -56,11 +56,11 @@ impl Host {
         let mut reports = Vec::new();
         for mailbox in self.repairable(partition) {
             let actor = mailbox.actor.lock();
-            if actor.phase == Phase::Absent {
+            if *actor.phase() == Phase::Absent {
                 continue;
             }
-            let others = view.others_of(actor.id);
-            reports.push(report(&actor, &others));
+            let others = view.others_of(actor.id());
+            reports.push(repair_report(&actor, &others));
         }
         reports
     }
@@ -76,21 +76,5 @@ impl Host {
         mailboxes
             .filter(move |(at, _)| partition.is_none_or(|requested| requested.index() == *at))
             .map(|(_, mailbox)| mailbox)
-    }
-}
-
-fn report(actor: &Actor, others: &[NodeName]) -> RepairReport {
-    let repair = &actor.repair;
-    let exchanged_ms = |node| repair.exchanged_ms(node);
-    let all: Option<Vec<u64>> = others.iter().map(exchanged_ms).collect();
-    RepairReport {
-        copy: actor.id,
-        state: actor.state(),
-        exchanged_ms: all.and_then(|times| times.into_iter().min()),
-        repaired: actor.repairs,
-        divergence: repair.divergence(),
-        with: repair.exchange().map(|exchange| exchange.with.clone()),
-        asked_for: repair.requested().iter().cloned().collect(),
-        last_error: repair.last_error(),
     }
 }

@@ -156,8 +156,8 @@ impl Host {
             for mailbox in running.mailboxes(from) {
                 let actor = mailbox.actor.lock();
                 match actor.kept() {
-                    Some(record) => before.insert(actor.id, record),
-                    None => before.remove(&actor.id),
+                    Some(record) => before.insert(actor.id(), record),
+                    None => before.remove(&actor.id()),
                 };
             }
         }
@@ -210,7 +210,7 @@ impl Host {
             let with_work = successors
                 .iter()
                 .filter(|successor| successor.is_restless());
-            active.extend(with_work.map(|successor| successor.id));
+            active.extend(with_work.map(|successor| successor.id()));
             for mailbox in olds {
                 mailbox.active.store(false, Ordering::Relaxed);
             }
@@ -244,7 +244,7 @@ impl Host {
         if self.renumbers() || !self.resize_state.has_estimates.load(Ordering::Relaxed) {
             return;
         }
-        let is_estimate = |actor: &Actor| actor.replica.is_estimate();
+        let is_estimate = |actor: &Actor| actor.replica().is_estimate();
         let Some(mailbox) = self
             .mailboxes()
             .find(|mailbox| self.look(mailbox, is_estimate))
@@ -261,5 +261,5 @@ impl Host {
 }
 
 fn is_idle(actor: &Actor) -> bool {
-    actor.replica.in_flight() == 0
+    actor.replica().in_flight() == 0
 }

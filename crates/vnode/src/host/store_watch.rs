@@ -132,7 +132,7 @@ impl Host {
     fn live_bytes(&self) -> u64 {
         let sizes = self
             .mailboxes()
-            .map(|mailbox| self.look(mailbox, |actor| actor.replica.live_bytes()));
+            .map(|mailbox| self.look(mailbox, |actor| actor.replica().live_bytes()));
         sizes.sum()
     }
 }
