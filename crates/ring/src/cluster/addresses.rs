@@ -54,7 +54,7 @@ impl Cluster {
     fn note_addresses(&mut self, node: NodeName, incarnation: Incarnation, addresses: Addresses) {
         let entry = self.stored.ring.members.get(&node);
         if entry.is_some_and(|member| member.addresses != addresses) {
-            self.mark_dirty();
+            self.backlog.mark_dirty();
         }
         let heard = Advertised {
             incarnation,

@@ -119,7 +119,7 @@ impl Cluster {
         call.state = State::Forwarded;
         let (request, deadline) = (call.request.clone(), call.deadline);
         if !is_mine {
-            self.await_claimant(now);
+            self.claimant_liveness.await_claimant(now);
             return self.send(to, Body::Admin { id, request }, effects);
         }
         self.accept_request(Origin::Here(id), deadline, request, effects);
@@ -141,7 +141,7 @@ impl Cluster {
             }
             // A joiner sends its own `JoinRequest`, and a recovery is decided locally.
             AdminRequest::Join { .. } | AdminRequest::Recover { .. } => {}
-            request => self.enqueue(Pending {
+            request => self.backlog.enqueue(Pending {
                 origin,
                 operation: Operation::Admin(request),
                 deadline,
@@ -180,7 +180,7 @@ impl Cluster {
         effects: &mut Vec<Effect>,
     ) {
         if sender.name == self.stored.ring.claimant {
-            self.claimant_responded();
+            self.claimant_liveness.claimant_responded();
         }
         let Some(call) = self.admin_calls.get_mut(&id) else {
             return;

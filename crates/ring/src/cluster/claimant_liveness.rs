@@ -17,17 +17,19 @@ pub(super) struct ClaimantLiveness {
     waiting_since: Option<u64>,
 }
 
-impl Cluster {
+impl ClaimantLiveness {
     /// Starts the timer, if it is not running, after sending a request or report to the claimant.
     pub(super) fn await_claimant(&mut self, now: u64) {
-        self.claimant_liveness.waiting_since.get_or_insert(now);
+        self.waiting_since.get_or_insert(now);
     }
 
     /// Stops the timer because the claimant replied or a ring was chosen.
     pub(super) fn claimant_responded(&mut self) {
-        self.claimant_liveness.waiting_since = None;
+        self.waiting_since = None;
     }
+}
 
+impl Cluster {
     /// Returns whether the claimant has timed out. Always `false` on a member that cannot take
     /// over, which keeps sending to the claimant.
     pub(super) fn is_claimant_unresponsive(&self, now: u64) -> bool {

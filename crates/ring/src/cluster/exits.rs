@@ -39,7 +39,7 @@ impl Cluster {
         let since = |id: &(NodeName, Incarnation)| self.exits.lost.get(id).copied().unwrap_or(now);
         self.exits.lost = lost.map(|id| (id.clone(), since(id))).collect();
         if self.is_claimant() && self.exits_due(now).next().is_some() {
-            self.mark_dirty();
+            self.backlog.mark_dirty();
         }
     }
 

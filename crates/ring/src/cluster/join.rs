@@ -532,7 +532,7 @@ impl Cluster {
         if !self.backlog.awaits_join(request.incarnation) {
             let deadline = now + self.config.answer_within_ms;
             let operation = Operation::Join(Box::new(request));
-            self.enqueue(Pending {
+            self.backlog.enqueue(Pending {
                 origin,
                 operation,
                 deadline,

@@ -90,7 +90,7 @@ impl Cluster {
     pub(super) fn suspect(&mut self, node: &NodeName, dead: bool) {
         if dead {
             if self.learner.suspected.insert(node.clone()) {
-                self.mark_dirty();
+                self.backlog.mark_dirty();
             }
             self.learner.heard.remove(node);
             return;
@@ -98,7 +98,7 @@ impl Cluster {
         let was_suspected = self.learner.suspected.remove(node);
         let is_first = self.learner.heard.insert(node.clone());
         if was_suspected || is_first && self.has_staged_rejoin(node) {
-            self.mark_dirty();
+            self.backlog.mark_dirty();
         }
     }
 

@@ -126,23 +126,30 @@ impl Backlog {
         let mut all = self.pending.iter().chain(awaiting);
         all.any(|p| matches!(&p.operation, Operation::Join(request) if request.incarnation == incarnation))
     }
-}
 
-impl Cluster {
     /// Returns whether there may be something to propose.
     pub(super) fn has_work(&self) -> bool {
-        !self.backlog.idle
-    }
-
-    /// Returns whether to compute a proposal in round 0, where that is cheap because it needs no
-    /// Prepare phase.
-    pub(super) fn may_have_work(&self, now: u64) -> bool {
-        self.has_work() || now >= self.backlog.drafted_at + PROPOSAL_INTERVAL_MS
+        !self.idle
     }
 
     /// Signals that the next proposal may differ from the current ring.
     pub(super) fn mark_dirty(&mut self) {
-        self.backlog.idle = false;
+        self.idle = false;
+    }
+
+    pub(super) fn enqueue(&mut self, pending: Pending) {
+        if self.pending.len() < MAX_PENDING_REQUESTS {
+            self.idle = false;
+            self.pending.push(pending);
+        }
+    }
+}
+
+impl Cluster {
+    /// Returns whether to compute a proposal in round 0, where that is cheap because it needs no
+    /// Prepare phase.
+    pub(super) fn may_have_work(&self, now: u64) -> bool {
+        self.backlog.has_work() || now >= self.backlog.drafted_at + PROPOSAL_INTERVAL_MS
     }
 
     /// Returns whether there is no point in waiting to batch more into the next epoch. That is so
@@ -168,13 +175,6 @@ impl Cluster {
         }
         let reported = self.backlog.reports.iter().filter_map(Report::partition);
         reported.collect::<BTreeSet<_>>().len() == moves.len()
-    }
-
-    pub(super) fn enqueue(&mut self, pending: Pending) {
-        if self.backlog.pending.len() < MAX_PENDING_REQUESTS {
-            self.backlog.idle = false;
-            self.backlog.pending.push(pending);
-        }
     }
 
     /// Records a forwarded request for deduplication. Returns whether it is new.
@@ -328,7 +328,7 @@ impl Cluster {
             return;
         }
         self.backlog.reported_at = Some(now);
-        self.await_claimant(now);
+        self.claimant_liveness.await_claimant(now);
         let claimant = self.stored.ring.claimant.clone();
         for report in &self.backlog.reports {
             let to = Target::Node(claimant.clone());

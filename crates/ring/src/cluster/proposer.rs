@@ -115,7 +115,7 @@ impl Cluster {
     /// Resets the proposer after the decree was decided. Returns the requests of a proposal that
     /// was not put to the vote.
     pub(super) fn stop_proposing(&mut self, now: u64) -> Vec<Pending> {
-        self.claimant_responded();
+        self.claimant_liveness.claimant_responded();
         let proposer = &mut self.proposer;
         let drafted = Self::abandon(&mut proposer.attempt);
         *proposer = Proposer {
@@ -157,7 +157,7 @@ impl Cluster {
         match acceptor.accepted {
             None if is_free && self.may_have_work(now) => self.propose_draft(now, zero, effects),
             Some(_) => self.prepare(now, effects),
-            None if !is_free && self.has_work() => self.prepare(now, effects),
+            None if !is_free && self.backlog.has_work() => self.prepare(now, effects),
             None => {}
         }
     }
