@@ -13,7 +13,7 @@ use rkv_api::scrub::{NodeScrub, Rebuilding};
 use rkv_messages::alarm::AlarmKind;
 use rkv_messages::change_report::ChangeLogReport;
 use rkv_quorum::policy::majority;
-use rkv_ring::placement::zone_warnings;
+use rkv_ring::claim::placement::zone_warnings;
 use rkv_ring::{Epoch, NodeName, Partition, Placement};
 use serde::Serialize;
 

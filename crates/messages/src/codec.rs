@@ -23,12 +23,13 @@
 //! allocation: the sender must first deliver 1 MiB of the frame ([`Decoder::room`]). An
 //! invalid frame closes its connection.
 
+pub(crate) mod compact;
+
 use std::io::IoSlice;
 
 use bytes::{Buf, Bytes, BytesMut};
 use serde::de::DeserializeOwned;
 
-use crate::compact;
 use crate::message::{Envelope, Message};
 
 #[doc(hidden)]

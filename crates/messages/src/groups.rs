@@ -13,7 +13,7 @@ use rkv_ring::keyspace::Usage;
 use rkv_ring::{Epoch, NodeName};
 use serde::{Deserialize, Serialize};
 
-use crate::lane::Lane;
+use crate::message::lane::Lane;
 
 #[doc(hidden)]
 pub use crate::compat::groups_names::*;

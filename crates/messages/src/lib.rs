@@ -7,7 +7,7 @@
 //!
 //! In reading order:
 //!
-//! - [`message`]: all messages between nodes; `lane` has their traffic classes
+//! - [`message`]: all messages between nodes; `message::lane` has their traffic classes
 //! - [`request`]: client requests and replies; [`machine`] and [`siblings`] define those for state
 //!   machines and for sibling values, and [`machine_keys`] those for ranges of a machine's keys
 //! - [`batch`] and [`tunnel`]: a client's batches and scans, and its Redis connections
@@ -15,33 +15,27 @@
 //! - [`session`]: client writes that can be retried through any node
 //! - [`items`]: many entries in one message body
 //! - `packed`: the commands of a coordinator's batch, and their replies
-//! - `chunks`: the hashes of parts of a large slot, for anti-entropy
+//! - `message::chunks`: the hashes of parts of a large slot, for anti-entropy
 //! - [`groups`]: messages between Raft groups
 //! - [`raft_status`] and [`raft_control`]: inspection and control of those groups
 //! - [`redis`]: messages between the Redis listeners of different nodes
 //! - [`alarm`]: the alarms that a node reports
 //! - [`clock`]: a wall clock reading and the evidence for it
-//! - `history`: the marks that reveal an older copy of a store
+//! - `message::history`: the marks that reveal an older copy of a store
 //! - [`scrub`]: the state of a node's scrubber
 //! - [`change_report`]: the state of a change log and of its consumers
-//! - [`codec`]: framing; `compact` is a fixed layout for the most frequent messages
+//! - [`codec`]: framing; `codec::compact` is a fixed layout for the most frequent messages
 
 pub mod alarm;
 pub mod batch;
 pub mod change_report;
-#[doc(hidden)]
-pub mod chunks;
 pub mod clock;
 pub mod codec;
-mod compact;
 mod compat;
 pub mod coverage;
 pub mod groups;
 pub mod handler;
-#[doc(hidden)]
-pub mod history;
 pub mod items;
-mod lane;
 pub mod machine;
 pub mod machine_keys;
 pub mod message;

@@ -5,8 +5,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::claim::placement::Placement;
 use crate::member::{Incarnation, Member, NodeName};
-use crate::placement::Placement;
 use crate::slot::PartitionCount;
 
 /// A change that is staged but not yet committed.

@@ -11,14 +11,15 @@
 //! With [`Placement::Zones`], the shares of rule 2 are first bounded by zone (`zone_totals`).
 //! `ALGORITHM.md` shows why all five can be satisfied together.
 
+use crate::claim::placement::Placement;
 use crate::member::NodeName;
-use crate::placement::Placement;
 use crate::ring::ReplicaSet;
 use crate::slot::PartitionCount;
 use crate::walk::Walk;
 
 mod assign;
 mod order;
+pub mod placement;
 mod quota;
 mod zone_totals;
 

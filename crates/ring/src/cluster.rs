@@ -27,6 +27,7 @@
 //! - `recover`: forced recovery after the loss of a majority.
 //! - `addresses`: updates the addresses of members.
 //! - `versions`: checks that all members support a ring version.
+//! - `delta`: encodes a ring relative to its predecessor.
 //! - `encodings`: caches the wire encodings of a ring.
 //!
 //! **Invariants:** A ring is adopted, served and published only once it is known to be chosen. No
@@ -37,6 +38,7 @@ mod addresses;
 mod admin;
 mod claimant_liveness;
 mod conflict;
+mod delta;
 mod encodings;
 mod exits;
 mod join;

@@ -9,18 +9,17 @@
 //! - [`slot`]: maps keys to slots and slots to partitions.
 //! - [`member`]: members and their states.
 //! - [`ring`]: the ring document.
-//! - `delta`: delta encoding of a ring relative to its predecessor.
 //! - [`keyspace`]: keyspaces, their flush watermarks and their shards.
 //! - [`handoff`]: cluster-wide transfer settings.
 //! - [`change_log`]: the consumers of the change log, and the role of a standby.
 //! - [`walk`]: the order in which a partition considers nodes.
-//! - [`placement`]: whether zones outrank shares.
+//! - [`claim::placement`]: whether zones outrank shares.
 //! - [`mod@claim`]: assigns partitions to members.
 //! - [`mod@preflist`]: preference lists.
 //! - [`change`]: changes that an operator can stage.
 //! - [`plan`]: staging, planning and committing changes.
 //! - [`boot`]: boot IDs, which reveal a rolled-back data directory.
-//! - `ancestry`: recognises the forks that a rollback or a forced recovery can cause.
+//! - `ring::ancestry`: recognises the forks that a rollback or a forced recovery can cause.
 //! - [`error`]: errors of cluster operations.
 //! - [`moves`]: ownership handoffs.
 //! - [`resize`]: changing the number of partitions.
@@ -32,8 +31,6 @@
 //!
 //! `ALGORITHM.md` in this crate explains the design, and `SIZE.md` its scaling limits.
 
-#[doc(hidden)]
-pub mod ancestry;
 pub mod boot;
 pub mod change;
 pub mod change_log;
@@ -41,7 +38,6 @@ pub mod claim;
 pub mod claimant;
 pub mod cluster;
 mod compat;
-mod delta;
 pub mod discovery;
 pub mod driver;
 pub mod error;
@@ -52,7 +48,6 @@ pub mod member;
 pub mod moves;
 #[doc(hidden)]
 pub mod msgpack;
-pub mod placement;
 pub mod plan;
 pub mod preflist;
 #[doc(hidden)]
@@ -64,6 +59,7 @@ pub mod walk;
 
 pub use change::{Change, Removed};
 pub use change_log::{ChangeLog, ChangeLogChange};
+pub use claim::placement::Placement;
 pub use claim::{Claimable, claim};
 pub use claimant::{Accepted, Acceptor, Ballot, Decree};
 pub use cluster::Cluster;
@@ -74,22 +70,14 @@ pub use handoff::{Handoff, HandoffChange, MAX_TRANSFERS};
 pub use keyspace::{DEFAULT_KEYSPACE, FlushWatermarks, KeyspaceChange, Keyspaces};
 pub use member::{Addresses, Incarnation, Member, NodeName, Status};
 pub use moves::Transfer;
-pub use placement::Placement;
 pub use plan::{MemberShare, Plan};
 pub use preflist::{Preflist, ReplicaPosition, preflist};
-pub use ring::WITH_DATABASE_CHECK;
-pub use ring::WITH_LISTENER_QUERIES;
-pub use ring::WITH_ORDERED_PUBSUB;
-pub use ring::WITH_SENTINEL;
-pub use ring::WITH_SERVER_STATE;
-pub use ring::WITH_TELEMETRY;
 pub use ring::{
     ClusterId, Epoch, Move, RING_VERSION, ReplicaSet, Ring, RingDigest, RingId,
-    WITH_BACKUP_SNAPSHOTS, WITH_CLIENT_CONTROL, WITH_COLLECTIONS, WITH_COUNTERS, WITH_DELTAS,
-    WITH_EVENTS, WITH_FORMAT_2, WITH_FUNCTIONS, WITH_RESIZE, WITH_STRICT_QUORUMS,
-};
-pub use ring::{
-    WITH_BRANCHES, WITH_CHANGE_LOG, WITH_LASTING_TTLS, WITH_QUORUM_LOG, WITH_ZONE_PLACEMENT,
+    WITH_BACKUP_SNAPSHOTS, WITH_BRANCHES, WITH_CHANGE_LOG, WITH_CLIENT_CONTROL, WITH_COLLECTIONS,
+    WITH_COUNTERS, WITH_DATABASE_CHECK, WITH_DELTAS, WITH_EVENTS, WITH_FORMAT_2, WITH_FUNCTIONS,
+    WITH_LASTING_TTLS, WITH_LISTENER_QUERIES, WITH_ORDERED_PUBSUB, WITH_QUORUM_LOG, WITH_RESIZE,
+    WITH_SENTINEL, WITH_SERVER_STATE, WITH_STRICT_QUORUMS, WITH_TELEMETRY, WITH_ZONE_PLACEMENT,
 };
 pub use slot::{Partition, PartitionCount, SLOTS, Slot};
 pub use walk::Walk;

@@ -12,18 +12,21 @@
 //! Claim makes the nodes of a replica set distinct whenever there are enough nodes. A node that
 //! holds several positions of a partition stores one replica and replies for each of them.
 
+#[doc(hidden)]
+pub mod ancestry;
+
 use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ancestry::Ancestry;
 use crate::change::{Change, Removed};
 use crate::change_log::ChangeLog;
+use crate::claim::placement::Placement;
 use crate::handoff::Handoff;
 use crate::keyspace::{DEFAULT_KEYSPACE, Keyspaces};
 use crate::member::{Incarnation, Member, NodeName, Status};
-use crate::placement::Placement;
+use crate::ring::ancestry::Ancestry;
 use crate::slot::{Partition, PartitionCount, Slot};
 
 #[doc(hidden)]

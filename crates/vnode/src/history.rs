@@ -17,7 +17,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rkv_messages::history::{HistoryMark, HistoryReport};
+use rkv_messages::message::history::{HistoryMark, HistoryReport};
 use rkv_ring::NodeName;
 use serde::{Deserialize, Serialize};
 

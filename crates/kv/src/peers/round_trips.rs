@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use rkv_messages::history::HistoryReport;
+use rkv_messages::message::history::HistoryReport;
 use rkv_messages::message::{Message, RequestId};
 use rkv_ring::NodeName;
 use rkv_storage::stall_factor;

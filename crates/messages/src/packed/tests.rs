@@ -4,8 +4,8 @@ use rand_chacha::rand_core::{Rng, SeedableRng};
 use rkv_ring::{ClusterId, Epoch};
 
 use super::*;
+use crate::codec::compact::{self, MIN_PACKED_VERSION};
 use crate::codec::{Batch, Decoder, Limits};
-use crate::compact::{self, MIN_PACKED_VERSION};
 use crate::message::Envelope;
 
 const COUNT: usize = 6;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::zone_totals::ZoneTotals;
 use super::{Claimable, Node};
-use crate::placement::Placement;
+use crate::claim::placement::Placement;
 
 /// The number of replicas that each node should hold.
 pub(super) struct Quotas {

@@ -10,10 +10,10 @@ use std::sync::Arc;
 use super::encodings::Encodings;
 use super::message::{Body, ClusterMessage, EncodedRing, GossipState};
 use super::{Cluster, Effect, Fault, Membership, RESEND_MS, Target};
-use crate::ancestry::Branch;
 use crate::boot;
 use crate::claimant::Acceptor;
 use crate::member::{Incarnation, NodeName};
+use crate::ring::ancestry::Branch;
 use crate::ring::{Epoch, Ring, RingDigest, RingError, RingId, outranks};
 
 /// Minimum interval between identical warnings.

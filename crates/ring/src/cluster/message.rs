@@ -9,12 +9,12 @@ use std::sync::{Arc, OnceLock};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use crate::change_log::ChangeLogChange;
+use crate::claim::placement::Placement;
 use crate::claimant::{Ballot, Decree};
-use crate::delta;
+use crate::cluster::delta;
 use crate::handoff::HandoffChange;
 use crate::keyspace::KeyspaceChange;
 use crate::member::{Addresses, Incarnation, Member, NodeName};
-use crate::placement::Placement;
 use crate::plan::{AdminError, Plan};
 use crate::ring::{ClusterId, Epoch, Ring, RingDigest, RingError, RingId};
 use crate::slot::{Partition, PartitionCount};
@@ -33,7 +33,7 @@ pub struct ClusterMessage {
     /// The sender's branch. A message that has it serves only to announce it.
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub branch: Option<Box<crate::ancestry::Branch>>,
+    pub branch: Option<Box<crate::ring::ancestry::Branch>>,
 }
 
 /// The payload of a [`ClusterMessage`].

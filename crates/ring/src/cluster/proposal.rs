@@ -12,13 +12,13 @@ use super::learn::Sender;
 use super::message::{AdminReply, AdminRequest, Body, JoinRequest, Report};
 use super::versions::joins_too_old;
 use super::{Cluster, Effect, Fault, RESEND_MS, Target};
-use crate::ancestry::Ancestry;
 use crate::claimant;
 use crate::keyspace::{KeyspaceChange, is_created_on_first_use};
 use crate::member::{Incarnation, Member, NodeName, Status};
 use crate::moves;
 use crate::plan::{self, AdminError};
 use crate::resize;
+use crate::ring::ancestry::Ancestry;
 use crate::ring::{Epoch, Ring, RingDigest};
 
 /// Maximum number of pending requests. Further ones are dropped and must be retried.

@@ -12,12 +12,12 @@ use std::collections::BTreeSet;
 
 use super::message::{AdminReply, Body};
 use super::{Cluster, Effect, Target};
-use crate::ancestry::Ancestry;
 use crate::claimant;
 use crate::error::AdminError;
 use crate::keyspace::TABLE_VERSION;
 use crate::member::NodeName;
 use crate::plan;
+use crate::ring::ancestry::Ancestry;
 use crate::ring::{Epoch, Ring, lineage_after};
 
 impl Cluster {

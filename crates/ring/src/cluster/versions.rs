@@ -8,9 +8,9 @@
 use super::Cluster;
 use super::message::{AdminRequest, JoinRequest};
 use crate::change_log::ChangeLogChange;
+use crate::claim::placement::Placement;
 use crate::keyspace::KeyspaceChange;
 use crate::member::{Incarnation, NodeName, Status};
-use crate::placement::Placement;
 use crate::plan::{self, AdminError};
 use crate::ring::{
     RING_VERSION, Ring, WITH_BRANCHES, WITH_CHANGE_LOG, WITH_FORMAT_2, WITH_LASTING_TTLS,

@@ -3,10 +3,10 @@
 //! Each function takes the current ring and returns a draft of the next one, or an error.
 
 use crate::change::Change;
+use crate::claim::placement::Placement;
 use crate::error::AdminError;
 use crate::member::{Member, NodeName, Status};
 use crate::moves;
-use crate::placement::Placement;
 use crate::plan::with_changes_made;
 use crate::ring::Ring;
 use crate::slot::PartitionCount;

@@ -1,4 +1,4 @@
-//! Isolates the peers whose ring is on another [branch](rkv_ring::ancestry) of the history.
+//! Isolates the peers whose ring is on another [branch](rkv_ring::ring::ancestry) of the history.
 //!
 //! A node announces its branch in the first message of every connection, and to one peer per second.
 //! A member on a conflicting branch counts as down, and an operator chooses the branch to keep.
@@ -12,8 +12,8 @@ use parking_lot::{Mutex, RwLock};
 use rkv_kv::NodeCore;
 use rkv_messages::alarm::AlarmKind;
 use rkv_messages::message::Message;
-use rkv_ring::ancestry::Branch;
 use rkv_ring::cluster::{Body, ClusterMessage, Identity};
+use rkv_ring::ring::ancestry::Branch;
 use rkv_ring::ring::outranks;
 use rkv_ring::{Epoch, Incarnation, NodeName, Ring};
 use rkv_wire::handshake::PeerInfo;

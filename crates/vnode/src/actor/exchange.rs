@@ -4,7 +4,7 @@
 //! repair. As responder, it reports the entries that it is missing and merges those it receives.
 
 use bytes::Bytes;
-use rkv_messages::chunks::ChunkHashes;
+use rkv_messages::message::chunks::ChunkHashes;
 use rkv_messages::message::{Answer, Message, RequestId, SpanHash};
 use rkv_ring::NodeName;
 

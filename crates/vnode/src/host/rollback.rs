@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rkv_messages::history::HistoryReport;
+use rkv_messages::message::history::HistoryReport;
 use rkv_messages::message::{Answer, Command, Message, RequestId, Role};
 use rkv_ring::NodeName;
 use rkv_storage::{Batch, Error, Job, StoreKey};

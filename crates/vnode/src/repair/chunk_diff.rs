@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use bytes::Bytes;
-use rkv_messages::chunks::ChunkHashes;
+use rkv_messages::message::chunks::ChunkHashes;
 use rkv_messages::message::{RangeHash, Span};
 use rkv_storage::{Error, Space, Store};
 

@@ -1,9 +1,9 @@
 //! Ring changes on both sides of a rollback or a forced recovery.
 
 use rkv_ring::Ring;
-use rkv_ring::ancestry::{Ancestry, Branch};
 use rkv_ring::cluster::{AdminRequest, Fault};
 use rkv_ring::keyspace::{KeyspaceChange, Settings};
+use rkv_ring::ring::ancestry::{Ancestry, Branch};
 
 use crate::members::network::{DETECTION_MS, Network, name};
 

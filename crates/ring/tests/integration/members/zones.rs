@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 use rkv_ring::claim::claim_with;
-use rkv_ring::placement::zone_warnings;
+use rkv_ring::claim::placement::zone_warnings;
 use rkv_ring::{
     Claimable, ClusterId, Member, NodeName, PartitionCount, Placement, ReplicaSet, Ring, Status,
     Walk, claim, moves, plan, preflist,
