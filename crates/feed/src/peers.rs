@@ -78,7 +78,7 @@ impl Peers {
         timeout_ms: u64,
     ) -> Pending<'_, Reply> {
         let (id, (sender, reply)) = (self.fresh_token(), oneshot::channel());
-        if self.node.view().known(to) != Some(false) {
+        if !self.node.view().is_down(to) {
             self.calls.lock().insert(id, sender);
             self.send(to, ring, id, Body::Request(request));
         }

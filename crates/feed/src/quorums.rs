@@ -246,11 +246,7 @@ async fn merge_once(
         entries,
         missing,
     };
-    let down = Vec::from_iter(
-        view.peers()
-            .filter(|it| view.known(it) == Some(false))
-            .cloned(),
-    );
+    let down = Vec::from_iter(view.peers().filter(|it| view.is_down(it)).cloned());
     let mut round = Round::default();
     for (owner, entries) in layout.by_owner(entries, |it| &it.0) {
         round.send(peers, &layout, owner, request(entries, down.clone()));

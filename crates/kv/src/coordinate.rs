@@ -429,7 +429,7 @@ impl Coordinator {
             // since, no further event would end the wait for it.
             if send.role == rkv_quorum::Role::Fallback
                 && send.sub_request != FIRE_AND_FORGET
-                && self.router.view().known(&send.to) == Some(false)
+                && self.router.view().is_down(&send.to)
             {
                 inline_events.push(Event::Unreachable(send.to, send.sub_request, false));
                 continue;

@@ -1,5 +1,7 @@
 //! Limits on the size and number of requests.
 
+use crate::error::KvError;
+
 /// Default limit on the total size of the keys and values of in-flight requests. Below the limit, a
 /// request of any size is accepted.
 pub const MAX_REQUEST_BYTES: usize = 512 << 20;
@@ -23,6 +25,28 @@ pub struct NodeLimits {
     /// Number of in-flight requests from which a get queries only r owners, for higher throughput.
     /// Below it, a get queries all owners, for the lowest latency and complete read repair.
     pub sparing_from: usize,
+}
+
+impl NodeLimits {
+    /// Fails if a key of `length` bytes is too long.
+    #[doc(hidden)]
+    #[inline]
+    pub fn check_key(&self, length: usize) -> Result<(), KvError> {
+        match self.key_bytes {
+            most if length > most => Err(KvError::Key { length, most }),
+            _ => Ok(()),
+        }
+    }
+
+    /// Fails if a value of `length` bytes is too long.
+    #[doc(hidden)]
+    #[inline]
+    pub fn check_value(&self, length: usize) -> Result<(), KvError> {
+        match self.value_bytes {
+            most if length > most => Err(KvError::Value { length, most }),
+            _ => Ok(()),
+        }
+    }
 }
 
 impl Default for NodeLimits {

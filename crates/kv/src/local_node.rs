@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use rkv_ring::cluster::Event;
 use rkv_ring::{NodeName, Preflist, Slot};
 use rkv_vnode::{Host, View};
 
@@ -105,6 +106,11 @@ impl LocalNode {
     pub(crate) fn run_deferred(&self) {
         let tasks = std::mem::take(&mut *self.deferred.lock());
         tasks.into_iter().for_each(|task| task());
+    }
+
+    /// Queues an event for the ring's state machine.
+    pub(crate) fn send_ring_event(&self, event: Event) {
+        self.env.tell_keeper(event);
     }
 }
 

@@ -330,7 +330,7 @@ impl NodeCore {
     /// Handles a message whose clock reading has already been passed to [`ClockGuard::observe`].
     pub fn take_in(&self, from: &NodeName, envelope: Envelope) {
         match envelope.message {
-            Message::Cluster(message) => self.node.env().tell_keeper(Event::Message {
+            Message::Cluster(message) => self.node.send_ring_event(Event::Message {
                 from: from.clone(),
                 message: *message,
             }),
@@ -366,7 +366,7 @@ impl NodeCore {
                 epoch: facts.epoch,
             },
         );
-        self.node.env().tell_keeper(Event::Facts {
+        self.node.send_ring_event(Event::Facts {
             node: node.clone(),
             facts,
         });
@@ -375,7 +375,7 @@ impl NodeCore {
     /// Requests the ring of `node` if it is newer. This is how a node with a cloned or restored
     /// data directory learns that a later boot of it is known.
     pub fn looks_for_ring(&self, node: &NodeName) {
-        self.node.env().tell_keeper(Event::Behind(node.clone()));
+        self.node.send_ring_event(Event::Behind(node.clone()));
     }
 
     /// Records that the failure detector considers `node` up or down.
@@ -388,7 +388,7 @@ impl NodeCore {
             self.coordinator.node_suspected(node, self.node.now_ms());
             self.queries.suspect(node);
         }
-        self.node.env().tell_keeper(if up {
+        self.node.send_ring_event(if up {
             Event::Up(node.clone())
         } else {
             Event::Down(node.clone())
@@ -454,9 +454,9 @@ impl NodeCore {
         self.replica_changes
             .tick(now_ms, &self.view(), &self.queries, &self.ring_requests);
         self.ring_requests.fail_overdue(now_ms);
-        self.node.env().tell_keeper(Event::Tick);
+        self.node.send_ring_event(Event::Tick);
         if !self.view().serves() && self.host().is_drained() {
-            self.node.env().tell_keeper(Event::Drained);
+            self.node.send_ring_event(Event::Drained);
         }
     }
 
@@ -537,7 +537,7 @@ struct HostEventForwarder {
 impl HostEventForwarder {
     fn notify_ring_driver(&self, event: Event) {
         if let Some(node) = self.node.upgrade() {
-            node.env().tell_keeper(event);
+            node.send_ring_event(event);
         }
     }
 }
@@ -562,7 +562,7 @@ impl HostEvents for HostEventForwarder {
         let view = node.view();
         let incarnation_of = |name: &NodeName| view.ring().members.get(name).map(|m| m.incarnation);
         if let Some(incarnations) = incarnation_of(node.me()).zip(incarnation_of(to)) {
-            node.env().tell_keeper(Event::MoveReady {
+            node.send_ring_event(Event::MoveReady {
                 partition,
                 attempt,
                 from: node.me().clone(),

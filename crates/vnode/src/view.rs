@@ -295,7 +295,8 @@ impl View {
     }
 
     /// Returns whether `node` is suspected to be down. A node of unknown liveness is not.
-    pub(crate) fn is_down(&self, node: &NodeName) -> bool {
+    #[doc(hidden)]
+    pub fn is_down(&self, node: &NodeName) -> bool {
         self.known(node) == Some(false)
     }
 

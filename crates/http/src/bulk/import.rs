@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::{Request, State};
-use rkv_kv::KvError;
 use rkv_ring::keyspace::DEFAULT_NAME;
 use serde::{Deserialize, Serialize};
 
@@ -134,14 +133,8 @@ impl Http {
     fn check(&self, record: Record, is_raft: bool) -> Result<Record, ApiError> {
         let (bounds, mut required) = (self.node_core.bounds(), RequiredLimits::default());
         required.add(&record, is_raft);
-        let (length, most) = (required.key_bytes, bounds.key_bytes);
-        if length > most {
-            return Err(KvError::Key { length, most }.into());
-        }
-        let (length, most) = (required.value_bytes, bounds.value_bytes);
-        match length > most {
-            true => Err(KvError::Value { length, most }.into()),
-            false => Ok(record),
-        }
+        bounds.check_key(required.key_bytes)?;
+        bounds.check_value(required.value_bytes)?;
+        Ok(record)
     }
 }

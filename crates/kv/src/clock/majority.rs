@@ -66,7 +66,7 @@ impl MajorityClock {
             let reading = self.peers.get(node);
             let reading = reading.filter(|it| now_ms <= it.at_ms + MAX_READING_AGE_MS);
             times.extend(reading.map(|it| it.unix_ms_at(now_ms)));
-            live += usize::from(reading.is_some() || view.known(node) != Some(false));
+            live += usize::from(reading.is_some() || !view.is_down(node));
             min_majority = 2;
         }
         let majority = (live / 2 + 1).max(min_majority);

@@ -155,7 +155,7 @@ impl JoinGate {
     /// with another cluster is dismissed shortly afterwards, unless a member of that one is up.
     pub fn confirm_bootstrap(&self) {
         self.set_expected(false);
-        self.node.env().tell_keeper(Event::DismissConflict);
+        self.node.send_ring_event(Event::DismissConflict);
     }
 
     /// Raises or clears the alarm that another cluster lists this node, and starts or stops
@@ -285,7 +285,7 @@ impl JoinGate {
         }
         let is_empty = !self.has_entries();
         self.update(|state| state.is_empty = is_empty);
-        self.node.env().tell_keeper(Event::DataChecked { is_empty });
+        self.node.send_ring_event(Event::DataChecked { is_empty });
         self.ring_requests.submit(request, Box::new(done));
     }
 

@@ -43,7 +43,7 @@ impl RingRequests {
         let id = self.coordinator.fresh_id().0;
         let until_ms = self.node.now_ms() + TIMEOUT_MS;
         self.pending.lock().insert(id, (until_ms, done));
-        self.node.env().tell_keeper(Event::Admin { id, request });
+        self.node.send_ring_event(Event::Admin { id, request });
     }
 
     /// Completes a request, unless it has completed already.

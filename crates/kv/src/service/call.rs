@@ -91,7 +91,7 @@ pub(super) fn owners_running(
     let mut owners = view.owners(partition);
     owners.retain(|node| first.contains(node) && view.offers_named(node, service, name));
     let count = owners.len();
-    owners.retain(|node| view.known(node) != Some(false));
+    owners.retain(|node| !view.is_down(node));
     (owners, count)
 }
 

@@ -73,13 +73,7 @@ impl RecordStore {
         if keyspace.id != DEFAULT_KEYSPACE {
             self.join_gate.check_not_joining(view, keyspace)?;
         }
-        let max_bytes = self.node.limits().value_bytes;
-        if length > max_bytes {
-            return Err(KvError::Value {
-                length,
-                most: max_bytes,
-            });
-        }
+        self.node.limits().check_value(length)?;
         self.clock.check_drift()
     }
 
@@ -89,13 +83,7 @@ impl RecordStore {
         keyspace: &Keyspace,
         key: &[u8],
     ) -> Result<(), KvError> {
-        let max_bytes = self.node.limits().key_bytes;
-        if key.len() > max_bytes {
-            return Err(KvError::Key {
-                length: key.len(),
-                most: max_bytes,
-            });
-        }
+        self.node.limits().check_key(key.len())?;
         if !view.serves() {
             return Err(KvError::NotServing);
         }

@@ -157,7 +157,7 @@ impl Monitor<'_> {
             let missing = health.missing_ms.into_keys();
             *broken = missing.filter(|node| view.is_up(node)).collect();
         }
-        let is_up = |node| view.known(node) != Some(false) && !broken.contains(node);
+        let is_up = |node| !view.is_down(node) && !broken.contains(node);
         let peers = view.peers().map(|node| (node.clone(), is_up(node)));
         peers.collect()
     }

@@ -168,19 +168,13 @@ impl Admission<'_> {
     }
 
     fn check_key(&self, key: &[u8]) -> Result<(), Rejection> {
-        let (length, most) = (key.len(), self.node_core.bounds().key_bytes);
-        match length > most {
-            true => Err(reply::from_kv_error(&KvError::Key { length, most }).into()),
-            false => Ok(()),
-        }
+        let result = self.node_core.bounds().check_key(key.len());
+        result.map_err(|error| reply::from_kv_error(&error).into())
     }
 
     fn check_value(&self, length: usize) -> Result<(), Rejection> {
-        let most = self.node_core.bounds().value_bytes;
-        match length > most {
-            true => Err(reply::from_kv_error(&KvError::Value { length, most }).into()),
-            false => Ok(()),
-        }
+        let result = self.node_core.bounds().check_value(length);
+        result.map_err(|error| reply::from_kv_error(&error).into())
     }
 
     fn check_stale_reads(&self, name: &str) -> Result<(), Rejection> {

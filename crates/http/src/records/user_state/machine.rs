@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rkv_groups::machine::backup;
 use rkv_groups::{Failure, Request};
-use rkv_kv::{Done, KvError, NodeCore};
+use rkv_kv::{Done, NodeCore};
 use rkv_records::MAX_STATE_BYTES;
 use rkv_ring::KeyspaceChange;
 use rkv_ring::keyspace::{DEFAULT_NAME, STRONG_NAME, Settings};
@@ -110,10 +110,8 @@ impl RaftMachine {
     pub(super) fn check(&self, key: &[u8], state: &[u8]) -> Result<(), RecordError> {
         let (name, bounds) = (&self.machine, self.node_core.bounds());
         let machine = self.groups.machine(name).ok_or_else(|| missing(name))?;
-        let (length, most) = (key.len(), bounds.key_bytes);
-        if length > most {
-            return Err(KvError::Key { length, most }.into());
-        } else if state.len() > MAX_STATE_BYTES {
+        bounds.check_key(key.len())?;
+        if state.len() > MAX_STATE_BYTES {
             let bytes = state.len();
             let text = format!("the state has {bytes} bytes; the maximum is {MAX_STATE_BYTES}");
             return Err(RecordError::Refused(text));

@@ -69,7 +69,7 @@ impl RingService {
         let (view, service) = (self.node_core.view(), self.service.id());
         let partition = view.ring().partition_of(slot);
         let owners = view.owners_of(VnodeId { service, partition });
-        let up = owners.iter().filter(|node| view.known(node) != Some(false));
+        let up = owners.iter().filter(|node| !view.is_down(node));
         let calls = up.map(|node| {
             let call = (command.clone(), body.clone());
             await_callback(move |done| {

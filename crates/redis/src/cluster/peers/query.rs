@@ -100,7 +100,7 @@ impl ClusterAccess {
     /// Returns whether another node is known to be down, or is no member.
     pub(crate) fn is_down(&self, node: &NodeName) -> bool {
         let view = self.node_core.view();
-        view.known(node) == Some(false) || !view.ring().members.contains_key(node)
+        view.is_down(node) || !view.ring().members.contains_key(node)
     }
 }
 
