@@ -19,32 +19,18 @@ use crate::local_node::LocalNode;
 use crate::metrics::Op;
 use crate::store::{ReadMode, RecordStore, Write};
 
-/// Reads, writes and deletes the keys of eventual keyspaces.
-pub struct KeyStore {
-    node: Arc<LocalNode>,
-    clock: Arc<ClockGuard>,
-    records: Arc<RecordStore>,
-    reader: Arc<CollectionReader>,
-    siblings: Arc<SiblingStore>,
+component! {
+    /// Reads, writes and deletes the keys of eventual keyspaces.
+    pub struct KeyStore {
+        node: Arc<LocalNode>,
+        clock: Arc<ClockGuard>,
+        records: Arc<RecordStore>,
+        reader: Arc<CollectionReader>,
+        siblings: Arc<SiblingStore>,
+    }
 }
 
 impl KeyStore {
-    pub(crate) fn new(
-        node: &Arc<LocalNode>,
-        clock: &Arc<ClockGuard>,
-        records: &Arc<RecordStore>,
-        reader: &Arc<CollectionReader>,
-        siblings: &Arc<SiblingStore>,
-    ) -> Arc<KeyStore> {
-        Arc::new(KeyStore {
-            node: node.clone(),
-            clock: clock.clone(),
-            records: records.clone(),
-            reader: reader.clone(),
-            siblings: siblings.clone(),
-        })
-    }
-
     /// Reads `key` with a quorum. Counters and siblings are assembled into a single string.
     /// With sloppy quorums, one owner's value suffices if the others are unreachable.
     pub fn get(

@@ -22,7 +22,11 @@
 //! - [`cluster`]: operator requests, queries to all members, joins and flushes.
 //! - `clock`: timestamps, and whether the wall clock agrees with those of the peers.
 //! - `peers`: the identity and reachability of other nodes, and the alarms about them.
+//! - `component`: declares a component and its dependencies.
 //! - `limits`, [`metrics`] and [`error`]: request limits, counters and errors.
+
+#[macro_use]
+mod component;
 
 mod clock;
 pub mod cluster;

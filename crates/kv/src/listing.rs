@@ -24,35 +24,19 @@ pub use key_count::KeyCounter;
 /// The timeout for one page of keys, unless that of the keyspace is longer.
 const PAGE_TIMEOUT_MS: u64 = 2_000;
 
-/// Lists the keys of eventual keyspaces.
-pub struct KeyScanner {
-    node: Arc<LocalNode>,
-    coordinator: Arc<Coordinator>,
-    ranges: Arc<RangeReader>,
-    join_gate: Arc<JoinGate>,
-    reader: Arc<CollectionReader>,
-    key_counter: Arc<KeyCounter>,
+component! {
+    /// Lists the keys of eventual keyspaces.
+    pub struct KeyScanner {
+        node: Arc<LocalNode>,
+        coordinator: Arc<Coordinator>,
+        ranges: Arc<RangeReader>,
+        join_gate: Arc<JoinGate>,
+        reader: Arc<CollectionReader>,
+        key_counter: Arc<KeyCounter>,
+    }
 }
 
 impl KeyScanner {
-    pub(crate) fn new(
-        node: &Arc<LocalNode>,
-        coordinator: &Arc<Coordinator>,
-        ranges: &Arc<RangeReader>,
-        join_gate: &Arc<JoinGate>,
-        reader: &Arc<CollectionReader>,
-        key_counter: &Arc<KeyCounter>,
-    ) -> Arc<KeyScanner> {
-        Arc::new(KeyScanner {
-            node: node.clone(),
-            coordinator: coordinator.clone(),
-            ranges: ranges.clone(),
-            join_gate: join_gate.clone(),
-            reader: reader.clone(),
-            key_counter: key_counter.clone(),
-        })
-    }
-
     /// Returns the policy for a page from `quorum(n)` of the keyspace's n owners, without fallbacks.
     fn page_policy(&self, keyspace: &Keyspace, quorum: impl FnOnce(u8) -> u8) -> GetPolicy {
         let ring_n = self.node.view().ring().replicas;

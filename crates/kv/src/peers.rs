@@ -35,30 +35,23 @@ use untried::Untried;
 pub use identity::SenderStatus;
 pub(crate) use round_trips::{is_probe, probe_reply};
 
-/// Tracks the identity and reachability of the other nodes.
-pub struct PeerTracker {
-    node: Arc<LocalNode>,
-    /// The latest known incarnation and boot ID of each node.
-    boots: RwLock<BTreeMap<NodeName, (Incarnation, u64)>>,
-    untried: Mutex<Untried>,
-    newcomers: Mutex<Newcomers>,
-    /// The time at which the connection to each node was last lost or refused.
-    lost_ms: Mutex<BTreeMap<NodeName, u64>>,
-    health: Mutex<HealthMonitor>,
+component! {
+    /// Tracks the identity and reachability of the other nodes.
+    pub struct PeerTracker {
+        node: Arc<LocalNode>,
+    }
+    state {
+        /// The latest known incarnation and boot ID of each node.
+        boots: RwLock<BTreeMap<NodeName, (Incarnation, u64)>>,
+        untried: Mutex<Untried>,
+        newcomers: Mutex<Newcomers>,
+        /// The time at which the connection to each node was last lost or refused.
+        lost_ms: Mutex<BTreeMap<NodeName, u64>>,
+        health: Mutex<HealthMonitor>,
+    }
 }
 
 impl PeerTracker {
-    pub(crate) fn new(node: &Arc<LocalNode>) -> Arc<PeerTracker> {
-        Arc::new(PeerTracker {
-            node: node.clone(),
-            boots: RwLock::default(),
-            untried: Mutex::default(),
-            newcomers: Mutex::default(),
-            lost_ms: Mutex::default(),
-            health: Mutex::default(),
-        })
-    }
-
     // ---- membership ----
 
     /// Returns the members that a recent ring admitted and that have not shown up with it yet. They

@@ -97,22 +97,18 @@ impl RangeRead {
     }
 }
 
-/// Drives the range reads that this node coordinates.
-pub(crate) struct RangeReader {
-    node: Arc<LocalNode>,
-    coordinator: Arc<Coordinator>,
-    turn: AtomicUsize,
+component! {
+    /// Drives the range reads that this node coordinates.
+    pub(crate) struct RangeReader {
+        node: Arc<LocalNode>,
+        coordinator: Arc<Coordinator>,
+    }
+    state {
+        turn: AtomicUsize,
+    }
 }
 
 impl RangeReader {
-    pub(crate) fn new(node: &Arc<LocalNode>, coordinator: &Arc<Coordinator>) -> Arc<RangeReader> {
-        Arc::new(RangeReader {
-            node: node.clone(),
-            coordinator: coordinator.clone(),
-            turn: AtomicUsize::new(0),
-        })
-    }
-
     /// Reads one page, and calls `done` exactly once. It may start another read without growing
     /// the stack.
     pub(crate) fn read(

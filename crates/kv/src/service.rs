@@ -25,26 +25,16 @@ pub use each::EachResult;
 /// Timeout for a command that is addressed to one replica.
 const VNODE_CALL_TIMEOUT_MS: u64 = 2_000;
 
-/// Sends the commands and queries of services to the owners of their keys.
-pub struct ServiceRouter {
-    node: Arc<LocalNode>,
-    clock: Arc<ClockGuard>,
-    coordinator: Arc<Coordinator>,
+component! {
+    /// Sends the commands and queries of services to the owners of their keys.
+    pub struct ServiceRouter {
+        node: Arc<LocalNode>,
+        clock: Arc<ClockGuard>,
+        coordinator: Arc<Coordinator>,
+    }
 }
 
 impl ServiceRouter {
-    pub(crate) fn new(
-        node: &Arc<LocalNode>,
-        clock: &Arc<ClockGuard>,
-        coordinator: &Arc<Coordinator>,
-    ) -> Arc<ServiceRouter> {
-        Arc::new(ServiceRouter {
-            node: node.clone(),
-            clock: clock.clone(),
-            coordinator: coordinator.clone(),
-        })
-    }
-
     /// Sends a command to the vnode of `service` for `slot` on `node`. Calls `done` with the reply,
     /// or with `None` if there is none in time.
     pub fn call_vnode(

@@ -62,29 +62,17 @@ impl Write {
     }
 }
 
-/// Reads and writes single records with a quorum.
-pub struct RecordStore {
-    node: Arc<LocalNode>,
-    clock: Arc<ClockGuard>,
-    coordinator: Arc<Coordinator>,
-    join_gate: Arc<JoinGate>,
+component! {
+    /// Reads and writes single records with a quorum.
+    pub struct RecordStore {
+        node: Arc<LocalNode>,
+        clock: Arc<ClockGuard>,
+        coordinator: Arc<Coordinator>,
+        join_gate: Arc<JoinGate>,
+    }
 }
 
 impl RecordStore {
-    pub(crate) fn new(
-        node: &Arc<LocalNode>,
-        clock: &Arc<ClockGuard>,
-        coordinator: &Arc<Coordinator>,
-        join_gate: &Arc<JoinGate>,
-    ) -> Arc<RecordStore> {
-        Arc::new(RecordStore {
-            node: node.clone(),
-            clock: clock.clone(),
-            coordinator: coordinator.clone(),
-            join_gate: join_gate.clone(),
-        })
-    }
-
     /// Starts a put of the key's own record.
     pub(crate) fn start_put(
         &self,

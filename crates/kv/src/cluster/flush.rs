@@ -59,38 +59,23 @@ enum FlushState {
     AwaitingAdoption { ring: RingId, floor: u64 },
 }
 
-/// Runs the flushes that this node coordinates.
-pub struct Flusher {
-    node: Arc<LocalNode>,
-    clock: Arc<ClockGuard>,
-    catalog: Arc<KeyspaceCatalog>,
-    join_gate: Arc<JoinGate>,
-    queries: Arc<ClusterQueries>,
-    ring_requests: Arc<RingRequests>,
-    /// The flushes that are waiting for a retry or for ring adoption.
-    waiting: Mutex<Vec<Flush>>,
+component! {
+    /// Runs the flushes that this node coordinates.
+    pub struct Flusher {
+        node: Arc<LocalNode>,
+        clock: Arc<ClockGuard>,
+        catalog: Arc<KeyspaceCatalog>,
+        join_gate: Arc<JoinGate>,
+        queries: Arc<ClusterQueries>,
+        ring_requests: Arc<RingRequests>,
+    }
+    state {
+        /// The flushes that are waiting for a retry or for ring adoption.
+        waiting: Mutex<Vec<Flush>>,
+    }
 }
 
 impl Flusher {
-    pub(crate) fn new(
-        node: &Arc<LocalNode>,
-        clock: &Arc<ClockGuard>,
-        catalog: &Arc<KeyspaceCatalog>,
-        join_gate: &Arc<JoinGate>,
-        queries: &Arc<ClusterQueries>,
-        ring_requests: &Arc<RingRequests>,
-    ) -> Arc<Flusher> {
-        Arc::new(Flusher {
-            node: node.clone(),
-            clock: clock.clone(),
-            catalog: catalog.clone(),
-            join_gate: join_gate.clone(),
-            queries: queries.clone(),
-            ring_requests: ring_requests.clone(),
-            waiting: Mutex::default(),
-        })
-    }
-
     /// Deletes everything in `keyspace` that was acknowledged before this call. Calls `done` with
     /// the new watermark.
     pub fn flush(self: &Arc<Self>, keyspace: &Keyspace, done: Done<Result<u64, KvError>>) {

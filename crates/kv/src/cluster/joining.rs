@@ -58,34 +58,22 @@ impl JoinState {
     }
 }
 
-/// The progress of a join, with lock-free copies of the results that every request reads.
-pub struct JoinGate {
-    node: Arc<LocalNode>,
-    catalog: Arc<KeyspaceCatalog>,
-    ring_requests: Arc<RingRequests>,
-    state: Mutex<JoinState>,
-    is_requested: AtomicBool,
-    rejects_requests: AtomicBool,
-    has_conflict: AtomicBool,
+component! {
+    /// The progress of a join, with lock-free copies of the results that every request reads.
+    pub struct JoinGate {
+        node: Arc<LocalNode>,
+        catalog: Arc<KeyspaceCatalog>,
+        ring_requests: Arc<RingRequests>,
+    }
+    state {
+        state: Mutex<JoinState>,
+        is_requested: AtomicBool,
+        rejects_requests: AtomicBool,
+        has_conflict: AtomicBool,
+    }
 }
 
 impl JoinGate {
-    pub(crate) fn new(
-        node: &Arc<LocalNode>,
-        catalog: &Arc<KeyspaceCatalog>,
-        ring_requests: &Arc<RingRequests>,
-    ) -> Arc<JoinGate> {
-        Arc::new(JoinGate {
-            node: node.clone(),
-            catalog: catalog.clone(),
-            ring_requests: ring_requests.clone(),
-            state: Mutex::default(),
-            is_requested: AtomicBool::new(false),
-            rejects_requests: AtomicBool::new(false),
-            has_conflict: AtomicBool::new(false),
-        })
-    }
-
     /// Returns whether this node rejects requests until it is a member of another cluster: it holds
     /// no data, or that cluster lists it already.
     pub fn awaits_join(&self) -> bool {

@@ -16,27 +16,19 @@ use crate::local_node::LocalNode;
 /// Timeout for the members' anti-entropy status.
 const REPAIR_TIMEOUT_MS: u64 = 2_000;
 
-/// The queries that await replies from other members.
-pub struct ClusterQueries {
-    node: Arc<LocalNode>,
-    coordinator: Arc<Coordinator>,
-    reports: Gatherer<Report>,
-    repairs: Gatherer<RepairStatus>,
+component! {
+    /// The queries that await replies from other members.
+    pub struct ClusterQueries {
+        node: Arc<LocalNode>,
+        coordinator: Arc<Coordinator>,
+    }
+    state {
+        reports: Gatherer<Report>,
+        repairs: Gatherer<RepairStatus>,
+    }
 }
 
 impl ClusterQueries {
-    pub(crate) fn new(
-        node: &Arc<LocalNode>,
-        coordinator: &Arc<Coordinator>,
-    ) -> Arc<ClusterQueries> {
-        Arc::new(ClusterQueries {
-            node: node.clone(),
-            coordinator: coordinator.clone(),
-            reports: Gatherer::default(),
-            repairs: Gatherer::default(),
-        })
-    }
-
     /// Requests a report from every reachable member. Calls `done` when all have replied or the
     /// timeout expires.
     pub fn reports(&self, timeout_ms: u64, done: Done<BTreeMap<NodeName, Report>>) {

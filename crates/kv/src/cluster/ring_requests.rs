@@ -21,23 +21,19 @@ const TIMEOUT_MS: u64 = 8_000;
 /// Receives the result of an operator request.
 pub(super) type AdminDone = Done<Result<AdminReply, AdminError>>;
 
-/// The operator requests that await a reply from the ring driver.
-pub(crate) struct RingRequests {
-    node: Arc<LocalNode>,
-    coordinator: Arc<Coordinator>,
-    /// The deadline and callback of each request, by request ID.
-    pending: Mutex<BTreeMap<u64, (u64, AdminDone)>>,
+component! {
+    /// The operator requests that await a reply from the ring driver.
+    pub(crate) struct RingRequests {
+        node: Arc<LocalNode>,
+        coordinator: Arc<Coordinator>,
+    }
+    state {
+        /// The deadline and callback of each request, by request ID.
+        pending: Mutex<BTreeMap<u64, (u64, AdminDone)>>,
+    }
 }
 
 impl RingRequests {
-    pub(crate) fn new(node: &Arc<LocalNode>, coordinator: &Arc<Coordinator>) -> Arc<RingRequests> {
-        Arc::new(RingRequests {
-            node: node.clone(),
-            coordinator: coordinator.clone(),
-            pending: Mutex::default(),
-        })
-    }
-
     /// Passes a request to the ring's state machine, which forwards it to the claimant if needed.
     pub(crate) fn submit(&self, request: AdminRequest, done: AdminDone) {
         let id = self.coordinator.fresh_id().0;

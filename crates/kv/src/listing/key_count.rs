@@ -225,22 +225,18 @@ fn covers_all_partitions(view: &View, reports: &BTreeMap<NodeName, Report>, n: O
     })
 }
 
-/// Counts keys from the members' reports, and caches the result.
-pub struct KeyCounter {
-    node: Arc<LocalNode>,
-    queries: Arc<ClusterQueries>,
-    cache: Mutex<KeyCountCache>,
+component! {
+    /// Counts keys from the members' reports, and caches the result.
+    pub struct KeyCounter {
+        node: Arc<LocalNode>,
+        queries: Arc<ClusterQueries>,
+    }
+    state {
+        cache: Mutex<KeyCountCache>,
+    }
 }
 
 impl KeyCounter {
-    pub(crate) fn new(node: &Arc<LocalNode>, queries: &Arc<ClusterQueries>) -> Arc<KeyCounter> {
-        Arc::new(KeyCounter {
-            node: node.clone(),
-            queries: queries.clone(),
-            cache: Mutex::default(),
-        })
-    }
-
     /// Calls `done` with the number of live keys in `keyspace`. Fails if restarted replicas do not
     /// count them in time.
     pub fn count(self: &Arc<Self>, keyspace: &Keyspace, done: Done<Result<u64, KvError>>) {
