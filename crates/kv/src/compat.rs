@@ -40,21 +40,10 @@ pub use crate::metrics::per_thread;
 #[doc(hidden)]
 pub use crate::service::coverage;
 
-#[doc(hidden)]
-#[deprecated(note = "use `NodeLimits`")]
-pub type Bounds = crate::NodeLimits;
-
-#[doc(hidden)]
-#[deprecated(note = "use `ExpiryOutcome`")]
-pub type Ended = crate::ExpiryOutcome;
-
-#[doc(hidden)]
-#[deprecated(note = "use `ExpiryChange`")]
-pub type Ending = crate::ExpiryChange;
-
-#[doc(hidden)]
-#[deprecated(note = "use `NodeCore`")]
-pub type Engine = crate::NodeCore;
+rkv_ring::renamed!(type Bounds => NodeLimits in crate);
+rkv_ring::renamed!(type Ended => ExpiryOutcome in crate);
+rkv_ring::renamed!(type Ending => ExpiryChange in crate);
+rkv_ring::renamed!(type Engine => NodeCore in crate);
 
 #[doc(hidden)]
 pub use crate::SenderStatus as Heard;
@@ -100,13 +89,8 @@ pub(crate) mod collections_names {
     #[doc(hidden)]
     pub use crate::collections::IncrementResult as Added;
 
-    #[doc(hidden)]
-    #[deprecated(note = "use `KeyRead`")]
-    pub type Held = crate::collections::KeyRead;
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `MAX_SIBLINGS`")]
-    pub const MOST_SIBLINGS: usize = crate::collections::MAX_SIBLINGS;
+    rkv_ring::renamed!(type Held => KeyRead in crate::collections);
+    rkv_ring::renamed!(const MOST_SIBLINGS: usize => MAX_SIBLINGS in crate::collections);
 
     #[doc(hidden)]
     pub use crate::collections::Replaces as Over;
@@ -123,36 +107,17 @@ pub(crate) mod collections_names {
 
 /// Re-exported by `coordinate`.
 pub(crate) mod coordinate_names {
-    #[doc(hidden)]
-    #[deprecated(note = "use `MAX_REQUESTS`")]
-    pub const MOST_REQUESTS: usize = crate::coordinate::MAX_REQUESTS;
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `MAX_REQUEST_BYTES`")]
-    pub const MOST_REQUEST_BYTES: usize = crate::coordinate::MAX_REQUEST_BYTES;
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `KeyLocation`")]
-    pub type Place = crate::coordinate::KeyLocation;
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `VnodeCommand`")]
-    pub type Question = crate::coordinate::VnodeCommand;
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `RequestTiming`")]
-    pub type Times = crate::coordinate::RequestTiming;
+    rkv_ring::renamed!(const MOST_REQUESTS: usize => MAX_REQUESTS in crate::coordinate);
+    rkv_ring::renamed!(const MOST_REQUEST_BYTES: usize => MAX_REQUEST_BYTES in crate::coordinate);
+    rkv_ring::renamed!(type Place => KeyLocation in crate::coordinate);
+    rkv_ring::renamed!(type Question => VnodeCommand in crate::coordinate);
+    rkv_ring::renamed!(type Times => RequestTiming in crate::coordinate);
 }
 
 /// Re-exported by `expire`.
 pub(crate) mod expire_names {
-    #[doc(hidden)]
-    #[deprecated(note = "use `ExpiryOutcome`")]
-    pub type Ended = crate::expire::ExpiryOutcome;
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `ExpiryChange`")]
-    pub type Ending = crate::expire::ExpiryChange;
+    rkv_ring::renamed!(type Ended => ExpiryOutcome in crate::expire);
+    rkv_ring::renamed!(type Ending => ExpiryChange in crate::expire);
 
     #[doc(hidden)]
     pub use crate::expire::ExpiryCondition as When;
@@ -160,9 +125,7 @@ pub(crate) mod expire_names {
 
 /// Re-exported by `key_count`.
 pub(crate) mod key_count_names {
-    #[doc(hidden)]
-    #[deprecated(note = "use `MAX_KEYS`")]
-    pub const MOST_KEYS: u32 = crate::listing::key_count::MAX_KEYS;
+    rkv_ring::renamed!(const MOST_KEYS: u32 => MAX_KEYS in crate::listing::key_count);
 }
 
 /// Re-exported by `keyspace`.
@@ -173,27 +136,18 @@ pub(crate) mod keyspace_names {
 
 /// Re-exported by `metrics`.
 pub(crate) mod metrics_names {
-    #[doc(hidden)]
-    #[deprecated(note = "use `HistogramSnapshot`")]
-    pub type Durations = crate::metrics::HistogramSnapshot;
+    rkv_ring::renamed!(type Durations => HistogramSnapshot in crate::metrics);
 
     #[doc(hidden)]
     pub use crate::metrics::RequestResult as End;
 
-    #[doc(hidden)]
-    #[deprecated(note = "use `Metrics`")]
-    pub type Figures = crate::metrics::Metrics;
+    rkv_ring::renamed!(type Figures => Metrics in crate::metrics);
 }
 
 /// Re-exported by `node_core`.
 pub(crate) mod node_core_names {
-    #[doc(hidden)]
-    #[deprecated(note = "use `NodeLimits`")]
-    pub type Bounds = crate::NodeLimits;
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `NodeCore`")]
-    pub type Engine = crate::node_core::NodeCore;
+    rkv_ring::renamed!(type Bounds => NodeLimits in crate);
+    rkv_ring::renamed!(type Engine => NodeCore in crate::node_core);
 
     #[doc(hidden)]
     pub use crate::SenderStatus as Heard;
@@ -204,20 +158,13 @@ pub(crate) mod node_core_names {
 
 /// Re-exported by `repair`.
 pub(crate) mod repair_names {
-    #[doc(hidden)]
-    #[deprecated(note = "use `RepairRequest`")]
-    pub type Ask = crate::cluster::repair::RepairRequest;
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `RepairStatus`")]
-    pub type Told = crate::cluster::repair::RepairStatus;
+    rkv_ring::renamed!(type Ask => RepairRequest in crate::cluster::repair);
+    rkv_ring::renamed!(type Told => RepairStatus in crate::cluster::repair);
 }
 
 /// Re-exported by `test_node`.
 pub(crate) mod test_node_names {
-    #[doc(hidden)]
-    #[deprecated(note = "use `TestEnvironment`")]
-    pub type NullWorld = crate::test_node::TestEnvironment;
+    rkv_ring::renamed!(type NullWorld => TestEnvironment in crate::test_node);
 }
 
 type Fallible<T> = Done<Result<T, KvError>>;

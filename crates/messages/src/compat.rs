@@ -22,38 +22,24 @@ pub(crate) mod alarm_names {
     #[doc(hidden)]
     pub use crate::alarm::AlarmKind as Cause;
 
-    #[doc(hidden)]
-    #[deprecated(note = "use `Alarm`")]
-    pub type Trouble = crate::alarm::Alarm;
+    rkv_ring::renamed!(type Trouble => Alarm in crate::alarm);
 }
 
 /// Re-exported by `codec`.
 pub(crate) mod codec_names {
-    #[doc(hidden)]
-    #[deprecated(note = "use `MIN_ZERO_COPY_BYTES`")]
-    pub const SPLICE_FROM: usize = crate::codec::MIN_ZERO_COPY_BYTES;
+    rkv_ring::renamed!(const SPLICE_FROM: usize => MIN_ZERO_COPY_BYTES in crate::codec);
 }
 
 /// Re-exported by `groups`.
 pub(crate) mod groups_names {
-    #[doc(hidden)]
-    #[deprecated(note = "use `SlotOwner`")]
-    pub type Elsewhere = crate::groups::SlotOwner;
+    rkv_ring::renamed!(type Elsewhere => SlotOwner in crate::groups);
 
     #[doc(hidden)]
     pub use crate::groups::GroupReply as GroupAnswer;
 
-    #[doc(hidden)]
-    #[deprecated(note = "use `HostedReplica`")]
-    pub type Held = crate::groups::HostedReplica;
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `LeaderReport`")]
-    pub type Led = crate::groups::LeaderReport;
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `RaftEnvelope`")]
-    pub type Letter = crate::groups::RaftEnvelope;
+    rkv_ring::renamed!(type Held => HostedReplica in crate::groups);
+    rkv_ring::renamed!(type Led => LeaderReport in crate::groups);
+    rkv_ring::renamed!(type Letter => RaftEnvelope in crate::groups);
 }
 
 /// Re-exported by `machine`.
@@ -61,54 +47,33 @@ pub(crate) mod machine_names {
     #[doc(hidden)]
     pub use crate::machine::MachineRequest as Ask;
 
-    #[doc(hidden)]
-    #[deprecated(note = "use `MAX_HEADER_COMMAND_BYTES`")]
-    pub const BODY_FROM: usize = crate::machine::MAX_HEADER_COMMAND_BYTES;
+    rkv_ring::renamed!(const BODY_FROM: usize => MAX_HEADER_COMMAND_BYTES in crate::machine);
 }
 
 /// Re-exported by `message`.
 pub(crate) mod message_names {
-    #[doc(hidden)]
-    #[deprecated(note = "use `VnodeId`")]
-    pub type CopyId = crate::message::VnodeId;
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `ReplicaReport`")]
-    pub type CopyReport = crate::message::ReplicaReport;
+    rkv_ring::renamed!(type CopyId => VnodeId in crate::message);
+    rkv_ring::renamed!(type CopyReport => ReplicaReport in crate::message);
 
     #[doc(hidden)]
     pub use crate::message::ReplicaState as CopyState;
 
-    #[doc(hidden)]
-    #[deprecated(note = "use `SpanHash`")]
-    pub type SpanSum = crate::message::SpanHash;
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `RangeHash`")]
-    pub type Sum = crate::message::RangeHash;
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `NodeHealth`")]
-    pub type Vitals = crate::message::NodeHealth;
+    rkv_ring::renamed!(type SpanSum => SpanHash in crate::message);
+    rkv_ring::renamed!(type Sum => RangeHash in crate::message);
+    rkv_ring::renamed!(type Vitals => NodeHealth in crate::message);
 }
 
 /// Re-exported by `request`.
 pub(crate) mod request_names {
-    #[doc(hidden)]
-    #[deprecated(note = "use `RequestError`")]
-    pub type Refused = crate::request::RequestError;
+    rkv_ring::renamed!(type Refused => RequestError in crate::request);
 }
 
 /// Re-exported by `siblings`.
 pub(crate) mod siblings_names {
-    #[doc(hidden)]
-    #[deprecated(note = "use `SiblingsRequest`")]
-    pub type Asked = crate::siblings::SiblingsRequest;
+    rkv_ring::renamed!(type Asked => SiblingsRequest in crate::siblings);
 
     #[doc(hidden)]
     pub use crate::siblings::SiblingsOp as Deed;
 
-    #[doc(hidden)]
-    #[deprecated(note = "use `SiblingsReply`")]
-    pub type Told = crate::siblings::SiblingsReply;
+    rkv_ring::renamed!(type Told => SiblingsReply in crate::siblings);
 }

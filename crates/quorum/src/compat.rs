@@ -3,20 +3,13 @@
 #[doc(hidden)]
 pub use crate::ReplicaRequestId as Ask;
 
-#[doc(hidden)]
-#[deprecated(note = "use `CollectionVersion`")]
-pub type Birth = crate::CollectionVersion;
-
-#[doc(hidden)]
-#[deprecated(note = "use `Expiry`")]
-pub type Deadline = crate::Expiry;
+rkv_ring::renamed!(type Birth => CollectionVersion in crate);
+rkv_ring::renamed!(type Deadline => Expiry in crate);
 
 #[doc(hidden)]
 pub use crate::WriteOp as Draft;
 
-#[doc(hidden)]
-#[deprecated(note = "use `ReplicaPosition`")]
-pub type Place = crate::ReplicaPosition;
+rkv_ring::renamed!(type Place => ReplicaPosition in crate);
 
 #[doc(hidden)]
 pub use crate::Rejection as Refusal;
@@ -24,9 +17,7 @@ pub use crate::Rejection as Refusal;
 #[doc(hidden)]
 pub use crate::ReplicaStatus as ResultWord;
 
-#[doc(hidden)]
-#[deprecated(note = "use `Timestamp`")]
-pub type Stamp = crate::Timestamp;
+rkv_ring::renamed!(type Stamp => Timestamp in crate);
 
 #[doc(hidden)]
 pub use crate::WriteVersion as Under;
@@ -42,20 +33,13 @@ pub(crate) mod clock_names {
     #[doc(hidden)]
     pub use crate::clock::ParseTimestampError as NotAStamp;
 
-    #[doc(hidden)]
-    #[deprecated(note = "use `Timestamp`")]
-    pub type Stamp = crate::clock::Timestamp;
+    rkv_ring::renamed!(type Stamp => Timestamp in crate::clock);
 }
 
 /// Re-exported by `object`.
 pub(crate) mod object_names {
-    #[doc(hidden)]
-    #[deprecated(note = "use `CollectionVersion`")]
-    pub type Birth = crate::object::CollectionVersion;
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `Expiry`")]
-    pub type Deadline = crate::object::Expiry;
+    rkv_ring::renamed!(type Birth => CollectionVersion in crate::object);
+    rkv_ring::renamed!(type Deadline => Expiry in crate::object);
 
     #[doc(hidden)]
     pub use crate::object::WriteVersion as Under;

@@ -1,26 +1,17 @@
 //! Deprecated names of released items.
 
-#[doc(hidden)]
-#[deprecated(note = "use `SnapshotMeta`")]
-pub type Base = crate::SnapshotMeta;
+rkv_ring::renamed!(type Base => SnapshotMeta in crate);
 
 #[doc(hidden)]
 pub use crate::Rejection as Refusal;
 
-#[doc(hidden)]
-#[deprecated(note = "use `PersistentState`")]
-pub type Saved = crate::PersistentState;
-
-#[doc(hidden)]
-#[deprecated(note = "use `StoreAddress`")]
-pub type Site = crate::StoreAddress;
+rkv_ring::renamed!(type Saved => PersistentState in crate);
+rkv_ring::renamed!(type Site => StoreAddress in crate);
 
 #[doc(hidden)]
 pub use crate::DedupResult as Standing;
 
-#[doc(hidden)]
-#[deprecated(note = "use `ReplicaTombstone`")]
-pub type Stone = crate::ReplicaTombstone;
+rkv_ring::renamed!(type Stone => ReplicaTombstone in crate);
 
 #[doc(hidden)]
 #[deprecated(note = "use `tombstone`")]
@@ -36,20 +27,13 @@ pub(crate) mod event_names {
 
 /// Re-exported by `id`.
 pub(crate) mod id_names {
-    #[doc(hidden)]
-    #[deprecated(note = "use `StoreAddress`")]
-    pub type Site = crate::id::StoreAddress;
+    rkv_ring::renamed!(type Site => StoreAddress in crate::id);
 }
 
 /// Re-exported by `record`.
 pub(crate) mod record_names {
-    #[doc(hidden)]
-    #[deprecated(note = "use `SnapshotMeta`")]
-    pub type Base = crate::record::SnapshotMeta;
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `PersistentState`")]
-    pub type Saved = crate::record::PersistentState;
+    rkv_ring::renamed!(type Base => SnapshotMeta in crate::record);
+    rkv_ring::renamed!(type Saved => PersistentState in crate::record);
 }
 
 /// Re-exported by `session`.
@@ -60,7 +44,5 @@ pub(crate) mod session_names {
 
 /// Re-exported by `tombstone`.
 pub(crate) mod tombstone_names {
-    #[doc(hidden)]
-    #[deprecated(note = "use `ReplicaTombstone`")]
-    pub type Stone = crate::tombstone::ReplicaTombstone;
+    rkv_ring::renamed!(type Stone => ReplicaTombstone in crate::tombstone);
 }

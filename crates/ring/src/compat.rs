@@ -1,30 +1,39 @@
 //! Deprecated names of released items.
 
+/// Keeps the released name of a type, constant or `&self` method, hidden and deprecated.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! renamed {
+    (type $old:ident => $new:ident in $($module:ident)::+) => {
+        $crate::renamed!(@use $new, pub type $old = $($module)::+::$new;);
+    };
+    (const $old:ident: $type:ty => $new:ident in $($module:ident)::+) => {
+        $crate::renamed!(@use $new, pub const $old: $type = $($module)::+::$new;);
+    };
+    (fn $old:ident($($arg:ident: $type:ty),*) $(-> $output:ty)? => $new:ident) => {
+        $crate::renamed!(@use $new, pub fn $old(&self, $($arg: $type),*) $(-> $output)? {
+            self.$new($($arg),*)
+        });
+    };
+    (@use $new:ident, $($item:tt)+) => {
+        #[doc(hidden)]
+        #[deprecated = concat!("use `", stringify!($new), "`")]
+        $($item)+
+    };
+}
+
 #[doc(hidden)]
 pub use crate::FlushWatermarks as Floors;
 
-#[doc(hidden)]
-#[deprecated(note = "use `MAX_TRANSFERS`")]
-pub const MOST_TRANSFERS: u16 = crate::MAX_TRANSFERS;
-
-#[doc(hidden)]
-#[deprecated(note = "use `ReplicaPosition`")]
-pub type Place = crate::ReplicaPosition;
+renamed!(const MOST_TRANSFERS: u16 => MAX_TRANSFERS in crate);
+renamed!(type Place => ReplicaPosition in crate);
 
 #[doc(hidden)]
 pub use crate::AdminError as Refusal;
 
-#[doc(hidden)]
-#[deprecated(note = "use `ReplicaSet`")]
-pub type Row = crate::ReplicaSet;
-
-#[doc(hidden)]
-#[deprecated(note = "use `WITH_DELTAS`")]
-pub const WITH_DIFFERENCES: u16 = crate::WITH_DELTAS;
-
-#[doc(hidden)]
-#[deprecated(note = "use `WITH_COUNTERS`")]
-pub const WITH_TEXTS: u16 = crate::WITH_COUNTERS;
+renamed!(type Row => ReplicaSet in crate);
+renamed!(const WITH_DIFFERENCES: u16 => WITH_DELTAS in crate);
+renamed!(const WITH_TEXTS: u16 => WITH_COUNTERS in crate);
 
 #[doc(hidden)]
 #[deprecated(note = "use `driver`")]
@@ -40,20 +49,13 @@ pub mod refusal {
 
 /// Re-exported by `cluster`.
 pub(crate) mod cluster_names {
-    #[doc(hidden)]
-    #[deprecated(note = "use `Rejoin`")]
-    pub type Comeback = crate::cluster::Rejoin;
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `GossipState`")]
-    pub type Facts = crate::cluster::GossipState;
+    renamed!(type Comeback => Rejoin in crate::cluster);
+    renamed!(type Facts => GossipState in crate::cluster);
 }
 
 /// Re-exported by `driver`.
 pub(crate) mod driver_names {
-    #[doc(hidden)]
-    #[deprecated(note = "use `RingDriver`")]
-    pub type Keeper = crate::driver::RingDriver;
+    renamed!(type Keeper => RingDriver in crate::driver);
 
     #[doc(hidden)]
     pub use crate::driver::RingIo as Outward;
@@ -67,9 +69,7 @@ pub(crate) mod error_names {
 
 /// Re-exported by `handoff`.
 pub(crate) mod handoff_names {
-    #[doc(hidden)]
-    #[deprecated(note = "use `MAX_TRANSFERS`")]
-    pub const MOST_TRANSFERS: u16 = crate::handoff::MAX_TRANSFERS;
+    renamed!(const MOST_TRANSFERS: u16 => MAX_TRANSFERS in crate::handoff);
 }
 
 /// Re-exported by `keyspace`.
@@ -95,16 +95,12 @@ pub(crate) mod keyspace_shards_names {
 
 /// Re-exported by `member`.
 pub(crate) mod member_names {
-    #[doc(hidden)]
-    #[deprecated(note = "use `MAX_WEIGHT`")]
-    pub const MOST_WEIGHT: f64 = crate::member::MAX_WEIGHT;
+    renamed!(const MOST_WEIGHT: f64 => MAX_WEIGHT in crate::member);
 }
 
 /// Re-exported by `plan`.
 pub(crate) mod plan_names {
-    #[doc(hidden)]
-    #[deprecated(note = "use `MAX_REMOVED`")]
-    pub const MOST_REMOVED: usize = crate::plan::MAX_REMOVED;
+    renamed!(const MOST_REMOVED: usize => MAX_REMOVED in crate::plan);
 
     #[doc(hidden)]
     pub use crate::plan::AdminError as Refusal;
@@ -112,22 +108,12 @@ pub(crate) mod plan_names {
 
 /// Re-exported by `preflist`.
 pub(crate) mod preflist_names {
-    #[doc(hidden)]
-    #[deprecated(note = "use `ReplicaPosition`")]
-    pub type Place = crate::preflist::ReplicaPosition;
+    renamed!(type Place => ReplicaPosition in crate::preflist);
 }
 
 /// Re-exported by `ring`.
 pub(crate) mod ring_names {
-    #[doc(hidden)]
-    #[deprecated(note = "use `ReplicaSet`")]
-    pub type Row = crate::ring::ReplicaSet;
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `WITH_DELTAS`")]
-    pub const WITH_DIFFERENCES: u16 = crate::ring::WITH_DELTAS;
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `WITH_COUNTERS`")]
-    pub const WITH_TEXTS: u16 = crate::ring::WITH_COUNTERS;
+    renamed!(type Row => ReplicaSet in crate::ring);
+    renamed!(const WITH_DIFFERENCES: u16 => WITH_DELTAS in crate::ring);
+    renamed!(const WITH_TEXTS: u16 => WITH_COUNTERS in crate::ring);
 }

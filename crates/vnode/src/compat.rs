@@ -37,31 +37,19 @@ pub use crate::transfer::progress;
 #[doc(hidden)]
 pub use crate::transfer::throttle;
 
-#[doc(hidden)]
-#[deprecated(note = "use `FlushFilter`")]
-pub type Cut = crate::FlushFilter;
+rkv_ring::renamed!(type Cut => FlushFilter in crate);
 
 #[doc(hidden)]
 pub use crate::ElementAction as Fate;
 
-#[doc(hidden)]
-#[deprecated(note = "use `WriteMeta`")]
-pub type Known = crate::WriteMeta;
-
-#[doc(hidden)]
-#[deprecated(note = "use `EntryMeta`")]
-pub type Nature = crate::EntryMeta;
-
-#[doc(hidden)]
-#[deprecated(note = "use `ServiceNames`")]
-pub type Offered = crate::ServiceNames;
+rkv_ring::renamed!(type Known => WriteMeta in crate);
+rkv_ring::renamed!(type Nature => EntryMeta in crate);
+rkv_ring::renamed!(type Offered => ServiceNames in crate);
 
 #[doc(hidden)]
 pub use crate::HostEvents as Upward;
 
-#[doc(hidden)]
-#[deprecated(note = "use `SizedMeta`")]
-pub type Weighed = crate::SizedMeta;
+rkv_ring::renamed!(type Weighed => SizedMeta in crate);
 
 #[doc(hidden)]
 #[deprecated(note = "use `anti_entropy`")]
@@ -107,17 +95,9 @@ pub mod trial {
 
 /// Re-exported by `actor`.
 pub(crate) mod actor_names {
-    #[doc(hidden)]
-    #[deprecated(note = "use `Request`")]
-    pub type Asked = crate::actor::Request;
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `ImportOptions`")]
-    pub type Lift = crate::actor::ImportOptions;
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `BarrierTime`")]
-    pub type QuietAt = crate::actor::BarrierTime;
+    rkv_ring::renamed!(type Asked => Request in crate::actor);
+    rkv_ring::renamed!(type Lift => ImportOptions in crate::actor);
+    rkv_ring::renamed!(type QuietAt => BarrierTime in crate::actor);
 }
 
 /// Re-exported by `anti_entropy`.
@@ -125,16 +105,12 @@ pub(crate) mod anti_entropy_names {
     #[doc(hidden)]
     pub use crate::repair::anti_entropy::ExchangeMode as Aim;
 
-    #[doc(hidden)]
-    #[deprecated(note = "use `Exchange`")]
-    pub type Comparison = crate::repair::anti_entropy::Exchange;
+    rkv_ring::renamed!(type Comparison => Exchange in crate::repair::anti_entropy);
 }
 
 /// Re-exported by `hint`.
 pub(crate) mod hint_names {
-    #[doc(hidden)]
-    #[deprecated(note = "use `HintCounts`")]
-    pub type Addressed = crate::replica_store::hint::HintCounts;
+    rkv_ring::renamed!(type Addressed => HintCounts in crate::replica_store::hint);
 }
 
 /// Re-exported by `host`.
@@ -148,76 +124,48 @@ pub(crate) mod host_names {
 
 /// Re-exported by `merkle_diff`.
 pub(crate) mod merkle_diff_names {
-    #[doc(hidden)]
-    #[deprecated(note = "use `MAX_SPANS`")]
-    pub const MOST_SPANS: usize = crate::repair::merkle_diff::MAX_SPANS;
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `MerkleDiff`")]
-    pub type Survey = crate::repair::merkle_diff::MerkleDiff;
+    rkv_ring::renamed!(const MOST_SPANS: usize => MAX_SPANS in crate::repair::merkle_diff);
+    rkv_ring::renamed!(type Survey => MerkleDiff in crate::repair::merkle_diff);
 }
 
 /// Re-exported by `metrics`.
 pub(crate) mod metrics_names {
-    #[doc(hidden)]
-    #[deprecated(note = "use `Metrics`")]
-    pub type Figures = crate::metrics::Metrics;
+    rkv_ring::renamed!(type Figures => Metrics in crate::metrics);
 }
 
 /// Re-exported by `range_diff`.
 pub(crate) mod range_diff_names {
-    #[doc(hidden)]
-    #[deprecated(note = "use `RangeDiff`")]
-    pub type Found = crate::repair::range_diff::RangeDiff;
+    rkv_ring::renamed!(type Found => RangeDiff in crate::repair::range_diff);
 
     #[doc(hidden)]
     #[deprecated(note = "use `MAX_RANGE_ENTRIES`")]
     pub const STRETCH_ENTRIES: usize = crate::repair::range_diff::MAX_RANGE_ENTRIES;
 
-    #[doc(hidden)]
-    #[deprecated(note = "use `RangeRequest`")]
-    pub type Stretch = crate::repair::range_diff::RangeRequest;
+    rkv_ring::renamed!(type Stretch => RangeRequest in crate::repair::range_diff);
 }
 
 /// Re-exported by `replica_store`.
 pub(crate) mod replica_store_names {
-    #[doc(hidden)]
-    #[deprecated(note = "use `ReplicaStore`")]
-    pub type Holding = crate::replica_store::ReplicaStore;
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `MAX_QUEUED_WRITES`")]
-    pub const MAILBOX: usize = crate::replica_store::MAX_QUEUED_WRITES;
+    rkv_ring::renamed!(type Holding => ReplicaStore in crate::replica_store);
+    rkv_ring::renamed!(const MAILBOX: usize => MAX_QUEUED_WRITES in crate::replica_store);
 }
 
 /// Re-exported by `test_ring`.
 pub(crate) mod test_ring_names {
-    #[doc(hidden)]
-    #[deprecated(note = "use `InFlightMessage`")]
-    pub type OnItsWay = crate::test_ring::InFlightMessage;
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `TestRing`")]
-    pub type Trial = crate::test_ring::TestRing;
+    rkv_ring::renamed!(type OnItsWay => InFlightMessage in crate::test_ring);
+    rkv_ring::renamed!(type Trial => TestRing in crate::test_ring);
 }
 
 /// Re-exported by `transfer_limits`.
 pub(crate) mod transfer_limits_names {
-    #[doc(hidden)]
-    #[deprecated(note = "use `TransferPermit`")]
-    pub type Place = crate::transfer::permits::TransferPermit;
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `TransferPermits`")]
-    pub type Places = crate::transfer::permits::TransferPermits;
+    rkv_ring::renamed!(type Place => TransferPermit in crate::transfer::permits);
+    rkv_ring::renamed!(type Places => TransferPermits in crate::transfer::permits);
 
     #[doc(hidden)]
     #[deprecated(note = "use `SMALL_HANDOFFS_PER_PERMIT`")]
     pub const SMALL_AT_ONCE: usize = crate::transfer::permits::SMALL_HANDOFFS_PER_PERMIT;
 
-    #[doc(hidden)]
-    #[deprecated(note = "use `MAX_SMALL_BYTES`")]
-    pub const SMALL_BYTES: u64 = crate::transfer::permits::MAX_SMALL_BYTES;
+    rkv_ring::renamed!(const SMALL_BYTES: u64 => MAX_SMALL_BYTES in crate::transfer::permits);
 
     #[doc(hidden)]
     pub use crate::transfer::permits::TransferClass as Turn;
@@ -225,16 +173,12 @@ pub(crate) mod transfer_limits_names {
 
 /// Re-exported by `view`.
 pub(crate) mod view_names {
-    #[doc(hidden)]
-    #[deprecated(note = "use `ServiceNames`")]
-    pub type Offered = crate::view::ServiceNames;
+    rkv_ring::renamed!(type Offered => ServiceNames in crate::view);
 }
 
 /// Re-exported by `vnode`.
 pub(crate) mod vnode_names {
-    #[doc(hidden)]
-    #[deprecated(note = "use `FlushFilter`")]
-    pub type Cut = crate::service::FlushFilter;
+    rkv_ring::renamed!(type Cut => FlushFilter in crate::service);
 
     #[doc(hidden)]
     pub use crate::service::ElementAction as Fate;
@@ -243,21 +187,14 @@ pub(crate) mod vnode_names {
     #[deprecated(note = "use `EntryLookup`")]
     pub type Held<'a> = crate::service::EntryLookup<'a>;
 
-    #[doc(hidden)]
-    #[deprecated(note = "use `WriteMeta`")]
-    pub type Known = crate::service::WriteMeta;
+    rkv_ring::renamed!(type Known => WriteMeta in crate::service);
 
     #[doc(hidden)]
     #[deprecated(note = "use `BorrowedLookup`")]
     pub type Look<'a> = crate::service::BorrowedLookup<'a>;
 
-    #[doc(hidden)]
-    #[deprecated(note = "use `EntryMeta`")]
-    pub type Nature = crate::service::EntryMeta;
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `SizedMeta`")]
-    pub type Weighed = crate::service::SizedMeta;
+    rkv_ring::renamed!(type Nature => EntryMeta in crate::service);
+    rkv_ring::renamed!(type Weighed => SizedMeta in crate::service);
 }
 
 /// The methods by which a scan of the whole replica rebuilt its time bounds.

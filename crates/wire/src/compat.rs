@@ -19,19 +19,8 @@ pub mod trouble {
 
 /// Re-exported by `tcp`.
 pub(crate) mod tcp_names {
-    #[doc(hidden)]
-    #[deprecated(note = "use `MAX_BATCH_BYTES`")]
-    pub const BATCH_BYTES: usize = crate::tcp::MAX_BATCH_BYTES;
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `MAX_BATCH_MESSAGES`")]
-    pub const BATCH_MESSAGES: usize = crate::tcp::MAX_BATCH_MESSAGES;
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `MAX_QUEUE_BYTES`")]
-    pub const QUEUE_BYTES: usize = crate::tcp::MAX_QUEUE_BYTES;
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `MAX_QUEUE_MESSAGES`")]
-    pub const QUEUE_MESSAGES: usize = crate::tcp::MAX_QUEUE_MESSAGES;
+    rkv_ring::renamed!(const BATCH_BYTES: usize => MAX_BATCH_BYTES in crate::tcp);
+    rkv_ring::renamed!(const BATCH_MESSAGES: usize => MAX_BATCH_MESSAGES in crate::tcp);
+    rkv_ring::renamed!(const QUEUE_BYTES: usize => MAX_QUEUE_BYTES in crate::tcp);
+    rkv_ring::renamed!(const QUEUE_MESSAGES: usize => MAX_QUEUE_MESSAGES in crate::tcp);
 }
