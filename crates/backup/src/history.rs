@@ -152,7 +152,7 @@ impl<'a> History<'a> {
     fn lost_end(&self) -> Option<BackupError> {
         let (chain, _) = self.chains.last()?;
         let end = chain.head.map(|it| it.through).unwrap_or_default();
-        (end.place() < chain.acknowledged.place()).then(|| {
+        (end.offset() < chain.acknowledged.offset()).then(|| {
             let url = self.verifier.store.url(&chain.id.path("log"));
             BackupError::Missing(format!(
                 "the end of {url}, from {end} to {},",
@@ -370,8 +370,9 @@ impl<'a> History<'a> {
             let start = run.first().map_or(base.scan.start, |it| it.after);
             let end = run.last().map_or(base.end, |it| it.through);
             let mut related = Vec::from_iter(segments.keys().copied());
-            related
-                .retain(|it| it.through.place() >= start.place() && it.after.place() < end.place());
+            related.retain(|it| {
+                it.through.offset() >= start.offset() && it.after.offset() < end.offset()
+            });
             forks::check_base(verifier, &chain.id, &base, &related);
             forks::check_log(verifier, &chain.id, &related).await?;
             if verifier.damaged.len() == known_damage {

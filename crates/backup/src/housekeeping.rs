@@ -124,7 +124,7 @@ impl Housekeeper<'_> {
             acknowledged: after,
             idle: Vec::new(),
         };
-        if status.last.place() <= after.place()
+        if status.last.offset() <= after.offset()
             && let Ok(page) = reader.read_records(after, 0).await
             && page.items.is_empty()
         {

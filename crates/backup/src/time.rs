@@ -44,14 +44,14 @@ pub fn parse(text: &str, now_ms: u64) -> Result<u64, String> {
 
 /// Parses a Unix time, or the `MILLISECONDS-SEQUENCE` of a watch. `None` if the text is neither.
 fn parse_unix(text: &str) -> Option<Result<u64, &'static str>> {
-    let (whole, rest) = text.split_once(['.', '-']).unwrap_or((text, "0"));
+    let (integer, rest) = text.split_once(['.', '-']).unwrap_or((text, "0"));
     let is_number = |it: &str| !it.is_empty() && it.bytes().all(|byte| byte.is_ascii_digit());
-    if !is_number(whole) || !is_number(rest) || text.contains('-') && whole.len() != 13 {
+    if !is_number(integer) || !is_number(rest) || text.contains('-') && integer.len() != 13 {
         return None;
     }
     // The lengths differ from 2001 to 2286. A date without separators lies in the future.
-    Some(match whole.len() {
-        10 | 13 | 16 | 19 => Ok(format!("{whole}{rest}00")[..13].parse().ok()?),
+    Some(match integer.len() {
+        10 | 13 | 16 | 19 => Ok(format!("{integer}{rest}00")[..13].parse().ok()?),
         _ => Err("is ambiguous: a Unix time has 10 digits, or 13 with milliseconds"),
     })
 }

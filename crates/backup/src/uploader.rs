@@ -68,9 +68,10 @@ impl<'a> Uploader<'a> {
 
     /// Runs until it is dropped. Failed requests are reported and retried.
     pub(crate) async fn run(self) {
-        let (host, keyspace, mut ended) = (&self.destination.host, &self.keyspace.name, None);
+        let (host, keyspace, mut previous_end) =
+            (&self.destination.host, &self.keyspace.name, None);
         loop {
-            let (chain, head) = self.open_chain(ended.take()).await;
+            let (chain, head) = self.open_chain(previous_end.take()).await;
             let shipping = Shipping::after(head);
             let audit = async {
                 // The first upload shows that the log continues an existing chain.
@@ -89,18 +90,18 @@ impl<'a> Uploader<'a> {
                 Interruption::Gap(last, cause) => {
                     let after = time::format(last.unix_ms);
                     tracing::warn!(%keyspace, %after, "the continuous backup may have a gap: {cause}");
-                    ended = Some((chain, last.through));
+                    previous_end = Some((chain, last.through));
                 }
-                Interruption::Broken => ended = Some((chain, Position::at_ms(u64::MAX))),
+                Interruption::Broken => previous_end = Some((chain, Position::at_ms(u64::MAX))),
                 Interruption::Replaced => {}
             }
             host.sleep(health::RETRY_DELAY_MS).await;
         }
     }
 
-    /// Returns the newest chain with its last segment. Starts a chain if that one has `ended`,
-    /// unless a deposed uploader has continued it beyond that position.
-    async fn open_chain(&self, ended: Option<(ChainId, Position)>) -> (ChainId, SegmentId) {
+    /// Returns the newest chain with its last segment. Starts a chain if that one ended at
+    /// `previous_end`, unless a deposed uploader has continued it beyond that position.
+    async fn open_chain(&self, previous_end: Option<(ChainId, Position)>) -> (ChainId, SegmentId) {
         let newest = || async {
             self.destination.lease.confirm().await?;
             let heartbeat = Heartbeat::read(&self.destination.store).await?;
@@ -109,7 +110,7 @@ impl<'a> Uploader<'a> {
         let mut generation = 1;
         if let Some(chain) = self.health.retry(Job::Segments, newest).await {
             if let Some(last) = chain.last_segment
-                && ended.is_none_or(|(id, end)| id != chain.id || last.through > end)
+                && previous_end.is_none_or(|(id, end)| id != chain.id || last.through > end)
                 && self
                     .health
                     .retry(Job::Segments, || self.continues(&chain, last))
@@ -162,7 +163,7 @@ impl<'a> Uploader<'a> {
         );
         let mut reader = self.current_reader();
         // A stray object's name can lie in the future, and an upload would never pass it.
-        let is_past = last.through.place() <= reader.latest().await?.place();
+        let is_past = last.through.offset() <= reader.latest().await?.offset();
         match reader.verify(&positions).await {
             Ok(()) if is_past && chain.id.keyspace == self.keyspace.name => return Ok(true),
             Ok(()) | Err(Error::Compacted { .. }) => {}

@@ -82,7 +82,7 @@ impl Shards {
         let mut branches = Branches::default();
         while slot < SLOTS {
             let index = replies.iter().position(|it| it.0.slots.0 == slot);
-            let LogReply(view, output, own) = match index {
+            let LogReply(view, output, shard_branches) = match index {
                 Some(index) => replies.swap_remove(index),
                 None => self.call(slot, request).await?,
             };
@@ -92,7 +92,7 @@ impl Shards {
             slot = view.slots.1;
             views.push(view);
             outputs.push(output);
-            own.inspect(|own| branches.absorb(own));
+            shard_branches.inspect(|shard_branches| branches.absorb(shard_branches));
         }
         let shares = views.iter().map(|view| view.timeline_share);
         let frontier = views.iter().map(|view| view.frontier).min();
@@ -139,7 +139,7 @@ impl Cut {
 
     /// Returns whether the log can be read after a consumer's position.
     pub(crate) fn continues(&self, after: Position) -> bool {
-        after.place() >= self.floor() && self.history.contains(after)
+        after.offset() >= self.floor() && self.history.contains(after)
     }
 
     /// Returns the error for a shard whose change time does not reach `time_ms`.

@@ -39,13 +39,14 @@ pub struct Branches {
     /// The wrapping sum of the IDs that are not listed.
     earlier: u32,
     /// In the order of their starts, and then of their creation.
-    listed: Vec<Branch>,
+    #[serde(rename = "listed")]
+    recent: Vec<Branch>,
 }
 
 impl Branches {
     /// Returns the branches that are known individually, oldest first.
-    pub fn listed(&self) -> &[Branch] {
-        &self.listed
+    pub fn recent(&self) -> &[Branch] {
+        &self.recent
     }
 
     /// Returns the lowest position whose timeline is known.
@@ -55,34 +56,34 @@ impl Branches {
 
     /// Adds a branch.
     pub fn insert(&mut self, branch: Branch) {
-        let index = self.listed.partition_point(|it| it.start <= branch.start);
-        self.listed.insert(index, branch);
+        let index = self.recent.partition_point(|it| it.start <= branch.start);
+        self.recent.insert(index, branch);
     }
 
     /// Adds the branches of another shard.
     pub fn absorb(&mut self, other: &Branches) {
         self.from_ms = self.from_ms.max(other.from_ms);
         self.earlier = self.earlier.wrapping_add(other.earlier);
-        self.listed.extend(&other.listed);
-        self.listed.sort_by_key(|it| it.start);
+        self.recent.extend(&other.recent);
+        self.recent.sort_by_key(|it| it.start);
     }
 
     /// Returns a copy that lists only the branches from the change time `ms` on.
     pub fn since(&self, ms: u64) -> Branches {
-        let count = self.listed.partition_point(|it| it.start.ms < ms);
-        let (earlier, listed) = self.listed.split_at(count);
+        let count = self.recent.partition_point(|it| it.start.ms < ms);
+        let (earlier, recent) = self.recent.split_at(count);
         let from_ms = earlier.last().map_or(0, |it| it.start.ms + 1);
         Branches {
             from_ms: from_ms.max(self.from_ms),
             earlier: (earlier.iter()).fold(self.earlier, |sum, it| sum.wrapping_add(it.id)),
-            listed: listed.to_vec(),
+            recent: recent.to_vec(),
         }
     }
 
     /// Returns the branches of the shard that has logged `position`.
     fn of_shard(&self, position: Position) -> impl DoubleEndedIterator<Item = &Branch> {
         let slot = position.first_slot();
-        (self.listed.iter()).filter(move |it| it.start.first_slot() == slot)
+        (self.recent.iter()).filter(move |it| it.start.first_slot() == slot)
     }
 }
 
@@ -101,7 +102,7 @@ impl History {
     pub(crate) fn new(shares: u32, branches: Branches, end_ms: u64) -> History {
         let mut sum = shares.wrapping_add(branches.earlier);
         let mut sums = vec![sum];
-        for branch in &branches.listed {
+        for branch in &branches.recent {
             sum = sum.wrapping_add(branch.id);
             sums.push(sum);
         }
@@ -122,11 +123,11 @@ impl History {
         if !(self.branches.from_ms..=self.end_ms).contains(&position.ms) {
             return position.with_timeline(self.root);
         }
-        let listed = &self.branches.listed;
-        let index = listed.partition_point(|it| it.start.ms < position.ms);
+        let recent = &self.branches.recent;
+        let index = recent.partition_point(|it| it.start.ms < position.ms);
         // The timeline leads the sequence number, so it may only grow within a millisecond.
-        let steps = (listed[index..].iter())
-            .take_while(|it| it.start < position.place())
+        let steps = (recent[index..].iter())
+            .take_while(|it| it.start < position.offset())
             .map(|it| 1 + it.id % MAX_STEP);
         let timeline = steps.fold(self.sums[index] % TIMELINES + 1, u32::saturating_add);
         position.with_timeline(timeline.min(TIMELINES))
@@ -164,7 +165,7 @@ impl BaseProof {
     pub fn new(start: Position) -> BaseProof {
         BaseProof {
             start,
-            end: start.place(),
+            end: start.offset(),
             pages: Vec::new(),
         }
     }

@@ -60,14 +60,14 @@ impl Position {
 
     /// Returns the position without its timeline.
     #[doc(hidden)]
-    pub fn place(self) -> Position {
+    pub fn offset(self) -> Position {
         self.with_timeline(0)
     }
 
     /// Returns the first slot of the shard.
     #[doc(hidden)]
     pub fn first_slot(self) -> u16 {
-        (self.place().seq >> SLOT_SHIFT) as u16
+        (self.offset().seq >> SLOT_SHIFT) as u16
     }
 
     /// Returns whether ascending positions of one history show that this one is from another: it
@@ -77,8 +77,8 @@ impl Position {
         let mut before = None;
         for position in positions.into_iter().filter(|it| it.timeline() != 0) {
             let timeline = position.timeline();
-            if position.place() >= self.place() {
-                let is_known = position.place() == self.place() || before == Some(timeline);
+            if position.offset() >= self.offset() {
+                let is_known = position.offset() == self.offset() || before == Some(timeline);
                 return is_known && ![0, timeline].contains(&self.timeline());
             }
             before = Some(timeline);

@@ -268,7 +268,7 @@ impl Reader {
         wait_ms: u64,
     ) -> Result<Page<T>, Error> {
         let mut read = Read {
-            after: after.place(),
+            after: after.offset(),
             until: Position::at_ms(u64::MAX),
             filter: filter.cloned(),
             max_bytes: self.page_bytes,
@@ -323,7 +323,7 @@ impl Reader {
             item.set_position(self.locate(cut, item.position()));
         }
         let through = match after.timeline() {
-            _ if through > after.place() => self.locate(cut, through),
+            _ if through > after.offset() => self.locate(cut, through),
             // The timeline of a time that is still open may change.
             0 => after.with_timeline(cut.history.root()),
             _ => after,
@@ -332,7 +332,7 @@ impl Reader {
         Page {
             items,
             through,
-            has_more: through.place() < cut.last(),
+            has_more: through.offset() < cut.last(),
             clock_offset_ms: cut.clock_offset_ms(),
         }
     }
@@ -389,7 +389,7 @@ impl Reader {
         if self.through != Some(position) {
             self.verify(&[position]).await?;
         }
-        let op = Op::Acknowledge(consumer.to_owned(), position.place());
+        let op = Op::Acknowledge(consumer.to_owned(), position.offset());
         self.call_all(op, 0, u64::MAX, u64::MAX).await.map(drop)
     }
 

@@ -19,8 +19,8 @@ pub(crate) fn check(global: &Global, sources: &Sources) -> Result<Outcome, Failu
     let expiry = expiry.map_err(|error| Failure::usage(error.to_string()))?;
     let security = config.security_warnings();
     let notes = loaded.notes.iter().chain(&weak).chain(&expiry);
-    for note in notes.chain(&security) {
-        global.output().inform(&format!("note: {note}"));
+    for remark in notes.chain(&security) {
+        global.output().inform(&format!("note: {remark}"));
     }
     let from = match &sources.file {
         Some(path) => path.display().to_string(),

@@ -14,8 +14,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use rkv_api::documents::{
     ClusterStatus, CommitRequest, Committed, GetResponse, JoinRequest, KvRequest, Members,
     PingRequest, Plan, Pong, PutResponse, RingTable, Status,
@@ -363,7 +362,7 @@ impl Demo<'_> {
     fn put_get_delete(&mut self) -> Result<(), Failure> {
         let request = |r, w, text: Option<&str>| KvRequest {
             key: Some("greeting".to_owned()),
-            value_base64: text.map(|text| STANDARD.encode(text)),
+            value_base64: text.map(|text| BASE64_STANDARD.encode(text)),
             n: Some(3),
             r,
             w,

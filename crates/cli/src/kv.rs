@@ -5,8 +5,7 @@ use std::io::Read;
 use std::os::unix::ffi::OsStringExt;
 use std::time::Duration;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use clap::Args;
 use rkv_api::documents::{GetResponse, KvRequest, PutResponse};
 use rkv_config::duration::parse_millis;
@@ -78,7 +77,7 @@ impl CommonArgs {
     fn request(&self, key: OsString) -> KvRequest {
         let (key, key_base64) = match key.into_string() {
             Ok(key) => (Some(key), None),
-            Err(bytes) => (None, Some(STANDARD.encode(bytes.into_vec()))),
+            Err(bytes) => (None, Some(BASE64_STANDARD.encode(bytes.into_vec()))),
         };
         KvRequest {
             key,
@@ -176,7 +175,7 @@ fn document(response: &Response, keyspace: &str) -> Result<String, Failure> {
 
 fn value(got: &GetResponse) -> Result<Vec<u8>, Failure> {
     match (&got.value_base64, &got.value) {
-        (Some(encoded), _) => STANDARD
+        (Some(encoded), _) => BASE64_STANDARD
             .decode(encoded)
             .map_err(|error| Failure::internal(format!("invalid base64 in the response: {error}"))),
         (None, Some(text)) => Ok(text.clone().into_bytes()),
@@ -205,7 +204,7 @@ pub(crate) fn put(
         value.into_vec()
     };
     let request = KvRequest {
-        value_base64: Some(STANDARD.encode(value)),
+        value_base64: Some(BASE64_STANDARD.encode(value)),
         ..args.request(key)
     };
     write(global, "/v1/kv/put", request, args)

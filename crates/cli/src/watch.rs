@@ -5,8 +5,7 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use clap::Args;
 use rkv_api::documents::Members;
 use rkv_api::watch::{WatchRequest, WatchResponse, WatchedChange};
@@ -66,7 +65,7 @@ pub(crate) fn run(global: &Global, args: WatchArgs) -> Result<Outcome, Failure> 
     let mut request = WatchRequest {
         keyspace: target.resolve(&node, output)?,
         prefix: None,
-        prefix_base64: Some(STANDARD.encode(prefix.as_bytes())),
+        prefix_base64: Some(BASE64_STANDARD.encode(prefix.as_bytes())),
         after: args.after,
     };
     let mut nodes = with_members(node)?;

@@ -282,10 +282,10 @@ impl Layers {
             return path;
         };
         if Path::new(&path).exists() {
-            let note = format!(
+            let remark = format!(
                 "{key} = {path} exists literally in the working directory, so it is not expanded"
             );
-            self.notes.push(note);
+            self.notes.push(remark);
             return path;
         }
         match &self.home {

@@ -57,13 +57,13 @@ impl Exporter {
     }
 
     /// Issues a ticket for another owner's append. A duplicated request gets another token.
-    pub(crate) fn note(
+    pub(crate) fn issue_token(
         &self,
         peers: &Peers,
         by: (u32, NodeName),
         digests: &[(Bytes, u64)],
     ) -> Token {
-        let (token, ticket) = (peers.fresh_token(), self.replicas.note(digests));
+        let (token, ticket) = (peers.fresh_token(), self.replicas.ticket_for(digests));
         let (mut others, now_ms) = (self.others.lock(), peers.node.now_ms());
         others.retain(|_, it| now_ms < it.noted_ms + TICKET_MS);
         let other = others.entry(by).or_default();

@@ -229,7 +229,7 @@ impl Replicas for LocalReplicas {
         })
     }
 
-    fn note(&self, digests: &[(Bytes, u64)]) -> Ticket {
+    fn ticket_for(&self, digests: &[(Bytes, u64)]) -> Ticket {
         let (view, issued_ms, mut marks) = (self.0.view(), self.0.monotonic_ms(), Vec::new());
         for (partition, digests) in by_partition(&view, digests, |it| &it.0).unwrap_or_default() {
             self.0.with_replica(&view, partition, |replica| {
@@ -256,11 +256,11 @@ impl Replicas for LocalReplicas {
     fn backlog(&self, keyspace: u32) -> Backlog {
         let (view, mut backlog) = (self.0.view(), Backlog::default());
         for partition in view.ring().partitions.partitions() {
-            let known = self.0.with_replica(&view, partition, |it| {
+            let progress = self.0.with_replica(&view, partition, |it| {
                 (it.oldest_age_ms(keyspace), it.lacking())
             });
             let (age_ms, lacking) =
-                known.unwrap_or_else(|| (Some(u64::MAX), vec![view.me().clone()]));
+                progress.unwrap_or_else(|| (Some(u64::MAX), vec![view.me().clone()]));
             backlog.oldest_age_ms = backlog.oldest_age_ms.max(age_ms);
             backlog.lacking.extend(lacking);
         }
@@ -292,16 +292,16 @@ impl Replicas for LocalReplicas {
             let (view, mut barrier) = (self.view_of(ring)?, SyncBarrier::new(&self.0));
             let (mut entries, mut failed) = (Vec::new(), Vec::new());
             for (partition, keys) in by_partition(&view, keys, |it| it)? {
-                let found = self.0.with_replica(&view, partition, |replica| {
-                    let mut found = replica.is_readable(ring).then(Vec::new)?;
+                let read = self.0.with_replica(&view, partition, |replica| {
+                    let mut stored = replica.is_readable(ring).then(Vec::new)?;
                     for key in keys {
-                        found.extend(replica.get(&key).ok()?.map(|entry| (key, entry)));
+                        stored.extend(replica.get(&key).ok()?.map(|entry| (key, entry)));
                     }
-                    barrier.include_if_marked(replica, &found);
-                    Some(found)
+                    barrier.include_if_marked(replica, &stored);
+                    Some(stored)
                 });
-                match found.flatten() {
-                    Some(found) => entries.extend(found),
+                match read.flatten() {
+                    Some(stored) => entries.extend(stored),
                     None => failed.push(partition),
                 }
             }

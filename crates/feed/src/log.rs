@@ -24,8 +24,8 @@ pub(crate) struct Log {
     pub(crate) name: String,
     pub(crate) transport: Arc<dyn Transport>,
     /// The state, and the start of its read.
-    known: Mutex<Option<(LogState, u64)>>,
-    /// Orders the reads, so that `known` never returns to an earlier state.
+    cached_state: Mutex<Option<(LogState, u64)>>,
+    /// Orders the reads, so that `cached_state` never returns to an earlier state.
     reading: futures::lock::Mutex<()>,
 }
 
@@ -39,14 +39,15 @@ impl Log {
             number,
             name: log.name.clone(),
             transport: peers.env.transport(&log.name),
-            known: Mutex::default(),
+            cached_state: Mutex::default(),
             reading: futures::lock::Mutex::default(),
         })
     }
 
     pub(crate) fn is_in(&self, ring: &Ring) -> bool {
-        let listed = ring.keyspaces.0.get(&self.number);
-        ring.cluster == self.cluster && listed.is_some_and(|it| !it.dropped && it.name == self.name)
+        let definition = ring.keyspaces.0.get(&self.number);
+        ring.cluster == self.cluster
+            && definition.is_some_and(|it| !it.dropped && it.name == self.name)
     }
 
     /// Returns the layout of the logged keyspace. Fails if this is no longer its log.
@@ -60,8 +61,10 @@ impl Log {
     /// Returns a state whose read began less than `max_age_ms` before this call, or after it.
     pub(crate) async fn state(&self, node: &NodeCore, max_age_ms: u64) -> Result<LogState, Error> {
         let called_ms = node.now_ms();
-        let recent =
-            || (self.known.lock().clone()).filter(|it| it.1.saturating_add(max_age_ms) > called_ms);
+        let recent = || {
+            (self.cached_state.lock().clone())
+                .filter(|it| it.1.saturating_add(max_age_ms) > called_ms)
+        };
         if let Some((state, _)) = recent() {
             return Ok(state);
         }
@@ -71,7 +74,7 @@ impl Log {
         }
         let started_ms = node.now_ms();
         let state = quorum::state(&*self.transport).await?;
-        *self.known.lock() = Some((state.clone(), started_ms));
+        *self.cached_state.lock() = Some((state.clone(), started_ms));
         Ok(state)
     }
 
@@ -87,7 +90,7 @@ impl Log {
 
     /// Returns what the last known state permits.
     pub(crate) fn limits(&self, peers: &Peers, ring: &Ring, fault: Fault) -> LogLimits {
-        let (state, _) = self.known.lock().clone().unwrap_or_default();
+        let (state, _) = self.cached_state.lock().clone().unwrap_or_default();
         let exported_ms = match ring.change_log.quorum.pairing {
             Some(_) => state.complete_ms.min(state.horizon_ms),
             None => state.complete_ms,

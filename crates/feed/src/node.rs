@@ -172,7 +172,9 @@ impl Feed {
         let (mut page, mut failed) = (EntryPage::default(), Vec::new());
         match request {
             Request::Note { log, digests } => {
-                let token = self.exporter.note(&self.peers, (log, from), &digests);
+                let token = self
+                    .exporter
+                    .issue_token(&self.peers, (log, from), &digests);
                 // An append to a former log must not clear the marks of its successor.
                 let is_current = self
                     .node()

@@ -98,10 +98,10 @@ pub(crate) fn combine(
     let mut all = BTreeMap::new();
     for (key, value) in entries {
         let mut object = decode(&value)?;
-        let known = all.entry(key).or_insert_with(|| value.clone());
-        if *known != value {
-            object.merge(&decode(known)?);
-            *known = object.encode().into();
+        let merged = all.entry(key).or_insert_with(|| value.clone());
+        if *merged != value {
+            object.merge(&decode(merged)?);
+            *merged = object.encode().into();
         }
     }
     let cut = |(key, value): Entry| Some((key, Object::cut(&value, floor)?));

@@ -64,7 +64,7 @@ pub trait Replicas: Send + Sync {
     fn export(&self, keyspace: u32, min_age_ms: Vec<u64>, max_bytes: usize) -> Pending<'_, Export>;
 
     /// Returns the marks of those keys whose entries have the given digests.
-    fn note(&self, digests: &[(Bytes, u64)]) -> Ticket;
+    fn ticket_for(&self, digests: &[(Bytes, u64)]) -> Ticket;
 
     /// Deletes marks. One whose entry has changed since stays, with the time of the ticket.
     fn clear(&self, ticket: Ticket);

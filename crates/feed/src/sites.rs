@@ -133,6 +133,6 @@ pub async fn has_reached(
     Ok(Checkpoint::of(&state)?.is_some_and(|it| {
         source == Some((it.pairing, it.number))
             && it.base_start.is_none()
-            && it.position.place() >= fence.place()
+            && it.position.offset() >= fence.offset()
     }))
 }

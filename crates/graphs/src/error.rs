@@ -45,10 +45,10 @@ pub enum Error {
 }
 
 impl Error {
-    pub(crate) fn broken(file: &Path, what: impl Into<String>) -> Error {
+    pub(crate) fn broken(file: &Path, problem: impl Into<String>) -> Error {
         Error::Broken {
             file: file.to_owned(),
-            what: what.into(),
+            what: problem.into(),
         }
     }
 

@@ -351,13 +351,13 @@ async fn check_shard_limit(http: &Http, name: &str, settings: &Settings) -> Resu
     let is_small =
         |strong: &&ShardStatus<'_>| bytes(strong).is_some_and(|it| it <= MAX_MERGE_BYTES);
     if shards.iter().skip(1).filter(is_small).count() < excess {
-        let why = format!(
+        let reason = format!(
             "{excess} of {} shards would have to be merged, but too few are known to hold at most \
              {} MiB: delete keys first",
             shards.len(),
             MAX_MERGE_BYTES >> 20
         );
-        return Err(AdminError::BadProperty { why }.into());
+        return Err(AdminError::BadProperty { why: reason }.into());
     }
     Ok(())
 }

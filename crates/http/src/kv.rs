@@ -96,8 +96,8 @@ pub(crate) async fn get(
         let (reply, value) = operation
             .execute_strong(&http, request, Bytes::new())
             .await?;
-        let found = matches!(reply, Reply::Got { found: true, .. });
-        return Ok(Json(show_value(found.then_some(&value))));
+        let exists = matches!(reply, Reply::Got { found: true, .. });
+        return Ok(Json(show_value(exists.then_some(&value))));
     }
     let (keyspace, key) = operation.target(node_core)?;
     node_core.check_mirrored(keyspace.id, &keyspace.name)?;

@@ -49,7 +49,8 @@ enum PeerMessage {
     /// Requests the records of `node` that the sender's copy lacks.
     GetHistory {
         node: NodeName,
-        copy: Coverage,
+        #[serde(rename = "copy")]
+        covered: Coverage,
     },
     History {
         node: NodeName,
@@ -163,11 +164,11 @@ impl Recorder<'_> {
         let mut archive = self.http.telemetry.archive.lock();
         archive.expire(now_ms, |node| node == me || members.contains_key(node));
         for fetch in plan(self.round, &nodes, &Vec::from_iter(&sources)) {
-            let (node, copy) = (fetch.node.clone(), archive.coverage(fetch.node));
+            let (node, covered) = (fetch.node.clone(), archive.coverage(fetch.node));
             send(
                 self.http,
                 fetch.source,
-                &PeerMessage::GetHistory { node, copy },
+                &PeerMessage::GetHistory { node, covered },
             );
         }
         self.round = self.round.saturating_add(usize::from(!sources.is_empty()));
@@ -183,8 +184,8 @@ impl Recorder<'_> {
             return;
         };
         match message {
-            PeerMessage::GetHistory { node, copy } => {
-                let records = telemetry.archive.lock().records_outside(&node, copy);
+            PeerMessage::GetHistory { node, covered } => {
+                let records = telemetry.archive.lock().records_outside(&node, covered);
                 if records != Records::default() {
                     send(http, from, &PeerMessage::History { node, records });
                 }

@@ -16,7 +16,7 @@ pub trait Environment: World {
     /// Sends a ring protocol message. The target need not be a member.
     fn send_cluster(&self, to: Target, message: ClusterMessage);
     /// Publishes this node's state by gossip.
-    fn publish(&self, facts: GossipState);
+    fn publish(&self, state: GossipState);
     /// Called when a ring is adopted. The members and their addresses may have changed.
     fn adopted(&self, ring: &Arc<Ring>);
     /// Called when this node has been removed from the cluster and should shut down.

@@ -355,20 +355,20 @@ impl NodeCore {
     }
 
     /// Handles the state that `node` has published by gossip.
-    pub fn facts(&self, node: &NodeName, facts: GossipState) {
+    pub fn facts(&self, node: &NodeName, state: GossipState) {
         self.peers
-            .verify_identity(node, facts.incarnation, facts.boot);
+            .verify_identity(node, state.incarnation, state.boot);
         self.host().heard_ring(
             node,
             RingId {
-                cluster: facts.cluster,
-                lineage: facts.lineage,
-                epoch: facts.epoch,
+                cluster: state.cluster,
+                lineage: state.lineage,
+                epoch: state.epoch,
             },
         );
         self.node.send_ring_event(Event::Facts {
             node: node.clone(),
-            facts,
+            facts: state,
         });
     }
 
@@ -488,8 +488,8 @@ impl RingIo for NodeCore {
         self.ring_requests.complete(id, result);
     }
 
-    fn publish(&self, facts: GossipState) {
-        self.node.env().publish(facts);
+    fn publish(&self, state: GossipState) {
+        self.node.env().publish(state);
     }
 
     fn left(&self) {

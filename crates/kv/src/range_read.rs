@@ -190,8 +190,8 @@ impl RangeReader {
             (Some(read), Some(is_partial)) => self.succeed(read, is_partial, now_ms),
             (Some(read), None) => {
                 let cause = read.failure.map(|failure| format!(" ({failure})"));
-                let why = format!("too few replicas replied{}", cause.unwrap_or_default());
-                (read.done)(Err(KvError::NotListed { why }));
+                let reason = format!("too few replicas replied{}", cause.unwrap_or_default());
+                (read.done)(Err(KvError::NotListed { why: reason }));
             }
             (None, _) => {}
         }

@@ -77,11 +77,11 @@ impl KvVnode {
         let stored_version = existing.and_then(|existing| existing.version);
         if let Some(newer) = stored_version.and_then(|existing| existing.refuses(&incoming)) {
             // A timestamp above `newer` must also be above the writes that this replica has lost.
-            let answer = match floor {
+            let reply = match floor {
                 Some(floor) if floor > newer => Answer::Floor(floor),
                 _ => Answer::Newer(newer),
             };
-            return Decision::Answer(answer, Bytes::new());
+            return Decision::Answer(reply, Bytes::new());
         }
         if stored_version.is_some_and(|existing| existing.covers(&incoming))
             && stored_version.and_then(|v| v.stamp()) == incoming.stamp()
@@ -436,11 +436,11 @@ fn dropped() -> Decision {
 }
 
 fn failed(text: String) -> Decision {
-    let answer = Answer::Failed {
+    let reply = Answer::Failed {
         text,
         maybe_applied: false,
     };
-    Decision::Answer(answer, Bytes::new())
+    Decision::Answer(reply, Bytes::new())
 }
 
 #[cfg(test)]

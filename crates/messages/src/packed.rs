@@ -148,8 +148,8 @@ pub struct AnswersWriter(Vec<u8>);
 impl AnswersWriter {
     /// Appends a reply, or returns `false` if it needs a single message. The first call reserves
     /// space for `expected` replies of its size.
-    pub fn push(&mut self, id: RequestId, answer: &Answer, body: &[u8], expected: usize) -> bool {
-        let is_stored = match (answer, body.len()) {
+    pub fn push(&mut self, id: RequestId, reply: &Answer, body: &[u8], expected: usize) -> bool {
+        let is_stored = match (reply, body.len()) {
             (Answer::Stored, 0) => true,
             (Answer::NotFound, 0) | (Answer::Found, 1..MIN_SINGLE_BYTES) => false,
             _ => return false,
@@ -171,10 +171,10 @@ impl Message {
     /// Returns the single messages that a packed one stands for. `None` for any other message.
     #[doc(hidden)]
     pub fn singles(&self) -> Option<Vec<Message>> {
-        let answer = |(id, answer, body)| Message::Answer { id, answer, body };
+        let to_message = |(id, answer, body)| Message::Answer { id, answer, body };
         match self {
             Message::Commands(all) => Some(all.iter().map(|item| all.single(&item)).collect()),
-            Message::Answers(all) => Some(all.iter().map(answer).collect()),
+            Message::Answers(all) => Some(all.iter().map(to_message).collect()),
             _ => None,
         }
     }

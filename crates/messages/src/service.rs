@@ -127,9 +127,9 @@ impl VnodeRequest {
         matches!(command, Command::Repair { key } if key.is_empty())
     }
 
-    /// Returns whether `answer` comes from a node that does not support these requests.
-    pub fn is_unsupported(answer: &Answer) -> bool {
-        matches!(answer, Answer::Failed { text, .. } if text == UNSUPPORTED)
+    /// Returns whether `reply` comes from a node that does not support these requests.
+    pub fn is_unsupported(reply: &Answer) -> bool {
+        matches!(reply, Answer::Failed { text, .. } if text == UNSUPPORTED)
     }
 }
 

@@ -106,18 +106,18 @@ impl Votes {
             return None;
         }
         let (mut owners, mut count) = ([Owner::default(); MAX_POSITIONS], 0);
-        for (position, place) in places.iter().enumerate() {
-            let node = nodes.iter().position(|it| *it == place.node);
+        for (position, replica_position) in places.iter().enumerate() {
+            let node = nodes.iter().position(|it| *it == replica_position.node);
             let node = node.unwrap_or_else(|| {
-                nodes.push(place.node.clone());
+                nodes.push(replica_position.node.clone());
                 nodes.len() - 1
             });
             let node = u16::try_from(node).ok()?;
-            let known = owners[..count].iter().position(|it| it.node == node);
-            let owner = &mut owners[known.unwrap_or(count)];
+            let owner_index = owners[..count].iter().position(|it| it.node == node);
+            let owner = &mut owners[owner_index.unwrap_or(count)];
             owner.node = node;
             owner.positions |= 1 << position;
-            count += usize::from(known.is_none());
+            count += usize::from(owner_index.is_none());
         }
         Some(Votes {
             preflist: preflist.clone(),
@@ -248,12 +248,12 @@ impl Votes {
 
     fn results(&self, status: &ReplicaStatus) -> Replicas {
         let mut results = Replicas::new();
-        for (place, position) in self.preflist.places.iter().zip(0..MAX_POSITIONS) {
+        for (replica_position, position) in self.preflist.places.iter().zip(0..MAX_POSITIONS) {
             if self.replied & (1 << position) != 0 {
                 results.push(ReplicaResult {
-                    node: place.node.clone(),
+                    node: replica_position.node.clone(),
                     partition: self.preflist.partition,
-                    replica: place.replica,
+                    replica: replica_position.replica,
                     role: Role::Owner,
                     result: status.clone(),
                 });

@@ -164,8 +164,11 @@ pub enum Effect {
 }
 
 impl Effect {
-    pub(crate) fn refused(request: RequestId, why: Rejection) -> Effect {
-        Effect::Refused { request, why }
+    pub(crate) fn refused(request: RequestId, reason: Rejection) -> Effect {
+        Effect::Refused {
+            request,
+            why: reason,
+        }
     }
 
     pub(crate) fn send(to: ReplicaId, message: Message) -> Effect {

@@ -25,8 +25,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::marker::PhantomData;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -182,7 +181,7 @@ impl Encoding {
                 Ok(text) => text.into(),
                 Err(_) => String::from_utf8_lossy(bytes),
             },
-            Encoding::Base64 => STANDARD.encode(bytes).into(),
+            Encoding::Base64 => BASE64_STANDARD.encode(bytes).into(),
         }
     }
 
@@ -190,7 +189,7 @@ impl Encoding {
         match self {
             Encoding::Text => Ok(text.into()),
             Encoding::Base64 => {
-                let bytes = STANDARD.decode(&text);
+                let bytes = BASE64_STANDARD.decode(&text);
                 let bytes =
                     bytes.map_err(|error| format!("{text:?} is not valid base64: {error}"))?;
                 Ok(bytes.into())

@@ -123,9 +123,9 @@ fn description(spec: &Spec, has_keys: bool) -> String {
         &[("Quorum", spec.differences), ("Strong", spec.on_strong)]
     };
     let mut text = spec.summary.to_owned();
-    for (label, note) in notes {
-        if !note.is_empty() {
-            text.push_str(&format!(" **{label}:** {note}"));
+    for (label, remark) in notes {
+        if !remark.is_empty() {
+            text.push_str(&format!(" **{label}:** {remark}"));
         }
     }
     text

@@ -381,7 +381,7 @@ const MAX_DIGESTS: usize = 3;
 struct Digests(Vec<(Arc<Ring>, RingDigest)>);
 
 impl Digests {
-    fn of(&mut self, ring: &Arc<Ring>) -> RingDigest {
+    fn get_or_compute(&mut self, ring: &Arc<Ring>) -> RingDigest {
         let cached = self.0.iter().find(|(cached, _)| Arc::ptr_eq(cached, ring));
         if let Some((_, digest)) = cached {
             return *digest;
@@ -500,7 +500,7 @@ impl Cluster {
         }
         match event {
             Event::Tick => {}
-            Event::Facts { node, facts } => self.on_facts(now_ms, node, facts, effects),
+            Event::Facts { node, facts } => self.on_gossip(now_ms, node, facts, effects),
             Event::Addresses {
                 node,
                 start,

@@ -41,7 +41,7 @@ pub trait RingIo {
     /// Delivers the result of an operator request.
     fn answer(&self, id: u64, result: Result<AdminReply, AdminError>);
     /// Publishes this node's state by gossip.
-    fn publish(&self, facts: GossipState);
+    fn publish(&self, state: GossipState);
     /// Reports that this node was removed from the cluster.
     fn left(&self);
     /// Reports that a process started from this node's data directory, or from a clone of it, has
@@ -79,7 +79,7 @@ struct Stall {
 #[derive(Default)]
 struct Buffered {
     suspicions: BTreeMap<NodeName, Event>,
-    facts: BTreeMap<NodeName, Event>,
+    gossip_events: BTreeMap<NodeName, Event>,
     addresses: BTreeMap<NodeName, Event>,
     moves: BTreeMap<(Partition, u32), Event>,
     others: Vec<Event>,
@@ -94,7 +94,7 @@ impl Buffered {
                 self.suspicions.insert(node.clone(), event);
             }
             Event::Facts { node, .. } => {
-                self.facts.insert(node.clone(), event);
+                self.gossip_events.insert(node.clone(), event);
             }
             Event::Addresses { node, .. } => {
                 self.addresses.insert(node.clone(), event);
@@ -120,7 +120,7 @@ impl Buffered {
         let latest = self
             .suspicions
             .into_values()
-            .chain(self.facts.into_values())
+            .chain(self.gossip_events.into_values())
             .chain(self.addresses.into_values());
         latest.chain(self.moves.into_values()).chain(self.others)
     }
@@ -233,7 +233,7 @@ fn perform(effect: Effect, io: &dyn RingIo) {
         Effect::Send { to, message } => io.send(to, message),
         Effect::Adopt(ring) => io.adopt(ring),
         Effect::Answer { id, result } => io.answer(id, result),
-        Effect::Publish(facts) => io.publish(facts),
+        Effect::Publish(state) => io.publish(state),
         Effect::Left => io.left(),
         Effect::Superseded { may_return } => io.superseded(may_return),
         Effect::Warn(text) => io.warn(text),

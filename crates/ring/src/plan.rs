@@ -260,9 +260,9 @@ impl Forced {
         for partition in ring.partitions.partitions() {
             let (before, after) = (ring.row(partition), proposed.row(partition));
             let is_lost = before.iter().all(|node| lost.contains(node));
-            let mut told = BTreeSet::new();
+            let mut reported = BTreeSet::new();
             for (from, to) in before.iter().zip(after) {
-                if !lost.contains(from) || !told.insert((from, to)) {
+                if !lost.contains(from) || !reported.insert((from, to)) {
                     continue;
                 }
                 forced.refills.push(Transfer {

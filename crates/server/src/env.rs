@@ -57,7 +57,7 @@ pub(crate) struct NodeEnv {
     /// The strong keyspaces, once they have started.
     strong: OnceLock<Weak<Strong>>,
     /// The state to publish once gossip has started.
-    facts: parking_lot::Mutex<Option<GossipState>>,
+    unpublished: parking_lot::Mutex<Option<GossipState>>,
     stop_reason: watch::Sender<Option<StopReason>>,
     /// The liveness of the other nodes.
     pub(crate) liveness: Liveness,
@@ -88,7 +88,7 @@ impl NodeEnv {
             gossip: OnceLock::new(),
             strong: OnceLock::new(),
 
-            facts: parking_lot::Mutex::new(None),
+            unpublished: parking_lot::Mutex::new(None),
             stop_reason,
             liveness: Liveness::default(),
             forks,
@@ -114,8 +114,8 @@ impl NodeEnv {
     /// Attaches gossip and publishes any pending state.
     pub(crate) fn attach_gossip(&self, gossip: &Arc<Gossip>) {
         self.gossip.get_or_init(|| Arc::downgrade(gossip));
-        if let Some(facts) = self.facts.lock().take() {
-            gossip.publish(facts);
+        if let Some(ring_state) = self.unpublished.lock().take() {
+            gossip.publish(ring_state);
         }
     }
 
@@ -182,15 +182,15 @@ impl NodeEnv {
     pub(crate) fn record_cluster(
         &self,
         node: &NodeName,
-        facts: GossipState,
+        ring_state: GossipState,
         is_serving: Option<bool>,
     ) {
         let state = SeedState {
-            cluster: facts.cluster,
-            has_peers: facts.is_asked,
+            cluster: ring_state.cluster,
+            has_peers: ring_state.is_asked,
             is_serving,
         };
-        let entry = (facts.incarnation, state);
+        let entry = (ring_state.incarnation, state);
         self.clusters.lock().insert(node.clone(), entry);
     }
 
@@ -265,15 +265,18 @@ impl NodeEnv {
                             address, %error, "failed to connect to a peer address"
                         );
                     }
-                    let refusal = match error.is_wrong_secret() {
+                    let rejection = match error.is_wrong_secret() {
                         true => Some(AdminError::WrongSecret),
                         false => error.is_nobody().then(|| AdminError::NotReachable {
                             node: address.as_str().into(),
                         }),
                     };
-                    if let Some(refusal) = refusal {
+                    if let Some(rejection) = rejection {
                         // Sending fails only during shutdown, when the event no longer matters.
-                        let _ = ring_driver.send(Event::TurnedAway { address, refusal });
+                        let _ = ring_driver.send(Event::TurnedAway {
+                            address,
+                            refusal: rejection,
+                        });
                     }
                 }
             }
@@ -337,10 +340,10 @@ impl Environment for NodeEnv {
         }
     }
 
-    fn publish(&self, facts: GossipState) {
+    fn publish(&self, ring_state: GossipState) {
         match self.gossip() {
-            Some(gossip) => gossip.publish(facts),
-            None => *self.facts.lock() = Some(facts),
+            Some(gossip) => gossip.publish(ring_state),
+            None => *self.unpublished.lock() = Some(ring_state),
         }
     }
 

@@ -113,14 +113,17 @@ impl Files {
             Some(file) => pem::certificates(file, &pem::read(file)?)?,
             None => rustls_native_certs::load_native_certs().certs,
         };
-        let own = match &self.own {
+        let identity = match &self.own {
             None => None,
             Some((certificate, key)) => Some((
                 pem::certificates(certificate, &pem::read(certificate)?)?,
                 pem::key(key, &pem::read(key)?)?,
             )),
         };
-        Ok(Trust { authorities, own })
+        Ok(Trust {
+            authorities,
+            own: identity,
+        })
     }
 
     /// Builds the rustls configuration for new connections.

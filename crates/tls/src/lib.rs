@@ -55,10 +55,10 @@ pub struct TlsFileError {
 }
 
 impl TlsFileError {
-    fn new(file: &Source, why: impl Into<String>) -> TlsFileError {
+    fn new(file: &Source, reason: impl Into<String>) -> TlsFileError {
         TlsFileError {
             file: file.clone(),
-            why: why.into(),
+            why: reason.into(),
         }
     }
 }

@@ -187,8 +187,8 @@ impl History {
         self.reported.insert(from.clone());
         self.first_report_ms.get_or_insert(now_ms);
         if let Some(mark) = report.sender {
-            let known = self.record.peers.get(from);
-            if known.is_none_or(|it| it.boot != mark.boot || it.time_ms < mark.time_ms) {
+            let previous = self.record.peers.get(from);
+            if previous.is_none_or(|it| it.boot != mark.boot || it.time_ms < mark.time_ms) {
                 self.record.peers.insert(from.clone(), mark);
                 self.is_dirty = true;
             }

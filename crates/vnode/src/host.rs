@@ -130,12 +130,12 @@ pub struct Host {
 /// Callbacks through which the host notifies the layer above it.
 pub trait HostEvents: Send + Sync {
     /// Called when a replica replies to a request from this node.
-    fn answered(&self, id: RequestId, from: &NodeName, answer: Answer, body: Bytes);
+    fn answered(&self, id: RequestId, from: &NodeName, reply: Answer, body: Bytes);
     /// Like [`HostEvents::answered`], for several replies.
     #[doc(hidden)]
     fn answered_batch(&self, from: &NodeName, answers: &Answers) {
-        for (id, answer, body) in answers.iter() {
-            self.answered(id, from, answer, body);
+        for (id, reply, body) in answers.iter() {
+            self.answered(id, from, reply, body);
         }
     }
     /// Called when the target of a handoff is ready to become an owner.
@@ -351,8 +351,8 @@ impl Host {
                 self.remote_command(from, route, command, body);
             }
             Message::Answer { id, answer, body } => match asking_copy(id) {
-                Some(copy) => {
-                    self.deliver_message(copy, from, Message::Answer { id, answer, body })
+                Some(requester) => {
+                    self.deliver_message(requester, from, Message::Answer { id, answer, body })
                 }
                 None => self.events().answered(id, from, answer, body),
             },
@@ -398,8 +398,8 @@ impl Host {
             Message::SumsAre { id, .. }
             | Message::Compared { id, .. }
             | Message::Filled { id, .. } => {
-                if let Some(copy) = asking_copy(id) {
-                    self.deliver_message(copy, from, message);
+                if let Some(requester) = asking_copy(id) {
+                    self.deliver_message(requester, from, message);
                 }
             }
             // The state of closed replicas is unknown during a resize. The sender will retry.

@@ -65,7 +65,11 @@ impl Logs {
     pub(crate) fn of(ring: &Ring, node: &Arc<NodeLogs>) -> Option<Logs> {
         ring.change_log.quorum.enabled.then(|| Logs {
             node: node.clone(),
-            by_keyspace: ring.keyspaces.logs().map(|(of, log)| (of, log.0)).collect(),
+            by_keyspace: ring
+                .keyspaces
+                .logs()
+                .map(|(source, log)| (source, log.0))
+                .collect(),
             is_paired: ring.change_log.quorum.pairing.is_some(),
             has_staged: ring.keyspaces.staged().any(|it| it.1.rule.is_eventual()),
         })

@@ -20,7 +20,7 @@ pub(super) async fn check_log(
         return Ok(());
     };
     for segment in rest {
-        if segment.after.place() < furthest.through.place() {
+        if segment.after.offset() < furthest.through.offset() {
             if let Some(first) = verifier.records(chain, furthest).await?
                 && let Some(second) = verifier.records(chain, segment).await?
                 && contradict((furthest, &first), (segment, &second))
@@ -73,11 +73,11 @@ fn is_foreign(position: Position, segment: &SegmentId, records: &[Record]) -> bo
 /// Returns whether two overlapping segments differ. The first does not start later.
 fn contradict(first: (&SegmentId, &[Record]), second: (&SegmentId, &[Record])) -> bool {
     let (after, through) = (
-        second.0.after.place(),
-        first.0.through.place().min(second.0.through.place()),
+        second.0.after.offset(),
+        first.0.through.offset().min(second.0.through.offset()),
     );
     let [ours, theirs] = [first.1, second.1].map(|records| {
-        let records = records.iter().map(|it| (it.position.place(), &it.body));
+        let records = records.iter().map(|it| (it.position.offset(), &it.body));
         records.filter(|it| after < it.0 && it.0 <= through)
     });
     ours.ne(theirs)

@@ -30,14 +30,14 @@ impl Listed {
         all: &Segments,
         ids: impl IntoIterator<Item = &'a SegmentId>,
     ) -> Vec<Listed> {
-        let listed = |id: &SegmentId| Listed {
+        let to_listed = |id: &SegmentId| Listed {
             name: chain.segment(id),
             stamp: all[id],
             segment: Some(*id),
         };
         ids.into_iter()
             .filter(|it| !it.is_idle)
-            .map(listed)
+            .map(to_listed)
             .collect()
     }
 
@@ -101,12 +101,12 @@ impl<'a> Verifier<'a> {
                 }
             }
         }
-        let listed = |index| Listed {
+        let to_listed = |index| Listed {
             name: chain.part(base.scan, index),
             stamp: parts[&index],
             segment: None,
         };
-        let parts = (0..manifest.parts).map(listed).collect();
+        let parts = (0..manifest.parts).map(to_listed).collect();
         Ok(Some((manifest, parts)))
     }
 
@@ -229,5 +229,5 @@ fn are_valid(segment: &SegmentId, records: &[Record]) -> bool {
         .into_iter()
         .chain(positions)
         .chain([segment.through]);
-    positions.is_sorted_by_key(|it| it.place()) && records.iter().all(|it| it.contents().is_ok())
+    positions.is_sorted_by_key(|it| it.offset()) && records.iter().all(|it| it.contents().is_ok())
 }

@@ -190,7 +190,7 @@ impl Cluster {
     }
 
     /// Returns a cluster on copies of the data directories.
-    pub(super) fn copy(&self) -> Arc<Cluster> {
+    pub(super) fn duplicate(&self) -> Arc<Cluster> {
         let mut logs = Vec::from_iter(self.shards.iter().map(|it| it.log.lock().clone()));
         logs.iter_mut().for_each(|it| it.elect(&self.bucket));
         Cluster::new(&self.bucket, logs)

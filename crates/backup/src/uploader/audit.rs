@@ -64,7 +64,7 @@ pub(super) async fn run(
             return Interruption::Broken;
         } else if repairs > 0 || findings.is_base_due || !findings.requests.is_empty() {
             host.sleep(repairs.saturating_sub(1) * RETRY_DELAY_MS).await;
-            if bases::copy(uploader, chain, shipping).await {
+            if bases::create(uploader, chain, shipping).await {
                 health
                     .retry(Job::Bases, || destination.store.delete(&findings.requests))
                     .await;

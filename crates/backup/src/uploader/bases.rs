@@ -14,7 +14,7 @@ use crate::object;
 ///
 /// **Invariant:** the manifest is written only once the chain has passed the end of the base, in the
 /// same history. Until then, the chain could continue without writes that the base has.
-pub(super) async fn copy(uploader: &Uploader<'_>, chain: &ChainId, shipping: &Shipping) -> bool {
+pub(super) async fn create(uploader: &Uploader<'_>, chain: &ChainId, shipping: &Shipping) -> bool {
     let (host, health) = (&*uploader.destination.host, uploader.health);
     let latest = || async { uploader.current_reader().latest().await };
     let source = health

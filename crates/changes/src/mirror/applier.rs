@@ -175,7 +175,7 @@ impl Mirror {
         self.status
             .states()
             .map(|it| it.position)
-            .min_by_key(|it| it.place())
+            .min_by_key(|it| it.offset())
             .unwrap_or_default()
     }
 
@@ -261,14 +261,17 @@ impl Mirror {
         source: &mut Reader,
         through: Position,
     ) -> Result<(), MirrorError> {
-        let own = self.status.source_positions();
-        if own == [self.position()] {
+        let stored_positions = self.status.source_positions();
+        if stored_positions == [self.position()] {
             return Ok(());
         }
-        match source.verify(&[&own[..], &[through]].concat()).await {
+        match source
+            .verify(&[&stored_positions[..], &[through]].concat())
+            .await
+        {
             Err(Error::Compacted { .. }) => {
                 // The source may have lost only the page.
-                source.verify(&own).await?;
+                source.verify(&stored_positions).await?;
                 Err(conflict())
             }
             result => Ok(result?),
@@ -289,7 +292,7 @@ impl Mirror {
                 "the change records are out of order, or from another history than the base";
             MirrorError::from(Error::Failed(reason.to_owned()))
         };
-        if !records.is_sorted_by_key(|it| it.position.place()) {
+        if !records.is_sorted_by_key(|it| it.position.offset()) {
             return Err(unrelated());
         }
         let decode = |it: &Record| Ok((it.position, it.contents()?));
@@ -297,13 +300,13 @@ impl Mirror {
             .iter()
             .map(decode)
             .collect::<Result<Vec<Decoded>, Error>>()?;
-        records.retain(|(position, _)| position.place() <= through.place());
+        records.retain(|(position, _)| position.offset() <= through.offset());
         let (owner, verified) = (self.owner, self.status.source_positions());
         self.converge(target, |shard, state| {
-            let place = state.position.place();
-            if place >= through.place() {
+            let applied_through = state.position.offset();
+            if applied_through >= through.offset() {
                 return Ok(None);
-            } else if place < after.place() {
+            } else if applied_through < after.offset() {
                 return Err(MirrorError::Gap {
                     position: state.position,
                     required: after,
@@ -320,12 +323,13 @@ impl Mirror {
                 }
             } else if !verified.contains(&state.position) {
                 // Another follower may have advanced it since it was verified.
-                let next = page.find(|it| it.place() >= place);
+                let next = page.find(|it| it.offset() >= applied_through);
                 if next.map(Position::timeline) != Some(state.position.timeline()) {
                     return Err(conflict());
                 }
             }
-            let applied = records.partition_point(|(position, _)| position.place() <= place);
+            let applied =
+                records.partition_point(|(position, _)| position.offset() <= applied_through);
             let (batch, last) = next_batch(&records[applied..], shard.slots);
             let position = last.unwrap_or(through);
             Ok(Some(shard.step(MirrorState { position, ..state }, &batch)))

@@ -86,7 +86,7 @@ impl MirrorState {
         self.is_mirror()
             && self
                 .exact_from
-                .is_none_or(|end| self.position.place() < end.place())
+                .is_none_or(|end| self.position.offset() < end.offset())
     }
 
     /// Returns whether the shard's own consumers must not copy it. The intermediate states of a

@@ -149,7 +149,7 @@ impl Status {
     pub fn position(&self) -> Option<Position> {
         self.states()
             .map(|state| state.is_mirror().then_some(state.position))
-            .min_by_key(|position| position.map(Position::place))?
+            .min_by_key(|position| position.map(Position::offset))?
     }
 
     /// Returns the number of keys.

@@ -38,7 +38,7 @@ pub struct Fence {
 impl Fence {
     pub(super) fn is_reached_at(&self, position: Position) -> bool {
         (self.proof.is_some() || position.timeline() == self.position.timeline())
-            && position.place() >= self.position.place()
+            && position.offset() >= self.position.offset()
     }
 
     /// Fails with [`MirrorError::Diverged`] unless the fence and the mirror are in the primary's

@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use rkv_api::databases::{Databases, Libraries};
 
@@ -25,7 +24,7 @@ pub(crate) fn fetch_once(node: &Node, timeout: Duration) -> Result<Vec<Vec<u8>>,
     let sources = libraries
         .libraries_base64
         .iter()
-        .map(|it| STANDARD.decode(it));
+        .map(|it| BASE64_STANDARD.decode(it));
     let sources: Result<_, _> = sources.collect();
     sources.map_err(|error| Failure::internal(format!("the node sent an invalid library: {error}")))
 }

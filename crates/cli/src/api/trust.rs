@@ -1,7 +1,6 @@
 //! TLS configuration and error messages for `https://` addresses.
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use rkv_tls::client::Files;
 use rkv_tls::rustls::pki_types::PrivateKeyDer;
 use rkv_tls::rustls::{CertificateError, Error, InvalidMessage};
@@ -13,14 +12,14 @@ pub(crate) fn tls(files: &Files) -> Result<TlsConfig, TlsFileError> {
     let trust = files.read()?;
     let certificate = |der: &[u8]| Certificate::from_der(der).to_owned();
     let authorities = trust.authorities.iter().map(|it| certificate(it));
-    let own = trust.own.map(|(chain, key)| {
+    let identity = trust.own.map(|(chain, key)| {
         let chain: Vec<_> = chain.iter().map(|it| certificate(it)).collect();
         let key = PrivateKey::from_pem(text(&key).as_bytes()).expect("the key was parsed from PEM");
         ClientCert::new_with_certs(&chain, key)
     });
     Ok(TlsConfig::builder()
         .root_certs(RootCerts::from(authorities))
-        .client_cert(own)
+        .client_cert(identity)
         .unversioned_rustls_crypto_provider(provider())
         .build())
 }
@@ -32,7 +31,7 @@ fn text(key: &PrivateKeyDer<'_>) -> String {
         PrivateKeyDer::Sec1(_) => "EC PRIVATE KEY",
         _ => "PRIVATE KEY",
     };
-    let bytes = STANDARD.encode(key.secret_der());
+    let bytes = BASE64_STANDARD.encode(key.secret_der());
     format!("-----BEGIN {kind}-----\n{bytes}\n-----END {kind}-----\n")
 }
 

@@ -10,7 +10,7 @@ use super::directory::{BackupDir, KeyspaceBackup};
 use super::layers::{KeyOrder, Layers};
 use crate::failure::{Failure, Kind};
 
-fn refusal(dir: &BackupDir, reason: &str, problem: &str) -> Failure {
+fn origin_error(dir: &BackupDir, reason: &str, problem: &str) -> Failure {
     let text = format!(
         "{} {problem}. It is unchanged: restore it or specify another location. If it is no longer \
          needed, --replace overwrites it",
@@ -28,7 +28,7 @@ pub(super) fn check_cluster(
     match previous.cluster().filter(|it| *it != cluster) {
         Some(other) => {
             let problem = format!("contains the backup of another cluster ({other})");
-            Err(refusal(dir, "other_cluster", &problem))
+            Err(origin_error(dir, "other_cluster", &problem))
         }
         None => Ok(()),
     }
@@ -46,7 +46,7 @@ pub(super) fn check_ring(
     };
     let problem =
         format!("may have a later state of keyspace {name} than the cluster, which {cause}");
-    Err(refusal(dir, "newer_backup", &problem))
+    Err(origin_error(dir, "newer_backup", &problem))
 }
 
 /// Fails if a shard's log is shorter than in the last backup, as after a return to older disks, or
@@ -72,7 +72,7 @@ pub(super) fn check_progress(
         "has a later state of keyspace {name} than the cluster, which has lost writes or is another \
          cluster"
     );
-    Err(refusal(dir, "newer_backup", &problem))
+    Err(origin_error(dir, "newer_backup", &problem))
 }
 
 /// Fails if the unsaved backup in `dir` lacks half of the unexpired keys of `previous`.
@@ -109,5 +109,5 @@ pub(super) fn check_keys(
         "may contain the backup of another cluster: it does not name its cluster, and this one \
          lacks {lost} of its {total} keys in keyspace {name}"
     );
-    Err(refusal(dir, "other_cluster", &problem))
+    Err(origin_error(dir, "other_cluster", &problem))
 }

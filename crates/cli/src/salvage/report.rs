@@ -5,8 +5,7 @@ use std::fs::File;
 use std::io::{BufWriter, Write as _};
 use std::path::{Path, PathBuf};
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use rkv_records::{Content, Record};
 use rkv_ring::slot::SLOTS;
@@ -43,7 +42,7 @@ impl ListedKey {
     fn of(key: &[u8]) -> ListedKey {
         match str::from_utf8(key) {
             Ok(text) => ListedKey::Key(text.to_owned()),
-            Err(_) => ListedKey::KeyBase64(STANDARD.encode(key)),
+            Err(_) => ListedKey::KeyBase64(BASE64_STANDARD.encode(key)),
         }
     }
 

@@ -137,9 +137,9 @@ fn mark_survives_an_older_ticket_and_a_restart() {
     assert_eq!(answer, Answer::Stored);
     ring.pass(500);
     let first = export(&ring, "a");
-    assert_eq!(on(&ring, "a").note(&first.digests).marks.len(), 1);
+    assert_eq!(on(&ring, "a").ticket_for(&first.digests).marks.len(), 1);
     merge(&ring, "a", [(key("k"), value(2))]);
-    assert_eq!(on(&ring, "a").note(&first.digests).marks, []);
+    assert_eq!(on(&ring, "a").ticket_for(&first.digests).marks, []);
     on(&ring, "a").clear(first.ticket);
     assert_eq!(on(&ring, "a").backlog(0).oldest_age_ms, Some(0));
     ring.restart("a");

@@ -52,7 +52,7 @@ pub(super) struct Task {
 
 /// The views of two paired sites, which both have the task's keyspace.
 pub(super) struct Views {
-    pub(super) own: SiteView,
+    pub(super) local: SiteView,
     pub(super) other: SiteView,
     /// The keyspace's number in the other site.
     pub(super) number: u32,
@@ -93,22 +93,22 @@ impl Task {
         let clocks = other.check_clock(node, requested_ms);
         *self.agreed_time.lock() = clocks.is_ok().then(|| (other.wall_ms, node.now_ms()));
         clocks?;
-        let own = SiteView::of(node);
+        let local = SiteView::of(node);
         let Some(pairing) = other
             .pairing
             .as_ref()
-            .filter(|_| own.is_paired_with(&other))
+            .filter(|_| local.is_paired_with(&other))
         else {
             let text = "the other cluster does not replicate quorum keyspaces with this one: see \
                         `rkv standby status`";
             return Err(Error::Failed(text.to_owned()));
         };
-        if (pairing.id, own.number(name))
+        if (pairing.id, local.number(name))
             != (self.assignment.pairing, Some(self.assignment.keyspace))
         {
             return Err(superseded());
         }
-        let has_same_rule = own.property(name, "rule") == other.property(name, "rule");
+        let has_same_rule = local.property(name, "rule") == other.property(name, "rule");
         let Some(number) = other.number(name).filter(|_| has_same_rule) else {
             let text = "the other cluster has no keyspace with this name and rule";
             return Err(Error::Failed(text.to_owned()));
@@ -116,7 +116,7 @@ impl Task {
         Ok(Views {
             source: self.partner.log(name, number),
             consumer: pairing.consumer.clone(),
-            own,
+            local,
             other,
             number,
         })
@@ -129,7 +129,7 @@ impl Task {
         keyspaces: Vec<KeyspaceChange>,
         link: Option<(u32, Link)>,
     ) -> Result<(), Error> {
-        let (expected, mut next) = (views.own.pairing.clone(), views.own.pairing.clone());
+        let (expected, mut next) = (views.local.pairing.clone(), views.local.pairing.clone());
         if let Some(next) = &mut next {
             next.links.extend(link);
         }
@@ -146,7 +146,7 @@ impl Task {
     pub(super) async fn adopt_features(&self, views: &Views) -> Result<(), Error> {
         let (name, view) = (self.assignment.name.clone(), self.cluster.node().view());
         let is_missing =
-            |it: &&str| views.own.property(&name, it) < views.other.property(&name, it);
+            |it: &&str| views.local.property(&name, it) < views.other.property(&name, it);
         let missing = Vec::from_iter(
             FEATURES
                 .into_iter()

@@ -96,7 +96,7 @@ impl Side {
 #[derive(Debug, Clone)]
 pub struct Comparison {
     /// The keyspace of the first site.
-    pub own: Side,
+    pub local: Side,
     /// That of the second.
     pub other: Side,
     /// Whether a merge would bring back no deleted key.
@@ -111,19 +111,19 @@ impl Comparison {
         (partner, partner_log): (&SiteView, Arc<dyn Transport>),
     ) -> Result<Option<Comparison>, Error> {
         let initial = Side::initial(site, partner, name).zip(Side::initial(partner, site, name));
-        let Some((own, other)) = initial else {
+        let Some((local, other)) = initial else {
             return Ok(None);
         };
-        let mut own = Side::new(own, quorum::state(&*log).await?)?;
+        let mut local = Side::new(local, quorum::state(&*log).await?)?;
         let mut other = Side::new(other, quorum::state(&*partner_log).await?)?;
         // Both keep growing, so each marker is read after the horizon that it must cover.
         let marker = quorum::state(&*log).await?.marker;
-        let can_merge = own.can_merge(other.initial.number, other.state.marker)
-            && other.can_merge(own.initial.number, marker);
+        let can_merge = local.can_merge(other.initial.number, other.state.marker)
+            && other.can_merge(local.initial.number, marker);
         other.verify(log).await?;
-        own.verify(partner_log).await?;
+        local.verify(partner_log).await?;
         Ok(Some(Comparison {
-            own,
+            local,
             other,
             can_merge,
         }))
@@ -132,7 +132,7 @@ impl Comparison {
     /// Returns whether the sites must not exchange entries.
     pub fn has_diverged(&self) -> bool {
         let awaits_operator = |side: &Side| side.is_forked && !side.is_merge_due();
-        !self.can_merge || awaits_operator(&self.own) || awaits_operator(&self.other)
+        !self.can_merge || awaits_operator(&self.local) || awaits_operator(&self.other)
     }
 }
 
@@ -197,10 +197,10 @@ mod tests {
                 is_forked: true,
                 ..side(0, 10, request)
             };
-            for (own, other) in [(intact.clone(), forked.clone()), (forked, intact)] {
+            for (local, other) in [(intact.clone(), forked.clone()), (forked, intact)] {
                 assert_eq!(
                     Comparison {
-                        own,
+                        local,
                         other,
                         can_merge
                     }

@@ -25,12 +25,12 @@ pub(super) struct StagedCopy {
 pub(super) async fn link(
     task: &Task,
     views: &Views,
-    copy: &mut Option<StagedCopy>,
+    staged_copy: &mut Option<StagedCopy>,
 ) -> Result<(), MirrorError> {
     let (name, number) = (&task.assignment.name, views.number);
     let waiting = |text: &str| Err(Error::Unavailable(text.to_owned()).into());
     if !task.cluster.node().view().ring().is_read_only() {
-        let reverse = views.other.link_to(&views.own, name);
+        let reverse = views.other.link_to(&views.local, name);
         if reverse.is_none_or(|it| it.copied_at.is_none()) {
             return waiting("the standby's copy is incomplete");
         }
@@ -43,14 +43,14 @@ pub(super) async fn link(
         );
         return Ok(task.change_ring(views, Vec::new(), Some(link)).await?);
     }
-    match views.own.link(name) {
+    match views.local.link(name) {
         Some(link) if link.number == number => waiting("the primary has not accepted the copy yet"),
         // Within one history, a replacement has a higher number.
         Some(link) if link.number > number => Err(MirrorError::Diverged),
         _ if !task.partner.is_source() => waiting("the copy is paused: see `rkv standby status`"),
         _ => {
-            let result = advance(task, views, copy).await;
-            copy.take_if(|_| matches!(result, Err(Error::Compacted { .. })));
+            let result = advance(task, views, staged_copy).await;
+            staged_copy.take_if(|_| matches!(result, Err(Error::Compacted { .. })));
             Ok(result?)
         }
     }
@@ -80,36 +80,44 @@ async fn begin(task: &Task, views: &Views, reader: &mut Reader) -> Result<Staged
     })
 }
 
-async fn advance(task: &Task, views: &Views, copy: &mut Option<StagedCopy>) -> Result<(), Error> {
+async fn advance(
+    task: &Task,
+    views: &Views,
+    staged_copy: &mut Option<StagedCopy>,
+) -> Result<(), Error> {
     let (name, reader) = (
         &task.assignment.name,
         &mut Reader::new(views.source.clone()),
     );
-    copy.take_if(|it| it.source != views.number || Some(it.staged) != staged_number(task));
-    let copy = match copy {
-        Some(copy) => copy,
+    staged_copy.take_if(|it| it.source != views.number || Some(it.staged) != staged_number(task));
+    let staged_copy = match staged_copy {
+        Some(staged_copy) => staged_copy,
         none => none.insert(begin(task, views, reader).await?),
     };
-    if copy.base.is_complete_at(copy.position) {
+    if staged_copy.base.is_complete_at(staged_copy.position) {
         let swap = KeyspaceChange::Swap {
-            staged: staged_name(name, copy.staged),
+            staged: staged_name(name, staged_copy.staged),
         };
         let link = Link {
-            number: copy.source,
-            copied_at: Some(copy.position.into()),
+            number: staged_copy.source,
+            copied_at: Some(staged_copy.position.into()),
         };
         return task
-            .change_ring(views, vec![swap], Some((copy.staged, link)))
+            .change_ring(views, vec![swap], Some((staged_copy.staged, link)))
             .await;
     }
     let target = Target {
         cluster: &*task.cluster,
-        keyspace: copy.staged,
+        keyspace: staged_copy.staged,
         revision: None,
     };
-    let applied = target.round(reader, Some(&mut copy.base), copy.position);
-    copy.position = applied.await?.through;
-    task.partner
-        .report(name, Ok(progress(Some(&copy.base), copy.position, 0)));
-    reader.acknowledge(&views.consumer, copy.position).await
+    let applied = target.round(reader, Some(&mut staged_copy.base), staged_copy.position);
+    staged_copy.position = applied.await?.through;
+    task.partner.report(
+        name,
+        Ok(progress(Some(&staged_copy.base), staged_copy.position, 0)),
+    );
+    reader
+        .acknowledge(&views.consumer, staged_copy.position)
+        .await
 }

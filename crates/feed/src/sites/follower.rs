@@ -28,7 +28,7 @@ const IDLE_CHECKPOINT_MS: u64 = 700;
 /// The progress that outlasts an error.
 struct Follower<'a> {
     task: &'a Task,
-    copy: Option<StagedCopy>,
+    staged_copy: Option<StagedCopy>,
     base: Option<Base>,
     /// The revision of a checkpoint after which the source's log could not be read.
     gap_at: Option<u64>,
@@ -38,7 +38,7 @@ struct Follower<'a> {
 pub(super) async fn run(task: &Task) {
     let mut follower = Follower {
         task,
-        copy: None,
+        staged_copy: None,
         base: None,
         gap_at: None,
     };
@@ -51,27 +51,27 @@ pub(super) async fn run(task: &Task) {
 }
 
 async fn compare(task: &Task, views: &Views) -> Result<Option<Comparison>, Error> {
-    let own = (&views.own, task.cluster.log(task.assignment.keyspace)?);
+    let local = (&views.local, task.cluster.log(task.assignment.keyspace)?);
     let other = (&views.other, views.source.clone());
-    let Some(mut sites) = Comparison::read(&task.assignment.name, own, other).await? else {
+    let Some(mut sites) = Comparison::read(&task.assignment.name, local, other).await? else {
         return Ok(None);
     };
     let fault = task.cluster.fault().active();
     sites.can_merge |= matches!(fault, Fault::ForkMerged | Fault::NoEchoHorizon);
     if fault == Fault::ForkMerged {
-        (sites.own.is_forked, sites.other.is_forked) = (false, false);
+        (sites.local.is_forked, sites.other.is_forked) = (false, false);
     }
     Ok(Some(sites))
 }
 
-async fn store(task: &Task, own: &mut Side) -> Result<(), Error> {
+async fn store(task: &Task, local: &mut Side) -> Result<(), Error> {
     let action = Action::Checkpoint {
-        revision: own.state.revision,
-        checkpoint: encode(&own.checkpoint),
-        horizon_ms: own.state.horizon_ms,
-        current_ms: own.state.current_ms,
+        revision: local.state.revision,
+        checkpoint: encode(&local.checkpoint),
+        horizon_ms: local.state.horizon_ms,
+        current_ms: local.state.current_ms,
     };
-    own.state = append(&*task.cluster, task.assignment.keyspace, action).await?;
+    local.state = append(&*task.cluster, task.assignment.keyspace, action).await?;
     Ok(())
 }
 
@@ -88,13 +88,14 @@ async fn supervise(task: &Task, start: Side, stalled_ms: &AtomicU64) -> Result<(
     loop {
         task.cluster.env().sleep(COMPARE_INTERVAL_MS).await;
         let views = task.views().await?;
-        let is_unchanged = |it: &Comparison| it.own.initial == start.initial && !it.has_diverged();
+        let is_unchanged =
+            |it: &Comparison| it.local.initial == start.initial && !it.has_diverged();
         let Some(sites) = compare(task, &views).await?.filter(is_unchanged) else {
             return Ok(());
         };
         stalled_ms.store(stalled_since_ms(&views, &sites.other), Ordering::Relaxed);
         task.adopt_features(&views).await?;
-        let (mut reader, position) = (Reader::new(views.source), sites.own.checkpoint.position);
+        let (mut reader, position) = (Reader::new(views.source), sites.local.checkpoint.position);
         reader.acknowledge(&views.consumer, position).await?;
     }
 }
@@ -105,53 +106,53 @@ impl Follower<'_> {
         let task = self.task;
         let views = task.views().await?;
         let Some(mut sites) = compare(task, &views).await? else {
-            return copy::link(task, &views, &mut self.copy).await;
+            return copy::link(task, &views, &mut self.staged_copy).await;
         };
         // Only a request that comes after this checkpoint may end a divergence.
-        if sites.own.is_new {
-            store(task, &mut sites.own).await?;
+        if sites.local.is_new {
+            store(task, &mut sites.local).await?;
         }
         if sites.has_diverged() {
             return Err(MirrorError::Diverged);
         }
         task.adopt_features(&views).await?;
         let stalled_ms = AtomicU64::new(stalled_since_ms(&views, &sites.other));
-        let (mut own, mut reader) = (sites.own, Reader::new(views.source));
-        self.begin_base_if_needed(&mut own, &mut reader).await?;
-        let supervision = pin!(supervise(task, own.clone(), &stalled_ms));
-        let rounds = pin!(self.apply(own, reader, &stalled_ms));
+        let (mut local, mut reader) = (sites.local, Reader::new(views.source));
+        self.begin_base_if_needed(&mut local, &mut reader).await?;
+        let supervision = pin!(supervise(task, local.clone(), &stalled_ms));
+        let rounds = pin!(self.apply(local, reader, &stalled_ms));
         Ok(select(supervision, rounds).await.factor_first().0?)
     }
 
     async fn begin_base_if_needed(
         &mut self,
-        own: &mut Side,
+        local: &mut Side,
         reader: &mut Reader,
     ) -> Result<(), Error> {
         self.base
-            .take_if(|it| Some(it.start) != own.checkpoint.base_start);
-        let cause = if own.is_merge_due() {
+            .take_if(|it| Some(it.start) != local.checkpoint.base_start);
+        let cause = if local.is_merge_due() {
             "an operator has requested it"
-        } else if self.gap_at == Some(own.state.revision) {
+        } else if self.gap_at == Some(local.state.revision) {
             "its log no longer has the next records"
-        } else if own.checkpoint.base_start.is_some() && self.base.is_none() {
+        } else if local.checkpoint.base_start.is_some() && self.base.is_none() {
             "no base is complete"
         } else {
             return Ok(());
         };
         let start = self.base.insert(Base::begin(reader).await?).start;
-        let (checkpoint, keyspace) = (&mut own.checkpoint, &self.task.assignment.name);
+        let (checkpoint, keyspace) = (&mut local.checkpoint, &self.task.assignment.name);
         tracing::info!(keyspace, cause, "merging a base of the other cluster");
         (checkpoint.position, checkpoint.base_start) = (start, Some(start));
-        checkpoint.merge_request = checkpoint.merge_request.max(own.initial.merge_request);
-        checkpoint.recoveries = own.initial.recoveries;
-        store(self.task, own).await
+        checkpoint.merge_request = checkpoint.merge_request.max(local.initial.merge_request);
+        checkpoint.recoveries = local.initial.recoveries;
+        store(self.task, local).await
     }
 
     /// Applies pages and stores checkpoints, until an error.
     async fn apply(
         &mut self,
-        mut own: Side,
+        mut local: Side,
         mut reader: Reader,
         stalled_ms: &AtomicU64,
     ) -> Result<(), Error> {
@@ -162,7 +163,7 @@ impl Follower<'_> {
             task.cluster.node(),
         );
         loop {
-            let (checkpoint, state) = (&mut own.checkpoint, &mut own.state);
+            let (checkpoint, state) = (&mut local.checkpoint, &mut local.state);
             let (revision, had_base) = (Some(state.revision), self.base.is_some());
             let target = Target {
                 cluster,
@@ -194,9 +195,9 @@ impl Follower<'_> {
             }
             if had_base || !applied.records.is_empty() || node.now_ms() >= checkpoint_due_ms {
                 checkpoint_due_ms = node.now_ms() + IDLE_CHECKPOINT_MS;
-                store(task, &mut own).await?;
+                store(task, &mut local).await?;
             }
-            self.base.take_if(|_| own.checkpoint.base_start.is_none());
+            self.base.take_if(|_| local.checkpoint.base_start.is_none());
             let lag_ms = node.wall_ms().saturating_sub(applied.current_ms);
             let progress = progress(self.base.as_ref(), applied.through, lag_ms);
             task.partner.report(&task.assignment.name, Ok(progress));

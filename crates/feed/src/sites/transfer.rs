@@ -39,7 +39,8 @@ impl Base {
 
     /// Returns whether the base is complete with the records up to `position`.
     pub(super) fn is_complete_at(&self, position: Position) -> bool {
-        self.end.is_some_and(|end| position.place() >= end.place())
+        self.end
+            .is_some_and(|end| position.offset() >= end.offset())
     }
 }
 

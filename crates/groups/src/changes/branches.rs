@@ -55,10 +55,10 @@ impl ShardBranches {
     /// Forgets the branches that no position from `needed` on depends on, and those beyond the
     /// limit. Returns the lowest position that can still be verified.
     pub(super) fn trim(&mut self, needed: Position) -> Position {
-        let listed = self.complete.listed();
+        let recent = self.complete.recent();
         let start_of_last = |count| {
-            let index = listed.len().checked_sub(count);
-            index.map_or(0, |index| listed[index].start.ms)
+            let index = recent.len().checked_sub(count);
+            index.map_or(0, |index| recent[index].start.ms)
         };
         let (earliest_ms, latest_ms) = (start_of_last(MAX_BRANCHES), start_of_last(MIN_BRANCHES));
         self.complete = self.complete.since(needed.ms.clamp(earliest_ms, latest_ms));
@@ -77,7 +77,7 @@ mod tests {
         branches.open(Position::at_ms(2));
         assert_eq!(branches.complete(), None);
         branches.assign_ids(7);
-        let starts = branches.complete().unwrap().listed().iter();
+        let starts = branches.complete().unwrap().recent().iter();
         assert_eq!(Vec::from_iter(starts.map(|it| it.start.ms)), [1]);
     }
 
@@ -91,7 +91,7 @@ mod tests {
         for (needed_ms, count) in [(0, MAX_BRANCHES), (1_900, 100), (5_000, MIN_BRANCHES)] {
             let floor = branches.trim(Position::at_ms(needed_ms));
             assert_eq!(floor.ms, 2_000 - count as u64);
-            assert_eq!(branches.complete.listed().len(), count);
+            assert_eq!(branches.complete.recent().len(), count);
         }
     }
 }

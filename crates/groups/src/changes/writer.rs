@@ -204,8 +204,8 @@ impl State {
         }
         for (group, mark) in retain.starts {
             let absorbed = retention.absorbed.iter_mut().find(|it| it.group == group);
-            let own = (group == group_id.number).then_some(&mut retention.start);
-            if let Some(start) = own
+            let own_start = (group == group_id.number).then_some(&mut retention.start);
+            if let Some(start) = own_start
                 .or(absorbed.map(|it| &mut it.start))
                 .filter(|it| it.row < mark.row)
             {

@@ -125,7 +125,7 @@ impl Consumers {
                 }
             }
             Err(Error::Compacted { oldest }) => {
-                let is_fork = position.place() >= oldest.place();
+                let is_fork = position.offset() >= oldest.offset();
                 assert!(self.watch_may_fail || !is_fork, "false alarm at {position}");
                 self.forks += usize::from(is_fork);
                 let start = retry(|| Ok(wait(self.source.reader().latest())?));

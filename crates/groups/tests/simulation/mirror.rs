@@ -75,7 +75,7 @@ pub(super) fn advance(
 pub(super) fn catch_up(follower: &mut Follower, source: &Site, target: &Site) {
     let latest = retry(|| Ok(wait(source.reader().latest())?));
     let mut rounds = (0..200).map(|_| retry(|| advance(follower, source, target)));
-    assert!(rounds.any(|it| !it.is_loading && it.position.place() >= latest.place()));
+    assert!(rounds.any(|it| !it.is_loading && it.position.offset() >= latest.offset()));
 }
 
 fn follow(source: &Site, target: &Site) -> Follower {

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::{Request, State};
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use rkv_api::backup::{BackupStatus, KeyspaceSpan, RestorePrepared, RestoreStepReply};
 use rkv_backup::service::BackupService;
@@ -197,7 +196,7 @@ pub(crate) async fn restore_step(
     };
     match result {
         Ok(status) => Ok(Json(RestoreStepReply {
-            status_base64: STANDARD.encode(status),
+            status_base64: BASE64_STANDARD.encode(status),
         })),
         Err(error @ (Error::Unavailable(_) | Error::Disabled)) => {
             Err(ApiError::busy("unavailable", error.to_string()))

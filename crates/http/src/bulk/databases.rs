@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use rkv_api::databases::{Databases, Libraries};
 use rkv_redis::{LibraryState, RedisData};
 use rkv_ring::WITH_FORMAT_2;
@@ -65,7 +64,10 @@ pub(crate) async fn show(State(http): State<Arc<Http>>) -> Result<Json<Databases
 /// `GET /v1/functions`
 pub(crate) async fn libraries(State(http): State<Arc<Http>>) -> Result<Json<Libraries>, ApiError> {
     let sources = redis_data(&http)?.libraries().await.map_err(from_reply)?;
-    let libraries_base64 = sources.iter().map(|it| STANDARD.encode(it)).collect();
+    let libraries_base64 = sources
+        .iter()
+        .map(|it| BASE64_STANDARD.encode(it))
+        .collect();
     Ok(Json(Libraries { libraries_base64 }))
 }
 

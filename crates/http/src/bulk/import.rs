@@ -72,7 +72,7 @@ pub(crate) async fn import(
     let Raw(body) = Raw::up_to(http.body_bytes() + extra_bytes, request, &http).await?;
     let (body, target) = (body.freeze(), target?);
     let (mut records, mut lines) = (Vec::new(), Vec::new());
-    let (mut ended, now_ms) = (0, http.node_core.wall_ms());
+    let (mut expired, now_ms) = (0, http.node_core.wall_ms());
     let mut start = 0;
     let ends = memchr::memchr_iter(b'\n', &body).chain([body.len()]);
     for (at, end) in ends.enumerate() {
@@ -93,7 +93,7 @@ pub(crate) async fn import(
             })
             .map_err(|error| error.at_line(at + 1))?;
         match record.ends_ms {
-            Some(ends_ms) if ends_ms <= now_ms => ended += 1,
+            Some(ends_ms) if ends_ms <= now_ms => expired += 1,
             _ => {
                 records.push(record);
                 lines.push(at + 1);
@@ -123,7 +123,7 @@ pub(crate) async fn import(
     Ok(Json(Imported {
         ok: true,
         written,
-        ended,
+        ended: expired,
         missing_at_ms,
     }))
 }

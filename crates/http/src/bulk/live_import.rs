@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::{Request as HttpRequest, State};
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::{Bytes, BytesMut};
 use rkv_api::live_import::{ImportPosition, StepResult};
 use rkv_groups::{Failure, Replies, Request, StepRefusal};
@@ -100,7 +99,7 @@ pub(crate) async fn step(
     let rejection = match http.execute_strong(name, request).await {
         Ok(replies) => {
             let requested = Replies::each(&replies).skip(1).filter(|_| params.replies);
-            let replies_base64 = STANDARD.encode(Vec::from_iter(requested).concat());
+            let replies_base64 = BASE64_STANDARD.encode(Vec::from_iter(requested).concat());
             return Ok(Json(StepResult::Applied { replies_base64 }));
         }
         Err(Failure::Refused(text)) => StepRefusal::parse(&text).ok_or(Failure::Refused(text)),
@@ -143,11 +142,19 @@ fn parse(mut body: BytesMut) -> Result<Vec<Vec<Bytes>>, ApiError> {
 }
 
 /// Returns the failure of the first command with an argument that a client could not send either.
-fn oversized(commands: &[Vec<Bytes>], most: usize) -> Option<StepResult> {
+fn oversized(commands: &[Vec<Bytes>], max_bytes: usize) -> Option<StepResult> {
     commands.iter().enumerate().find_map(|(command, args)| {
         // The payload of RESTORE is a whole key, whose elements the command checks itself.
-        let length = args.iter().map(Bytes::len).max().filter(|it| *it > most)?;
-        let error = KvError::Value { length, most }.redis_text();
+        let length = args
+            .iter()
+            .map(Bytes::len)
+            .max()
+            .filter(|it| *it > max_bytes)?;
+        let error = KvError::Value {
+            length,
+            most: max_bytes,
+        }
+        .redis_text();
         (!args[0].eq_ignore_ascii_case(b"restore")).then_some(StepResult::Failed { command, error })
     })
 }

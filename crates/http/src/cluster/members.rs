@@ -98,14 +98,20 @@ pub(crate) fn members(cluster_report: &ClusterReport) -> Vec<Member> {
 }
 
 /// Describes the members of the ring or of a plan.
-pub(crate) fn describe(cluster_report: &ClusterReport, listed: &[MemberShare]) -> Vec<Member> {
+pub(crate) fn describe(
+    cluster_report: &ClusterReport,
+    member_shares: &[MemberShare],
+) -> Vec<Member> {
     // A plan omits the members that it removes, but their replicas still count.
     let total = shares(cluster_report.ring())
         .iter()
         .map(|it| it.copies)
         .sum();
-    let pending_total = listed.iter().filter_map(|it| it.pending_copies).sum();
-    listed
+    let pending_total = member_shares
+        .iter()
+        .filter_map(|it| it.pending_copies)
+        .sum();
+    member_shares
         .iter()
         .filter_map(|share| member(cluster_report, share.clone(), (total, pending_total)))
         .collect()

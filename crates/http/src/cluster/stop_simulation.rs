@@ -8,11 +8,11 @@
 //! report: the remaining nodes must commit a write. Quorum replicas are not simulated; those of a
 //! running node always serve.
 
-mod world;
+mod simulator;
 
 use rkv_testkit::{by_tier, seeds};
 
-use self::world::World;
+use self::simulator::Simulator;
 use super::{can_stop, settled};
 use crate::report::ClusterReport;
 use crate::report::fixture::json;
@@ -25,38 +25,38 @@ const RECOVERY_TIMEOUT_MS: u64 = 60_000;
 type Decision = fn(&ClusterReport, usize) -> bool;
 
 /// Polls random nodes. Returns whether one has permitted the stop within `timeout_ms`.
-fn await_permission(world: &mut World, decide: Decision, node: usize, timeout_ms: u64) -> bool {
-    let started_ms = world.now_ms;
-    while world.now_ms < started_ms + timeout_ms {
-        let contact = world.pick_running();
-        if decide(&world.report(contact), node) {
+fn await_permission(sim: &mut Simulator, decide: Decision, node: usize, timeout_ms: u64) -> bool {
+    let started_ms = sim.now_ms;
+    while sim.now_ms < started_ms + timeout_ms {
+        let contact = sim.pick_running();
+        if decide(&sim.report(contact), node) {
             return true;
         }
-        let pause_ms = 1 + world.rng.below(40 + (world.now_ms - started_ms) / 4);
-        world.run_for(pause_ms);
+        let pause_ms = 1 + sim.rng.below(40 + (sim.now_ms - started_ms) / 4);
+        sim.run_for(pause_ms);
     }
     false
 }
 
 /// Injects a fault or starts a change, and returns its description.
-fn disturb(world: &mut World) -> String {
-    let node = world.pick_running();
-    let name = world::name(node);
-    match world.rng.below(6) {
+fn disturb(sim: &mut Simulator) -> String {
+    let node = sim.pick_running();
+    let name = simulator::name(node);
+    match sim.rng.below(6) {
         0 => {
-            world.kill(node);
+            sim.kill(node);
             format!("{name} crashed")
         }
         1 => {
-            world.choose_members();
+            sim.choose_members();
             "a move began".to_owned()
         }
         choice => {
             let keeps_store = choice == 2;
-            world.kill(node);
-            let downtime_ms = *world.rng.pick(&[0, 0, 100, 1_500]);
-            world.run_for(downtime_ms);
-            world.start(node, keeps_store);
+            sim.kill(node);
+            let downtime_ms = *sim.rng.pick(&[0, 0, 100, 1_500]);
+            sim.run_for(downtime_ms);
+            sim.start(node, keeps_store);
             let store = if keeps_store { "its" } else { "an empty" };
             format!("{name} restarted with {store} store")
         }
@@ -64,25 +64,25 @@ fn disturb(world: &mut World) -> String {
 }
 
 fn run(seed: u64, decide: Decision) {
-    let mut world = World::new(seed);
+    let mut sim = Simulator::new(seed);
     for _ in 0..ROUNDS {
-        assert!(world.recover(), "seed {seed}: the shard does not recover");
+        assert!(sim.recover(), "seed {seed}: the shard does not recover");
         // An idle group quiesces, and its leader then expects no replies.
-        let idle_ms = *world.rng.pick(&[0, 300, 4_000]);
-        world.run_for(idle_ms);
-        let cause = disturb(&mut world);
-        let node = world.pick_running();
-        let name = world::name(node);
-        if !await_permission(&mut world, decide, node, 1_500) {
-            world.start_all();
+        let idle_ms = *sim.rng.pick(&[0, 300, 4_000]);
+        sim.run_for(idle_ms);
+        let cause = disturb(&mut sim);
+        let node = sim.pick_running();
+        let name = simulator::name(node);
+        if !await_permission(&mut sim, decide, node, 1_500) {
+            sim.start_all();
             assert!(
-                await_permission(&mut world, decide, node, RECOVERY_TIMEOUT_MS),
+                await_permission(&mut sim, decide, node, RECOVERY_TIMEOUT_MS),
                 "seed {seed}: {name} may never stop after {cause}"
             );
         }
-        world.kill(node);
+        sim.kill(node);
         assert!(
-            world.commits_a_write(),
+            sim.commits_a_write(),
             "seed {seed}: {name} was allowed to stop after {cause}, and the shard lost its majority"
         );
     }
@@ -92,7 +92,7 @@ fn run(seed: u64, decide: Decision) {
 fn shard_keeps_its_majority_after_can_stop() {
     for seed in seeds(0, by_tier(10, 120)) {
         run(seed, |report, node| {
-            json(&can_stop::document(report, world::name(node)))["can_stop"] == true
+            json(&can_stop::document(report, simulator::name(node)))["can_stop"] == true
         });
     }
 }

@@ -16,7 +16,8 @@ pub(crate) struct NodeAlarm {
     pub(crate) node: NodeName,
     /// `unreachable`, or the name of an [`AlarmKind`].
     cause: &'static str,
-    what: String,
+    #[serde(rename = "what")]
+    description: String,
     remedy: String,
     /// Unix time in milliseconds at which the alarm began; null if unknown.
     since_ms: Option<u64>,
@@ -39,7 +40,7 @@ impl NodeAlarm {
 
 impl fmt::Display for NodeAlarm {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.node, self.what)
+        write!(f, "{}: {}", self.node, self.description)
     }
 }
 
@@ -98,8 +99,9 @@ pub(crate) fn alarms(cluster_report: &ClusterReport) -> Vec<NodeAlarm> {
         (a, since(x), &x.node).cmp(&(b, since(y), &y.node))
     });
     // These cut a node off from members that are running, so the usual remedies would mislead.
-    let mut own = cluster_report.alarms_of(cluster_report.view.me());
-    let root = own.find(|it| it.cause == AlarmKind::RingForked || it.what == AWAITS_REJOIN);
+    let mut local_alarms = cluster_report.alarms_of(cluster_report.view.me());
+    let root =
+        local_alarms.find(|it| it.cause == AlarmKind::RingForked || it.what == AWAITS_REJOIN);
     for (_, alarm) in &mut all {
         if let Some(root) = root.filter(|_| alarm.is_about_contact()) {
             alarm.remedy = format!("resolve the alarm `{}` first", root.cause.as_str());
@@ -133,7 +135,7 @@ fn reported(cluster_report: &ClusterReport, node: &NodeName, trouble: &Alarm) ->
     NodeAlarm {
         node: node.clone(),
         cause: trouble.cause.as_str(),
-        what: trouble.what.clone(),
+        description: trouble.what.clone(),
         remedy: trouble.remedy.clone(),
         since_ms: Some(cluster_report.wall_ms.saturating_sub(age_ms)),
     }
@@ -146,7 +148,7 @@ fn halted_shard(cluster_report: &ClusterReport) -> Option<NodeAlarm> {
     Some(NodeAlarm {
         node: (*shard.stopped.first()?).clone(),
         cause: AlarmKind::NoLeader.as_str(),
-        what: format!("keyspace {} has no leader", shard.label),
+        description: format!("keyspace {} has no leader", shard.label),
         remedy: "recover its stopped replicas; see their alarms for instructions".to_owned(),
         since_ms: None,
     })
@@ -167,7 +169,7 @@ fn stalled_voter(cluster_report: &ClusterReport) -> Option<NodeAlarm> {
     Some(NodeAlarm {
         node: node.clone(),
         cause: AlarmKind::ReplicaStalled.as_str(),
-        what: format!("the replica of keyspace {label} is behind and makes no progress"),
+        description: format!("the replica of keyspace {label} is behind and makes no progress"),
         remedy: "check its disk, its log and its link to the leader".to_owned(),
         since_ms: None,
     })
@@ -196,7 +198,7 @@ fn unreachable(cluster_report: &ClusterReport, node: &NodeName) -> Option<NodeAl
         .map(|member| member.status);
     let is_isolated = cluster_report.ring().members.len() > 2
         && cluster_report.reports.keys().all(|other| other == me);
-    let (what, remedy) = match reached_by.as_slice() {
+    let (description, remedy) = match reached_by.as_slice() {
         [] if is_marked == Some(Status::Down) => (
             "unreachable, and marked as down".to_owned(),
             format!("start it, or remove it: rkv cluster remove {node}"),
@@ -224,7 +226,7 @@ fn unreachable(cluster_report: &ClusterReport, node: &NodeName) -> Option<NodeAl
     Some(NodeAlarm {
         node: node.clone(),
         cause: "unreachable",
-        what,
+        description,
         remedy,
         since_ms: unreachable_since(cluster_report, node),
     })

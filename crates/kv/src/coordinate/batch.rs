@@ -155,8 +155,8 @@ impl Coordinator {
                 inline_reply = Some((id, reply));
             }
         }
-        if let Some((id, (answer, body))) = inline_reply {
-            self.answered(id, &self.me, answer, body, self.now());
+        if let Some((id, (outcome, body))) = inline_reply {
+            self.answered(id, &self.me, outcome, body, self.now());
         }
     }
 }

@@ -92,11 +92,11 @@ impl Coordinator {
         &self,
         table: &mut Table,
         node: usize,
-        (id, answer, body): &(RequestId, Answer, Bytes),
+        (id, reply, body): &(RequestId, Answer, Bytes),
         now: Now,
         progress: &mut Progress,
     ) -> Option<()> {
-        let vote = match answer {
+        let vote = match reply {
             Answer::Stored => Vote::Stored,
             Answer::Found => Vote::Found(body),
             Answer::NotFound => Vote::NotFound,

@@ -55,8 +55,8 @@ pub(super) fn put_event(event: Event<'_>) -> put::Event {
             ask: sub_request,
             sent,
         },
-        Event::Answer(node, sub_request, answer, _) => {
-            let answer = match answer {
+        Event::Answer(node, sub_request, reply, _) => {
+            let vote = match reply {
                 Answer::Stored => put::Answer::Stored,
                 Answer::Newer(stamp) => put::Answer::Newer(stamp),
                 Answer::Floor(stamp) => put::Answer::Floor(stamp),
@@ -66,7 +66,7 @@ pub(super) fn put_event(event: Event<'_>) -> put::Event {
             put::Event::Answer {
                 node,
                 ask: sub_request,
-                answer,
+                answer: vote,
             }
         }
     }
@@ -83,8 +83,8 @@ pub(super) fn get_event(event: Event<'_>) -> get::Event {
             node,
             ask: sub_request,
         },
-        Event::Answer(node, sub_request, answer, body) => {
-            let answer = match answer {
+        Event::Answer(node, sub_request, reply, body) => {
+            let vote = match reply {
                 Answer::Found => match Object::decode(body) {
                     Ok(object) => get::Answer::Found(object),
                     Err(error) => get::Answer::Refused(Rejection::Failed {
@@ -103,14 +103,14 @@ pub(super) fn get_event(event: Event<'_>) -> get::Event {
             get::Event::Answer {
                 node,
                 ask: sub_request,
-                answer,
+                answer: vote,
             }
         }
     }
 }
 
-fn rejection(answer: Answer) -> Rejection {
-    match answer {
+fn rejection(reply: Answer) -> Rejection {
+    match reply {
         Answer::NotOwner(ring) => Rejection::NotOwner(ring),
         Answer::Moved(ring) => Rejection::Moved(ring),
         Answer::Behind(_) => Rejection::Behind,

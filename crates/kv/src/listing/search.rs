@@ -151,11 +151,15 @@ impl KeyScanner {
             search.ranges.pop();
             return self.search(search);
         }
-        let most = search.named.saturating_sub(search.keys.len() as u32);
+        let limit = search.named.saturating_sub(search.keys.len() as u32);
         let request = RangeRequest {
             keyspace: search.keyspace,
             slot: search.slot,
-            command: Command::Keys { from, to, most },
+            command: Command::Keys {
+                from,
+                to,
+                most: limit,
+            },
             policy: search.policy,
             fails_fast: true,
         };

@@ -35,7 +35,7 @@ impl Tally {
         self.pending -= 1;
         match reply.map(|reply| (reply.node, reply.answer)) {
             Some((node, Answer::Custom(reply))) => self.replies.push((node, reply)),
-            Some((node, answer)) if VnodeRequest::is_unsupported(&answer) => {
+            Some((node, outcome)) if VnodeRequest::is_unsupported(&outcome) => {
                 self.rejection = Some(ServiceError::Unsupported(node));
             }
             Some((

@@ -109,8 +109,8 @@ impl RecordStore {
                 (position.node.clone(), preflist.partition, position.replica);
             let (round, records) = (round.clone(), Arc::downgrade(self));
             let on_reply = move |reply: Option<Reply>| {
-                let answer = reply.as_ref().map(|reply| &reply.answer);
-                let is_outdated = matches!(answer, Some(Answer::NotOwner(_) | Answer::Behind(_)));
+                let outcome = reply.as_ref().map(|reply| &reply.answer);
+                let is_outdated = matches!(outcome, Some(Answer::NotOwner(_) | Answer::Behind(_)));
                 let view = replica_view(node, partition, replica, wall_ms, reply);
                 let completed = round.lock().take_if(|it| it.add(at, view, is_outdated));
                 if let Some(round) = completed {

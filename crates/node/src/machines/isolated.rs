@@ -51,12 +51,16 @@ pub(crate) fn reject(text: String) -> Decision {
 
 /// Fails if the reply or the new entry of `decision` does not fit into a message.
 pub(crate) fn check_sizes(decision: &Decision) -> Result<(), String> {
-    let (answer, description, body) = match decision {
-        Decision::Answer(answer, body) => (answer, "the reply", body),
-        Decision::Write { answer, value, .. } => (answer, "the new state", value),
+    let (outcome, description, body) = match decision {
+        Decision::Answer(outcome, body) => (outcome, "the reply", body),
+        Decision::Write {
+            answer: outcome,
+            value,
+            ..
+        } => (outcome, "the new state", value),
         Decision::Held { .. } => return Ok(()),
     };
-    if let Answer::Custom(reply) = answer {
+    if let Answer::Custom(reply) = outcome {
         check_size("the reply", reply.len(), MAX_INLINE_BYTES)?;
     }
     check_size(description, body.len(), MAX_BODY)

@@ -273,8 +273,16 @@ impl FullPut {
         let late = now_ms >= self.deadline_ms;
         match event {
             Event::Begin => {}
-            Event::Answer { node, ask, answer } => self.on_reply(now_ms, &node, ask, answer, clock),
-            Event::Unreachable { node, ask, sent } => self.tracker.lose(&node, ask, sent),
+            Event::Answer {
+                node,
+                ask: request_id,
+                answer,
+            } => self.on_reply(now_ms, &node, request_id, answer, clock),
+            Event::Unreachable {
+                node,
+                ask: request_id,
+                sent,
+            } => self.tracker.lose(&node, request_id, sent),
             Event::Liveness { node, liveness } => self.tracker.set_liveness(&node, liveness),
             Event::Preflist(preflist) if !late => match self.phase {
                 Phase::Collecting => self.reroute(&preflist),

@@ -90,8 +90,8 @@ pub(super) fn zadd(scope: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     let first = args.all().get(2).cloned().unwrap_or_default();
     let is = |(name, _): &&(&str, &str)| first.eq_ignore_ascii_case(name.as_bytes());
     match options.iter().find(is) {
-        Some((_, what)) => Err(CommandError::NeedsConsistency {
-            what,
+        Some((_, feature)) => Err(CommandError::NeedsConsistency {
+            what: feature,
             keyspace: scope.keyspace.name.clone(),
         }),
         None => run(scope, args),

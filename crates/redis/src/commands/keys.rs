@@ -117,8 +117,8 @@ async fn page(scope: &Arc<Scope>, position: u64, limit: usize) -> Result<Page, K
         .scanner()
         .scan(&scope.keyspace, position, limit, done);
     receiver.await.unwrap_or_else(|_| {
-        let why = "the node is shutting down".to_owned();
-        Err(KvError::NotListed { why })
+        let reason = "the node is shutting down".to_owned();
+        Err(KvError::NotListed { why: reason })
     })
 }
 

@@ -167,7 +167,7 @@ impl Node {
     }
 }
 
-struct World {
+struct Simulator {
     rng: Rng,
     now: Moment,
     /// The time of the last command.
@@ -180,8 +180,8 @@ struct World {
     history: History,
 }
 
-impl World {
-    fn new(seed: u64, fault: Option<Fault>) -> World {
+impl Simulator {
+    fn new(seed: u64, fault: Option<Fault>) -> Simulator {
         let mut rng = Rng(seed);
         let size = 2 + rng.below(3);
         let names = Vec::from_iter((0..size).map(|it| NodeName::from(it.to_string().as_str())));
@@ -196,7 +196,7 @@ impl World {
             let node = if rng.chance(750) { 0 } else { rng.below(size) };
             queue.push(rng.below(100), (node as usize, Event::Subscribe));
         }
-        let mut world = World {
+        let mut sim = Simulator {
             rng,
             now: Moment::default(),
             end_ms: 1_000,
@@ -207,9 +207,9 @@ impl World {
             history: History::default(),
         };
         if let Some(fault) = fault {
-            world.schedule_outage(fault);
+            sim.schedule_outage(fault);
         }
-        world
+        sim
     }
 
     fn schedule_outage(&mut self, fault: Fault) {
@@ -382,7 +382,7 @@ fn received(subscription: &Subscription<SimulatedLink>) -> Vec<usize> {
 
 fn sweep(fault: Option<Fault>, count: u64) {
     for seed in seeds(0, by_tier(count, 30 * count)) {
-        let history = World::new(seed, fault).run();
+        let history = Simulator::new(seed, fault).run();
         if let Err(violation) = history.check() {
             panic!("seed {seed}: {violation}; outage: {:?}", history.outage);
         }

@@ -33,11 +33,11 @@ impl SlotKeys {
 
     /// Parses the arguments of GETKEYSINSLOT.
     pub fn list(args: &[Bytes]) -> Result<SlotKeys, CommandError> {
-        let (slot_number, most) = (number(args, 0)?, number(args, 1)?);
-        let slot = slot(slot_number).filter(|_| most >= 0);
+        let (slot_number, limit) = (number(args, 0)?, number(args, 1)?);
+        let slot = slot(slot_number).filter(|_| limit >= 0);
         let slot = slot.ok_or(CommandError::SlotOrNumber)?;
-        let most = u32::try_from(most).unwrap_or(u32::MAX);
-        Ok(SlotKeys::List { slot, most })
+        let limit = u32::try_from(limit).unwrap_or(u32::MAX);
+        Ok(SlotKeys::List { slot, most: limit })
     }
 }
 

@@ -419,7 +419,7 @@ impl Cluster {
         match joining
             .proposal
             .as_ref()
-            .filter(|ring| self.digests.of(ring) == digest)
+            .filter(|ring| self.digests.get_or_compute(ring) == digest)
         {
             Some(ring) => {
                 let ring = (ring.clone(), digest);
@@ -504,7 +504,7 @@ impl Cluster {
     ) {
         let origin = Origin::Joiner {
             peer: request.addresses.peer.clone(),
-            ask: request.ask,
+            call_number: request.ask,
         };
         match self.validate_join(&request) {
             JoinCheck::Refused(rejection) => {
@@ -556,10 +556,7 @@ impl Cluster {
                 let (peer, call_number) = (member.addresses.peer, REVOKED);
                 let rejection = AdminError::DuplicateName { node };
                 self.send_result(
-                    Origin::Joiner {
-                        peer,
-                        ask: call_number,
-                    },
+                    Origin::Joiner { peer, call_number },
                     Err(rejection),
                     effects,
                 );

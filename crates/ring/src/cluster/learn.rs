@@ -29,7 +29,7 @@ pub(super) struct Learner {
     /// Members whose listed incarnation was reported alive and has not been suspected since.
     pub(super) heard: BTreeSet<NodeName>,
     /// The gossiped state of members in this cluster and lineage.
-    facts: BTreeMap<NodeName, GossipState>,
+    peer_states: BTreeMap<NodeName, GossipState>,
     /// The highest ring version that each node supports, with the incarnation that reported it.
     pub(super) reads: BTreeMap<NodeName, (Incarnation, u16)>,
     /// The addresses that members advertise.
@@ -49,8 +49,13 @@ pub(super) struct Learner {
 impl Learner {
     /// Returns the highest gossiped epoch of `lineage`.
     pub(super) fn highest(&self, lineage: u64) -> Epoch {
-        let same = self.facts.values().filter(|facts| facts.lineage == lineage);
-        same.map(|facts| facts.epoch).max().unwrap_or_default()
+        let same = self
+            .peer_states
+            .values()
+            .filter(|peer_state| peer_state.lineage == lineage);
+        same.map(|peer_state| peer_state.epoch)
+            .max()
+            .unwrap_or_default()
     }
 }
 
@@ -133,8 +138,8 @@ impl Cluster {
             ),
             effects,
         );
-        let told = Body::OldBoot { incarnation, seen };
-        self.send(reply, told, effects);
+        let notice = Body::OldBoot { incarnation, seen };
+        self.send(reply, notice, effects);
         false
     }
 
@@ -168,37 +173,44 @@ impl Cluster {
         incarnation != self.me.incarnation && !self.is_member(node, incarnation)
     }
 
-    pub(super) fn on_facts(
+    pub(super) fn on_gossip(
         &mut self,
         now: u64,
         node: NodeName,
-        facts: GossipState,
+        peer_state: GossipState,
         effects: &mut Vec<Effect>,
     ) {
         if node == self.me.name {
             return;
         }
-        self.observe_outsider(&node, facts, effects);
-        self.withdraw_orphaned_join(&node, facts, effects);
-        let (start, reply) = ((facts.incarnation, facts.boot), Target::Node(node.clone()));
+        self.observe_outsider(&node, peer_state, effects);
+        self.withdraw_orphaned_join(&node, peer_state, effects);
+        let (start, reply) = (
+            (peer_state.incarnation, peer_state.boot),
+            Target::Node(node.clone()),
+        );
         if !self.is_current(now, &node, start, reply, effects) {
             return;
         }
-        self.record_version(&node, facts.incarnation, facts.reads);
+        self.record_version(&node, peer_state.incarnation, peer_state.reads);
         let mine = self.stored.ring.id();
-        if facts.cluster != mine.cluster {
+        if peer_state.cluster != mine.cluster {
             return;
         }
-        if facts.lineage != mine.lineage && !outranks(facts.lineage, mine.lineage) {
-            let text = format!("{node} has lineage {}, not {}", facts.lineage, mine.lineage);
+        if peer_state.lineage != mine.lineage && !outranks(peer_state.lineage, mine.lineage) {
+            let text = format!(
+                "{node} has lineage {}, not {}",
+                peer_state.lineage, mine.lineage
+            );
             return self.warn(now, text, effects);
         }
-        let same = (facts.lineage, facts.epoch) == (mine.lineage, mine.epoch);
-        if same && facts.digest != self.digest {
-            return self.warn_of_conflict(now, &node, facts.epoch, effects);
+        let same = (peer_state.lineage, peer_state.epoch) == (mine.lineage, mine.epoch);
+        if same && peer_state.digest != self.digest {
+            return self.warn_of_conflict(now, &node, peer_state.epoch, effects);
         }
-        self.learner.is_behind |= (facts.lineage, facts.epoch) > (mine.lineage, mine.epoch);
-        self.learner.facts.insert(node, facts);
+        self.learner.is_behind |=
+            (peer_state.lineage, peer_state.epoch) > (mine.lineage, mine.epoch);
+        self.learner.peer_states.insert(node, peer_state);
     }
 
     /// Warns of two different rings for one epoch, which means a protocol violation or a restored
@@ -343,12 +355,12 @@ impl Cluster {
             return;
         }
         let mine = &self.stored.ring;
-        let is_ahead = |facts: &GossipState| {
-            let is_later = facts.lineage == mine.lineage && facts.epoch > mine.epoch;
-            is_later || outranks(facts.lineage, mine.lineage)
+        let is_ahead = |peer_state: &GossipState| {
+            let is_later = peer_state.lineage == mine.lineage && peer_state.epoch > mine.epoch;
+            is_later || outranks(peer_state.lineage, mine.lineage)
         };
-        let facts = self.learner.facts.iter();
-        let ahead = facts.filter(|(_, facts)| is_ahead(facts));
+        let peer_states = self.learner.peer_states.iter();
+        let ahead = peer_states.filter(|(_, peer_state)| is_ahead(peer_state));
         let ahead: Vec<&NodeName> = ahead.map(|(node, _)| node).collect();
         if ahead.is_empty() {
             self.learner.is_behind = false;
@@ -391,7 +403,7 @@ impl Cluster {
         let joining = self.stored.joining.as_ref();
         let proposal = joining.and_then(|joining| joining.proposal.as_ref());
         let mut at_hand = vec![(&*self.stored.ring, self.digest)];
-        at_hand.extend(proposal.map(|ring| (&**ring, self.digests.of(ring))));
+        at_hand.extend(proposal.map(|ring| (&**ring, self.digests.get_or_compute(ring))));
         ring.open_with(&at_hand)
     }
 
@@ -437,7 +449,7 @@ impl Cluster {
             return;
         }
         let accepted = self.stored.acceptor.accepted.as_ref();
-        match accepted.filter(|accepted| self.digests.of(&accepted.ring) == digest) {
+        match accepted.filter(|accepted| self.digests.get_or_compute(&accepted.ring) == digest) {
             Some(accepted) => {
                 let ring = accepted.ring.clone();
                 self.adopt_if_later(now, &sender.name, ring, digest, effects);
@@ -544,11 +556,12 @@ impl Cluster {
         let is_member = |node: &NodeName| ring.members.contains_key(node);
         self.learner.addresses.retain(|node, _| is_member(node));
         self.learner.reads.retain(|node, _| is_member(node));
-        self.learner.facts.retain(|node, facts| {
+        self.learner.peer_states.retain(|node, peer_state| {
             let member = ring.members.get(node);
-            member.is_some_and(|m| m.incarnation == facts.incarnation)
-                && facts.cluster == ring.cluster
-                && (facts.lineage == ring.lineage || outranks(facts.lineage, ring.lineage))
+            member.is_some_and(|m| m.incarnation == peer_state.incarnation)
+                && peer_state.cluster == ring.cluster
+                && (peer_state.lineage == ring.lineage
+                    || outranks(peer_state.lineage, ring.lineage))
         });
     }
 }

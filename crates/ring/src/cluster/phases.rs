@@ -143,7 +143,7 @@ impl Cluster {
         if missing.is_empty() {
             return self.put_to_vote(now, ballot, proposal.ring, proposal.granted, effects);
         }
-        let digest = self.digests.of(&proposal.ring);
+        let digest = self.digests.get_or_compute(&proposal.ring);
         self.proposer.attempt = Some(Attempt {
             ballot,
             phase: Phase::Store {
@@ -230,7 +230,7 @@ impl Cluster {
             return self.back_off(now, promised.round);
         }
         self.persist(effects);
-        let digest = self.digests.of(&ring);
+        let digest = self.digests.get_or_compute(&ring);
         if !granted.is_empty() {
             self.backlog.await_decision(digest, granted);
         }
@@ -300,9 +300,9 @@ impl Cluster {
             .members
             .keys()
             .filter(|node| !ring.members.contains_key(*node));
-        let told = ring.members.keys().map(|node| self.target(node, &ring));
-        let told = told.chain(gone.map(|node| self.target(node, &before)));
-        for to in told.filter(|to| *to != Target::Node(self.me.name.clone())) {
+        let recipients = ring.members.keys().map(|node| self.target(node, &ring));
+        let recipients = recipients.chain(gone.map(|node| self.target(node, &before)));
+        for to in recipients.filter(|to| *to != Target::Node(self.me.name.clone())) {
             let body = Body::Chosen {
                 ring: ring.id(),
                 digest,

@@ -63,7 +63,7 @@ pub(super) enum Origin {
     /// An operator connected to another node.
     Node { node: NodeName, boot: u64, id: u64 },
     /// A joining node, identified by its peer address.
-    Joiner { peer: String, ask: u64 },
+    Joiner { peer: String, call_number: u64 },
 }
 
 /// The content of a request.
@@ -364,10 +364,7 @@ impl Cluster {
                 let body = Body::AdminAnswer { id, result, epoch };
                 self.send(Target::Node(node), body, effects);
             }
-            Origin::Joiner {
-                peer,
-                ask: call_number,
-            } => {
+            Origin::Joiner { peer, call_number } => {
                 let result = result.map(|_| self.stored.ring.id());
                 let body = Body::JoinAnswer {
                     ask: call_number,

@@ -58,7 +58,7 @@ impl Token<'_> {
     /// Returns the error for finding this token instead of `expected`.
     #[cold]
     pub(super) fn mismatch(self, expected: &dyn Expected) -> Error {
-        let found = match self {
+        let unexpected = match self {
             Token::Nil => Unexpected::Unit,
             Token::Bool(value) => Unexpected::Bool(value),
             Token::Unsigned(value) => Unexpected::Unsigned(value),
@@ -69,7 +69,7 @@ impl Token<'_> {
             Token::Array(_) => Unexpected::Seq,
             Token::Map(_) => Unexpected::Map,
         };
-        de::Error::invalid_type(found, expected)
+        de::Error::invalid_type(unexpected, expected)
     }
 }
 

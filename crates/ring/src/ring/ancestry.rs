@@ -65,7 +65,7 @@ impl Ancestry {
     /// Returns whether the record reaches back to `epoch`, and yet lacks `catalog`.
     fn lacks(&self, epoch: Epoch, catalog: Catalog) -> bool {
         self.0.first().is_some_and(|(first, _)| *first <= epoch)
-            && self.0.iter().all(|(_, known)| *known != catalog)
+            && self.0.iter().all(|(_, earlier)| *earlier != catalog)
     }
 }
 

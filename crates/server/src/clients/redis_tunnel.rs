@@ -95,8 +95,11 @@ pub(super) fn begin(
     let mut reply = reply::executed_here(node_core);
     let done: TunnelDone = Box::new(move |result| match result {
         Ok((state, output)) => {
-            if let Reply::Custom { answer, .. } = &mut reply {
-                *answer = rmp_serde::to_vec_named(&state).unwrap_or_default().into();
+            if let Reply::Custom {
+                answer: encoded, ..
+            } = &mut reply
+            {
+                *encoded = rmp_serde::to_vec_named(&state).unwrap_or_default().into();
             }
             done(reply, output);
         }

@@ -113,10 +113,10 @@ pub(super) fn call(
 fn to_reply(partition: Partition, reply: coordinate::Reply) -> Reply {
     let node = reply.node;
     match reply.answer {
-        Answer::Custom(answer) => Reply::Custom {
+        Answer::Custom(encoded) => Reply::Custom {
             node,
             partition,
-            answer,
+            answer: encoded,
         },
         Answer::Failed {
             text,

@@ -19,13 +19,12 @@ pub(super) fn check(
     command: &[u8],
 ) -> Result<ServiceId, Rejection> {
     let id = number_of(node_core, name)?;
-    let (length, most) = (key.len(), node_core.bounds().key_bytes);
-    if key.is_empty() || length > most {
-        let error = KvError::Key { length, most };
-        return Err(match length {
-            0 => usage(error.reason(), format!("a call of '{name}' needs a key")),
-            _ => Box::new(reply::from_kv_error(&error)),
-        });
+    if key.is_empty() {
+        let most = node_core.bounds().key_bytes;
+        let reason = KvError::Key { length: 0, most }.reason();
+        return Err(usage(reason, format!("a call of '{name}' needs a key")));
+    } else if let Err(error) = node_core.bounds().check_key(key.len()) {
+        return Err(Box::new(reply::from_kv_error(&error)));
     }
     check_size("the command", command.len(), MAX_INLINE_BYTES)
         .map_err(|text| usage("value_too_large", text))?;

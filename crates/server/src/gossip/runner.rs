@@ -159,9 +159,9 @@ impl Gossip {
         self.traffic.sent_bytes.load(Ordering::Relaxed)
     }
 
-    /// Publishes `facts`, replacing the previous state.
-    pub fn publish(&self, facts: GossipState) {
-        let _ = self.controls.send(Control::Publish(facts));
+    /// Publishes `ring_state`, replacing the previous state.
+    pub fn publish(&self, ring_state: GossipState) {
+        let _ = self.controls.send(Control::Publish(ring_state));
     }
 
     /// Adds the other members of `ring` as seeds. They are contacted now and whenever they are not
@@ -258,9 +258,9 @@ async fn run(
             addresses = seeds.next_resolved() => gossip.greet(&addresses).await,
             control = controls.recv() => match control {
                 None => return Ok(()),
-                Some(Control::Publish(facts)) => {
-                    if gossip.published.facts != facts {
-                        gossip.published.facts = facts;
+                Some(Control::Publish(ring_state)) => {
+                    if gossip.published.facts != ring_state {
+                        gossip.published.facts = ring_state;
                         gossip.publish().await?;
                     }
                 }

@@ -1,4 +1,5 @@
-//! Isolates the peers whose ring is on another [branch](rkv_ring::ring::ancestry) of the history.
+//! Isolates the peers whose ring is on another [branch](rkv_ring::ring::ancestry) of the
+//! history.
 //!
 //! A node announces its branch in the first message of every connection, and to one peer per second.
 //! A member on a conflicting branch counts as down, and an operator chooses the branch to keep.

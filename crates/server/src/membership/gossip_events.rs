@@ -25,7 +25,7 @@ pub(crate) struct GossipOrigin {
     pub(crate) listen: SocketAddr,
     /// Must increase with every boot, whatever the data directory.
     pub(crate) generation: u64,
-    pub(crate) facts: GossipState,
+    pub(crate) initial_state: GossipState,
 }
 
 /// Starts gossip and connects it to the node core.
@@ -59,7 +59,7 @@ pub(crate) fn start(
         seeds: settings.seeds.clone(),
         members: node_core.view().ring().members.len(),
         small: settings.small_cluster,
-        facts: from.facts,
+        facts: from.initial_state,
         services: offered(&settings.services.on_ring),
         blocked: Arc::new(blocked),
     };
@@ -75,7 +75,7 @@ pub(crate) fn start(
         liveness.holds_back(node, (incarnation, boot), &published.peer)
             || !node_core.peers().verify_identity(node, incarnation, boot)
     };
-    let me = from.facts;
+    let me = from.initial_state;
     let (weak_core, weak_env) = (Arc::downgrade(node_core), Arc::downgrade(env));
     let gossip = Gossip::start(config, is_other_incarnation, move |event| {
         let (Some(node_core), Some(env)) = (weak_core.upgrade(), weak_env.upgrade()) else {
@@ -83,15 +83,16 @@ pub(crate) fn start(
         };
         match event {
             GossipEvent::Facts { node, published } => {
+                let peer_state = published.facts;
                 env.record_address(&node, &published.peer);
-                env.record_cluster(&node, published.facts, published.is_serving);
-                env.record_ring_version(&node, published.facts.reads);
+                env.record_cluster(&node, peer_state, published.is_serving);
+                env.record_ring_version(&node, peer_state.reads);
                 let mut services = offered(&builtin_services());
                 services.extend(published.services);
                 node_core.host().heard_services(&node, services);
-                node_core.facts(&node, published.facts);
+                node_core.facts(&node, peer_state);
                 if let Some(addresses) = published.addresses {
-                    let start = (published.facts.incarnation, published.facts.boot);
+                    let start = (peer_state.incarnation, peer_state.boot);
                     env.tell_keeper(Event::Addresses {
                         node,
                         start,

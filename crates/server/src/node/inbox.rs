@@ -79,7 +79,7 @@ impl Inbox {
         }
     }
 
-    fn take_in(&self, node_core: &NodeCore, from: &NodeName, envelope: Envelope) {
+    fn route(&self, node_core: &NodeCore, from: &NodeName, envelope: Envelope) {
         match envelope.message {
             // These do not name their cluster, so only the ring shows that the sender shares it.
             Message::Redis { .. }
@@ -144,7 +144,7 @@ impl Inbox {
                     .classify(&from.name, start, &envelope.message),
             };
             match heard {
-                SenderStatus::Itself => self.take_in(node_core, &from.name, envelope),
+                SenderStatus::Itself => self.route(node_core, &from.name, envelope),
                 SenderStatus::Stranger => {
                     let clock = 0;
                     node_core.take_in(&from.name, Envelope { clock, ..envelope });

@@ -374,7 +374,7 @@ pub(crate) async fn open(
     };
     let mut machine = Cluster::new(member, stored, machine_config, env.now_ms());
     machine.set_stall_factor(stall_factor::get());
-    let facts = machine.facts();
+    let initial_state = machine.facts();
     // This must precede client writes, which the join could lose.
     node_core
         .join_gate()
@@ -393,7 +393,7 @@ pub(crate) async fn open(
     let from = GossipOrigin {
         listen: listener.local_addr()?,
         generation: env.wall_ms(),
-        facts,
+        initial_state,
     };
     let clones = Arc::new(CloneDetector::default());
     let gossip = gossip_events::start(

@@ -271,10 +271,10 @@ impl Standby {
                     divergence::message()
                 ));
             }
-            let merge = repair.refusal.map(|it| format!(", and {it}"));
+            let merge = repair.merge_obstacle.map(|it| format!(", and {it}"));
             return refuse(divergence::message() + &merge.unwrap_or_default());
         }
-        repair.refusal.map_or(Ok(repair.merging), refuse)
+        repair.merge_obstacle.map_or(Ok(repair.merging), refuse)
     }
 
     /// Returns the mirrors that may have writes which their source lacks.

@@ -87,7 +87,7 @@ pub(super) async fn examine(
         let quorum = pairing::compare(site, ring, link, primary).await?;
         Ok(quorum
             .values()
-            .any(|(_, it)| it.own.is_forked && it.has_diverged()))
+            .any(|(_, it)| it.local.is_forked && it.has_diverged()))
     };
     match timeout(COMPARE_TIMEOUT, verdict).await {
         Ok(verdict) => verdict,

@@ -53,14 +53,14 @@ pub(super) async fn compare(
     link: &Arc<Link>,
     other: &Description,
 ) -> Result<ByKeyspace<Comparison>, Error> {
-    let own = &SiteView::of_ring(ring, 0);
+    let local = &SiteView::of_ring(ring, 0);
     let other = &other.quorum.clone().unwrap_or_default();
     let compare = |name: String, log| async move {
         let Some(number) = other.number(&name) else {
             return Ok(None);
         };
         let source = link.keyspace(ring.cluster, &name, number);
-        Ok(Comparison::read(&name, (own, log), (other, source)).await?)
+        Ok(Comparison::read(&name, (local, log), (other, source)).await?)
     };
     site.on_each(definitions::paired(ring), compare).await
 }
@@ -75,7 +75,7 @@ pub(super) struct Repair {
     /// The names of the keyspaces that it merges.
     pub(super) merging: Vec<String>,
     /// Why they are not merged.
-    pub(super) refusal: Option<String>,
+    pub(super) merge_obstacle: Option<String>,
 }
 
 impl Repair {
@@ -103,11 +103,11 @@ impl Repair {
             }
             return Ok(repair);
         }
-        repair.refusal = compared
+        repair.merge_obstacle = compared
             .iter()
-            .find_map(|(name, it)| refusal(name, &it.1, &primary));
-        if repair.refusal.is_none() {
-            let sides = compared.values().flat_map(|it| [&it.1.own, &it.1.other]);
+            .find_map(|(name, it)| merge_obstacle(name, &it.1, &primary));
+        if repair.merge_obstacle.is_none() {
+            let sides = compared.values().flat_map(|it| [&it.1.local, &it.1.other]);
             let requests = sides.map(|it| it.checkpoint.merge_request + 1);
             repair.merge_request = requests.fold(wall_ms(), u64::max);
             repair.merging = compared.keys().cloned().collect();
@@ -123,11 +123,11 @@ impl Repair {
 }
 
 /// Returns the reason against a merge. One never silently undoes a rollback of the only writer.
-fn refusal(name: &str, sites: &Comparison, primary: &SiteView) -> Option<String> {
+fn merge_obstacle(name: &str, sites: &Comparison, primary: &SiteView) -> Option<String> {
     let is_shared = primary.property(name, "sites").is_some();
     let cause = if !sites.can_merge {
         "a cluster has returned to data so old that deleted keys would reappear".to_owned()
-    } else if sites.own.is_forked && !sites.own.is_source_recovered() && !is_shared {
+    } else if sites.local.is_forked && !sites.local.is_source_recovered() && !is_shared {
         format!(
             "that would undo the primary's return to older data. To permit it, run \
              `rkv keyspace set {name} sites=both` there"
@@ -204,7 +204,8 @@ pub(super) async fn drain(
     let reached = site.on_each(definitions::paired(ring), reach).await?;
     let compared = compare(site, ring, link, primary).await?;
     for (name, (number, _)) in fences {
-        let is_mirror = |it: &Comparison| it.own.checkpoint.number == *number && !it.has_diverged();
+        let is_mirror =
+            |it: &Comparison| it.local.checkpoint.number == *number && !it.has_diverged();
         if !compared.get(name).is_some_and(|it| is_mirror(&it.1)) {
             return Err(Error::Failed(format!("keyspace {name} is not mirrored")));
         }

@@ -47,11 +47,11 @@ pub(super) async fn of_mirrors(
                 name: name.clone(),
                 ..MirrorStatus::default()
             };
-            if let Some(own) = standby.paired().filter(|it| it.number(&name).is_some()) {
+            if let Some(local) = standby.paired().filter(|it| it.number(&name).is_some()) {
                 let source = primary
                     .and_then(Description::paired)
                     .map(|it| (it, to_source(&name, source_number)));
-                let result = keyspace.compare_quorum((own, to_mirror), source).await;
+                let result = keyspace.compare_quorum((local, to_mirror), source).await;
                 keyspace.error = result.err().map(|it| it.to_string());
                 return keyspace;
             }
@@ -163,7 +163,7 @@ impl MirrorStatus {
         if sites.has_diverged() {
             return Err(Error::Failed(FORKED.to_owned()));
         }
-        let mut sides = vec![sites.own];
+        let mut sides = vec![sites.local];
         sides.extend(primary.property(name, "sites").map(|_| sites.other));
         let current_ms = sides.iter().map(|it| it.state.current_ms).min();
         if sides
@@ -190,9 +190,9 @@ impl MirrorStatus {
             return;
         };
         self.applied_ms = Some(applied.unix_ms(log.clock_offset_ms));
-        if applied.place() < log.oldest.place() {
+        if applied.offset() < log.oldest.offset() {
             self.activity = Some(NEEDS_COPY.to_owned());
-        } else if applied.place() >= log.last.place() {
+        } else if applied.offset() >= log.last.offset() {
             self.lag_ms = Some(0);
         } else {
             // A staged copy also acknowledges, but a promotion would not keep it.

@@ -72,7 +72,7 @@ async fn list(
     let done = Box::new(move |reports| drop(sender.send(reports)));
     node_core.queries().reports(REPORT_TIMEOUT_MS, done);
     let (reports, view) = (reports.await.map_err(stopped)?, node_core.view());
-    let (counts, mut found) = (KeyCounts::of(&view, &reports, 0), Vec::new());
+    let (counts, mut descriptions) = (KeyCounts::of(&view, &reports, 0), Vec::new());
     for (number, keyspace) in view.ring().keyspaces.visible() {
         let contents = match (keyspace.rule, counts.total(number).0) {
             (rule, _) if !includes(rule) => continue,
@@ -82,13 +82,13 @@ async fn list(
             (_, 0) => "keys: unknown".to_owned(),
             (_, keys) => format!("keys: {keys}"),
         };
-        found.push(format!("{} ({contents})", keyspace.name));
+        descriptions.push(format!("{} ({contents})", keyspace.name));
     }
     let mut replicas = reports.values().flat_map(|it| &it.copies);
     if includes_services && replicas.any(|it| it.copy.service != KV && it.live > 0) {
-        found.push("custom services".to_owned());
+        descriptions.push("custom services".to_owned());
     }
-    Ok(found)
+    Ok(descriptions)
 }
 
 #[cfg(test)]

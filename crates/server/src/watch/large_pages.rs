@@ -36,7 +36,7 @@ pub(super) fn part(
 ) -> Page<Change> {
     let rest = &page.items[page
         .items
-        .partition_point(|it| it.position.place() <= after.place())..];
+        .partition_point(|it| it.position.offset() <= after.offset())..];
     let (mut visible, mut bytes) = (
         rest.iter()
             .enumerate()
@@ -77,14 +77,14 @@ impl LargePages {
         filter: &KeyFilter,
         after: Position,
     ) -> Option<Arc<Page<Change>>> {
-        let follows = |it: &Change| after.place() < it.position.place();
+        let follows = |it: &Change| after.offset() < it.position.offset();
         let all = self.0.lock();
         let mut all = all
             .iter()
             .rev()
             .filter(|it| it.log == log && it.filter == *filter);
         let kept = all.find(|it| {
-            it.after.place() <= after.place() && it.page.items.last().is_some_and(follows)
+            it.after.offset() <= after.offset() && it.page.items.last().is_some_and(follows)
         });
         kept.map(|it| it.page.clone())
     }
@@ -104,7 +104,7 @@ impl LargePages {
         // Later changes may have been committed by the time the page is read again.
         page.has_more = true;
         let (bytes, page) = (page.items.iter().map(bytes_of).sum(), Arc::new(page));
-        let (own, shared) = (Arc::downgrade(&page), self.0.clone());
+        let (inserted, shared) = (Arc::downgrade(&page), self.0.clone());
         let mut all = self.0.lock();
         all.push_back(Kept {
             log,
@@ -120,7 +120,7 @@ impl LargePages {
             tokio::time::sleep(LIFETIME).await;
             shared
                 .lock()
-                .retain(|it| Arc::as_ptr(&it.page) != own.as_ptr());
+                .retain(|it| Arc::as_ptr(&it.page) != inserted.as_ptr());
         });
     }
 }

@@ -211,7 +211,7 @@ impl Tail {
             }
             after = page.through;
             let completed = round
-                .take_if(|it| it.1.place() <= after.place())
+                .take_if(|it| it.1.offset() <= after.offset())
                 .map(|it| it.0);
             let completed = if page.has_more {
                 completed
@@ -246,7 +246,7 @@ impl Tail {
     /// Records that a watch has found no match after `after` and up to `through`.
     pub(super) fn record_quiet(&self, filter: &KeyFilter, after: Position, through: Position) {
         if let Some(interest) = self.0.lock().interest(filter)
-            && (after.place()..=through.place()).contains(&interest.quiet_after.place())
+            && (after.offset()..=through.offset()).contains(&interest.quiet_after.offset())
         {
             interest.quiet_after = after;
         }
@@ -262,14 +262,16 @@ impl Tail {
     ) -> Waited {
         let mut wake = match self.0.lock().interest(filter) {
             None => return Waited::Untracked,
-            Some(it) if after.place() < it.quiet_after.place() => return Waited::ReadAfter(after),
+            Some(it) if after.offset() < it.quiet_after.offset() => {
+                return Waited::ReadAfter(after);
+            }
             Some(it) => it.wake.subscribe(),
         };
         if Instant::now() < deadline {
             drop(timeout_at(deadline, wake.changed()).await);
         }
         let later = |it: Position| {
-            if it.place() > after.place() {
+            if it.offset() > after.offset() {
                 it
             } else {
                 after

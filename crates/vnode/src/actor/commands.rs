@@ -280,7 +280,7 @@ impl Actor {
             wall_ms,
         } = env;
         let replica = &self.replica;
-        let held = |key: &Bytes| replica.get(store, key);
+        let lookup = |key: &Bytes| replica.get(store, key);
         let look = |key: &Bytes, see: &mut dyn FnMut(Option<&[u8]>)| replica.look(store, key, see);
         let context = Context {
             node: view.me(),
@@ -289,7 +289,7 @@ impl Actor {
             floor: self.phase.floor(),
             floors: self.replica.floors(),
             reaped: self.gc.reaping.watermark(),
-            held: &held,
+            held: &lookup,
             look: &look,
         };
         call(&mut *self.vnode, &context, replica)

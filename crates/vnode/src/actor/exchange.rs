@@ -111,8 +111,8 @@ impl Actor {
             Message::Filled {
                 id,
                 changed,
-                answer,
-            } => self.filled(cx, id, changed, &answer, effects),
+                answer: reply,
+            } => self.filled(cx, id, changed, &reply, effects),
             _ => {}
         }
     }
@@ -152,7 +152,7 @@ impl Actor {
         // After a failed read, the initiator sends digests, and the reply to those has the error.
         let equal_chunks = chunks
             .filter(|_| refused.is_none())
-            .and_then(|chunks| chunk_diff::answer(cx.store, self.contents(), chunks).ok());
+            .and_then(|chunks| chunk_diff::equal_chunks(cx.store, self.contents(), chunks).ok());
         let immediately = both_ways || refused.is_some();
         let message = Message::SumsAre {
             id,

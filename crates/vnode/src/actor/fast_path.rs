@@ -78,7 +78,7 @@ impl Actor {
             Decision::Write {
                 key,
                 value,
-                answer,
+                answer: reply,
                 known,
             } => {
                 let write = Write::put(key, value).knowing(known);
@@ -86,8 +86,8 @@ impl Actor {
                 if let Some(error) = self.capacity_error(store, &write) {
                     return (failed(&error), Bytes::new());
                 }
-                let answer = match self.replica.write_at_once(store, &*self.vnode, write) {
-                    Some(Ok(())) => answer,
+                let reply = match self.replica.write_at_once(store, &*self.vnode, write) {
+                    Some(Ok(())) => reply,
                     // The retry takes the normal path.
                     None => failed(&Error::Busy),
                     Some(Err(error)) => {
@@ -95,10 +95,10 @@ impl Actor {
                         failed(&error)
                     }
                 };
-                (answer, Bytes::new())
+                (reply, Bytes::new())
             }
             Decision::Held { .. } => (Answer::Stored, Bytes::new()),
-            Decision::Answer(answer, body) => (answer, body),
+            Decision::Answer(reply, body) => (reply, body),
         }
     }
 }

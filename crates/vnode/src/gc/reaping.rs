@@ -121,17 +121,17 @@ impl Reaping {
         }
         let ring = cx.view.id();
         self.horizon.take_if(|it| it.ring != ring);
-        let known = self.horizon.get_or_insert(KnownHorizon {
+        let horizon = self.horizon.get_or_insert(KnownHorizon {
             ring,
             horizon_ms,
             read_ms: (horizon_ms < u64::MAX).then_some(cx.now_ms),
         });
-        known.horizon_ms = known.horizon_ms.min(horizon_ms);
+        horizon.horizon_ms = horizon.horizon_ms.min(horizon_ms);
         if self.proof.is_none() {
-            self.proof = Proof::begin(cx, known.read_ms);
+            self.proof = Proof::begin(cx, horizon.read_ms);
         }
         let quiet = self.proof.as_mut()?.completed(cx, vnode_id)?;
-        Some(cx.reap_cutoff_ms(quiet.wall_ms).min(known.horizon_ms))
+        Some(cx.reap_cutoff_ms(quiet.wall_ms).min(horizon.horizon_ms))
     }
 
     /// Reaps the next tombstones that date from `cutoff_ms` or earlier. A completed scan

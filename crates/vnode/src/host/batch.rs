@@ -52,8 +52,8 @@ impl Host {
         for item in chunks.inspect(|chunk| self.prefetch(chunk)).flatten() {
             if item.object.is_empty() {
                 match inline(item, Persistence::None) {
-                    Some((answer, body)) if reads.push(item.id, &answer, &body, items.len()) => {}
-                    Some((answer, body)) => self.reply(from, item.id, answer, body),
+                    Some((outcome, body)) if reads.push(item.id, &outcome, &body, items.len()) => {}
+                    Some((outcome, body)) => self.reply(from, item.id, outcome, body),
                     None => self.execute_single(from, commands, item),
                 }
                 continue;
@@ -74,7 +74,7 @@ impl Host {
                     puts.slots.push(item.slot);
                 }
                 Some((Answer::Busy, _)) | None => self.execute_single(from, commands, item),
-                Some((answer, body)) => self.reply(from, item.id, answer, body),
+                Some((outcome, body)) => self.reply(from, item.id, outcome, body),
             }
         }
         if let Some(puts) = puts {
@@ -104,8 +104,8 @@ impl Host {
         let (command, body) = all.unpack(item);
         if let Some(from) = from {
             self.remote_command(from, route, command, body);
-        } else if let Some((answer, body)) = self.ask_here(route, command, body) {
-            self.reply(None, item.id, answer, body);
+        } else if let Some((outcome, body)) = self.ask_here(route, command, body) {
+            self.reply(None, item.id, outcome, body);
         }
     }
 
@@ -183,10 +183,10 @@ impl Host {
         }
     }
 
-    fn reply(&self, to: Option<&NodeName>, id: RequestId, answer: Answer, body: Bytes) {
+    fn reply(&self, to: Option<&NodeName>, id: RequestId, outcome: Answer, body: Bytes) {
         match to {
-            Some(to) => self.reply_remote(to, id, answer, body),
-            None => self.events().answered(id, self.view().me(), answer, body),
+            Some(to) => self.reply_remote(to, id, outcome, body),
+            None => self.events().answered(id, self.view().me(), outcome, body),
         }
     }
 

@@ -329,19 +329,17 @@ impl Exchange {
         ids: &mut Ids,
         effects: &mut Vec<Effect>,
     ) -> Result<(), Error> {
+        let replica = contents.holding;
         self.progress.begin(cx.now_ms);
         let urgency = self.urgency();
-        if self
-            .merkle_diff
-            .ask(cx, urgency, contents.holding, ids, effects)
-        {
+        if self.merkle_diff.ask(cx, urgency, replica, ids, effects) {
             let since_ms = cx.now_ms;
             self.step = Step::Surveying { since_ms };
         } else if self.merkle_diff.is_done() {
             self.walk = self.merkle_diff.take_found();
             self.has_walked = !self.walk.is_empty();
-            self.note_equal(cx.now_ms, contents.holding);
-            self.next_span(contents.holding);
+            self.note_equal(cx.now_ms, replica);
+            self.next_span(replica);
             return self.pump(cx, contents, ids, effects);
         } else {
             self.step = Step::Survey { not_before_ms: 0 };
@@ -455,18 +453,14 @@ impl Exchange {
             self.step = Step::Done;
             return Ok(());
         };
-        let end = contents.holding.keys_of(differing.span).1;
-        let is_large = self
-            .chunk_diff
-            .is_needed(cx, contents.holding, &self.cursor);
+        let replica = contents.holding;
+        let end = replica.keys_of(differing.span).1;
+        let is_large = self.chunk_diff.is_needed(cx, replica, &self.cursor);
         if is_large && !differing.is_empty_there {
             return self.send_chunks(cx, contents, &end, ids, effects);
         }
         let end = self.chunk_diff.differing_end().unwrap_or(end);
-        let page =
-            contents
-                .holding
-                .page(cx.store, &self.cursor, &end, MAX_RANGE_ENTRIES, usize::MAX)?;
+        let page = replica.page(cx.store, &self.cursor, &end, MAX_RANGE_ENTRIES, usize::MAX)?;
         let to = page.next.unwrap_or(end);
         if differing.is_empty_there {
             // The peer has no entries in this span, so digests are unnecessary.
@@ -486,7 +480,7 @@ impl Exchange {
                 }
             }
             self.progress.add(cx.now_ms, compared);
-            return self.fill(cx, contents.holding, (lacking, to), ids, effects);
+            return self.fill(cx, replica, (lacking, to), ids, effects);
         }
         let mut digests = ItemsWriter::new();
         for (key, value) in &page.entries {

@@ -120,7 +120,7 @@ impl ChunkDiff {
 }
 
 /// The responder's side: returns the positions of the chunks in which the local entries are equal.
-pub(crate) fn answer(
+pub(crate) fn equal_chunks(
     store: &dyn Store,
     contents: Contents<'_>,
     request: &ChunkHashes,

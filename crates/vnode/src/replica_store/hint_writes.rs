@@ -62,18 +62,19 @@ impl Contents<'_> {
     /// to dropped data.
     pub(crate) fn hints_with_entries(&self, cx: &Cx<'_>) -> Result<Vec<Write>, Error> {
         let mut writes = Vec::new();
-        if !self.holding.may_have_hints() {
+        let replica = self.holding;
+        if !replica.may_have_hints() {
             return Ok(writes);
         }
-        let (from, to) = self.holding.range(Space::Hint);
+        let (from, to) = replica.range(Space::Hint);
         let all = usize::MAX;
-        let page = self.holding.page(cx.store, &from, &to, all, all)?;
+        let page = replica.page(cx.store, &from, &to, all, all)?;
         for (key, raw) in page.entries {
             let Some(mut hint) = Hint::decode(raw).filter(|hint| hint.entry.is_none()) else {
                 continue;
             };
             let data_key = StoreKey::respace(&key, Space::Data);
-            hint.entry = self.holding.get(cx.store, &data_key)?;
+            hint.entry = replica.get(cx.store, &data_key)?;
             let kept = hint.entry.is_some().then(|| hint.encode());
             writes.push(Write::new(key, kept));
         }

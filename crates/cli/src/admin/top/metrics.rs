@@ -57,7 +57,7 @@ impl Scrape {
         }
     }
 
-    fn of(&self, family: &str) -> f64 {
+    fn value(&self, family: &str) -> f64 {
         self.samples.get(family).copied().unwrap_or_default()
     }
 }
@@ -67,13 +67,13 @@ impl MemberStats {
     /// member restarted and its counters were reset.
     pub(super) fn between(before: &Scrape, now: &Scrape) -> Option<MemberStats> {
         let seconds = now.at.duration_since(before.at).as_secs_f64();
-        if seconds <= 0.0 || now.of(PROCESSOR) < before.of(PROCESSOR) {
+        if seconds <= 0.0 || now.value(PROCESSOR) < before.value(PROCESSOR) {
             return None;
         }
         let grown = |family: &'static str| {
             let all = now.samples.range(family.to_owned()..);
             let all = all.take_while(move |(name, _)| name.starts_with(family));
-            all.map(|(name, value)| (name.as_str(), value - before.of(name)))
+            all.map(|(name, value)| (name.as_str(), value - before.value(name)))
         };
         let per_s = |matches: fn(&str) -> bool| {
             let matching = grown(REQUESTS).filter(|(name, _)| matches(name));
@@ -99,11 +99,11 @@ impl MemberStats {
             reads_per_s: per_s(is_read),
             writes_per_s: per_s(is_write),
             failed_per_s: per_s(has_failed),
-            commands_per_s: (now.of(COMMANDS) - before.of(COMMANDS)) / seconds,
+            commands_per_s: (now.value(COMMANDS) - before.value(COMMANDS)) / seconds,
             reads_within_s: p99(is_read),
             writes_within_s: p99(is_write),
-            processor_percent: (now.of(PROCESSOR) - before.of(PROCESSOR)) / seconds * 100.0,
-            memory_bytes: now.of(MEMORY),
+            processor_percent: (now.value(PROCESSOR) - before.value(PROCESSOR)) / seconds * 100.0,
+            memory_bytes: now.value(MEMORY),
         })
     }
 

@@ -122,7 +122,7 @@ impl Order {
     }
 
     /// Compares two members: numbers in descending order, names alphabetically.
-    fn of(self, one: (&Member, &MemberStats), other: (&Member, &MemberStats)) -> Ordering {
+    fn compare(self, one: (&Member, &MemberStats), other: (&Member, &MemberStats)) -> Ordering {
         let requests = |it: &MemberStats| it.reads_per_s + it.writes_per_s + it.commands_per_s;
         let higher = |one: f64, other: f64| other.total_cmp(&one);
         let by_column = match self.sort {
@@ -363,7 +363,7 @@ fn members(snapshot: &Snapshot, order: Order, width: usize) -> Section {
     let mut all: Vec<&Member> = status.members.iter().collect();
     all.sort_by(|one, other| {
         let stats = [one, other].map(|it| stats_of(it).unwrap_or(&none));
-        order.of((*one, stats[0]), (*other, stats[1]))
+        order.compare((*one, stats[0]), (*other, stats[1]))
     });
     let rows = all.into_iter().map(|member| {
         let since = |at: Option<u64>| at.map(|at| span(status.now_ms.saturating_sub(at)));

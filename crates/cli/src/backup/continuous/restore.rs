@@ -273,7 +273,7 @@ impl Restore<'_> {
         // A cluster with an older member rejects these, before any keys have been replaced.
         jobs.sort_by_key(|it| !it.0.is_quorum());
         if !unrestorable.is_empty() {
-            return Err(self.refusal(unrestorable, jobs.iter().any(|it| it.1.is_some())));
+            return Err(self.unrestorable_error(unrestorable, jobs.iter().any(|it| it.1.is_some())));
         }
         for (definition, plan, ..) in jobs.iter().filter(|it| it.2 == Treatment::Create) {
             let Definition {
@@ -332,7 +332,11 @@ impl Restore<'_> {
     }
 
     /// Returns the error for keyspaces that cannot be restored, with the command for the others.
-    fn refusal(&self, unrestorable: Vec<(String, BackupError)>, has_others: bool) -> Failure {
+    fn unrestorable_error(
+        &self,
+        unrestorable: Vec<(String, BackupError)>,
+        has_others: bool,
+    ) -> Failure {
         let (mut names, errors): (Vec<_>, Vec<_>) = unrestorable.into_iter().unzip();
         let mut text = history::summarize(&errors);
         names.extend_from_slice(self.options.skipped);

@@ -3,8 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use rkv_api::backup::RestoreStepReply;
@@ -45,7 +44,7 @@ impl Transport for RestoreTransport {
             let query = [("keyspace", keyspace.as_str()), ("slot", slot.as_str())];
             let response = node.write("/v1/restore/step", &query, &body, RESPONSE_TIMEOUT);
             match response.and_then(|it| it.read::<RestoreStepReply>()) {
-                Ok(reply) => STANDARD
+                Ok(reply) => BASE64_STANDARD
                     .decode(reply.status_base64)
                     .map(Bytes::from)
                     .map_err(failed),

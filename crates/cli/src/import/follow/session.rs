@@ -214,7 +214,7 @@ impl Follower<'_> {
             Effect::Apply(database, writes, point) => {
                 self.target.apply(database, &writes, Some(point))
             }
-            Effect::Copy(from, transfer, point) => self.copy(from, transfer, point),
+            Effect::Copy(from, transfer, point) => self.copy_key(from, transfer, point),
             Effect::Functions(change) => {
                 // The libraries have no position that would stop a superseded importer.
                 self.target.check_owner()?;
@@ -231,7 +231,7 @@ impl Follower<'_> {
         }
     }
 
-    fn copy(&mut self, from: u64, transfer: Transfer, point: Point) -> Result<(), Failure> {
+    fn copy_key(&mut self, from: u64, transfer: Transfer, point: Point) -> Result<(), Failure> {
         let key = crate::output::printable(&transfer.key);
         let replies = self.target.read(from, &sample::commands(&transfer.key));
         let [Reply::Bulk(payload), Reply::Integer(expiry)] = &replies?[..] else {

@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::BytesMut;
 use rkv_api::databases::Databases;
 use rkv_api::documents::Status;
@@ -335,7 +334,8 @@ impl Target {
                 _ => return Err(conflict()),
             }
         };
-        let mut input = BytesMut::from(&STANDARD.decode(replies_base64).unwrap_or_default()[..]);
+        let mut input =
+            BytesMut::from(&BASE64_STANDARD.decode(replies_base64).unwrap_or_default()[..]);
         let mut parser = ReplyParser::new(ReplyLimits::default());
         let replies = commands
             .iter()

@@ -85,7 +85,7 @@ pub(super) fn translate(args: &[Bytes], selected: u64) -> Option<Action> {
             to_key: key.clone(),
             is_move: true,
         }),
-        (b"copy", [key, to_key, options @ ..]) => copy(key, to_key, options, selected)?,
+        (b"copy", [key, to_key, options @ ..]) => translate_copy(key, to_key, options, selected)?,
         (b"function", [subcommand, rest @ ..]) => Action::Functions(function(subcommand, rest)?),
         (b"xadd" | b"xtrim", [_, ..]) => Action::Write(without_stream_options(args)?),
         (b"xdelex", [key, options @ ..]) => delete_entries(key, &["ANY".into()], options)?,
@@ -102,7 +102,7 @@ pub(super) fn translate(args: &[Bytes], selected: u64) -> Option<Action> {
     })
 }
 
-fn copy(key: &Bytes, to_key: &Bytes, options: &[Bytes], selected: u64) -> Option<Action> {
+fn translate_copy(key: &Bytes, to_key: &Bytes, options: &[Bytes], selected: u64) -> Option<Action> {
     let (key, to_key) = (key.clone(), to_key.clone());
     let named = options.windows(2).rfind(|pair| is(&pair[0], "db"));
     let to_database = named.map_or(Some(selected), |pair| number(&pair[1]))?;

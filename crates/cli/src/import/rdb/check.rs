@@ -150,7 +150,7 @@ struct Targets<'a> {
 
 impl Targets<'_> {
     /// Returns the destination of a database, or the reason that it has none.
-    fn of(&self, database: u64) -> Result<Target, String> {
+    fn for_database(&self, database: u64) -> Result<Target, String> {
         let name = match &self.options.keyspace {
             Some(name) => name,
             None => databases::keyspace_of(&self.node, database)?,
@@ -191,7 +191,7 @@ impl<'a> Checker<'a> {
             options,
         };
         if options.keyspace.is_some() {
-            targets.of(0).map_err(Failure::usage)?;
+            targets.for_database(0).map_err(Failure::usage)?;
         }
         let plan = Plan {
             databases: BTreeMap::new(),
@@ -280,7 +280,10 @@ impl<'a> Checker<'a> {
         }
         let target = match plan.databases.entry(key.database) {
             MapEntry::Occupied(entry) => Ok(entry.into_mut()),
-            MapEntry::Vacant(new) => self.targets.of(key.database).map(|it| new.insert(it)),
+            MapEntry::Vacant(new) => self
+                .targets
+                .for_database(key.database)
+                .map(|it| new.insert(it)),
         };
         let obstacle = match target {
             Ok(target) => {

@@ -74,8 +74,8 @@ impl RdbFile {
 /// Checks the type of a pipe's contents, and copies them to a temporary file.
 fn spool(pipe: impl Read, path: &Path) -> Result<File, Failure> {
     let mut pipe = FileType::Rdb.require(pipe, path)?;
-    let copy = |mut file: File| io::copy(&mut pipe, &mut file).map(|_| file);
-    tempfile::tempfile().and_then(copy).map_err(|error| {
+    let spool = |mut file: File| io::copy(&mut pipe, &mut file).map(|_| file);
+    tempfile::tempfile().and_then(spool).map_err(|error| {
         if let Some(error) = DecompressionError::inside(&error) {
             return error.failure(path);
         }

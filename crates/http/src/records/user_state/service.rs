@@ -106,8 +106,13 @@ impl RingService {
         };
         let called = self.call_owners(slot, command, Bytes::new()).await;
         let mut lists = Vec::new();
-        for Reply { answer, body, .. } in called.replies {
-            if let (Answer::Keys { next, .. }, Ok(entries)) = (answer, read_items(body)) {
+        for Reply {
+            answer: outcome,
+            body,
+            ..
+        } in called.replies
+        {
+            if let (Answer::Keys { next, .. }, Ok(entries)) = (outcome, read_items(body)) {
                 end = next.into_iter().fold(end, Bytes::min);
                 lists.push(entries);
             }
@@ -115,8 +120,8 @@ impl RingService {
         // A resize may have cut the owners' pages short at the end of a smaller partition.
         let is_resized = self.node_core.view().ring().partitions != ring.partitions;
         if called.owners > 0 && lists.len() + called.majority <= called.owners || is_resized {
-            let why = format!("too few owners of {} replied", self.service.name());
-            return Err(KvError::NotListed { why }.into());
+            let reason = format!("too few owners of {} replied", self.service.name());
+            return Err(KvError::NotListed { why: reason }.into());
         }
         let entries = lists.into_iter().flatten().filter(|(key, _)| *key < end);
         let states = self.with_vnode(slot, |vnode| merge(vnode, entries))?;
@@ -139,7 +144,7 @@ impl RingService {
         let (slot, key) = (slot_of(&key), key.into());
         let called = self.call_owners(slot, Command::Repair { key }, entry).await;
         let answers = || called.replies.iter().map(|reply| &reply.answer);
-        let failure = answers().find_map(|answer| match answer {
+        let failure = answers().find_map(|outcome| match outcome {
             Answer::Failed { text, .. } => Some(text.clone()),
             _ => None,
         });

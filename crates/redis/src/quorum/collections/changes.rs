@@ -21,8 +21,8 @@ pub(crate) fn evaluate_writes<'a>(
     commands: impl Iterator<Item = &'a [Bytes]>,
     key: &(Bytes, KeyRead),
 ) -> (Vec<Reply>, Option<Change>) {
-    let (of, read) = (type_of(name), &key.1);
-    let has_type = [KeyType::Nothing, KeyType::Collection(of)].contains(&read.what);
+    let (collection_type, read) = (type_of(name), &key.1);
+    let has_type = [KeyType::Nothing, KeyType::Collection(collection_type)].contains(&read.what);
     let stored = BTreeSet::from_iter(read.parts.iter().map(|(name, _)| name));
     // If an element is written several times, the last value wins.
     let mut parts = BTreeMap::<Bytes, Option<Bytes>>::new();
@@ -43,7 +43,11 @@ pub(crate) fn evaluate_writes<'a>(
     };
     let replies = commands.map(&mut reply_to).collect();
     let parts = Vec::from_iter(parts);
-    (replies, (!parts.is_empty()).then_some(Change { of, parts }))
+    let change = Change {
+        of: collection_type,
+        parts,
+    };
+    (replies, (!change.parts.is_empty()).then_some(change))
 }
 
 /// Parses the arguments after the key. Returns `None` if they are invalid.

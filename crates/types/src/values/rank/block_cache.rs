@@ -64,7 +64,7 @@ impl BlockCache {
     }
 
     /// Returns the cached block that contains `rank`.
-    pub(crate) fn of(&mut self, stem: &Stem, rank: &[u8]) -> Option<&mut Block> {
+    pub(crate) fn containing(&mut self, stem: &Stem, rank: &[u8]) -> Option<&mut Block> {
         let set = self.sets.get_mut(stem)?;
         let at = set
             .find(rank)
@@ -148,11 +148,11 @@ mod tests {
         let members = ["a", "b", "d", "f", "g", "h", "k"].map(rank);
         let counts = members
             .clone()
-            .map(|it| known.of(&stem, &it).map_or(0, |it| it.count));
+            .map(|it| known.containing(&stem, &it).map_or(0, |it| it.count));
         assert_eq!(counts, [0, 1, 2, 0, 0, 3, 0]);
         let counts = members.map(|it| known.ending_at(&stem, &it).map_or(0, |it| it.count));
         assert_eq!(counts, [0, 0, 1, 2, 0, 0, 3]);
         known.remove(&stem, &rank("d"));
-        assert_eq!(known.of(&stem, &rank("b")), None);
+        assert_eq!(known.containing(&stem, &rank("b")), None);
     }
 }

@@ -82,7 +82,7 @@ impl Blocks {
     }
 
     /// Returns the block that contains `rank`, or `None` if the set has no blocks.
-    pub(crate) fn of(&self, on: &Evaluation<'_>, rank: &[u8]) -> Result<Option<Block>> {
+    pub(crate) fn containing(&self, on: &Evaluation<'_>, rank: &[u8]) -> Result<Option<Block>> {
         // Find the first block that ends after `rank`.
         self.ending_at(on, &joined(&[rank, &[0]]))
     }
@@ -116,14 +116,14 @@ impl Blocks {
         one: &[u8],
         other: &[u8],
     ) -> bool {
-        let block = on.blocks.get_mut().of(&self.stem, one);
+        let block = on.blocks.get_mut().containing(&self.stem, one);
         block.is_some_and(|block| block.start[..] <= *other && *other < block.end[..])
     }
 
     /// Adjusts the count of the block that contains `rank`, if the block is cached and would need
     /// neither a split nor a merge. Otherwise does nothing and returns `false`.
     pub(crate) fn recount(&self, on: &mut Evaluation<'_>, rank: &[u8], by: i64) -> bool {
-        let Some(block) = on.blocks.get_mut().of(&self.stem, rank) else {
+        let Some(block) = on.blocks.get_mut().containing(&self.stem, rank) else {
             return false;
         };
         let max_count = on.context.limits.block_members;
@@ -154,7 +154,7 @@ impl Blocks {
         from: &[u8],
         to: &[u8],
     ) -> Result<Option<Block>> {
-        let Some(mut merged) = self.of(on, from)? else {
+        let Some(mut merged) = self.containing(on, from)? else {
             return Ok(None);
         };
         while merged.end[..] < *to {

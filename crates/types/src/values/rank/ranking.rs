@@ -157,7 +157,8 @@ impl Ranking {
         }
         let max_count = on.context.limits.block_members;
         // Both are in the first block, but there may be tombstones of blocks between them.
-        let block = match self.blocks.of(on, old_lowest.as_deref().unwrap_or(rank))? {
+        let first_rank = old_lowest.as_deref().unwrap_or(rank);
+        let block = match self.blocks.containing(on, first_rank)? {
             Some(block) => Block {
                 count: block.count + 1,
                 ..block
@@ -224,7 +225,7 @@ impl Ranking {
         if self.blocks.recount(on, rank, -1) {
             return Ok(());
         }
-        match self.blocks.of(on, rank)? {
+        match self.blocks.containing(on, rank)? {
             Some(block) => {
                 let count = block.count - 1;
                 self.blocks.put_shrunk(on, Block { count, ..block })
@@ -290,7 +291,7 @@ impl Ranking {
         }
         let (lowest, highest) = ends(split);
         let is_cached = self.blocks.is_cached(on);
-        let block = self.blocks.of(on, rank)?;
+        let block = self.blocks.containing(on, rank)?;
         let block = block.unwrap_or(Block::all(split.count));
         let set = (&lowest[..], split.count);
         let before = self.blocks.before(on, set, &block, is_cached)?;

@@ -149,7 +149,7 @@ impl Sites {
             for record in &page.items {
                 let batch = Batch::of_record(record).expect("a valid record");
                 self.log(|| format!("the backup of {name} gets {} {batch:?}", record.position));
-                if batch.info.complete_ms > complete_ms && record.position.place() > end.place() {
+                if batch.info.complete_ms > complete_ms && record.position.offset() > end.offset() {
                     complete_ms = batch.info.complete_ms;
                     self.check_complete(name, &entries, complete_ms);
                 }

@@ -55,7 +55,7 @@ struct Node {
     timer_at_ms: u64,
 }
 
-pub(super) struct World {
+pub(super) struct Simulator {
     pub(super) rng: Rng,
     pub(super) now_ms: u64,
     ring: Arc<Ring>,
@@ -68,10 +68,10 @@ pub(super) struct World {
     write_result: Option<bool>,
 }
 
-impl World {
+impl Simulator {
     /// Starts three nodes, or five with a shard on chosen members. Only the first three own
     /// partitions, so that the quorum of a partition does not imply the majority of the shard.
-    pub(super) fn new(seed: u64) -> World {
+    pub(super) fn new(seed: u64) -> Simulator {
         let mut rng = Rng(seed);
         let count = *rng.pick(&[3, 5]);
         let mut ring = cluster(count);
@@ -86,7 +86,7 @@ impl World {
             report,
             timer_at_ms: u64::MAX,
         });
-        let mut world = World {
+        let mut sim = Simulator {
             nodes: nodes.collect(),
             max_latency_ms: *rng.pick(&[2, 20, 80]),
             rng,
@@ -96,19 +96,19 @@ impl World {
             arrivals_ms: BTreeMap::new(),
             write_result: None,
         };
-        world.start_all();
-        world.change_ring(&KeyspaceChange::Begin {
+        sim.start_all();
+        sim.change_ring(&KeyspaceChange::Begin {
             name: STRONG_NAME.to_owned(),
             group: 0,
             over: None,
             founder: name(0),
-            store: world.nodes[0].groups.as_ref().unwrap().store().0,
+            store: sim.nodes[0].groups.as_ref().unwrap().store().0,
             is_machine: false,
         });
         if count > 3 {
-            world.choose_members();
+            sim.choose_members();
         }
-        world
+        sim
     }
 
     /// Moves the shard to three random nodes.

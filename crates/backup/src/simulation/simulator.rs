@@ -29,7 +29,7 @@ const RETENTION_RUN_MS: u64 = 5_000;
 static RUNTIME: LazyLock<Runtime> =
     LazyLock::new(|| Builder::new_current_thread().enable_time().build().unwrap());
 
-pub(super) struct World {
+pub(super) struct Simulator {
     pub(super) bucket: Bucket,
     retention_ms: u64,
     /// The clusters with their jobs. The first is the production cluster.
@@ -47,11 +47,11 @@ pub(super) fn now<T>(future: impl Future<Output = T>) -> T {
     Box::pin(future).now_or_never().unwrap()
 }
 
-impl World {
-    pub(super) fn new(seed: u64, keyspaces: usize, retention_s: u64) -> World {
+impl Simulator {
+    pub(super) fn new(seed: u64, keyspaces: usize, retention_s: u64) -> Simulator {
         let bucket = Bucket::new(seed, START_MS, Objects::new());
-        let cluster = Cluster::new(&bucket, vec![Log::default(); keyspaces]).copy();
-        let mut world = World {
+        let cluster = Cluster::new(&bucket, vec![Log::default(); keyspaces]).duplicate();
+        let mut sim = Simulator {
             bucket,
             retention_ms: retention_s * 1_000,
             running: Vec::new(),
@@ -60,10 +60,10 @@ impl World {
             damaged_ms: 0,
             _runtime: RUNTIME.enter(),
         };
-        world.start(cluster);
-        world.claim_location();
-        world.run(20);
-        world
+        sim.start(cluster);
+        sim.claim_location();
+        sim.run(20);
+        sim
     }
 
     pub(super) fn production(&self) -> Arc<Cluster> {
@@ -255,7 +255,7 @@ impl World {
     }
 }
 
-impl Drop for World {
+impl Drop for Simulator {
     fn drop(&mut self) {
         if std::thread::panicking() {
             for (name, (_, modified_ms)) in &self.bucket.state().objects {
