@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rkv_messages::message::{Command, Message, Report, ServiceId};
+use rkv_messages::message::{Command, Envelope, Message, Report, ServiceId};
 use rkv_messages::service::CallScope;
 use rkv_quorum::object::{Collection, Object};
 use rkv_quorum::outcome::{GetOutcome, PutOutcome};
 use rkv_quorum::policy::{GetOptions, PutOptions};
+use rkv_ring::cluster::GossipState;
 use rkv_ring::{Incarnation, NodeName, Partition, Slot};
 use rkv_storage::Error;
 
@@ -357,4 +358,10 @@ impl NodeCore {
         self.services()
             .call(service, key, command, timeout_ms, done);
     }
+}
+
+impl NodeCore {
+    rkv_ring::renamed!(fn take_in(from: &NodeName, envelope: Envelope) => dispatch);
+    rkv_ring::renamed!(fn facts(node: &NodeName, state: GossipState) => observe_gossip);
+    rkv_ring::renamed!(fn go_on() -> bool => resume_transfers);
 }

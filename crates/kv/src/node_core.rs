@@ -324,11 +324,11 @@ impl NodeCore {
     /// Handles a message from another node, including its clock reading.
     pub fn message(&self, from: &NodeName, envelope: Envelope) {
         self.clock.observe(from, envelope.clock);
-        self.take_in(from, envelope);
+        self.dispatch(from, envelope);
     }
 
     /// Handles a message whose clock reading has already been passed to [`ClockGuard::observe`].
-    pub fn take_in(&self, from: &NodeName, envelope: Envelope) {
+    pub fn dispatch(&self, from: &NodeName, envelope: Envelope) {
         match envelope.message {
             Message::Cluster(message) => self.node.send_ring_event(Event::Message {
                 from: from.clone(),
@@ -355,7 +355,7 @@ impl NodeCore {
     }
 
     /// Handles the state that `node` has published by gossip.
-    pub fn facts(&self, node: &NodeName, state: GossipState) {
+    pub fn observe_gossip(&self, node: &NodeName, state: GossipState) {
         self.peers
             .verify_identity(node, state.incarnation, state.boot);
         self.host().heard_ring(
@@ -461,8 +461,8 @@ impl NodeCore {
     }
 
     /// Resumes transfers that yielded to requests. Returns whether there were any.
-    pub fn go_on(&self) -> bool {
-        self.host().go_on()
+    pub fn resume_transfers(&self) -> bool {
+        self.host().resume_transfers()
     }
 }
 

@@ -88,7 +88,7 @@ impl Launch {
         node.node_core().host().knows_disk(Box::new(space));
         for warning in config.security_warnings() {
             tracing::warn!("{warning}");
-            node.node_core().host().note(warning);
+            node.node_core().host().add_warning(warning);
         }
         settings_report::publish(config, &settings, node.node_core());
         node.serve_local(&self.local);

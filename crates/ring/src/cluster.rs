@@ -607,7 +607,7 @@ impl Cluster {
     }
 
     /// Returns the state that this node publishes by gossip.
-    pub fn facts(&self) -> GossipState {
+    pub fn gossip_state(&self) -> GossipState {
         GossipState {
             incarnation: self.me.incarnation,
             boot: self.me.boot,

@@ -117,3 +117,7 @@ pub(crate) mod ring_names {
     renamed!(const WITH_DIFFERENCES: u16 => WITH_DELTAS in crate::ring);
     renamed!(const WITH_TEXTS: u16 => WITH_COUNTERS in crate::ring);
 }
+
+impl crate::Cluster {
+    renamed!(fn facts() -> crate::cluster::GossipState => gossip_state);
+}

@@ -134,7 +134,7 @@ impl Strong {
             Arc::downgrade(node_core),
         ));
         let kept = diverged_export::all(data_dir).into_iter();
-        kept.for_each(|text| node_core.host().note(text));
+        kept.for_each(|text| node_core.host().add_warning(text));
         let myself = Arc::new(OnceLock::new());
         let environment = GroupsEnvironment {
             env,

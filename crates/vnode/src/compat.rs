@@ -237,3 +237,12 @@ mod time_bounds {
         }
     }
 }
+
+impl crate::Host {
+    rkv_ring::renamed!(fn go_on() -> bool => resume_transfers);
+    rkv_ring::renamed!(fn note(text: String) => add_warning);
+}
+
+impl crate::transfer::throttle::Throttle {
+    rkv_ring::renamed!(fn asked() => record_request);
+}

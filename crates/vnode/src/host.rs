@@ -535,7 +535,7 @@ impl Host {
 
     /// Resumes transfers that yielded to requests, and returns whether there were any. Call
     /// frequently while it returns `true`.
-    pub fn go_on(&self) -> bool {
+    pub fn resume_transfers(&self) -> bool {
         let has_put_off = self.budget.courtesy.take_put_off();
         if has_put_off {
             // Handoffs go first. Replicas waiting to be dropped get the remaining budget.

@@ -367,7 +367,7 @@ impl TestRing {
         self.net.now_ms.fetch_add(TICK_MS, Ordering::Relaxed);
         for host in self.hosts.values() {
             host.tick();
-            host.go_on();
+            host.resume_transfers();
         }
     }
 

@@ -65,7 +65,7 @@ pub(crate) fn serve(
     redis_config.custom_commands = embedding.program.commands.bind(embedding.local);
     for warning in rule_warnings(&redis_config) {
         tracing::warn!("{warning}");
-        node.node_core().host().note(warning);
+        node.node_core().host().add_warning(warning);
     }
     let handles = (redis_config.figures.clone(), redis_config.handle.clone());
     if listener.is_none() && socket.is_none() {

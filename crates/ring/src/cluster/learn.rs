@@ -538,7 +538,7 @@ impl Cluster {
             effects.push(Effect::Adopt(self.stored.ring.clone()));
         }
         if self.is_listed() {
-            effects.push(Effect::Publish(self.facts()));
+            effects.push(Effect::Publish(self.gossip_state()));
         }
         self.forget_non_members();
         let drafts = self.stop_proposing(now);

@@ -305,7 +305,7 @@ mod tests {
         };
         let partitions = PartitionCount::new(8).unwrap();
         let stored = Stored::found(&me, ClusterId(1), "test", partitions, 3);
-        Cluster::new(me, stored, Config::default(), 0).facts()
+        Cluster::new(me, stored, Config::default(), 0).gossip_state()
     }
 
     /// Otherwise the node would keep running with a frozen list of live peers.

@@ -90,7 +90,7 @@ pub(crate) fn start(
                 let mut services = offered(&builtin_services());
                 services.extend(published.services);
                 node_core.host().heard_services(&node, services);
-                node_core.facts(&node, peer_state);
+                node_core.observe_gossip(&node, peer_state);
                 if let Some(addresses) = published.addresses {
                     let start = (peer_state.incarnation, peer_state.boot);
                     env.tell_keeper(Event::Addresses {

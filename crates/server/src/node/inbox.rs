@@ -105,7 +105,7 @@ impl Inbox {
                 bytes_per_s,
             } => self.scrubber.start(number, bytes_per_s),
             Message::Telemetry { body } => self.telemetry.receive(from, body),
-            _ => node_core.take_in(from, envelope),
+            _ => node_core.dispatch(from, envelope),
         }
     }
 
@@ -147,7 +147,7 @@ impl Inbox {
                 SenderStatus::Itself => self.route(node_core, &from.name, envelope),
                 SenderStatus::Stranger => {
                     let clock = 0;
-                    node_core.take_in(&from.name, Envelope { clock, ..envelope });
+                    node_core.dispatch(&from.name, Envelope { clock, ..envelope });
                 }
                 SenderStatus::Not => {}
             }

@@ -318,7 +318,7 @@ pub(crate) async fn open(
         identity.record_store()?;
     }
     for aside in rkv_storage::folders_set_aside(&storage_dir) {
-        host.note(format!(
+        host.add_warning(format!(
             "damaged or outdated files were set aside in {}; inspect it, then remove it",
             aside.display()
         ));
@@ -374,7 +374,7 @@ pub(crate) async fn open(
     };
     let mut machine = Cluster::new(member, stored, machine_config, env.now_ms());
     machine.set_stall_factor(stall_factor::get());
-    let initial_state = machine.facts();
+    let initial_state = machine.gossip_state();
     // This must precede client writes, which the join could lose.
     node_core
         .join_gate()

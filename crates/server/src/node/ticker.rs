@@ -110,7 +110,7 @@ pub(crate) async fn tick(
         let Some(node_core) = node_core.upgrade() else {
             return;
         };
-        has_resumed = node_core.go_on();
+        has_resumed = node_core.resume_transfers();
         if !is_tick {
             continue;
         }

@@ -31,7 +31,7 @@ pub(crate) fn exporter(data_dir: &Path, node_core: Weak<NodeCore>) -> ExportSink
                 let text = status_note(&path);
                 tracing::warn!(target: LOG_TARGET, "{text}");
                 if let Some(node_core) = node_core.upgrade() {
-                    node_core.host().note(text);
+                    node_core.host().add_warning(text);
                 }
             }
             Err(error) => {

@@ -392,7 +392,7 @@ impl Host {
         if !is_inline {
             return Err((command, body));
         }
-        self.budget.courtesy.asked();
+        self.budget.courtesy.record_request();
         let _step = PanicGuard {
             is_broken: &self.is_broken,
         };
@@ -486,7 +486,7 @@ impl Host {
         let is_command = matches!(event, Event::Command(_));
         let began_us = match event {
             Event::Command(_) => {
-                self.budget.courtesy.asked();
+                self.budget.courtesy.record_request();
                 None
             }
             Event::Landed { .. } | Event::Confirmed | Event::View | Event::Close => None,

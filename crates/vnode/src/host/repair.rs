@@ -41,7 +41,7 @@ impl Host {
     }
 
     /// Adds a storage warning to this node's reports until the process exits.
-    pub fn note(&self, text: String) {
+    pub fn add_warning(&self, text: String) {
         self.notes.lock().push(text);
     }
 

@@ -177,7 +177,7 @@ impl Host {
             awaits_rebuild && !self.rollback.marking.is_locked() && self.rebuilding() == 0;
         if is_rebuilt && self.rollback.update(|it| it.rebuilt(wall_ms)) {
             self.events().warn(MERGED_NOTE.to_owned());
-            self.note(MERGED_NOTE.to_owned());
+            self.add_warning(MERGED_NOTE.to_owned());
         }
         self.save_history();
     }

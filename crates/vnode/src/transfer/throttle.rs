@@ -55,7 +55,7 @@ struct TimeBudget {
 
 impl Throttle {
     /// Records that a request arrived.
-    pub fn asked(&self) {
+    pub fn record_request(&self) {
         if !self.is_asked.load(Ordering::Relaxed) {
             self.is_asked.store(true, Ordering::Relaxed);
         }
@@ -138,7 +138,7 @@ mod tests {
         let (mut steps, mut max_entries) = (0, 0);
         for now_ms in 5_000..15_000 {
             if request_each_ms.is_some_and(|each| now_ms % each == 0) {
-                throttle.asked();
+                throttle.record_request();
             }
             let mut burst = 0;
             while burst < 10 && throttle.allows(now_ms) {
@@ -166,9 +166,9 @@ mod tests {
     #[test]
     fn only_one_page_is_sent_before_its_cost_is_known() {
         let throttle = Throttle::default();
-        throttle.asked();
+        throttle.record_request();
         throttle.spend(1_000, 1);
-        throttle.asked();
+        throttle.record_request();
         assert!(
             throttle.allows(1_100) && throttle.allows(1_100),
             "none was sent"
@@ -184,11 +184,11 @@ mod tests {
     #[test]
     fn debt_is_bounded() {
         let throttle = Throttle::default();
-        throttle.asked();
+        throttle.record_request();
         throttle.spend(1_000, 10_000_000);
         assert!(!throttle.allows(1_000) && throttle.take_put_off());
         assert!(!throttle.take_put_off());
-        throttle.asked();
+        throttle.record_request();
         assert!(throttle.allows(1_033), "repaid within 33 ms");
     }
 }

@@ -83,7 +83,7 @@ impl World {
         };
         let config = self.config(node, boot);
         let machine = Cluster::new(identity, stored, config, self.now());
-        self.nodes[node].facts = Some(machine.facts());
+        self.nodes[node].facts = Some(machine.gossip_state());
         self.nodes[node].running = Some(Running {
             engine,
             keeper: RingDriver::new(machine, Box::new(file)),

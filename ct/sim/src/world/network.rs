@@ -253,7 +253,7 @@ impl World {
         }
         self.with(at, |engine| {
             if let Some(facts) = facts {
-                engine.facts(&of, facts);
+                engine.observe_gossip(&of, facts);
             }
             engine.suspect(&of, alive);
         });

@@ -209,7 +209,7 @@ impl Large {
         let has_saved = Arc::default();
         self.nodes.push(Node {
             name,
-            facts: machine.facts(),
+            facts: machine.gossip_state(),
             keeper: RingDriver::new(machine, Box::new(Disk(Arc::clone(&has_saved)))),
             has_saved,
         });

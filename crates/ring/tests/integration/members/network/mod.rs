@@ -257,7 +257,7 @@ impl Network {
         state.identity.boot = boot::next(state.identity.boot, 0);
         state.up_at = None;
         let machine = Cluster::new(state.identity.clone(), state.disk.clone(), config, now);
-        state.told.push(machine.facts());
+        state.told.push(machine.gossip_state());
         state.machine = Some(machine);
     }
 
