@@ -6,85 +6,41 @@ pub use crate::export::frozen;
 pub use crate::machine::backup as machine_backup;
 #[doc(hidden)]
 pub use crate::machine::digest;
-#[doc(hidden)]
-#[deprecated(note = "use `DivergedExport`")]
-pub type Aside = crate::DivergedExport;
+rkv_ring::renamed!(type Aside => DivergedExport in crate);
 
 #[doc(hidden)]
 pub use crate::RequestId as AskId;
 
-#[doc(hidden)]
-#[deprecated(note = "use `EncodedPipeline`")]
-pub type Bundle = crate::EncodedPipeline;
-
-#[doc(hidden)]
-#[deprecated(note = "use `Driver`")]
-pub type Carrier = crate::Driver;
-
-#[doc(hidden)]
-#[deprecated(note = "use `ReplicaCounts`")]
-pub type Figures = crate::ReplicaCounts;
-
-#[doc(hidden)]
-#[deprecated(note = "use `ReplicaStatus`")]
-pub type Glance = crate::ReplicaStatus;
-
-#[doc(hidden)]
-#[deprecated(note = "use `InlineGuard`")]
-pub type Hand = crate::InlineGuard;
-
-#[doc(hidden)]
-#[deprecated(note = "use `ExportSink`")]
-pub type Keep = crate::ExportSink;
-
-#[doc(hidden)]
-#[deprecated(note = "use `ListedGroup`")]
-pub type Listed = crate::ListedGroup;
-
-#[doc(hidden)]
-#[deprecated(note = "use `MAX_MERGE_BYTES`")]
-pub const MERGE_BYTES: u64 = crate::MAX_MERGE_BYTES;
-
-#[doc(hidden)]
-#[deprecated(note = "use `EncodedRequest`")]
-pub type Parcel = crate::EncodedRequest;
+rkv_ring::renamed!(type Bundle => EncodedPipeline in crate);
+rkv_ring::renamed!(type Carrier => Driver in crate);
+rkv_ring::renamed!(type Figures => ReplicaCounts in crate);
+rkv_ring::renamed!(type Glance => ReplicaStatus in crate);
+rkv_ring::renamed!(type Hand => InlineGuard in crate);
+rkv_ring::renamed!(type Keep => ExportSink in crate);
+rkv_ring::renamed!(type Listed => ListedGroup in crate);
+rkv_ring::renamed!(const MERGE_BYTES: u64 => MAX_MERGE_BYTES in crate);
+rkv_ring::renamed!(type Parcel => EncodedRequest in crate);
 
 #[doc(hidden)]
 pub use crate::Environment as Surroundings;
 
-#[doc(hidden)]
-#[deprecated(note = "use `GroupsStatus`")]
-pub type Told = crate::GroupsStatus;
+rkv_ring::renamed!(type Told => GroupsStatus in crate);
 
 #[doc(hidden)]
 pub use crate::ShardPlan as Wished;
 
-#[doc(hidden)]
-#[deprecated(note = "use `JobResult`")]
-pub type Worked = crate::JobResult;
-
-#[doc(hidden)]
-#[deprecated(note = "use `driver`")]
-pub mod carrier {
-    pub use crate::driver::*;
-}
+rkv_ring::renamed!(type Worked => JobResult in crate);
+rkv_ring::renamed!(mod carrier => driver in crate);
 
 /// Re-exported by `driver`.
 pub(crate) mod driver_names {
-    #[doc(hidden)]
-    #[deprecated(note = "use `Driver`")]
-    pub type Carrier = crate::driver::Driver;
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `InlineGuard`")]
-    pub type Hand = crate::driver::InlineGuard;
+    rkv_ring::renamed!(type Carrier => Driver in crate::driver);
+    rkv_ring::renamed!(type Hand => InlineGuard in crate::driver);
 
     #[doc(hidden)]
     pub use crate::driver::Environment as Surroundings;
 
-    #[doc(hidden)]
-    #[deprecated(note = "use `GroupsStatus`")]
-    pub type Told = crate::driver::GroupsStatus;
+    rkv_ring::renamed!(type Told => GroupsStatus in crate::driver);
 }
 
 /// Re-exported by `event`.
@@ -92,9 +48,7 @@ pub(crate) mod event_names {
     #[doc(hidden)]
     pub use crate::event::RequestId as AskId;
 
-    #[doc(hidden)]
-    #[deprecated(note = "use `ListedGroup`")]
-    pub type Listed = crate::event::ListedGroup;
+    rkv_ring::renamed!(type Listed => ListedGroup in crate::event);
 
     #[doc(hidden)]
     pub use crate::event::ShardPlan as Wished;
@@ -102,20 +56,13 @@ pub(crate) mod event_names {
 
 /// Re-exported by `groups`.
 pub(crate) mod groups_names {
-    #[doc(hidden)]
-    #[deprecated(note = "use `ReplicaCounts`")]
-    pub type Figures = crate::groups::ReplicaCounts;
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `MAX_MERGE_BYTES`")]
-    pub const MERGE_BYTES: u64 = crate::groups::MAX_MERGE_BYTES;
+    rkv_ring::renamed!(type Figures => ReplicaCounts in crate::groups);
+    rkv_ring::renamed!(const MERGE_BYTES: u64 => MAX_MERGE_BYTES in crate::groups);
 }
 
 /// Re-exported by `job`.
 pub(crate) mod job_names {
-    #[doc(hidden)]
-    #[deprecated(note = "use `JobResult`")]
-    pub type Worked = crate::job::JobResult;
+    rkv_ring::renamed!(type Worked => JobResult in crate::job);
 }
 
 /// Re-exported by `machine`.
@@ -123,18 +70,11 @@ pub(crate) mod machine_names {
     #[doc(hidden)]
     pub use crate::machine::MachineCall as Ask;
 
-    #[doc(hidden)]
-    #[deprecated(note = "use `SideEffect`")]
-    pub type Later = crate::machine::SideEffect;
+    rkv_ring::renamed!(type Later => SideEffect in crate::machine);
 }
 
 /// Re-exported by `request`.
 pub(crate) mod request_names {
-    #[doc(hidden)]
-    #[deprecated(note = "use `EncodedPipeline`")]
-    pub type Bundle = crate::request::EncodedPipeline;
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `EncodedRequest`")]
-    pub type Parcel = crate::request::EncodedRequest;
+    rkv_ring::renamed!(type Bundle => EncodedPipeline in crate::request);
+    rkv_ring::renamed!(type Parcel => EncodedRequest in crate::request);
 }

@@ -61,29 +61,10 @@ pub use crate::Environment as Surroundings;
 #[doc(hidden)]
 pub use crate::ExpiryCondition as When;
 
-#[doc(hidden)]
-#[deprecated(note = "use `expire`")]
-pub mod deadline {
-    pub use crate::expire::*;
-}
-
-#[doc(hidden)]
-#[deprecated(note = "use `node_core`")]
-pub mod engine {
-    pub use crate::node_core::*;
-}
-
-#[doc(hidden)]
-#[deprecated(note = "use `metrics`")]
-pub mod figures {
-    pub use crate::metrics::*;
-}
-
-#[doc(hidden)]
-#[deprecated(note = "use `collections`")]
-pub mod parts {
-    pub use crate::collections::*;
-}
+rkv_ring::renamed!(mod deadline => expire in crate);
+rkv_ring::renamed!(mod engine => node_core in crate);
+rkv_ring::renamed!(mod figures => metrics in crate);
+rkv_ring::renamed!(mod parts => collections in crate);
 
 /// Re-exported by `collections`.
 pub(crate) mod collections_names {

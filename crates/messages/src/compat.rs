@@ -11,11 +11,7 @@ impl GroupMessage {
     }
 }
 
-#[doc(hidden)]
-#[deprecated(note = "use `alarm`")]
-pub mod trouble {
-    pub use crate::alarm::*;
-}
+rkv_ring::renamed!(mod trouble => alarm in crate);
 
 /// Re-exported by `alarm`.
 pub(crate) mod alarm_names {

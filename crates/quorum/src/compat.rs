@@ -22,11 +22,7 @@ rkv_ring::renamed!(type Stamp => Timestamp in crate);
 #[doc(hidden)]
 pub use crate::WriteVersion as Under;
 
-#[doc(hidden)]
-#[deprecated(note = "use `tracker`")]
-pub mod roster {
-    pub use crate::tracker::*;
-}
+rkv_ring::renamed!(mod roster => tracker in crate);
 
 /// Re-exported by `clock`.
 pub(crate) mod clock_names {

@@ -12,12 +12,7 @@ rkv_ring::renamed!(type Site => StoreAddress in crate);
 pub use crate::DedupResult as Standing;
 
 rkv_ring::renamed!(type Stone => ReplicaTombstone in crate);
-
-#[doc(hidden)]
-#[deprecated(note = "use `tombstone`")]
-pub mod stone {
-    pub use crate::tombstone::*;
-}
+rkv_ring::renamed!(mod stone => tombstone in crate);
 
 /// Re-exported by `event`.
 pub(crate) mod event_names {

@@ -1,6 +1,6 @@
 //! Deprecated names of released items.
 
-/// Keeps the released name of a type, constant or `&self` method, hidden and deprecated.
+/// Keeps the released name of a type, constant, module or `&self` method, hidden and deprecated.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! renamed {
@@ -9,6 +9,9 @@ macro_rules! renamed {
     };
     (const $old:ident: $type:ty => $new:ident in $($module:ident)::+) => {
         $crate::renamed!(@use $new, pub const $old: $type = $($module)::+::$new;);
+    };
+    (mod $old:ident => $new:ident in $($module:ident)::+) => {
+        $crate::renamed!(@use $new, pub mod $old { pub use $($module)::+::$new::*; });
     };
     (fn $old:ident($($arg:ident: $type:ty),*) $(-> $output:ty)? => $new:ident) => {
         $crate::renamed!(@use $new, pub fn $old(&self, $($arg: $type),*) $(-> $output)? {
@@ -34,18 +37,8 @@ pub use crate::AdminError as Refusal;
 renamed!(type Row => ReplicaSet in crate);
 renamed!(const WITH_DIFFERENCES: u16 => WITH_DELTAS in crate);
 renamed!(const WITH_TEXTS: u16 => WITH_COUNTERS in crate);
-
-#[doc(hidden)]
-#[deprecated(note = "use `driver`")]
-pub mod keeper {
-    pub use crate::driver::*;
-}
-
-#[doc(hidden)]
-#[deprecated(note = "use `error`")]
-pub mod refusal {
-    pub use crate::error::*;
-}
+renamed!(mod keeper => driver in crate);
+renamed!(mod refusal => error in crate);
 
 /// Re-exported by `cluster`.
 pub(crate) mod cluster_names {

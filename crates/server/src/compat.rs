@@ -20,27 +20,14 @@ pub use crate::raft::{control as raft_control, request_metrics};
 #[doc(hidden)]
 pub use crate::settings::memory_budget;
 
-#[doc(hidden)]
-#[deprecated(note = "use `FaultSwitches`")]
-pub type Switches = crate::FaultSwitches;
-
-#[doc(hidden)]
-#[deprecated(note = "use `CloneDetected`")]
-pub type Twin = crate::CloneDetected;
+rkv_ring::renamed!(type Switches => FaultSwitches in crate);
+rkv_ring::renamed!(type Twin => CloneDetected in crate);
 
 /// Re-exported by `gossip`.
 pub(crate) mod gossip_names {
-    #[doc(hidden)]
-    #[deprecated(note = "use `Gossip`")]
-    pub type Chat = crate::gossip::Gossip;
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `GossipConfig`")]
-    pub type ChatConfig = crate::gossip::GossipConfig;
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `MAX_CHITCHAT_MEMBERS`")]
-    pub const SMALL: usize = crate::gossip::MAX_CHITCHAT_MEMBERS;
+    rkv_ring::renamed!(type Chat => Gossip in crate::gossip);
+    rkv_ring::renamed!(type ChatConfig => GossipConfig in crate::gossip);
+    rkv_ring::renamed!(const SMALL: usize => MAX_CHITCHAT_MEMBERS in crate::gossip);
 
     #[doc(hidden)]
     pub use crate::gossip::Direction as Way;
@@ -54,9 +41,7 @@ pub(crate) mod node_names {
 
 /// Re-exported by `settings`.
 pub(crate) mod settings_names {
-    #[doc(hidden)]
-    #[deprecated(note = "use `FaultSwitches`")]
-    pub type Switches = crate::settings::FaultSwitches;
+    rkv_ring::renamed!(type Switches => FaultSwitches in crate::settings);
 }
 
 impl crate::Node {

@@ -7,35 +7,22 @@ pub use crate::store::{budget, changes, key_layout, table};
 #[doc(hidden)]
 pub use crate::values::stored_key;
 
-#[doc(hidden)]
-#[deprecated(note = "use `ExpiryScan`")]
-pub type Ended = crate::ExpiryScan;
-
-#[doc(hidden)]
-#[deprecated(note = "use `BlockCache`")]
-pub type KnownBlocks = crate::BlockCache;
+rkv_ring::renamed!(type Ended => ExpiryScan in crate);
+rkv_ring::renamed!(type KnownBlocks => BlockCache in crate);
 
 #[doc(hidden)]
 pub use crate::EmptyTable as Nothing;
 
-#[doc(hidden)]
-#[deprecated(note = "use `KeyPrefix`")]
-pub type Place = crate::KeyPrefix;
+rkv_ring::renamed!(type Place => KeyPrefix in crate);
 
 #[doc(hidden)]
 pub use crate::ReadError as Unreadable;
 
-#[doc(hidden)]
-#[deprecated(note = "use `key_layout`")]
-pub mod place {
-    pub use crate::store::key_layout::*;
-}
+rkv_ring::renamed!(mod place => key_layout in crate::store);
 
 /// Re-exported by `key_layout`.
 pub(crate) mod key_layout_names {
-    #[doc(hidden)]
-    #[deprecated(note = "use `KeyPrefix`")]
-    pub type Place = crate::store::key_layout::KeyPrefix;
+    rkv_ring::renamed!(type Place => KeyPrefix in crate::store::key_layout);
 }
 
 /// Re-exported by `table`.

@@ -50,24 +50,9 @@ rkv_ring::renamed!(type Offered => ServiceNames in crate);
 pub use crate::HostEvents as Upward;
 
 rkv_ring::renamed!(type Weighed => SizedMeta in crate);
-
-#[doc(hidden)]
-#[deprecated(note = "use `anti_entropy`")]
-pub mod compare {
-    pub use crate::repair::anti_entropy::*;
-}
-
-#[doc(hidden)]
-#[deprecated(note = "use `metrics`")]
-pub mod figures {
-    pub use crate::metrics::*;
-}
-
-#[doc(hidden)]
-#[deprecated(note = "use `replica_store`")]
-pub mod holding {
-    pub use crate::replica_store::*;
-}
+rkv_ring::renamed!(mod compare => anti_entropy in crate::repair);
+rkv_ring::renamed!(mod figures => metrics in crate);
+rkv_ring::renamed!(mod holding => replica_store in crate);
 
 #[doc(hidden)]
 #[deprecated(note = "use `transfer_limits`")]
@@ -75,23 +60,9 @@ pub mod places {
     pub use crate::transfer::permits::*;
 }
 
-#[doc(hidden)]
-#[deprecated(note = "use `range_diff`")]
-pub mod stretch {
-    pub use crate::repair::range_diff::*;
-}
-
-#[doc(hidden)]
-#[deprecated(note = "use `merkle_diff`")]
-pub mod survey {
-    pub use crate::repair::merkle_diff::*;
-}
-
-#[doc(hidden)]
-#[deprecated(note = "use `test_ring`")]
-pub mod trial {
-    pub use crate::test_ring::*;
-}
+rkv_ring::renamed!(mod stretch => range_diff in crate::repair);
+rkv_ring::renamed!(mod survey => merkle_diff in crate::repair);
+rkv_ring::renamed!(mod trial => test_ring in crate);
 
 /// Re-exported by `actor`.
 pub(crate) mod actor_names {

@@ -5,11 +5,7 @@ pub use rkv_messages::{codec, groups, items, machine, message, redis, request, s
 #[doc(hidden)]
 pub use rkv_yielding as yielding;
 
-#[doc(hidden)]
-#[deprecated(note = "use `encryption`")]
-pub mod seal {
-    pub use crate::encryption::*;
-}
+rkv_ring::renamed!(mod seal => encryption in crate);
 
 #[doc(hidden)]
 #[deprecated(note = "use `rkv_messages::alarm`")]
