@@ -33,7 +33,7 @@ use crate::env::liveness::Liveness;
 use crate::gossip::Gossip;
 use crate::membership::forks::ForkGuard;
 use crate::raft::Strong;
-use crate::stop_reason::StopReason;
+use crate::shutdown::reason::StopReason;
 use crate::task;
 
 /// Timeout for reading the keys that a join would discard.

@@ -32,7 +32,7 @@
 //! - `shutdown`: the phases of a graceful shutdown, and how long each waits.
 //! - `reply`: the replies that several kinds of client request share.
 //! - `task`: spawns tasks.
-//! - `clock` and `stop_reason`: the monotonic clock, and why a node stops on its own.
+//! - `clock` and `shutdown::reason`: the monotonic clock, and why a node stops on its own.
 
 pub mod access;
 pub mod changes;
@@ -56,7 +56,6 @@ pub mod settings;
 #[doc(hidden)]
 pub mod shutdown;
 pub mod standby;
-mod stop_reason;
 #[doc(hidden)]
 pub mod task;
 pub mod watch;
@@ -79,4 +78,4 @@ pub use rkv_raft::GroupId;
 pub use rkv_storage::stall_factor;
 pub use services::{Services, Unnumbered, custom_names, led};
 pub use settings::{FaultSwitches, ScrubSettings, Settings};
-pub use stop_reason::{CloneDetected, StopReason};
+pub use shutdown::reason::{CloneDetected, StopReason};

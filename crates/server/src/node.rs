@@ -46,7 +46,7 @@ use crate::task;
 
 #[doc(hidden)]
 pub use crate::compat::node_names::*;
-pub use crate::stop_reason::StopReason;
+pub use crate::shutdown::reason::StopReason;
 
 /// How long clients are redirected to other nodes before their connections close.
 const REDIRECT_PERIOD: Duration = Duration::from_millis(300);

@@ -4,6 +4,7 @@
 //! are known to be down. `PhaseWait` is the pure state machine that decides this, and
 //! [`Phase::run`] drives it.
 
+pub(crate) mod reason;
 #[cfg(test)]
 mod simulation;
 

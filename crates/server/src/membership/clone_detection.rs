@@ -20,7 +20,7 @@ use rkv_wire::tcp::{ConnectError, TcpTransport};
 use tokio::net::TcpListener;
 
 use crate::env::NodeEnv;
-use crate::stop_reason::{CloneDetected, StopReason};
+use crate::shutdown::reason::{CloneDetected, StopReason};
 
 /// Log filters refer to this target, so it does not follow the module name.
 const LOG_TARGET: &str = "rkv_server::twins";

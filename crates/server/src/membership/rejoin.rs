@@ -20,7 +20,7 @@ use tokio::net::TcpListener;
 use crate::data_dir::identity::Identity;
 use crate::membership::clone_detection::{self, Start};
 use crate::settings::Settings;
-use crate::stop_reason::CloneDetected;
+use crate::shutdown::reason::CloneDetected;
 
 /// Log filters refer to this target, so it does not follow the module name.
 const LOG_TARGET: &str = "rkv_server::comeback";

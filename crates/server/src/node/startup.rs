@@ -41,8 +41,8 @@ use crate::raft::Strong;
 use crate::services::registry::ServiceRegistry;
 use crate::services::{all_services, check, check_machines, check_names};
 use crate::settings::{FaultSwitches, Settings};
+use crate::shutdown::reason::StopReason;
 use crate::standby::FirstContact;
-use crate::stop_reason::StopReason;
 
 /// Log filters refer to this target, so it does not follow the module name.
 const LOG_TARGET: &str = "rkv_server::opening";
