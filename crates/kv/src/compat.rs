@@ -18,7 +18,7 @@ use crate::collections::{
     Change, Changed, ElementFold, ElementSelection, Folded, IncrementResult, KeyRead, KeyType,
     Sibling, Siblings,
 };
-use crate::coordinate::Reply;
+use crate::coordinate::{Coordinator, Now, Reply, VnodeCommand};
 use crate::listing::key_count::KeyActivity;
 use crate::listing::scan::Page;
 use crate::metrics::{Metrics, Op, RequestResult};
@@ -345,4 +345,10 @@ impl NodeCore {
     rkv_ring::renamed!(fn take_in(from: &NodeName, envelope: Envelope) => dispatch);
     rkv_ring::renamed!(fn facts(node: &NodeName, state: GossipState) => observe_gossip);
     rkv_ring::renamed!(fn go_on() -> bool => resume_transfers);
+}
+
+impl Coordinator {
+    rkv_ring::renamed!(
+        fn ask(to: &NodeName, call: VnodeCommand, now: Now, done: Done<Option<Reply>>) => call_owner
+    );
 }

@@ -232,12 +232,18 @@ impl Coordinator {
 
     /// Sends one command to a vnode on `to`. Calls `done` with the reply, or with `None` if the
     /// request times out, `to` becomes unreachable or suspected, or the request table is full.
-    pub fn ask(&self, to: &NodeName, call: VnodeCommand, now: Now, done: Done<Option<Reply>>) {
-        self.ask_as((to, Role::Owner), OnSuspicion::Abandon, call, now, done);
+    pub fn call_owner(
+        &self,
+        to: &NodeName,
+        call: VnodeCommand,
+        now: Now,
+        done: Done<Option<Reply>>,
+    ) {
+        self.call_as((to, Role::Owner), OnSuspicion::Abandon, call, now, done);
     }
 
-    /// Like [`Coordinator::ask`], but addresses the node in the given role.
-    pub(crate) fn ask_as(
+    /// Like [`Coordinator::call_owner`], but addresses the node in the given role.
+    pub(crate) fn call_as(
         &self,
         (to, role): (&NodeName, Role),
         on_suspicion: OnSuspicion,

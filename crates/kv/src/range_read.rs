@@ -214,7 +214,7 @@ impl RangeReader {
         });
         let (to, now) = ((&node, role), self.node.now());
         self.coordinator
-            .ask_as(to, OnSuspicion::Abandon, command, now, on_reply);
+            .call_as(to, OnSuspicion::Abandon, command, now, on_reply);
     }
 
     fn succeed(&self, read: RangeRead, is_partial: bool, now_ms: u64) {

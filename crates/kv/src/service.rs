@@ -52,6 +52,7 @@ impl ServiceRouter {
             body,
             timeout_ms: VNODE_CALL_TIMEOUT_MS,
         };
-        self.coordinator.ask(node, command, self.node.now(), done);
+        self.coordinator
+            .call_owner(node, command, self.node.now(), done);
     }
 }

@@ -1,5 +1,7 @@
 //! Deprecated names of released items.
 
+use crate::transfer::permits::{TransferPermit, TransferPermits};
+
 #[doc(hidden)]
 pub use crate::BootKind as Beginning;
 #[doc(hidden)]
@@ -216,4 +218,8 @@ impl crate::Host {
 
 impl crate::transfer::throttle::Throttle {
     rkv_ring::renamed!(fn asked() => record_request);
+}
+
+impl TransferPermits {
+    rkv_ring::renamed!(fn take_in(limit: usize) -> Option<TransferPermit> => take_incoming);
 }

@@ -101,7 +101,7 @@ fn replica_rejects_reads_of_a_replaced_keyspace() {
             timeout_ms: 60_000,
         };
         let now = node.coordinator().now();
-        let reply = await_reply(|done| node.coordinator().ask(node.me(), call, now, done));
+        let reply = await_reply(|done| node.coordinator().call_owner(node.me(), call, now, done));
         let answer = reply.unwrap().answer;
         assert!(matches!(answer, Answer::Failed { .. }), "{answer:?}");
     }

@@ -182,7 +182,7 @@ impl ServiceRouter {
         });
         let to = (&owner.node, Role::Owner);
         self.coordinator
-            .ask_as(to, OnSuspicion::Wait, request, self.node.now(), on_reply);
+            .call_as(to, OnSuspicion::Wait, request, self.node.now(), on_reply);
     }
 
     /// Retries the call on the next tick, because the ring is changing or no owner can take it.

@@ -152,7 +152,8 @@ impl ServiceRouter {
             Some(router) => router.page_replied(&page, sent, reply),
             None => page.finish(Err(ServiceError::Timeout)),
         });
-        self.coordinator.ask(&node, call, self.node.now(), on_reply);
+        self.coordinator
+            .call_owner(&node, call, self.node.now(), on_reply);
     }
 
     fn page_replied(self: &Arc<Self>, page: &Arc<PendingPage>, sent: Sent, reply: Option<Reply>) {

@@ -129,8 +129,12 @@ impl RecordStore {
                 body: Bytes::new(),
                 timeout_ms,
             };
-            self.coordinator
-                .ask(&position.node, command, self.node.now(), Box::new(on_reply));
+            self.coordinator.call_owner(
+                &position.node,
+                command,
+                self.node.now(),
+                Box::new(on_reply),
+            );
         }
     }
 }

@@ -141,7 +141,7 @@ impl Actor {
         // A new session replaces any earlier one.
         self.incoming = None;
         let limit = cx.max_transfers();
-        let Some(permit) = cx.places.take_in(limit) else {
+        let Some(permit) = cx.places.take_incoming(limit) else {
             let full = format!(
                 "{} to finish a transfer (transfers.limit is {limit})",
                 cx.view.me()

@@ -185,7 +185,7 @@ mod tests {
     fn mark_is_checked_exactly_at_its_position() {
         let session = SessionId { boot: 1, number: 1 };
         let permit = TransferPermits::default()
-            .take_in(1)
+            .take_incoming(1)
             .expect("a permit is free");
         let mut handoff = HandoffIn::new("a".into(), session, None, permit, 0);
         let mark = Mark {

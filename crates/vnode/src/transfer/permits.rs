@@ -121,7 +121,7 @@ impl TransferPermits {
     }
 
     /// Acquires a permit for an incoming handoff. `None` if `limit` are already running.
-    pub fn take_in(&self, limit: usize) -> Option<TransferPermit> {
+    pub fn take_incoming(&self, limit: usize) -> Option<TransferPermit> {
         let running = &mut *self.incoming.lock();
         if running.iter().sum::<usize>() >= limit {
             return None;
@@ -319,16 +319,16 @@ mod tests {
     #[test]
     fn incoming_handoffs_are_limited() {
         let places = TransferPermits::default();
-        let first = places.take_in(2);
-        let _second = places.take_in(2);
-        assert!(places.take_in(2).is_none());
+        let first = places.take_incoming(2);
+        let _second = places.take_incoming(2);
+        assert!(places.take_incoming(2).is_none());
         assert!(
             places
                 .take_out(TransferClass::Move, vnode_id(1), 1, 0)
                 .is_some()
         );
         drop(first);
-        assert!(places.take_in(2).is_some());
+        assert!(places.take_incoming(2).is_some());
     }
 
     #[test]
