@@ -15,10 +15,10 @@ Generated from `crates/resp/src/table/rows.rs`; do not edit. To regenerate:
 
 A command behaves as in Redis 7.4, apart from its notes and the
 [general differences](DIFFERENCES.md). Notes marked **Quorum** apply to quorum keyspaces, by default
-database 0. Those marked **Strong** apply to strong keyspaces: database 1, and every database in
+database 0. Those marked **Raft** apply to Raft keyspaces: database 1, and every database in
 standalone mode.
 
-A quorum keyspace rejects the commands that need a strong one, and the error gives the reason.
+A quorum keyspace rejects the commands that need a Raft one, and the error gives the reason.
 `COMMAND INFO` has each command's arity and flags, and the subcommand `HELP` lists the supported
 subcommands.
 ";
@@ -86,7 +86,7 @@ pub fn markdown() -> String {
         text.push_str(&format!("\n## {group}\n"));
         for (title, rows) in [
             ("command", everywhere),
-            ("strong keyspaces only", strong_only),
+            ("Raft keyspaces only", strong_only),
         ] {
             if !rows.is_empty() {
                 text.push_str(&format!("\n| {title} | description |\n|---|---|\n"));
@@ -120,7 +120,7 @@ fn description(spec: &Spec, has_keys: bool) -> String {
     } else if spec.rejection.is_some() {
         &[("Note", spec.on_strong)]
     } else {
-        &[("Quorum", spec.differences), ("Strong", spec.on_strong)]
+        &[("Quorum", spec.differences), ("Raft", spec.on_strong)]
     };
     let mut text = spec.summary.to_owned();
     for (label, remark) in notes {

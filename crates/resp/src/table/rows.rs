@@ -691,7 +691,7 @@ macro_rules! command_table { ($column:ident) => { $crate::select_command_column!
     "info" -1 [loading stale] [slow dangerous] node(server::info_command)
         docs("1.0.0", "[section [section ...]]", "Returns statistics about this node.")
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
-        .differs("Adds the sections Ring, Quorum and Handoff. Key counts cover the whole cluster, like DBSIZE. They are up to 0.2 s old, or older while a member is slow to reply. `rdb_changes_since_last_save` counts the key changes that this node logged as a leader. `evicted_keys`, `expired_keys` and `expired_subkeys` count for all nodes. The latter two and `avg_ttl` cover only strong keyspaces in data format 2. On a strong keyspace, `maxmemory` is its own limit, and with a limit `used_memory` is its usage. Otherwise `maxmemory` is `limits.memory_bytes` with the memory backend, else 0. Hits and misses count this node's GET and MGET on database 0, and all nodes' reads on strong keyspaces, except with CLIENT NO-TOUCH. `lazyfree_pending_objects` counts the deleted collections that this node's leaders have yet to purge.");
+        .differs("Adds the sections Ring, Quorum and Handoff. Key counts cover the whole cluster, like DBSIZE. They are up to 0.2 s old, or older while a member is slow to reply. `rdb_changes_since_last_save` counts the key changes that this node logged as a leader. `evicted_keys`, `expired_keys` and `expired_subkeys` count for all nodes. The latter two and `avg_ttl` cover only Raft keyspaces in data format 2. On a Raft keyspace, `maxmemory` is its own limit, and with a limit `used_memory` is its usage. Otherwise `maxmemory` is `limits.memory_bytes` with the memory backend, else 0. Hits and misses count this node's GET and MGET on database 0, and all nodes' reads on Raft keyspaces, except with CLIENT NO-TOUCH. `lazyfree_pending_objects` counts the deleted collections that this node's leaders have yet to purge.");
     "time" 1 [loading stale fast] [fast] session(server::time) raft_group(Time)
         docs("2.6.0", "", "Returns this node's clock: seconds and microseconds.")
         .tips(&["nondeterministic_output"]);
@@ -797,7 +797,7 @@ macro_rules! command_table { ($column:ident) => { $crate::select_command_column!
     "latency|histogram" -2 [admin noscript loading stale] [admin slow dangerous] session(latency::histogram)
         docs("7.0.0", "[command [command ...]]", "Returns the cumulative latency distribution of commands.")
         .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
-        .differs("Latency runs from reading a command until its reply is ready, so it includes replication. Blocking commands, and commands within a transaction on a strong keyspace, count as 1 microsecond. Bucket bounds are exact powers of two. Commands are listed once each, in the order of this table.");
+        .differs("Latency runs from reading a command until its reply is ready, so it includes replication. Blocking commands, and commands within a transaction on a Raft keyspace, count as 1 microsecond. Bucket bounds are exact powers of two. Commands are listed once each, in the order of this table.");
     "latency|reset" -2 [admin noscript loading stale] [admin slow dangerous] session(diagnostics::latency_reset)
         docs("2.8.13", "[event [event ...]]", "Clears the spikes of events and returns the number of events reset.")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
@@ -850,7 +850,7 @@ macro_rules! command_table { ($column:ident) => { $crate::select_command_column!
         docs("4.0.0", "index1 index2", "");
     "restore-asking" -4 [write denyoom asking] [keyspace write slow dangerous] keys(First(1), [OW update]) rejected(SERIALIZATION) raft(dump::restore)
         docs("3.0.0", "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]", "RESTORE, as sent by the MIGRATE of a Redis Cluster node.")
-        .differs("Strong keyspaces only.");
+        .differs("Raft keyspaces only.");
     "monitor" 1 [admin noscript loading stale] [admin slow dangerous] session(client_control::monitor)
         docs("1.0.0", "", "Streams the commands of this node's clients.")
         .differs("See [CONNECTIONS.md](CONNECTIONS.md#monitor).");
@@ -950,7 +950,7 @@ macro_rules! command_table { ($column:ident) => { $crate::select_command_column!
         docs("6.2.0", "", "Ends a pause on all nodes.");
     "client|tracking" -3 [noscript loading stale] [slow connection] session(tracking::tracking)
         docs("6.0.0", "ON|OFF [REDIRECT client-id] [PREFIX prefix [PREFIX prefix ...]] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]", "Enables or disables invalidation messages for client-side caching.")
-        .differs("Strong keyspaces only; see [CONNECTIONS.md](CONNECTIONS.md#client-side-caching).");
+        .differs("Raft keyspaces only; see [CONNECTIONS.md](CONNECTIONS.md#client-side-caching).");
     "client|caching" 3 [noscript loading stale] [slow connection] session(tracking::caching)
         docs("6.0.0", "YES|NO", "Chooses whether the keys of the next command are tracked.");
     "client|getredir" 2 [noscript loading stale] [slow connection] session(tracking::get_redirect)
@@ -962,7 +962,7 @@ macro_rules! command_table { ($column:ident) => { $crate::select_command_column!
     "client|no-evict" 3 [admin noscript loading stale] [admin slow dangerous connection] session(connection::client_no_evict)
         docs("7.0.0", "ON|OFF", "Accepted; connections are not evicted.");
     "client|no-touch" 3 [noscript loading stale] [slow connection] session(connection::client_no_touch)
-        docs("7.2.0", "ON|OFF", "Stops commands other than TOUCH from counting as accesses to keys of strong keyspaces.");
+        docs("7.2.0", "ON|OFF", "Stops commands other than TOUCH from counting as accesses to keys of Raft keyspaces.");
     "client|help" 2 [loading stale] [slow connection] session(help)
         docs("5.0.0", "", "Prints this help.")
         .differs("Lists only the supported subcommands.");
@@ -981,7 +981,7 @@ macro_rules! command_table { ($column:ident) => { $crate::select_command_column!
     "cluster" -2 [] [slow]
         docs("3.0.0", "", "A container for cluster commands.");
     "cluster|slots" 2 [stale] [slow] session(cluster::cluster_slots)
-        docs("3.0.0", "", "Returns the slot range of each partition with its live owners, in preference order. On a strong keyspace, returns each shard with its leader first.")
+        docs("3.0.0", "", "Returns the slot range of each partition with its live owners, in preference order. On a Raft keyspace, returns each shard with its leader first.")
         .tips(&["nondeterministic_output"])
         .differs("Owners that are down are omitted.");
     "cluster|shards" 2 [stale] [slow] session(cluster::cluster_shards)
