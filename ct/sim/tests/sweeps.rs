@@ -171,7 +171,7 @@ fn runs_with_two_sites_satisfy_the_invariants() {
 
 #[test]
 fn every_known_fault_of_two_sites_is_caught() {
-    // The seed that showed the fault last is tried first, and then others with the same plot.
+    // The seed that showed the fault last is tried first, and then others with the same scenario.
     for (feed_fault, last_seen) in FEED_FAULTS.into_iter().zip([47, 90, 49, 18, 41, 37]) {
         let caught = (last_seen..CAUGHT_WITHIN).step_by(8).find_map(|seed| {
             let run = Options {

@@ -83,12 +83,12 @@ pub(super) fn live(options: &Options) -> Outcome {
         worlds,
         runtime,
     };
-    driver::run(&sites, sites.scenario().boxed_local());
+    driver::run(&sites, sites.run_phases().boxed_local());
     sites.outcome()
 }
 
 impl Sites {
-    async fn scenario(&self) {
+    async fn run_phases(&self) {
         join_all(SITES.map(|site| self.set_up(site))).await;
         let background = FuturesUnordered::new();
         background.push(self.observe().boxed_local());

@@ -21,7 +21,7 @@ use crate::world::client::TIMEOUT_MS;
 pub(super) const COUNTERS: [&str; 2] = ["count-a", "count-b"];
 /// A key that the standby has before it is paired.
 pub(super) const EARLIER_KEY: &str = "earlier";
-/// A key that is deleted when the plot begins.
+/// A key that is deleted when the scenario begins.
 pub(super) const DELETED_KEY: &str = "s-deleted";
 /// A TTL that ends during the run, and one that does not.
 pub(super) const SHORT_TTL_MS: u64 = 4_000;
@@ -109,11 +109,11 @@ const SIBLING_STORIES: &[Story] = &[
 /// The times at which the keys of [`TIMED_STORIES`] are written.
 #[derive(Clone, Copy)]
 pub(super) enum Moment {
-    BeforePlot,
+    BeforeScenario,
     /// At the victim, if that is writable.
-    EarlyInPlot,
+    EarlyInScenario,
     /// At the other site, when the victim may have reaped its tombstones.
-    LateInPlot,
+    LateInScenario,
     AfterRecovery,
 }
 
@@ -301,11 +301,11 @@ impl Sites {
 
     pub(super) async fn write_timed_keys(&self, moment: Moment) {
         let site = match (moment, self.plan.is_shared && self.is_linked()) {
-            (Moment::EarlyInPlot, true) => self.plan.victim,
-            (Moment::LateInPlot, true) => 1 - self.plan.victim,
+            (Moment::EarlyInScenario, true) => self.plan.victim,
+            (Moment::LateInScenario, true) => 1 - self.plan.victim,
             _ => self.writable_site(),
         };
-        if self.plan.flushes && matches!(moment, Moment::EarlyInPlot) {
+        if self.plan.flushes && matches!(moment, Moment::EarlyInScenario) {
             self.request(site, DEFAULT, &Bytes::new(), Flush, Bytes::new())
                 .await;
         }

@@ -10,14 +10,14 @@ use futures::future::LocalBoxFuture;
 use parking_lot::Mutex;
 use rkv_groups::Event;
 
-use super::plan::Plot;
+use super::plan::Scenario;
 use super::process::Process;
 use super::runtime::Call;
 use super::{SITES, Sites};
 use crate::world::TICK_MS;
 
 /// The ID of the task whose end is that of the run.
-const SCENARIO: u64 = 0;
+const MAIN_TASK: u64 = 0;
 /// The size of the logs in runs in which they overflow.
 const SMALL_LOG_BYTES: u64 = 4 << 10;
 
@@ -48,17 +48,17 @@ struct Driver<'a> {
     deferred: BTreeSet<u64>,
 }
 
-/// Runs until the scenario ends or the verdict is known.
-pub(super) fn run<'a>(sites: &'a Sites, scenario: LocalBoxFuture<'a, ()>) {
+/// Runs until `main_task` ends or the verdict is known.
+pub(super) fn run<'a>(sites: &'a Sites, main_task: LocalBoxFuture<'a, ()>) {
     let mut driver = Driver {
         sites,
         tasks: BTreeMap::new(),
-        next_id: SCENARIO,
+        next_id: MAIN_TASK,
         woken: Woken::default(),
         deferred: BTreeSet::new(),
     };
-    driver.spawn(None, scenario);
-    while driver.tasks.contains_key(&SCENARIO) {
+    driver.spawn(None, main_task);
+    while driver.tasks.contains_key(&MAIN_TASK) {
         let now_ms = sites.runtime.advance();
         for site in SITES {
             driver.step(site, now_ms);
@@ -121,7 +121,7 @@ impl<'a> Driver<'a> {
                 rkv_feed::sites::run(process.feed.clone(), sites.link.partner_of(site)),
             );
             processes.insert(node, process);
-            if sites.plan.plot == Plot::Overflow {
+            if sites.plan.scenario == Scenario::Overflow {
                 let (max_bytes, is_low) = (SMALL_LOG_BYTES, false);
                 world.step_groups(node, Event::ChangeLogSpace { max_bytes, is_low });
             }

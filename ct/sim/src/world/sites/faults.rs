@@ -1,4 +1,4 @@
-//! The course of a run: random faults, the plot, and random faults during the recovery from it.
+//! The course of a run: random faults, the scenario, and random faults during the recovery from it.
 
 use std::ops::Range;
 
@@ -6,7 +6,7 @@ use futures::future::join;
 use rkv_ring::Status;
 
 use super::clients::{DELETED_KEY, Moment};
-use super::plan::{Churn, DEFAULT, Plot};
+use super::plan::{Churn, DEFAULT, Scenario};
 use super::{SITES, Sites};
 use crate::disk::Crash;
 use crate::links::Port;
@@ -18,12 +18,12 @@ use crate::world::membership_faults::Backup;
 const BURST_MS: Range<u64> = 4_000..9_000;
 /// Long enough to reap a tombstone, if nothing prevents that.
 const LONG_MS: Range<u64> = 12_000..20_000;
-/// The time before the plot, in which the horizons begin to advance.
+/// The time before the scenario, in which the horizons begin to advance.
 const CALM_MS: Range<u64> = 6_000..20_000;
 
 impl Sites {
     pub(super) async fn inject_faults(&self) {
-        let is_late = self.plan.plot == Plot::LatePairing;
+        let is_late = self.plan.scenario == Scenario::LatePairing;
         let has_first_burst = self.runtime.one_in(2);
         let churns_first = SITES.map(|_| has_first_burst && self.runtime.one_in(2));
         if !is_late {
@@ -35,15 +35,15 @@ impl Sites {
             self.burst(churns_first).await;
         }
         self.until("link", || is_late || self.is_linked()).await;
-        self.write_timed_keys(Moment::BeforePlot).await;
+        self.write_timed_keys(Moment::BeforeScenario).await;
         self.runtime.pause(CALM_MS).await;
-        self.log(|| "the plot begins".to_owned());
-        self.play_plot(self.plan.victim).await;
-        self.log(|| "the plot ends".to_owned());
+        self.log(|| "the scenario begins".to_owned());
+        self.play_scenario(self.plan.victim).await;
+        self.log(|| "the scenario ends".to_owned());
         let recovery = async {
-            match self.plan.plot {
-                Plot::LatePairing => self.pair().await,
-                Plot::SiteRollback => {
+            match self.plan.scenario {
+                Scenario::LatePairing => self.pair().await,
+                Scenario::SiteRollback => {
                     self.end_fork(self.plan.victim).await;
                     self.verdict.borrow_mut().end_fork(self.runtime.now_ms());
                 }
@@ -124,24 +124,24 @@ impl Sites {
         }
     }
 
-    /// Lets the plot's fault last.
+    /// Lets the scenario's fault last.
     async fn last_for(&self, range_ms: Range<u64>) {
-        self.write_timed_keys(Moment::EarlyInPlot).await;
+        self.write_timed_keys(Moment::EarlyInScenario).await;
         self.runtime.pause(range_ms).await;
-        self.write_timed_keys(Moment::LateInPlot).await;
+        self.write_timed_keys(Moment::LateInScenario).await;
         self.runtime.pause(0..2_000).await;
     }
 
-    async fn play_plot(&self, site: usize) {
+    async fn play_scenario(&self, site: usize) {
         let (runtime, nodes) = (&self.runtime, self.world(site).nodes.len());
-        match self.plan.plot {
-            Plot::Switchovers | Plot::LatePairing => runtime.pause(0..LONG_MS.start).await,
-            Plot::Cut | Plot::Overflow => {
+        match self.plan.scenario {
+            Scenario::Switchovers | Scenario::LatePairing => runtime.pause(0..LONG_MS.start).await,
+            Scenario::Cut | Scenario::Overflow => {
                 self.count("link cut");
                 self.link.state.lock().is_cut = SITES.map(|it| it == site || runtime.one_in(3));
                 self.last_for(LONG_MS).await;
             }
-            Plot::Absence => {
+            Scenario::Absence => {
                 self.until("stable site", || self.is_stable(site)).await;
                 self.count("long absence");
                 let node = runtime.random(0..nodes as u64) as usize;
@@ -155,7 +155,7 @@ impl Sites {
                 self.last_for(LONG_MS).await;
                 self.world(site).push(1, SimEvent::Start { node });
             }
-            Plot::NodeRollback => {
+            Scenario::NodeRollback => {
                 self.until("stable site", || {
                     self.is_stable(site) && self.world(site).may_lose()
                 })
@@ -169,8 +169,8 @@ impl Sites {
                 })
                 .await;
             }
-            Plot::SiteRollback => self.roll_back(site).await,
-            Plot::SiteClocks => {
+            Scenario::SiteRollback => self.roll_back(site).await,
+            Scenario::SiteClocks => {
                 runtime.pause(0..LONG_MS.start).await;
                 self.count("clocks of a site stepped");
                 let offset_ms = runtime.random(1_000..12_000) as i64 * runtime.pick(&[-1, 1]);

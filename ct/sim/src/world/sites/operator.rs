@@ -12,7 +12,7 @@ use rkv_ring::quorum_log::{Pairing, QuorumChange};
 use rkv_ring::{KeyspaceChange, Ring};
 
 use super::consumers::BACKUP;
-use super::plan::{DEFAULT, Plot};
+use super::plan::{DEFAULT, Scenario};
 use super::process::Route;
 use super::runtime::unavailable;
 use super::{SITES, Sites};
@@ -163,9 +163,9 @@ impl Sites {
 
     /// Exchanges the roles until the faults end, in the runs that have switchovers.
     pub(super) async fn operate(&self) {
-        let pause_ms = match self.plan.plot {
-            Plot::Switchovers => 500..4_000,
-            Plot::SiteRollback => return,
+        let pause_ms = match self.plan.scenario {
+            Scenario::Switchovers => 500..4_000,
+            Scenario::SiteRollback => return,
             _ => 5_000..150_000,
         };
         while self.pause_unless_over(pause_ms.clone()).await {

@@ -10,7 +10,7 @@ pub(super) const CARTS: &str = "carts";
 
 /// The long fault in the middle of a run. Reaping needs calm, so no random faults accompany it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Plot {
+pub(super) enum Scenario {
     /// None; the roles are exchanged again and again.
     Switchovers,
     /// The link is cut, in one direction or both.
@@ -44,8 +44,8 @@ pub(super) struct Plan {
     seed: u64,
     pub(super) trace: bool,
     pub(super) fault: rkv_feed::Fault,
-    pub(super) plot: Plot,
-    /// The site at which the plot happens.
+    pub(super) scenario: Scenario,
+    /// The site at which the scenario happens.
     pub(super) victim: usize,
     /// The site of the watcher and the backup.
     pub(super) consumed: usize,
@@ -60,8 +60,8 @@ pub(super) struct Plan {
 impl Plan {
     pub(super) fn new(options: &Options, runtime: &Runtime) -> Plan {
         use MembershipFault::{OldDisk, Rejoin, RemoveDead, RemoveLive};
-        use Plot::*;
-        let plots = [
+        use Scenario::*;
+        let scenarios = [
             Switchovers,
             Cut,
             Overflow,
@@ -71,7 +71,7 @@ impl Plan {
             SiteClocks,
             LatePairing,
         ];
-        let plot = plots[options.seed as usize % plots.len()];
+        let scenario = scenarios[options.seed as usize % scenarios.len()];
         let churn = |_| match runtime.random(0..12) {
             0 | 1 => Churn::Resizes,
             2 => Churn::Weights,
@@ -84,9 +84,9 @@ impl Plan {
             seed: options.seed,
             trace: options.trace,
             fault: options.feed_fault,
-            plot,
+            scenario,
             victim: runtime.pick(&super::SITES),
-            consumed: usize::from(plot != LatePairing && runtime.one_in(2)),
+            consumed: usize::from(scenario != LatePairing && runtime.one_in(2)),
             churn: super::SITES.map(churn),
             keyspaces: if runtime.one_in(4) {
                 &[DEFAULT, CARTS]
@@ -115,8 +115,8 @@ impl Plan {
             wrong_hours: runtime.one_in(5),
             disks_fail: runtime.one_in(4),
             // With a partner, reaping takes three proofs in a row, each of which waits this long.
-            delete_grace_ms: match self.plot {
-                Plot::NodeRollback | Plot::LatePairing => 3_000,
+            delete_grace_ms: match self.scenario {
+                Scenario::NodeRollback | Scenario::LatePairing => 3_000,
                 _ => 1_500,
             },
             strong: true,

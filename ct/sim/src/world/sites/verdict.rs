@@ -9,7 +9,7 @@ use rkv_storage::{Space, StoreKey};
 
 use super::clients::{COUNTERS, EARLIER_KEY, SHORT_TTL_MS};
 use super::consumers::keys_of;
-use super::plan::Plot;
+use super::plan::Scenario;
 use super::{SITES, Sites};
 use crate::Outcome;
 use crate::check::converges;
@@ -112,7 +112,7 @@ impl Sites {
         for source in link.scans.drain(..) {
             if self.verdict.borrow().based.contains(&source) && !has_fork {
                 self.count("base after a gap");
-                if self.plan.plot != Plot::Overflow {
+                if self.plan.scenario != Scenario::Overflow {
                     self.report("47 one base", Err(format!("{source:?} is scanned again")));
                 }
             }
