@@ -99,7 +99,8 @@ async fn base_page(
 }
 
 /// On the log's leader, logs the survivors of the last flush again: a watcher drops all keys at its
-/// record, which later writes may precede. Returns the pause until the next call.
+/// record, which later writes may precede, and at another writable site a flushed element may have
+/// displaced one. Returns the pause until the next call.
 pub(crate) async fn relog(peers: &Peers, log: &Log) -> Result<u64, Error> {
     let (node, mut floor, mut cursor) = (&*peers.node, 0, Bytes::new());
     loop {
@@ -107,7 +108,8 @@ pub(crate) async fn relog(peers: &Peers, log: &Log) -> Result<u64, Error> {
         let is_watched = view.ring().keyspaces.0[&log.keyspace]
             .retention_s()
             .is_some();
-        if !is_watched || state.relogged_floor >= state.floor || !peers.env.leads(&log.name) {
+        let is_needed = is_watched || view.ring().is_shared(log.keyspace);
+        if !is_needed || state.relogged_floor >= state.floor || !peers.env.leads(&log.name) {
             return Ok(RELOG_INTERVAL_MS);
         }
         if floor != state.floor {

@@ -272,6 +272,30 @@ fn survivors_of_a_flush_are_logged_again() {
 }
 
 #[test]
+fn survivors_of_a_flush_are_logged_again_for_a_writable_site() {
+    let site = Site::start(Fault::None);
+    site.store(&[0, 1, 2], &[entry(0, "new", 9)]);
+    site.pass(400);
+    site.edit_ring(|it| {
+        let link = rkv_ring::quorum_log::Link {
+            number: 0,
+            copied_at: None,
+        };
+        it.change_log
+            .quorum
+            .pairing
+            .get_or_insert_default()
+            .links
+            .insert(0, link);
+        let keyspace = it.keyspaces.0.get_mut(&0).unwrap();
+        keyspace.properties.change_retention_s = None;
+        (keyspace.properties.both_sites, keyspace.floor) = (true, 7);
+    });
+    site.pass(3_000);
+    assert_eq!(site.logged().len(), 2);
+}
+
+#[test]
 fn complete_time_tolerates_one_silent_member_but_waits_and_proofs_name_it() {
     let site = Site::start(Fault::None);
     let lag_ms = || site.feeds[0].node().wall_ms() - site.shared.lock().state.complete_ms;

@@ -276,8 +276,11 @@ impl CounterStore {
             .is_partial
             .then(|| self.node.preflist(&round.key).1);
         let is_continued = match &round.tried {
-            // The earlier attempt is void if the key has been deleted or overwritten since.
-            Some(tried) => tried.collection.time > head.buries(wall_ms),
+            // The earlier attempt is void if the key has been deleted, overwritten or flushed since.
+            Some(tried) => {
+                let flushed = self.node.view().floors().of(round.keyspace.id);
+                tried.collection.time > head.buries(wall_ms).max(flushed)
+            }
             None => round.may_continue(&head, key_read.probed.as_ref(), wall_ms),
         };
         if !is_continued {

@@ -447,3 +447,23 @@ fn elements_written_on_both_sides_are_merged() {
         assert_eq!(cluster.elements(0), ["a", "b"], "{side:?}");
     }
 }
+
+#[test]
+fn increment_that_overlaps_a_flush_does_not_restore_the_flushed_sum() {
+    for messages in 0..5 {
+        let mut cluster = Cluster::start(COUNTERS);
+        cluster.add(0, 100);
+        let _reply = cluster.submit(0, |core, space, done| {
+            core.counters().add(space, KEY, 1, done)
+        });
+        for _ in 0..messages {
+            cluster.deliver_one();
+        }
+        cluster.stall(&[1, 2]);
+        cluster.flush();
+        cluster.stall(&[]);
+        cluster.pass(500);
+        let value = cluster.get(1);
+        assert!(matches!(value.as_deref(), None | Some("1")), "{value:?}");
+    }
+}

@@ -4,6 +4,9 @@
 //! expiry for a later value that has not arrived yet is kept, without the old value. For a
 //! collection, the flush watermark acts as a second delete watermark: an element is deleted
 //! together with the collection version that it was written under.
+//!
+//! Apply the watermark to elements before merging them: a flushed element can have a later timestamp
+//! than one that survives.
 
 use bytes::Bytes;
 

@@ -37,7 +37,7 @@ fn decode(key: &Bytes, entry: &Bytes) -> (Item, Object) {
 
 impl Entries {
     /// Returns the versions on any disk of a site, and those on at least two.
-    pub(crate) fn on_disks(nodes: &[SimNode], keyspace: u32) -> (Entries, Entries) {
+    pub(crate) fn on_disks(nodes: &[SimNode], keyspace: u32, floor: u64) -> (Entries, Entries) {
         let mut copies = Vec::new();
         for node in nodes.iter().filter(|it| !it.left) {
             node.disk.look(|all| {
@@ -50,15 +50,18 @@ impl Entries {
         for equal in copies.chunk_by(|a, b| a == b) {
             let (item, object) = decode(&equal[0].0, &equal[0].1);
             if equal.len() > 1 {
-                durable.add(&item, &object);
+                durable.add(&item, &object, floor);
             }
-            all.add(&item, &object);
+            all.add(&item, &object, floor);
         }
         (all, durable)
     }
 
-    fn add(&mut self, item: &Item, object: &Object) {
-        match self.0.get_mut(item) {
+    /// Merges as a replica does: an entry that is flushed up to `floor` displaces no other.
+    fn add(&mut self, item: &Item, object: &Object, floor: u64) {
+        let survives = |it: &Object| it.version().above(floor).is_some();
+        match self.0.get_mut(item).filter(|it| survives(it)) {
+            Some(_) if !survives(object) => {}
             Some(known) => known.merge(object),
             None => drop(self.0.insert(item.clone(), object.clone())),
         }
@@ -66,12 +69,12 @@ impl Entries {
 
     pub(crate) fn add_encoded(&mut self, entries: &[(Bytes, Bytes)]) {
         for (item, object) in entries.iter().map(|it| decode(&it.0, &it.1)) {
-            self.add(&item, &object);
+            self.add(&item, &object, 0);
         }
     }
 
-    pub(crate) fn merge(&mut self, other: &Entries) {
-        other.0.iter().for_each(|it| self.add(it.0, it.1));
+    pub(crate) fn merge(&mut self, other: &Entries, floor: u64) {
+        other.0.iter().for_each(|it| self.add(it.0, it.1, floor));
     }
 
     /// Returns the values that a client can read at `wall_ms`, after a flush up to `floor`.

@@ -220,7 +220,8 @@ impl CollectionReader {
         let callback = Box::new(move |pages: Result<Pages, KvError>| match pages {
             Ok(pages) => {
                 reading.is_partial |= pages.is_partial;
-                reading.take(pages.replies, reader.node.wall_ms());
+                let floor = reader.node.view().floors().of(reading.keyspace.id);
+                reading.take(pages.replies, floor, reader.node.wall_ms());
                 reader.continue_read(reading);
             }
             Err(error) => (reading.done)(Err(error)),
@@ -269,14 +270,15 @@ impl CollectionRead {
     }
 
     /// Merges the replies up to the store key that all of them have covered.
-    fn take(&mut self, lists: Vec<ReplicaPage>, wall_ms: u64) {
+    fn take(&mut self, lists: Vec<ReplicaPage>, floor: u64, wall_ms: u64) {
         let mut page = BTreeMap::<Bytes, Object>::new();
         let ends = lists
             .iter()
             .map(|list| list.next.as_ref().unwrap_or(&self.to));
         let end = ends.min().cloned().unwrap_or_else(|| self.to.clone());
         for (key, entry) in lists.into_iter().flat_map(|list| list.items) {
-            let Ok(object) = Object::decode(entry) else {
+            // A replica may not know of a flush yet, and its element must not displace a live one.
+            let Some(object) = Object::decode(entry).ok().and_then(|it| it.above(floor)) else {
                 continue;
             };
             if key == self.location.key {
@@ -392,5 +394,49 @@ impl CollectionRead {
             is_partial: self.is_partial,
             probed,
         }));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rkv_quorum::clock::Timestamp;
+    use rkv_quorum::object::CollectionVersion;
+
+    use super::*;
+
+    #[test]
+    fn flushed_element_of_a_stale_replica_does_not_displace_a_live_one() {
+        let keyspace = Keyspace::default_with(Default::default());
+        let location = key_location(&keyspace, b"k");
+        let field = StoreKey::part(&location.key, Collection::Hash as u8, b"f");
+        let page = |created, written, body: &'static str| {
+            let version = CollectionVersion::new(created, Collection::Hash);
+            let element = Object::part(version, Timestamp::last_of(written), Some(body.into()));
+            let items = vec![(field.clone(), element.encode().into())];
+            ReplicaPage {
+                items,
+                live: 1,
+                next: None,
+            }
+        };
+        let (from, to) = StoreKey::parts_of(&location.key);
+        let mut reading = CollectionRead {
+            policy: GetPolicy::new(&GetOptions::default(), &keyspace.defaults, 3).unwrap(),
+            keyspace,
+            location,
+            selection: ElementSelection::All,
+            has_values: true,
+            page_elements: 2,
+            from,
+            to,
+            probe: None,
+            is_partial: false,
+            head: None,
+            parts: BTreeMap::new(),
+            bytes: 0,
+            done: Box::new(drop),
+        };
+        reading.take(vec![page(1, 9, "flushed"), page(6, 7, "live")], 5, 0);
+        assert_eq!(reading.parts[&field].body(), "live");
     }
 }

@@ -135,7 +135,7 @@ impl Sites {
 
     pub(super) fn stored(&self, site: usize, name: &str) -> (Entries, Contents) {
         let (number, floor) = self.keyspace(site, name);
-        let (entries, _) = Entries::on_disks(&self.world(site).nodes, number);
+        let (entries, _) = Entries::on_disks(&self.world(site).nodes, number, floor);
         let contents = entries.contents(floor, self.wall_ms());
         (entries, contents)
     }
@@ -154,12 +154,12 @@ impl Sites {
     /// Fails if a site shows a value that it had deleted or replaced.
     fn update_reference(&self, site: usize, name: &str) -> Result<(), String> {
         let ((number, floor), wall_ms) = (self.keyspace(site, name), self.wall_ms());
-        let (all, durable) = Entries::on_disks(&self.world(site).nodes, number);
+        let (all, durable) = Entries::on_disks(&self.world(site).nodes, number, floor);
         let mut verdict = self.verdict.borrow_mut();
         let reference = verdict.references[site].entry(number).or_default();
-        reference.merge(&durable);
+        reference.merge(&durable, floor);
         let mut complete = reference.clone();
-        complete.merge(&all);
+        complete.merge(&all, floor);
         let allowed = complete.contents(floor, wall_ms);
         for (item, value) in all.contents(floor, wall_ms) {
             // A single disk may be an old copy, which its node is about to discard.
@@ -216,13 +216,13 @@ impl Sites {
 
     /// Fails unless the keyspace `copy` of a site shows the merged references of the keyspace `name`.
     fn check_copy(&self, name: &str, site: usize, copy: &str) -> Result<Contents, String> {
-        let (mut reference, mut floor) = (Entries::default(), 0);
+        let mut reference = Entries::default();
+        let floor = self.keyspace(0, name).1.max(self.keyspace(1, name).1);
         for (site, references) in self.verdict.borrow().references.iter().enumerate() {
             let keyspace = self.keyspace(site, name);
             references
                 .get(&keyspace.0)
-                .inspect(|it| reference.merge(it));
-            floor = floor.max(keyspace.1);
+                .inspect(|it| reference.merge(it, floor));
         }
         reference.0.remove(&(EARLIER_KEY.into(), None));
         let (entries, contents) = self.stored(site, copy);
