@@ -129,4 +129,6 @@ fn living(head: &Version, part: Option<&Object>, wall_ms: u64) -> Option<Bytes> 
 }
 
 #[cfg(test)]
+mod convergence_tests;
+#[cfg(test)]
 mod tests;

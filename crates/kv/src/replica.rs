@@ -103,10 +103,10 @@ impl KvVnode {
         let forgets = existing.is_none() && cx.floor.is_none();
         let (object, incoming) = match incoming.collection() {
             // Skip counters with a base value: that value is live, and so is every version created
-            // above it.
+            // above it. A flushed watermark must not be stored, since no other replica accepts it.
             Some(collection)
                 if forgets
-                    && 0 < cx.reaped
+                    && flushed < cx.reaped
                     && cx.reaped < collection.time
                     && !incoming.has_value_beneath() =>
             {
@@ -228,6 +228,13 @@ impl Vnode for KvVnode {
         let shrunk = object.shrink(wall_ms);
         shrunk.then(|| Bytes::from(object.encode()))
     }
+
+    fn finalized(&self, entry: &Bytes, wall_ms: u64) -> Option<(Bytes, u64)> {
+        let mut object = Object::decode(entry.clone()).ok()?;
+        let (deletion, due_ms) = object.version().final_deletion(wall_ms)?;
+        object.merge(&deletion);
+        Some((Bytes::from(object.encode()), due_ms))
+    }
 }
 
 /// Returns the entry metadata that the vnode framework needs. `version` is `None` for an entry that
@@ -246,13 +253,18 @@ fn nature(version: Option<&Version>) -> EntryMeta {
 }
 
 /// Returns the HLC time up to which this replica knows the key's collection versions to be deleted.
+/// An expiry counts one tick more, so that its replacement by a deletion starts another purge.
 fn buries(version: &Version) -> u64 {
+    let expired_by = |wall_ms| {
+        let time = version.buries(wall_ms);
+        time.saturating_add(u64::from(time > version.buries(0)))
+    };
     match (version.linked_collection(), version.has_ended()) {
         (Some(_), _) if version.is_part() => 0,
-        (Some(_), true) => version.buries(u64::MAX),
+        (Some(_), true) => expired_by(u64::MAX),
         // Includes an expiry that had passed when the collection was created again, so that purged
         // elements are restored if that expiry is replaced.
-        (Some(_), false) if version.ends_ms().is_none() => version.buries(version.created_ms()),
+        (Some(_), false) if version.ends_ms().is_none() => expired_by(version.created_ms()),
         (Some(_), false) => version.buries(0),
         (None, _) => 0,
     }

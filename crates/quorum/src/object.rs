@@ -9,10 +9,12 @@
 //! Submodules:
 //!
 //! - `watermark`: removes data below a keyspace's flush watermark.
+//! - `finalize`: turns an expiry that has passed into a deletion.
 //! - `collection`: hashes, sets and sorted sets, stored as one metadata record per key and one
 //!   object per element.
 
 mod collection;
+mod finalize;
 mod watermark;
 
 use std::fmt;

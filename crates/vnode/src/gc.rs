@@ -5,12 +5,14 @@
 //! - `expiry`: replaces expired values with markers.
 //! - `collections`: purges the elements of deleted collections.
 //! - `reaping`: removes tombstones.
+//! - `finalize`: turns expiries into deletions while there is a second site.
 //! - `proof`: establishes that all owners have the writes from before some time.
-//! - `scan`: finds the entries for `expiry` and `reaping`.
+//! - `scan`: finds the entries for `expiry`, `reaping` and `finalize`.
 //! - `sweep`: deletes flushed entries.
 
 pub(crate) mod collections;
 pub(crate) mod expiry;
+mod finalize;
 pub(crate) mod proof;
 pub(crate) mod reaping;
 mod scan;

@@ -301,6 +301,12 @@ impl ReplicaStore {
         self.due.earliest_ms(Due::Tombstone)
     }
 
+    /// Returns whether the horizon may have passed an expiry that is not final yet.
+    pub(crate) fn has_expiries_to_finalize(&self) -> bool {
+        let due_ms = self.due.earliest_ms(Due::FinalExpiry);
+        due_ms.is_some_and(|it| self.marks.has_horizon() && it <= self.marks.horizon_ms())
+    }
+
     /// Returns the Unix time up to which both their age and the horizon let tombstones be reaped.
     pub(crate) fn reap_cutoff_ms(&self, cx: &Cx<'_>) -> u64 {
         cx.reap_cutoff_ms(cx.wall_ms).min(self.marks.horizon_ms())

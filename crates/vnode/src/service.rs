@@ -308,6 +308,14 @@ pub trait Vnode: Send {
         None
     }
 
+    /// Returns `entry` with its expiry turned into a deletion written at `wall_ms`, and the Unix time
+    /// up to which a replica must have all writes to store that. `None` if nothing in it expires.
+    #[doc(hidden)]
+    fn finalized(&self, entry: &Bytes, wall_ms: u64) -> Option<(Bytes, u64)> {
+        let _ = (entry, wall_ms);
+        None
+    }
+
     /// Called before a handoff of this replica to `to` starts. An error postpones the handoff and
     /// is shown to the operator.
     fn handoff_starting(&mut self, to: &NodeName) -> Result<(), String> {

@@ -5,6 +5,7 @@ use rkv_kv::KvService;
 use rkv_messages::message::{Answer, Command};
 use rkv_quorum::clock::Timestamp;
 use rkv_quorum::object::{Collection, CollectionVersion, Expiry, Object};
+use rkv_quorum::put::WriteOp;
 use rkv_ring::Ring;
 use rkv_ring::keyspace::{Keyspace, Rule};
 use rkv_ring::quorum_log::Pairing;
@@ -20,8 +21,12 @@ const GC_MS: u64 = 12_000;
 
 /// Returns a cluster whose keyspace 0 is logged. Its clocks start at 100 s.
 fn cluster(others: &[&str]) -> TestRing {
+    cluster_with_grace(others, 1_000)
+}
+
+fn cluster_with_grace(others: &[&str], delete_grace_ms: u64) -> TestRing {
     let settings = Settings {
-        delete_grace_ms: 1_000,
+        delete_grace_ms,
         void_after_ms: 1_000,
         ..SETTINGS
     };
@@ -255,7 +260,7 @@ fn paired_site_reaps_only_up_to_its_horizon() {
 
 #[test]
 fn expired_collection_keeps_its_elements_until_the_horizon() {
-    let mut ring = cluster(&[]);
+    let mut ring = cluster_with_grace(&[], 86_400_000);
     pair(&mut ring);
     let mut head = Object::birth(Collection::Hash, at(1), None);
     let of = head.version().ending().unwrap();
@@ -280,6 +285,46 @@ fn expired_collection_keeps_its_elements_until_the_horizon() {
     assert_eq!(drain(&ring), 1, "the expiry is a change");
     set_horizon(&ring, 9);
     assert_ne!(stored(&ring, "a", &field), intact);
+    assert_eq!(
+        drain(&ring),
+        1,
+        "the other site learns that the expiry is final"
+    );
+}
+
+#[test]
+fn paired_site_deletes_an_expired_base_value_before_it_forgets_it() {
+    let mut ring = cluster(&[]);
+    pair(&mut ring);
+    edit(&mut ring, |it| {
+        it.keyspaces.0.get_mut(&0).unwrap().properties.counters = true
+    });
+    let base = Object::value_until(at(1), "7".into(), 5);
+    let renewal = WriteOp::Renew {
+        above: None,
+        at_ms: None,
+    }
+    .stamped(at(8));
+    let keys = [key("plain"), key("renewed")];
+    merge(&ring, "a", keys.clone().map(|it| (it, base.clone())));
+    ring.pass(GC_MS);
+    merge(&ring, "a", [(key("renewed"), renewal.clone())]);
+    drain(&ring);
+    set_horizon(&ring, 9);
+    for key in &keys {
+        let mut backup = Object::decode(stored(&ring, "a", key).unwrap()).unwrap();
+        backup.merge(&base);
+        backup.merge(&renewal);
+        assert!(!backup.version().has_value_beneath());
+    }
+    assert_eq!(drain(&ring), 2);
+    ring.pass(GC_MS);
+    assert!(
+        stored(&ring, "a", &keys[0]).is_some(),
+        "the deletion is beyond the horizon"
+    );
+    set_horizon(&ring, ring.host("a").wall_ms());
+    assert_eq!(keys.map(|it| stored(&ring, "a", &it)), [None, None]);
 }
 
 #[test]

@@ -204,7 +204,7 @@ impl Version {
 
     /// Returns the expiry if it applies to a collection version above the delete watermark. A
     /// multi-element string also inherits the expiry of its base value.
-    fn deadline_of_births(&self) -> Option<&Expiry> {
+    pub(super) fn deadline_of_births(&self) -> Option<&Expiry> {
         let is_beneath = |target: Timestamp| {
             self.is_text() && self.stamp() == Some(target) && self.kind() != Some(Kind::Tombstone)
         };

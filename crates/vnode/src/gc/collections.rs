@@ -4,11 +4,16 @@
 //! replicas therefore stay equal regardless of which one purges first, and no messages are needed.
 //! A late write may turn out to have removed the collection's TTL. The purged elements are then
 //! removed locally, and anti-entropy restores them from replicas that still have them.
+//!
+//! Invariant: with a second site, only deleted elements are purged, because nothing would restore
+//! expired ones from there. `finalize` turns their expiry into a deletion.
 
 use bytes::Bytes;
 
+use super::finalize::finalized;
 use crate::cx::Cx;
 use crate::effect::Effect;
+use crate::replica_store::due::Due;
 use crate::replica_store::{ReplicaStore, Write};
 use crate::service::{ElementAction, Vnode};
 
@@ -71,8 +76,13 @@ impl CollectionPurge {
         let expired_ms = expired_ms(cx);
         let checked = page.entries.len();
         let mut due_ms = None;
-        // The other site may have removed the TTL, and would send only the metadata record.
-        let purged_ms = expired_ms.min(replica.marks.horizon_ms());
+        let final_ms = finalized(cx, replica, vnode, (key, &head)).map(|it| it.1);
+        replica.due.note(Due::FinalExpiry, key, final_ms);
+        let (purged_ms, retry_ms) = match replica.marks.horizon_ms() {
+            u64::MAX => (expired_ms, expired_ms),
+            // The pairing may end before the expiry is final.
+            horizon_ms => (0, horizon_ms.min(expired_ms) + cx.settings.delete_grace_ms),
+        };
         // The expiry scan queues a collection whose own expiry is still to come.
         let may_defer = vnode.nature(&head).ends_ms.is_none();
         for (key, element) in page.entries {
@@ -84,7 +94,7 @@ impl CollectionPurge {
             } else if may_defer
                 && let ElementAction::Becomes(tombstone) = vnode.fate(&head, &element, u64::MAX)
             {
-                due_ms = vnode.nature(&tombstone).trace_ms.max(Some(purged_ms + 1));
+                due_ms = vnode.nature(&tombstone).trace_ms.max(Some(retry_ms + 1));
             }
         }
         if let Some(due_ms) = due_ms {

@@ -18,6 +18,8 @@
 //!
 //! A marked entry is not reaped. With a second site, the tombstone must also be within the horizon
 //! (`crate::logs`), both as it was known before C and as it is now.
+//!
+//! The same proof permits `finalize`, which does not wait for the grace period.
 
 use bytes::Bytes;
 use rkv_messages::message::VnodeId;
@@ -25,6 +27,7 @@ use rkv_quorum::clock::Timestamp;
 use rkv_ring::{NodeName, RingId};
 use rkv_storage::{Error, StoreKey};
 
+use super::finalize::{Finalization, finalized};
 use super::proof::Proof;
 use super::scan::DueScan;
 use crate::cx::Cx;
@@ -44,6 +47,7 @@ pub(crate) struct Reaping {
     watermark: u64,
     proof: Option<Proof>,
     horizon: Option<KnownHorizon>,
+    finalization: Finalization,
     scan: DueScan,
     paused_until_ms: u64,
 }
@@ -72,7 +76,7 @@ impl Reaping {
     }
 
     pub(crate) fn is_in_progress(&self) -> bool {
-        self.scan.is_in_progress()
+        self.finalization.has_begun() || self.scan.is_in_progress()
     }
 
     /// Returns whether a proof is in progress.
@@ -87,7 +91,7 @@ impl Reaping {
         }
     }
 
-    /// Advances the proof, and returns the next deletes once it is complete. The caller must
+    /// Advances the proof, and returns the next writes once it is complete. The caller must
     /// persist the watermark in the same batch.
     pub(crate) fn run(
         &mut self,
@@ -147,8 +151,22 @@ impl Reaping {
         if replica.is_full() || is_writing(effects) {
             return Vec::new();
         }
-        let mut failure = None;
+        let horizon_ms = self.horizon.map_or(0, |it| it.horizon_ms);
+        if let Some(writes) = self
+            .finalization
+            .run(cx, replica, vnode, horizon_ms, effects)
+        {
+            return writes;
+        }
+        let (mut failure, mut reaped) = (None, 0);
         let visit = |replica: &mut ReplicaStore, key: Bytes, entry: &Bytes| {
+            if let Some((deleted, due_ms)) = finalized(cx, replica, vnode, (&key, entry)) {
+                if due_ms <= cutoff_ms {
+                    return Some(Write::put(key, deleted));
+                }
+                replica.due.note(Due::Tombstone, &key, Some(due_ms));
+                return None;
+            }
             let nature = vnode.nature(entry);
             let contents = Contents::new(replica, vnode);
             let due_ms = match reapable_ms(cx, contents, (&key, entry), &nature) {
@@ -158,6 +176,7 @@ impl Reaping {
                         // This may be the last element, so another scan must check its collection.
                         replica.due.note(Due::Tombstone, &collection, Some(gone_ms));
                     }
+                    reaped += 1;
                     return Some(Write::delete(key));
                 }
                 Ok(gone_ms) => gone_ms.or(nature.trace_ms),
@@ -172,9 +191,10 @@ impl Reaping {
         let due = (&[Due::Tombstone, Due::Orphan][..], cutoff_ms);
         let writes = self.scan.run(cx, replica, due, effects, visit);
         effects.extend(failure.map(|error| Effect::Warn(error.to_string())));
-        cx.figures.reaped(writes.len() as u64);
-        if !self.is_in_progress() {
+        cx.figures.reaped(reaped);
+        if !self.scan.is_in_progress() {
             (self.proof, self.horizon) = (None, None);
+            self.finalization = Finalization::default();
             self.paused_until_ms = cx.now_ms + PAUSE_MS;
         }
         writes
@@ -193,10 +213,11 @@ impl Reaping {
     }
 }
 
-/// Returns whether the replica has tombstones that are old enough to reap.
+/// Returns whether the replica has tombstones that are old enough to reap, or expiries to finalize.
 pub(crate) fn has_old_tombstones(cx: &Cx<'_>, replica: &ReplicaStore) -> bool {
     let oldest = replica.oldest_trace_ms();
     oldest.is_some_and(|oldest| oldest <= replica.reap_cutoff_ms(cx))
+        || replica.has_expiries_to_finalize()
 }
 
 /// Returns the Unix time at which an entry was deleted. `None` if it holds data or has elements

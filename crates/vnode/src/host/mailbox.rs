@@ -456,7 +456,10 @@ impl Host {
             _ => None,
         };
         let quiet_at = match event {
-            Event::Tick if actor.replica().oldest_trace_ms().is_some() => {
+            Event::Tick
+                if actor.replica().oldest_trace_ms().is_some()
+                    || actor.replica().has_expiries_to_finalize() =>
+            {
                 self.quiet_at(view, actor.id())
             }
             _ => None,

@@ -29,6 +29,8 @@ pub(crate) enum Due {
     /// A collection may have no elements, or an element no collection. That is rare, so it starts
     /// no scan, and is checked once with the next scan for tombstones.
     Orphan,
+    /// An expiry becomes a deletion once the horizon has passed it.
+    FinalExpiry,
 }
 
 /// The keys or the elements of one slot. Sections are numbered in store key order.
@@ -64,7 +66,7 @@ struct Times {
 pub(crate) struct DueIndex {
     service: u8,
     sections: Range<usize>,
-    times: [Times; 3],
+    times: [Times; 4],
 }
 
 impl DueIndex {
@@ -128,7 +130,7 @@ impl DueIndex {
 
     /// Adds the times that `other` has for this replica's slots.
     pub(super) fn inherit(&mut self, other: &DueIndex) {
-        for due in [Due::Expiry, Due::Tombstone, Due::Orphan] {
+        for due in [Due::Expiry, Due::Tombstone, Due::Orphan, Due::FinalExpiry] {
             let times = &other.times[due as usize].by_section;
             for (section, at_ms) in other.sections.clone().zip(times) {
                 self.lower(due, section, *at_ms);

@@ -146,6 +146,11 @@ impl Marks {
         self.logs.as_ref().map_or(u64::MAX, Logs::horizon_ms)
     }
 
+    /// Returns whether entries of any age can arrive from outside the cluster.
+    pub(crate) fn has_horizon(&self) -> bool {
+        self.horizon_ms() < u64::MAX
+    }
+
     pub(crate) fn index(&self, keyspace: u32) -> Option<&BTreeMap<Bytes, Mark>> {
         self.keyspaces.get(&keyspace).map(|it| &it.index)
     }
