@@ -34,6 +34,7 @@
 //! - `shared_values`: finds values that a segment already contains.
 //! - `number`: tracks which segments the engine contains.
 //! - `memtable`: the writes of one segment, in memory. `key_filter` summarises its deletes.
+//! - `value_blocks`: reusable memory for large values.
 //! - `layers`: merges memtables and engine for range reads.
 //! - `gaps`: ranges that those reads can skip.
 //! - `flush`: writes a memtable to the engine.
@@ -58,6 +59,7 @@ mod shared_values;
 mod space;
 mod survey;
 mod synced;
+mod value_blocks;
 mod verify;
 
 use std::io;
@@ -90,6 +92,7 @@ use layers::MergedScan;
 use log::Log;
 use memtable::{Memtable, Writes};
 use synced::SyncedFile;
+use value_blocks::ValueBlocks;
 
 pub(crate) use carryover::Carryover;
 #[cfg(feature = "fjall")]
@@ -130,6 +133,8 @@ pub struct Wal<B: Backend> {
     file_requested: AtomicBool,
     /// The current segment. Holding this lock excludes all other writes.
     log: Mutex<Log>,
+    /// Lock it after `log`.
+    value_blocks: Mutex<ValueBlocks>,
     /// Estimated memory of the active memtable's entries. Changed only while holding `log`.
     memtable_bytes: AtomicU64,
     /// The same for the memtable that was sealed last.
@@ -364,6 +369,7 @@ impl<B: Backend> Wal<B> {
             shared,
             file_requested: AtomicBool::new(false),
             log: Mutex::new(log),
+            value_blocks: Mutex::new(ValueBlocks::new(log_bytes)),
             memtable_bytes: AtomicU64::new(0),
             sealed_bytes: AtomicU64::new(0),
             used_bytes_hint: AtomicU64::new(0),
@@ -415,7 +421,8 @@ impl<B: Backend> Wal<B> {
         self.record_log_writes(log, batch);
         log.add(batch);
         let bytes = self.memtable_bytes.load(Ordering::Relaxed);
-        let bytes = bytes.saturating_add_signed(table.write(&batch.ops));
+        let growth = table.write(&batch.ops, &mut self.value_blocks.lock());
+        let bytes = bytes.saturating_add_signed(growth);
         self.memtable_bytes.store(bytes, Ordering::Relaxed);
         (self.used_bytes_hint).store(self.used_bytes(log), Ordering::Relaxed);
         if !self.file_requested.load(Ordering::Relaxed) {
@@ -463,6 +470,8 @@ impl<B: Backend> Wal<B> {
             Ok(next)
         };
         *log = begin(log).map_err(|error| self.shared.fail_io(&error))?;
+        // Free blocks use the budget of the second memtable, which is now needed.
+        self.value_blocks.lock().shrink();
         let next = Arc::new(self.shared.tables.read().active.successor());
         let sealed_bytes = self.memtable_bytes.swap(0, Ordering::Relaxed);
         self.sealed_bytes.store(sealed_bytes, Ordering::Relaxed);
@@ -677,9 +686,11 @@ impl<B: Backend> Backend for Wal<B> {
 
     fn memory_use(&self) -> MemoryUse {
         let mut used = self.shared.engine.memory_use();
-        used.memtables_bytes += self.memtable_bytes.load(Ordering::Relaxed);
-        if self.shared.tables.read().sealed.is_some() {
-            used.memtables_bytes += self.sealed_bytes.load(Ordering::Relaxed);
+        used.memtables_bytes += self.value_blocks.lock().bytes();
+        let tables = self.shared.tables.read();
+        let sealed = tables.sealed.iter().zip([&self.sealed_bytes]);
+        for (table, bytes) in sealed.chain([(&tables.active, &self.memtable_bytes)]) {
+            used.memtables_bytes += table.unpooled_bytes(bytes.load(Ordering::Relaxed));
         }
         used
     }

@@ -10,7 +10,8 @@
 //! snapshot.
 //!
 //! A put copies the entry into a single allocation, and a get copies the value out. An entry thus
-//! has little overhead and never keeps a receive buffer alive.
+//! has little overhead and never keeps a receive buffer alive. Only a memtable also stores
+//! values by reference.
 //!
 //! - `run`: sorted entries with a common prefix.
 //! - `entry`: the layout of one entry.
@@ -43,6 +44,8 @@ use capacity::Capacity;
 use entry::{Entry, SplitKey};
 use occupancy::Occupancy;
 use run::{FIRST_CHUNK_BYTES, Near, Run};
+
+pub(crate) use entry::NewValue;
 
 const SLOTS: usize = 16384;
 
@@ -88,7 +91,7 @@ impl Shard {
         for op in ops {
             let key = SplitKey::new(op.key());
             match op {
-                Op::Put(_, value) => self.put(&key, value),
+                Op::Put(_, value) => self.put(&key, NewValue::Copied(value)),
                 Op::Delete(_) => self.delete(&key),
             }
         }
@@ -135,7 +138,7 @@ impl Shard {
         Some(self.runs[self.find(&key).ok()?].near(&key))
     }
 
-    fn put(&mut self, key: &SplitKey<'_>, value: &[u8]) {
+    fn put(&mut self, key: &SplitKey<'_>, value: NewValue<'_>) {
         self.bytes += (key.bytes.len() + value.len()) as u64;
         let replaced = match self.find(key) {
             Ok(at) => {
@@ -229,6 +232,9 @@ impl Default for Memory {
 }
 
 impl Memory {
+    /// The memory of an empty engine in bytes.
+    pub(crate) const EMPTY_BYTES: u64 = (SHARDS * size_of::<RwLock<Shard>>()) as u64;
+
     /// Creates an empty engine without a memory limit.
     pub fn new() -> Memory {
         let shards = (0..SHARDS).map(|_| RwLock::default()).collect();
@@ -304,6 +310,11 @@ impl Memory {
     /// Stores `value` under `key`, without atomicity with other writes. Returns the change in
     /// memory use, in bytes.
     pub(crate) fn put(&self, key: &[u8], value: &[u8]) -> i64 {
+        self.insert(key, NewValue::Copied(value))
+    }
+
+    /// Like [`Memory::put`], for a value that need not be copied.
+    pub(crate) fn insert(&self, key: &[u8], value: NewValue<'_>) -> i64 {
         self.change(key, |shard, key| shard.put(key, value))
     }
 

@@ -11,6 +11,8 @@ const WORDS: usize = 1 << 15;
 pub(super) struct KeyFilter(Box<[AtomicU64]>);
 
 impl KeyFilter {
+    pub(super) const BYTES: u64 = (WORDS * size_of::<AtomicU64>()) as u64;
+
     pub(super) fn new() -> KeyFilter {
         KeyFilter((0..WORDS).map(|_| AtomicU64::new(0)).collect())
     }

@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -16,13 +17,18 @@ use parking_lot::Mutex;
 use super::gaps::Gaps;
 use super::key_filter::KeyFilter;
 use super::sequential::SlotOrder;
+use super::value_blocks::ValueBlocks;
 use crate::backend::page::Direction;
 use crate::backend::{Backend, Op};
-use crate::engines::memory::Memory;
-use crate::key_encoding::after;
+use crate::engines::memory::{Memory, NewValue};
+use crate::key_encoding::{StoreKey, after};
 
 /// The value of a tombstone that replaced a put in the same memtable. Others are empty.
 const REPLACED_PUT: &[u8] = &[1];
+
+/// A Raft log entry of at least this size is not copied, because its replica keeps the same buffer
+/// until it deletes the entry.
+const MIN_SHARED_ENTRY_BYTES: usize = 4 << 10;
 
 /// The latest write to each key: a value, or `None` for a delete.
 pub(super) type Writes = BTreeMap<Bytes, Option<Bytes>>;
@@ -33,6 +39,8 @@ pub(super) struct Memtable {
     /// Allocated by the first delete.
     tombstones: OnceLock<Memory>,
     tombstone_filter: KeyFilter,
+    /// The size of all values that were copied into [`ValueBlocks`].
+    pooled_bytes: AtomicU64,
     pub(super) gaps: Mutex<Gaps>,
     pub(super) slot_order: Mutex<SlotOrder>,
 }
@@ -50,6 +58,7 @@ impl Memtable {
             values: Memory::new(),
             tombstones: OnceLock::new(),
             tombstone_filter: KeyFilter::new(),
+            pooled_bytes: AtomicU64::new(0),
             gaps: Mutex::default(),
             slot_order: Mutex::default(),
         }
@@ -78,7 +87,7 @@ impl Memtable {
     }
 
     /// Applies operations in order. Returns the change in memory use, in bytes.
-    pub(super) fn write(&self, ops: &[Op]) -> i64 {
+    pub(super) fn write(&self, ops: &[Op], blocks: &mut ValueBlocks) -> i64 {
         if ops.len() > 1 {
             // Prefetch the positions of all keys before the first insert.
             let keys: Vec<&[u8]> = ops.iter().map(|op| &op.key()[..]).collect();
@@ -86,10 +95,31 @@ impl Memtable {
         }
         self.slot_order.lock().record(ops);
         let growth = ops.iter().map(|op| match op {
-            Op::Put(key, value) => self.values.put(key, value),
+            Op::Put(key, value) => self.put(key, value, blocks),
             Op::Delete(key) => self.delete(key),
         });
         growth.sum()
+    }
+
+    /// Returns the memory outside [`ValueBlocks`], given the sum of [`Memtable::write`]'s results.
+    pub(super) fn unpooled_bytes(&self, entry_bytes: u64) -> u64 {
+        let tables = 1 + u64::from(self.tombstones.get().is_some());
+        let entry_bytes = entry_bytes.saturating_sub(self.pooled_bytes.load(Ordering::Relaxed));
+        entry_bytes + tables * Memory::EMPTY_BYTES + KeyFilter::BYTES
+    }
+
+    /// Returns the change in memory use.
+    fn put(&self, key: &[u8], value: &Bytes, blocks: &mut ValueBlocks) -> i64 {
+        if value.len() >= MIN_SHARED_ENTRY_BYTES && StoreKey::is_log(key) {
+            return self.values.insert(key, NewValue::Shared(value));
+        }
+        // A removed value stays in its block, so blocks are not for keys that change repeatedly.
+        if !blocks.accepts(value) || StoreKey::is_short_lived(key) || self.look(key, &mut |_| ()) {
+            return self.values.put(key, value);
+        }
+        (self.pooled_bytes).fetch_add(value.len() as u64, Ordering::Relaxed);
+        self.values
+            .insert(key, NewValue::Pooled(&blocks.pack(value)))
     }
 
     /// Returns the change in memory use.

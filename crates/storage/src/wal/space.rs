@@ -81,8 +81,10 @@ impl<B: Backend> Wal<B> {
         self.shared.engine.discard(discard)
     }
 
-    /// Flushes an idle segment, and shrinks the segment files if the store has shrunk.
+    /// Flushes an idle segment, and shrinks the segment files if the store has shrunk. Also
+    /// releases the spare memory of an idle WAL.
     pub(super) fn tidy_segments(&self) -> Result<(), Error> {
+        self.value_blocks.lock().shrink_if_idle();
         let (engine_bytes, segment_bytes) = (self.observe_size(), self.shared.log_bytes);
         let engine = self.shared.engine.stats();
         let log = self.log.lock();

@@ -7,11 +7,12 @@
 //!
 //! The prefix and stem are common to all entries of a run (see `run`). The head is stored inline.
 //! It contains the hash and the start of the client's key, so it decides almost every comparison.
-//! The rest of the key shares one heap allocation with the value.
+//! The rest of the key shares one heap allocation with the value, unless that is in another buffer.
 
 use std::cmp::Ordering;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use crate::backend::packed::PackedEntries;
 use crate::engines::prefetch;
@@ -23,38 +24,107 @@ const PART_BYTES: usize = 8;
 const HEAD_BYTES: usize = 2 * PART_BYTES;
 /// Size of the key length at the start of a tail.
 const LENGTH_BYTES: usize = 4;
+/// Number of leading bytes of a tail or value to prefetch.
+const PREFETCH_BYTES: usize = 256;
 
 /// An entry: 24 bytes in its run, plus one heap allocation.
 pub(super) struct Entry {
     /// The 8 key bytes after the prefix and stem, zero-padded.
     head: u64,
+    tail: Tail,
+}
+
+const _: () = assert!(size_of::<Entry>() <= 24);
+
+enum Tail {
     /// The key's length excluding the stem, the rest of the key, and the value.
-    tail: Box<[u8]>,
+    Inline(Box<[u8]>),
+    External(Box<External>),
+}
+
+/// The tail of an entry whose value is in another buffer.
+struct External {
+    /// The key's length excluding the stem, and the rest of the key.
+    key: SmallVec<[u8; 40]>,
+    value: Bytes,
+    is_pooled: bool,
+}
+
+/// A value to store, and the way in which its entry holds it.
+#[derive(Clone, Copy)]
+pub(crate) enum NewValue<'a> {
+    /// The entry has its own copy.
+    Copied(&'a [u8]),
+    /// The entry refers to the value, and keeps its buffer alive.
+    Shared(&'a Bytes),
+    /// The same for a buffer with other entries' values. Removing the entry frees no part of that
+    /// buffer, so the value still counts towards the size of its shard.
+    Pooled(&'a Bytes),
+}
+
+impl NewValue<'_> {
+    pub(super) fn len(self) -> usize {
+        match self {
+            NewValue::Copied(value) => value.len(),
+            NewValue::Shared(value) | NewValue::Pooled(value) => value.len(),
+        }
+    }
 }
 
 impl Entry {
-    pub(super) fn new(key: &SplitKey<'_>, value: &[u8]) -> Entry {
+    pub(super) fn new(key: &SplitKey<'_>, value: NewValue<'_>) -> Entry {
         let length = u32::try_from(key.length).expect("a key is shorter than 4 GiB");
-        Entry {
-            head: key.head,
-            tail: [&length.to_le_bytes()[..], key.rest, value].concat().into(),
-        }
+        let length = &length.to_le_bytes()[..];
+        let tail = match value {
+            NewValue::Copied(value) => Tail::Inline([length, key.rest, value].concat().into()),
+            NewValue::Shared(bytes) | NewValue::Pooled(bytes) => {
+                Tail::External(Box::new(External {
+                    key: length.iter().chain(key.rest).copied().collect(),
+                    value: bytes.clone(),
+                    is_pooled: matches!(value, NewValue::Pooled(_)),
+                }))
+            }
+        };
+        let head = key.head;
+        Entry { head, tail }
     }
 
     /// Replaces the value.
-    pub(super) fn replace(&mut self, key: &SplitKey<'_>, value: &[u8]) {
+    pub(super) fn replace(&mut self, key: &SplitKey<'_>, value: NewValue<'_>) {
         let offset = self.value_begins();
-        if self.tail.len() - offset == value.len() {
-            self.tail[offset..].copy_from_slice(value);
-        } else {
-            *self = Entry::new(key, value);
+        match (&mut self.tail, value) {
+            (Tail::Inline(tail), NewValue::Copied(value)) if tail.len() - offset == value.len() => {
+                tail[offset..].copy_from_slice(value);
+            }
+            _ => *self = Entry::new(key, value),
         }
     }
 
     /// Prefetches the tail, or its start if it is long.
     pub(super) fn prefetch(&self) {
-        const MAX_BYTES: usize = 256;
-        prefetch::fetch_all(&self.tail[..self.tail.len().min(MAX_BYTES)]);
+        match &self.tail {
+            Tail::Inline(tail) => prefetch::fetch_all(&tail[..tail.len().min(PREFETCH_BYTES)]),
+            Tail::External(tail) => {
+                prefetch::fetch(&tail.key);
+                prefetch::fetch(&tail.value);
+            }
+        }
+    }
+
+    /// Reads the tail if the value is in another buffer, and prefetches the start of that value.
+    pub(super) fn prefetch_external(&self) {
+        if let Tail::External(tail) = &self.tail {
+            prefetch::fetch_all(&tail.value[..tail.value.len().min(PREFETCH_BYTES)]);
+        }
+    }
+
+    /// Returns the tail, without a value in another buffer.
+    #[inline]
+    fn tail(&self) -> &[u8] {
+        match &self.tail {
+            Tail::Inline(tail) => tail,
+            Tail::External(tail) => &tail.key,
+        }
     }
 
     pub(super) fn head(&self) -> u64 {
@@ -93,12 +163,18 @@ impl Entry {
     }
 
     pub(super) fn value(&self) -> &[u8] {
-        &self.tail[self.value_begins()..]
+        match &self.tail {
+            Tail::Inline(tail) => &tail[self.value_begins()..],
+            Tail::External(tail) => &tail.value,
+        }
     }
 
-    /// Returns the size of the key and value, excluding the stem.
+    /// Returns the size of the key and value, excluding the stem and a pooled value.
     pub(super) fn bytes(&self) -> u64 {
-        (self.length() + self.tail.len() - self.value_begins()) as u64
+        match &self.tail {
+            Tail::External(tail) if tail.is_pooled => self.length() as u64,
+            _ => (self.length() + self.value().len()) as u64,
+        }
     }
 
     /// Returns the key and value, given the run's prefix and stem.
@@ -116,7 +192,7 @@ impl Entry {
     }
 
     fn length(&self) -> usize {
-        let [a, b, c, d, ..] = *self.tail else {
+        let [a, b, c, d, ..] = *self.tail() else {
             return 0;
         };
         u32::from_le_bytes([a, b, c, d]) as usize
@@ -127,7 +203,7 @@ impl Entry {
     }
 
     fn rest(&self) -> &[u8] {
-        &self.tail[LENGTH_BYTES..self.value_begins()]
+        &self.tail()[LENGTH_BYTES..self.value_begins()]
     }
 }
 

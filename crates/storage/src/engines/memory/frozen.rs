@@ -3,7 +3,9 @@
 use bytes::Bytes;
 use parking_lot::{RwLock, RwLockReadGuard};
 
-use super::{Memory, Shard};
+use super::entry::Entry;
+use super::{Memory, NO_SLOT_SHARD, Shard};
+use crate::engines::prefetch;
 
 /// A table whose writers are blocked.
 pub(crate) struct Frozen<'a> {
@@ -18,21 +20,39 @@ impl<'a> Frozen<'a> {
         let runs = |shard: usize| (0..shards[shard].runs.len()).map(move |run| (shard, run));
         let mut order: Vec<_> = (0..shards.len()).flat_map(runs).collect();
         // The first four bytes of a key determine its shard, and each shard is sorted already.
-        order.sort_by_cached_key(|(shard, run)| {
-            let (key, _) = shards[*shard].runs[*run].entries().next()?;
-            Some([0, 1, 2, 3].map(|at| key.get(at).copied()))
+        // Shorter keys have no slot, and precede the keys that continue with zeros.
+        order.sort_by_cached_key(|&(shard, run)| {
+            (
+                shards[shard].runs[run].prefix() >> 32,
+                shard != NO_SLOT_SHARD,
+            )
         });
         Frozen { shards, order }
     }
 
-    /// Returns the size of all keys and values.
+    /// Returns the size of all keys and values, including pooled values that were removed.
     pub(crate) fn bytes(&self) -> u64 {
         self.shards.iter().map(|shard| shard.bytes).sum()
     }
 
     /// Returns the entries in key order.
     pub(crate) fn entries(&self) -> impl Iterator<Item = (Bytes, &[u8])> {
-        self.order.iter().flat_map(|run| self.run_entries(*run))
+        self.order.iter().enumerate().flat_map(|(at, run)| {
+            self.prefetch_after(at);
+            self.run_entries(*run)
+        })
+    }
+
+    /// Prefetches the runs that follow position `at` of the order, since most have only a few entries.
+    /// Each step reads the data that the step above it prefetched in an earlier call.
+    fn prefetch_after(&self, at: usize) {
+        let chunk = |distance: usize| match self.order.get(at + distance) {
+            Some(&(shard, run)) => self.shards[shard].runs[run].first_chunk(),
+            None => &[],
+        };
+        prefetch::fetch_all(chunk(5));
+        chunk(3).iter().for_each(Entry::prefetch);
+        chunk(1).iter().for_each(Entry::prefetch_external);
     }
 
     /// Returns the entries whose keys start with `prefix`, in key order. It must have at most four

@@ -16,7 +16,7 @@ use std::cmp::Ordering;
 use bytes::Bytes;
 use smallvec::{SmallVec, smallvec};
 
-use super::entry::{CommonBytes, Entry, SplitKey, Stem};
+use super::entry::{CommonBytes, Entry, NewValue, SplitKey, Stem};
 use crate::backend::packed::PackedEntries;
 use crate::backend::page::PageLimit;
 use crate::backend::span::SpanRequest;
@@ -79,7 +79,7 @@ type Position = (usize, usize);
 
 impl Run {
     /// Creates a run with one entry.
-    pub(super) fn of(key: &SplitKey<'_>, value: &[u8]) -> Run {
+    pub(super) fn of(key: &SplitKey<'_>, value: NewValue<'_>) -> Run {
         let mut entries = Vec::with_capacity(FIRST_ENTRIES);
         entries.push(Entry::new(key, value));
         let first_head = key.head;
@@ -236,7 +236,7 @@ impl Run {
     }
 
     /// Stores `value` under `key`. Returns the size of the replaced key and value, if any.
-    pub(super) fn put(&mut self, key: &SplitKey<'_>, value: &[u8]) -> Option<u64> {
+    pub(super) fn put(&mut self, key: &SplitKey<'_>, value: NewValue<'_>) -> Option<u64> {
         match self.find(key) {
             Ok((at, position)) => {
                 let stem = self.stem.len() as u64;
@@ -252,7 +252,7 @@ impl Run {
         }
     }
 
-    fn insert(&mut self, mut position: Position, key: &SplitKey<'_>, value: &[u8]) {
+    fn insert(&mut self, mut position: Position, key: &SplitKey<'_>, value: NewValue<'_>) {
         if self.chunks[position.0].entries.len() == CHUNK_ENTRIES {
             position = self.rebalance(position, key);
         }
@@ -343,9 +343,22 @@ impl Run {
         }
     }
 
-    /// Returns all entries in key order.
+    /// Returns the first 8 bytes of all keys, zero-padded.
+    pub(super) fn prefix(&self) -> u64 {
+        self.prefix
+    }
+
+    /// Returns the entries of the first chunk.
+    pub(super) fn first_chunk(&self) -> &[Entry] {
+        self.chunks.first().map_or(&[], |chunk| &chunk.entries)
+    }
+
+    /// Returns all entries in key order. Those of a chunk are prefetched together.
     pub(super) fn entries(&self) -> impl Iterator<Item = (Bytes, &[u8])> {
-        let entries = self.chunks.iter().flat_map(|chunk| &chunk.entries);
+        let entries = self.chunks.iter().flat_map(|chunk| {
+            chunk.entries.iter().for_each(Entry::prefetch);
+            &chunk.entries
+        });
         entries.map(|entry| entry.to_pair(self.prefix, &self.stem))
     }
 
@@ -449,9 +462,9 @@ mod tests {
     /// Returns a run with these keys, each stored as its own value.
     fn filled(keys: impl IntoIterator<Item = u64>) -> Run {
         let keys: Vec<Vec<u8>> = keys.into_iter().map(key).collect();
-        let mut run = Run::of(&SplitKey::new(&keys[0]), &keys[0]);
+        let mut run = Run::of(&SplitKey::new(&keys[0]), NewValue::Copied(&keys[0]));
         for key in &keys[1..] {
-            assert_eq!(run.put(&SplitKey::new(key), key), None);
+            assert_eq!(run.put(&SplitKey::new(key), NewValue::Copied(key)), None);
         }
         run
     }
@@ -512,7 +525,10 @@ mod tests {
             } else {
                 let old = map.insert(key.clone(), turn % 40);
                 let old = old.map(|value| 16 + value as u64);
-                assert_eq!(run.put(&split_key, &vec![7; turn % 40]), old);
+                assert_eq!(
+                    run.put(&split_key, NewValue::Copied(&vec![7; turn % 40])),
+                    old
+                );
             }
             assert_eq!(run.entries().count(), map.len());
             if turn % 50 == 0 {

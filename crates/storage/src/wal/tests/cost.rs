@@ -269,3 +269,49 @@ fn memtable_of_small_entries_is_sealed_before_the_segment_is_full() {
     }
     assert!((LIMIT / 500..LIMIT / 200).contains(&entries), "{entries}");
 }
+
+#[test]
+fn memtable_refers_to_a_large_log_entry_until_its_truncation() {
+    let dir = tempfile::tempdir().unwrap();
+    let wal = open_large(&Disk::default(), dir.path());
+    let entry = Bytes::from(vec![7; 16_000]);
+    write(&wal, [Op::Put(log_entry(1), entry.clone())].into_iter());
+    let mut is_shared = |value: Option<&[u8]>| assert!(std::ptr::eq(value.unwrap(), &*entry));
+    wal.look(&log_entry(1), &mut is_shared).unwrap();
+    delete_all(&wal, [log_entry(1)].into_iter());
+    assert!(entry.is_unique());
+    assert!(wal.memtable_bytes.load(Ordering::Relaxed) < 2_000);
+}
+
+#[test]
+fn blocks_serve_the_next_memtable_and_are_released_when_idle() {
+    let dir = tempfile::tempdir().unwrap();
+    let wal = open_large(&Disk::default(), dir.path());
+    let empty_bytes = wal.memory_use().memtables_bytes;
+    for round in 0..3 {
+        let value = |n: u64| Bytes::from(vec![n as u8 + round; 16 << 10]);
+        write(&wal, (0..128).map(|n| Op::Put(element(n), value(n))));
+        assert!((0..128).all(|n| wal.get(&element(n)) == Ok(Some(value(n)))));
+        assert_eq!((wal.memory_use().memtables_bytes - empty_bytes) >> 20, 2);
+        let table = Arc::clone(&wal.shared.tables.read().active);
+        flush(&wal);
+        rkv_testkit::eventually(|| Arc::strong_count(&table) == 1);
+        assert_eq!(wal.value_blocks.lock().bytes(), 2 << 20);
+        assert!((0..128).all(|n| wal.get(&element(n)) == Ok(Some(value(n)))));
+    }
+    (0..2).for_each(|_| wal.tidy_segments().unwrap());
+    assert_eq!(wal.memory_use().memtables_bytes, empty_bytes);
+}
+
+#[test]
+fn repeatedly_written_key_leaves_one_value_in_a_block_which_still_counts() {
+    let dir = tempfile::tempdir().unwrap();
+    let wal = open_large(&Disk::default(), dir.path());
+    for n in 0..30 {
+        let value = Bytes::from(vec![n; 10_000]);
+        write(&wal, [Op::Put(element(0), value.clone())].into_iter());
+        assert_eq!(wal.get(&element(0)), Ok(Some(value)));
+        delete_all(&wal, (n % 3 == 2).then(|| element(0)).into_iter());
+    }
+    assert_eq!(wal.memtable_bytes.load(Ordering::Relaxed) / 10_000, 1);
+}
