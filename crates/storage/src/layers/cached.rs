@@ -37,12 +37,13 @@ use entry_table::CachedEntry;
 use interval_map::Change;
 use intervals::IntervalCache;
 
-/// The interval cache gets 1/3 of the capacity.
+/// The interval cache gets up to 1/3 of the capacity, and the entry cache the remainder.
 const INTERVAL_SHARE: u64 = 3;
 
 /// An engine with caches of recently used entries and key intervals.
 pub struct Cached<B> {
     engine: B,
+    capacity: u64,
     entries: EntryCache,
     intervals: IntervalCache,
     corruption: Arc<CorruptionLog>,
@@ -60,7 +61,8 @@ impl<B: Backend> Cached<B> {
     pub fn with_capacity(engine: B, bytes: u64) -> Cached<B> {
         Cached {
             engine,
-            entries: EntryCache::new(bytes - bytes / INTERVAL_SHARE),
+            capacity: bytes,
+            entries: EntryCache::new(bytes),
             intervals: IntervalCache::new(bytes / INTERVAL_SHARE),
             corruption: Arc::default(),
             purged_removals: AtomicU64::new(0),
@@ -83,6 +85,11 @@ impl<B: Backend> Cached<B> {
         &self.intervals
     }
 
+    /// Takes the memory that the interval cache has reserved from the entry cache.
+    fn rebalance(&self) {
+        (self.entries).shrink_to(self.capacity - self.intervals.reserved_bytes());
+    }
+
     /// Reads a key that the entry cache lacks, and caches the result.
     fn fetch(&self, key: &[u8], miss: Miss) -> Result<Option<Bytes>, Error> {
         let value = match self.current_intervals().get(key) {
@@ -97,6 +104,7 @@ impl<B: Backend> Cached<B> {
     fn record(&self, key: &[u8], change: Change<'_>, removals: u64) {
         // Intervals first, because the entry cache is filled from them.
         self.intervals.write(key, change);
+        self.rebalance();
         let value = match change {
             Change::Put(value) => Some(value),
             Change::Delete | Change::Unknown => None,
@@ -154,7 +162,11 @@ impl<B: Backend> Backend for Cached<B> {
     fn read_span(&self, request: SpanRequest<'_>, span: &mut Span) -> Result<(), Error> {
         match request.caching {
             Caching::Bypass => self.engine.read_span(request, span),
-            _ => (self.current_intervals()).read_span(&self.engine, request, span),
+            _ => {
+                let result = (self.current_intervals()).read_span(&self.engine, request, span);
+                self.rebalance();
+                result
+            }
         }
     }
 

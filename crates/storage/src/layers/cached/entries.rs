@@ -4,6 +4,7 @@
 //! if its shard has had no write since before that read, so it is never stale.
 
 use std::hash::{BuildHasher, RandomState};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::RwLock;
 use smallvec::SmallVec;
@@ -24,7 +25,7 @@ const PREFETCH_KEYS: usize = 16;
 pub(super) struct EntryCache {
     /// A power of two.
     shards: Box<[RwLock<Shard>]>,
-    shard_bytes: usize,
+    shard_bytes: AtomicUsize,
     seed: u64,
 }
 
@@ -58,8 +59,21 @@ impl EntryCache {
         let shards = shards.clamp(MIN_SHARDS, MAX_SHARDS);
         EntryCache {
             shards: (0..shards).map(|_| RwLock::default()).collect(),
-            shard_bytes: max_bytes / shards,
+            shard_bytes: AtomicUsize::new(max_bytes / shards),
             seed: RandomState::new().hash_one(()),
+        }
+    }
+
+    fn shard_bytes(&self) -> usize {
+        self.shard_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Lowers the capacity to `max_bytes` if it is higher, and evicts the excess.
+    pub(super) fn shrink_to(&self, max_bytes: u64) {
+        let bytes = usize::try_from(max_bytes).unwrap_or(usize::MAX) >> self.shards.len().ilog2();
+        if bytes < self.shard_bytes() {
+            self.shard_bytes.fetch_min(bytes, Ordering::Relaxed);
+            (self.shards.iter()).for_each(|shard| shard.write().table.evict_to(bytes));
         }
     }
 
@@ -95,19 +109,18 @@ impl EntryCache {
         if let Some(entry) = CachedEntry::new(hash, key, value) {
             let mut shard = shard.write();
             if shard.writes == miss.writes && shard.enter(miss.generation) {
-                shard.table.insert(entry, self.shard_bytes);
+                shard.table.insert(entry, self.shard_bytes());
             }
         }
     }
 
-    /// Caches a value that the engine has received, or for `None` evicts the key.
+    /// Follows a put that the engine has received, or for `None` evicts the key.
     pub(super) fn write(&self, key: &[u8], value: Option<&[u8]>, generation: u64) {
         let (shard, hash) = self.locate(key);
-        let entry = value.and_then(|value| CachedEntry::new(hash, key, Some(value)));
         let mut shard = shard.write();
         shard.writes += 1;
-        match entry.filter(|_| shard.enter(generation)) {
-            Some(entry) => shard.table.insert(entry, self.shard_bytes),
+        match value.filter(|_| shard.enter(generation)) {
+            Some(value) => shard.table.write(hash, key, value, self.shard_bytes()),
             None => drop(shard.table.remove(hash, key)),
         }
     }

@@ -6,7 +6,7 @@
 
 use std::sync::atomic::{AtomicU8, Ordering};
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 use crate::engines::prefetch;
 
@@ -16,7 +16,14 @@ const MAX_ENTRY_BYTES: usize = u16::MAX as usize;
 /// A smaller value is copied for its reader, because sharing it needs a lasting allocation.
 const MIN_SHARED_BYTES: usize = 2 << 10;
 
+/// A written value of at least this size displaces no entries, unless it replaces a cached value.
+/// Otherwise a load would copy each value into the cache only to evict it unread.
+const MIN_BULKY_BYTES: usize = 512;
+
 const MIN_SLOTS: usize = 8;
+
+/// Spreads consecutive evictions over the table. It is odd, so the hand reaches every slot.
+const EVICTION_STRIDE: usize = 40_503;
 
 /// The number of passes of the hand that a frequently read entry survives.
 const MAX_USES: u8 = 3;
@@ -58,10 +65,21 @@ impl CachedEntry {
         })
     }
 
-    /// Returns the size of the allocation, which the allocator rounds up.
-    fn cost(&self) -> usize {
-        self.key_and_value.len() * 9 / 8 + 16
+    /// Replaces the value with one of the same length. Allocates only if a reader shares it.
+    fn overwrite(&mut self, value: &[u8]) {
+        let mut buffer = BytesMut::from(std::mem::take(&mut self.key_and_value));
+        buffer[self.key_bytes.into()..].copy_from_slice(value);
+        self.key_and_value = buffer.freeze();
     }
+
+    fn cost(&self) -> usize {
+        allocation_bytes(self.key_and_value.len())
+    }
+}
+
+/// Returns the size of an allocation of `bytes`, which the allocator rounds up.
+fn allocation_bytes(bytes: usize) -> usize {
+    bytes * 9 / 8 + 16
 }
 
 /// A hash table of entries.
@@ -116,6 +134,26 @@ impl EntryTable {
         }
     }
 
+    /// Caches a value that was written, or else evicts its key.
+    pub(super) fn write(&mut self, hash: u32, key: &[u8], value: &[u8], max_bytes: usize) {
+        let at = self.find(hash, key).map(|(at, _)| at);
+        let old = at.and_then(|at| self.slots[at].as_mut());
+        let is_admitted = match old.filter(|old| old.has_value) {
+            Some(old) if old.value().map(<[u8]>::len) == Some(value.len()) => {
+                return old.overwrite(value);
+            }
+            Some(_) => true,
+            None => {
+                value.len() < MIN_BULKY_BYTES
+                    || self.bytes() + allocation_bytes(key.len() + value.len()) <= max_bytes
+            }
+        };
+        match is_admitted.then(|| CachedEntry::new(hash, key, Some(value))) {
+            Some(Some(entry)) => self.insert(entry, max_bytes),
+            _ => drop(at.and_then(|at| self.remove_at(at))),
+        }
+    }
+
     /// Adds or replaces an entry, and evicts others to stay within `max_bytes`.
     pub(super) fn insert(&mut self, mut entry: CachedEntry, max_bytes: usize) {
         if let Some(replaced) = self.remove(entry.hash, entry.key()) {
@@ -134,12 +172,26 @@ impl EntryTable {
             } else if self.len == 0 {
                 return;
             }
-            match self.slots[hand].as_mut().map(|it| it.uses.get_mut()) {
-                Some(0) => drop(self.remove_at(hand)),
-                Some(uses) => *uses -= 1,
-                None => {}
-            }
+            self.age(hand);
             hand = self.wrap(hand + 1);
+        }
+    }
+
+    /// Evicts entries to stay within `max_bytes`.
+    pub(super) fn evict_to(&mut self, max_bytes: usize) {
+        let mut hand = self.entry_bytes;
+        while self.len > 0 && self.bytes() > max_bytes {
+            hand = self.wrap(hand + EVICTION_STRIDE);
+            self.age(hand);
+        }
+    }
+
+    /// Lowers the use count of a slot's entry, or evicts it if that is zero.
+    fn age(&mut self, at: usize) {
+        match self.slots[at].as_mut().map(|it| it.uses.get_mut()) {
+            Some(0) => drop(self.remove_at(at)),
+            Some(uses) => *uses -= 1,
+            None => {}
         }
     }
 

@@ -8,6 +8,7 @@
 //! read that fails adds nothing, so a corrupt entry is never recorded as absent.
 
 use std::ops::Range;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use parking_lot::{RwLock, RwLockWriteGuard};
@@ -26,10 +27,15 @@ const MIN_FILL_ENTRIES: usize = 16;
 /// The same if it continues an interval, as the reader of a queue does.
 const MIN_SEQUENTIAL_FILL_ENTRIES: usize = 128;
 
+/// The cache reserves its capacity in steps of this size, as it needs them.
+const RESERVATION_BYTES: usize = 256 << 10;
+
 /// A cache of key intervals.
 pub(super) struct IntervalCache {
     state: RwLock<State>,
     max_bytes: usize,
+    /// Changed only while `state` is locked for writing.
+    reserved_bytes: AtomicUsize,
 }
 
 #[derive(Default)]
@@ -45,11 +51,26 @@ impl IntervalCache {
         IntervalCache {
             state: RwLock::default(),
             max_bytes: usize::try_from(max_bytes).unwrap_or(usize::MAX),
+            reserved_bytes: AtomicUsize::new(0),
         }
     }
 
     pub(super) fn bytes(&self) -> u64 {
         self.state.read().map.bytes() as u64
+    }
+
+    /// Returns the part of the capacity that the cache has needed so far. Takes no lock.
+    pub(super) fn reserved_bytes(&self) -> u64 {
+        self.reserved_bytes.load(Ordering::Relaxed) as u64
+    }
+
+    /// Evicts the intervals that exceed the capacity, and reserves memory for the others.
+    fn fit(&self, map: &mut IntervalMap) {
+        map.shrink_to(self.max_bytes);
+        if map.bytes() as u64 > self.reserved_bytes() {
+            let bytes = map.bytes().next_multiple_of(RESERVATION_BYTES);
+            (self.reserved_bytes).store(bytes.min(self.max_bytes), Ordering::Relaxed);
+        }
     }
 
     /// See [`IntervalMap::get`].
@@ -118,7 +139,7 @@ impl IntervalCache {
         for (start, interval) in intervals?.into_iter().filter(|_| is_valid) {
             state.map.insert(start, interval);
         }
-        state.map.shrink_to(self.max_bytes);
+        self.fit(&mut state.map);
         span.end_by(next.as_deref());
         Ok(true)
     }
@@ -153,7 +174,7 @@ impl IntervalCache {
         let mut state = self.state.write();
         (state.fills).retain(|(_, range)| *key < *range.start || *range.end <= *key);
         state.map.write(key, change);
-        state.map.shrink_to(self.max_bytes);
+        self.fit(&mut state.map);
     }
 
     /// Evicts the intervals with a key that `is_removed` from the engine, one at a time.

@@ -339,3 +339,41 @@ fn concurrent_fills_leave_no_stale_interval() {
         }
     });
 }
+
+#[test]
+fn entries_use_the_capacity_that_intervals_have_not_needed() {
+    const CAPACITY: u64 = 192 << 10;
+    let cached = Cached::with_capacity(Counting::default(), CAPACITY);
+    write(&cached, 0..ELEMENTS, Some(500));
+    assert!(cached.entries.bytes() > CAPACITY / 10 * 9);
+    read_all(&cached, Caching::Fill).unwrap();
+    assert!(cached.intervals.bytes() > CAPACITY / 6);
+    assert!(cached.memory_use().entry_cache_bytes <= CAPACITY);
+}
+
+#[test]
+fn load_of_large_values_displaces_no_entry() {
+    let cached = Cached::with_capacity(Counting::default(), 192 << 10);
+    write(&cached, 0..ELEMENTS, Some(1_000));
+    assert!((0..10).all(|n| cached.entries.read(&element(n), 0, |_| ()).is_ok()));
+    // A value that is not admitted still replaces a cached absence.
+    assert_eq!(cached.get(&element(ELEMENTS)), Ok(None));
+    write(&cached, ELEMENTS..ELEMENTS + 1, Some(9_000));
+    assert!(cached.get(&element(ELEMENTS)).unwrap().is_some());
+}
+
+#[test]
+fn cached_value_is_overwritten_in_place_unless_a_reader_has_it() {
+    let cached = Cached::new(Counting::default());
+    let put_and_get = |byte| {
+        let mut batch = Batch::default();
+        batch.put(element(0), Bytes::from(vec![byte; 4_000]));
+        cached.apply(&batch).unwrap();
+        cached.get(&element(0)).unwrap().unwrap()
+    };
+    let address = put_and_get(1).as_ptr();
+    let held = put_and_get(2);
+    assert_eq!(held.as_ptr(), address);
+    assert_eq!(put_and_get(3)[..], [3; 4_000]);
+    assert_eq!(held[..], [2; 4_000]);
+}
