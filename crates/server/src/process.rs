@@ -45,7 +45,22 @@ pub fn raise_open_files(connections: u64) {
 
 /// Returns the resident set size in bytes.
 pub fn resident_bytes() -> Option<u64> {
-    let kib: u64 = status("VmRSS:")?.strip_suffix(" kB")?.trim().parse().ok()?;
+    status_bytes("VmRSS:")
+}
+
+/// Returns the kinds of resident memory that the kernel reports, with their sizes in bytes.
+#[doc(hidden)]
+pub fn resident_bytes_by_kind() -> impl Iterator<Item = (&'static str, u64)> {
+    let kinds = [
+        ("anonymous", "RssAnon:"),
+        ("file", "RssFile:"),
+        ("shared", "RssShmem:"),
+    ];
+    (kinds.into_iter()).filter_map(|(kind, field)| Some((kind, status_bytes(field)?)))
+}
+
+fn status_bytes(field: &str) -> Option<u64> {
+    let kib: u64 = status(field)?.strip_suffix(" kB")?.trim().parse().ok()?;
     Some(kib * 1024)
 }
 

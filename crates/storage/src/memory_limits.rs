@@ -81,4 +81,6 @@ pub struct MemoryUse {
     pub memtables_bytes: u64,
     /// The jobs that wait for group commit.
     pub commit_queue_bytes: u64,
+    /// The WAL's write buffer, and the recent Raft log entries that its records can refer to.
+    pub wal_buffer_bytes: u64,
 }

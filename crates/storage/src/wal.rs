@@ -141,6 +141,8 @@ pub struct Wal<B: Backend> {
     sealed_bytes: AtomicU64,
     /// The result of `used_bytes` after the last write, for readers that must not wait for `log`.
     used_bytes_hint: AtomicU64,
+    /// The same for [`Log::memory_bytes`].
+    buffer_bytes: AtomicU64,
     /// Held while records are written to the file without holding `log`. Lock it before `log`.
     pushing: Mutex<()>,
     /// Held during each sync, because of two concurrent syncs only one might see an I/O error. Lock
@@ -373,6 +375,7 @@ impl<B: Backend> Wal<B> {
             memtable_bytes: AtomicU64::new(0),
             sealed_bytes: AtomicU64::new(0),
             used_bytes_hint: AtomicU64::new(0),
+            buffer_bytes: AtomicU64::new(0),
             pushing: Mutex::new(()),
             syncing: Mutex::new(()),
             synced_file: Mutex::new(synced_file),
@@ -420,6 +423,7 @@ impl<B: Backend> Wal<B> {
         let batch = first.as_ref().unwrap_or(batch);
         self.record_log_writes(log, batch);
         log.add(batch);
+        (self.buffer_bytes).store(log.memory_bytes(), Ordering::Relaxed);
         let bytes = self.memtable_bytes.load(Ordering::Relaxed);
         let growth = table.write(&batch.ops, &mut self.value_blocks.lock());
         let bytes = bytes.saturating_add_signed(growth);
@@ -476,6 +480,7 @@ impl<B: Backend> Wal<B> {
         let sealed_bytes = self.memtable_bytes.swap(0, Ordering::Relaxed);
         self.sealed_bytes.store(sealed_bytes, Ordering::Relaxed);
         self.used_bytes_hint.store(0, Ordering::Relaxed);
+        self.buffer_bytes.store(0, Ordering::Relaxed);
         let mut tables = self.shared.tables.write();
         tables.sealed = Some(std::mem::replace(&mut tables.active, next));
         drop(tables);
@@ -686,6 +691,7 @@ impl<B: Backend> Backend for Wal<B> {
 
     fn memory_use(&self) -> MemoryUse {
         let mut used = self.shared.engine.memory_use();
+        used.wal_buffer_bytes = self.buffer_bytes.load(Ordering::Relaxed);
         used.memtables_bytes += self.value_blocks.lock().bytes();
         let tables = self.shared.tables.read();
         let sealed = tables.sealed.iter().zip([&self.sealed_bytes]);

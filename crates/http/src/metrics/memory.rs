@@ -1,9 +1,11 @@
-//! Metrics of the memory budget.
+//! Metrics of the memory budget and of resident memory.
+
+use rkv_server::process;
 
 use super::text::Text;
 use crate::Http;
 
-/// Writes the budget, and the limit and use of its parts.
+/// Writes the budget, the limit and use of its parts, and the kinds of resident memory.
 pub(super) fn write(http: &Http, text: &mut Text) {
     let (node_core, parts) = (&http.node_core, &http.parts);
     let (budget, limits) = (&parts.memory, &parts.memory.storage);
@@ -52,5 +54,12 @@ pub(super) fn write(http: &Http, text: &mut Text) {
     text.gauge_family("rkv_memory_used_bytes", help);
     for (part, _, used) in all {
         text.sample(&[("part", part)], used);
+    }
+    text.sample(&[("part", "wal_buffers")], store.wal_buffer_bytes as f64);
+    let help =
+        "Resident memory in bytes: anonymous (heap and stacks), file (program code) or shared.";
+    text.gauge_family("rkv_memory_resident_bytes", help);
+    for (kind, bytes) in process::resident_bytes_by_kind() {
+        text.sample(&[("kind", kind)], bytes as f64);
     }
 }

@@ -166,6 +166,11 @@ impl Log {
         self.written + self.buffer.len() as u64
     }
 
+    /// Returns the memory of the write buffer and of the entries that are kept for references.
+    pub(super) fn memory_bytes(&self) -> u64 {
+        (self.buffer.capacity() + self.recent_entries.bytes()) as u64
+    }
+
     /// Appends a batch.
     pub(super) fn add(&mut self, batch: &Batch) {
         let begins = self.buffer.len();

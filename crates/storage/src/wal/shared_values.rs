@@ -41,7 +41,7 @@ impl RecentEntries {
         let previous = self.by_address.range(..address).next_back();
         let is_next_chunk = previous.is_some_and(|(start, (it, _))| start + it.len() == address);
         while !is_next_chunk
-            && self.bytes + entry.len() > max_bytes
+            && (self.bytes + entry.len() > max_bytes || self.is_oldest_unused())
             && let Some(oldest) = self.order.pop_front()
         {
             let dropped = self.by_address.remove(&oldest);
@@ -52,6 +52,17 @@ impl RecentEntries {
             self.bytes += entry.len();
             (entry.clone(), offset)
         });
+    }
+
+    /// Returns the size of the entries.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Returns whether the oldest entry can no longer be found, by address or by contents.
+    fn is_oldest_unused(&self) -> bool {
+        let oldest = self.order.front().and_then(|it| self.by_address.get(it));
+        self.order.len() >= MAX_COMPARED_ENTRIES && oldest.is_some_and(|(it, _)| it.is_unique())
     }
 
     /// Returns the ranges of the segment that hold `value`, or `None` if it is not a slice of an
@@ -103,6 +114,18 @@ mod tests {
         assert_eq!(find(10..20), None, "evicted");
         assert_eq!(find(180..210), None, "two entries");
         assert_eq!(find(300..310), None, "no entry");
+    }
+
+    #[test]
+    fn old_entries_are_released_once_no_slice_of_them_exists() {
+        let (mut recent, entry) = (RecentEntries::default(), || Bytes::from(vec![7; 100]));
+        let first = entry();
+        recent.insert(&first, 0, usize::MAX);
+        (1..99).for_each(|n| recent.insert(&entry(), 100 * n, usize::MAX));
+        assert_eq!(extents(&recent, &first), Some(vec![(0, 100)]));
+        drop(first);
+        recent.insert(&entry(), 9_900, usize::MAX);
+        assert_eq!(recent.bytes(), 100 * MAX_COMPARED_ENTRIES);
     }
 
     #[test]

@@ -278,6 +278,7 @@ fn memtable_refers_to_a_large_log_entry_until_its_truncation() {
     write(&wal, [Op::Put(log_entry(1), entry.clone())].into_iter());
     let mut is_shared = |value: Option<&[u8]>| assert!(std::ptr::eq(value.unwrap(), &*entry));
     wal.look(&log_entry(1), &mut is_shared).unwrap();
+    assert!(wal.memory_use().wal_buffer_bytes >= 16_000);
     delete_all(&wal, [log_entry(1)].into_iter());
     assert!(entry.is_unique());
     assert!(wal.memtable_bytes.load(Ordering::Relaxed) < 2_000);
