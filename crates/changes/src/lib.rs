@@ -19,10 +19,13 @@
 //! - `query`: the Redis commands that read the log.
 //! - `status`: retention and the consumers' lag.
 //! - [`mirror`]: applies a base and records to another keyspace.
+//! - `events`: the keyspace events that records carry for a standby.
 //! - `quorum`: the records and the state of a quorum keyspace's log.
 
 mod change;
 mod error;
+#[doc(hidden)]
+pub mod events;
 mod fan_out;
 #[doc(hidden)]
 pub mod history;

@@ -4,7 +4,7 @@
 //! body:         flags (1) | first slot (2) | end slot (2) | clock offset (8) | last ID (8) | item...
 //! item:         0 | key               a delete
 //!               1 | key | value       a put
-//!               2 | changed keys
+//!               2 | changed keys      or keyspace events, if another such item follows
 //! changed keys: cause (1) | key...
 //! ```
 //!
@@ -74,12 +74,12 @@ pub struct RecordContents {
     pub writes: Vec<Write>,
 }
 
-fn put(out: &mut Vec<u8>, bytes: &[u8]) {
+pub(crate) fn put(out: &mut Vec<u8>, bytes: &[u8]) {
     out.put_u32(u32::try_from(bytes.len()).expect("requests are bounded"));
     out.put_slice(bytes);
 }
 
-fn take(bytes: &mut Bytes) -> Option<Bytes> {
+pub(crate) fn take(bytes: &mut Bytes) -> Option<Bytes> {
     let length = bytes.try_get_u32().ok()? as usize;
     (length <= bytes.len()).then(|| bytes.split_to(length))
 }

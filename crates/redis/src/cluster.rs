@@ -55,9 +55,13 @@ impl ClusterAccess {
     /// Returns the master of the primary cluster, or `None` if this cluster accepts writes.
     pub(crate) fn remote_master(&self) -> Option<RemoteMaster> {
         let strong = self.config.strong.as_ref()?;
+        self.is_read_only().then(|| strong.redis_masters().remote())
+    }
+
+    /// Returns whether this cluster is a standby or a deposed primary.
+    pub(crate) fn is_read_only(&self) -> bool {
         let view = self.node_core.view();
-        let is_standby = self.node_core.role_gate().is_read_only(view.ring());
-        is_standby.then(|| strong.redis_masters().remote())
+        self.node_core.role_gate().is_read_only(view.ring())
     }
 
     /// Must be called within a Tokio runtime.

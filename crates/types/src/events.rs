@@ -5,6 +5,7 @@
 
 mod classes;
 mod consumers;
+mod replica;
 
 use std::collections::BTreeMap;
 
@@ -286,6 +287,7 @@ impl<'a> Report<'a> {
     }
 
     fn add(&mut self, class: u8, name: &'static str, key: &Bytes) {
+        debug_assert!(replica::is_known(name, class), "unlisted event {name}");
         if self.classes.has(class) {
             let key = key.clone();
             self.events.push(KeyEvent { name, key });

@@ -2,6 +2,7 @@
 //!
 //! The slow scenarios run with `scripts/system --ignored standby::slow`.
 
+mod clients;
 mod lag;
 mod quorum;
 mod rollback;

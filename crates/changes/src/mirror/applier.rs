@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::batch::{Decoded, is_within, next_batch};
+use super::batch::{Decoded, batch_events, is_within, next_batch};
 use super::error::MirrorError;
 use super::protocol::{MirrorState, Role, ShardStatus, Step};
 use super::shards::{Plan, Status, check_epoch, check_ready, conflict, status};
 use super::source::Source;
-use crate::{Error, Position, Reader, Record, RecordContents, Transport};
+use crate::{Error, Position, Reader, Record, RecordContents, Transport, events};
 
 /// The operation on whose behalf a keyspace is a mirror.
 #[derive(Debug, Clone, Copy)]
@@ -295,6 +295,7 @@ impl Mirror {
         if !records.is_sorted_by_key(|it| it.position.offset()) {
             return Err(unrelated());
         }
+        let encoded = records;
         let decode = |it: &Record| Ok((it.position, it.contents()?));
         let mut records = records
             .iter()
@@ -332,7 +333,12 @@ impl Mirror {
                 records.partition_point(|(position, _)| position.offset() <= applied_through);
             let (batch, last) = next_batch(&records[applied..], shard.slots);
             let position = last.unwrap_or(through);
-            Ok(Some(shard.step(MirrorState { position, ..state }, &batch)))
+            let mut step = shard.step(MirrorState { position, ..state }, &batch);
+            if owner.role() == Role::Following && !state.is_incomplete() {
+                let item = batch_events(&encoded[applied..], position, shard.slots);
+                events::insert(&mut step.contents, &item);
+            }
+            Ok(Some(step))
         })
         .await
     }

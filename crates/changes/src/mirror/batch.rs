@@ -5,7 +5,7 @@ use rkv_ring::Slot;
 
 use super::protocol::{Slots, overlap};
 use crate::protocol::cursor_slot;
-use crate::{Cause, ChangedKeys, Position, RecordContents, Write};
+use crate::{Cause, ChangedKeys, Position, Record, RecordContents, Write, events};
 
 /// The size of the writes from which a step takes no further record.
 const MAX_STEP_BYTES: usize = 1 << 20;
@@ -95,6 +95,15 @@ pub(super) fn next_batch(records: &[Decoded], slots: Slots) -> (RecordContents, 
     });
     let last = records.last().filter(|_| records.len() < relevant.len());
     (batch, last.map(|(position, _)| *position))
+}
+
+/// Returns the item with the events in `slots` of the records up to `through`.
+pub(super) fn batch_events(records: &[Record], through: Position, slots: Slots) -> Bytes {
+    let records = records
+        .iter()
+        .take_while(|it| it.position.place() <= through.place());
+    let all = records.flat_map(|it| events::decode(&it.body));
+    events::encode(all.filter(|[_, key]| (slots.0..slots.1).contains(&Slot::of(key).0)))
 }
 
 #[cfg(test)]

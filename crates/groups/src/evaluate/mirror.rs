@@ -10,7 +10,7 @@ use rkv_resp::Reply;
 use rkv_ring::slot::SLOTS;
 use rkv_types::reclaim::footprint::size_changes;
 use rkv_types::replay::{flush_page, is_valid_key, replay};
-use rkv_types::{Budget, EmptyTable, KeyPrefix, ReadError, Table};
+use rkv_types::{Budget, EmptyTable, KeyEvent, KeyPrefix, ReadError, Table};
 
 use super::outcome::Outcome;
 use super::{EvalContext, Evaluated, Source};
@@ -222,6 +222,12 @@ fn take_step(
         status.verdict = Verdict::NeedsSingleShard;
         return Ok(Evaluated::default());
     }
+    let mut events = Vec::new();
+    // An unfinished flush has no changed keys, and its step is sent again.
+    if context.classes.is_on() && changed.is_some() {
+        let event = |[name, key]: [Bytes; 2]| KeyEvent::on_replica(&name, &key, context.classes);
+        events.extend(rkv_changes::events::decode(&step.contents).filter_map(event));
+    }
     if let Some(changed) = changed.filter(|it| !it.keys.is_empty()) {
         replayed.keys.extend(changed.keys);
         replayed.keys.sort_unstable();
@@ -246,6 +252,7 @@ fn take_step(
             ..Outcome::default()
         },
         changed: replayed.keys,
+        events,
         moved: replayed.moved,
         ttls: replayed.ttls,
         ..Evaluated::default()

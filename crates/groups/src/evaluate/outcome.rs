@@ -37,6 +37,8 @@ pub(crate) struct Outcome {
     pub(crate) mirror: Option<Box<MirrorState>>,
     /// In the log of a quorum keyspace, the items to record instead of the writes.
     pub(crate) record: Option<Bytes>,
+    /// The item of [`rkv_changes::events`]; empty unless `changed` is set and there is a standby.
+    pub(crate) events: Bytes,
     /// The encoded [`ChangedKeys`]; empty unless the shard keeps a change log.
     pub(crate) changed: Bytes,
     /// The writes, with keys under prefix 0.
@@ -71,7 +73,7 @@ impl Outcome {
         let changed = if self.changed.is_empty() {
             0
         } else {
-            5 + self.changed.len()
+            self.events.len() + 5 + self.changed.len()
         };
         let mirror = self.mirror.as_ref().map_or(0, |_| MAX_MIRROR_BYTES);
         let record = self.record.as_ref().map_or(0, |it| 4 + it.len());
@@ -99,6 +101,7 @@ impl Outcome {
         }
         // Otherwise the remainder is also that of the entry's change record.
         if !self.changed.is_empty() {
+            out.extend_from_slice(&self.events);
             out.push(ChangedKeys::TAG);
             put(&mut out, &self.changed);
         }
@@ -133,6 +136,7 @@ impl Outcome {
             outcome.record = Some(take(&mut bytes)?);
         }
         if bytes.first() == Some(&ChangedKeys::TAG) {
+            outcome.events = rkv_changes::events::split_off(&mut bytes);
             bytes.advance(1);
             outcome.changed = take(&mut bytes)?;
         }
@@ -168,6 +172,7 @@ mod tests {
             last_id: 9,
             mirror: Some(Box::default()),
             record: Some("items".into()),
+            events: rkv_changes::events::encode([["set", "a"]]),
             changed: Bytes::from_static(&[0]),
             replies: Bytes::from_static(b":1\r\n"),
             writes: vec![

@@ -2,6 +2,8 @@
 //!
 //! EVALSHA uses the node's cache without any check, because a digest always denotes the same
 //! script. Only a miss consults the caches of the other nodes, and then the stored scripts.
+//!
+//! The stored scripts of a standby are its primary's, so its clients change only the caches.
 
 mod store;
 
@@ -47,7 +49,7 @@ impl LoadedScripts {
     /// digest.
     pub(crate) async fn load(&self, source: Bytes) -> Result<String, String> {
         let digest = sha1_hex(&source);
-        if self.cluster.stores_server_state() {
+        if self.cluster.stores_server_state() && !self.cluster.is_read_only() {
             let (store, field) = (
                 Store::create(&self.cluster).await?,
                 Bytes::from(digest.clone()),
@@ -66,7 +68,9 @@ impl LoadedScripts {
 
     /// Removes all stored scripts, and empties the caches of all connected nodes.
     pub(crate) async fn flush(&self) -> Result<(), String> {
-        if let Some(store) = Store::existing(&self.cluster)? {
+        if !self.cluster.is_read_only()
+            && let Some(store) = Store::existing(&self.cluster)?
+        {
             store.clear().await?;
         }
         self.cache.flush();

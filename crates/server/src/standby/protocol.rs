@@ -1,6 +1,7 @@
 //! The requests between two sites. They travel over the client protocol, in MessagePack.
 
 use bytes::Bytes;
+use rkv_changes::events::STANDBY_PREFIX;
 use rkv_changes::mirror::Fence;
 use rkv_changes::{Endpoint, Error};
 use rkv_feed::sites::SiteView;
@@ -135,7 +136,7 @@ pub(crate) fn is_standby(ring: &Ring) -> bool {
 
 /// Returns the name under which a primary retains changes for `standby`.
 pub(super) fn consumer_name(standby: ClusterId) -> String {
-    format!("standby:{:08x}", standby.0 >> 96)
+    format!("{STANDBY_PREFIX}{:08x}", standby.0 >> 96)
 }
 
 pub(super) fn encode(value: &impl Serialize) -> Bytes {

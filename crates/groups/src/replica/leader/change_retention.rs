@@ -6,14 +6,17 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use rkv_changes::events::{self, STANDBY_PREFIX};
 use rkv_changes::{Cause, ChangedKeys, Position};
 use rkv_raft::Fault;
 use rkv_ring::Epoch;
+use rkv_types::KeyEvent;
 use rkv_types::store::key_layout::slot_of;
 
 use crate::changes::retention::{Consumer, Demand, Mark, Retain};
 use crate::changes::trim::{self, MAX_TRIMMED_ROWS};
 use crate::evaluate::outcome::Outcome;
+use crate::event::View;
 use crate::replica::request_context::RequestContext;
 use crate::replica::timeline::MAX_SKEW_MS;
 use crate::shard::entry::ShardEntry;
@@ -76,12 +79,30 @@ impl ChangeRetention {
         self.is_scheduled.then_some(self.review_at)
     }
 
-    /// Adds the changed keys to an outcome that is about to be logged. Returns whether it did.
-    pub(super) fn describe(&self, outcome: &mut Outcome, cause: Cause, keys: &[Bytes]) -> bool {
+    /// Adds the changed keys, and the events for a standby, to an outcome that is about to be logged.
+    /// Returns whether it did.
+    pub(super) fn describe(
+        &self,
+        outcome: &mut Outcome,
+        cause: Cause,
+        (keys, key_events): (&[Bytes], &[KeyEvent]),
+        view: Option<&View>,
+    ) -> bool {
         let is_needed = self.is_on && outcome.changes();
         if is_needed {
             let has_elements = outcome.writes.iter().any(|(key, _)| !slot_of(key).1);
             outcome.changed = ChangedKeys::encode(cause, if has_elements { keys } else { &[] });
+            let is_standby = |name: &String| name.starts_with(STANDBY_PREFIX);
+            // Every member that supports branches can decode an entry with events.
+            let is_wanted =
+                |it: &View| it.has_change_branches && it.change_consumers.iter().any(is_standby);
+            if !key_events.is_empty() && view.is_some_and(is_wanted) {
+                outcome.events = events::encode(
+                    key_events
+                        .iter()
+                        .map(|it| [it.name.as_bytes(), &it.key[..]]),
+                );
+            }
         }
         is_needed
     }

@@ -167,8 +167,12 @@ impl Leader {
             self.reclaimer.expiry.index.commit(&mut step);
             return true;
         }
-        self.change_retention
-            .describe(&mut outcome, Cause::Expiry, &step.keys);
+        self.change_retention.describe(
+            &mut outcome,
+            Cause::Expiry,
+            (&step.keys, &step.events),
+            cx.env.view,
+        );
         let Some(index) = cx.raft.propose_internal(cx.env.now, outcome.encode()) else {
             return false;
         };

@@ -267,7 +267,8 @@ impl Leader {
         if self.change_retention.describe(
             &mut evaluated.outcome,
             Cause::Command,
-            &evaluated.changed,
+            (&evaluated.changed, &evaluated.events),
+            cx.env.view,
         ) {
             evaluated.encoded = None;
         }
@@ -320,8 +321,12 @@ impl Leader {
         cause: Cause,
         cx: &mut RequestContext<'_, '_>,
     ) -> Option<u64> {
-        self.change_retention
-            .describe(&mut evaluated.outcome, cause, &evaluated.changed);
+        self.change_retention.describe(
+            &mut evaluated.outcome,
+            cause,
+            (&evaluated.changed, &evaluated.events),
+            cx.env.view,
+        );
         let index = cx
             .raft
             .propose_internal(cx.env.now, evaluated.outcome.encode())?;
