@@ -139,6 +139,8 @@ pub(crate) struct Evaluated {
     pub(crate) is_error: bool,
     /// For a blocking command that failed, see [`Evaluation::ready_keys`].
     pub(crate) ready: Vec<Bytes>,
+    /// See [`Evaluation::ready_in_ms`].
+    pub(crate) ready_in_ms: Option<u64>,
     /// See [`rkv_types::Outcome::next_args`].
     pub(crate) next_args: Option<Vec<Bytes>>,
     /// Cached sorted set blocks, excluding those that the request wrote.
@@ -386,6 +388,7 @@ fn run_commands(
         }
         None => setting.import == ImportRole::Reader,
     };
+    let ready_in_ms = on.ready_in_ms();
     let blocks = on.take_blocks();
     // A request that cannot write may be evaluated twice, so the client's node publishes for it.
     let mut messages = done.published;
@@ -415,6 +418,7 @@ fn run_commands(
         is_nothing: matches!(last, Reply::Null | Reply::NullArray),
         is_error: matches!(last, Reply::Error(_)),
         ready,
+        ready_in_ms,
         outcome,
         ended_ms: made
             .ended_ms

@@ -264,6 +264,27 @@ fn pipe(records: Vec<Record>, keyspace: &mut Keyspace) {
 }
 
 #[test]
+fn released_entry_stays_released() {
+    let [mut from, mut to] = [(); 2].map(|()| Keyspace {
+        now_ms: 1_800_000_000_000,
+        ..Keyspace::default()
+    });
+    for line in [
+        "xadd s 1 f v",
+        "xgroup create s g 0",
+        "xnack s g fatal ids 1 1 force",
+    ] {
+        from.command(line);
+    }
+    for convert in [through_json, through_rdb] {
+        restore(convert(from_keyspace(&mut from, "s")), &mut to);
+        for query in ["xpending s g - + 9", "xinfo consumers s g"] {
+            assert_eq!(to.command(query), from.command(query), "{query}");
+        }
+    }
+}
+
+#[test]
 fn every_type_travels_from_each_source_to_each_sink() {
     let sources: [(&str, Source); 6] = [
         ("keyspace", from_keyspace),

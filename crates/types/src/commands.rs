@@ -27,6 +27,7 @@ mod sorted_sets;
 mod stream_groups;
 mod stream_info;
 mod stream_reads;
+mod stream_redelivery;
 mod stream_references;
 mod stream_state;
 mod streams;

@@ -145,6 +145,8 @@ pub struct Evaluation<'t> {
     /// The displaced collections that write commands have opened.
     pub(crate) mirrors: Vec<Mirror>,
     pub(crate) next_args: Option<Vec<Bytes>>,
+    /// See [`Evaluation::ready_in_ms`].
+    pub(crate) ready_in_ms: Option<u64>,
     /// A precomputed store key for the metadata record that the next command probably needs.
     expected: Option<Bytes>,
     cached: Option<CachedHead>,
@@ -219,6 +221,7 @@ impl<'t> Evaluation<'t> {
             dropped: Vec::new(),
             mirrors: Vec::new(),
             next_args: None,
+            ready_in_ms: None,
             expected: None,
             cached: None,
             replaced: 0,

@@ -230,6 +230,9 @@ impl<'a> Report<'a> {
             }
             "georadius" | "georadiusbymember" => self.stored(b'z', "georadiusstore", last),
             "sort" if matches!(reply, Reply::Integer(_)) => self.stored(b'l', "sortstore", last),
+            "xdelex" | "xackdel" if self.after.get(first) < self.before.get(first) => {
+                self.add(b't', "xdel", first)
+            }
             "xadd" => {
                 let before = self.before.get(first).copied().unwrap_or(0);
                 self.changed(b't', name, first);

@@ -162,6 +162,42 @@ fn blocked_clients_are_woken_as_in_redis() -> Result<()> {
 }
 
 #[test]
+fn blocked_claim_receives_an_entry_once_it_is_idle_or_released() -> Result<()> {
+    let cluster = Processes::start(1, "memory", "batch")?;
+    let port = cluster.nodes[0].redis;
+    let (reader, other) = (&mut strong(port)?, &mut strong(port)?);
+    call(other, "XGROUP CREATE s g $ MKSTREAM")?;
+    for (min_idle_ms, commands) in [
+        (
+            50,
+            "MULTI;XADD s 1 f v;XREADGROUP GROUP g ann STREAMS s >;EXEC",
+        ),
+        (3_600_000, "XNACK s g FAIL IDS 1 1"),
+    ] {
+        let read =
+            format!("XREADGROUP GROUP g c{min_idle_ms} BLOCK 0 CLAIM {min_idle_ms} STREAMS s >");
+        reader.send(&Vec::from_iter(read.split(' ')))?;
+        eventually("the reader blocks", || {
+            text(other, "XINFO CONSUMERS s g")
+                .is_ok_and(|it| it.contains(&format!("c{min_idle_ms}")))
+        })?;
+        for line in commands.split(';') {
+            call(other, line)?;
+        }
+        ensure!(matches!(reader.reply()?, Reply::Array(streams) if streams.len() == 1));
+    }
+    let reply = text(
+        reader,
+        "XREADGROUP GROUP g bob BLOCK 0 CLAIM 50 STREAMS s >",
+    )?;
+    ensure!(
+        reply.starts_with("s 1-0 f v") && reply.ends_with(" 3"),
+        "{reply}"
+    );
+    Ok(())
+}
+
+#[test]
 fn exec_aborts_only_if_a_watched_key_changed() -> Result<()> {
     let cluster = Processes::start(1, "memory", "batch")?;
     let (mut watcher, mut other) = (

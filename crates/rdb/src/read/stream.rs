@@ -224,7 +224,7 @@ fn assign_released(input: &mut Input<'_>, group: &mut Group) -> Result<()> {
     let owner = existing.unwrap_or(group.consumers.len());
     if assign_pending(input, &mut group.pending, owner)? > 0 {
         (group.consumers).extend(existing.is_none().then(Consumer::default));
-        let loss = "entries released by XNACK now belong to a consumer with an empty name";
+        let loss = "entries released by XNACK will be claimed in the order of their IDs";
         input.remarks.note_loss(loss);
     }
     Ok(())

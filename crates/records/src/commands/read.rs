@@ -449,6 +449,7 @@ fn pending(reply: &Reply, now_ms: u64) -> Option<Pending> {
         id: text(id)?,
         consumer: text(consumer)?,
         count: count.unsigned_abs(),
-        delivered_ms: unsigned(idle_ms).map(|ms| now_ms.saturating_sub(ms)),
+        // An entry that XNACK has released has an idle time of -1.
+        delivered_ms: Some(unsigned(idle_ms).map_or(0, |ms| now_ms.saturating_sub(ms))),
     })
 }

@@ -493,7 +493,7 @@ macro_rules! command_table { ($column:ident) => { $crate::select_command_column!
 
 "stream" {
     "xadd" -5 [write denyoom fast] [write stream fast] keys(First(1), [RW update]) rejected(STREAMS) raft(streams::xadd)
-        docs("5.0.0", "key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value [field value ...]", "Adds an entry to a stream.");
+        docs("5.0.0", "key [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value [field value ...]", "Adds an entry to a stream.");
     "xlen" 2 [readonly fast] [read stream fast] keys(First(1), [RO]) rejected(STREAMS) raft(streams::xlen)
         docs("5.0.0", "key", "Counts the entries of a stream.");
     "xrange" -4 [readonly] [read stream slow] keys(First(1), [RO access]) rejected(STREAMS) raft(streams::xrange)
@@ -504,12 +504,18 @@ macro_rules! command_table { ($column:ident) => { $crate::select_command_column!
         docs("5.0.0", "[COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]", "Returns the entries after an id, optionally blocking.");
     "xdel" -3 [write fast] [write stream fast] keys(First(1), [RW delete]) rejected(STREAMS) raft(streams::xdel)
         docs("5.0.0", "key id [id ...]", "Deletes entries by their ids.").event("xdel");
+    "xdelex" -5 [write fast] [write stream fast] keys(First(1), [RW delete]) rejected(STREAMS) raft(stream_references::xdelex)
+        docs("8.2.0", "key [KEEPREF|DELREF|ACKED] IDS numids id [id ...]", "Deletes entries, with a policy for those that a group still needs.");
     "xtrim" -4 [write] [write stream slow] keys(First(1), [RW delete]) rejected(STREAMS) raft(streams::xtrim)
-        docs("5.0.0", "key MAXLEN|MINID [=|~] threshold [LIMIT count]", "Deletes the oldest entries.").event("xtrim");
+        docs("5.0.0", "key MAXLEN|MINID [=|~] threshold [LIMIT count] [KEEPREF|DELREF|ACKED]", "Deletes the oldest entries.").event("xtrim");
     "xreadgroup" -7 [write blocking] [write stream slow blocking] keys(Streams, [RO access]) rejected(STREAMS) raft(stream_reads::xreadgroup)
-        docs("5.0.0", "GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key [key ...] id [id ...]", "Returns a group's undelivered entries, optionally blocking, or the consumer's pending entries.");
+        docs("5.0.0", "GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] [NOACK] STREAMS key [key ...] id [id ...]", "Returns a group's undelivered entries, optionally blocking, or the consumer's pending entries.");
     "xack" -4 [write fast] [write stream fast] keys(First(1), [RW update]) rejected(STREAMS) raft(stream_groups::xack)
         docs("5.0.0", "key group id [id ...]", "Acknowledges entries for a group.");
+    "xackdel" -6 [write fast] [write stream fast] keys(First(1), [RW update delete]) rejected(STREAMS) raft(stream_references::xackdel)
+        docs("8.2.0", "key group [KEEPREF|DELREF|ACKED] IDS numids id [id ...]", "Acknowledges entries for a group, and deletes them.");
+    "xnack" -7 [write fast] [write stream fast] keys(First(1), [RW update]) rejected(STREAMS) raft(stream_redelivery::xnack)
+        docs("8.8.0", "key group SILENT|FAIL|FATAL IDS numids id [id ...] [RETRYCOUNT count] [FORCE]", "Releases pending entries, so that any consumer can claim them at once.");
     "xclaim" -6 [write fast] [write stream fast] keys(First(1), [RW update]) rejected(STREAMS) raft(stream_groups::xclaim)
         docs("5.0.0", "key group consumer min-idle-time id [id ...] [IDLE ms] [TIME unix-time-milliseconds] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID id]", "Transfers pending entries to another consumer.");
     "xautoclaim" -6 [write fast] [write stream fast] keys(First(1), [RW delete]) rejected(STREAMS) raft(stream_groups::xautoclaim)

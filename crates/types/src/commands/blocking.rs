@@ -77,6 +77,13 @@ impl Spec {
 }
 
 impl Evaluation<'_> {
+    /// Returns the time after which a blocking command that has found nothing may find something,
+    /// even if its keys do not change.
+    #[doc(hidden)]
+    pub fn ready_in_ms(&self) -> Option<u64> {
+        self.ready_in_ms
+    }
+
     /// Returns the [awaited keys](Spec::awaited_keys) that have the type from which the command
     /// reads. A change to any other key does not unblock it, not even with an error.
     pub fn ready_keys(&mut self, spec: &Spec, args: &[Bytes]) -> Result<Vec<Bytes>, ReadError> {

@@ -197,12 +197,16 @@ pub(super) fn xpending(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply>
         if all.len() == max_count {
             return false;
         }
-        let is_wanted = consumer.is_none_or(|name| *name == pending.consumer);
+        let is_wanted =
+            consumer.is_none_or(|name| *name == pending.consumer && !pending.is_released());
         if is_wanted && pending.idle_ms(now_ms) >= idle_ms {
             all.push(Reply::Array(vec![
                 id_reply(id),
                 Reply::Bulk(pending.consumer.clone()),
-                Reply::count(pending.idle_ms(now_ms)),
+                match pending.is_released() {
+                    true => Reply::Integer(-1),
+                    false => Reply::count(pending.idle_ms(now_ms)),
+                },
                 Reply::count(pending.count),
             ]));
         }

@@ -118,7 +118,11 @@ fn full(on: &Evaluation<'_>, stream: &Stream, group: &Group, max_count: usize) -
         .pending_of(on, stream, all, max_count, None)?
         .into_iter();
     let describe_pending = |(id, pending): (Id, Pending)| {
-        let times = [time(pending.delivered_ms), Reply::count(pending.count)];
+        let delivered = match pending.is_released() {
+            true => Reply::Integer(0),
+            false => time(pending.delivered_ms),
+        };
+        let times = [delivered, Reply::count(pending.count)];
         let parts = [id_reply(id), Reply::Bulk(pending.consumer)].into_iter();
         Reply::Array(parts.chain(times).collect())
     };

@@ -5,6 +5,7 @@ use rkv_resp::arguments::node::MAX_TIMEOUT_MS;
 use rkv_resp::{CommandError, Reply, integer};
 
 use super::number;
+use super::stream_redelivery::{claim_idle, entry_with_history};
 use super::streams::{entries, entry, id_of, id_reply, range_reply};
 use crate::error::{Result, reject};
 use crate::values::consumers::{Group, POLL_INTERVAL_MS, Pending};
@@ -23,6 +24,8 @@ struct Read<'a> {
     group: Option<(&'a Bytes, &'a Bytes)>,
     /// NOACK: delivered entries are not added to the pending list.
     needs_no_ack: bool,
+    /// CLAIM: pending entries that have been idle for this long precede the new ones.
+    min_idle_ms: Option<u64>,
     keys: &'a [Bytes],
     ids: &'a [Bytes],
 }
@@ -35,6 +38,7 @@ impl Read<'_> {
             waits_ms: None,
             group: None,
             needs_no_ack: false,
+            min_idle_ms: None,
             keys: &[],
             ids: &[],
         };
@@ -58,6 +62,15 @@ impl Read<'_> {
                         Some(0) => Some(u64::MAX),
                         Some(ms) => Some(ms.unsigned_abs()),
                     };
+                    tail
+                }
+                [_, ..] if is("CLAIM") && !is_for_group => {
+                    return reject(
+                        "ERR The CLAIM option is only supported by XREADGROUP. You called XREAD instead.",
+                    );
+                }
+                [value, tail @ ..] if is("CLAIM") => {
+                    read.min_idle_ms = Some(min_idle_ms(value)?);
                     tail
                 }
                 [_, _, ..] if is("GROUP") && !is_for_group => {
@@ -97,6 +110,14 @@ impl Read<'_> {
                 _ => return Err(CommandError::Syntax.into()),
             };
         }
+    }
+}
+
+fn min_idle_ms(text: &[u8]) -> Result<u64> {
+    match integer::parse(text) {
+        None => reject("ERR min-idle-time is not an integer or out of range"),
+        Some(..0) => reject("ERR min-idle-time must be a positive integer"),
+        Some(ms) => Ok(ms.unsigned_abs()),
     }
 }
 
@@ -183,15 +204,14 @@ pub(super) fn xreadgroup(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Repl
         let all = match from {
             Some(tail) => history(on, (&stream, &mut group), consumer, tail, read.max_count)?,
             None => {
-                let new = deliver(on, (&stream, &mut group), consumer, &read)?;
-                if new.is_empty() {
+                let Some(next) = next_entries(on, (&stream, &mut group), consumer, &read)? else {
                     if !is_recent {
                         group.save(on, &stream);
                     }
                     continue;
-                }
+                };
                 on.is_bookkeeping = false;
-                entries(on, new)?
+                next
             }
         };
         if !is_recent || all != Reply::EMPTY {
@@ -223,6 +243,27 @@ pub(super) fn no_group<T>(key: &[u8], group: &[u8], tail: &str) -> Result<T> {
     reject(format!(
         "NOGROUP No such key '{key}' or consumer group '{group}'{tail}"
     ))
+}
+
+/// Delivers the entries for the ID `>`. Returns `None` if there are none.
+fn next_entries(
+    on: &mut Evaluation<'_>,
+    (stream, group): (&Stream, &mut Group),
+    consumer: &Bytes,
+    read: &Read<'_>,
+) -> Result<Option<Reply>> {
+    let Some(min_idle_ms) = read.min_idle_ms else {
+        let new = deliver(on, (stream, group), consumer, read)?;
+        return (!new.is_empty()).then(|| entries(on, new)).transpose();
+    };
+    let mut all = claim_idle(on, (stream, group), consumer, min_idle_ms, read.max_count)?;
+    let max_count = read.max_count - all.len();
+    if max_count > 0 {
+        for new in deliver(on, (stream, group), consumer, &Read { max_count, ..*read })? {
+            all.push(entry_with_history(new, 0, 0)?);
+        }
+    }
+    Ok((!all.is_empty()).then_some(Reply::Array(all)))
 }
 
 /// Delivers entries that the group has not yet delivered to any consumer.

@@ -65,10 +65,14 @@ fn pending(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     })?;
     let (stream, mut group) = open(on, args)?;
     for (id, pending) in rows {
+        let before = group.get(on, &stream, id)?;
+        if pending.is_released() {
+            group.release(on, &stream, id, before.as_ref(), pending.count)?;
+            continue;
+        }
         if group.consumer(on, &stream, &pending.consumer)?.is_none() {
             group.seen(on, &stream, &pending.consumer)?;
         }
-        let before = group.get(on, &stream, id)?;
         group.deliver(on, &stream, id, before.as_ref(), &pending)?;
     }
     group.save(on, &stream);

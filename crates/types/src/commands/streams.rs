@@ -5,6 +5,7 @@ use rkv_resp::{CommandError, Reply};
 
 use super::number;
 use super::reply_writer::{ReplyWriter, Shape};
+use super::stream_references::{References, trim_acknowledged, trim_with_references};
 use crate::error::{NO_SUCH_KEY, Result, reject};
 use crate::store::key_layout::{Short, joined};
 use crate::values::stream::{Id, Stream, fields};
@@ -39,6 +40,11 @@ pub(super) fn id_of(text: &[u8], counter: u64) -> Result<Id> {
         None => (parse(text)?, counter),
     };
     Ok(Id::from(ms) << 64 | Id::from(counter))
+}
+
+/// Parses a list of IDs, whose counters default to 0.
+pub(super) fn ids_of(texts: &[Bytes]) -> Result<Vec<Id>> {
+    texts.iter().map(|text| id_of(text, 0)).collect()
 }
 
 fn id_text(id: Id) -> Short {
@@ -87,6 +93,7 @@ struct Options {
     is_approximate: bool,
     limit: Option<u64>,
     needs_stream: bool,
+    references: Option<References>,
 }
 
 #[derive(Clone, Copy)]
@@ -131,6 +138,10 @@ impl Options {
                     options.needs_stream = true;
                     rest
                 }
+                _ if options.references.is_none() && References::parse(option).is_some() => {
+                    options.references = References::parse(option);
+                    rest
+                }
                 _ if is_add => break,
                 _ => return Err(CommandError::Syntax.into()),
             };
@@ -167,6 +178,17 @@ impl Options {
             Some(Threshold::MaxLength(length)) => stream.count.saturating_sub(length).min(limit),
             Some(Threshold::MinId(id)) => stream.count_below(on, id, limit)?,
         };
+        // As in Redis, these policies do not round an approximate threshold.
+        match (self.references, self.threshold) {
+            (Some(References::Delete), _) => return trim_with_references(on, stream, excess),
+            (Some(References::Respect), Some(Threshold::MinId(id))) => {
+                return trim_acknowledged(on, stream, id.saturating_sub(1), excess);
+            }
+            (Some(References::Respect), _) => {
+                return trim_acknowledged(on, stream, Id::MAX, excess);
+            }
+            _ => {}
+        }
         let (count, end) = match self.threshold {
             // The last batch may be smaller than the others.
             _ if self.is_approximate && excess < stream.count => {
@@ -253,12 +275,8 @@ pub(super) fn xdel(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let Some(mut stream) = Stream::open(on, &args[1])? else {
         return Ok(Reply::Integer(0));
     };
-    let ids: Vec<Id> = args[2..]
-        .iter()
-        .map(|id| id_of(id, 0))
-        .collect::<Result<_>>()?;
     let mut deleted = 0;
-    for id in ids {
+    for id in ids_of(&args[2..])? {
         deleted += i64::from(stream.delete(on, id)?);
     }
     if deleted > 0 {

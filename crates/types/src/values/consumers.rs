@@ -3,6 +3,10 @@
 //!
 //! The group, its consumers and its pending entries are stored under the stream's collection ID, so
 //! they are deleted and copied with the stream.
+//!
+//! An entry that XNACK has *released* belongs to a hidden *placeholder* consumer with an empty name.
+//! Its delivery time is a sequence number, and the placeholder's seen time is the last such number.
+//! To earlier versions and in RDB files, that is a valid entry which has been idle since 1970.
 
 use std::collections::BTreeMap;
 
@@ -25,6 +29,12 @@ pub(crate) const POLL_INTERVAL_MS: u64 = 1;
 /// The stored active time of a consumer that has never received an entry.
 const NEVER_ACTIVE: u64 = u64::MAX;
 
+/// The times below this one, which is in 1972, are sequence numbers of released entries.
+const RELEASED_BEFORE_MS: u64 = 1 << 36;
+
+/// The highest delivery count.
+pub(crate) const MAX_DELIVERIES: u64 = i64::MAX.unsigned_abs();
+
 /// The state of a consumer group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Group {
@@ -37,6 +47,9 @@ pub(crate) struct Group {
     pub(crate) pending: u64,
     /// A lower bound on pending IDs, so that scans skip the tombstones of acknowledged entries.
     first: Id,
+    /// A lower bound on the delivery times of the pending entries that are still in the stream, so
+    /// that most reads with CLAIM need no scan. Earlier versions reset it to 0, which always holds.
+    pub(crate) oldest_delivery_ms: u64,
     consumers: BTreeMap<Bytes, Consumer>,
 }
 
@@ -120,6 +133,7 @@ impl Group {
             read,
             pending: 0,
             first: 0,
+            oldest_delivery_ms: 0,
             consumers: BTreeMap::new(),
         }
     }
@@ -130,6 +144,7 @@ impl Group {
         Some(Group {
             pending: state.try_get_u64().ok()?,
             first: state.try_get_u128().ok()?,
+            oldest_delivery_ms: state.try_get_u64().unwrap_or(0),
             ..Group::new(name, last, read)
         })
     }
@@ -144,10 +159,17 @@ impl Group {
         state.put_i64(read.unwrap_or(-1));
         state.put_u64(self.pending);
         state.put_u128(self.first);
+        if self.oldest_delivery_ms > 0 {
+            state.put_u64(self.oldest_delivery_ms);
+        }
         on.changes.put(store_key.freeze(), state.freeze());
         for (name, consumer) in &self.consumers {
             let mut store_key = under(on, stream, Tag::Consumer, &self.name);
             store_key.put_slice(name);
+            if consumer.is_placeholder(name) && consumer.pending == 0 {
+                on.changes.delete(store_key.freeze());
+                continue;
+            }
             let mut state = BytesMut::with_capacity(24);
             state.put_u64(consumer.seen_ms);
             state.put_u64(consumer.pending);
@@ -193,8 +215,19 @@ impl Group {
 
     // Consumers
 
-    /// Returns all consumers, ordered by name.
+    /// Returns the consumers that clients see, ordered by name.
     pub(crate) fn consumers(
+        &self,
+        on: &Evaluation<'_>,
+        stream: &Stream,
+    ) -> Result<Vec<(Bytes, Consumer)>> {
+        let mut consumers = self.stored_consumers(on, stream)?;
+        consumers.retain(|(name, consumer)| !consumer.is_placeholder(name));
+        Ok(consumers)
+    }
+
+    /// Like [`Group::consumers`], including the placeholder.
+    pub(crate) fn stored_consumers(
         &self,
         on: &Evaluation<'_>,
         stream: &Stream,
@@ -279,7 +312,8 @@ impl Group {
         stream: &Stream,
         name: &Bytes,
     ) -> Result<Option<u64>> {
-        let Some(consumer) = self.consumer(on, stream, name)?.copied() else {
+        let consumer = self.consumer(on, stream, name)?.copied();
+        let Some(consumer) = consumer.filter(|it| !it.is_placeholder(name)) else {
             return Ok(None);
         };
         let count = usize::try_from(consumer.pending).unwrap_or(usize::MAX);
@@ -338,6 +372,7 @@ impl Group {
                 consumer.pending += 1;
             }
         }
+        self.oldest_delivery_ms = self.oldest_delivery_ms.min(now.delivered_ms);
         if before.is_none() {
             self.first = match self.pending {
                 0 => id,
@@ -349,6 +384,36 @@ impl Group {
             .elements
             .put(on, self.store_key(on, stream, id), now.encode());
         Ok(())
+    }
+
+    /// Makes `id` the last released entry, with `count` deliveries. `before` is the result of
+    /// [`Group::get`].
+    pub(crate) fn release(
+        &mut self,
+        on: &mut Evaluation<'_>,
+        stream: &Stream,
+        id: Id,
+        before: Option<&Pending>,
+        count: u64,
+    ) -> Result<()> {
+        let mut released = Pending {
+            consumer: Bytes::new(),
+            delivered_ms: 0,
+            count,
+        };
+        self.consumer(on, stream, &released.consumer)?;
+        let placeholder = Consumer {
+            seen_ms: 0,
+            active_ms: None,
+            pending: 0,
+        };
+        let owner = self.consumers.entry(Bytes::new()).or_insert(placeholder);
+        // A client's own consumer may have the empty name.
+        if owner.seen_ms < RELEASED_BEFORE_MS - 1 {
+            owner.seen_ms += 1;
+            released.delivered_ms = owner.seen_ms;
+        }
+        self.deliver(on, stream, id, before, &released)
     }
 
     /// Removes `id` from the pending list. Returns `false` if it was not pending.
@@ -451,6 +516,10 @@ impl Group {
 }
 
 impl Consumer {
+    fn is_placeholder(&self, name: &[u8]) -> bool {
+        name.is_empty() && self.seen_ms < RELEASED_BEFORE_MS
+    }
+
     fn decode(mut state: Bytes) -> Option<Consumer> {
         let (seen_ms, pending) = (state.try_get_u64().ok()?, state.try_get_u64().ok()?);
         // The active time is omitted if it equals the seen time. Earlier versions ignore it.
@@ -464,15 +533,23 @@ impl Consumer {
 }
 
 impl Pending {
-    /// How long ago it was delivered.
+    /// Returns whether XNACK has released the entry.
+    pub(crate) fn is_released(&self) -> bool {
+        self.consumer.is_empty() && self.delivered_ms < RELEASED_BEFORE_MS
+    }
+
+    /// Returns the time since the delivery, which is `u64::MAX` for a released entry.
     pub(crate) fn idle_ms(&self, now_ms: u64) -> u64 {
-        now_ms.saturating_sub(self.delivered_ms)
+        match self.is_released() {
+            true => u64::MAX,
+            false => now_ms.saturating_sub(self.delivered_ms),
+        }
     }
 
     fn encode(&self) -> Bytes {
         let mut state = BytesMut::with_capacity(16 + self.consumer.len());
         state.put_u64(self.delivered_ms);
-        state.put_u64(self.count);
+        state.put_u64(self.count.min(MAX_DELIVERIES));
         state.put_slice(&self.consumer);
         state.freeze()
     }

@@ -88,7 +88,7 @@ fn read_stream(on: &mut Evaluation<'_>, key: &Bytes) -> Result<Vec<Item>> {
 
 fn read_group(on: &Evaluation<'_>, stream: &Stream, group: Group) -> Result<Item> {
     let to_unix = |log_ms| on.context.clock_offset.to_unix(log_ms);
-    let consumers = group.consumers(on, stream)?;
+    let consumers = group.stored_consumers(on, stream)?;
     let pending = group.pending_of(on, stream, (0, Id::MAX), usize::MAX, None)?;
     let pending = pending.into_iter().map(|(id, pending)| {
         let owner = consumers.binary_search_by_key(&&pending.consumer, |(name, _)| name);

@@ -118,18 +118,22 @@ impl Stream {
 
     /// Deletes an entry. Returns `false` if it does not exist.
     pub(crate) fn delete(&mut self, on: &mut Evaluation<'_>, id: Id) -> Result<bool> {
-        let store_key = self.store_key(on, id);
-        if self.elements.get(on, &store_key)?.is_none() {
+        if self.get(on, id)?.is_none() {
             return Ok(false);
         }
-        on.changes.delete(store_key);
-        self.count -= 1;
         self.deleted = self.deleted.max(id);
+        self.trim_entry(on, id).map(|()| true)
+    }
+
+    /// Deletes an entry, which must exist, without recording it in [`Stream::deleted`].
+    pub(crate) fn trim_entry(&mut self, on: &mut Evaluation<'_>, id: Id) -> Result<()> {
+        on.changes.delete(self.store_key(on, id));
+        self.count -= 1;
         if id == self.first && self.count > 0 {
             let next = self.read(on, id.saturating_add(1), Id::MAX, 1)?;
             self.first = next.first().map_or(self.last, |(id, _)| *id);
         }
-        Ok(true)
+        Ok(())
     }
 
     /// Returns the ID of the first entry, or 0 if the stream is empty.
@@ -212,7 +216,7 @@ impl Stream {
     }
 
     /// Returns the ID of the entry at an index, counting entries from the nearer end.
-    fn id_at(&self, on: &Evaluation<'_>, index: u64) -> Result<Option<Id>> {
+    pub(crate) fn id_at(&self, on: &Evaluation<'_>, index: u64) -> Result<Option<Id>> {
         let (order, mut steps) = match index < self.count / 2 {
             true => (Order::Ascending, index + 1),
             false => (Order::Descending, self.count - index),

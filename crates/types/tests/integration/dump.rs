@@ -55,6 +55,7 @@ fn every_type_is_restored_completely_over_any_other() {
             "xreadgroup group workers ann streams stream >",
             "xclaim stream workers bob 0 2-1",
             "xgroup createconsumer stream workers idle",
+            "xnack stream workers fatal ids 1 3-1",
             "xdel stream 1-1",
         ] {
             from.context.now_ms += 10;

@@ -237,3 +237,45 @@ fn consumer_is_seen_by_every_read_but_active_only_with_an_entry() {
         assert!(info.ends_with(&expected), "{line}: {info}");
     }
 }
+
+#[test]
+fn claim_delivers_released_then_idle_then_new_entries() {
+    let mut keyspace = Keyspace::new(Limits::default());
+    keyspace.run(&[words("XGROUP CREATE s g 0 MKSTREAM")]);
+    for id in 1..=301 {
+        keyspace.run(&[words(&format!("XADD s {id} f v"))]);
+    }
+    keyspace.run(&[words("XREADGROUP GROUP g ann COUNT 300 STREAMS s >")]);
+    let released = keyspace.context.now_ms + 10;
+    // The expected entries, as their IDs, idle times and delivery counts.
+    for (wait_ms, line, expected) in [
+        (
+            10,
+            "XNACK s g SILENT IDS 2 290 7",
+            &[(290, released, 0), (7, released, 0)][..],
+        ),
+        (
+            0,
+            "XCLAIM s g ann 0 200 IDLE 500",
+            &[(200, 500, 2), (301, 0, 0)],
+        ),
+        (89, "XDEL s 2", &[]),
+        (1, "XLEN s", &[(1, 100, 1), (3, 100, 1)]),
+        (
+            0,
+            "XCLAIM s g ann 0 299 IDLE 101",
+            &[(299, 101, 2), (4, 100, 1)],
+        ),
+    ] {
+        keyspace.context.now_ms += wait_ms;
+        let claim = "XREADGROUP GROUP g bob COUNT 2 CLAIM 100 STREAMS s >";
+        let replies = keyspace.run(&[line, claim].map(words));
+        let reply = shown(&replies[1], Protocol::Resp2, false);
+        let entries = Vec::from_iter(reply.split(" *4 ").skip(1));
+        assert_eq!(entries.len(), expected.len(), "{line}: {reply}");
+        for (entry, (id, idle_ms, count)) in entries.iter().zip(expected) {
+            let end = format!(" {id}-0 *2 $1 f $1 v :{idle_ms} :{count}");
+            assert!(entry.ends_with(&end), "{line}: {reply}");
+        }
+    }
+}

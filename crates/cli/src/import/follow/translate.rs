@@ -145,11 +145,10 @@ fn without_stream_options(args: &[Bytes]) -> Option<Command> {
         let (is_kept, words) = match &option.to_ascii_lowercase()[..] {
             b"maxlen" | b"minid" if tail.first().is_some_and(|it| it == "=") => (true, 3),
             b"maxlen" | b"minid" => (true, 2),
-            b"nomkstream" => (true, 1),
+            b"nomkstream" | b"delref" | b"acked" => (true, 1),
             b"keepref" => (false, 1),
             b"limit" | b"idmpauto" => (false, 2),
             b"idmp" => (false, 3),
-            b"delref" | b"acked" => return None,
             _ => break,
         };
         let option;
@@ -208,6 +207,11 @@ pub(super) mod tests {
                 "xackdel s ids ids 1 1-1",
                 "RKV.XDELEX s KEEPREF GROUP ids 1-1",
             ),
+            ("xnack s g fail ids 1 1-1", "xnack s g fail ids 1 1-1"),
+            (
+                "xtrim s acked maxlen = 3 limit 9",
+                "xtrim s acked maxlen = 3",
+            ),
             ("copy db b db 3", "COPY db b REPLACE"),
             ("restore-asking k 0 x", "RESTORE k 0 x"),
             ("flushdb async", "flushdb async"),
@@ -221,8 +225,6 @@ pub(super) mod tests {
     fn commands_that_cannot_be_reproduced_are_rejected() {
         for line in [
             "JSON.SET a $ 1",
-            "xnack s g fail ids 1 1-1",
-            "xadd s acked maxlen = 3 1-3 a 1",
             "xadd s maxlen",
             "xdelex s ids 3 1-1",
             "eval x 0",

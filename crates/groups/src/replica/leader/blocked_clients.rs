@@ -52,6 +52,8 @@ struct Waits {
     keys: Vec<Bytes>,
     until_ms: u64,
     heard_ms: u64,
+    /// The time at which the request is evaluated again without a change, or `u64::MAX`.
+    revisit_ms: u64,
     due: u64,
 }
 
@@ -77,10 +79,8 @@ impl BlockedClients {
         mut request: LeaderRequest,
         have_data: bool,
         pending: &mut PendingRequests,
-    ) {
-        let Some((keys, waits_ms)) = request.body.as_ref().and_then(Request::waits_for) else {
-            return;
-        };
+    ) -> Option<RequestId> {
+        let (keys, waits_ms) = request.body.as_ref().and_then(Request::waits_for)?;
         request.presence.revoke();
         let is_group = request
             .body
@@ -97,6 +97,19 @@ impl BlockedClients {
         if have_data {
             self.revisit(id);
         }
+        Some(id)
+    }
+
+    /// Has a request evaluated again after a delay, if there is one, even if its keys do not change.
+    pub(super) fn revisit_after(&mut self, now: u64, request: RequestId, delay_ms: Option<u64>) {
+        if let Some(delay_ms) = delay_ms
+            && let Some(waits) = self.all.get_mut(&request)
+        {
+            self.timers.remove(&(waits.due, request));
+            waits.revisit_ms = now.saturating_add(delay_ms.max(1));
+            waits.due = waits.due.min(waits.revisit_ms);
+            self.timers.insert((waits.due, request));
+        }
     }
 
     fn add(&mut self, now: u64, request: RequestId, keys: Vec<Bytes>, waits_ms: u64) {
@@ -105,6 +118,7 @@ impl BlockedClients {
             keys,
             until_ms,
             heard_ms: now,
+            revisit_ms: u64::MAX,
             due: until_ms.min(now + POLL_TIMEOUT_MS),
         };
         self.timers.insert((waits.due, request));
@@ -214,6 +228,12 @@ impl BlockedClients {
     pub(super) fn next_over(&mut self, now: u64) -> Option<(RequestId, bool)> {
         loop {
             let (due, request) = *self.timers.first().filter(|(due, _)| *due <= now)?;
+            if let Some(waits) = self.all.get_mut(&request)
+                && waits.revisit_ms <= now.min(waits.until_ms)
+            {
+                waits.revisit_ms = u64::MAX;
+                self.revisit(request);
+            }
             let is_undecided = self.is_undecided(request);
             let waits = self.all.get_mut(&request)?;
             if now >= waits.until_ms && !is_undecided {
@@ -223,7 +243,10 @@ impl BlockedClients {
             }
             waits.due = match now >= waits.until_ms {
                 true => now + TIMEOUT_RETRY_MS,
-                false => waits.until_ms.min(waits.heard_ms + POLL_TIMEOUT_MS),
+                false => waits
+                    .until_ms
+                    .min(waits.revisit_ms)
+                    .min(waits.heard_ms + POLL_TIMEOUT_MS),
             };
             let next = (waits.due, request);
             self.timers.remove(&(due, request));

@@ -56,7 +56,10 @@ impl Leader {
         }
         let is_group = body.is_some_and(Request::is_of_stream_group);
         request.expired_ms = evaluated.ended_ms;
-        self.blocked.block(cx.env.now, request, false, cx.pending);
+        if let Some(id) = self.blocked.block(cx.env.now, request, false, cx.pending) {
+            self.blocked
+                .revisit_after(cx.env.now, id, evaluated.ready_in_ms);
+        }
         // XREADGROUP creates its consumer, or updates its seen time. No key counts as changed,
         // because there is no new data.
         if is_group && evaluated.outcome.changes() {
@@ -189,7 +192,10 @@ impl Leader {
         // Reads consume nothing, and each stream consumer group has its own position.
         let is_group = (request.body.as_ref()).is_some_and(Request::is_of_stream_group);
         match &result {
-            Ok(it) if it.is_nothing => pass.is_missing |= !is_group && request.traits.is_write,
+            Ok(it) if it.is_nothing => {
+                pass.is_missing |= !is_group && request.traits.is_write;
+                self.blocked.revisit_after(cx.env.now, id, it.ready_in_ms);
+            }
             // Stay blocked if the key has another type. Only a consumer group's reader gets that
             // error.
             Ok(it) if it.is_error && !is_group && !it.ready.contains(key) => {}
