@@ -101,7 +101,7 @@ pub(super) fn next_batch(records: &[Decoded], slots: Slots) -> (RecordContents, 
 pub(super) fn batch_events(records: &[Record], through: Position, slots: Slots) -> Bytes {
     let records = records
         .iter()
-        .take_while(|it| it.position.place() <= through.place());
+        .take_while(|it| it.position.offset() <= through.offset());
     let all = records.flat_map(|it| events::decode(&it.body));
     events::encode(all.filter(|[_, key]| (slots.0..slots.1).contains(&Slot::of(key).0)))
 }
