@@ -227,8 +227,7 @@ impl Query {
                 // Redis passes a NaN on to the aggregate function of an intersection.
                 combined[at] = Some(a_number((self.aggregate)(scores[at], source.score(value))));
             })?;
-            let mut matches = combined.iter();
-            common.retain(|_| matches.next().is_some_and(Option::is_some));
+            common.retain_at(|at| combined[at].is_some());
             scores = combined.into_iter().flatten().collect();
         }
         Ok((common, scores))

@@ -97,6 +97,11 @@ impl EntryBuffer {
         self.spans.iter().map(bytes).sum()
     }
 
+    /// Returns the total size of the names.
+    pub(crate) fn name_bytes(&self) -> usize {
+        self.spans.iter().map(|span| span.name.len()).sum()
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.spans.len()
     }
@@ -132,7 +137,8 @@ impl EntryBuffer {
 
     #[inline]
     pub(crate) fn push(&mut self, name: &[u8], value: &[u8]) {
-        self.insert(self.len(), name, value);
+        let (name, value) = (self.contents.add(name), self.contents.add(value));
+        self.spans.push(Span { name, value });
     }
 
     #[inline]
@@ -159,6 +165,16 @@ impl EntryBuffer {
     /// Keeps the elements for which `keep` holds. It is called for each one in order.
     pub(crate) fn retain(&mut self, mut keep: impl FnMut(EntryRef<'_>) -> bool) {
         self.spans.retain(|span| keep(self.contents.get(span)));
+    }
+
+    /// Keeps the elements whose index satisfies `keep`, without a branch that depends on it.
+    pub(crate) fn retain_at(&mut self, keep: impl Fn(usize) -> bool) {
+        let mut kept = 0;
+        for at in 0..self.spans.len() {
+            self.spans[kept] = self.spans[at].clone();
+            kept += usize::from(keep(at));
+        }
+        self.spans.truncate(kept);
     }
 
     /// Sorts the first `count` elements.

@@ -59,9 +59,11 @@ pub(crate) fn find_matches(
         }
         return Ok(());
     }
+    on.spend(candidates.len() as u64 / 8, candidates.name_bytes())?;
+    if set.merge_with(on, candidates, &mut on_match)? {
+        return Ok(());
+    }
     let hash = |name: &[u8]| xxh3_64_with_seed(name, on.context.seed);
-    let bytes = candidates.iter().map(|(name, _)| name.len()).sum();
-    on.spend(candidates.len() as u64 / 8, bytes)?;
     let mut index = HashTable::with_capacity(candidates.len());
     for (at, (name, _)) in candidates.iter().enumerate() {
         index.insert_unique(hash(name), at, |at| hash(candidates.get(*at).0));
@@ -84,8 +86,7 @@ pub(crate) fn filter(
     for set in sets.iter().filter(|set| is_member || set.len() > 0) {
         let mut matches = vec![false; candidates.len()];
         find_matches(on, candidates, set, |at, _| matches[at] = true)?;
-        let mut matches = matches.into_iter();
-        candidates.retain(|_| matches.next() == Some(is_member));
+        candidates.retain_at(|at| matches[at] == is_member);
     }
     Ok(())
 }

@@ -139,3 +139,30 @@ fn sort_by_nosort_orders_a_set_only_for_scripts_and_store() {
         assert_eq!(text(&evaluation.run(&words(line)).unwrap()), expected);
     }
 }
+
+#[test]
+fn merged_sets_match_whatever_the_order_of_their_members() {
+    // Small sets of integers are listed in numeric order, and large ones in that of the store.
+    for count in [200, 600] {
+        let mut keyspace = Metered::new(Format::V2, Limits::default());
+        let multiples = |step: u32| joined((0..count).map(|it| (it * step).to_string()));
+        run(
+            &mut keyspace,
+            &format!("SADD a {}; SADD b {}", multiples(1), multiples(2)),
+        );
+        for (command, expected) in [
+            ("SINTERCARD 2 a b", count / 2),
+            ("SINTERCARD 3 b a b LIMIT 70", 70),
+            ("SDIFFSTORE odd a b", count / 2),
+            ("SINTERCARD 2 odd b", 0),
+            ("ZINTERSTORE even 2 a b", count / 2),
+            ("ZINTERCARD 2 even b", count / 2),
+        ] {
+            assert_eq!(
+                keyspace.run(command),
+                Reply::Integer(expected.into()),
+                "{command}"
+            );
+        }
+    }
+}

@@ -1,12 +1,14 @@
 //! Reads all elements of a collection, or a page of them.
 
+use std::cmp::Ordering;
+
 use super::{Members, PAGE, Parts, UNIFORM, is_hidden, name_of, tag};
 use crate::Evaluation;
 use crate::elements::{Elements, Order, hidden};
 use crate::encoding::entry_buffer::EntryBuffer;
 use crate::encoding::head::{Split, Type};
 use crate::error::Result;
-use crate::store::key_layout::{HASH_BYTES, ID, Tag, joined};
+use crate::store::key_layout::{HASH_BYTES, ID, Tag, hash, joined};
 use crate::values::member_order::{self, is_intset, is_listpack, is_sequenced, without_number};
 
 impl Members {
@@ -87,6 +89,46 @@ impl Members {
                 })
             }
         }
+    }
+
+    /// Does the work of [`find_matches`](crate::values::algebra::find_matches) by a merge, which
+    /// reads only the range between the first and the last candidate. Returns `false` without
+    /// reading unless both sides are in the order of the store.
+    pub(crate) fn merge_with(
+        &self,
+        on: &Evaluation<'_>,
+        candidates: &EntryBuffer,
+        mut on_match: impl FnMut(usize, &[u8]),
+    ) -> Result<bool> {
+        let Parts::Split(split) = &self.parts else {
+            return Ok(false);
+        };
+        let mut sorted: Vec<(u64, &[u8])> = Vec::with_capacity(candidates.len());
+        for at in 0..candidates.len() {
+            let (name, _) = candidates.get(at);
+            let position = (hash_number(hash(name)), name);
+            if sorted.last().is_some_and(|last| *last >= position) {
+                return Ok(false);
+            }
+            sorted.push(position);
+        }
+        let (from, mut at) = (sorted.first().map_or(0, |(hash, _)| *hash), 0);
+        self.visit_stored(on, split, from, split.count + 1, |key, stored| {
+            let position = (hash_in(key), name_of(key));
+            while let Some(candidate) = sorted.get(at) {
+                match candidate.cmp(&position) {
+                    Ordering::Less => at += 1,
+                    Ordering::Equal => {
+                        on_match(at, without_number(split, stored));
+                        at += 1;
+                        break;
+                    }
+                    Ordering::Greater => break,
+                }
+            }
+            Ok(at < sorted.len())
+        })?;
+        Ok(true)
     }
 
     /// Returns a page of about the requested size, starting at hash `from`, and the hash at which
@@ -200,7 +242,13 @@ impl Members {
 }
 
 /// Returns the hash of the name in an element's store key.
+#[inline]
 pub(super) fn hash_in(key: &[u8]) -> u64 {
-    let hash = key.iter().skip(ID.end + 1).take(HASH_BYTES);
-    hash.fold(0, |sum, byte| sum << 8 | u64::from(*byte))
+    let hash = key.get(ID.end + 1..).and_then(<[u8]>::first_chunk);
+    hash.copied().map_or(0, hash_number)
+}
+
+#[inline]
+fn hash_number([a, b, c, d, e, f]: [u8; HASH_BYTES]) -> u64 {
+    u64::from_be_bytes([0, 0, a, b, c, d, e, f])
 }

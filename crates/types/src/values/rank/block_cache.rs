@@ -58,6 +58,12 @@ impl BlockCache {
         }
     }
 
+    /// Returns whether [`BlockCache::follow`] would change any cache.
+    #[doc(hidden)]
+    pub fn is_affected_by(writes: &[Write]) -> bool {
+        writes.iter().any(|(key, _)| is_part(key, Tag::Block))
+    }
+
     /// Clears the cache. Call this when the table is replaced.
     pub fn clear(&mut self) {
         *self = BlockCache::default();
