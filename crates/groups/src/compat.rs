@@ -78,3 +78,34 @@ pub(crate) mod request_names {
     rkv_ring::renamed!(type Bundle => EncodedPipeline in crate::request);
     rkv_ring::renamed!(type Parcel => EncodedRequest in crate::request);
 }
+
+impl crate::Groups {
+    #[doc(hidden)]
+    #[deprecated(note = "submit an `Event::Ask`")]
+    pub fn read_locally(
+        &mut self,
+        now: u64,
+        keyspace: &str,
+        request: &mut crate::EncodedRequest,
+    ) -> Option<bytes::Bytes> {
+        match self.local_reads().acquire(now, keyspace, request)? {
+            crate::local_reads::Acquired::Ready(mut read) => {
+                read.evaluate(request);
+                read.validate()
+            }
+            crate::local_reads::Acquired::Waiting(wait) => {
+                let round = wait.round_to_start();
+                self.take(now, crate::Event::LocalReads { round });
+                None
+            }
+        }
+    }
+}
+
+impl crate::Driver {
+    #[doc(hidden)]
+    #[deprecated(note = "always returns `None`; use `ask_and_help`")]
+    pub fn read_locally(&self, _: &str, _: &mut crate::EncodedRequest) -> Option<bytes::Bytes> {
+        None
+    }
+}

@@ -32,6 +32,7 @@ use rkv_types::{EventClasses, KeyEvent};
 
 use crate::event::{Event, Failure, RequestId, View};
 use crate::groups::{Groups, Leaderless, Leaders, ReplicaCounts};
+use crate::local_reads::{Acquired, LocalReads};
 use crate::machine::SideEffect;
 use crate::request::EncodedRequest;
 use crate::stats::raft::RaftMetrics;
@@ -99,6 +100,7 @@ struct Shared {
     may_stop: AtomicBool,
     keys: AtomicI64,
     stats: Arc<crate::LeaderStats>,
+    reads: Arc<LocalReads>,
     has_ended: AtomicBool,
     workers: Arc<Workers>,
     subscribers: std::sync::OnceLock<Arc<dyn crate::Subscribers>>,
@@ -154,6 +156,7 @@ impl Driver {
         let inbox = Arc::new(Inbox::default());
         let shared = Arc::new(Shared {
             stats: groups.activity.stats.clone(),
+            reads: groups.local_reads().clone(),
             ..Shared::default()
         });
         lock(&shared.status).stopped = groups.stopped();
@@ -223,6 +226,7 @@ impl Driver {
 
     /// Reports a change of the ring or of node liveness.
     pub fn sees(&self, view: View) {
+        self.shared.reads.expect_settings();
         self.tell(Event::View(view));
     }
 
@@ -260,6 +264,7 @@ impl Driver {
 
     /// See [`Event::NotifyOf`].
     pub fn notify_of(&self, classes: EventClasses) {
+        self.shared.reads.expect_settings();
         self.tell(Event::NotifyOf(classes));
     }
 
@@ -353,13 +358,30 @@ impl Driver {
         (request_id, guard)
     }
 
-    /// Calls [`Groups::read_locally`] on this thread if the driver is idle. After `None`, the caller
-    /// submits `request`.
-    pub fn read_locally(&self, keyspace: &str, request: &mut EncodedRequest) -> Option<Bytes> {
-        let has_turn = !request.is_write
-            && self.shared.allows_small_inline.load(Ordering::Relaxed)
-            && self.inbox.schedule(Scheduler::begin_if_idle);
-        has_turn.then(|| self.work.read_locally(keyspace, request))?
+    /// Starts a read on this thread; see [`LocalReads::acquire`]. If it waits for a round, that may
+    /// depend on the guard, as in [`Driver::ask_and_help`].
+    #[doc(hidden)]
+    pub fn acquire_read(
+        &self,
+        now_ms: u64,
+        keyspace: &str,
+        request: &EncodedRequest,
+    ) -> Option<(Acquired, Option<InlineGuard>)> {
+        let acquired = self.shared.reads.acquire(now_ms, keyspace, request)?;
+        let round = match &acquired {
+            Acquired::Ready(_) => None,
+            Acquired::Waiting(wait) => wait.round_to_start(),
+        };
+        let start = |_| self.queue_inline(Order::Event(Event::LocalReads { round }));
+        Some((acquired, round.and_then(start)))
+    }
+
+    /// Makes the next status reflect the reads that other threads have served.
+    #[doc(hidden)]
+    pub fn report_local_read(&self) {
+        if self.shared.reads.mark_unreported() {
+            self.tell(Event::LocalReads { round: None });
+        }
     }
 
     fn pending(
@@ -563,6 +585,7 @@ struct Ended(Arc<Shared>);
 impl Drop for Ended {
     fn drop(&mut self) {
         self.0.has_ended.store(true, Ordering::Release);
+        self.0.reads.revoke_all();
         self.0.workers.close();
         self.0.give_up();
     }
@@ -655,18 +678,6 @@ impl<S: Environment> Work for DriverState<S> {
         if (0..MAX_INLINE_TURNS).all(|_| self.inline_turn(turn)) {
             self.inbox.schedule(|it| it.end_inline(None));
         }
-    }
-
-    fn read_locally(&self, keyspace: &str, request: &mut EncodedRequest) -> Option<Bytes> {
-        let mut replies = None;
-        let read = |run: &mut EventLoop<S>| {
-            replies = run.read_locally(keyspace, request);
-            Some(())
-        };
-        if self.inline_turn(read) {
-            self.run_inline();
-        }
-        replies
     }
 }
 

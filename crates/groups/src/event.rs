@@ -201,6 +201,12 @@ pub enum Event {
     Delivered(Vec<(NodeName, GroupMessage, Bytes)>),
     /// Sets [`rkv_types::Limits::trim_batch`] for the leaders on this node.
     TrimBatch(u64),
+    /// Other threads are serving reads, so the node is not idle.
+    #[doc(hidden)]
+    LocalReads {
+        /// The group in which they wait for a round of heartbeats.
+        round: Option<GroupId>,
+    },
     /// Sets the space for change logs, which is initially unlimited.
     ChangeLogSpace {
         /// The limit on their total size.

@@ -11,7 +11,7 @@
 //! - `stale_generation`: replicas of superseded generations and of abandoned branches.
 //! - `shards` and `policy`: how and when shards are split and merged.
 //! - `force_recovery` and `recovery`: groups that have permanently lost their majority.
-//! - `local_reads`: reads that bypass the coordinator.
+//! - `local_reads`: the routes of reads on other threads.
 //! - `relay`: detours around broken links.
 //! - `large_messages`: large requests and replies.
 //! - `log_memory`: the limit on all logs together.
@@ -312,10 +312,12 @@ impl Groups {
         let group_id = replica.raft.group_id();
         self.schedule.touched.insert(group_id);
         self.replicas.insert(group_id, replica);
+        self.route_reads();
     }
 
     fn remove(&mut self, group_id: GroupId) {
         self.replicas.remove(&group_id);
+        self.route_reads();
         self.logs.memory.remove(group_id);
         self.logs.archives.remove(group_id);
         self.schedule.set_due(group_id, None);

@@ -15,6 +15,8 @@
 //! - `coordinator`: sends requests to leaders and retries them.
 //! - `replica`: one replica, which logs, applies and transfers state.
 //! - `evaluate`: runs commands against a table, and returns their writes.
+//! - `evaluator`: the budget for inline evaluation.
+//! - `local_reads`: reads on the callers' threads, through the handles that leaders publish.
 //! - [`job`]: long requests on worker threads.
 //! - [`task`]: user code and large reads, which run outside the driver's turns.
 //! - `state` and `shard`: a replica's applied state, and its slots.
@@ -34,10 +36,13 @@ mod compat;
 mod coordinator;
 pub mod driver;
 mod evaluate;
+mod evaluator;
 pub mod event;
 pub mod export;
 pub mod groups;
 pub mod job;
+#[doc(hidden)]
+pub mod local_reads;
 pub mod machine;
 mod outbox;
 mod placement;

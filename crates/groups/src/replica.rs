@@ -25,7 +25,8 @@
 //! - `pending`: the requests that await a reply.
 //! - `leader`: evaluates writes, and all else that only the leader does.
 //! - `reads` and `frozen_reads`: reads of the applied state, and of an earlier one for backups.
-//! - `evaluator`: the budget for inline evaluation. `stats` counts the results.
+//! - `read_publisher`: the handle through which other threads read.
+//! - `stats`: counts the results of evaluations.
 //! - `apply_queue`: orders committed entries with the tasks that use the applied state.
 //! - `store_progress`: how much of the applied state is stored.
 //! - `snapshot`: sends and receives snapshots.
@@ -57,7 +58,6 @@ mod apply_queue;
 pub(crate) mod context;
 mod control;
 pub(crate) mod digests;
-mod evaluator;
 #[cfg(test)]
 pub(crate) mod fixtures;
 mod frozen_reads;
@@ -67,7 +67,8 @@ pub(crate) mod log_writer;
 mod machine;
 pub(crate) mod pending;
 mod raft_node;
-pub(crate) mod reads;
+mod read_publisher;
+mod reads;
 pub(crate) mod request_context;
 mod requests;
 pub(crate) mod restore;
@@ -87,6 +88,7 @@ use rkv_raft::{ArchiveRead, Effect, Event, GroupId, Message, Options, Persistent
 use rkv_ring::keyspace::Eviction;
 use rkv_storage::{Batch, Error, Store};
 
+use crate::evaluator::Evaluator;
 use crate::event::Writer;
 use crate::machine::calls::Results;
 use crate::machine::{Machines, SideEffect};
@@ -101,7 +103,6 @@ use apply_queue::ApplyQueue;
 use apply_queue::large_entries::Prepared;
 use context::ReplicaContext;
 use digests::{Digests, HashedWindow};
-use evaluator::Evaluator;
 use frozen_reads::{Contents, FrozenReads};
 use leader::Leader;
 use leader::change_reads::ChangePage;
@@ -112,6 +113,7 @@ use machine::checkpoint::Checkpointer;
 use machine::export::ExportedPage;
 use pending::PendingRequests;
 use raft_node::RaftNode;
+use read_publisher::ReadPublisher;
 use reads::ReadPath;
 use request_context::RequestContext;
 use restore::Restores;
@@ -146,6 +148,7 @@ pub(crate) struct Replica {
     evaluator: Evaluator,
     stats: ReplicaStats,
     reads: ReadPath,
+    pub(crate) publisher: ReadPublisher,
     frozen_reads: FrozenReads,
     snapshot_sender: SnapshotSender,
     snapshot_receiver: SnapshotReceiver,
@@ -222,6 +225,7 @@ impl Replica {
         let mut replica = Replica {
             writer: Writer::Replica(group_id, opening.incarnation),
             checkpointer: Checkpointer::new(options.keep_bytes),
+            publisher: ReadPublisher::new(group_id, seed, options.fault),
             raft: RaftNode::open((group_id, record.id), saved, &state, seed, options, now)?,
             log: LogWriter::new(group_id, opening.chunks),
             timeline: opening.timeline,

@@ -22,8 +22,8 @@ impl LoggedClock {
 }
 
 /// A replica's source of log time.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct LogClock {
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct LogClock {
     /// The log time at monotonic time `at`.
     time_ms: u64,
     at: u64,
@@ -33,7 +33,7 @@ pub(crate) struct LogClock {
 
 impl LogClock {
     /// Returns the log time for an entry appended at `now`.
-    pub(crate) fn time_ms(&self, now: u64) -> u64 {
+    pub fn time_ms(&self, now: u64) -> u64 {
         match self.wall_offset_ms {
             Some(offset) => self.time_ms.max(now + offset),
             None => self.time_ms + now.saturating_sub(self.at),

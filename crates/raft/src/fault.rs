@@ -61,6 +61,30 @@ pub enum Fault {
     ForkUnnoticed,
     /// A standby deletes its copy of a keyspace before it takes the next.
     CopyReplacedInPlace,
+    /// A leader replies to a write without publishing a new read handle.
+    HandleKeptAfterWrite,
+    /// The reads in progress on a replaced handle do not learn which slots were written.
+    HandleMissesWrites,
+    /// A read handle outlasts the leadership.
+    HandleKeptAfterLeadership,
+    /// The read handle of a sole voter outlasts the addition of voters.
+    HandleKeptAfterMemberChange,
+    /// A read handle stays while committed entries wait to be applied.
+    HandleKeptBehindCommit,
+    /// A split does not revoke the read handle.
+    HandleKeptAfterSplit,
+    /// A shard that is sealed for a merge keeps its read handle.
+    HandleKeptAfterSeal,
+    /// A flush does not revoke the read handle.
+    HandleKeptAfterFlush,
+    /// A read handle outlasts its replica.
+    HandleKeptAfterClose,
+    /// A read handle outlasts a change of the node's settings.
+    HandleKeptAfterSettings,
+    /// A local read is accepted although the store has failed a read meanwhile.
+    HandleKeptAfterFailedRead,
+    /// A local read relies on a round of heartbeats that started before it arrived.
+    EarlierRoundShared,
 }
 
 rkv_ring::gate_injected_bugs!(Fault);

@@ -74,6 +74,7 @@ use follower::FollowerState;
 pub use inspect::ReplicaRole;
 use leader::LeaderState;
 use lease::Promises;
+pub use lease::ReadAuthority;
 use output::ApplyProgress;
 use rollback::Rollback;
 pub use rollback::VoteGuard;

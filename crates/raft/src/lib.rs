@@ -36,12 +36,16 @@ mod rng;
 pub mod session;
 pub mod tombstone;
 
+#[doc(hidden)]
+pub use clock::LogClock;
 pub use clock::LoggedClock;
 #[doc(hidden)]
 pub use compat::*;
 pub use entry::{CommandId, Content, Entry, EntryError, Proposal};
 pub use event::{Effect, Event, Options, Rejection, Role};
 pub use fault::Fault;
+#[doc(hidden)]
+pub use group::ReadAuthority;
 pub use group::{ArchiveRead, Group, OpenError, ReplicaRole, Status, StepDown, VoteGuard};
 pub use id::{GroupId, Position, ReplicaId, RequestId, StoreAddress, StoreId};
 pub use members::Members;

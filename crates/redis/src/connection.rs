@@ -592,8 +592,9 @@ impl Connection {
         }
         let transaction = self.transaction.as_ref().map(|it| (it.len(), it.bytes()));
         let commands = self.pipeline.counted.commands;
-        self.pattern_detector.record(commands);
         if commands > 0 {
+            self.pattern_detector
+                .record_work(commands, self.pipeline.take_read_steps());
             let requests = usize::try_from(commands).unwrap_or(usize::MAX);
             rkv_yielding::client_has_a_turn(&mut self.last_turn, requests);
             let mut info = self.admitted.client.info.lock();

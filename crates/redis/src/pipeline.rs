@@ -689,6 +689,11 @@ impl Pipeline {
         }
     }
 
+    /// See [`Inbox::take_read_steps`].
+    pub(crate) fn take_read_steps(&self) -> u64 {
+        self.inbox.take_read_steps()
+    }
+
     /// Whether a blocking command is in flight.
     pub(crate) fn is_blocked(&self) -> bool {
         self.blocking.in_flight().is_some()

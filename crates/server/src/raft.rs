@@ -3,6 +3,7 @@
 //! [`Strong`] owns the driver of the groups, and passes it the ring, the clock and peer messages.
 //!
 //! - `gateway`: [`RaftGateway`], the one entry for requests.
+//! - `local_reads`: evaluates reads on the threads that serve sockets.
 //! - `admission`: validates the requests of Rust and HTTP clients.
 //! - [`request_metrics`]: classifies commands and their results.
 //! - `view_feed`: decides when the groups receive a new ring.
@@ -23,6 +24,7 @@ mod diverged_export;
 mod environment;
 mod gateway;
 pub(crate) mod join_data;
+mod local_reads;
 pub(crate) mod local_roles;
 pub mod redis_masters;
 pub mod request_metrics;

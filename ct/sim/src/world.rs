@@ -53,6 +53,7 @@ mod fault_overlap;
 mod isolation;
 mod keyspaces;
 mod landing;
+mod local_reads;
 mod mass_join;
 mod membership_faults;
 mod nemesis;
@@ -165,6 +166,12 @@ enum SimEvent {
         boot: u64,
         event: Box<rkv_groups::Event>,
     },
+    /// A local read takes its next step.
+    LocalRead {
+        node: usize,
+        boot: u64,
+        read: local_reads::PendingRead,
+    },
     /// A timer of a node's Raft groups expires.
     GroupsDue {
         node: usize,
@@ -260,6 +267,7 @@ impl SimEvent {
             | SimEvent::Keeper { node, .. }
             | SimEvent::Groups { node, .. }
             | SimEvent::GroupsDue { node, .. }
+            | SimEvent::LocalRead { node, .. }
             | SimEvent::Discover { node, .. }
             | SimEvent::GossipArrives { at: node, .. } => Some(*node),
             _ => None,
@@ -271,6 +279,7 @@ impl SimEvent {
         match self {
             SimEvent::Groups { .. }
             | SimEvent::GroupsDue { .. }
+            | SimEvent::LocalRead { .. }
             | SimEvent::Command
             | SimEvent::Changes
             | SimEvent::Sample => true,
@@ -808,6 +817,11 @@ impl World {
             SimEvent::Groups { node, boot, event } => {
                 if self.runs(node, boot) {
                     self.step_groups(node, *event);
+                }
+            }
+            SimEvent::LocalRead { node, boot, read } => {
+                if self.runs(node, boot) {
+                    self.step_local_read(node, read);
                 }
             }
             SimEvent::GroupsDue { node, boot } => {

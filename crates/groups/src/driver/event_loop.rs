@@ -6,7 +6,6 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
-use bytes::Bytes;
 use rkv_storage::{Batch, DeferredWakeup, Job, Store, defer_wakeup};
 
 use super::inbox::Inbox;
@@ -16,7 +15,6 @@ use super::{Environment, GroupsStatus, Keys, MAX_EVENTS_PER_TURN, Order, Shared,
 use crate::event::{Effect, Event, Writer};
 use crate::groups::Groups;
 use crate::job;
-use crate::request::EncodedRequest;
 
 /// An in-memory write is applied inline, and its effects are processed before other events. This is
 /// the maximum number of such rounds before other events get a turn.
@@ -134,6 +132,7 @@ impl<S: Environment> EventLoop<S> {
         shared.allows_inline.store(never_blocks, Ordering::Relaxed);
         if !self.is_counted && now >= self.counts_at() {
             (self.counted_at, self.is_counted) = (now, true);
+            shared.reads.mark_reported();
             *lock(&shared.status) = GroupsStatus {
                 figures: groups.figures(),
                 metrics: groups.activity.recorder.metrics,
@@ -148,19 +147,6 @@ impl<S: Environment> EventLoop<S> {
         }
         self.record_turn(now);
         requests
-    }
-
-    /// See [`Groups::read_locally`].
-    pub(super) fn read_locally(
-        &mut self,
-        keyspace: &str,
-        request: &mut EncodedRequest,
-    ) -> Option<Bytes> {
-        let now = self.env.now_ms();
-        let replies = self.groups.read_locally(now, keyspace, request);
-        (self.news_at, self.is_counted) = (now, false);
-        self.record_turn(now);
-        replies
     }
 
     /// Records the duration of the turn that is ending.

@@ -7,7 +7,6 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use bytes::Bytes;
 use rkv_messages::groups::GroupMessage;
 use rkv_raft::Message;
 
@@ -15,7 +14,6 @@ use super::Order;
 use super::inbox::Inbox;
 use super::scheduler::GUARD_SLOTS;
 use crate::event::Event;
-use crate::request::EncodedRequest;
 
 /// Maximum number of commands in a small write. Larger ones gain from being evaluated while
 /// others are written.
@@ -31,7 +29,7 @@ pub(super) fn is_small(event: &Event) -> bool {
     let is_replication = |it: &Message| matches!(it, Message::Append(_) | Message::Appended { .. });
     match event {
         Event::Ask { request, .. } => request.commands <= MAX_COMMANDS || !request.is_write,
-        Event::Written { .. } => true,
+        Event::Written { .. } | Event::LocalReads { .. } => true,
         Event::Heard { message, body, .. } if body.len() <= MAX_BYTES => match message {
             GroupMessage::Ask { .. } | GroupMessage::Answer { .. } => true,
             GroupMessage::Wake { .. } | GroupMessage::Claim { .. } => true,
@@ -63,8 +61,6 @@ pub(super) trait Work: Send + Sync {
     fn inbox(&self) -> &Inbox<Order>;
     /// Processes the queued orders on a caller that has got the turn.
     fn run_inline(&self);
-    /// Serves a read on a caller that has got the turn.
-    fn read_locally(&self, keyspace: &str, request: &mut EncodedRequest) -> Option<Bytes>;
 }
 
 /// A guard that obliges its holder to run the driver inline; see

@@ -83,11 +83,6 @@ impl<T> Scheduler<T> {
         self.request_thread();
     }
 
-    /// Returns whether the caller has got a turn that overtakes no order.
-    pub(super) fn begin_if_idle(&mut self) -> bool {
-        self.is_empty() && self.begin_inline()
-    }
-
     fn begin_inline(&mut self) -> bool {
         !self.is_thread_needed && !std::mem::replace(&mut self.is_in_turn, true)
     }

@@ -40,7 +40,10 @@ impl Groups {
             Event::Opened { by, to, entries } => self.with_writer(now, by, |replica, env| {
                 replica.scan_opened(&to, entries, env)
             }),
-            Event::View(view) => self.set_view(now, view),
+            Event::View(view) => {
+                self.set_view(now, view);
+                self.settings_changed();
+            }
             Event::SilentPeers(nodes) => self.suspect_groups_on(now, &nodes),
             Event::Clock(unix_ms) => {
                 self.set_clock(now, unix_ms.map(|ms| ClockReading::agreed(now, ms)));
@@ -61,7 +64,14 @@ impl Groups {
                 request,
                 until_ms,
             }),
-            Event::NotifyOf(classes) => self.settings.classes = classes,
+            Event::NotifyOf(classes) => {
+                self.settings.classes = classes;
+                self.settings_changed();
+            }
+            Event::LocalReads { round: None } => {}
+            Event::LocalReads { round: Some(group) } => {
+                self.with(now, group, |replica, _| replica.raft.contact_followers(now));
+            }
             Event::Subscribers(subscribers) => self.settings.subscribers = Some(subscribers),
             Event::Delivered(replies) => {
                 for (to, message, body) in replies {

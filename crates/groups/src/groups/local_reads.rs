@@ -1,32 +1,42 @@
-//! Serves a read in one call, without the coordinator, if its leader is on this node and needs no
-//! round trip.
+//! Routes [local reads](crate::local_reads) to the replicas of this node.
 
-use bytes::Bytes;
+use std::sync::Arc;
 
 use super::Groups;
-use crate::replica::reads::read_locally;
-use crate::request::EncodedRequest;
+use crate::local_reads::{LocalReads, ReadRoutes};
 
 impl Groups {
-    /// Returns the encoded [`Replies`](crate::Replies) to a read, if this node leads its shard as
-    /// the sole voter or under a lease. The read is linearizable, provided that `now` was read after
-    /// the request arrived. It has no effects, so the groups need not be settled.
-    ///
-    /// After `None`, the caller submits `request` as an [`Event::Ask`](crate::Event::Ask). That is
-    /// also the way of every read that fails, is long, or finds a key that has just expired.
-    pub fn read_locally(
-        &mut self,
-        now: u64,
-        keyspace: &str,
-        request: &mut EncodedRequest,
-    ) -> Option<Bytes> {
-        let view = self.view.as_deref().filter(|_| !request.is_write)?;
-        let group_id = self.coordinator.group_of(view, keyspace, request)?;
-        self.schedule.record_activity(now);
-        let mut replies = None;
-        self.with_leader(now, group_id, |leader, cx| {
-            replies = read_locally(request, leader, cx)
-        });
-        replies
+    /// Returns the entry for reads on other threads.
+    #[doc(hidden)]
+    pub fn local_reads(&self) -> &Arc<LocalReads> {
+        &self.activity.reads
+    }
+
+    /// Records a new view or new event classes, which make all published handles obsolete.
+    pub(super) fn settings_changed(&mut self) {
+        self.settings.version += 1;
+        self.route_reads();
+    }
+
+    /// Publishes the routes after a change of the view or of the set of replicas.
+    pub(super) fn route_reads(&self) {
+        let mut routes = ReadRoutes {
+            version: self.settings.version,
+            ..ReadRoutes::default()
+        };
+        let ring_groups = self.view.iter().flat_map(|view| &view.groups);
+        for ring_group in ring_groups.filter(|it| !it.is_expected) {
+            if let Some(replica) = self.replicas.get(&ring_group.group) {
+                let cells = routes
+                    .keyspaces
+                    .entry(ring_group.keyspace.clone())
+                    .or_default();
+                cells.insert(
+                    ring_group.slots.0,
+                    (ring_group.slots.1, replica.publisher.cell().clone()),
+                );
+            }
+        }
+        self.activity.reads.set_routes(routes);
     }
 }

@@ -242,6 +242,8 @@ impl Replica {
         if !writes.is_empty() {
             self.frozen_reads.record_change(self.state.applied.index);
             self.reads.record_writes(writes);
+            self.publisher
+                .record_writes(self.state.applied.index, writes);
             let frozen = &env.storage.frozen;
             frozen.before_writing(&self.state.prefix_map, writes);
         }

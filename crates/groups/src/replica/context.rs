@@ -13,6 +13,7 @@ use super::timeline::Timeline;
 use crate::coordinator::Coordinator;
 use crate::evaluate::notifications::Subscribers;
 use crate::event::{ListedGroup, View, Writer};
+use crate::local_reads::LocalReads;
 use crate::outbox::Outbox;
 use crate::state::frozen::FrozenStates;
 use crate::stats::leader::LeaderStats;
@@ -86,6 +87,8 @@ impl<'a> ReplicaContext<'a> {
 /// The settings of evaluations. Replicas only read them.
 #[derive(Default)]
 pub(crate) struct NodeSettings {
+    /// The number of changes of the view and of `classes`.
+    pub(crate) version: u64,
     pub(crate) limits: Limits,
     pub(crate) classes: EventClasses,
     pub(crate) subscribers: Option<Arc<dyn Subscribers>>,
@@ -119,6 +122,7 @@ pub(crate) struct NodeActivity {
     pub(crate) expiry: NodeReclaim,
     pub(crate) eviction: NodeReclaim,
     pub(crate) stats: Arc<LeaderStats>,
+    pub(crate) reads: Arc<LocalReads>,
     pub(crate) recorder: RaftRecorder,
 }
 

@@ -153,7 +153,7 @@ impl Replica {
     /// Call it once a second. Returns `None` on a follower.
     pub(crate) fn measure_shard(&mut self, now: u64, interval_ms: u64) -> Option<Measurement> {
         let (leader, last_index) = (self.leader.as_mut()?, self.raft.last());
-        leader.measure_load(self.stats.take_load());
+        leader.measure_load(self.stats.take_load() + self.publisher.cell().take_load());
         // A key's elements count towards the shard's size only in the key's slot.
         let is_relocating = !leader.reclaimer.prepare_split(&leader.tail, &self.state);
         let stats = &mut leader.stats;

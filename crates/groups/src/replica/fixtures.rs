@@ -16,13 +16,13 @@ use rkv_storage::{Faults, Store};
 
 use super::TaskOutput;
 use super::context::{NodeActivity, NodeSettings, NodeStorage, ReplicaContext};
-use super::evaluator::Evaluator;
 use super::pending::{Arrival, LeaderRequest, PendingRequests};
 use super::raft_node::RaftNode;
 use super::request_context::RequestContext;
 use super::stats::ReplicaStats;
 use super::timeline::Timeline;
 use crate::coordinator::Coordinator;
+use crate::evaluator::Evaluator;
 use crate::event::{Effect, Event, Writer};
 use crate::machine::Machines;
 use crate::outbox::Outbox;

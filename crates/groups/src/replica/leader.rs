@@ -50,6 +50,7 @@ mod unlogged;
 mod writes;
 
 use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use rkv_changes::protocol::LogRequest;
 use rkv_messages::groups::HotKey;
@@ -100,7 +101,8 @@ pub(crate) struct Leader {
     change_retention: ChangeRetention,
     change_reads: ChangeReads,
     pub(super) stats: ShardStats,
-    hot_keys: HotKeys,
+    /// Shared with local reads.
+    pub(super) hot_keys: Arc<Mutex<HotKeys>>,
     /// Commands per second.
     load: u64,
 }
@@ -122,7 +124,7 @@ impl Leader {
             change_retention: ChangeRetention::new(state),
             change_reads: ChangeReads::default(),
             stats: ShardStats::default(),
-            hot_keys: HotKeys::default(),
+            hot_keys: Arc::default(),
             load: 0,
         }
     }
@@ -289,7 +291,7 @@ impl Leader {
 
     /// Records the keys of a request that has just arrived.
     pub(super) fn record_arrival(&mut self, now: u64, request: &Request, has_watch: bool) {
-        self.hot_keys.record(now, &request.commands);
+        self.lock_hot_keys().record(now, &request.commands);
         if has_watch {
             self.changed.watch(request.keys_to_watch());
         }
@@ -297,7 +299,11 @@ impl Leader {
 
     /// Returns the keys with the most commands.
     pub(super) fn hot_keys(&self, now: u64) -> Vec<HotKey> {
-        self.hot_keys.hottest(now)
+        self.lock_hot_keys().hottest(now)
+    }
+
+    fn lock_hot_keys(&self) -> MutexGuard<'_, HotKeys> {
+        self.hot_keys.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Updates the load average with the commands of the last second.

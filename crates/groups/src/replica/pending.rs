@@ -262,7 +262,7 @@ impl LeaderRequest {
 }
 
 /// Returns whether `shard` has the keys of `request`. See [`LeaderRequest::part`] for `part`.
-pub(super) fn has_keys(shard: &Shard, request: &Request, part: Option<(u16, u16)>) -> bool {
+fn has_keys(shard: &Shard, request: &Request, part: Option<(u16, u16)>) -> bool {
     if shard.is_whole() && part.is_none() {
         return true;
     }

@@ -163,7 +163,7 @@ impl RaftNode {
     }
 
     /// Makes a leader contact its followers now, even if the group is quiesced.
-    pub(super) fn contact_followers(&mut self, now: u64) {
+    pub(crate) fn contact_followers(&mut self, now: u64) {
         self.take(
             now,
             Event::Read {

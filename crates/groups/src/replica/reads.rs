@@ -8,20 +8,19 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use rkv_messages::groups::GroupReply;
 use rkv_raft::RequestId;
 use rkv_types::Write;
 use rkv_types::store::key_layout::slot_of;
 
-use super::evaluator::EvalResult;
 use super::leader::Leader;
-use super::pending::{LeaderRequest, has_keys};
+use super::pending::LeaderRequest;
 use super::request_context::RequestContext;
 use crate::evaluate::notifications::Notification;
 use crate::evaluate::{EvalContext, Source, evaluate_within};
+use crate::evaluator::EvalResult;
 use crate::job::{JobRequest, JobResult, Visibility};
-use crate::request::{EncodedRequest, Request, RequestTraits};
+use crate::request::{Request, RequestTraits};
 use crate::state::State;
 use crate::store::overlay::Layered;
 use crate::store::prefix_map::PrefixMap;
@@ -106,46 +105,6 @@ fn evaluate_inline(
         leader.blocks = std::mem::take(&mut read.blocks);
     }
     result
-}
-
-/// See [`Groups::read_locally`](crate::Groups::read_locally).
-pub(crate) fn read_locally(
-    request: &mut EncodedRequest,
-    leader: &mut Leader,
-    cx: &mut RequestContext<'_, '_>,
-) -> Option<Bytes> {
-    let (now, state) = (cx.env.now, cx.state);
-    if !cx.raft.may_read_locally(now)
-        || cx.raft.has_ended()
-        || cx.raft.awaits_placement(now)
-        || cx.timeline.awaits_clock()
-        || state.applied.index < cx.raft.commit()
-        || state.shard.sealed.is_some()
-    {
-        return None;
-    }
-    let body =
-        Request::decode(request.body.clone()).filter(|it| has_keys(&state.shard, it, None))?;
-    let traits = RequestTraits {
-        is_long: request.is_long,
-        is_no_touch: Request::is_no_touch(&request.body),
-        ..RequestTraits::default()
-    };
-    let Some(result) = evaluate_inline(&body, traits, Some(leader), cx) else {
-        request.require_worker();
-        return None;
-    };
-    let read = result.ok()?;
-    if read.has_effects()
-        || read.ended_ms > Some(state.applied.time_ms)
-        || cx.env.guard.is_tainted()
-    {
-        return None;
-    }
-    cx.count(&read);
-    cx.stats.add_load(body.commands.len() as u64);
-    leader.record_arrival(now, &body, false);
-    Some(read.outcome.replies)
 }
 
 impl ReadPath {

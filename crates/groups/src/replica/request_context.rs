@@ -7,7 +7,6 @@ use rkv_types::reclaim::access::AccessTable;
 use rkv_types::{ClockOffset, EventClasses, Limits};
 
 use super::context::ReplicaContext;
-use super::evaluator::Evaluator;
 use super::pending::PendingRequests;
 use super::raft_node::RaftNode;
 use super::stats::ReplicaStats;
@@ -16,6 +15,7 @@ use crate::evaluate::import::ImportRole;
 use crate::evaluate::memory_status::MemoryStatus;
 use crate::evaluate::mirror::MirrorContext;
 use crate::evaluate::{EvalContext, Evaluated};
+use crate::evaluator::Evaluator;
 use crate::event::ListedGroup;
 use crate::job::{Job, JobRequest, Visibility};
 use crate::state::State;

@@ -102,6 +102,8 @@ impl Replica {
             self.start_exclusive_task(env);
             self.submit_writes(env);
         }
+        self.publisher
+            .update(self.leader.as_ref(), request_context!(self, env));
     }
 
     fn execute(&mut self, effect: Effect, env: &mut ReplicaContext<'_>) {
@@ -403,7 +405,7 @@ impl Replica {
         }
         self.timeline.set_reading(reading);
         self.step_timeline(now);
-        self.timeline.unlogged().is_some()
+        self.timeline.unlogged().is_some() || self.publisher.has_handle()
     }
 
     /// Starts a new leader's time if it can, and appends a changed offset.

@@ -58,7 +58,9 @@ impl Replica {
         waits_for: Option<String>,
     ) -> GroupReport {
         let (raft, applied) = (&self.raft, self.state.applied);
-        let mut memory = self.stats.report();
+        let (mut memory, local) = (self.stats.report(), self.publisher.cell().counts());
+        memory.hits += local.hits;
+        memory.misses += local.misses;
         let led = self.leader.as_ref().map(|leader| {
             leader.reclaimer.complete_report(&leader.tail, &mut memory);
             let mean_expiry_ms = leader.reclaimer.mean_expiry_ms(&leader.tail);

@@ -215,6 +215,11 @@ impl Layer {
         }
     }
 
+    /// Returns the number of runs.
+    pub(crate) fn runs(&self) -> usize {
+        self.runs.len()
+    }
+
     pub(crate) fn empties(&self) -> bool {
         self.hides.is_some()
     }

@@ -1,4 +1,4 @@
-//! A consistent view of a state that keeps changing, for reads on a worker thread.
+//! A consistent view of a state that keeps changing, for reads on other threads.
 //!
 //! Stores have no point-in-time handle for random reads. Instead, the driver marks each slot before
 //! it writes to it, and the reader checks the mark after each read. A read of an unmarked slot has
@@ -34,6 +34,15 @@ impl WrittenSlots {
         words.for_each(|word| word.store(u64::MAX, Ordering::SeqCst));
     }
 
+    /// Returns whether any slot from `first` to `last` is marked.
+    fn has_any(&self, first: u16, last: u16) -> bool {
+        (first / 64..=last.min(SLOTS - 1) / 64).any(|word| {
+            self.0[usize::from(word)].load(Ordering::SeqCst) != 0
+                && (first.max(64 * word)..=last.min(64 * word + 63)).any(|slot| self.has(slot))
+        })
+    }
+
+    #[inline]
     fn has(&self, slot: u16) -> bool {
         let word = self.0.get(usize::from(slot / 64));
         word.is_some_and(|word| word.load(Ordering::SeqCst) >> (slot % 64) & 1 == 1)
@@ -104,6 +113,14 @@ impl Table for ReadView<'_> {
         self.check(self.is_written(key), true).and(value)
     }
 
+    fn see(&self, key: &[u8], see: &mut dyn FnMut(Option<&[u8]>)) -> Result<(), ReadError> {
+        let mut checked = Ok(());
+        self.table.see(key, &mut |value| {
+            checked = self.check(self.is_written(key), true).map(|()| see(value));
+        })?;
+        checked
+    }
+
     fn range(&self, from: &[u8], to: &[u8], max: usize) -> Result<Vec<Entry>, ReadError> {
         let page = self.table.range(from, to, max);
         self.check(self.is_written(from), false).and(page)
@@ -122,7 +139,8 @@ impl Table for ReadView<'_> {
         expected: usize,
         visitor: &mut Visitor<'_>,
     ) -> Result<(), ReadError> {
-        let mut checked = |key: &[u8], value: &[u8]| match self.is_written(from) {
+        let (slot, _) = slot_of(from);
+        let mut checked = |key: &[u8], value: &[u8]| match self.written.has(slot) {
             true => ControlFlow::Break(()),
             false => visitor(key, value),
         };
@@ -141,7 +159,7 @@ impl Table for ReadView<'_> {
         let (mut slot, mut end_slot) = (slot_of(from).0, slot_of(to).0);
         let mut checked = |key: &[u8], value: &[u8]| {
             let (reached, _) = slot_of(key);
-            if !(slot..=reached).any(|slot| self.written.has(slot)) {
+            if !self.written.has_any(slot, reached) {
                 slot = reached;
                 if visitor(key, value).is_continue() {
                     return ControlFlow::Continue(());
@@ -151,14 +169,14 @@ impl Table for ReadView<'_> {
             ControlFlow::Break(())
         };
         let visited = self.table.visit_heads(from, to, expected, &mut checked);
-        let is_written = (slot..=end_slot).any(|slot| self.written.has(slot));
+        let is_written = self.written.has_any(slot, end_slot);
         self.check(is_written, false).and(visited)
     }
 
     fn next_slot(&self, key_prefix: KeyPrefix, slot: u16) -> Result<Option<u16>, ReadError> {
         let next = self.table.next_slot(key_prefix, slot)?;
-        let mut passed = slot..=next.unwrap_or(SLOTS - 1);
-        self.check(passed.any(|slot| self.written.has(slot)), false)?;
+        let last = next.unwrap_or(SLOTS - 1);
+        self.check(self.written.has_any(slot, last), false)?;
         Ok(next)
     }
 }

@@ -3,6 +3,7 @@
 mod control;
 mod damage;
 mod images;
+mod local_reads;
 mod probe;
 mod scrub;
 mod tasks;
@@ -55,6 +56,12 @@ enum SimEvent {
     Land(String, u64, Writer, Arc<Batch>),
     Work(String, u64, Writer, Box<Job>),
     RunTask(String, u64, rkv_groups::Task),
+    Read(
+        String,
+        u64,
+        RequestId,
+        Box<rkv_groups::local_reads::SteppedRead>,
+    ),
     View(String),
     Ask(usize),
 }
@@ -514,6 +521,7 @@ impl World {
             SimEvent::Tick(name, _)
             | SimEvent::Hear(_, name, ..)
             | SimEvent::Land(name, ..)
+            | SimEvent::Read(name, ..)
             | SimEvent::Work(name, ..) => Some(name),
             SimEvent::View(name) | SimEvent::RunTask(name, ..) => Some(name),
             SimEvent::Ask(_) => None,
@@ -568,6 +576,7 @@ impl World {
                     self.step(&name, Event::Written { by, result });
                 }
             }
+            SimEvent::Read(name, boot, ask, read) => self.step_read(&name, boot, ask, *read),
             SimEvent::RunTask(name, boot, task) => self.run_task(name, boot, task),
             SimEvent::View(name) if self.blind.contains(&name) => {}
             SimEvent::View(name) => {
@@ -608,9 +617,10 @@ impl World {
                     true => self.jobs.ask(self.rng.random()),
                     false => self.clients.ask(self.rng.random()),
                 };
-                let mut event = self.asks(ask, request);
+                let is_local = self.start_read(&name, ask, request.clone());
+                let event = self.asks(ask, request);
                 match left {
-                    _ if self.read_locally(&name, &mut event) => self.flush(&name),
+                    _ if is_local => self.flush(&name),
                     0 => self.step(&name, event),
                     _ => self.take(&name, event),
                 }
@@ -634,24 +644,6 @@ impl World {
             request: request.into(),
             until_ms,
         }
-    }
-
-    /// Offers a request to the path for local reads, and returns whether that has completed it.
-    fn read_locally(&mut self, name: &str, event: &mut Event) -> bool {
-        if let Event::Ask {
-            ask,
-            keyspace,
-            request,
-            ..
-        } = event
-            && let Some(groups) = &mut self.nodes.get_mut(name).unwrap().groups
-            && let Some(replies) = groups.read_locally(self.now / MS, keyspace, request)
-        {
-            let (ask, result) = (*ask, Ok(replies));
-            self.execute(name, Effect::Answer { ask, result });
-            return true;
-        }
-        false
     }
 
     /// Delivers an event without settling, so its effects follow with the next one.

@@ -23,7 +23,25 @@
 //! [`Options::lease_ms`]: crate::Options::lease_ms
 
 use super::Group;
+use crate::clock::LogClock;
 use crate::fault::Fault;
+
+/// The conditions under which other threads may read a leader's committed state.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct ReadAuthority {
+    /// The leader's term.
+    pub term: u64,
+    /// Reads before this time need no round.
+    pub confirmed_until: u64,
+    /// Whether the group uses leases. Otherwise every [`Event::Read`](crate::Event) causes a round.
+    pub uses_lease: bool,
+    /// The latest round of this term.
+    pub started_round: u64,
+    /// The latest one that a majority has acknowledged.
+    pub confirmed_round: u64,
+    /// The source of the log time.
+    pub clock: LogClock,
+}
 
 /// A leader's lease.
 #[derive(Debug, Default)]
@@ -110,11 +128,33 @@ impl Group {
     /// on a state that has applied [`Group::commit`]. That holds on a leader that is the sole voter,
     /// or whose lease is not yet due for renewal.
     pub fn may_read_locally(&self, now: u64) -> bool {
-        let is_ready = self.leading.as_ref().is_some_and(|it| it.is_ready);
-        let is_confirmed = self.log.members().has_majority(|id| *id == self.me)
-            || self.remaining_lease_ms(now.max(self.now)) > self.options.lease_ms / 2
+        self.read_authority()
+            .is_some_and(|it| now.max(self.now) < it.confirmed_until)
+    }
+
+    /// Returns `None` unless this replica is a leader that serves reads.
+    #[doc(hidden)]
+    pub fn read_authority(&self) -> Option<ReadAuthority> {
+        let is_running = !self.has_lost_state && !self.has_ended;
+        let leading = self
+            .leading
+            .as_ref()
+            .filter(|it| it.is_ready && is_running)?;
+        let is_sole_voter = self.log.members().has_majority(|id| *id == self.me)
             || self.options.fault.active() == Fault::LocalReadWithoutLease;
-        is_ready && is_confirmed && !self.has_lost_state && !self.has_ended
+        Some(ReadAuthority {
+            term: self.core.term(),
+            confirmed_until: match is_sole_voter {
+                true => u64::MAX,
+                false => self
+                    .remaining_lease_ms(0)
+                    .saturating_sub(self.options.lease_ms / 2),
+            },
+            uses_lease: self.options.lease_ms > 0,
+            started_round: leading.reads.latest(),
+            confirmed_round: leading.reads.confirmed(),
+            clock: self.clock,
+        })
     }
 
     fn remaining_lease_ms(&self, now: u64) -> u64 {

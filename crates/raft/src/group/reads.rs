@@ -41,6 +41,8 @@ pub(super) struct Reads {
     /// The number of the latest round. Numbers restart with each term, which is safe because
     /// replies carry the term.
     latest: u64,
+    /// The number of the latest round that a majority has acknowledged.
+    confirmed: u64,
     /// The rounds in flight, oldest first.
     rounds: VecDeque<Round>,
     /// The estimated round-trip time. It drops immediately, but rises by at most 1 ms per round.
@@ -50,6 +52,10 @@ pub(super) struct Reads {
 impl Reads {
     pub(super) fn latest(&self) -> u64 {
         self.latest
+    }
+
+    pub(super) fn confirmed(&self) -> u64 {
+        self.confirmed
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -155,6 +161,7 @@ impl Group {
                 return;
             }
             let round = leading.reads.rounds.pop_front().expect("checked above");
+            leading.reads.confirmed = round.number;
             leading.reads.record_round_trip(self.now - round.started_at);
             self.extend_lease(round.number, round.started_at);
             self.serve(round.index, round.readers);

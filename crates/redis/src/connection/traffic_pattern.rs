@@ -13,13 +13,16 @@ const MAX_SAMPLE: u32 = 32 * 16;
 /// Each turn contributes the reciprocal of this value to the moving average.
 const SMOOTHING: u32 = 16;
 
+/// Local reads of this many budget steps count as one more request.
+const STEPS_PER_REQUEST: u64 = 200;
+
 /// The traffic pattern of a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum TrafficPattern {
     /// One or a few requests at a time.
     #[default]
     Calls,
-    /// Many requests at a time.
+    /// Many requests at a time, or reads that take as long.
     Pipelines,
 }
 
@@ -32,8 +35,12 @@ pub(crate) struct PatternDetector {
 }
 
 impl PatternDetector {
-    /// Records the number of requests in a turn.
-    pub(crate) fn record(&mut self, requests: u64) {
+    /// Records the requests of a turn, and the budget steps of the local reads since the last one.
+    pub(crate) fn record_work(&mut self, requests: u64, read_steps: u64) {
+        self.record(requests + read_steps / STEPS_PER_REQUEST);
+    }
+
+    fn record(&mut self, requests: u64) {
         if requests == 0 {
             return;
         }
@@ -57,6 +64,18 @@ impl PatternDetector {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn long_reads_count_as_pipelines() {
+        for (steps, pattern) in [
+            (100, TrafficPattern::Calls),
+            (2_000, TrafficPattern::Pipelines),
+        ] {
+            let mut pattern_detector = PatternDetector::default();
+            (0..20).for_each(|_| pattern_detector.record_work(1, steps));
+            assert_eq!(pattern_detector.now(), pattern);
+        }
+    }
 
     #[test]
     fn pattern_changes_only_after_sustained_traffic() {

@@ -3,7 +3,7 @@
 //! A client that sends one request at a time costs mostly system calls. Extra threads would only
 //! wake each other and take CPU time from clients and peers. A pipelining client brings much work
 //! per read, so those connections are spread over all cores. A connection therefore starts on the
-//! node's main runtime and migrates once its client pipelines.
+//! node's main runtime and migrates once its client pipelines, or keeps sending long reads.
 
 use tokio::net::{TcpStream, UnixStream};
 use tokio::runtime::Handle;

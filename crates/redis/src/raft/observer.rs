@@ -15,7 +15,7 @@ use rkv_server::raft::{Deadline, RaftCall};
 use rkv_server::task;
 
 use super::request::StrongRequest;
-use crate::replies::inbox::ReplyHandle;
+use crate::replies::inbox::{Inbox, ReplyHandle};
 use crate::scripting::runs_script;
 use crate::server::Server;
 
@@ -30,6 +30,8 @@ pub(crate) struct Observation {
     origin: Option<ClientId>,
     /// The slots of its keys. Empty if it may concern any shard.
     slots: Vec<u16>,
+    /// That of the connection which is charged for a local read.
+    inbox: Option<Arc<Inbox>>,
 }
 
 /// Returns the keys that a client may cache the reply to this command under.
@@ -43,10 +45,19 @@ fn keys_read(args: &[Bytes]) -> Vec<&Bytes> {
 }
 
 impl Observation {
+    /// Returns an observation that only charges local reads to the connection of `handle`.
+    pub(crate) fn charging(handle: &ReplyHandle) -> Observation {
+        Observation {
+            inbox: Some(handle.inbox().clone()),
+            ..Observation::default()
+        }
+    }
+
     /// Call this before `all`, requests of one client to one shard, are sent together.
     #[inline]
     pub(crate) fn begin(server: &Arc<Server>, all: &[(ReplyHandle, StrongRequest)]) -> Observation {
-        let mut observation = Observation::default();
+        let first = all.first().map(|(handle, _)| Observation::charging(handle));
+        let mut observation = first.unwrap_or_default();
         if server.tracking.has_clients() || server.monitors.is_on() {
             observation.register(server, all);
         }
@@ -109,7 +120,7 @@ impl Observation {
     }
 
     /// Sends the request, and calls `done` with its result once that may be passed to the client.
-    /// Returns its ID unless it has already completed.
+    /// Returns its ID unless it is a local read.
     #[inline]
     pub(crate) fn submit(
         self,
@@ -123,13 +134,12 @@ impl Observation {
             |request: EncodedRequest| RaftCall::new(keyspace, request, Deadline::AtMs(until_ms));
         let holds_reply = request.is_write() && server.tracking.has_clients();
         if !holds_reply && self.traced_commands.is_none() {
-            if !server.tracking.has_clients()
-                && let Some(replies) = gateway.read_locally(keyspace, &mut request)
-            {
-                done(Ok(replies));
-                return None;
+            if server.tracking.has_clients() {
+                return Some(gateway.submit(call(request), done));
             }
-            return Some(gateway.submit(call(request), done));
+            let inbox = self.inbox;
+            let record_cost = move |steps| inbox.iter().for_each(|it| it.add_read_steps(steps));
+            return gateway.read_or_submit(call(request), record_cost, done);
         }
         if let Some(origin) = self.origin.filter(|_| request.is_write()) {
             request = request.with_origin(origin);

@@ -36,7 +36,7 @@ pub(crate) fn send_batch(
     }
     let commands = request.commands;
     let publisher = request.is_long().then(|| server.clone());
-    Observation::default().submit(
+    Observation::charging(&handle).submit(
         server,
         (keyspace, server.cluster.until_ms()),
         request,

@@ -5,6 +5,7 @@
 //! woken only if it is waiting, so an inline result needs no task and no channel.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
@@ -70,6 +71,7 @@ pub(crate) enum OpResult {
 #[derive(Debug, Default)]
 pub(crate) struct Inbox {
     state: Mutex<InboxState>,
+    read_steps: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -87,6 +89,16 @@ impl Inbox {
             drop(state);
             waker.wake();
         }
+    }
+
+    /// Records the cost of a read that was evaluated on the connection's runtime.
+    pub(crate) fn add_read_steps(&self, steps: u64) {
+        self.read_steps.fetch_add(steps, Ordering::Relaxed);
+    }
+
+    /// Returns the cost of those reads since the last call.
+    pub(crate) fn take_read_steps(&self) -> u64 {
+        self.read_steps.swap(0, Ordering::Relaxed)
     }
 
     /// Moves all results to `into`, which must be empty.
@@ -125,6 +137,10 @@ impl ReplyHandle {
             ticket,
             is_completed: false,
         }
+    }
+
+    pub(crate) fn inbox(&self) -> &Arc<Inbox> {
+        &self.inbox
     }
 
     /// Returns the position of the request among those of its connection, counted from 1.

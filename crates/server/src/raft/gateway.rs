@@ -9,12 +9,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use rkv_groups::local_reads::Acquired;
 use rkv_groups::{Driver, EncodedRequest, Failure, InlineGuard, RequestId};
 use rkv_kv::{KvError, NodeCore};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use crate::clock::MonotonicClock;
+use crate::raft::local_reads;
 use crate::raft::request_metrics::RequestTimer;
 use crate::task;
 
@@ -127,11 +129,66 @@ impl RaftGateway {
         request_id
     }
 
-    /// Serves a read on this thread, if this node leads its shard and needs no round trip. After
-    /// `None`, the caller submits `request`.
+    /// Like [`RaftGateway::submit`], but evaluates a read on the caller's runtime if this node leads
+    /// its shard. It then passes the budget steps to `record_cost`, and may return no ID.
+    #[doc(hidden)]
+    pub fn read_or_submit(
+        &self,
+        mut call: RaftCall<'_>,
+        record_cost: impl FnOnce(u64) + Send + 'static,
+        done: impl FnOnce(Result<Bytes, Failure>) + Send + 'static,
+    ) -> Option<RequestId> {
+        match self.acquire_read(call.keyspace, &call.request) {
+            Some(Acquired::Ready(read)) => {
+                match local_reads::serve(&self.driver, read, &mut call.request, record_cost) {
+                    Some(replies) => done(Ok(replies)),
+                    None => return Some(self.submit(call, done)),
+                }
+            }
+            Some(Acquired::Waiting(mut wait)) => {
+                let (driver, clock) = (self.driver.clone(), self.clock);
+                let (keyspace, until_ms) = (call.keyspace.to_owned(), self.until_ms(call.deadline));
+                let mut request = call.request;
+                task::spawn(async move {
+                    (&mut wait).await;
+                    let read = wait
+                        .acquire(clock.now_ms())
+                        .filter(|_| !local_reads::is_suspended());
+                    match read
+                        .and_then(|it| local_reads::serve(&driver, it, &mut request, record_cost))
+                    {
+                        Some(replies) => done(Ok(replies)),
+                        None => _ = driver.ask(&keyspace, request, until_ms, Box::new(done)),
+                    }
+                });
+            }
+            None => return Some(self.submit(call, done)),
+        }
+        None
+    }
+
+    fn acquire_read(&self, keyspace: &str, request: &EncodedRequest) -> Option<Acquired> {
+        if request.is_write()
+            || self.awaits_join.load(Ordering::Acquire)
+            || local_reads::is_suspended()
+            || Handle::try_current().is_err()
+        {
+            return None;
+        }
+        let (acquired, guard) = self
+            .driver
+            .acquire_read(self.clock.now_ms(), keyspace, request)?;
+        run_inline(guard);
+        Some(acquired)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "use `submit`")]
     pub fn read_locally(&self, keyspace: &str, request: &mut EncodedRequest) -> Option<Bytes> {
-        let is_open = !self.awaits_join.load(Ordering::Acquire);
-        is_open.then(|| self.driver.read_locally(keyspace, request))?
+        match self.acquire_read(keyspace, request)? {
+            Acquired::Ready(read) => local_reads::serve(&self.driver, read, request, drop),
+            Acquired::Waiting(_) => None,
+        }
     }
 
     /// Submits a call and waits for its result, which is unknown if the node stops first.

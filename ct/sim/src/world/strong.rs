@@ -128,7 +128,7 @@ impl World {
         }
     }
 
-    fn strong(&mut self, node: usize) -> Option<&mut Strong> {
+    pub(super) fn strong(&mut self, node: usize) -> Option<&mut Strong> {
         self.nodes[node].running.as_mut()?.strong.as_mut()
     }
 
@@ -336,17 +336,9 @@ impl World {
             timeout_ms,
         };
         self.pending.insert(number, pending);
-        let (mut request, now_ms) = (request.into(), self.now());
-        // The other commands find the driver busy.
-        if number % 4 != 0
-            && let Some(strong) = self.strong(node)
-            && let Some(replies) = strong
-                .groups
-                .read_locally(now_ms, STRONG_NAME, &mut request)
-        {
-            self.count("local read");
-            self.answered(number, &Ok(replies));
-            self.plan_groups(node);
+        let (request, now_ms) = (request.into(), self.now());
+        // The other commands take the path of Rust and HTTP clients.
+        if number % 4 != 0 && self.start_local_read(node, number, &request, until_ms) {
             return Some(number);
         }
         let event = Event::Ask {

@@ -90,10 +90,6 @@ impl Simulation {
                     .send_guarded(order, slot)
                     .then_some(Activity::HoldsGuard)
             }
-            (Activity::Idle, 3) => self
-                .scheduler
-                .begin_if_idle()
-                .then_some(Activity::EndsTurn(Some(self.due))),
             (Activity::HoldsGuard, 0) if self.bug == Some(Bug::GuardIsLeaked) => None,
             (Activity::HoldsGuard, 0) => {
                 self.scheduler.drop_guard(slot);

@@ -9,7 +9,7 @@ use super::Leader;
 use super::unlogged::UnloggedReplies;
 use crate::evaluate::Evaluated;
 use crate::evaluate::outcome::Outcome;
-use crate::replica::evaluator::EvalResult;
+use crate::evaluator::EvalResult;
 use crate::replica::pending::LeaderRequest;
 use crate::replica::request_context::RequestContext;
 use crate::request::{ReplyBuffer, Request, RequestTraits};

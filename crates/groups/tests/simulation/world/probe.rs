@@ -363,16 +363,6 @@ impl World {
         }
     }
 
-    /// Returns whether a node serves a command as a local read, `after_ms` into a pause in which it
-    /// has handled no event or timer.
-    pub(crate) fn serves_locally(&mut self, name: &str, line: &str, after_ms: u64) -> bool {
-        let mut request = request(&Vec::from_iter(line.split(' '))).into();
-        let groups = self.nodes.get_mut(name).unwrap().groups.as_mut().unwrap();
-        groups
-            .read_locally(self.now / MS + after_ms, "strong", &mut request)
-            .is_some()
-    }
-
     /// Sends a command and returns its reply.
     pub(crate) fn call(&mut self, name: &str, line: &str) -> String {
         let ask = self.submit(name, line);

@@ -45,11 +45,11 @@ fn new_interpreter() -> Scripts {
 }
 
 /// The outcome of a request, or the error for the client.
-pub(super) type EvalResult = Result<Evaluated, String>;
+pub(crate) type EvalResult = Result<Evaluated, String>;
 
 /// A replica's inputs to evaluations, and what it has learned from its inline attempts.
 #[derive(Default)]
-pub(super) struct Evaluator {
+pub(crate) struct Evaluator {
     seed: u64,
     /// The keyspace's `maxmemory` and its policy.
     eviction: Eviction,
@@ -62,7 +62,7 @@ pub(super) struct Evaluator {
 }
 
 impl Evaluator {
-    pub(super) fn new(seed: u64) -> Evaluator {
+    pub(crate) fn new(seed: u64) -> Evaluator {
         Evaluator {
             seed,
             ..Evaluator::default()
@@ -70,25 +70,25 @@ impl Evaluator {
     }
 
     /// Returns the seed of the latest evaluation.
-    pub(super) fn seed(&self) -> u64 {
+    pub(crate) fn seed(&self) -> u64 {
         self.seed
     }
 
-    pub(super) fn next_seed(&mut self) -> u64 {
+    pub(crate) fn next_seed(&mut self) -> u64 {
         self.seed = self.seed.wrapping_mul(6_364_136_223_846_793_005) + 1;
         self.seed
     }
 
-    pub(super) fn next_job_number(&mut self) -> u64 {
+    pub(crate) fn next_job_number(&mut self) -> u64 {
         self.jobs += 1;
         self.jobs
     }
 
-    pub(super) fn eviction(&self) -> Eviction {
+    pub(crate) fn eviction(&self) -> Eviction {
         self.eviction
     }
 
-    pub(super) fn set_eviction(&mut self, settings: Eviction) {
+    pub(crate) fn set_eviction(&mut self, settings: Eviction) {
         self.eviction = settings;
     }
 
@@ -109,7 +109,7 @@ impl Evaluator {
 
     /// Calls `evaluate` with the inline budget for `request`, and with an interpreter if it has
     /// scripts. Returns `None` if the request must be evaluated on a worker.
-    pub(super) fn attempt(
+    pub(crate) fn attempt(
         &mut self,
         request: &Request,
         traits: RequestTraits,
@@ -172,12 +172,11 @@ impl Evaluator {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::replica::fixtures::request;
 
     #[test]
     fn expensive_requests_share_the_budget_of_a_turn() {
         let (limits, mut evaluator) = (rkv_types::Limits::default(), Evaluator::new(1));
-        let body = request(1, "get a").body.unwrap();
+        let body = Request::single(vec!["get".into(), "a".into()]);
         let mut allowance = |spent_at| {
             evaluator.spent = (spent_at, u64::MAX / 2);
             let mut steps = 0;
