@@ -84,29 +84,17 @@ pub struct ExpiryOutcome {
     pub put: Option<PutOutcome>,
 }
 
-/// Changes the expiry times of keys of any type.
-pub struct KeyExpiry {
-    node: Arc<LocalNode>,
-    clock: Arc<ClockGuard>,
-    records: Arc<RecordStore>,
-    reader: Arc<CollectionReader>,
+component! {
+    /// Changes the expiry times of keys of any type.
+    pub struct KeyExpiry {
+        node: Arc<LocalNode>,
+        clock: Arc<ClockGuard>,
+        records: Arc<RecordStore>,
+        reader: Arc<CollectionReader>,
+    }
 }
 
 impl KeyExpiry {
-    pub(crate) fn new(
-        node: &Arc<LocalNode>,
-        clock: &Arc<ClockGuard>,
-        records: &Arc<RecordStore>,
-        reader: &Arc<CollectionReader>,
-    ) -> Arc<KeyExpiry> {
-        Arc::new(KeyExpiry {
-            node: node.clone(),
-            clock: clock.clone(),
-            records: records.clone(),
-            reader: reader.clone(),
-        })
-    }
-
     /// Reads `key` and changes its expiry time if the key exists and the condition holds.
     pub fn change(
         self: &Arc<Self>,

@@ -139,34 +139,21 @@ struct Sum {
     ends_ms: Option<u64>,
 }
 
-/// Increments the counters of keyspaces that have them enabled.
-pub struct CounterStore {
-    node: Arc<LocalNode>,
-    clock: Arc<ClockGuard>,
-    records: Arc<RecordStore>,
-    reader: Arc<CollectionReader>,
-    expiry: Arc<KeyExpiry>,
-    state: Mutex<State>,
+component! {
+    /// Increments the counters of keyspaces that have them enabled.
+    pub struct CounterStore {
+        node: Arc<LocalNode>,
+        clock: Arc<ClockGuard>,
+        records: Arc<RecordStore>,
+        reader: Arc<CollectionReader>,
+        expiry: Arc<KeyExpiry>,
+    }
+    state {
+        state: Mutex<State>,
+    }
 }
 
 impl CounterStore {
-    pub(crate) fn new(
-        node: &Arc<LocalNode>,
-        clock: &Arc<ClockGuard>,
-        records: &Arc<RecordStore>,
-        reader: &Arc<CollectionReader>,
-        expiry: &Arc<KeyExpiry>,
-    ) -> Arc<CounterStore> {
-        Arc::new(CounterStore {
-            node: node.clone(),
-            clock: clock.clone(),
-            records: records.clone(),
-            reader: reader.clone(),
-            expiry: expiry.clone(),
-            state: Mutex::default(),
-        })
-    }
-
     /// Adds `by` to the counter `key` and calls `done` with the new value.
     pub fn add(
         self: &Arc<Self>,

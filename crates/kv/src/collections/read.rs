@@ -32,29 +32,17 @@ pub use fold::{ElementFold, Folded};
 pub(super) use pages::ElementQuery;
 pub use pages::ElementSelection;
 
-/// Reads the values that are stored as elements.
-pub struct CollectionReader {
-    node: Arc<LocalNode>,
-    clock: Arc<ClockGuard>,
-    ranges: Arc<RangeReader>,
-    records: Arc<RecordStore>,
+component! {
+    /// Reads the values that are stored as elements.
+    pub struct CollectionReader {
+        node: Arc<LocalNode>,
+        clock: Arc<ClockGuard>,
+        ranges: Arc<RangeReader>,
+        records: Arc<RecordStore>,
+    }
 }
 
 impl CollectionReader {
-    pub(crate) fn new(
-        node: &Arc<LocalNode>,
-        clock: &Arc<ClockGuard>,
-        ranges: &Arc<RangeReader>,
-        records: &Arc<RecordStore>,
-    ) -> Arc<CollectionReader> {
-        Arc::new(CollectionReader {
-            node: node.clone(),
-            clock: clock.clone(),
-            ranges: ranges.clone(),
-            records: records.clone(),
-        })
-    }
-
     /// Reads the named elements of a collection of the given type. The result has no elements if
     /// the key has another type.
     ///

@@ -111,35 +111,19 @@ fn stamp_of(name: &[u8]) -> Option<Timestamp> {
     name.try_into().ok().map(Timestamp::decode)
 }
 
-/// Reads and writes the keys of keyspaces that keep siblings.
-pub struct SiblingStore {
-    node: Arc<LocalNode>,
-    clock: Arc<ClockGuard>,
-    records: Arc<RecordStore>,
-    reader: Arc<CollectionReader>,
-    writer: Arc<CollectionWriter>,
-    expiry: Arc<KeyExpiry>,
+component! {
+    /// Reads and writes the keys of keyspaces that keep siblings.
+    pub struct SiblingStore {
+        node: Arc<LocalNode>,
+        clock: Arc<ClockGuard>,
+        records: Arc<RecordStore>,
+        reader: Arc<CollectionReader>,
+        writer: Arc<CollectionWriter>,
+        expiry: Arc<KeyExpiry>,
+    }
 }
 
 impl SiblingStore {
-    pub(crate) fn new(
-        node: &Arc<LocalNode>,
-        clock: &Arc<ClockGuard>,
-        records: &Arc<RecordStore>,
-        reader: &Arc<CollectionReader>,
-        writer: &Arc<CollectionWriter>,
-        expiry: &Arc<KeyExpiry>,
-    ) -> Arc<SiblingStore> {
-        Arc::new(SiblingStore {
-            node: node.clone(),
-            clock: clock.clone(),
-            records: records.clone(),
-            reader: reader.clone(),
-            writer: writer.clone(),
-            expiry: expiry.clone(),
-        })
-    }
-
     /// Reads all values of a key.
     pub fn get(
         &self,

@@ -77,35 +77,19 @@ struct ElementWrite {
     done: Done<Result<Changed, KvError>>,
 }
 
-/// Writes and deletes the elements of collections.
-pub struct CollectionWriter {
-    node: Arc<LocalNode>,
-    clock: Arc<ClockGuard>,
-    records: Arc<RecordStore>,
-    reader: Arc<CollectionReader>,
-    expiry: Arc<KeyExpiry>,
-    ring_requests: Arc<RingRequests>,
+component! {
+    /// Writes and deletes the elements of collections.
+    pub struct CollectionWriter {
+        node: Arc<LocalNode>,
+        clock: Arc<ClockGuard>,
+        records: Arc<RecordStore>,
+        reader: Arc<CollectionReader>,
+        expiry: Arc<KeyExpiry>,
+        ring_requests: Arc<RingRequests>,
+    }
 }
 
 impl CollectionWriter {
-    pub(crate) fn new(
-        node: &Arc<LocalNode>,
-        clock: &Arc<ClockGuard>,
-        records: &Arc<RecordStore>,
-        reader: &Arc<CollectionReader>,
-        expiry: &Arc<KeyExpiry>,
-        ring_requests: &Arc<RingRequests>,
-    ) -> Arc<CollectionWriter> {
-        Arc::new(CollectionWriter {
-            node: node.clone(),
-            clock: clock.clone(),
-            records: records.clone(),
-            reader: reader.clone(),
-            expiry: expiry.clone(),
-            ring_requests: ring_requests.clone(),
-        })
-    }
-
     /// Applies `change` to a key. `key_read` is the result of a preceding read of that key.
     pub fn apply(
         self: &Arc<Self>,
