@@ -98,6 +98,10 @@ pub(crate) fn combine(
     let mut all = BTreeMap::new();
     for (key, value) in entries {
         let mut object = decode(&value)?;
+        // Invariant: a flushed element never displaces a survivor, even with a later timestamp.
+        if object.version().is_part() && object.version().above(floor).is_none() {
+            continue;
+        }
         let merged = all.entry(key).or_insert_with(|| value.clone());
         if *merged != value {
             object.merge(&decode(merged)?);
@@ -280,4 +284,24 @@ async fn merge_once(
     }
     join_all(calls).await;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use rkv_quorum::clock::Timestamp;
+    use rkv_quorum::object::{Collection, CollectionVersion};
+
+    use super::*;
+
+    fn element(created: u64, written: u64) -> Entry {
+        let version = CollectionVersion::new(created, Collection::Hash);
+        let object = Object::part(version, Timestamp::last_of(written), Some("v".into()));
+        (Bytes::from("key"), Bytes::from(object.encode()))
+    }
+
+    #[test]
+    fn flushed_element_does_not_displace_a_survivor() {
+        let merged = combine([element(1, 9), element(6, 7), element(1, 8)], 5);
+        assert_eq!(merged.unwrap(), [element(6, 7)]);
+    }
 }
