@@ -174,6 +174,13 @@ impl Get {
         self.full.allows_lone_owner = true;
     }
 
+    /// Omits the elements that are flushed up to `watermark` from the merge. Their replies still
+    /// count towards r. Call this before [`Event::Begin`].
+    #[doc(hidden)]
+    pub fn set_flush_watermark(&mut self, watermark: u64) {
+        self.full.flush_watermark = watermark;
+    }
+
     /// Injects a bug to test the checkers: a fallback's "not found" counts towards r.
     pub fn count_absence(&mut self) {
         self.full.absence_votes = true;

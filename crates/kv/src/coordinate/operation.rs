@@ -206,6 +206,7 @@ impl Coordinator {
             }
             Kind::Get(policy, mode, done) => {
                 let (mut get, host) = (Get::new(policy, preflist), self.router.host().clone());
+                get.set_flush_watermark(host.view_now().floors().of(keyspace));
                 match mode {
                     ReadMode::Quorum => {}
                     ReadMode::LoneOwner => get.allow_lone_owner(),

@@ -55,6 +55,8 @@ pub(crate) struct FullGet {
     pub(super) allows_partial: bool,
     /// See [`super::Get::allow_lone_owner`].
     pub(super) allows_lone_owner: bool,
+    /// See [`super::Get::set_flush_watermark`].
+    pub(super) flush_watermark: u64,
     /// Injected bugs, for testing the checkers.
     pub(super) absence_votes: bool,
     pub(super) never_hedges: bool,
@@ -73,6 +75,7 @@ impl FullGet {
             hedge_at_ms: None,
             allows_partial: false,
             allows_lone_owner: false,
+            flush_watermark: 0,
             absence_votes: false,
             never_hedges: false,
         }
@@ -250,6 +253,10 @@ impl FullGet {
             version,
             catching_up,
         });
+        // Invariant: a flushed element never displaces a survivor, even with a later timestamp.
+        if version.is_some_and(|it| it.is_part() && it.above(self.flush_watermark).is_none()) {
+            return;
+        }
         match (&mut self.merged, object) {
             (Some(merged), Some(object)) => merged.merge(&object),
             (merged @ None, object) => *merged = object,

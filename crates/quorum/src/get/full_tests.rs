@@ -8,6 +8,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::clock::Timestamp;
 use crate::fixtures::{preflist, ring};
+use crate::object::{Collection, CollectionVersion};
 use crate::tracker::Rejection;
 
 fn policy(n: u8, r: u8, pr: u8) -> GetPolicy {
@@ -119,6 +120,31 @@ impl Script {
     fn at(&mut self, ms: u64) -> String {
         self.now_ms = 5000 + ms;
         self.step(Event::Tick)
+    }
+}
+
+#[test]
+fn flushed_element_counts_but_does_not_displace_a_survivor() {
+    let element = |(created, written): (u64, u64)| {
+        let version = CollectionVersion::new(created, Collection::Hash);
+        Answer::Found(Object::part(
+            version,
+            Timestamp::last_of(written),
+            Some("v".into()),
+        ))
+    };
+    let (flushed, survivor) = ((1, 9), (6, 7));
+    for (first, second, expected) in [
+        (flushed, survivor, "7 ["),
+        (survivor, flushed, "7 ["),
+        (flushed, flushed, "none ["),
+    ] {
+        let mut t = Script::of(policy(3, 2, 0), "abc", "de");
+        t.get.flush_watermark = 5;
+        t.begin();
+        assert_eq!(t.reply("a", element(first)), "");
+        let result = t.reply("b", element(second));
+        assert!(result.starts_with(expected), "{result}");
     }
 }
 
