@@ -1,8 +1,10 @@
 //! Reads a keyspace's changes for one watch of a Redis or HTTP client.
 //!
 //! - `tail`: lets the watches of a node wait without polling.
+//! - `idle`: lets many watches sleep while nothing is written.
 //! - `large_pages`: divides large transactions.
 
+mod idle;
 mod large_pages;
 mod tail;
 
@@ -17,13 +19,15 @@ use rkv_ring::keyspace::{Rule, is_created_on_first_use};
 use tokio::time::Instant;
 
 use self::large_pages::{LargePages, part};
-use self::tail::{Tail, Tails, Waited};
+use self::tail::{Extension, Tail, Tails, Waited};
 use crate::access::internal_keyspaces::is_internal;
 use crate::changes::LocalTransport;
 use crate::raft::{Strong, default_timeout_ms};
 
-/// Maximum interval at which a quiet watch advances its client's position.
+/// Maximum interval at which a quiet watch advances its client's position, unless `idle` applies.
 const MAX_PROGRESS_INTERVAL_MS: u64 = 10_000;
+/// Maximum duration of one read of an idle log.
+const MAX_IDLE_WAIT_MS: u64 = 600_000;
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The reason why a watch failed.
@@ -60,6 +64,15 @@ pub fn retention_s(node_core: &NodeCore, name: &str) -> Result<u32, WatchError> 
     )))
 }
 
+/// Returns the retention of a keyspace, if the Raft keyspace `log` stores its changes.
+fn retention_in(node_core: &NodeCore, name: &str, log: u32) -> Option<u32> {
+    let view = node_core.view();
+    let keyspaces = &view.ring().keyspaces;
+    let (number, keyspace) = keyspaces.named(name)?;
+    let current = keyspaces.log_of(number).map_or(number, |it| it.0);
+    keyspace.retention_s().filter(|_| current == log)
+}
+
 /// The state that the watches of one node share.
 #[derive(Default)]
 pub(crate) struct SharedWatches {
@@ -79,6 +92,7 @@ pub struct Watch {
     log: Option<u32>,
     is_quorum: bool,
     progress_interval_ms: u64,
+    client_position: Option<Position>,
 }
 
 impl Watch {
@@ -100,6 +114,7 @@ impl Watch {
             log: None,
             is_quorum: false,
             progress_interval_ms: MAX_PROGRESS_INTERVAL_MS.min(retention_ms / 4),
+            client_position: None,
         })
     }
 
@@ -110,6 +125,13 @@ impl Watch {
             log: None,
             ..self
         }
+    }
+
+    /// Sets the position that the client has. Reads may then wait beyond the progress interval,
+    /// while that position is not at risk of expiring.
+    #[doc(hidden)]
+    pub fn set_client_position(&mut self, position: Option<Position>) {
+        self.client_position = position;
     }
 
     /// Returns a reader that resolves no keys of a quorum keyspace.
@@ -181,9 +203,7 @@ impl Watch {
         {
             return Ok(part(&page, after, self.count, is_visible));
         }
-        let page = self
-            .next_page(log, after, wait_ms.min(self.progress_interval_ms / 2))
-            .await?;
+        let page = self.next_page(log, after, wait_ms).await?;
         let first = part(&page, after, self.count, is_visible);
         // A kept value of a quorum keyspace could follow a newer one.
         if !self.is_quorum {
@@ -206,11 +226,13 @@ impl Watch {
         let reader = self
             .plain_reader()
             .with_max_age_ms(self.progress_interval_ms / 2);
+        let (node_core, keyspace) = (self.node_core.clone(), self.keyspace.clone());
         Ok(Some(self.strong.watches.tails.start(
             id,
             reader,
             self.is_quorum,
             start,
+            move || retention_in(&node_core, &keyspace, log),
         )))
     }
 
@@ -222,7 +244,12 @@ impl Watch {
         wait_ms: u64,
     ) -> Result<Page<Change>, WatchError> {
         let (since, mut after, mut polled) = (Instant::now(), start, None);
-        let deadline = since + Duration::from_millis(wait_ms);
+        let within = |max_ms| since + Duration::from_millis(wait_ms.min(max_ms));
+        let deadline = within(self.progress_interval_ms / 2);
+        let extension = self.client_position.map(|client| Extension {
+            client,
+            deadline: within(MAX_IDLE_WAIT_MS),
+        });
         let remaining_ms = || deadline.duration_since(Instant::now()).as_millis() as u64;
         let Some(tail) = self.tail(log, wait_ms > 0).await? else {
             return self.poll(after, 0).await;
@@ -232,7 +259,10 @@ impl Watch {
                 .await?;
         }
         loop {
-            after = match tail.wait(&self.filter, after, since, deadline).await {
+            after = match tail
+                .wait(&self.filter, after, since, deadline, extension)
+                .await
+            {
                 Waited::Quiet(page) => return Ok(page),
                 Waited::ReadAfter(position) => position,
                 Waited::Untracked => return self.poll(after, remaining_ms()).await,

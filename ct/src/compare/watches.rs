@@ -1,6 +1,6 @@
 //! Case 32: the cost and the lag of a quorum keyspace's log, and the cost of idle watches.
 //!
-//! It takes under two minutes with any number of rounds, which divide the time of the first part.
+//! It takes about two minutes with any number of rounds, which divide the time of the first part.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -181,6 +181,18 @@ fn idle_watches(case: u8, label: &str, shards: usize, size: RunSize) -> Result<V
     );
     // One interval of the watches' progress entries.
     let duration = Duration::from_millis(size.of(10_000, 2_000) as u64);
+    let idle_ms = |settling: Duration, duration: Duration| -> Result<Option<[f64; 1]>> {
+        if shards != 1 {
+            return Ok(None);
+        }
+        thread::sleep(settling);
+        let before = node.processor_seconds()?;
+        thread::sleep(duration);
+        Ok(Some([
+            1e3 * (node.processor_seconds()? - before) / duration.as_secs_f64()
+        ]))
+    };
+    let idle_without = idle_ms(duration / 10, duration / 2)?;
     let [_, without] = system.measure(&row, duration / 3)?;
 
     let count = size.of(10_000, 200);
@@ -210,18 +222,17 @@ fn idle_watches(case: u8, label: &str, shards: usize, size: RunSize) -> Result<V
             }
         }
     });
+    let idle_with = idle_ms(duration, duration)?;
     let [_, with] = system.measure(&row, duration)?;
     let name = format!("SET beside {count} idle watches, {label} (goal 1.2)");
     let mut all = lines(case, [(&name, "no watch", "µs")], &[([with], [without])]);
-    if shards == 1 {
-        let before = node.processor_seconds()?;
-        thread::sleep(duration);
-        let load = 1e3 * (node.processor_seconds()? - before) / duration.as_secs_f64();
-        all.extend(absolute_lines(
-            case,
-            [("CPU per second with those watches and no writes", "ms")],
-            &[[load]],
-        ));
+    if let Some(pair) = idle_with.zip(idle_without) {
+        let figure = (
+            "CPU per second with those watches and no writes",
+            "no watch",
+            "ms",
+        );
+        all.extend(lines(case, [figure], &[pair]));
     }
     ensure!(
         !renewal.is_finished(),

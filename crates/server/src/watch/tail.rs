@@ -17,6 +17,7 @@ use rkv_types::store::key_layout::{key_of, slot_of};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::idle::IdlePeriod;
 use crate::task;
 
 /// The pause after records that woke no watch.
@@ -44,25 +45,32 @@ impl Tails {
             .filter(|it| !it.0.lock().has_ended)
     }
 
-    /// Starts a tail at `start`, unless one is running. It ends at its first error, or when unused.
+    /// Starts a tail at `start`, unless one is running. It ends at its first error, when unused,
+    /// or when `retention_s` changes. That returns `None` once the keyspace has lost this log.
     pub(super) fn start(
         &self,
         id: TailId,
         reader: Reader,
         is_quorum: bool,
         start: Position,
+        retention_s: impl Fn() -> Option<u32> + Send + 'static,
     ) -> Arc<Tail> {
+        let initial = retention_s();
+        let is_current = move || initial.is_some() && retention_s() == initial;
         let mut all = self.0.lock();
         all.retain(|_, it| it.upgrade().is_some_and(|it| !it.0.lock().has_ended));
         if let Some(tail) = all.get(&id).and_then(Weak::upgrade) {
             return tail;
         }
-        let tail = Arc::new(Tail::default());
-        tail.0.lock().through = start;
+        let tail = Arc::new(Tail(Mutex::new(State {
+            through: start,
+            idle: IdlePeriod::new(start, initial.unwrap_or(0)),
+            ..State::default()
+        })));
         all.insert(id, Arc::downgrade(&tail));
         let own = tail.clone();
         task::spawn(async move {
-            if let Err(error) = own.follow(reader, is_quorum).await {
+            if let Err(error) = own.follow(reader, is_quorum, is_current).await {
                 tracing::debug!(%error, "failed to follow a change log for its watches");
             }
             own.0.lock().end();
@@ -93,6 +101,7 @@ struct State {
     clock_offset_ms: i64,
     /// `through` includes all records that were committed before this time.
     complete_at: Option<Instant>,
+    idle: IdlePeriod,
     keys: HashMap<Bytes, Interest>,
     prefixes: HashMap<Bytes, Interest>,
     prefix_lengths: BTreeSet<usize>,
@@ -128,6 +137,7 @@ impl State {
     /// Passes a record with these keys, or a flush. Returns whether it woke a watch.
     fn pass(&mut self, record: Position, keys: Option<&[Bytes]>) -> bool {
         let (before, mut has_woken) = (std::mem::replace(&mut self.through, record), false);
+        self.idle.restart(record);
         let mut wake = |it: &mut Interest| has_woken |= it.wake(before, record);
         if keys.is_none() {
             self.keys
@@ -193,16 +203,30 @@ pub(super) enum Waited {
     Untracked,
 }
 
+/// Lets a wait continue while the log is idle.
+#[derive(Clone, Copy)]
+pub(super) struct Extension {
+    /// The position that the client has.
+    pub(super) client: Position,
+    /// The end of the client's own wait.
+    pub(super) deadline: Instant,
+}
+
 /// The end of one log, and the filters that wait there.
 #[derive(Default)]
 pub(super) struct Tail(Mutex<State>);
 
 impl Tail {
-    async fn follow(&self, mut reader: Reader, is_quorum: bool) -> Result<(), Error> {
+    async fn follow(
+        &self,
+        mut reader: Reader,
+        is_quorum: bool,
+        is_current: impl Fn() -> bool,
+    ) -> Result<(), Error> {
         let (mut after, mut swept_at) = (self.0.lock().through, Instant::now());
         // A busy keyspace with several shards always has more, so a fixed position ends each round.
         let mut round: Option<(Instant, Position)> = None;
-        loop {
+        while is_current() {
             let (started, mut has_woken) = (Instant::now(), false);
             let page = reader.read_records(after, MAX_WAIT_MS).await?;
             for record in &page.items {
@@ -235,6 +259,7 @@ impl Tail {
                 sleep(PAUSE).await;
             }
         }
+        Ok(())
     }
 
     /// Returns whether a position is known to be in the tail's history.
@@ -252,13 +277,27 @@ impl Tail {
         }
     }
 
+    /// See [`IdlePeriod::postpone`]. Only a read of the log after `since` shows that it is idle.
+    fn postpone(
+        self: &Arc<Self>,
+        client: Position,
+        since: Instant,
+    ) -> Option<impl Future<Output = ()>> {
+        let state = &mut *self.0.lock();
+        // The tail's task has one reference, and each waiting watch another.
+        let watches = Arc::strong_count(self) - 1;
+        let wait = state.idle.postpone(client, state.through, watches);
+        wait.filter(|_| state.complete_at >= Some(since))
+    }
+
     /// Waits until `deadline` for a match after a position, for a request that arrived at `since`.
     pub(super) async fn wait(
-        &self,
+        self: &Arc<Self>,
         filter: &KeyFilter,
         after: Position,
         since: Instant,
         deadline: Instant,
+        extension: Option<Extension>,
     ) -> Waited {
         let mut wake = match self.0.lock().interest(filter) {
             None => return Waited::Untracked,
@@ -269,6 +308,14 @@ impl Tail {
         };
         if Instant::now() < deadline {
             drop(timeout_at(deadline, wake.changed()).await);
+        }
+        if let Some(extension) = extension.filter(|it| it.deadline > deadline)
+            && let Some(postponed) = self.postpone(extension.client, since)
+        {
+            tokio::select! {
+                _ = wake.changed() => {}
+                _ = timeout_at(extension.deadline, postponed) => {}
+            }
         }
         let later = |it: Position| {
             if it.offset() > after.offset() {
@@ -306,7 +353,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_matching_watches_wake_and_skip_to_their_first_match() {
-        let (tail, now) = (Tail::default(), Instant::now());
+        let (tail, now) = (Arc::<Tail>::default(), Instant::now());
         let filters = [
             KeyFilter::Key("a".into()),
             KeyFilter::Prefix("a".into()),
@@ -315,7 +362,7 @@ mod tests {
         let never = now + Duration::from_secs(3_600);
         let mut waits = filters
             .each_ref()
-            .map(|it| Box::pin(tail.wait(it, at(0), now, never)));
+            .map(|it| Box::pin(tail.wait(it, at(0), now, never, None)));
         assert!(waits.iter_mut().all(|it| it.now_or_never().is_none()));
         for (ms, key, wakes) in [
             (1, "b", false),
@@ -338,9 +385,49 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn many_watches_of_an_idle_log_sleep_until_a_record_or_their_renewal() {
+        let (tail, now) = (Arc::<Tail>::default(), Instant::now());
+        let _others = vec![tail.clone(); 1_000];
+        *tail.0.lock() = State {
+            through: at(900_000),
+            idle: IdlePeriod::new(at(0), 3_600),
+            complete_at: Some(now),
+            ..State::default()
+        };
+        let [written, quiet] = ["a", "z"].map(|key| KeyFilter::Key(key.into()));
+        let wait = |filter, client_ms| {
+            let extension = Extension {
+                client: at(client_ms),
+                deadline: now + Duration::from_secs(3_600),
+            };
+            let wait = tail.wait(filter, at(900_000), now, now, Some(extension));
+            Box::pin(timeout_at(now + Duration::from_secs(60), wait).map(Result::unwrap))
+        };
+        assert!(matches!(wait(&quiet, 1).await, Waited::Quiet(_)));
+
+        let filters = [&quiet; 40].into_iter().chain([&written]);
+        let mut waits = Vec::from_iter(filters.map(|it| wait(it, 900_000)));
+        assert!(waits.iter_mut().all(|it| it.now_or_never().is_none()));
+        tail.0.lock().pass(at(900_001), Some(&["a".into()]));
+        let matched = waits.pop().unwrap().now_or_never();
+        assert_eq!(matched, Some(Waited::ReadAfter(at(900_000))));
+        for waited in futures::future::join_all(waits).await {
+            assert!(matches!(waited, Waited::Quiet(page) if page.through == at(900_001)));
+        }
+    }
+
+    #[tokio::test]
     async fn only_checked_records_are_skipped() {
-        let (tail, now, filter) = (Tail::default(), Instant::now(), KeyFilter::Key("a".into()));
-        let wait = |ms| tail.wait(&filter, at(ms), now, now).now_or_never().unwrap();
+        let (tail, now, filter) = (
+            Arc::<Tail>::default(),
+            Instant::now(),
+            KeyFilter::Key("a".into()),
+        );
+        let wait = |ms| {
+            tail.wait(&filter, at(ms), now, now, None)
+                .now_or_never()
+                .unwrap()
+        };
         tail.0.lock().pass(at(5), Some(&[]));
         assert_eq!(wait(1), Waited::ReadAfter(at(1)));
         tail.record_quiet(&filter, at(1), at(4));

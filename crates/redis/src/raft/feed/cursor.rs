@@ -48,6 +48,7 @@ impl<'a> Cursor<'a> {
             None => self.latest().await?,
         };
         self.position = self.start;
+        self.watch.set_client_position(after);
         Ok(())
     }
 
