@@ -343,6 +343,27 @@ mod tests {
         assert_eq!(page.keys, ["hash", "string"]);
     }
 
+    #[test]
+    fn small_collections_do_not_end_a_page() {
+        let (node_core, [_, keyspace]) = two_keyspaces();
+        let (_, partitions) = walk(&node_core, &keyspace, 10_000);
+        let names = (0..).map(|it: u32| Bytes::from(it.to_string()));
+        let names = BTreeSet::from_iter(names.filter(|it| Slot::of(it).0 < 256).take(150));
+        for name in &names {
+            let change = Change {
+                of: Collection::Hash,
+                parts: vec![(Bytes::from("field"), Some(Bytes::from("x")))],
+            };
+            let (change, options) = ((change, KeyRead::default()), Default::default());
+            let writer = node_core.collection_writer();
+            await_result(|done| writer.apply(&keyspace, name, change, &options, done));
+        }
+        assert_eq!(walk(&node_core, &keyspace, 10_000).1, partitions);
+        for limit in [7, 10_000] {
+            assert_eq!(walk(&node_core, &keyspace, limit).0, names);
+        }
+    }
+
     /// Otherwise a backup would request a separate page for each of the 16,384 slots.
     #[test]
     fn keys_of_another_keyspace_do_not_end_a_page() {

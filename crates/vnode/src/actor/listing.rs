@@ -99,6 +99,11 @@ fn live_keys(
         next = page.next.filter(|next| *next < to);
         for (key, entry) in &page.entries {
             if let ControlFlow::Break(behind) = skip_elements(service, key) {
+                // The rest of the page has been read already, so use it while keys are wanted.
+                let is_within_page = page.entries.last().is_some_and(|it| it.0 >= behind);
+                if is_within_page && items.count() < limit as usize {
+                    continue;
+                }
                 next = Some(behind).filter(|next| *next < to);
                 break;
             }
