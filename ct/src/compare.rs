@@ -17,7 +17,8 @@
 //!   `handoff` (7, 8), `strong` (9), `types` (10), `large` (11), `groups` (12), `tls` (13),
 //!   `engines` (15), `node_failure` (16), `latency` (17), `thousand` (18), `ageing` (19),
 //!   `on_disk` (20 to 22), `scale_out` (23, 31), `distant` (24), `scrub` (25), `goals` (26),
-//!   `tail_latency` (27), `beyond_memory` (28), `change_log` (29), `quorum_cost` (30), `watches` (32)
+//!   `tail_latency` (27), `beyond_memory` (28, 35), `change_log` (29), `quorum_cost` (30),
+//!   `watches` (32), `cores` (33), `serial_time` (34)
 //! - [`commands`]: compares every data command with Valkey instead
 //! - [`before`]: compares with an older rkv binary instead
 
@@ -29,6 +30,7 @@ mod change_log;
 pub mod client;
 pub mod commands;
 mod connection_pool;
+mod cores;
 mod distant;
 mod engines;
 mod goals;
@@ -46,6 +48,7 @@ mod quorum_cost;
 mod replicated_write;
 mod scale_out;
 mod scrub;
+mod serial_time;
 pub mod servers;
 pub mod spread;
 mod strong;
@@ -106,17 +109,20 @@ pub fn run(case: u8, extent: RunSize) -> Result<Vec<Line>> {
         25 => scrub::against_no_scrub(case, extent),
         26 => goals::against_valkey(extent),
         27 => tail_latency::at_half_load(case, extent),
-        28 => beyond_memory::against_kvrocks(case, extent),
+        28 => beyond_memory::against_kvrocks(case, beyond_memory::UNCACHED, extent),
         29 => change_log::against_no_log(case, extent),
         30 => quorum_cost::against_valkey(case, extent),
         31 => scale_out::total_cost(case, extent),
         32 => watches::costs(case, extent),
+        33 => cores::two_over_one(case, extent),
+        34 => serial_time::against_valkey(case, extent),
+        35 => beyond_memory::against_kvrocks(case, beyond_memory::BULK, extent),
         _ => anyhow::bail!("there is no case {case}"),
     }
 }
 
 /// The cases, in the order in which they run. The first three make up the main table.
-pub const CASES: [Case; 30] = [
+pub const CASES: [Case; 33] = [
     Case {
         number: 20,
         what: "one node, database 0, against Valkey and Kvrocks without syncs",
@@ -236,6 +242,18 @@ pub const CASES: [Case; 30] = [
     Case {
         number: 32,
         what: "CPU and lag of a quorum keyspace's log, and CPU of idle watches",
+    },
+    Case {
+        number: 33,
+        what: "expensive Raft commands on two cores, against one core and Valkey",
+    },
+    Case {
+        number: 34,
+        what: "CPU time and serial time of Raft requests on one node, against Valkey",
+    },
+    Case {
+        number: 35,
+        what: "a bulk load beyond the memory budget and hot reads, against Kvrocks",
     },
 ];
 

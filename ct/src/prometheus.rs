@@ -1,4 +1,4 @@
-//! Runs a real Prometheus server against real nodes.
+//! Runs a real Prometheus server against real nodes, and reads its text format.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -12,6 +12,17 @@ use tempfile::TempDir;
 use crate::processes::{Node, eventually, free_ports, http_agent};
 
 const API_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Returns the sum of a metric over all its labels, or `None` if `text` has no sample of it.
+pub fn sum_of(text: &str, name: &str) -> Result<Option<f64>> {
+    let mut sum = None;
+    let samples = text.lines().filter_map(|line| line.strip_prefix(name));
+    for sample in samples.filter(|it| it.starts_with([' ', '{'])) {
+        let (_, value) = sample.rsplit_once(' ').context("a sample has no value")?;
+        *sum.get_or_insert(0.0) += value.parse::<f64>()?;
+    }
+    Ok(sum)
+}
 
 /// A local Prometheus, which is killed on drop.
 pub struct Prometheus {

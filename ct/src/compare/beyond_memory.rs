@@ -1,8 +1,7 @@
-//! Case 28: ten times more data than the memory budget, against Kvrocks. Both sync every write.
+//! Cases 28 and 35: ten times more data than the memory budget, against Kvrocks.
 //!
 //! Kvrocks's block cache is as large as rkv's caches together; its memtables have the default size.
-//! During reads, the server's files are evicted from the page cache, as on a host without spare
-//! memory. The case runs once, whatever the number of rounds.
+//! Both sync every write. Each case runs once, whatever the number of rounds.
 
 use std::fs::File;
 use std::path::Path;
@@ -26,13 +25,33 @@ const BUDGET_BYTES: u64 = 256 * MIB;
 const VALUE_BYTES: usize = 1_000;
 /// Values are random slices of a text of this size, so that blocks do not compress.
 const TEXT_BYTES: usize = 4 << 20;
-/// Keys per MSET. Kvrocks would sync each SET of a pipeline separately.
-const MSET_KEYS: usize = 16;
 /// One key in this many is hot.
 const HOT_STRIDE: usize = 50;
 /// Exceeds the time for which rkv postpones compactions after a burst of writes.
 const COMPACTION_DELAY: Duration = Duration::from_secs(12);
 const EVICTION_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How the data is written and read.
+#[derive(Clone, Copy)]
+pub(super) struct Workload {
+    /// Keys per MSET. Kvrocks would sync each SET of a pipeline separately.
+    mset_keys: usize,
+    /// Whether all connections write, instead of one.
+    loads_concurrently: bool,
+    /// Whether files are evicted from the page cache during reads, as without spare memory.
+    evicts: bool,
+}
+
+pub(super) const UNCACHED: Workload = Workload {
+    mset_keys: 16,
+    loads_concurrently: true,
+    evicts: true,
+};
+pub(super) const BULK: Workload = Workload {
+    mset_keys: 500,
+    loads_concurrently: false,
+    evicts: false,
+};
 
 /// The results of [`Server::measure`], with their units.
 const FIGURES: [(&str, &str); 8] = [
@@ -46,7 +65,7 @@ const FIGURES: [(&str, &str); 8] = [
     ("peak resident memory", "MiB"),
 ];
 
-pub(super) fn against_kvrocks(case: u8, size: RunSize) -> Result<Vec<Line>> {
+pub(super) fn against_kvrocks(case: u8, workload: Workload, size: RunSize) -> Result<Vec<Line>> {
     if let Some(skipped) = Peer::Kvrocks.missing(case) {
         return Ok(skipped);
     }
@@ -55,10 +74,10 @@ pub(super) fn against_kvrocks(case: u8, size: RunSize) -> Result<Vec<Line>> {
     let nodes = servers::standalone(1, &[("RKV_LIMITS__MEMORY_BUDGET_BYTES", &budget)])?;
     let node = &nodes.nodes[0];
     let cache_mib = (cache_bytes(node)? / MIB).to_string();
-    let rkv = Server::connect(node.redis, node.pid()?, node.data())?.measure(keys)?;
+    let rkv = Server::connect(node.redis, node.pid()?, node.data(), workload)?.measure(keys)?;
     drop(nodes);
     let peer = Peer::Kvrocks.start_one(true, &["--rocksdb.block_cache_size", &cache_mib])?;
-    let kvrocks = Server::connect(peer.port, peer.pid(), peer.data())?.measure(keys)?;
+    let kvrocks = Server::connect(peer.port, peer.pid(), peer.data(), workload)?.measure(keys)?;
 
     let against = format!("Kvrocks, {cache_mib} MiB cache");
     let figures = FIGURES.map(|(name, unit)| (name, &*against, unit));
@@ -84,16 +103,18 @@ struct Server<'a> {
     pool: ConnectionPool,
     pid: u32,
     data: &'a Path,
+    workload: Workload,
     rng: Rng,
 }
 
 impl Server<'_> {
-    fn connect(port: u16, pid: u32, data: &Path) -> Result<Server<'_>> {
+    fn connect(port: u16, pid: u32, data: &Path, workload: Workload) -> Result<Server<'_>> {
         let pool = ConnectionPool::connect(port)?;
         Ok(Server {
             pool,
             pid,
             data,
+            workload,
             rng: Rng(1),
         })
     }
@@ -127,8 +148,12 @@ impl Server<'_> {
             usage::written_bytes(self.pid)?,
         );
         let started = Instant::now();
-        self.pool
-            .send_concurrently(order.chunks(MSET_KEYS).map(pipeline))?;
+        let pipelines = order.chunks(self.workload.mset_keys).map(pipeline);
+        if self.workload.loads_concurrently {
+            self.pool.send_concurrently(pipelines)?;
+        } else {
+            self.pool.send_in_order(pipelines)?;
+        }
         let acknowledged = started.elapsed();
         usage::wait_until_idle(self.pid)?;
         std::thread::sleep(COMPACTION_DELAY);
@@ -148,12 +173,16 @@ impl Server<'_> {
             Pipeline::new(&[vec!["GET".into(), key(number)]])
         };
         let requests = Vec::from_iter((0..keys / 10).map(get));
-        let data = self.data;
-        evict_from_page_cache(data)?;
+        let (data, evicts) = (self.data, self.workload.evicts);
+        if evicts {
+            evict_from_page_cache(data)?;
+        }
         std::thread::scope(|scope| {
             let (_stop_on_drop, stop) = mpsc::channel::<()>();
             scope.spawn(move || {
-                while stop.recv_timeout(EVICTION_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                while evicts
+                    && stop.recv_timeout(EVICTION_INTERVAL) == Err(RecvTimeoutError::Timeout)
+                {
                     // A compaction may delete a file meanwhile; the next pass covers the rest.
                     let _ = evict_from_page_cache(data);
                 }

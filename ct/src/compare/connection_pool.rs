@@ -59,12 +59,21 @@ impl ConnectionPool {
     }
 
     /// Sends the pipelines on one connection. Fails at the first error reply.
-    pub(super) fn send_in_order(&mut self, pipelines: &[Pipeline]) -> Result<()> {
+    pub(super) fn send_in_order(
+        &mut self,
+        pipelines: impl IntoIterator<Item = impl Borrow<Pipeline>>,
+    ) -> Result<()> {
         for pipeline in pipelines {
+            let pipeline = pipeline.borrow();
             self.0[0].stream.write_all(&pipeline.bytes)?;
             self.0[0].skip(pipeline.commands)?;
         }
         Ok(())
+    }
+
+    /// Sends a pipeline once on each connection.
+    pub(super) fn send_on_each(&mut self, pipeline: &Pipeline) -> Result<()> {
+        self.send_concurrently([pipeline; CONNECTIONS]).map(drop)
     }
 
     /// Keeps one request in flight on each connection. Returns the number of requests whose reply

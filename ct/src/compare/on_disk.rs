@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
-use super::load::{Load, NUMBER, Target, text};
+use super::load::{Completed, Load, NUMBER, Target, text};
 use super::peers::Peer;
 use super::spread::quantile;
 use super::table::Line;
@@ -63,7 +63,7 @@ impl Row {
         row.with_context(|| format!("there is no row {name:?}"))
     }
 
-    fn is_read(&self) -> bool {
+    pub(super) fn is_read(&self) -> bool {
         self.command[0] == "GET"
     }
 }
@@ -178,12 +178,17 @@ impl<'a> System<'a> {
 
     /// Returns the requests per second, and the CPU time per request in microseconds.
     pub(super) fn measure(&self, row: &Row, duration: Duration) -> Result<[f64; 2]> {
+        let (completed, cpu_us) = self.run(row, duration)?;
+        Ok([completed.requests / completed.seconds, cpu_us])
+    }
+
+    /// Returns the completed requests, and the CPU time per request in microseconds.
+    pub(super) fn run(&self, row: &Row, duration: Duration) -> Result<(Completed, f64)> {
         let before = (self.cpu_seconds)()?;
         let completed = self.with_load(row, duration, |load, target| load.run(&[target]));
         let completed = completed.with_context(|| format!("{} on {}", row.name, self.name))?;
         let cpu_us = 1e6 * ((self.cpu_seconds)()? - before);
-        let requests = completed.requests;
-        Ok([requests / completed.seconds, cpu_us / requests])
+        Ok((completed, cpu_us / completed.requests))
     }
 }
 

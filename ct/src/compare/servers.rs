@@ -39,6 +39,17 @@ pub fn one_node_with(
     start(1, binary, (backend, durability), &environment)
 }
 
+/// Starts one node on disk whose database 1 has this number of shards.
+pub(super) fn one_sharded_node(shards: usize) -> Result<Processes> {
+    let settings = [("RKV_REDIS__DATABASES", "default,sharded")];
+    let nodes = one_node_with(crate::processes::binary(), "fjall", "batch", &settings)?;
+    create_sharded(&nodes, "sharded", shards)?;
+    eventually("all shards have a leader", || {
+        leaders(&nodes, "sharded").is_ok_and(|it| it.len() == shards)
+    })?;
+    Ok(nodes)
+}
+
 /// Starts unjoined in-memory nodes, which use n=3 and r=w=2 once joined.
 pub fn single_nodes(count: usize, binary: &Path) -> Result<Processes> {
     start(count, binary, ("memory", "batch"), &DEFAULTS)
