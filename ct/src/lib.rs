@@ -19,6 +19,7 @@
 //! - `damage`: nodes whose files are corrupt or missing
 //! - `netns`: database 1 on a network that drops packets silently
 //! - `crowd`: memory use with many connections
+//! - `soak`: leaks under a long, steady load
 //! - `differential`: compares generated commands with redis-server
 //! - `template`: generates commands for the next two
 //! - `compare`: compares performance with other systems
@@ -47,6 +48,8 @@ pub mod prometheus;
 pub mod redis;
 pub mod replies;
 pub mod sentinel;
+#[cfg(feature = "tools")]
+pub mod soak;
 #[cfg(feature = "tools")]
 pub mod stalls;
 #[cfg(feature = "tools")]

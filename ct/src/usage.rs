@@ -1,5 +1,6 @@
-//! Reads the CPU time and disk writes of a process from Linux.
+//! Reads the CPU time and disk use of a process from Linux.
 
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -31,6 +32,18 @@ pub(crate) fn written_bytes(process: u32) -> Result<u64> {
     Ok(bytes
         .context("the kernel does not count disk writes")?
         .parse()?)
+}
+
+/// Returns the allocated size of a directory. Skips files that are deleted meanwhile.
+pub(crate) fn directory_bytes(path: &Path) -> u64 {
+    use std::os::unix::fs::MetadataExt;
+    let entries = std::fs::read_dir(path).into_iter().flatten().flatten();
+    let bytes = entries.map(|entry| match entry.metadata() {
+        Ok(metadata) if metadata.is_dir() => directory_bytes(&entry.path()),
+        Ok(metadata) => metadata.blocks() * 512,
+        Err(_) => 0,
+    });
+    bytes.sum()
 }
 
 fn cpu_clock_seconds(process: u32) -> Result<f64> {

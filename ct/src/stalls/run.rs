@@ -11,6 +11,7 @@ use crate::compare::servers;
 use crate::compare::spread::quantile;
 use crate::processes::{Node, Processes, Redis, binary};
 use crate::template::send_all;
+use crate::usage::directory_bytes;
 
 /// The memory budget of each node, unless the scenario sets another.
 const BUDGET: &str = "limits.memory_budget_bytes=1073741824";
@@ -195,16 +196,4 @@ fn elections(nodes: &Processes) -> Result<usize> {
             .count())
     };
     nodes.nodes.iter().map(count).sum()
-}
-
-/// Returns the allocated size of a directory. Skips files that are deleted meanwhile.
-fn directory_bytes(path: &Path) -> u64 {
-    use std::os::unix::fs::MetadataExt;
-    let entries = std::fs::read_dir(path).into_iter().flatten().flatten();
-    let bytes = entries.map(|entry| match entry.metadata() {
-        Ok(metadata) if metadata.is_dir() => directory_bytes(&entry.path()),
-        Ok(metadata) => metadata.blocks() * 512,
-        Err(_) => 0,
-    });
-    bytes.sum()
 }

@@ -9,6 +9,7 @@ mod damage;
 mod differential;
 mod eviction;
 mod replies;
+mod soak;
 mod stalls;
 mod tcl;
 
@@ -49,6 +50,8 @@ enum Tool {
         /// Files of commands [default: ct/replies/*.txt]
         files: Vec<PathBuf>,
     },
+    /// Load three nodes steadily; exit 1 if data is wrong or their use of a resource keeps growing
+    Soak(soak::Options),
     /// Send large requests to three nodes; exit 1 if they delay others or use too much memory
     Stalls {
         /// Scenarios to run [default: all]
@@ -86,6 +89,7 @@ fn main() -> Result<ExitCode> {
         Tool::Differential(options) => differential::run(&options),
         Tool::Eviction(options) => eviction::run(&options),
         Tool::Replies { files } => replies::run(files),
+        Tool::Soak(options) => soak::run(options).map(|()| ExitCode::SUCCESS),
         Tool::Stalls { names } => stalls::run(&names),
         Tool::Tcl(options) => tcl::run(&options),
     }
