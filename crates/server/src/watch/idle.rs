@@ -52,7 +52,7 @@ impl IdlePeriod {
         through: Position,
         watches: usize,
     ) -> Option<impl Future<Output = ()> + use<>> {
-        if watches <= FEW_WATCHES || client.place() < self.start.place() {
+        if watches <= FEW_WATCHES || client.offset() < self.start.offset() {
             return None;
         }
         let age_ms = through.ms.saturating_sub(client.ms);
