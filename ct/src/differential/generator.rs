@@ -260,6 +260,8 @@ fn is_unpredictable(args: &[Bytes]) -> bool {
     let is_large = |arg: &Bytes| matches!(number(arg), Some(100_000..0x1_0000_0000));
     let has = |option| has_option(args, option);
     match name(args).as_str() {
+        // With an early time, rkv regards an entry of the unnamed consumer as released.
+        "xclaim" if has("TIME") && args.get(3).is_some_and(Bytes::is_empty) => true,
         // Redis truncates the index of a small list to 32 bits.
         "lset" | "lindex" => args
             .get(2)
