@@ -11,6 +11,9 @@ use crate::{Global, Outcome};
 
 /// Cargo would leave a directory with a `Cargo.toml` out of this package.
 const MANIFEST: &str = include_str!("../template/Cargo.toml.in");
+/// The versions of third-party crates that rkv was tested with. The file links to the workspace's
+/// lock file, so that a package of this crate contains it.
+const LOCK_FILE: &str = include_str!("../template/Cargo.lock.in");
 const FILES: [(&str, &str); 7] = [
     (".gitignore", "/data\n/target\n"),
     ("README.md", include_str!("../template/README.md")),
@@ -46,7 +49,7 @@ pub(crate) struct NewArgs {
 struct Dependency {
     /// The fields of the dependency in TOML, whose strings have the syntax of JSON.
     fields: String,
-    /// The versions of third-party crates that rkv was tested with.
+    /// The lock file of the checkout, which replaces [`LOCK_FILE`].
     lock_file: Option<PathBuf>,
 }
 
@@ -140,11 +143,12 @@ fn write_files(directory: &Path, name: &str, dependency: &Dependency) -> io::Res
             text.replace("@RKV@", &dependency.fields),
         )?;
     }
-    if let Some(lock_file) = &dependency.lock_file {
-        // A copy would keep the permissions of a read-only checkout.
-        fs::write(directory.join("Cargo.lock"), fs::read(lock_file)?)?;
-    }
-    Ok(())
+    // `fs::copy` would keep the permissions of a read-only checkout.
+    let lock_file = match &dependency.lock_file {
+        Some(path) => fs::read(path)?,
+        None => LOCK_FILE.into(),
+    };
+    fs::write(directory.join("Cargo.lock"), lock_file)
 }
 
 #[cfg(test)]
@@ -193,6 +197,8 @@ mod tests {
         let dependency = &manifest(&args)["dependencies"]["rkv-node"];
         assert_eq!(dependency["git"].as_str(), args.git.as_deref());
         assert_eq!(dependency["rev"].as_str(), Some("0123abcd"));
+        let lock_file = fs::read_to_string(args.directory.join("Cargo.lock")).unwrap();
+        assert!(lock_file.contains("name = \"lua-src\""));
     }
 
     #[test]
