@@ -209,7 +209,7 @@ fn authorize_strong(rules: &Rules, keyspace: &str, body: &Bytes) -> Result<(), S
     if let Some(args) = keyspace_command_args(body) {
         let command = match args.get(1).map(|verb| &verb[..]) {
             Some(verb) if verb == STATUS_VERB.as_bytes() => Equivalent::DbSize,
-            Some(b"shards" | b"describe") => Equivalent::DbSize,
+            Some(b"shards" | b"describe" | b"properties") => Equivalent::DbSize,
             // No keyspace has the empty name, so this denies users that are limited to some.
             Some(b"list") => return Equivalent::DbSize.check(rules, ""),
             Some(b"deregister") => {

@@ -31,8 +31,10 @@ pub(super) fn begin(
     done: Done,
 ) {
     let verb = args.get(1).map(|verb| &verb[..]);
-    let only_inspects = matches!(verb, Some(b"shards" | b"describe" | b"list"))
-        || verb == Some(STATUS_VERB.as_bytes());
+    let only_inspects = matches!(
+        verb,
+        Some(b"shards" | b"describe" | b"properties" | b"list")
+    ) || verb == Some(STATUS_VERB.as_bytes());
     if !only_inspects && let Err(denial) = internal_keyspaces::check(&name) {
         return done(*denial, Bytes::new());
     }
@@ -42,7 +44,10 @@ pub(super) fn begin(
             return raft_control::begin(node_core, env, (name, &args[1..]), done);
         }
         Some(b"shards") => return shards(node_core, env, name, done),
-        Some(b"create") => registry::create(view.ring(), name, &args[2..]),
+        // Older nodes know only `create`, and ignore the rule that it names.
+        Some(b"create" | b"ensure") => registry::create(view.ring(), name, &args[2..]),
+        Some(b"alter") => registry::alter(view.ring(), name, &args[2..]),
+        Some(b"properties") => registry::properties(view.ring(), &name),
         Some(b"register") => {
             registry::register(node_core, env.strong().as_deref(), name, &args[2..])
         }

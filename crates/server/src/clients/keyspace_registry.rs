@@ -1,12 +1,12 @@
-//! Decides how to create, register, drop and list keyspaces, and to replace their policies, for
+//! Decides how to create, register, drop and list keyspaces, and to change their properties, for
 //! Rust clients. `keyspace_command` performs the resulting action.
 
 use bytes::Bytes;
 use rkv_kv::NodeCore;
 use rkv_messages::request::{Remedy, Reply, is_reserved_service};
 use rkv_resp::Reply as RespReply;
-use rkv_ring::keyspace::{Keyspace, Rule, Settings};
-use rkv_ring::{AdminError, KeyspaceChange, Keyspaces, Ring};
+use rkv_ring::keyspace::{Keyspace, Rule, Settings, is_created_on_first_use};
+use rkv_ring::{AdminError, KeyspaceChange, Ring};
 
 use crate::raft::Strong;
 use crate::reply::{self, Rejection};
@@ -38,25 +38,70 @@ pub(super) enum Action {
     Submit(KeyspaceChange),
 }
 
-/// Creates a strong keyspace. Replies with 0 if an identical one exists, and fails if it exists
-/// with other settings.
+/// Creates a keyspace, which is strong unless `properties` name another rule. If it exists, replies
+/// with 0, or fails if its rule or one of the named properties differs.
 pub(super) fn create(ring: &Ring, name: String, properties: &[Bytes]) -> Result<Action, Rejection> {
     let mut settings = settings_of(properties);
-    let rule = Rule::Strong.as_str().to_owned();
-    settings.0.insert("rule".to_owned(), rule);
-    let change = KeyspaceChange::Create {
+    let rule = settings.0.remove("rule");
+    let rule = rule.unwrap_or_else(|| Rule::Strong.as_str().to_owned());
+    let Some((number, existing)) = ring.keyspaces.named(&name) else {
+        settings.0.insert("rule".to_owned(), rule);
+        return Ok(Action::Submit(KeyspaceChange::Create { name, settings }));
+    };
+    let conflict = || {
+        let current = properties_of(existing).0.into_iter();
+        let current = Vec::from_iter(current.map(|(name, value)| format!("{name}={value}")));
+        let current = current.join(" ");
+        let text = format!("keyspace '{name}' already exists with other properties: {current}");
+        reject("keyspace_exists", text)
+    };
+    if existing.rule.as_str() != rule {
+        return Err(conflict());
+    }
+    if properties.is_empty() {
+        // The default policy asks for a single shard.
+        settings = Settings::of(&[("shards", "1")]);
+    }
+    // The named properties match if setting them would change nothing.
+    let change = KeyspaceChange::Set {
         name: name.clone(),
         settings,
     };
-    let Some((_, existing)) = ring.keyspaces.named(&name) else {
-        return Ok(Action::Submit(change));
-    };
-    let is_same = |it: &Keyspace| (it.rule, it.policy) == (existing.rule, existing.policy);
-    let requested = Keyspaces::default().after(&change, ring.replicas);
-    match requested.is_ok_and(|all| all.named(&name).is_some_and(|(_, it)| is_same(it))) {
+    let after = ring.keyspaces.after(&change, ring.replicas);
+    let after = after.map_err(|error| repeatable_error(&error))?;
+    match after.0.get(&number).map(properties_of) == Some(properties_of(existing)) {
         true => Ok(Action::Respond(RespReply::Integer(0))),
-        false => Err(repeatable_error(&AdminError::KeyspaceExists { name }).into()),
+        false => Err(conflict()),
     }
+}
+
+/// Changes the named properties of any keyspace. Creates a Redis database that is still unused.
+pub(super) fn alter(ring: &Ring, name: String, properties: &[Bytes]) -> Result<Action, Rejection> {
+    if ring.keyspaces.named(&name).is_none() && is_created_on_first_use(&name) {
+        return create(ring, name, properties);
+    }
+    let (rule, mut settings) = (keyspace(ring, &name)?.rule, settings_of(properties));
+    // The ring rejects any mention of the rule, even of the current one.
+    settings
+        .0
+        .retain(|name, value| name != "rule" || value != rule.as_str());
+    Ok(Action::Submit(KeyspaceChange::Set { name, settings }))
+}
+
+/// Replies with the properties of any keyspace, in MessagePack.
+pub(super) fn properties(ring: &Ring, name: &str) -> Result<Action, Rejection> {
+    let properties = properties_of(keyspace(ring, name)?);
+    let encoded = rmp_serde::to_vec_named(&properties).expect("a plain structure");
+    Ok(Action::Respond(RespReply::Bulk(encoded.into())))
+}
+
+/// Returns the rule and the properties that are set. A single shard counts as unset.
+fn properties_of(keyspace: &Keyspace) -> Settings {
+    let mut all = keyspace.properties.set().0;
+    all.extend(keyspace.policy.set().0);
+    all.retain(|name, value| name != "shards" || value != "1");
+    all.insert("rule".to_owned(), keyspace.rule.as_str().to_owned());
+    Settings(all)
 }
 
 /// Creates a keyspace for a state machine. `args` are the machine's name and the policy.
@@ -131,11 +176,16 @@ pub(super) fn describe(ring: &Ring, name: Option<&str>) -> Result<Action, Reject
     Ok(Action::Respond(RespReply::Bulk(encoded.into())))
 }
 
-fn raft_keyspace<'a>(ring: &'a Ring, name: &str) -> Result<&'a Keyspace, Rejection> {
+fn keyspace<'a>(ring: &'a Ring, name: &str) -> Result<&'a Keyspace, Rejection> {
     let Some((_, keyspace)) = ring.keyspaces.named(name) else {
         let (keyspace, name) = (u32::MAX, name.to_owned());
         return Err(change_error(&AdminError::NoSuchKeyspace { keyspace, name }).into());
     };
+    Ok(keyspace)
+}
+
+fn raft_keyspace<'a>(ring: &'a Ring, name: &str) -> Result<&'a Keyspace, Rejection> {
+    let keyspace = keyspace(ring, name)?;
     if keyspace.rule.is_eventual() {
         let text =
             format!("keyspace '{name}' is not replicated with Raft; manage it with `rkv keyspace`");
@@ -181,9 +231,8 @@ pub(super) fn change_error(error: &AdminError) -> Reply {
 /// Like [`change_error`], for a request that is safe to repeat.
 pub(super) fn repeatable_error(error: &AdminError) -> Reply {
     let remedy = match error {
-        AdminError::BadName { .. }
-        | AdminError::BadProperty { .. }
-        | AdminError::KeyspaceExists { .. } => Remedy::Yours,
+        AdminError::BadName { .. } | AdminError::BadProperty { .. } => Remedy::Yours,
+        // This includes a creation that has lost a race. Its retry compares the properties.
         _ => Remedy::Again,
     };
     reply::error(remedy, "refused", error.word(), error.message())
