@@ -1,5 +1,10 @@
 //! Finds the commit that the program reports. Only this crate depends on it, so that a new commit
 //! rebuilds no lower one. Debug builds do not consult git, and so are not rebuilt at all.
+//!
+//! Also prepares the guides for rustdoc.
+
+#[path = "build/guides.rs"]
+mod guides;
 
 use std::path::Path;
 use std::process::Command;
@@ -8,6 +13,9 @@ use std::{env, fs};
 const COMMIT_DIGITS: usize = 8;
 
 fn main() {
+    if let Err(error) = guides::write_all() {
+        println!("cargo::error=failed to prepare the guides: {error}");
+    }
     println!("cargo::rerun-if-env-changed=RKV_COMMIT");
     let explicit = env::var("RKV_COMMIT").ok().filter(|it| !it.is_empty());
     let Some(commit) = explicit.or_else(from_package).or_else(from_checkout) else {

@@ -29,9 +29,11 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use crate::builder::Builder;
+use crate::changes::{self, ChangeStream, Token};
 use crate::error::{Error, Result};
+use crate::keyspaces::Policy;
 use crate::outcome::{Outcome, ReadOptions, WriteOptions};
-use crate::redis::{self, Arg, Command, KeyEvent, Subscription, Value};
+use crate::redis::{self, Arg, Command, FromValue, KeyEvent, Subscription, Value};
 use crate::scan::Scan;
 use crate::strong::Data;
 
@@ -43,6 +45,8 @@ pub type Strong<V> = Blocking<crate::Strong<V>>;
 pub type Redis = Blocking<redis::Redis>;
 /// The blocking form of [`redis::Watch`].
 pub type Watch = Blocking<redis::Watch>;
+/// The blocking form of [`changes::Changes`].
+pub type Changes = Blocking<changes::Changes>;
 
 /// The blocking form of the async handle `T`.
 #[derive(Debug, Clone)]
@@ -143,6 +147,21 @@ impl Client {
         self.runtime.wrap(self.inner.keyspace(name))
     }
 
+    /// See [`crate::Client::within`].
+    pub fn within(&self, timeout: Duration) -> Client {
+        self.runtime.wrap(self.inner.within(timeout))
+    }
+
+    /// See [`crate::Client::changes`].
+    pub fn changes(&self) -> Changes {
+        self.runtime.wrap(self.inner.changes())
+    }
+
+    /// See [`crate::Client::alter_keyspace`].
+    pub fn alter_keyspace(&self, name: &str, policy: Policy) -> Result<(), crate::KeyspaceError> {
+        self.block_on(async { Ok(self.inner.alter_keyspace(name, policy).await) })?
+    }
+
     /// See [`crate::Client::strong`].
     pub fn strong<V>(&self, keyspace: &str) -> Strong<V> {
         self.runtime.wrap(self.inner.strong(keyspace))
@@ -160,6 +179,7 @@ impl Client {
         fn get_with(key: impl AsRef<[u8]>, options: &ReadOptions) -> Outcome<Option<Bytes>>;
         fn put_with(key: impl AsRef<[u8]>, value: impl Into<Bytes>, options: &WriteOptions) -> Outcome;
         fn delete_with(key: impl AsRef<[u8]>, options: &WriteOptions) -> Outcome;
+        fn create(keyspace: &str, policy: Policy) -> bool;
     }
 
     /// See [`crate::Client::get_many`].
@@ -239,7 +259,43 @@ impl Strong<i64> {
     }
 }
 
+impl Changes {
+    /// See [`changes::Changes::prefix`].
+    #[must_use]
+    pub fn prefix(self, prefix: impl Arg) -> Changes {
+        self.runtime.wrap(self.inner.prefix(prefix))
+    }
+
+    /// See [`changes::Changes::key`].
+    #[must_use]
+    pub fn key(self, key: impl Arg) -> Changes {
+        self.runtime.wrap(self.inner.key(key))
+    }
+
+    blocking_methods! { "changes::Changes":
+        fn latest() -> Token;
+    }
+
+    /// See [`changes::Changes::start`].
+    pub fn start(&self) -> Result<Iter<ChangeStream>> {
+        Ok(self.runtime.iterate(self.block_on(self.inner.start())?))
+    }
+
+    /// See [`changes::Changes::after`]. After an error has ended the iterator, call this again with
+    /// the token of the last batch.
+    pub fn after(&self, token: Token) -> Result<Iter<ChangeStream>> {
+        Ok(self
+            .runtime
+            .iterate(self.block_on(self.inner.after(token))?))
+    }
+}
+
 impl Redis {
+    /// See [`crate::Redis::query`].
+    pub fn query<T: FromValue>(&self, command: impl Into<Command>) -> Result<T> {
+        self.block_on(self.inner.query(command))
+    }
+
     blocking_methods! { "crate::Redis":
         fn command(command: impl Into<Command>) -> Value;
         fn pipeline(commands: impl IntoIterator<Item = impl Into<Command>>) -> Vec<Result<Value>>;
@@ -282,6 +338,11 @@ impl Watch {
     /// See [`redis::Watch::command`].
     pub fn command(&mut self, command: impl Into<Command>) -> Result<Value> {
         self.runtime.block_on(self.inner.command(command))
+    }
+
+    /// See [`redis::Watch::query`].
+    pub fn query<T: FromValue>(&mut self, command: impl Into<Command>) -> Result<T> {
+        self.runtime.block_on(self.inner.query(command))
     }
 
     /// See [`redis::Watch::exec`].
@@ -327,21 +388,35 @@ impl Drop for Lock {
     }
 }
 
-/// An [`Iterator`] over a [`Scan`] or a [`Subscription`]. It ends after the first error.
+/// An [`Iterator`] over a [`Scan`], a [`Subscription`] or a [`ChangeStream`]. It ends after the
+/// first error.
 #[derive(Debug)]
 #[must_use = "an iterator does nothing unless it is consumed"]
 pub struct Iter<S>(Blocking<Option<S>>);
+
+impl<T, S: Stream<Item = Result<T>> + Unpin> Iter<S> {
+    /// Like `next`, but yields [`Error::Timeout`] if no item arrives in time. That loses no item
+    /// and does not end the iterator.
+    pub fn next_within(&mut self, timeout: Duration) -> Option<Result<T>> {
+        let Blocking { inner, runtime } = &mut self.0;
+        let stream = inner.as_mut()?;
+        let next = async { Ok(tokio::time::timeout(timeout, stream.next()).await) };
+        let item = match runtime.block_on(next) {
+            Ok(Ok(item)) => item?,
+            Ok(Err(_)) => return Some(Err(Error::Timeout(timeout))),
+            Err(error) => Err(error),
+        };
+        if item.is_err() {
+            *inner = None;
+        }
+        Some(item)
+    }
+}
 
 impl<T, S: Stream<Item = Result<T>> + Unpin> Iterator for Iter<S> {
     type Item = Result<T>;
 
     fn next(&mut self) -> Option<Result<T>> {
-        let Blocking { inner, runtime } = &mut self.0;
-        let stream = inner.as_mut()?;
-        let item = runtime.block_on(async { stream.next().await.transpose() });
-        if item.is_err() {
-            *inner = None;
-        }
-        item.transpose()
+        self.next_within(Duration::MAX)
     }
 }

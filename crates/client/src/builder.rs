@@ -15,7 +15,7 @@ use rkv_wire::tcp::{TcpConfig, TcpTransport, Timings, Tls};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use crate::client::{Client, Inner};
+use crate::client::{Client, Inner, MAX_TIMEOUT};
 use crate::dispatch::Dispatcher;
 use crate::dispatch::calls::Calls;
 use crate::dispatch::connection::Transport;
@@ -44,6 +44,7 @@ pub struct Builder {
     retry: Arc<dyn RetryPolicy>,
 }
 
+/// # Connecting
 impl Client {
     /// Returns a builder with the default settings.
     pub fn builder() -> Builder {
@@ -108,7 +109,9 @@ impl Builder {
 
     /// Sets the PEM file of the CA that signs the nodes' certificates. The client then connects
     /// only over TLS and verifies each node's certificate; the nodes must enable `tls.peer`. A
-    /// secret encrypts the connection even without TLS. Needs the default Cargo feature `tls`.
+    /// secret encrypts the connection even without TLS.
+    ///
+    /// Requires the Cargo feature `tls`, which is on by default.
     pub fn ca_file(mut self, path: impl Into<PathBuf>) -> Builder {
         self.ca_file = Some(path.into());
         self
@@ -120,9 +123,9 @@ impl Builder {
         self
     }
 
-    /// Sets the total timeout of an operation, including retries. Default: 5 s.
+    /// Sets the total [timeout](crate#timeouts) of a call, including retries. Default: 5 s.
     pub fn timeout(mut self, timeout: Duration) -> Builder {
-        self.timeout = timeout;
+        self.timeout = timeout.min(MAX_TIMEOUT);
         self
     }
 
@@ -158,7 +161,7 @@ impl Builder {
         let refresher = tokio::spawn(shared.clone().refresh_topology()).abort_handle();
         Ok(Client::new(Inner {
             dispatcher: Dispatcher::new(shared, self.retry, MAX_IN_FLIGHT),
-            batch_keys: Semaphore::new(crate::client::batch::MAX_KEYS_IN_FLIGHT),
+            batch_keys: Semaphore::new(crate::batch::MAX_KEYS_IN_FLIGHT),
             updates: Default::default(),
             runtime: tokio::runtime::Handle::current(),
             timeout: self.timeout,

@@ -1,6 +1,6 @@
 //! The client and its operations.
 
-pub(crate) mod batch;
+mod write_count;
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,6 +13,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
 
+use self::write_count::WriteCount;
 use crate::dispatch::Dispatcher;
 use crate::dispatch::operation::Operation;
 use crate::dispatch::topology::Shared;
@@ -20,14 +21,21 @@ use crate::error::{Error, Result};
 use crate::outcome::{Outcome, ReadOptions, WriteOptions};
 use crate::strong::UpdateQueues;
 
+/// Requests carry their timeout as a `u32` of milliseconds.
+pub(crate) const MAX_TIMEOUT: Duration = Duration::from_millis(u32::MAX as u64);
+
 /// A handle to a cluster.
 ///
 /// Cheap to clone: all clones share one connection per node. Every method takes `&self`, so one
-/// client can serve any number of tasks.
+/// client can serve any number of tasks. The crate's guide explains [timeouts](crate#timeouts),
+/// [cancellation](crate#cancellation) and [errors](crate#errors) for all calls.
 #[derive(Clone)]
 pub struct Client {
     inner: Arc<Inner>,
     keyspace: Option<Arc<str>>,
+    /// Replaces the builder's timeout.
+    pub(crate) timeout: Option<Duration>,
+    pub(crate) writes: WriteCount,
 }
 
 pub(crate) struct Inner {
@@ -47,11 +55,14 @@ impl Drop for Inner {
     }
 }
 
+/// # Keys and values
 impl Client {
     pub(crate) fn new(inner: Inner) -> Client {
         Client {
             inner: Arc::new(inner),
             keyspace: None,
+            timeout: None,
+            writes: WriteCount::default(),
         }
     }
 
@@ -64,19 +75,54 @@ impl Client {
     }
 
     /// Executes `operation` within its timeout.
-    pub(crate) fn run(
-        &self,
-        operation: &Operation,
-    ) -> impl Future<Output = Result<(Reply, Bytes)>> {
-        self.inner.dispatcher.run(operation)
+    pub(crate) async fn run(&self, operation: &Operation) -> Result<(Reply, Bytes)> {
+        let is_write = !operation.is_repeatable;
+        if is_write {
+            self.writes.add();
+        }
+        let result = self.inner.dispatcher.run(operation).await;
+        if let Err(error) = &result {
+            self.writes
+                .remove_if(|| is_write && !error.was_maybe_applied());
+        }
+        result
+    }
+
+    /// Returns a client that records whether it, or a handle made from it, has written.
+    #[doc(hidden)]
+    pub fn tracking_writes(&self) -> Client {
+        Client {
+            writes: WriteCount::enabled(),
+            ..self.clone()
+        }
+    }
+
+    /// Returns whether a write may have been applied since `tracking_writes`.
+    #[doc(hidden)]
+    pub fn may_have_written(&self) -> bool {
+        self.writes.is_positive()
     }
 
     /// Returns a client for the keyspace `name`. If the keyspace does not exist, its first
     /// operation fails.
     pub fn keyspace(&self, name: &str) -> Client {
         Client {
-            inner: self.inner.clone(),
             keyspace: Some(name.into()),
+            ..self.clone()
+        }
+    }
+
+    /// Returns a client that uses `timeout` for each call, as do the handles made from it. It
+    /// shares this client's connections.
+    pub fn within(&self, timeout: Duration) -> Client {
+        self.with_timeout(Some(timeout))
+    }
+
+    /// Returns a client with the timeout of a handle, if the handle has one.
+    pub(crate) fn with_timeout(&self, timeout: Option<Duration>) -> Client {
+        Client {
+            timeout: timeout.or(self.timeout),
+            ..self.clone()
         }
     }
 
@@ -216,7 +262,7 @@ impl Client {
             value: Bytes::new(),
             leader_scope: None,
             is_repeatable: true,
-            timeout: self.within(options.timeout)?,
+            timeout: self.timeout_for(options.timeout)?,
         };
         match self.run(&operation).await? {
             (
@@ -244,7 +290,7 @@ impl Client {
             value,
             leader_scope: None,
             is_repeatable: false,
-            timeout: self.within(options.timeout)?,
+            timeout: self.timeout_for(options.timeout)?,
         })
     }
 
@@ -253,16 +299,14 @@ impl Client {
     }
 
     /// Returns the requested timeout, or the client's default. Fails if it is below 1 ms.
-    pub(crate) fn within(&self, requested: Option<Duration>) -> Result<Duration, Error> {
-        let timeout = requested.unwrap_or(self.inner.timeout);
-        // Requests carry their timeout as a `u32` of milliseconds.
-        let max = Duration::from_millis(u64::from(u32::MAX));
+    pub(crate) fn timeout_for(&self, requested: Option<Duration>) -> Result<Duration, Error> {
+        let timeout = requested.or(self.timeout).unwrap_or(self.inner.timeout);
         match timeout.as_millis() {
             0 => Err(Error::invalid(
                 "bad_timeout",
                 "the timeout must be at least 1 ms",
             )),
-            _ => Ok(timeout.min(max)),
+            _ => Ok(timeout.min(MAX_TIMEOUT)),
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Client errors, and how a caller should handle them.
 
+use std::fmt;
 use std::time::Duration;
 
 use rkv_messages::request::{Remedy, RequestError};
@@ -49,7 +50,7 @@ pub enum Error {
     },
     /// Fewer replicas replied than the quorum requires.
     #[error("{}", .0.message)]
-    QuorumNotMet(Box<QuorumNotMet>),
+    QuorumNotMet(#[source] Box<QuorumNotMet>),
     /// A write was sent, but its outcome is unknown: the connection was lost, the request timed
     /// out, or the reply could not be decoded.
     #[error("{0}; the write may have been applied")]
@@ -98,6 +99,17 @@ pub struct QuorumNotMet {
     /// The result of each replica.
     pub result: Vec<ReplicaResult>,
 }
+
+/// Lists the result of each replica.
+impl fmt::Display for QuorumNotMet {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.reason)?;
+        let mut replicas = self.result.iter();
+        replicas.try_for_each(|it| write!(f, "; {}: {:?}", it.node, it.result))
+    }
+}
+
+impl std::error::Error for QuorumNotMet {}
 
 impl Error {
     /// Returns whether the operation is known not to have been applied and may succeed if it is

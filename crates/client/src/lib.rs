@@ -4,7 +4,7 @@
 //!
 //! By default, the client never applies a write twice. Modules in reading order:
 //!
-//! - [`client`] has the handle and its key-value operations
+//! - [`client`] has the handle and its key-value operations; `batch` has those on many keys
 //! - [`builder`] configures and connects it
 //! - `dispatch` delivers an operation to the nodes, with failover, hedging and retries
 //! - [`retry`], [`error`], [`outcome`] define retry policies, errors, options and results
@@ -18,30 +18,43 @@
 //! - [`registry`] registers and lists keyspaces, and changes their policies
 //! - [`vnodes`], [`coverage`] call a typed service on one partition, or on all
 
-pub mod blocking;
+#![cfg_attr(docsrs, feature(doc_cfg))]
+
+// Rustdoc lists the methods of `Client` in the order of these modules, which is the order of use.
+// The blank lines keep rustfmt from sorting them.
 pub mod builder;
 pub mod client;
+
+mod batch;
+pub mod scan;
+pub mod typed;
+
+pub mod strong;
+
+pub mod lock;
+pub mod redis;
+pub mod siblings;
+
+pub mod keyspaces;
+pub mod registry;
+
+pub mod machine;
+pub mod vnodes;
+
+pub mod service;
+
+pub mod raft;
+
+pub mod blocking;
 mod compat;
 pub mod coverage;
 mod dispatch;
 pub mod error;
-pub mod keyspaces;
-pub mod lock;
-pub mod machine;
 pub mod outcome;
 pub mod prelude;
-pub mod raft;
-pub mod redis;
-pub mod registry;
 pub mod retry;
-pub mod scan;
-pub mod service;
-pub mod siblings;
-pub mod strong;
 #[cfg(feature = "test-cluster")]
 pub mod test_cluster;
-pub mod typed;
-pub mod vnodes;
 
 #[doc(inline)]
 pub use builder::Builder;
@@ -55,6 +68,8 @@ pub use compat::*;
 pub use coverage::{Coverage, CoverageOptions};
 #[doc(inline)]
 pub use error::{Error, QuorumNotMet, Result};
+#[doc(no_inline)]
+pub use futures::{Stream, StreamExt, TryStreamExt};
 #[doc(inline)]
 pub use keyspaces::{Policy, Shard};
 #[doc(inline)]

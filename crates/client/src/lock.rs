@@ -55,6 +55,7 @@ struct LockKey {
     name: Bytes,
 }
 
+/// # Locks
 impl Client {
     /// Acquires the lock `name` for the duration of `lease`, waiting up to `wait` while another
     /// caller holds it. Waiting callers poll, so they are not served in arrival order.
@@ -191,7 +192,7 @@ impl LockKey {
             holder.to_owned().into(),
             lease_ms.to_string().into(),
         ];
-        let (timeout, started) = (self.keyspace.client.within(None)?, Instant::now());
+        let (timeout, started) = (self.keyspace.client.timeout_for(None)?, Instant::now());
         let (mut keyspace, mut attempts, mut unknown) = (self.keyspace.clone(), 0, None);
         loop {
             let error = match keyspace.execute(name, args.clone()).await {
@@ -201,7 +202,8 @@ impl LockKey {
                 Err(error) => return Err(unknown.unwrap_or(error.if_unsupported("locks"))),
             };
             attempts += 1;
-            sleep(jittered_delay(attempts, MAX_POLL_INTERVAL)).await;
+            let delay = jittered_delay(attempts, MAX_POLL_INTERVAL);
+            sleep(delay.min(timeout.saturating_sub(started.elapsed()))).await;
             let left = timeout.saturating_sub(started.elapsed());
             if left.as_millis() == 0 {
                 return Err(error);

@@ -331,6 +331,7 @@ impl fmt::Debug for Cx<'_> {
     }
 }
 
+/// # State machines
 impl Client {
     /// Returns a handle to the single-instance state machine `name`. The nodes' program must
     /// register it; see [`Machine`].
@@ -381,12 +382,15 @@ impl<M: Machine> Machines<M> {
 
     /// Returns the current shards of a Raft-backed state machine.
     pub async fn shards(&self) -> Result<Vec<Shard>> {
-        self.client.shards(&self.name).await
+        self.client
+            .with_timeout(self.timeout)
+            .shards(&self.name)
+            .await
     }
 
     /// Returns a handle to the Raft groups of a Raft-backed state machine.
     pub fn raft(&self) -> crate::Raft {
-        self.client.raft(&self.name)
+        self.client.with_timeout(self.timeout).raft(&self.name)
     }
 
     /// Returns a handle that uses `timeout` for each call instead of the client's timeout.
@@ -549,7 +553,7 @@ impl<M: Machine> Replicated<M> {
     /// The balancer leaves the new leader in place for 15 minutes; call again to extend that. An
     /// election still replaces a leader that fails.
     pub async fn hand_over(&self, to: Option<&NodeName>) -> Result<NodeName> {
-        let timeout = self.all.client.within(self.all.timeout)?;
+        let timeout = self.all.client.timeout_for(self.all.timeout)?;
         let until = Instant::now() + timeout;
         let left = || match until.saturating_duration_since(Instant::now()) {
             Duration::ZERO => Err(Error::Timeout(timeout)),

@@ -95,7 +95,7 @@ pub enum RaftError {
     #[error("the shards are on different nodes: choose all members at once")]
     ShardsDiffer,
     /// Any other failure, such as invalid options, a missing leader or a timeout.
-    #[error(transparent)]
+    #[error("{0}")]
     Request(#[from] Error),
 }
 
@@ -114,6 +114,7 @@ impl From<ControlError> for RaftError {
     }
 }
 
+/// # Raft groups
 impl Client {
     /// Returns a handle to the Raft groups of a strong keyspace or a state machine.
     pub fn raft(&self, keyspace: &str) -> Raft {
@@ -121,7 +122,7 @@ impl Client {
             client: self.clone(),
             keyspace: keyspace.into(),
             slot: Slot(0),
-            timeout: None,
+            timeout: self.timeout,
         }
     }
 }
@@ -129,7 +130,7 @@ impl Client {
 impl<V> Strong<V> {
     /// Returns a handle to the keyspace's Raft groups.
     pub fn raft(&self) -> Raft {
-        self.client.raft(&self.keyspace)
+        self.client.with_timeout(self.timeout).raft(&self.keyspace)
     }
 }
 
@@ -137,7 +138,7 @@ impl Policy {
     /// Sets the Raft options that the keyspace starts with. [`Raft::set_options`] changes them.
     pub fn raft(self, options: RaftOptions) -> Policy {
         let add = |policy: Policy, (name, value): (&'static str, Option<u64>)| match value {
-            Some(value) => policy.with(name, value.to_string()),
+            Some(value) => policy.set(name, value),
             None => policy,
         };
         options.properties().fold(self, add)
@@ -164,7 +165,7 @@ impl Raft {
     /// Returns the options and the status of all groups. It needs neither a leader nor a majority,
     /// and waits at most a second for slow members. The values may be about a second old.
     pub async fn status(&self) -> Result<RaftStatus> {
-        let timeout = self.client.within(self.timeout)?;
+        let timeout = self.client.timeout_for(self.timeout)?;
         let result = self.send(vec![STATUS_VERB.into()], true, timeout).await?;
         result.map_err(|failure| Error::from(*failure.error))
     }
@@ -242,7 +243,9 @@ impl Raft {
     }
 
     async fn change(&self, change: RaftChange) -> Result<RaftStatus, RaftError> {
-        let timeout = self.client.within(self.timeout.or(Some(CHANGE_TIMEOUT)))?;
+        let timeout = self
+            .client
+            .timeout_for(self.timeout.or(Some(CHANGE_TIMEOUT)))?;
         let node_timeout = timeout - MAX_REPLY_MARGIN.min(timeout / 4);
         let timeout_ms = node_timeout.as_millis() as u64;
         let request = encode(&ControlRequest { change, timeout_ms })?;

@@ -7,8 +7,8 @@
 //! # async fn example(client: rkv_client::Client) -> rkv_client::Result<()> {
 //! let redis = client.keyspace("strong").redis();
 //! redis.command(("ZADD", "scores", 42, "ann")).await?;
-//! let rank = redis.command(["ZRANK", "scores", "ann"]).await?;
-//! assert_eq!(rank.as_int(), Some(0));
+//! let rank: Option<u64> = redis.query(["ZRANK", "scores", "ann"]).await?;
+//! assert_eq!(rank, Some(0));
 //!
 //! let job = redis.command(("BLPOP", "jobs", 30)).await?;
 //! let sum = redis.eval("return ARGV[1] + redis.call('ZCARD', KEYS[1])", &["scores"], &[1]).await?;
@@ -27,6 +27,7 @@ use crate::strong::Strong;
 
 pub mod changes;
 mod command;
+mod from_value;
 mod subscription;
 mod transaction;
 mod tunnel;
@@ -36,6 +37,7 @@ use command::Input;
 use tunnel::Tunnel;
 
 pub use command::{Arg, Command};
+pub use from_value::FromValue;
 pub use subscription::{Event, KeyEvent, Message, Subscription};
 pub use transaction::Watch;
 pub use value::Value;
@@ -56,6 +58,7 @@ pub struct Redis {
     timeout: Option<Duration>,
 }
 
+/// # Redis commands
 impl Client {
     /// Returns a handle that runs Redis commands on this client's [`keyspace`](Client::keyspace).
     /// Lists, streams, scripts and WATCH need a strong keyspace:
@@ -88,7 +91,7 @@ impl Redis {
     }
 
     fn timeout(&self) -> Result<Duration> {
-        self.client.within(self.timeout)
+        self.client.timeout_for(self.timeout)
     }
 
     /// Runs one command: an array, a tuple or a [`Command`].
@@ -96,13 +99,32 @@ impl Redis {
     /// A blocking command such as BLPOP waits for its own timeout instead of the client's. Dropping
     /// the future cancels it; as in Redis, an element that was popped just before is lost.
     pub async fn command(&self, command: impl Into<Command>) -> Result<Value> {
+        self.query(command).await
+    }
+
+    /// Like [`command`](Redis::command), and [converts](FromValue) the reply to `T`.
+    ///
+    /// ```no_run
+    /// # use std::collections::HashMap;
+    /// # async fn example(redis: rkv_client::Redis) -> rkv_client::Result<()> {
+    /// let name: Option<String> = redis.query(["GET", "name"]).await?;
+    /// let stock: HashMap<String, u32> = redis.query(["HGETALL", "stock"]).await?;
+    /// let top: Vec<(String, f64)> = redis.query(("ZRANGE", "scores", 0, 9, "WITHSCORES")).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// A reply of another type fails with [`Error::Value`](crate::Error::Value) if the command is
+    /// read-only, and otherwise with [`Error::Unknown`](crate::Error::Unknown), because the command
+    /// has run.
+    pub async fn query<T: FromValue>(&self, command: impl Into<Command>) -> Result<T> {
         let input = Input::of(&[command.into()])?;
         let deadline = Instant::now() + self.timeout()?;
         let (mut redis, mut tries) = (self.clone(), 0);
         loop {
             let result = redis.execute(&input).await?.pop();
             let error = match result.ok_or_else(unexpected_reply)? {
-                Ok(value) => return Ok(value),
+                Ok(value) => return input.convert(value),
                 Err(error) => error,
             };
             tries += 1;

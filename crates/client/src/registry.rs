@@ -1,5 +1,7 @@
 //! Registers, lists and drops keyspaces at run time, and gets and sets their policies.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use rkv_resp::Reply;
 use rkv_ring::keyspace::Settings;
@@ -44,8 +46,8 @@ pub enum KeyspaceError {
     #[error("{0}")]
     InvalidName(String),
     /// The request failed for another reason, such as a missing permission or a timeout.
-    #[error(transparent)]
-    Request(Error),
+    #[error("{0}")]
+    Request(#[source] Error),
 }
 
 impl From<Error> for KeyspaceError {
@@ -64,6 +66,7 @@ impl From<Error> for KeyspaceError {
     }
 }
 
+/// # Managing keyspaces
 impl Client {
     /// Creates the keyspace `name` for the Raft-backed state machine that the nodes' program has
     /// registered as `machine`. One machine can have any number of independent keyspaces.
@@ -124,6 +127,27 @@ impl Client {
     ) -> Result<(), KeyspaceError> {
         let args = ["set-policy".into()].into_iter().chain(policy.arguments());
         self.change_keyspace(name, args.collect()).await
+    }
+
+    /// Changes the properties that `policy` names and keeps the others, as `rkv keyspace set` does.
+    /// It works on every kind of keyspace. The value `"default"` resets a property.
+    pub async fn alter_keyspace(&self, name: &str, policy: Policy) -> Result<(), KeyspaceError> {
+        self.change_keyspace(name, policy.named_arguments("alter"))
+            .await
+    }
+
+    /// Returns the `rule` of any keyspace and the properties that are set.
+    pub async fn keyspace_properties(
+        &self,
+        name: &str,
+    ) -> Result<BTreeMap<String, String>, KeyspaceError> {
+        match self
+            .keyspace_command(name, vec!["properties".into()])
+            .await?
+        {
+            Reply::Bulk(encoded) => Ok(decode(&encoded)?),
+            _ => Err(unexpected_reply().into()),
+        }
     }
 
     async fn change_keyspace(&self, name: &str, args: Vec<Bytes>) -> Result<(), KeyspaceError> {

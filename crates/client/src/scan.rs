@@ -10,6 +10,7 @@ use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt, TryStreamExt};
 use rkv_messages::batch::{MAX_BATCH_KEYS, SCAN_SERVICE, ScanRequest};
 use rkv_resp::Reply;
+use tokio::time::{Instant, sleep};
 
 use crate::client::{Client, unexpected_reply};
 use crate::dispatch::operation::Operation;
@@ -20,9 +21,7 @@ use crate::strong::parse_reply;
 const PAGE_KEYS: u32 = 1_000;
 /// Maximum size of a pattern.
 const MAX_PATTERN_BYTES: usize = 64 << 10;
-/// Maximum number of attempts to read a page. Each has the client's timeout and retries.
-const MAX_PAGE_ATTEMPTS: u32 = 4;
-/// The delay between those attempts, in which the cluster can detect a failed node.
+/// The delay between attempts to read a page, in which the cluster can detect a failed node.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// A [`Stream`] of the keys or entries of a keyspace. Created by [`Client::scan`] and
@@ -65,13 +64,14 @@ struct Pages {
     cursor: Option<u64>,
 }
 
+/// # Scans
 impl Client {
     /// Returns a stream of the keys that match a Redis glob pattern, such as `*` or `user:*`.
     ///
     /// A key that exists during the whole scan is returned exactly once, in no particular order. A
     /// key that is written or deleted meanwhile may or may not be returned. The scan holds one page
     /// of about 1,000 keys in memory, and continues on another node if one fails. It examines every
-    /// key of the keyspace, whatever the pattern.
+    /// key of the keyspace, whatever the pattern. The timeout applies to each page.
     ///
     /// ```no_run
     /// # async fn example(client: rkv_client::Client) -> rkv_client::Result<()> {
@@ -113,7 +113,9 @@ impl Pages {
         let Some(cursor) = self.cursor else {
             return Ok(None);
         };
-        let (next, keys) = with_retries(|| self.read_page(cursor)).await?;
+        let (next, keys) = self
+            .with_retries(|left| self.read_page(cursor, left))
+            .await?;
         self.cursor = Some(next).filter(|next| *next != 0);
         Ok(Some(keys))
     }
@@ -122,11 +124,13 @@ impl Pages {
         let Some(keys) = self.next_keys().await? else {
             return Ok(None);
         };
-        with_retries(|| self.read_values(&keys)).await.map(Some)
+        self.with_retries(|left| self.read_values(&keys, left))
+            .await
+            .map(Some)
     }
 
     /// Returns the next cursor and the keys of the page at `cursor`.
-    async fn read_page(&self, cursor: u64) -> Result<(u64, Vec<Bytes>)> {
+    async fn read_page(&self, cursor: u64, timeout: Duration) -> Result<(u64, Vec<Bytes>)> {
         if self.pattern.len() > MAX_PATTERN_BYTES {
             let message = format!("a pattern must have at most {MAX_PATTERN_BYTES} bytes");
             return Err(Error::invalid("bad_pattern", message));
@@ -140,15 +144,15 @@ impl Pages {
         let operation = Operation {
             // Any node can serve any page.
             key: cursor.to_string().into(),
-            ..Operation::of_service("scan", SCAN_SERVICE, &request, self.client.within(None)?)?
+            ..Operation::of_service("scan", SCAN_SERVICE, &request, timeout)?
         };
         let reply = self.client.run(&operation).await;
         let (_, body) = reply.map_err(|error| error.if_unsupported("scans"))?;
         parse_page(parse_reply(body)?).ok_or_else(unexpected_reply)
     }
 
-    async fn read_values(&self, keys: &[Bytes]) -> Result<Vec<(Bytes, Bytes)>> {
-        let values = self.client.get_many(keys.to_vec()).await;
+    async fn read_values(&self, keys: &[Bytes], timeout: Duration) -> Result<Vec<(Bytes, Bytes)>> {
+        let values = self.client.within(timeout).get_many(keys.to_vec()).await;
         let mut entries = Vec::with_capacity(keys.len());
         for (key, value) in keys.iter().zip(values) {
             match value {
@@ -159,18 +163,27 @@ impl Pages {
         }
         Ok(entries)
     }
-}
 
-/// Repeats a read that fails temporarily, so that one slow failover does not end a long scan.
-async fn with_retries<T, F: Future<Output = Result<T>>>(read: impl Fn() -> F) -> Result<T> {
-    for _ in 1..MAX_PAGE_ATTEMPTS {
-        match read().await {
-            Err(error) if error.is_retryable() || error.was_maybe_applied() => {}
-            result => return result,
+    /// Repeats a read that fails temporarily until the timeout expires, so that a failover does not
+    /// end a long scan. `read` receives the remaining time.
+    async fn with_retries<T, F>(&self, read: impl Fn(Duration) -> F) -> Result<T>
+    where
+        F: Future<Output = Result<T>>,
+    {
+        let mut left = self.client.timeout_for(None)?;
+        let deadline = Instant::now() + left;
+        loop {
+            let error = match read(left).await {
+                Err(error) if error.is_retryable() || error.was_maybe_applied() => error,
+                result => return result,
+            };
+            left = deadline.saturating_duration_since(Instant::now() + RETRY_DELAY);
+            if left.as_millis() == 0 {
+                return Err(error);
+            }
+            sleep(RETRY_DELAY).await;
         }
-        tokio::time::sleep(RETRY_DELAY).await;
     }
-    read().await
 }
 
 fn parse_page(reply: Reply) -> Option<(u64, Vec<Bytes>)> {

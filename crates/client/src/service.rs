@@ -185,6 +185,7 @@ impl ServiceClient {
     }
 }
 
+/// # Byte-oriented services
 impl Client {
     /// Returns a handle whose calls also report the node and partition that replied.
     pub fn service(&self) -> ServiceClient {
@@ -226,7 +227,7 @@ impl Client {
             },
             value,
             is_repeatable,
-            timeout: self.within(timeout)?,
+            timeout: self.timeout_for(timeout)?,
         };
         self.run_custom(&operation).await
     }
@@ -252,7 +253,7 @@ impl Client {
             },
             value,
             is_repeatable,
-            timeout: self.within(timeout)?,
+            timeout: self.timeout_for(timeout)?,
         };
         match self.run_custom(&operation).await {
             Err(Error::Invalid { reason, message })

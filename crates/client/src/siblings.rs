@@ -29,6 +29,7 @@ pub struct Siblings {
     pub context: CausalContext,
 }
 
+/// # Siblings
 impl Client {
     /// Reads all concurrent values of a key, in a keyspace with `rule=siblings`.
     ///
@@ -181,7 +182,7 @@ impl Client {
             value,
             leader_scope: None,
             is_repeatable: siblings_request.deed == SiblingsOp::Get,
-            timeout: self.within(timeout)?,
+            timeout: self.timeout_for(timeout)?,
         };
         match self.run(&operation).await? {
             (Reply::Custom { .. }, reply) => rkv_ring::msgpack::from_slice(&reply)

@@ -25,6 +25,8 @@ use swap::Swap;
 pub(crate) use update::UpdateQueues;
 
 const PTTL: &str = "pttl";
+/// Name of the operation for the keyspace commands that change nothing.
+pub(crate) const INSPECT_KEYSPACE: &str = "inspect_keyspace";
 const GET: &str = "get";
 
 /// Any owned, thread-safe type that serde can serialize and deserialize.
@@ -74,6 +76,7 @@ pub struct Strong<V> {
     values: PhantomData<fn() -> V>,
 }
 
+/// # Strongly consistent values
 impl Client {
     /// Returns a handle to values of type `V` in a strongly consistent keyspace. Every cluster has
     /// one named `strong`, which is database 1 for Redis clients.
@@ -180,13 +183,17 @@ impl<V> Strong<V> {
             },
             key,
             value: command.into(),
-            is_repeatable: [GET, STALE_GET, PTTL].contains(&name),
-            timeout: self.client.within(self.timeout)?,
+            is_repeatable: [GET, STALE_GET, PTTL, INSPECT_KEYSPACE].contains(&name),
+            timeout: self.client.timeout_for(self.timeout)?,
         };
         match self.client.run(&operation).await {
             Ok((request::Reply::Custom { .. }, reply)) => match parse_reply(reply) {
                 Err(error @ Error::Protocol(_)) => Err(operation.bad_reply(error)),
-                result => result,
+                result => {
+                    let was_rejected = || !operation.is_repeatable && result.is_err();
+                    self.client.writes.remove_if(was_rejected);
+                    result
+                }
             },
             Ok(_) => Err(operation.bad_reply(unexpected_reply())),
             Err(Error::Invalid { reason, .. }) if reason == "no_such_service" => {

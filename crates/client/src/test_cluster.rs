@@ -1,4 +1,4 @@
-//! An in-process cluster for tests.
+//! An in-process cluster for tests. Requires the Cargo feature `test-cluster`.
 //!
 //! The nodes are real and communicate over loopback sockets. They have joined and converged before
 //! the test begins. Data is kept in memory, so a killed node restarts empty and rebuilds its
@@ -9,16 +9,18 @@ mod digests;
 
 use std::net::UdpSocket;
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 use rkv_messages::message::ReplicaState;
-use rkv_redis::{FrontEnd, RedisConfig};
+use rkv_redis::{CustomCommands, FrontEnd, RedisConfig};
 use rkv_ring::cluster::AdminRequest;
 use rkv_ring::{KeyspaceChange, NodeName, Status, keyspace};
 use rkv_server::membership::convergence::is_replacing_a_voter;
 use rkv_server::membership::retry_while_unreachable;
 use rkv_server::{FaultSwitches, Node, Services, Settings, seen_by_groups};
 use rkv_storage::{BackendKind, stall_factor};
+use rkv_wire::local::LocalListener;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
@@ -54,6 +56,27 @@ fn error(error: impl std::fmt::Display) -> TestClusterError {
     TestClusterError(format!("{error:#}"))
 }
 
+/// Creates the custom commands of a node, or fails with the errors in their declarations.
+type BindCommands =
+    dyn Fn(&LocalListener) -> std::result::Result<CustomCommands, String> + Send + Sync;
+
+/// The parts that an application adds to its nodes.
+#[derive(Clone, Default)]
+#[doc(hidden)]
+pub struct Program {
+    pub services: Services,
+    pub commands: Option<Arc<BindCommands>>,
+}
+
+impl From<Services> for Program {
+    fn from(services: Services) -> Program {
+        Program {
+            services,
+            commands: None,
+        }
+    }
+}
+
 /// Selects a node of a [`TestCluster`], by zero-based index or by name.
 pub trait NodeSelector {
     /// Returns the node's index in `names`.
@@ -79,14 +102,14 @@ impl NodeSelector for &NodeName {
     }
 }
 
-/// An in-process cluster. Dropping it kills all nodes.
+/// An in-process cluster. Dropping it kills all nodes. Requires the Cargo feature `test-cluster`.
 ///
 /// Once one has started, all nodes and clients of the process tolerate a silent peer 30 times as
 /// long, so that a busy host causes no failover. A killed node is still detected at once.
 pub struct TestCluster {
     nodes: Vec<TestNode>,
     secret: Option<String>,
-    services: Services,
+    program: Program,
     /// Where the nodes keep their data.
     backend: BackendKind,
     dir: TempDir,
@@ -108,33 +131,33 @@ struct Running {
 impl TestCluster {
     /// Starts `nodes` nodes (`node1`, `node2`, ...) with 16 partitions and three replicas.
     pub async fn start(nodes: usize) -> Result<TestCluster> {
-        TestCluster::start_with(nodes, None, Services::default(), BackendKind::Memory).await
+        TestCluster::start_with(nodes, None, Program::default(), BackendKind::Memory).await
     }
 
     /// Like [`start`](TestCluster::start), with a `cluster.client_secret`.
     pub async fn start_with_secret(nodes: usize, secret: &str) -> Result<TestCluster> {
         let secret = Some(secret.to_owned());
-        TestCluster::start_with(nodes, secret, Services::default(), BackendKind::Memory).await
+        TestCluster::start_with(nodes, secret, Program::default(), BackendKind::Memory).await
     }
 
     /// Like `start`, with user-defined services and on-disk data that survives a kill. See
     /// `rkv_node::Node::test_cluster`.
     #[doc(hidden)]
-    pub async fn start_serving(nodes: usize, services: Services) -> Result<TestCluster> {
-        TestCluster::start_with(nodes, None, services, BackendKind::Fjall).await
+    pub async fn start_serving(nodes: usize, program: impl Into<Program>) -> Result<TestCluster> {
+        TestCluster::start_with(nodes, None, program.into(), BackendKind::Fjall).await
     }
 
     async fn start_with(
         nodes: usize,
         secret: Option<String>,
-        services: Services,
+        program: Program,
         backend: BackendKind,
     ) -> Result<TestCluster> {
         stall_factor::set(stall_factor::TOLERANT);
         let mut cluster = TestCluster {
             nodes: Vec::new(),
             secret,
-            services,
+            program,
             backend,
             dir: tempfile::tempdir().map_err(error)?,
         };
@@ -148,10 +171,10 @@ impl TestCluster {
         Ok(cluster)
     }
 
-    /// Sets the services of nodes that start from now on: see `rkv_node::Node::deploy`.
+    /// Sets the program of nodes that start from now on: see `rkv_node::Node::deploy`.
     #[doc(hidden)]
-    pub fn set_services(&mut self, services: Services) {
-        self.services = services;
+    pub fn set_services(&mut self, program: impl Into<Program>) {
+        self.program = program.into();
     }
 
     /// Returns the alarms of a running node, as `rkv status` words them.
@@ -264,6 +287,7 @@ impl TestCluster {
             return Ok(());
         };
         let finish = |node: Node, redis: FrontEnd| async move {
+            redis.drain_commands().await;
             node.say_goodbye();
             let _ = tokio::time::timeout(TIMEOUT, node.finished()).await;
             drop(redis);
@@ -394,7 +418,7 @@ impl TestCluster {
 
     async fn run(&mut self, i: usize) -> Result<()> {
         let (secret, dir) = (self.secret.clone(), self.dir.path().to_owned());
-        let (services, backend) = (self.services.clone(), self.backend);
+        let (Program { services, commands }, backend) = (self.program.clone(), self.backend);
         let entry = self.member_mut(i)?;
         let data_dir = dir.join(entry.name.as_str());
         let settings = Settings {
@@ -410,15 +434,19 @@ impl TestCluster {
             .build()
             .map_err(error)?;
         let address = entry.address.clone();
+        let local = LocalListener::new(entry.name.clone(), runtime.handle().clone());
         let started = runtime.spawn(async move {
+            let commands = commands.map(|bind| bind(&local)).transpose();
+            let commands = commands.map_err(error)?.unwrap_or_default();
             let listener = TcpListener::bind(address).await.map_err(error)?;
             let started = Node::start(&settings, listener, FaultSwitches::default());
-            started.await.map_err(error)
+            let node = started.await.map_err(error)?;
+            node.serve_local(&local);
+            Ok((start_redis(&node, commands), node))
         });
         let node = started.await.map_err(error)?;
         match node {
-            Ok(node) => {
-                let redis = start_redis(&node, &runtime);
+            Ok((redis, node)) => {
                 entry.running = Some(Running {
                     node,
                     redis,
@@ -501,14 +529,14 @@ impl std::fmt::Debug for TestCluster {
 }
 
 /// Starts the Redis front end of a node, without a listener and with keyspace events enabled.
-fn start_redis(node: &Node, runtime: &Runtime) -> FrontEnd {
+fn start_redis(node: &Node, custom_commands: CustomCommands) -> FrontEnd {
     let config = RedisConfig {
         strong: Some(node.strong().clone()),
         peers: Some(node.redis_peers().clone()),
         event_classes: rkv_redis::EventClasses::parse(b"KA").unwrap_or_default(),
+        custom_commands,
         ..RedisConfig::default()
     };
-    let _runtime = runtime.enter();
     FrontEnd::start(node.node_core().clone(), config)
 }
 

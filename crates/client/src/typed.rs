@@ -26,6 +26,7 @@ pub struct Typed<V> {
     values: PhantomData<fn() -> V>,
 }
 
+/// # Typed values
 impl Client {
     /// Returns a handle to the same keyspace that stores values of type `V` as MessagePack.
     pub fn typed<V>(&self) -> Typed<V> {

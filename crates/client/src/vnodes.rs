@@ -39,6 +39,7 @@ pub struct Vnodes<H> {
     handler: PhantomData<fn() -> H>,
 }
 
+/// # Typed services
 impl Client {
     /// Returns a handle to the service `name`, which the nodes' program must register with
     /// `rkv_node::Node::vnodes`.

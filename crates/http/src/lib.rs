@@ -8,6 +8,7 @@
 //! Modules in reading order:
 //!
 //! - `listener`: accepts connections, and checks the `Host` header and the token
+//! - `local`: serves the application that embeds the node, without a socket
 //! - `input`, `error`: request parsing and the error format
 //! - `awaited`: waits for the node core's callbacks
 //! - `report`: collects the members' reports, and derives shard status and alarms from them
@@ -31,6 +32,8 @@ mod input;
 mod keyspaces;
 mod kv;
 mod listener;
+#[doc(hidden)]
+pub mod local;
 mod metrics;
 mod ping;
 mod raft;

@@ -16,8 +16,8 @@ use std::error::Error;
 use std::process::ExitCode;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use rkv_client::Client;
 use rkv_node::Node;
+use rkv_node::client::Client;
 use serde::{Deserialize, Serialize};
 
 /// The latest change of each item. Removals are kept, so that a merge cannot undo them.

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use rkv_client::Error;
+use rkv_node::client::Error;
 use rkv_node::{Cx, Machine, Node};
 use serde::{Deserialize, Serialize};
 

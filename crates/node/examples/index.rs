@@ -13,7 +13,7 @@ use std::error::Error;
 use std::io::Write;
 use std::process::ExitCode;
 
-use rkv_client::Client;
+use rkv_node::client::Client;
 use rkv_node::{Bytes, Entries, Handler, HandlerError, Node};
 
 type Words = BTreeSet<String>;

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use rkv_client::Machines;
+use rkv_node::client::Machines;
 use rkv_node::{Cx, Machine, Node, Policy};
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};

@@ -1,4 +1,5 @@
-//! Commands of your own over the Redis protocol, which [`Node::command`] registers.
+//! Commands of your own over the Redis protocol, which [`Node::typed_command`] registers.
+//! Requires the Cargo feature `redis`.
 //!
 //! - **Order.** A command starts after the earlier requests of its connection have completed, and
 //!   the later ones wait for its reply. It runs on the node that receives it.
@@ -8,11 +9,17 @@
 //!   unrestricted, so users with a `keyspace=` rule are denied.
 //! - **Failures.** After a panic or a [timeout](RedisCommand::timeout), the reply is an `UNKNOWN`
 //!   error. All handlers share one thread, so one that blocks delays the others but not the node.
+//!   [`CommandError`] describes the other errors.
+//! - **Shutdown.** A node that stops gracefully lets the running handlers finish, for up to 30 s.
+//!   It rejects new commands with `LOADING`, and Rust clients send them to another node. A crash
+//!   can interrupt a handler between two calls, so make writes that belong together in one
+//!   transaction, script or command of a state machine.
 //! - **Visibility.** COMMAND, MONITOR and CLIENT PAUSE cover it. SLOWLOG, per-command statistics
 //!   and CLIENT TRACKING do not.
 
 mod call;
 mod executor;
+mod into_reply;
 
 use std::fmt;
 use std::sync::Arc;
@@ -28,6 +35,7 @@ use rkv_wire::local::LocalListener;
 use crate::{Node, NodeError};
 pub use call::{Call, CommandError};
 use executor::{Executor, Registration};
+pub use into_reply::IntoReply;
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -88,20 +96,37 @@ impl RedisCommand {
 }
 
 impl Node {
-    /// Registers a Redis command: see [`commands`](crate::commands).
+    /// Registers a Redis command whose handler returns an [ordinary Rust value](IntoReply): see
+    /// [`commands`](crate::commands). Requires the Cargo feature `redis`.
     ///
     /// The node fails to start with [`NodeError::Program`] if the declaration is invalid or its
-    /// name is taken. `Node::test_cluster` serves no Redis commands; test with [`Node::start`].
+    /// name is taken.
     ///
     /// ```no_run
-    /// use rkv_node::commands::{Call, RedisCommand, Reply};
+    /// use rkv_node::commands::{Call, RedisCommand};
     ///
     /// let size = RedisCommand::read("APP.SIZE", 2).keys(1, 1, 1);
-    /// let program = rkv_node::Node::default().command(size, |call: Call| async move {
-    ///     let value = call.client().get(call.text(1)?).await?;
-    ///     Ok(value.map_or(Reply::Null, |value| Reply::count(value.len())))
+    /// let program = rkv_node::Node::default().typed_command(size, |call: Call| async move {
+    ///     let value = call.database().get(call.text(1)?).await?;
+    ///     Ok(value.map(|value| value.len()))
     /// });
     /// ```
+    pub fn typed_command<F, R: IntoReply>(
+        self,
+        command: RedisCommand,
+        handler: impl Fn(Call) -> F + Send + Sync + 'static,
+    ) -> Node
+    where
+        F: Future<Output = Result<R, CommandError>> + Send + 'static,
+    {
+        self.command(command, move |call| {
+            let result = handler(call);
+            async move { Ok(result.await?.into_reply()) }
+        })
+    }
+
+    /// Like [`typed_command`](Node::typed_command), for a handler that returns a [`Reply`].
+    /// Requires the Cargo feature `redis`.
     pub fn command<F>(
         mut self,
         command: RedisCommand,
@@ -149,7 +174,7 @@ impl Registry {
         let mut bound = CustomCommands::default();
         for command in self.commands.iter().cloned() {
             let (spec, executor) = (command.spec, executor.clone());
-            let handler = move |args| executor.clone().execute(command.clone(), args).boxed();
+            let handler = move |it| executor.clone().execute(command.clone(), it).boxed();
             bound.add(spec, Arc::new(handler));
         }
         bound

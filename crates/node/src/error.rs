@@ -1,7 +1,10 @@
 //! The errors of an embedded node.
 
 use std::io;
+use std::ops::Deref;
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use rkv_ring::{AdminError, NodeName};
 use rkv_server::data_dir::files::FileError;
@@ -36,6 +39,9 @@ pub enum NodeError {
         kind: io::ErrorKind,
         /// The operating system's message.
         cause: String,
+        /// The error that `source()` returns.
+        #[doc(hidden)]
+        source: SharedIoError,
     },
     /// Another node, in this or another process, runs on this data directory. Nothing has changed.
     #[error("{}", IdentityError::InUse(.0.clone()))]
@@ -68,10 +74,27 @@ pub enum NodeError {
     /// The cluster rejected a membership change. Nothing has changed, except possibly after
     /// [`AdminError::NoMajority`].
     #[error("{}", .0.message())]
-    Rejected(AdminError),
+    Rejected(#[source] AdminError),
     /// The argument is not a `host:port`. Nothing has changed.
     #[error("the peer address must be the host:port of a peer listener, not {0:?}")]
     BadAddress(String),
+    /// Another argument is invalid. Nothing has changed.
+    #[error("{0}")]
+    BadArgument(String),
+    /// Stopping the node now would cost a quorum or a majority, for this reason.
+    #[error("{0}")]
+    CannotStop(String),
+    /// An administrative request failed, with the fields of an error of the HTTP API.
+    #[error("{message}")]
+    #[non_exhaustive]
+    Api {
+        /// A machine-readable reason.
+        reason: String,
+        /// A human-readable description.
+        message: String,
+        /// Whether the request may have taken effect.
+        maybe_applied: bool,
+    },
     /// A membership change got no reply. It may still take effect.
     #[error("the membership request got no reply and may still take effect; see this node's log")]
     NoReply,
@@ -86,6 +109,28 @@ pub enum NodeError {
     Internal(String),
 }
 
+/// An I/O error that can be cloned and compared, as [`NodeError`] requires.
+#[derive(Debug, Clone)]
+pub struct SharedIoError(Arc<io::Error>);
+
+impl Deref for SharedIoError {
+    type Target = io::Error;
+
+    fn deref(&self) -> &io::Error {
+        &self.0
+    }
+}
+
+impl PartialEq for SharedIoError {
+    fn eq(&self, other: &SharedIoError) -> bool {
+        self.kind() == other.kind()
+    }
+}
+
+impl Eq for SharedIoError {}
+impl UnwindSafe for SharedIoError {}
+impl RefUnwindSafe for SharedIoError {}
+
 impl NodeError {
     pub(crate) fn config(error: impl ToString) -> NodeError {
         NodeError::Config(vec![error.to_string()])
@@ -97,6 +142,7 @@ impl NodeError {
             address: address.to_owned(),
             kind: error.kind(),
             cause: error.to_string(),
+            source: SharedIoError(Arc::new(error)),
         }
     }
 

@@ -1,10 +1,15 @@
 //! The handle of an embedded node.
 //!
-//! `membership` changes its cluster; `status` and `events` observe it.
+//! `membership` changes its cluster through a `plan`; `status` and `events` observe it. `api` has
+//! the other functions of the command line.
 
 pub(crate) mod events;
 mod membership;
+pub(crate) mod plan;
 pub(crate) mod status;
+
+#[cfg(feature = "http")]
+mod api;
 
 use std::fmt;
 

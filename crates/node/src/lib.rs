@@ -1,4 +1,4 @@
-#![doc = include_str!("../README.md")]
+#![doc = include_str!(concat!(env!("OUT_DIR"), "/embedding.md"))]
 //!
 //! ## Internals
 //!
@@ -16,6 +16,7 @@
 
 // Shared code has fields and helpers that only the optional parts use.
 #![cfg_attr(not(feature = "cli"), allow(dead_code))]
+#![cfg_attr(docsrs, feature(doc_cfg))]
 
 #[cfg(feature = "redis")]
 pub mod commands;
@@ -23,6 +24,9 @@ mod compat;
 mod config;
 mod error;
 mod features;
+// The code in the guides consists of excerpts, which are not doctests.
+#[cfg(all(doc, not(doctest)))]
+pub mod guides;
 mod handle;
 mod listeners;
 mod machines;
@@ -48,9 +52,12 @@ pub use config::Config;
 pub use error::NodeError;
 pub use handle::NodeHandle;
 pub use handle::events::{NodeEvent, NodeEvents};
+pub use handle::plan::{Change, Plan};
 pub use handle::status::{LocalReplica, MemberStatus, NodeStatus};
 #[doc(inline)]
 pub use machines::hooks::{Hooks, QueryEvent};
+#[doc(no_inline)]
+pub use rkv_client as client;
 #[doc(no_inline)]
 pub use rkv_client::Client;
 #[doc(inline)]
@@ -69,10 +76,12 @@ pub use rkv_messages::handler::{Entries, Handler, HandlerError, ScanPage};
 #[doc(inline)]
 pub use rkv_messages::message::{Answer, Command, ServiceId};
 #[doc(inline)]
-pub use rkv_ring::{AdminError, Change, NodeName, Partition, Plan, Slot, Status as MemberState};
+pub use rkv_ring::{AdminError, NodeName, Partition, Slot, Status as MemberState};
 use rkv_server::{Services, Unnumbered};
 #[doc(inline)]
 pub use rkv_storage::{Space, StoreKey};
+#[doc(no_inline)]
+pub use rkv_vnode::test_ring;
 #[doc(inline)]
 pub use rkv_vnode::{Context, Decision, EntryMeta, Merged, Service, Vnode};
 pub use supervisor::StopReason;
@@ -219,18 +228,34 @@ impl Node {
     }
 
     /// Starts an in-process cluster of `nodes` nodes that run this program. Their data is on disk
-    /// and survives a kill and restart.
+    /// and survives a kill and restart. They have no Redis listener: send commands through
+    /// [`Client::redis`]. Requires the Cargo feature `test-cluster`.
     ///
     #[doc = concat!("```\n", include_str!("../examples/members.rs"), "```")]
     #[cfg(feature = "test-cluster")]
     pub async fn test_cluster(self, nodes: usize) -> Result<TestCluster, TestClusterError> {
-        TestCluster::start_serving(nodes, self.services).await
+        TestCluster::start_serving(nodes, self.into_test_program()).await
     }
 
     /// Makes this the program of every node of `cluster` that is restarted or added from now on.
-    /// Use it to test an upgrade against the data of the previous program.
+    /// Use it to test an upgrade against the data of the previous program. Requires the Cargo
+    /// feature `test-cluster`.
     #[cfg(feature = "test-cluster")]
     pub fn deploy(self, cluster: &mut TestCluster) {
-        cluster.set_services(self.services);
+        cluster.set_services(self.into_test_program());
+    }
+
+    #[cfg(feature = "test-cluster")]
+    fn into_test_program(self) -> rkv_client::test_cluster::Program {
+        rkv_client::test_cluster::Program {
+            services: self.services,
+            #[cfg(not(feature = "redis"))]
+            commands: None,
+            #[cfg(feature = "redis")]
+            commands: Some(Arc::new(move |local| {
+                self.commands.check().map_err(|error| error.to_string())?;
+                Ok(self.commands.bind(local))
+            })),
+        }
     }
 }

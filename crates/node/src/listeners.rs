@@ -21,6 +21,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+pub(crate) use self::http::Http;
 use crate::error::NodeError;
 use crate::listeners::unix_socket::SocketFile;
 use crate::tls::Certificates;
@@ -121,21 +122,24 @@ impl Listeners {
         };
         let mut tasks = JoinSet::new();
         let sentinel = redis::Sentinel::new(self.sentinel, &context);
+        let commands = redis::bind_commands(&context);
         let metrics = redis::serve(
             self.redis,
             self.redis_socket,
             &sentinel,
+            &commands,
             &context,
             &mut tasks,
         );
         let backup = http::run_backup(&context, &mut tasks);
-        let http = self.http;
-        let health = http.map(|it| http::serve(it, &context, metrics, backup, &mut tasks));
+        let (api, health) = http::serve(self.http, &context, metrics, backup, &mut tasks);
         Serving {
             stop,
             tasks,
             sentinel,
-            health: health.unwrap_or_default(),
+            commands,
+            api,
+            health,
         }
     }
 }
@@ -145,6 +149,9 @@ pub(crate) struct Serving {
     stop: watch::Sender<bool>,
     tasks: JoinSet<()>,
     pub(crate) sentinel: redis::Sentinel,
+    pub(crate) commands: redis::CustomCommands,
+    /// The HTTP API, which the application can call even if its listener is off.
+    pub(crate) api: Arc<Http>,
     health: Arc<http::NodeState>,
 }
 

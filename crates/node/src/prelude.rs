@@ -1,6 +1,6 @@
 //! The names that most programs need: `use rkv_node::prelude::*`.
 //!
-//! It includes [`rkv_client::prelude`], so a program that embeds a node needs only this crate.
+//! It includes [`rkv_client::prelude`]. The rest of the client is in `rkv_node::client`.
 
 #[doc(no_inline)]
 pub use rkv_client::prelude::*;

@@ -24,11 +24,13 @@ use crate::supervisor::{LOG_TARGET, supervise};
 
 impl Node {
     /// Runs the `rkv` command line. The `start` subcommand runs the node until it is stopped.
+    /// Requires the Cargo feature `cli`.
     pub fn main(self) -> ExitCode {
         self.main_with_args(std::env::args_os())
     }
 
     /// Like [`main`](Node::main), with explicit arguments. The first is the program's name.
+    /// Requires the Cargo feature `cli`.
     pub fn main_with_args(self, args: impl IntoIterator<Item = impl Into<OsString>>) -> ExitCode {
         self.run(args.into_iter().map(Into::into).collect(), || {})
     }
@@ -101,7 +103,8 @@ fn runtime(name: &str, threads: usize) -> anyhow::Result<Runtime> {
 
 async fn serve(launch: Launch) -> anyhow::Result<()> {
     ignore_sighup()?;
-    let running = launch.start().await?;
+    // The message of a `NodeError` includes its source, which must not be printed twice.
+    let running = launch.start().await.map_err(anyhow::Error::msg)?;
     // Install the handlers first: a script may send a signal as soon as the node is ready.
     let mut signals = Signals::listen()?;
     let addresses = running.addresses.clone();
@@ -119,7 +122,7 @@ async fn serve(launch: Launch) -> anyhow::Result<()> {
         }
         _ = node.stopped() => {}
     }
-    node.stopped().await?;
+    node.stopped().await.map_err(anyhow::Error::msg)?;
     Ok(())
 }
 

@@ -145,6 +145,8 @@ impl Running {
                 }
                 Phase::LeaveGroups => node.leave_groups().await,
                 Phase::Drain(_) => {
+                    // Handlers are clients of this node, which the goodbye turns away.
+                    self.serving.commands.drain().await;
                     node.say_goodbye();
                     node.run_phase(phase, std::future::pending::<()>()).await;
                 }

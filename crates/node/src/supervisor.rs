@@ -11,6 +11,7 @@ use rkv_server::{StopReason as Cause, Strong};
 use tokio::sync::watch;
 
 use crate::error::NodeError;
+use crate::listeners::Http;
 use crate::start::{Launch, Running};
 
 /// Log filters refer to this target, so it does not follow the module name.
@@ -35,7 +36,7 @@ pub enum StopReason {
 /// The lifecycle state of a node.
 pub(crate) enum State {
     /// The references are weak, so that a handle cannot keep the store open.
-    Running(Weak<NodeCore>, Weak<Strong>),
+    Running(Weak<NodeCore>, Weak<Strong>, Weak<Http>),
     /// The node is restarting or shutting down.
     Stopping,
     Stopped(Result<StopReason, NodeError>),
@@ -47,13 +48,14 @@ impl State {
         State::Running(
             Arc::downgrade(node.node_core()),
             Arc::downgrade(node.strong()),
+            Arc::downgrade(&running.serving.api),
         )
     }
 
     /// Returns the node's parts. Do not hold them across an await, which would delay a shutdown.
     pub(crate) fn parts(&self) -> Result<(Arc<NodeCore>, Arc<Strong>), NodeError> {
         let parts = match self {
-            State::Running(node_core, strong) => node_core.upgrade().zip(strong.upgrade()),
+            State::Running(node_core, strong, _) => node_core.upgrade().zip(strong.upgrade()),
             State::Stopping | State::Stopped(_) => None,
         };
         parts.ok_or(NodeError::NotRunning)

@@ -90,6 +90,12 @@ impl FrontEnd {
         self.tunnels_closed().await;
     }
 
+    /// Rejects further custom commands, and waits a limited time for those in progress.
+    #[doc(hidden)]
+    pub async fn drain_commands(&self) {
+        self.server.config.custom_commands.drain().await;
+    }
+
     /// Waits a limited time for the tunnels to close.
     pub(crate) async fn tunnels_closed(&self) {
         self.tunnels.closed().await;

@@ -61,7 +61,7 @@ mod tests;
 mod tracking;
 
 pub use config::RedisConfig;
-pub use custom::{CustomCommands, CustomHandler};
+pub use custom::{CustomCommands, CustomHandler, CustomRequest};
 pub use front_end::FrontEnd;
 pub use front_end::listener::{Listeners, serve, serve_sockets};
 pub use front_end::threads::Runtimes;

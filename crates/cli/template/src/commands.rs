@@ -1,7 +1,7 @@
 //! Redis commands, through which clients in any language reach the machine and the service.
 
 use rkv_node::Node;
-use rkv_node::commands::{Call, CommandError, RedisCommand, Reply};
+use rkv_node::commands::{Call, CommandError, RedisCommand};
 
 use crate::ledger::{LEDGER, Ledger, LedgerCommand};
 use crate::notes::{NOTES, Notes, NotesCommand};
@@ -9,48 +9,45 @@ use crate::notes::{NOTES, Notes, NotesCommand};
 /// `read` and `write` set the ACL category. The arity counts the command's name, and `keys` takes
 /// the first position, the last position and the step.
 pub(crate) fn register(node: Node) -> Node {
-    node.command(RedisCommand::read("BANK.BALANCE", 2).keys(1, 1, 1), balance)
-        .command(
+    node.typed_command(RedisCommand::read("BANK.BALANCE", 2).keys(1, 1, 1), balance)
+        .typed_command(
             RedisCommand::write("BANK.TRANSFER", 4)
                 .keys(1, 2, 1)
                 .summary("Moves money between two accounts."),
             transfer,
         )
-        .command(RedisCommand::write("BANK.NOTE", 3).keys(1, 1, 1), note)
-        .command(RedisCommand::read("BANK.NOTES", 2).keys(1, 1, 1), notes)
+        .typed_command(RedisCommand::write("BANK.NOTE", 3).keys(1, 1, 1), note)
+        .typed_command(RedisCommand::read("BANK.NOTES", 2).keys(1, 1, 1), notes)
 }
 
 /// BANK.BALANCE account
-async fn balance(call: Call) -> Result<Reply, CommandError> {
+async fn balance(call: Call) -> Result<i64, CommandError> {
     let ledger = call.client().machine::<Ledger>(LEDGER);
-    Ok(Reply::Integer(ledger.read(call.parse(1)?).await?))
+    Ok(ledger.read(call.parse(1)?).await?)
 }
 
 /// BANK.TRANSFER from to amount
-async fn transfer(call: Call) -> Result<Reply, CommandError> {
+async fn transfer(call: Call) -> Result<(), CommandError> {
     let ledger = call.client().machine::<Ledger>(LEDGER);
     let command = LedgerCommand::Transfer {
         from: call.parse(1)?,
         to: call.parse(2)?,
         amount: call.parse(3)?,
     };
-    match ledger.write(command).await? {
-        Ok(()) => Ok(Reply::OK),
-        Err(reason) => Err(CommandError::new("FUNDS", reason)),
-    }
+    let outcome = ledger.write(command).await?;
+    outcome.map_err(|reason| CommandError::new("FUNDS", reason))
 }
 
 /// BANK.NOTE account text
-async fn note(call: Call) -> Result<Reply, CommandError> {
+async fn note(call: Call) -> Result<(), CommandError> {
     let service = call.client().vnodes::<Notes>(NOTES);
     let command = NotesCommand::Add(call.parse(2)?);
     service.call(call.text(1)?, command).await?;
-    Ok(Reply::OK)
+    Ok(())
 }
 
 /// BANK.NOTES account
-async fn notes(call: Call) -> Result<Reply, CommandError> {
+async fn notes(call: Call) -> Result<Vec<String>, CommandError> {
     let service = call.client().vnodes::<Notes>(NOTES);
-    let notes = service.call(call.text(1)?, NotesCommand::List).await?;
-    Ok(Reply::bulks(notes))
+    Ok(service.call(call.text(1)?, NotesCommand::List).await?)
 }

@@ -47,8 +47,8 @@ async fn balances_and_notes_survive_the_loss_of_a_node() -> TestResult {
     let nodes = start_cluster(dir.path()).await?;
 
     let redis = nodes[0].client().redis();
-    let balance = retry(async || redis.command(["BANK.BALANCE", "ada"]).await).await?;
-    assert_eq!(balance.as_int(), Some(0));
+    let balance: i64 = retry(async || redis.query(["BANK.BALANCE", "ada"]).await).await?;
+    assert_eq!(balance, 0);
     redis.command(("BANK.TRANSFER", "bank", "ada", 50)).await?;
     redis.command(("BANK.TRANSFER", "ada", "bob", 20)).await?;
     let overdraft = redis.command(("BANK.TRANSFER", "ada", "bob", 31)).await;
@@ -59,11 +59,10 @@ async fn balances_and_notes_survive_the_loss_of_a_node() -> TestResult {
     nodes[0].shutdown().await?;
 
     let redis = nodes[1].client().redis();
-    let balance = retry(async || redis.command(["BANK.BALANCE", "ada"]).await).await?;
-    assert_eq!(balance.as_int(), Some(30));
-    let notes = retry(async || redis.command(["BANK.NOTES", "ada"]).await).await?;
-    let newest = notes.as_array().and_then(|notes| notes.first()?.as_str());
-    assert_eq!(newest, Some("new customer"));
+    let balance: i64 = retry(async || redis.query(["BANK.BALANCE", "ada"]).await).await?;
+    assert_eq!(balance, 30);
+    let notes: Vec<String> = retry(async || redis.query(["BANK.NOTES", "ada"]).await).await?;
+    assert_eq!(notes, ["new customer"]);
 
     for node in &nodes[1..] {
         node.shutdown().await?;

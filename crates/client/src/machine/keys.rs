@@ -50,7 +50,7 @@ impl<M: Machine> Machines<M> {
     /// ```no_run
     /// # use rkv_client::{Machine, Machines, Result};
     /// # async fn run<Stock: Machine>(stock: Machines<Stock>) -> Result<()> {
-    /// use futures::TryStreamExt;
+    /// use rkv_client::TryStreamExt;
     ///
     /// let mut keys = stock.keys();
     /// while let Some(key) = keys.try_next().await? {

@@ -1,8 +1,9 @@
 //! Watches: the changes of a keyspace, as a stream that survives node failures.
 //!
-//! The keyspace needs the property `change_retention_s`. A strong keyspace reports its committed
-//! transactions in order. A quorum keyspace reports the current state of each changed key, possibly
-//! more than once, and in no order across keys; once writes stop, the last report is the final state.
+//! The keyspace needs a [retention](crate::Policy::change_retention). A strong keyspace reports its
+//! committed transactions in order. A quorum keyspace reports the current state of each changed
+//! key, possibly more than once, and in no order across keys; once writes stop, the last report is
+//! the final state.
 //!
 //! ```no_run
 //! # async fn example(client: rkv_client::Client) -> rkv_client::Result<()> {
@@ -29,7 +30,7 @@ use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt};
 use rkv_messages::tunnel::TunnelMode;
 use rkv_resp::change_feed::Feed;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use self::entries::{Batcher, field};
 use super::Redis;
@@ -42,7 +43,7 @@ use crate::retry::jittered_delay;
 
 pub use entries::{Batch, Change, Token};
 
-/// How long failed reads are retried before the caller gets the error.
+/// How long a running stream retries failed reads before the caller gets the error.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 
@@ -53,6 +54,7 @@ pub struct Changes {
     feed: Feed,
 }
 
+/// # Watches
 impl Client {
     /// Selects all [changes](crate::changes) of this client's [`keyspace`](Client::keyspace).
     pub fn changes(&self) -> Changes {
@@ -87,7 +89,9 @@ impl Changes {
 
     /// Starts a watch at the current position.
     pub async fn start(&self) -> Result<ChangeStream> {
-        self.after(self.latest().await?).await
+        let limit = self.redis.timeout()?;
+        let started = timeout(limit, async { self.after(self.latest().await?).await });
+        started.await.unwrap_or(Err(Error::Timeout(limit)))
     }
 
     /// Starts a watch after `token`. Fails with [`Error::Compacted`] if the changes after it are no
@@ -180,18 +184,29 @@ struct Connection {
 }
 
 impl Connection {
+    /// Runs a read. One that does not wait for changes has the client's timeout.
     async fn call(&mut self, command: Command) -> Result<Value> {
         let mut input = Input::of(&[command])?;
         // Routing by the stream's name would choose the same node after each failure.
         input.key = None;
+        if input.may_block {
+            return self.retry(&input, &mut None).await;
+        }
+        let (limit, mut last_error) = (self.redis.timeout()?, None);
+        let result = timeout(limit, self.retry(&input, &mut last_error)).await;
+        result.unwrap_or_else(|_| Err(last_error.unwrap_or(Error::Timeout(limit))))
+    }
+
+    async fn retry(&mut self, input: &Input, last_error: &mut Option<Error>) -> Result<Value> {
         let (mut attempts, mut first_failure) = (0, None);
         loop {
-            match self.attempt(&input).await {
+            match self.attempt(input).await {
                 Err(error) if error.is_retryable() => {
                     if first_failure.get_or_insert_with(Instant::now).elapsed() >= RETRY_TIMEOUT {
                         return Err(error);
                     }
                     tracing::debug!(%error, "failed to read changes; retrying");
+                    *last_error = Some(error);
                     attempts += 1;
                     sleep(jittered_delay(attempts, MAX_RETRY_DELAY)).await;
                 }

@@ -5,6 +5,7 @@ use rkv_messages::MAX_BODY;
 use rkv_resp::frame::write_request;
 use rkv_resp::{Reply, Spec, table};
 
+use super::FromValue;
 use super::value::{Value, to_result};
 use crate::error::{Error, Result};
 
@@ -67,6 +68,18 @@ impl Command {
         let name = name.replace('|', " ").to_ascii_uppercase();
         let message = format!("{name} cannot be sent as a command; {remedy}");
         Err(Error::invalid("bad_command", message))
+    }
+
+    /// Returns whether the command waits for a timeout of its own.
+    fn may_block(&self, spec: &Spec) -> bool {
+        let first_option = match spec.text {
+            "xread" => 1,
+            "xreadgroup" if self.0[1].eq_ignore_ascii_case(b"group") => 4,
+            name => return name == "wait" || spec.has_flag("blocking"),
+        };
+        let options = self.0.iter().skip(first_option);
+        let mut options = options.take_while(|it| !it.eq_ignore_ascii_case(b"streams"));
+        options.any(|it| it.eq_ignore_ascii_case(b"block"))
     }
 
     /// Returns whether the command can write something and still reply with an error.
@@ -195,7 +208,7 @@ impl Input {
                 "multi" | "watch" | "subscribe" | "psubscribe" | "ssubscribe"
             );
             input.is_repeatable &= sets_up || spec.has_flag("readonly");
-            input.may_block |= spec.has_flag("blocking") || spec.text == "wait";
+            input.may_block |= command.may_block(spec);
             if input.key.is_none() {
                 input.key = spec.layout.keys_of(&command.0).first().copied().cloned();
             }
@@ -227,10 +240,46 @@ impl Input {
         self.len() == 0
     }
 
+    /// Converts a reply to the caller's type.
+    pub(super) fn convert<T: FromValue>(&self, value: Value) -> Result<T> {
+        T::from_value(value).map_err(|error| match self.is_repeatable {
+            true => error,
+            false => error.after_write(),
+        })
+    }
+
+    /// Returns whether these are writes, and their replies show that none was applied.
+    pub(super) fn was_rejected(&self, replies: &[Reply]) -> bool {
+        let is_rejection = |(reply, partly): (&Reply, &bool)| {
+            matches!(reply, Reply::Error(_))
+                && to_result(reply.clone(), *partly).is_err_and(|it| !it.was_maybe_applied())
+        };
+        !self.is_repeatable && replies.iter().zip(&self.can_fail_partly).all(is_rejection)
+    }
+
     /// Converts the replies to these commands.
     pub(super) fn results(&self, replies: Vec<Reply>) -> Vec<Result<Value>> {
         let all = replies.into_iter().zip(&self.can_fail_partly);
         all.map(|(reply, partly)| to_result(reply, *partly))
             .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stream_read_is_exempt_from_the_timeout_only_with_block() {
+        for (line, expected) in [
+            ("XREAD STREAMS block 0", false),
+            ("XREAD COUNT 1 block 0 STREAMS s 0", true),
+            ("XREADGROUP GROUP block c STREAMS s >", false),
+            ("XREADGROUP GROUP streams c BLOCK 0 STREAMS s >", true),
+            ("BLPOP list 0", true),
+        ] {
+            let input = Input::of(&[Vec::from_iter(line.split(' ')).into()]).unwrap();
+            assert_eq!(input.may_block, expected, "{line}");
+        }
     }
 }

@@ -4,11 +4,12 @@ use std::fmt;
 
 use rkv_messages::tunnel::TunnelMode;
 use rkv_resp::Reply;
+use tokio::time::Instant;
 
-use super::Redis;
 use super::command::{Arg, Command, Input};
 use super::tunnel::Tunnel;
 use super::value::{Value, to_result};
+use super::{FromValue, Redis};
 use crate::client::unexpected_reply;
 use crate::error::{Error, Result};
 
@@ -47,12 +48,12 @@ impl Redis {
         &self,
         commands: impl IntoIterator<Item = impl Into<Command>>,
     ) -> Result<Vec<Result<Value>>> {
-        let body = transaction_body(commands)?;
+        let (body, started) = (transaction_body(commands)?, Instant::now());
         let mut multi = multi()?;
         multi.key = body.key.clone();
         let (mut tunnel, replies) = Tunnel::open(self, TunnelMode::Session, &multi).await?;
         check_accepted(replies)?;
-        let results = exec(&mut tunnel, &body).await?;
+        let results = exec(&mut tunnel, &body, started).await?;
         results.ok_or_else(unexpected_reply)
     }
 
@@ -69,12 +70,17 @@ impl Redis {
 impl Watch {
     /// Runs a command now, usually to read a watched key.
     pub async fn command(&mut self, command: impl Into<Command>) -> Result<Value> {
+        self.query(command).await
+    }
+
+    /// Like [`command`](Watch::command), and converts the reply as [`Redis::query`] does.
+    pub async fn query<T: FromValue>(&mut self, command: impl Into<Command>) -> Result<T> {
         let input = Input::of(&[command.into()])?;
         let connection_lost = || Error::Unreachable("the watch has lost its connection".to_owned());
         let mut tunnel = self.tunnel.take().ok_or_else(connection_lost)?;
         let result = input.results(tunnel.call(&input).await?).pop();
         self.tunnel = Some(tunnel);
-        result.ok_or_else(unexpected_reply)?
+        input.convert(result.ok_or_else(unexpected_reply)??)
     }
 
     /// Runs commands like [`Redis::transaction`]. Returns `None`, and applies nothing, if a watched
@@ -83,7 +89,7 @@ impl Watch {
         self,
         commands: impl IntoIterator<Item = impl Into<Command>>,
     ) -> Result<Option<Vec<Result<Value>>>> {
-        let body = transaction_body(commands)?;
+        let (body, started) = (transaction_body(commands)?, Instant::now());
         let Some(mut tunnel) = self.tunnel else {
             return Ok(None);
         };
@@ -92,7 +98,7 @@ impl Watch {
             Err(error) if error.is_retryable() => return Ok(None),
             Err(error) => return Err(error),
         }
-        exec(&mut tunnel, &body).await
+        exec(&mut tunnel, &body, started).await
     }
 }
 
@@ -125,8 +131,8 @@ fn check_accepted(replies: Vec<Reply>) -> Result<()> {
 }
 
 /// Sends the body of an open transaction. Returns `None` if a watched key has changed.
-async fn exec(tunnel: &mut Tunnel, body: &Input) -> Result<Option<Results>> {
-    let mut replies = tunnel.call(body).await?;
+async fn exec(tunnel: &mut Tunnel, body: &Input, started: Instant) -> Result<Option<Results>> {
+    let mut replies = tunnel.call_since(body, started).await?;
     match replies.pop() {
         Some(Reply::Array(results)) => Ok(Some(body.results(results))),
         Some(Reply::Null | Reply::NullArray) => Ok(None),

@@ -84,7 +84,19 @@ impl Tunnel {
 
     /// Sends commands and returns their replies.
     pub(super) async fn call(&mut self, input: &Input) -> Result<Vec<Reply>> {
-        let deadline = (!input.may_block).then(|| Instant::now() + self.timeout);
+        self.call_since(input, Instant::now()).await
+    }
+
+    /// Like [`call`](Tunnel::call), as a later step of an operation that began at `started`.
+    pub(super) async fn call_since(
+        &mut self,
+        input: &Input,
+        started: Instant,
+    ) -> Result<Vec<Reply>> {
+        let deadline = (!input.may_block).then(|| started + self.timeout);
+        if !input.is_repeatable {
+            self.client.writes.add();
+        }
         let sent = self.exchange(input.bytes.clone(), deadline).await;
         sent.map_err(|failure| match failure.was_sent {
             true => after_sending(input, failure.error),
@@ -105,6 +117,9 @@ impl Tunnel {
                 Err(error) => return Err(after_sending(input, error)),
             }
         }
+        self.client
+            .writes
+            .remove_if(|| input.was_rejected(&replies));
         Ok(replies)
     }
 

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use rkv_resp::Reply;
 
+use super::FromValue;
 use crate::error::{Error, Result};
 
 /// The reply to a Redis command, in the types of RESP2. A map is an array of alternating keys and
@@ -25,6 +26,13 @@ pub enum Value {
 }
 
 impl Value {
+    /// [Converts](FromValue) the reply to `T`, or fails with [`Error::Value`]. Use it for the
+    /// results of pipelines, transactions and scripts. The error says nothing about the command,
+    /// which has run.
+    pub fn parse<T: FromValue>(self) -> Result<T> {
+        T::from_value(self)
+    }
+
     /// Returns whether this is [`Value::Nil`].
     pub fn is_nil(&self) -> bool {
         *self == Value::Nil
@@ -92,6 +100,10 @@ pub(super) fn to_result(reply: Reply, can_fail_partly: bool) -> Result<Value> {
     Err(match code.as_str() {
         "UNKNOWN" => Error::Unknown(message),
         "NOPERM" => Error::invalid("no_permission", message),
+        "LOADING" if message.contains("shutting down") => Error::Again {
+            reason: "draining".to_owned(),
+            message,
+        },
         "LOADING" => Error::NoLeader,
         _ if can_fail_partly => Error::Redis {
             code,

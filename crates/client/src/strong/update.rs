@@ -87,7 +87,7 @@ impl<V> Strong<V> {
         key: Bytes,
         mut change: impl FnMut(Option<&Bytes>) -> Result<(R, Bytes)>,
     ) -> Result<R> {
-        let (limit, ttl_ms) = (self.client.within(self.timeout)?, self.ttl_ms()?);
+        let (limit, ttl_ms) = (self.client.timeout_for(self.timeout)?, self.ttl_ms()?);
         let deadline = Instant::now() + limit;
         let mut next_turn = self.enqueue(&key, deadline, MIN_PATIENCE);
         loop {
@@ -105,6 +105,8 @@ impl<V> Strong<V> {
                 ttl_ms,
                 verdict,
             };
+            // The queue may write through the handle of another caller.
+            self.client.writes.add();
             if turn.proposal.send(proposal).is_err() {
                 next_turn = self.enqueue(&key, deadline, MIN_PATIENCE + 2 * started.elapsed());
                 continue;

@@ -1,7 +1,9 @@
 //! Tests the blocking client.
 
+use std::time::Duration;
+
 use rkv_client::redis::{Event, Value};
-use rkv_client::{Client, TestCluster, blocking};
+use rkv_client::{Client, Error, Policy, TestCluster, blocking};
 
 use crate::support::{LONG, reason};
 
@@ -30,6 +32,16 @@ fn blocking_client_works_on_plain_threads_and_fails_within_a_runtime() {
     redis.publish("news", "hello").unwrap();
     assert!(matches!(news.next(), Some(Ok(Event::Message(it))) if it.payload == "hello"));
 
+    assert_eq!(redis.query(["GET", "n"]), Ok(Some(5_u8)));
+    assert!(matches!(
+        redis.query::<bool>(["GET", "n"]),
+        Err(Error::Value(_))
+    ));
+    assert!(matches!(
+        redis.query::<bool>(["INCR", "n"]),
+        Err(Error::Unknown(_))
+    ));
+
     drop(client.lock("job", LONG, LONG).unwrap());
     let lock = client.try_lock("job", LONG).unwrap().unwrap();
     let nested = numbers.update("n", |_| client.get("a")).unwrap();
@@ -45,4 +57,24 @@ fn blocking_client_works_on_plain_threads_and_fails_within_a_runtime() {
         assert_eq!(news.next(), None);
         drop((lock, news, redis, numbers, client));
     });
+}
+
+#[test]
+fn blocking_client_creates_and_watches_a_keyspace() {
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let cluster = runtime.block_on(TestCluster::start(1)).unwrap();
+    let builder = Client::builder().seeds(cluster.seeds()).timeout(LONG);
+    let orders = builder.build_blocking().unwrap().keyspace("orders");
+    let policy = Policy::default().change_retention(LONG);
+    assert_eq!(orders.create("orders", policy), Ok(true));
+    let mut changes = orders.changes().prefix("user:").start().unwrap();
+    let brief = Duration::from_millis(1);
+    assert!(matches!(
+        changes.next_within(brief),
+        Some(Err(Error::Timeout(_)))
+    ));
+    orders.put("other", "1").unwrap();
+    orders.put("user:ann", "1").unwrap();
+    let batch = changes.find(|it| !it.as_ref().unwrap().changes.is_empty());
+    assert!(format!("{batch:?}").contains("user:ann"), "{batch:?}");
 }

@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::{FutureExt, join_all};
 use rkv_client::{Client, Error, TestCluster};
 use rkv_messages::message::{self, Command, Envelope, Message, RequestId, ServiceId};
 use rkv_messages::request::{Reply, Request, RoutingTable, TableNode};
@@ -148,6 +149,47 @@ async fn write_with_unknown_outcome_is_not_resent() {
     let brief = Duration::from_millis(100);
     client.put_quorum("k", "v", 1, 1, brief).await.unwrap_err();
     assert_eq!(node.puts(), 1, "the first attempt uses up the timeout");
+}
+
+#[tokio::test]
+#[ignore = "system tier: waits for real timers"]
+async fn calls_to_a_silent_node_end_with_their_timeout() {
+    const LIMIT: Duration = Duration::from_secs(1);
+    let node = Silent::start(false).await;
+    let builder = Client::builder().seeds([node.address.clone()]);
+    let patient = builder.timeout(Duration::MAX).build().await.unwrap();
+    let (client, strong) = (
+        patient.within(LIMIT),
+        patient.strong::<i64>("s").within(LIMIT),
+    );
+    let keys = Vec::from_iter((0..8_000).map(|key| key.to_string()));
+    macro_rules! late_calls {
+        ($($call:expr;)*) => {
+            join_all([$(async {
+                let is_late = tokio::time::timeout(LIMIT * 2, $call).await.is_err();
+                is_late.then_some(stringify!($call))
+            }.boxed()),*]).await
+        };
+    }
+    let late = late_calls! {
+        client.get("k");
+        client.get_many(keys);
+        client.scan("*").next();
+        client.try_lock("k", LIMIT);
+        client.changes().latest();
+        client.changes().start();
+        client.redis().transaction([["INCR", "k"]]);
+        client.redis().subscribe(["news"]);
+        client.create("s", Default::default());
+        client.raft("s").add_server("other");
+        strong.update("k", |n| *n += 1);
+        strong.shards();
+        strong.raft().status();
+    };
+    assert_eq!(Vec::from_iter(late.into_iter().flatten()), [""; 0]);
+    let error = client.list_keyspaces().await.unwrap_err();
+    let source = std::error::Error::source(&error).and_then(|it| it.downcast_ref());
+    assert_eq!(source, Some(&Error::Timeout(LIMIT)));
 }
 
 struct Recorder(UnboundedSender<Option<Envelope>>);

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use rkv_client::{Builder, Client};
+use rkv_redis::{CustomCommands, CustomRequest};
 use rkv_resp::{Reply, Spec};
 use rkv_wire::local::LocalListener;
 use tokio::runtime::Handle;
@@ -49,24 +50,34 @@ impl Executor {
     }
 
     /// Runs the handler, and returns its reply or an error reply.
-    pub(super) async fn execute(self: Arc<Self>, command: Registration, args: Vec<Bytes>) -> Reply {
-        let result = self.try_execute(command, args).await;
+    pub(super) async fn execute(
+        self: Arc<Self>,
+        command: Registration,
+        request: CustomRequest,
+    ) -> Reply {
+        let result = self.try_execute(command, request).await;
         result.unwrap_or_else(|error| Reply::error(error.to_string()))
     }
 
-    async fn try_execute(&self, command: Registration, args: Vec<Bytes>) -> CommandResult {
+    async fn try_execute(&self, command: Registration, request: CustomRequest) -> CommandResult {
         let Registration {
             spec,
             timeout,
             handler,
         } = command;
+        let args = &request.args;
         let bytes: usize = args.iter().map(|it| it.len() + size_of::<Bytes>()).sum();
         let bytes = (bytes + REQUEST_OVERHEAD_BYTES).min(MAX_PENDING_BYTES) as u32;
         let permit = self.pending_bytes.clone().try_acquire_many_owned(bytes);
         let permit = permit
             .map_err(|_| CommandError::new("BUSY", "too many custom commands are in progress"))?;
-        let connect = || Builder::local(self.local.clone()).build();
-        let client = self.client.get_or_try_init(connect).await?.clone();
+        let connect = || {
+            Builder::local(self.local.clone())
+                .name(CustomCommands::CLIENT_NAME)
+                .build()
+        };
+        let client = self.client.get_or_try_init(connect).await?;
+        let client = client.tracking_writes();
         let worker = self.worker.get_or_try_init(Worker::start).await;
         let worker = worker.map_err(|error| {
             CommandError::new(
@@ -76,7 +87,19 @@ impl Executor {
         })?;
         let mut task = worker.runtime.spawn(async move {
             let _permit = permit;
-            handler(Call { client, args }).await
+            let call = Call {
+                client: client.clone(),
+                request,
+            };
+            let error = match handler(call).await {
+                Ok(Reply::Error(text)) => CommandError::verbatim(text.into_owned()),
+                Ok(reply) => return Ok(reply),
+                Err(error) => error,
+            };
+            match client.may_have_written() {
+                true => Err(error.after_write()),
+                false => Err(error),
+            }
         });
         let failure = match tokio::time::timeout(timeout, &mut task).await {
             Ok(Ok(result)) => return result,

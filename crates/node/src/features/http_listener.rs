@@ -7,6 +7,8 @@ use tokio::task::JoinSet;
 
 use crate::listeners::ListenerContext;
 
+pub(crate) struct Http;
+
 #[derive(Default)]
 pub(crate) struct NodeState;
 
@@ -25,11 +27,11 @@ pub(crate) fn run_backup(_: &ListenerContext<'_>, _: &mut JoinSet<()>) -> NoBack
 }
 
 pub(crate) fn serve<RedisMetrics>(
-    _: TcpListener,
+    _: Option<TcpListener>,
     _: &ListenerContext<'_>,
     _: RedisMetrics,
     _: NoBackup,
     _: &mut JoinSet<()>,
-) -> Arc<NodeState> {
-    Arc::default()
+) -> (Arc<Http>, Arc<NodeState>) {
+    (Arc::new(Http), Arc::default())
 }

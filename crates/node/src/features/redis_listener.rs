@@ -18,10 +18,21 @@ impl Sentinel {
     pub(crate) async fn hand_over(&self) {}
 }
 
+pub(crate) struct CustomCommands;
+
+impl CustomCommands {
+    pub(crate) async fn drain(&self) {}
+}
+
+pub(crate) fn bind_commands(_: &ListenerContext<'_>) -> CustomCommands {
+    CustomCommands
+}
+
 pub(crate) fn serve(
     _: Option<TcpListener>,
     _: Option<(UnixListener, SocketFile)>,
     _: &Sentinel,
+    _: &CustomCommands,
     _: &ListenerContext<'_>,
     _: &mut JoinSet<()>,
 ) -> RedisMetrics {

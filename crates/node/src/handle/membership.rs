@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use rkv_kv::NodeCore;
 use rkv_ring::cluster::{AdminReply, AdminRequest};
-use rkv_ring::{NodeName, Plan};
+use rkv_ring::member::{MAX_WEIGHT, is_weight};
+use rkv_ring::{NodeName, PartitionCount};
 use rkv_server::membership::convergence::{obstacles, pending_joins};
 use rkv_server::membership::retry_while_unreachable;
 use rkv_storage::stall_factor;
@@ -14,6 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::error::NodeError;
 use crate::handle::NodeHandle;
+use crate::handle::plan::Plan;
 use crate::supervisor::StopReason;
 
 /// Timeout of a membership request. Well above the time after which the ring state machine reports
@@ -24,6 +26,8 @@ const REPORT_TIMEOUT_MS: u64 = 1_000;
 /// Interval between checks whether the cluster has settled.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// # Membership
+///
 /// Membership changes are staged first, and take effect together when their plan is committed.
 ///
 /// A change waits about 10 s for a member or a joining node that does not answer, and then fails
@@ -67,6 +71,58 @@ impl NodeHandle {
         self.admin(AdminRequest::Remove { node }).await.map(drop)
     }
 
+    /// Stages the handoff of all replicas of `node` to the joining node `with`. `node` then leaves.
+    pub async fn replace(
+        &self,
+        node: impl Into<NodeName>,
+        with: impl Into<NodeName>,
+    ) -> Result<(), NodeError> {
+        let (node, with, force) = (node.into(), with.into(), false);
+        self.admin(AdminRequest::Replace { node, with, force })
+            .await
+            .map(drop)
+    }
+
+    /// Stages a member's share of the replicas, relative to the other members. The default is 1.
+    pub async fn set_weight(
+        &self,
+        node: impl Into<NodeName>,
+        weight: f64,
+    ) -> Result<(), NodeError> {
+        if !is_weight(weight) {
+            let text = format!("the weight must be above 0 and at most {MAX_WEIGHT}, not {weight}");
+            return Err(NodeError::BadArgument(text));
+        }
+        let node = node.into();
+        self.admin(AdminRequest::Weight { node, weight })
+            .await
+            .map(drop)
+    }
+
+    /// Stages a member's failure domain. `None` removes the member from its zone.
+    pub async fn set_zone(
+        &self,
+        node: impl Into<NodeName>,
+        zone: Option<&str>,
+    ) -> Result<(), NodeError> {
+        if let Some(Err(error)) = zone.map(rkv_config::keys::node_name) {
+            return Err(NodeError::BadArgument(format!("a zone {error}")));
+        }
+        let (node, zone) = (node.into(), zone.map(str::to_owned));
+        self.admin(AdminRequest::Zone { node, zone })
+            .await
+            .map(drop)
+    }
+
+    /// Stages a new number of partitions: a power of two from 8 to 16,384.
+    pub async fn resize(&self, partitions: u16) -> Result<(), NodeError> {
+        let partitions = PartitionCount::new(partitions)
+            .map_err(|error| NodeError::BadArgument(error.to_string()))?;
+        self.admin(AdminRequest::Resize { partitions })
+            .await
+            .map(drop)
+    }
+
     /// Discards all staged changes.
     pub async fn clear_plan(&self) -> Result<(), NodeError> {
         self.admin(AdminRequest::Clear).await.map(drop)
@@ -75,7 +131,7 @@ impl NodeHandle {
     /// Returns what a commit would do, or `None` if nothing is staged in this node's cluster.
     pub async fn plan(&self) -> Result<Option<Plan>, NodeError> {
         match self.admin(AdminRequest::Plan).await? {
-            AdminReply::Plan(plan) => Ok(plan.map(|plan| *plan)),
+            AdminReply::Plan(plan) => Ok(plan.map(|plan| Plan::of(*plan))),
             AdminReply::Done { .. } => Err(NodeError::Internal(
                 "the ring driver's reply is not a plan".to_owned(),
             )),
@@ -90,6 +146,30 @@ impl NodeHandle {
             wall_ms: self.node_core()?.wall_ms(),
         };
         self.admin(request).await.map(drop)
+    }
+
+    /// Cancels the transfers of committed plans. Replicas and leaving nodes stay where they are.
+    pub async fn cancel_transfers(&self) -> Result<(), NodeError> {
+        self.admin(AdminRequest::Cancel).await.map(drop)
+    }
+
+    /// Marks an unreachable member as down, so that changes do not wait for it. It needs no commit.
+    pub async fn mark_down(&self, node: impl Into<NodeName>) -> Result<(), NodeError> {
+        let node = node.into();
+        self.admin(AdminRequest::Down { node }).await.map(drop)
+    }
+
+    /// Enables the newest data format, as `rkv cluster upgrade` does. It needs all members to be
+    /// up, and no commit. **Afterwards no member can be downgraded.**
+    pub async fn upgrade(&self) -> Result<(), NodeError> {
+        let is_joining = self.node_core().map(|node_core| {
+            node_core.join_gate().awaits_join() || node_core.join_gate().contact().is_some()
+        });
+        if is_joining? {
+            let node = self.name().clone();
+            return Err(NodeError::Rejected(crate::AdminError::NotMember { node }));
+        }
+        self.admin(AdminRequest::Upgrade).await.map(drop)
     }
 
     /// Waits until this node has caught up and the cluster has converged, as `rkv cluster wait`

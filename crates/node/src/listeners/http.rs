@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use rkv_backup::service::BackupService;
-pub(crate) use rkv_http::NodeState;
-use rkv_http::{AllowedHosts, FaultsHandle, Http, NodeParts, Timeouts};
+use rkv_http::{AllowedHosts, FaultsHandle, NodeParts, Timeouts};
+pub(crate) use rkv_http::{Http, NodeState};
 use rkv_redis::{RedisHandle, RedisMetrics};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
@@ -29,14 +29,15 @@ pub(crate) fn run_backup(
     service
 }
 
-/// Adds the listener's task to `tasks`, and returns the state that its health checks report.
+/// Returns the API and the state that its health checks report. If there is a listener, adds its
+/// tasks to `tasks`.
 pub(crate) fn serve(
-    listener: TcpListener,
+    listener: Option<TcpListener>,
     context: &ListenerContext<'_>,
     (redis, redis_handle): (RedisMetrics, RedisHandle),
     backup: Arc<BackupService>,
     tasks: &mut JoinSet<()>,
-) -> Arc<NodeState> {
+) -> (Arc<Http>, Arc<NodeState>) {
     let (config, node) = (context.config, context.node);
     let state = Arc::new(NodeState::default());
     let faults = context.faults.clone();
@@ -60,13 +61,19 @@ pub(crate) fn serve(
         parts,
         Timeouts::default(),
     );
+    let Some(listener) = listener else {
+        return (http, state);
+    };
     rkv_http::serve_rdb_exports(&http, config.node.data_dir.clone());
     tasks.spawn(rkv_http::run_telemetry(
         http.clone(),
         context.stopped.clone(),
     ));
     let hosts = config.http_hosts();
-    let router = rkv_http::router(http, hosts.map_or(AllowedHosts::Any, AllowedHosts::Only));
+    let router = rkv_http::router(
+        http.clone(),
+        hosts.map_or(AllowedHosts::Any, AllowedHosts::Only),
+    );
     let mut stopped = context.stopped.clone();
     tasks.spawn(rkv_http::serve(
         listener,
@@ -77,5 +84,5 @@ pub(crate) fn serve(
             let _ = stopped.wait_for(|stop| *stop).await;
         },
     ));
-    state
+    (http, state)
 }

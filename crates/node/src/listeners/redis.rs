@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use rkv_config::{Config, Secret, SentinelAuth, StoredUsers};
+pub(crate) use rkv_redis::CustomCommands;
 use rkv_redis::{FrontEnd, RedisConfig, RedisHandle, RedisMetrics, Runtimes, SentinelConfig};
 use rkv_ring::Addresses;
 use tokio::net::{TcpListener, UnixListener};
@@ -47,11 +48,18 @@ impl Sentinel {
     }
 }
 
+/// Returns the program's commands for this run of the node.
+pub(crate) fn bind_commands(context: &ListenerContext<'_>) -> CustomCommands {
+    let embedding = &context.embedding;
+    embedding.program.commands.bind(embedding.local)
+}
+
 /// Adds the front end's task to `tasks`, and returns its metrics and its handle.
 pub(crate) fn serve(
     listener: Option<TcpListener>,
     socket: Option<(UnixListener, SocketFile)>,
     sentinel: &Sentinel,
+    commands: &CustomCommands,
     context: &ListenerContext<'_>,
     tasks: &mut JoinSet<()>,
 ) -> (RedisMetrics, RedisHandle) {
@@ -62,7 +70,7 @@ pub(crate) fn serve(
     redis_config.peers = Some(node.redis_peers().clone());
     redis_config.sentinel = sentinel.0.clone();
     let embedding = &context.embedding;
-    redis_config.custom_commands = embedding.program.commands.bind(embedding.local);
+    redis_config.custom_commands = commands.clone();
     for warning in rule_warnings(&redis_config) {
         tracing::warn!("{warning}");
         node.node_core().host().add_warning(warning);

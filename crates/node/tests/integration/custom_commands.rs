@@ -1,14 +1,16 @@
 //! Commands that the application registers, as Redis clients see them.
 
+use std::collections::BTreeMap;
 use std::net::TcpStream;
-use std::sync::{Mutex, mpsc};
+use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
 use rkv_node::commands::{Call, CommandError, RedisCommand, Reply};
 use rkv_node::prelude::*;
 use rkv_resp::client::encode;
+use tokio::sync::Barrier;
 
-use crate::support::TIMEOUT;
+use crate::support::{TIMEOUT, tolerant_config};
 
 async fn copy(call: Call) -> Result<Reply, CommandError> {
     let redis = call.client().keyspace("strong").redis();
@@ -225,4 +227,150 @@ async fn invalid_declaration_fails_the_start() {
         );
         assert!(!dir.path().join("a").exists());
     }
+}
+
+#[tokio::test]
+async fn call_has_the_database_and_user_of_its_connection() {
+    let size = |call: Call| async move {
+        let value = call.database().within(TIMEOUT).get(call.text(1)?).await?;
+        Ok((value.map(|it| it.len()), call.user().to_owned()))
+    };
+    let program = program().typed_command(RedisCommand::read("APP.SIZE", 2), size);
+    with_node(program, |mut admin, _| {
+        admin.expect(&[
+            ("SET k 12345", "+OK"),
+            ("APP.SIZE k", "*2 :5 $7 default"),
+            ("SELECT 0", "+OK"),
+            ("APP.SIZE k", "*2 $-1"),
+            ("ACL SETUSER ann on >pw ~* +@all", "+OK"),
+        ]);
+        admin.expect(&[("AUTH ann pw", "+OK"), ("APP.SIZE k", "ann")]);
+    })
+    .await;
+}
+
+/// Performs the steps that its arguments name. Any other word is the code of an error.
+async fn steps(call: Call) -> Result<(), CommandError> {
+    let database = call.database().within(TIMEOUT);
+    let (redis, numbers) = (database.redis(), database.strong::<i64>(call.keyspace()));
+    for position in 1.. {
+        match call.text(position)? {
+            "get" => drop(database.get("n").await?),
+            "put" => database.put("n", "1").await?,
+            "incr" => redis.query::<()>(["INCR", "n"]).await?,
+            "exec" => drop(redis.transaction([["INCR", "n"]]).await?),
+            "update" => numbers.update("n", |n| *n += 1).await?,
+            "overflow" => numbers.add("n", i64::MAX).await.map(drop)?,
+            "wrongtype" => redis.query::<()>(["LPUSH", "n", "x"]).await?,
+            "fail" => database.keyspace("nowhere").put("n", "1").await?,
+            code => return Err(CommandError::new(code, "no")),
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn error_after_a_write_says_that_it_may_have_been_applied() {
+    let program = program().typed_command(RedisCommand::write("APP.STEPS", -1), steps);
+    with_node(program, |mut admin, _| {
+        admin.expect(&[
+            ("APP.STEPS put fail", "-UNKNOWN"),
+            ("APP.STEPS incr wrongtype", "-UNKNOWN"),
+            ("APP.STEPS exec fail", "-UNKNOWN"),
+            ("APP.STEPS update", "-UNKNOWN"),
+            ("APP.STEPS put TRYAGAIN", "-UNKNOWN"),
+            ("APP.STEPS put FUNDS", "-FUNDS no"),
+            ("APP.STEPS get TRYAGAIN", "-TRYAGAIN no"),
+            ("APP.STEPS get fail", "-ERR"),
+            ("APP.STEPS wrongtype", "-ERR"),
+            ("APP.STEPS overflow", "-ERR"),
+        ]);
+    })
+    .await;
+}
+
+/// Adds a command that meets `pause` twice between its first write and its other calls.
+fn pausing_program(pause: &Arc<Barrier>) -> Node {
+    let pause = pause.clone();
+    program().typed_command(RedisCommand::write("APP.MOVE", 1), move |call| {
+        let (pause, database) = (pause.clone(), call.database().within(TIMEOUT));
+        async move {
+            database.put("from", "0").await?;
+            pause.wait().await;
+            pause.wait().await;
+            database.put("to", "1").await?;
+            Ok(database.redis().command(("APP.NUMBER", 7)).await?)
+        }
+    })
+}
+
+/// Begins `stop` during a pausing command, which resumes once the node rejects other commands.
+async fn check_completion(
+    client: Client,
+    address: Option<&str>,
+    pause: &Barrier,
+    stop: impl Future<Output = ()>,
+) {
+    let redis = client.within(TIMEOUT).redis();
+    let command = async { assert_eq!(redis.query(["APP.MOVE"]).await, Ok(7)) };
+    let resume = async {
+        let error = loop {
+            if let Err(error) = redis.command(("APP.NUMBER", 1)).await {
+                break error;
+            }
+        };
+        assert!(error.is_retryable(), "{error:?}");
+        if let Some(address) = address.map(str::to_owned) {
+            let check = move || Connection::open(&address).expect(&[("APP.NUMBER 1", "-LOADING")]);
+            tokio::task::spawn_blocking(check).await.unwrap();
+        }
+        pause.wait().await;
+    };
+    tokio::join!(command, async {
+        pause.wait().await;
+        tokio::join!(stop, resume);
+    });
+}
+
+#[tokio::test]
+async fn shutdown_completes_running_commands_and_rejects_new_ones() {
+    let (dir, pause) = (tempfile::tempdir().unwrap(), Arc::new(Barrier::new(2)));
+    let config = tolerant_config("a", dir.path()).listen_peer("127.0.0.1:0");
+    let config = config
+        .set("storage.backend", "memory")
+        .listen_redis("127.0.0.1:0");
+    let node = pausing_program(&pause).start(config).await.unwrap();
+    let stop = async { node.shutdown().await.unwrap() };
+    check_completion(node.client(), node.redis_address(), &pause, stop).await;
+}
+
+#[tokio::test]
+async fn test_cluster_serves_deploys_and_drains_commands() {
+    let pause = Arc::new(Barrier::new(2));
+    let mut cluster = pausing_program(&pause).test_cluster(1).await.unwrap();
+    let client = cluster.client().await.unwrap();
+    check_completion(client, None, &pause, async {
+        cluster.stop(0).await.unwrap()
+    })
+    .await;
+
+    let values = || {
+        (
+            (),
+            true,
+            u64::MAX,
+            vec![0_u8, 255],
+            BTreeMap::from([(1, vec![0.5])]),
+        )
+    };
+    let handler = move |_| async move { Ok(values()) };
+    let next = program().typed_command(RedisCommand::read("APP.VALUES", 1), handler);
+    next.deploy(&mut cluster);
+    cluster.restart(0).await.unwrap();
+    let redis = cluster.client().await.unwrap().redis();
+    assert_eq!(redis.query(["APP.VALUES"]).await, Ok(values()));
+
+    let invalid = program().command(RedisCommand::read("get", 2), number);
+    let error = invalid.test_cluster(1).await.unwrap_err();
+    assert!(error.to_string().contains("PREFIX.NAME"), "{error}");
 }

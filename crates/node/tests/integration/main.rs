@@ -1,10 +1,12 @@
 //! Tests user-defined state machines and services on in-process clusters.
 
+mod administration;
 mod custom_commands;
 mod custom_services;
 mod digests;
 mod embedding;
 mod errors;
+mod guides;
 mod handlers;
 mod hooks;
 mod keyspaces;

@@ -6,6 +6,8 @@ use rkv_resp::{CommandError, Reply, Request, Spec};
 use rkv_server::task;
 
 use super::Connection;
+use super::tunnelled::Login;
+use crate::custom::CustomRequest;
 use crate::quorum::operation::KeyOp;
 use crate::replies::inbox::Access;
 use crate::replies::queue::ReplyOptions;
@@ -24,6 +26,7 @@ impl Connection {
         let Some((spec, handler)) = args.first().and_then(|name| commands.find(name)) else {
             return self.reject(reply_options, None, unknown.into());
         };
+        let gate = commands.gate.clone();
         self.command = spec.text;
         if let Err(reply) = self.admit_custom(spec, &args) {
             return self.reject(reply_options, None, reply);
@@ -32,9 +35,22 @@ impl Connection {
         if monitors.is_on() && !spec.is_in_category(b"admin") {
             monitors.show(&self.admitted.client, std::iter::once(args.clone()));
         }
+        let is_nested = self.login == Some(Login::Handler);
+        let request = CustomRequest {
+            args,
+            keyspace: self.session.scope().keyspace.name.to_string(),
+            user: self.session.identity().name.clone(),
+        };
         // The handler may access any data, so it runs alone on its connection.
         let op = KeyOp::run(Access::Write, move |_, _, handle| {
-            task::spawn(async move { handle.reply(handler(args).await) });
+            let Some(running) = gate.enter(is_nested) else {
+                let text = "LOADING this node is shutting down; use another node";
+                return handle.reply(Reply::error(text));
+            };
+            task::spawn(async move {
+                handle.reply(handler(request).await);
+                drop(running);
+            });
         });
         self.pipeline.submit_exclusive(reply_options, op);
     }

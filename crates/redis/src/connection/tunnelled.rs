@@ -16,6 +16,8 @@ use crate::server::Admitted;
 pub(super) enum Login {
     /// With `cluster.client_secret`, or as a local process if there is none.
     Secret,
+    /// Like `Secret`, for the handlers of custom commands.
+    Handler,
     /// As an ACL user.
     User,
 }
@@ -33,7 +35,7 @@ impl Login {
             spec.is_in_category(b"admin")
                 || matches!(name, "script|flush" | "script|kill" | "function|kill")
         };
-        if self == Login::Secret && is_admin() {
+        if self != Login::User && is_admin() {
             return Err(Reply::error(format!(
                 "NOPERM '{name}' is an administrative command; log in with Builder::user"
             )));
@@ -51,6 +53,11 @@ impl Connection {
         connection.parser.set_limits(connection.session.limits());
         connection.follow_session();
         connection
+    }
+
+    /// Marks the connection as opened by the handler of a custom command.
+    pub(crate) fn set_from_handler(&mut self) {
+        self.login = Some(Login::Handler);
     }
 
     /// Supplies all input at once. The connection ends after the last reply.

@@ -27,6 +27,7 @@ use tokio::runtime::Handle;
 
 use crate::clients::client::NO_SOCKET;
 use crate::connection::Connection;
+use crate::custom::CustomCommands;
 use crate::net::pipe::{Pipe, closed, rejection};
 use crate::server::Server;
 
@@ -128,7 +129,9 @@ impl Tunnels {
 
     fn open(self: Arc<Self>, call: TunnelCall, keyspace: &str, mode: TunnelMode) {
         let user = call.user.as_deref();
-        if let Err(error) = self.check_open(user, keyspace, mode) {
+        let is_handler =
+            user.is_none() && call.client.as_str().ends_with(CustomCommands::CLIENT_NAME);
+        if let Err(error) = self.check_open(user, keyspace, mode, is_handler) {
             return (call.done)(Err(error));
         }
         let Some(admitted) = self
@@ -143,6 +146,9 @@ impl Tunnels {
             self.server.events.deliver_named_events_to(&client);
         }
         let mut connection = Connection::tunnelled(admitted, user, keyspace);
+        if is_handler {
+            connection.set_from_handler();
+        }
         let key = (call.client, self.next_id.fetch_add(1, Ordering::Relaxed));
         let pipe = Arc::new(Pipe::new(key.1, client, self.peer_changes.clone()));
         self.pipes.lock().insert(key.clone(), pipe.clone());
@@ -168,9 +174,11 @@ impl Tunnels {
         user: Option<&str>,
         keyspace: &str,
         mode: TunnelMode,
+        is_handler: bool,
     ) -> Result<(), TunnelError> {
         let server = &self.server;
-        if server.clients.is_stopping() {
+        let is_draining = server.config.custom_commands.gate.is_draining();
+        if server.clients.is_stopping() || is_draining && !is_handler {
             let text = "this node is shutting down; use another node";
             return Err(rejection(Remedy::Elsewhere, "draining", text));
         }

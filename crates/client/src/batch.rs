@@ -1,14 +1,17 @@
 //! Reads and writes many keys with one request per node.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use parking_lot::Mutex;
 use rkv_messages::batch::{BATCH_SERVICE, KeyResult, MAX_BATCH_KEYS, read_results};
 use rkv_messages::items::ItemsWriter;
 use rkv_messages::request::{Remedy, Request};
-use tokio::time::Instant;
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::{Instant, timeout};
 
 use crate::client::{Client, ttl_ms, unexpected_reply};
 use crate::dispatch::operation::Operation;
@@ -53,11 +56,68 @@ enum Progress {
     Single,
 }
 
+/// The timeout that the batches of one call share. It restarts with every final result, so a call
+/// of any size can complete, and a stalled call fails after one timeout.
+struct Pace {
+    timeout: Duration,
+    last_result: Mutex<Instant>,
+    /// Lets one batch at a time wait for permits, so that a large call does not starve the others.
+    turn: tokio::sync::Mutex<()>,
+}
+
+impl Pace {
+    fn new(timeout: Duration) -> Pace {
+        Pace {
+            timeout,
+            last_result: Mutex::new(Instant::now()),
+            turn: tokio::sync::Mutex::new(()),
+        }
+    }
+
+    /// Returns the time for the next request. Fails if the timeout has expired.
+    fn left(&self) -> Result<Duration> {
+        let left = self
+            .timeout
+            .saturating_sub(self.last_result.lock().elapsed());
+        match left.is_zero() {
+            true => Err(Error::Timeout(self.timeout)),
+            false => Ok(left.max(Duration::from_millis(1))),
+        }
+    }
+
+    /// Restarts the timeout, unless all results show that the cluster is unavailable.
+    fn record(&self, results: &[(usize, KeyOutcome)]) {
+        let is_stall = |error: &Error| error.is_retryable() || error.was_maybe_applied();
+        if results
+            .iter()
+            .any(|(_, it)| !it.as_ref().is_err_and(is_stall))
+        {
+            *self.last_result.lock() = Instant::now();
+        }
+    }
+
+    async fn acquire<'a>(
+        &self,
+        permits: &'a Semaphore,
+        count: usize,
+    ) -> Result<SemaphorePermit<'a>> {
+        let _turn = self.turn.lock().await;
+        let mut acquired = pin!(permits.acquire_many(count as u32));
+        loop {
+            if let Ok(permit) = timeout(self.left()?, &mut acquired).await {
+                return permit.map_err(|closed| Error::Unreachable(closed.to_string()));
+            }
+        }
+    }
+}
+
+/// # Many keys
 impl Client {
     /// Reads many keys, and returns the result of each in the same order. Works like one
     /// [`get`](Client::get) per key, so the values are not a snapshot.
     ///
-    /// The keys are grouped by node, in batches of up to 256. The timeout applies to each batch.
+    /// The keys are grouped by node, in batches of up to 256. The timeout restarts whenever a key
+    /// gets its result. Once it expires, all remaining keys fail.
     #[must_use = "each key has its own result"]
     pub async fn get_many(
         &self,
@@ -81,7 +141,8 @@ impl Client {
     /// [`put`](Client::put) per key, so some may fail while others succeed. Of several values for
     /// one key, the last is written.
     ///
-    /// The keys are grouped by node, in batches of up to 256. The timeout applies to each batch.
+    /// The keys are grouped by node, in batches of up to 256. The timeout restarts whenever a key
+    /// gets its result. Once it expires, all remaining keys fail.
     ///
     /// ```no_run
     /// # async fn example(client: rkv_client::Client) -> rkv_client::Result<()> {
@@ -122,9 +183,13 @@ impl Client {
         let sent: Vec<usize> = entries.iter().map(|(key, _)| last[key]).collect();
         let distinct = (0..entries.len()).filter(|index| sent[*index] == *index);
         let batches = self.group_by_node(&entries, distinct);
+        let pace = match self.timeout_for(access.timeout()) {
+            Ok(timeout) => Pace::new(timeout),
+            Err(error) => return vec![Err(error); entries.len()],
+        };
         let mut running = Vec::new();
         for batch in &batches {
-            running.push(self.run_batch(access, &entries, batch));
+            running.push(self.run_batch(access, &entries, batch, &pace));
         }
         let mut results = vec![Ok(None); entries.len()];
         for (index, result) in join_all(running).await.into_iter().flatten() {
@@ -167,15 +232,15 @@ impl Client {
         access: Access,
         entries: &[Entry],
         batch: &Batch,
+        pace: &Pace,
     ) -> Vec<(usize, KeyOutcome)> {
         let weight = batch.indexes.len().max(batch.bytes / BYTES_PER_KEY);
-        // The holders of the permits have timeouts, which bound this wait.
-        let permits = &self.inner().batch_keys;
-        let _permits = permits
-            .acquire_many(weight.min(MAX_KEYS_IN_FLIGHT) as u32)
-            .await;
-        let started = Instant::now();
-        let sent = self.send_batch(access, entries, batch).await;
+        let permits = pace.acquire(&self.inner().batch_keys, weight.min(MAX_KEYS_IN_FLIGHT));
+        let permits = permits.await;
+        let sent = match &permits {
+            Ok(_) => self.send_batch(access, entries, batch, pace).await,
+            Err(error) => Err(error.clone()),
+        };
         let progress = sent.unwrap_or_else(|error| {
             let failed = |_| Progress::Done(Err(error.clone()));
             (0..batch.indexes.len()).map(failed).collect()
@@ -188,21 +253,21 @@ impl Client {
                 Progress::Single => singles.push((index, None)),
             }
         }
-        let timeout = self.within(access.timeout()).unwrap_or_default();
+        pace.record(&results);
         for some in singles.chunks(MAX_SINGLE_REQUESTS) {
-            let left = timeout.saturating_sub(started.elapsed());
             let mut running = Vec::new();
             for (index, error) in some {
                 running.push(async move {
-                    let result = match error {
-                        Some(error) if left.as_millis() == 0 => Err(error.clone()),
-                        Some(_) => self.access_one(access, &entries[*index], left).await,
-                        None => self.access_one(access, &entries[*index], timeout).await,
+                    let result = match pace.left() {
+                        Ok(left) => self.access_one(access, &entries[*index], left).await,
+                        Err(expired) => Err(error.clone().unwrap_or(expired)),
                     };
                     (*index, result)
                 });
             }
-            results.extend(join_all(running).await);
+            let done = join_all(running).await;
+            pace.record(&done);
+            results.extend(done);
         }
         results
     }
@@ -212,8 +277,9 @@ impl Client {
         access: Access,
         entries: &[Entry],
         batch: &Batch,
+        pace: &Pace,
     ) -> Result<Vec<Progress>> {
-        let timeout = self.within(access.timeout())?;
+        let timeout = pace.left()?;
         let all_single = || batch.indexes.iter().map(|_| Progress::Single).collect();
         if batch.indexes.len() == 1 {
             return Ok(all_single());
