@@ -212,7 +212,8 @@ fn authorize_strong(rules: &Rules, keyspace: &str, body: &Bytes) -> Result<(), S
             Some(b"shards" | b"describe" | b"properties") => Equivalent::DbSize,
             // No keyspace has the empty name, so this denies users that are limited to some.
             Some(b"list") => return Equivalent::DbSize.check(rules, ""),
-            Some(b"deregister") => {
+            // Properties such as `ttl_ms` and `n` can discard the data of a quorum keyspace.
+            Some(b"deregister" | b"alter") => {
                 Equivalent::FlushDb.check(rules, keyspace)?;
                 Equivalent::ConfigSet
             }
@@ -416,6 +417,7 @@ mod tests {
             strong("rkv.keyspace list"),
             strong("rkv.keyspace deregister"),
         );
+        let alter = strong("rkv.keyspace alter ttl_ms 1");
         for (request, rules, is_allowed) in [
             (&write_all, "~* +fcall keyspace=ledger", true),
             (&write_all, "~a* +@all", false),
@@ -427,6 +429,9 @@ mod tests {
             (&drop, "+config|set +flushdb keyspace=orders", true),
             (&drop, "+config|set", false),
             (&drop, "+flushdb", false),
+            (&alter, "+config|set +flushdb keyspace=orders", true),
+            (&alter, "+config|set", false),
+            (&alter, "+flushdb", false),
         ] {
             assert_eq!(allows(rules, request), is_allowed, "{rules} {request:?}");
         }
