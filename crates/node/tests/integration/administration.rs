@@ -54,6 +54,7 @@ async fn create_compares_only_the_named_properties() {
     }
     client.create("orders", Policy::quorum()).await.unwrap_err();
     client.create("stock", Policy::default()).await.unwrap_err();
+    client.create("strong", Policy::quorum()).await.unwrap_err();
     client
         .alter_keyspace("strong", retention(60))
         .await

@@ -45,6 +45,10 @@ pub(super) fn create(ring: &Ring, name: String, properties: &[Bytes]) -> Result<
     let rule = settings.0.remove("rule");
     let rule = rule.unwrap_or_else(|| Rule::Strong.as_str().to_owned());
     let Some((number, existing)) = ring.keyspaces.named(&name) else {
+        if is_created_on_first_use(&name) && rule != Rule::Strong.as_str() {
+            let text = format!("'{name}' is reserved for a Redis database with rule=strong");
+            return Err(reject("bad_property", text));
+        }
         settings.0.insert("rule".to_owned(), rule);
         return Ok(Action::Submit(KeyspaceChange::Create { name, settings }));
     };
