@@ -146,7 +146,9 @@ fn write_files(directory: &Path, name: &str, dependency: &Dependency) -> io::Res
     // `fs::copy` would keep the permissions of a read-only checkout.
     let lock_file = match &dependency.lock_file {
         Some(path) => fs::read(path)?,
-        None => LOCK_FILE.into(),
+        None if LOCK_FILE.contains("[[package]]") => LOCK_FILE.into(),
+        // A checkout without symbolic links has only the link's target path in that file.
+        None => return Ok(()),
     };
     fs::write(directory.join("Cargo.lock"), lock_file)
 }
