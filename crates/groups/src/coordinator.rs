@@ -249,12 +249,13 @@ impl Coordinator {
     }
 
     fn batches(&self, requests: Vec<PendingRequest>, view: Option<&View>) -> Vec<RequestBatch> {
-        let target = |it: &PendingRequest| match self.group_of(view?, &it.keyspace, &it.request) {
-            Some(group) => Some(BatchTarget::Group(group)),
-            None if it.request.is_alone || Routes::is_listed(view?, &it.keyspace) => None,
-            None => Some(BatchTarget::Unlisted),
-        };
-        RequestBatch::of(requests.into_iter().map(|it| (target(&it), it)))
+        let target =
+            |it: &mut PendingRequest| match self.group_of(view?, &it.keyspace, &mut it.request) {
+                Some(group) => Some(BatchTarget::Group(group)),
+                None if it.request.is_alone || Routes::is_listed(view?, &it.keyspace) => None,
+                None => Some(BatchTarget::Unlisted),
+            };
+        RequestBatch::of(requests.into_iter().map(|mut it| (target(&mut it), it)))
     }
 
     /// Divides a batch whose keys belong to several shards, and rejects any other such request. It
@@ -305,6 +306,7 @@ impl Coordinator {
             extension_ms: if request.is_long { SCRIPT_MS } else { 0 },
             is_stale: request.is_stale,
             holder: request.holder,
+            reach: request.reach,
             batch,
             ..OpenRequest::default()
         };

@@ -11,6 +11,7 @@
 //! - `scheduler`: the queue of pending work, and which thread runs it. `inbox` shares it.
 //! - `inline`: execution on the caller's thread, and the events that qualify for it.
 //! - `tasks`: user code and large reads, and the watchdog that keeps them from blocking the driver.
+//! - `pool`: the threads that help with a turn in which several replicas have much work.
 //! - `longest_turn`: a metric.
 //! - `workers`: the threads for long requests.
 
@@ -41,6 +42,7 @@ mod event_loop;
 mod inbox;
 mod inline;
 mod longest_turn;
+mod pool;
 mod scheduler;
 mod tasks;
 mod workers;
@@ -89,6 +91,7 @@ enum Order {
     Event(Event),
     Keys(Keys),
     Statuses(Box<dyn FnOnce(Vec<crate::ReplicaStatus>) + Send>),
+    Cores(usize),
     End,
 }
 
@@ -112,6 +115,17 @@ struct Shared {
     /// The number of batches that the store has yet to complete.
     pending_writes: AtomicUsize,
     longest_turn: Mutex<LongestTurn>,
+    serial_time: Mutex<SerialTime>,
+}
+
+/// The elapsed time of the driver that more cores would not shorten, since it started.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, Default)]
+pub struct SerialTime {
+    /// Its turns and tasks, apart from concurrent rounds.
+    pub driver: Duration,
+    /// The longest step of each concurrent round.
+    pub barrier: Duration,
 }
 
 /// The status of this node's groups, for operators.
@@ -169,6 +183,7 @@ impl Driver {
                 run: Mutex::new(Some(run)),
                 inbox: inbox.clone(),
                 tasks: tasks.clone(),
+                shared: shared.clone(),
             }
         });
         driver.spawn(0)?;
@@ -458,6 +473,18 @@ impl Driver {
         self.shared.workers.limit(threads);
     }
 
+    /// Sets the number of threads that may settle replicas concurrently. Initially it is 1.
+    #[doc(hidden)]
+    pub fn set_cores(&self, cores: usize) {
+        self.inbox.send(Order::Cores(cores));
+    }
+
+    /// Returns the time for which all groups have waited for a single thread.
+    #[doc(hidden)]
+    pub fn serial_time(&self) -> SerialTime {
+        *lock(&self.shared.serial_time)
+    }
+
     /// Returns the number of pending requests.
     pub fn in_flight(&self) -> usize {
         lock(&self.shared.done).len()
@@ -571,6 +598,14 @@ impl Shared {
                 && matches!(order, Order::Event(event) if inline::is_small(event))
     }
 
+    /// Calls the callbacks of completed requests.
+    fn complete_all(&self, results: impl Iterator<Item = (RequestId, Result<Bytes, Failure>)>) {
+        let mut done = lock(&self.done);
+        let calls = Vec::from_iter(results.filter_map(|(id, it)| Some((done.remove(&id)?, it))));
+        drop(done);
+        calls.into_iter().for_each(|(done, result)| done(result));
+    }
+
     fn give_up(&self) {
         let all = std::mem::take(&mut *lock(&self.done));
         for (_, done) in all {
@@ -597,6 +632,7 @@ struct DriverState<S> {
     run: Mutex<Option<EventLoop<S>>>,
     inbox: Arc<Inbox<Order>>,
     tasks: Arc<Tasks>,
+    shared: Arc<Shared>,
 }
 
 impl<S: Environment> DriverState<S> {
@@ -643,7 +679,8 @@ impl<S: Environment> DriverState<S> {
             });
             match self.tasks.run_queued(number) {
                 Ran::Nothing if is_idle => rkv_yielding::yield_before_park(),
-                Ran::Nothing | Ran::Tasks => {}
+                Ran::Nothing => {}
+                Ran::Tasks => lock(&self.shared.serial_time).driver += clock.1.elapsed(),
                 Ran::Replaced => return,
             }
         }

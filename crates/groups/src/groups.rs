@@ -2,6 +2,7 @@
 //! effects.
 //!
 //! - `events` and `settle`: route events to the replicas, and collect their effects.
+//! - `replicas`: the table of replicas. `rounds` and `step` settle several of them concurrently.
 //! - `schedule`: which replicas to settle, and when maintenance runs.
 //! - `reconcile`: creates, moves and removes replicas to match the ring.
 //! - `balance`: spreads leaders over the nodes.
@@ -38,12 +39,15 @@ mod reconcile;
 mod recovery;
 mod relay;
 mod removed_nodes;
+mod replicas;
+mod rounds;
 mod schedule;
 mod settle;
 mod shards;
 mod space;
 mod stale_generation;
 mod status;
+mod step;
 mod stores;
 mod versions;
 mod witnesses;
@@ -66,7 +70,7 @@ use crate::coordinator::Coordinator;
 use crate::event::{ListedGroup, View, Writer};
 use crate::machine::Machines;
 use crate::outbox::Outbox;
-use crate::replica::context::{NodeActivity, NodeSettings, NodeStorage, ReplicaContext};
+use crate::replica::context::{NodeActivity, NodeSettings, ReplicaContext, SharedStorage};
 use crate::replica::leader::Leader;
 use crate::replica::request_context::RequestContext;
 use crate::replica::timeline::Timeline;
@@ -83,6 +87,7 @@ use policy::Policies;
 use recovery::Recovery;
 use relay::Relays;
 use removed_nodes::RemovedNodes;
+use replicas::Replicas;
 use schedule::Schedule;
 use shards::Shards;
 use stale_generation::Exports;
@@ -91,6 +96,8 @@ use witnesses::Witnesses;
 pub use losses::RebuildStatus;
 pub use policy::MAX_MERGE_BYTES;
 pub use status::{Leaderless, Leaders};
+#[doc(hidden)]
+pub use step::{Executor, Interleaver, ReplicaStep};
 
 #[doc(hidden)]
 pub use crate::compat::groups_names::*;
@@ -133,7 +140,7 @@ pub struct ReplicaCounts {
 pub struct Groups {
     me: StoreAddress,
     store: Arc<dyn Store>,
-    replicas: BTreeMap<GroupId, Replica>,
+    replicas: Replicas,
     coordinator: Coordinator,
     view: Option<Arc<View>>,
     /// The latest hello from each node.
@@ -163,8 +170,8 @@ pub struct Groups {
     options: Options,
     machines: Machines,
     settings: NodeSettings,
-    storage: NodeStorage,
-    pub(crate) activity: NodeActivity,
+    storage: SharedStorage,
+    pub(crate) activity: Arc<NodeActivity>,
     out: Outbox,
 }
 
@@ -212,7 +219,7 @@ impl Groups {
             coordinator: Coordinator::new(identity.life.clone(), identity.boot, options.fault),
             loss_watch: LossWatch::new(&*store, identity.seed),
             store,
-            replicas: BTreeMap::new(),
+            replicas: Replicas::default(),
             view: None,
             hellos: BTreeMap::new(),
             witnesses: Witnesses::default(),
@@ -235,8 +242,8 @@ impl Groups {
             exports: Exports::default(),
             logs: LogLimits::new(),
             settings: NodeSettings::default(),
-            storage: NodeStorage::new(prefixes),
-            activity: NodeActivity::default(),
+            storage: SharedStorage::new(prefixes),
+            activity: Arc::default(),
             out: Outbox::default(),
         };
         groups.settings.limits = limits;
@@ -256,7 +263,7 @@ impl Groups {
         now: u64,
     ) -> Result<(), Error> {
         if let Some(tombstone) = stored.tombstone {
-            self.storage.tombstones.insert(group_id, tombstone);
+            self.storage.lock().tombstones.insert(group_id, tombstone);
         }
         let Some(record) = stored.record else {
             if stored.has_log {
@@ -311,7 +318,7 @@ impl Groups {
         }
         let group_id = replica.raft.group_id();
         self.schedule.touched.insert(group_id);
-        self.replicas.insert(group_id, replica);
+        self.replicas.insert(Box::new(replica));
         self.route_reads();
     }
 
@@ -327,7 +334,7 @@ impl Groups {
     fn create(&mut self, group_id: GroupId, number: u64, now: u64) -> bool {
         let site = self.me.clone();
         let id = ReplicaId { site, number };
-        let prefix = self.storage.prefixes.allocate();
+        let prefix = self.storage.lock().prefixes.allocate();
         let opening = self.opening(
             group_id,
             ReplicaRecord::new(id, prefix),
@@ -441,8 +448,8 @@ impl Groups {
             replicas: count(|it| it.raft.has_data()),
             voters: count(|it| it.raft.votes()),
             leaders: count(Replica::leads),
-            expired_keys: self.activity.expiry.deleted_keys,
-            evicted_keys: self.activity.eviction.deleted_keys,
+            expired_keys: self.activity.expiry.deleted_keys(),
+            evicted_keys: self.activity.eviction.deleted_keys(),
             pending_purges: purges.sum(),
             log_bytes: self.logs.memory.used(),
         }
@@ -457,14 +464,15 @@ impl Groups {
         group_id: GroupId,
         run: impl FnOnce(&mut Replica, &mut ReplicaContext<'_>) -> T,
     ) -> Option<T> {
+        debug_assert!(self.schedule.mail.is_empty(), "mail is delivered first");
         let replica = self.replicas.get_mut(&group_id)?;
         self.schedule.touched.insert(group_id);
         let mut env = ReplicaContext {
             now,
             writer: replica.writer,
             out: &mut self.out,
-            storage: &mut self.storage,
-            activity: &mut self.activity,
+            storage: &self.storage,
+            activity: &self.activity,
             settings: &self.settings,
             view: self.view.as_deref(),
             change_bytes: self.change_space.limit(group_id),

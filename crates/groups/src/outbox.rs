@@ -105,6 +105,18 @@ impl Outbox {
         self.writes.push((by, batch, sync));
     }
 
+    /// Returns whether it has writes or snapshots, which the store must execute in order.
+    pub(crate) fn uses_store(&self) -> bool {
+        !self.writes.is_empty() || !self.snapshots.is_empty()
+    }
+
+    /// Removes the first write, unless a snapshot must precede it.
+    pub(crate) fn take_write(&mut self) -> Option<(Writer, Arc<Batch>)> {
+        let is_next = self.snapshots.is_empty() && !self.writes.is_empty();
+        let (by, batch, _) = is_next.then(|| self.writes.remove(0))?;
+        Some((by, batch))
+    }
+
     /// Queues a job for a worker thread.
     pub(crate) fn evaluate(&mut self, by: Writer, job: Job) {
         self.jobs.push((by, job));
@@ -131,6 +143,34 @@ impl Outbox {
     /// Makes the last message passed to [`Outbox::send`] wait for the delivery of notifications.
     pub(crate) fn delay_last_message(&mut self) {
         self.delayed.extend(self.messages.pop());
+    }
+
+    /// Adds the effects of another outbox after its own.
+    pub(crate) fn append(&mut self, other: Outbox) {
+        let Outbox {
+            letters,
+            inquiries,
+            messages,
+            snapshots,
+            writes,
+            jobs,
+            tasks,
+            later,
+            notifications,
+            delayed,
+        } = other;
+        for (to, letters) in letters {
+            self.letters.entry(to).or_default().extend(letters);
+        }
+        self.inquiries.extend(inquiries);
+        self.messages.extend(messages);
+        self.snapshots.extend(snapshots);
+        self.writes.extend(writes);
+        self.jobs.extend(jobs);
+        self.tasks.extend(tasks);
+        self.later.extend(later);
+        self.notifications.extend(notifications);
+        self.delayed.extend(delayed);
     }
 
     /// Moves the collected effects to `effects`, and messages for this node to `local`.

@@ -10,6 +10,7 @@
 //!
 //! [`Replica`] decides only the order of things, in these modules:
 //!
+//! - `mail`: the events that may arrive on any thread of a concurrent round.
 //! - `requests`: dispatches client requests.
 //! - `settle`: executes Raft's effects, and handles completed writes and tasks.
 //! - `apply` and `apply_machine`: apply committed entries.
@@ -65,6 +66,7 @@ pub(crate) mod leader;
 mod lifecycle;
 pub(crate) mod log_writer;
 mod machine;
+pub(crate) mod mail;
 pub(crate) mod pending;
 mod raft_node;
 mod read_publisher;
@@ -156,6 +158,9 @@ pub(crate) struct Replica {
     checkpointer: Checkpointer,
     pub(crate) digests: Digests,
     pub(crate) shard_changes: ShardChanges,
+    /// Estimates its next work: the size of its mail, halved whenever it has been settled. Commands
+    /// cause work again when they are committed and stored.
+    pub(crate) recent_bytes: usize,
     /// A reused buffer for Raft's effects.
     effects: Vec<Effect>,
 }
@@ -246,6 +251,7 @@ impl Replica {
             machine: MachineHost::default(),
             digests: Digests::default(),
             shard_changes: ShardChanges::new(now),
+            recent_bytes: 0,
             effects: Vec::new(),
         };
         replica

@@ -24,6 +24,7 @@ use serde::{Deserialize, Serialize};
 use client_writes::ClientWrites;
 use keyspace_commands::KeyspaceCommand;
 use script_call::flags_of;
+use slots::SlotSpan;
 
 #[doc(hidden)]
 pub use crate::compat::request_names::*;
@@ -118,6 +119,8 @@ pub struct EncodedRequest {
     pub(crate) client_writes: ClientWrites,
     /// The only replica that can serve it.
     pub(crate) holder: Option<Box<Holder>>,
+    /// The slots that it touches, if they have been computed.
+    pub(crate) reach: Option<SlotSpan>,
 }
 
 impl EncodedRequest {
@@ -151,6 +154,7 @@ impl EncodedRequest {
             is_long: traits.is_long,
             is_stale: traits.is_stale,
             holder: None,
+            reach: None,
             client_writes: Vec::new(),
         }
     }
@@ -212,6 +216,7 @@ impl EncodedPipeline {
             is_long: self.has_scripts,
             is_stale: false,
             holder: None,
+            reach: None,
             client_writes: Vec::new(),
         }
     }

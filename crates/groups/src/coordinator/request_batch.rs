@@ -99,7 +99,9 @@ impl RequestBatch {
         let others = self.all[1..].iter();
         others.for_each(|other| body.extend_from_slice(other.request.commands()));
         let client_writes = self.all.iter().flat_map(|it| &it.request.client_writes);
+        let spans = self.all.iter().map(|it| it.request.reach);
         let request = EncodedRequest {
+            reach: spans.reduce(|all, it| Some(all?.with(it?))).flatten(),
             client_writes: client_writes.copied().collect(),
             body: body.freeze(),
             commands: self.commands,
@@ -135,6 +137,21 @@ mod tests {
             keyspace: "strong".to_owned(),
             request: request.into(),
             until_ms: 1_000 + request_id,
+        }
+    }
+
+    #[test]
+    fn batch_has_the_slots_of_all_its_requests() {
+        for known in 0..=2 {
+            let mut all = [pending(1, &["get a"]), pending(2, &["get b"])];
+            for PendingRequest { request, .. } in &mut all[..known] {
+                request.record_slots(request.to_commands().iter());
+            }
+            let batches = RequestBatch::of(all.map(|it| (Some(BatchTarget::Unlisted), it)));
+            let mut request = batches[0].request();
+            assert_eq!(request.reach.is_some(), known == 2);
+            let decoded = Request::decode(request.body.clone()).unwrap();
+            assert_eq!(request.reach(), Some(decoded.reach()));
         }
     }
 

@@ -30,18 +30,17 @@ pub(super) enum Destination {
 impl Coordinator {
     /// Returns the group that has all keys of an ordinary request, according to the known routes.
     /// `None` if there is none, or if the request must be sent on its own.
-    pub(crate) fn group_of(
+    pub(super) fn group_of(
         &self,
         view: &View,
         keyspace: &str,
-        request: &EncodedRequest,
+        request: &mut EncodedRequest,
     ) -> Option<GroupId> {
         if request.is_alone {
             return None;
         }
         self.routes.only(view, keyspace).or_else(|| {
-            let SlotSpan::Slots(first, last) = Request::decode(request.body.clone())?.reach()
-            else {
+            let SlotSpan::Slots(first, last) = request.reach()? else {
                 return None;
             };
             let (group, (_, end)) = self.routes.find(view, keyspace, first)?;

@@ -2,6 +2,7 @@
 //! status.
 
 use std::collections::VecDeque;
+use std::mem::take;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Instant;
@@ -10,6 +11,7 @@ use rkv_storage::{Batch, DeferredWakeup, Job, Store, defer_wakeup};
 
 use super::inbox::Inbox;
 use super::inline::{self, Suspension, Work};
+use super::pool::Pool;
 use super::tasks::Tasks;
 use super::{Environment, GroupsStatus, Keys, MAX_EVENTS_PER_TURN, Order, Shared, lock};
 use crate::event::{Effect, Event, Writer};
@@ -19,6 +21,9 @@ use crate::job;
 /// An in-memory write is applied inline, and its effects are processed before other events. This is
 /// the maximum number of such rounds before other events get a turn.
 const MAX_INLINE_WRITE_ROUNDS: usize = 8;
+
+/// The number of callbacks that a thread of the pool takes at a time.
+const CALLBACKS_PER_ITEM: usize = 32;
 
 /// How long to wait for replicas to know whether they hold keys.
 const KEYS_TIMEOUT_MS: u64 = 2_000;
@@ -52,6 +57,7 @@ pub(super) struct EventLoop<S> {
     /// A reference to the enclosing driver state.
     work: Weak<dyn Work>,
     tasks: Arc<Tasks>,
+    pool: Pool,
     /// Pending queries for the keyspaces with keys, with their deadlines.
     asked_for_keys: Vec<(u64, Keys)>,
     started: Instant,
@@ -77,6 +83,7 @@ impl<S: Environment> EventLoop<S> {
     ) -> EventLoop<S> {
         EventLoop {
             groups,
+            pool: Pool::new(&store),
             store,
             env,
             inbox,
@@ -98,7 +105,9 @@ impl<S: Environment> EventLoop<S> {
     pub(super) fn turn(&mut self, orders: VecDeque<Order>) -> usize {
         // Read after the orders, so that no request is evaluated at a time before it was sent.
         let now = self.env.now_ms();
-        self.groups.activity.recorder.now_us = self.started.elapsed().as_micros() as u64;
+        let began = self.started.elapsed();
+        let recorder = &self.groups.activity.recorder;
+        recorder.set_time(began.as_micros() as u64);
         let mut requests = 0;
         let is_news = |order: &Order| {
             !matches!(
@@ -118,6 +127,7 @@ impl<S: Environment> EventLoop<S> {
                 }
                 Order::Keys(done) => self.asked_for_keys.push((now + KEYS_TIMEOUT_MS, done)),
                 Order::Statuses(done) => done(self.groups.glances().collect()),
+                Order::Cores(cores) => self.pool.max_helpers = cores.saturating_sub(1),
                 Order::End => self.is_over = true,
             }
         }
@@ -135,7 +145,7 @@ impl<S: Environment> EventLoop<S> {
             shared.reads.mark_reported();
             *lock(&shared.status) = GroupsStatus {
                 figures: groups.figures(),
-                metrics: groups.activity.recorder.metrics,
+                metrics: *groups.activity.recorder.metrics(),
                 reports: groups.reports(),
                 leaderless: groups.leaderless(now),
                 stopped: groups.stopped(),
@@ -146,6 +156,10 @@ impl<S: Environment> EventLoop<S> {
             };
         }
         self.record_turn(now);
+        let (elapsed, rounds) = (self.started.elapsed() - began, take(&mut self.pool.usage));
+        let mut serial = lock(&self.shared.serial_time);
+        serial.driver += elapsed.saturating_sub(rounds.elapsed);
+        serial.barrier += rounds.longest;
         requests
     }
 
@@ -195,7 +209,9 @@ impl<S: Environment> EventLoop<S> {
     fn settle(&mut self, now: u64) {
         let mut effects = Vec::new();
         for left in (0..MAX_INLINE_WRITE_ROUNDS).rev() {
-            self.groups.settle(now, &mut effects);
+            self.groups
+                .settle_with(now, &mut effects, Some(&mut self.pool));
+            let (helpers, mut results) = (self.pool.usage.helpers, Vec::<Vec<_>>::new());
             let mut has_written = false;
             for effect in effects.drain(..) {
                 match effect {
@@ -204,10 +220,20 @@ impl<S: Environment> EventLoop<S> {
                         self.groups.take(now, Event::Written { by, result });
                         has_written = true;
                     }
+                    Effect::Answer { ask, result } if helpers > 0 => match results.last_mut() {
+                        Some(last) if last.len() < CALLBACKS_PER_ITEM => last.push((ask, result)),
+                        _ => results.push(vec![(ask, result)]),
+                    },
                     effect => self.execute(effect),
                 }
             }
             self.writer_wakeups.clear();
+            if !results.is_empty() {
+                let shared = self.shared.clone();
+                self.pool.for_each(results, helpers, move |it| {
+                    shared.complete_all(it.drain(..))
+                });
+            }
             if !has_written {
                 return;
             }

@@ -10,6 +10,7 @@ use super::Groups;
 use crate::coordinator::request_batch::PendingRequest;
 use crate::event::{Effect, Event, Writer};
 use crate::replica::Replica;
+use crate::replica::mail::Mail;
 use crate::replica::pending::Arrival;
 
 impl Groups {
@@ -24,6 +25,15 @@ impl Groups {
         if !matches!(event, Event::Clock(_) | Event::ClockReading(_)) {
             self.schedule.record_activity(now);
         }
+        if !matches!(
+            event,
+            Event::Ask { .. }
+                | Event::Heard { .. }
+                | Event::Written { .. }
+                | Event::LocalReads { .. }
+        ) {
+            self.deliver_mail(now);
+        }
         match event {
             Event::Heard {
                 from,
@@ -33,9 +43,12 @@ impl Groups {
             Event::Written {
                 by: Writer::Plots,
                 result,
-            } => self.storage.prefixes.batch_written(now, &result),
-            Event::Written { by, result } => {
-                self.with_writer(now, by, |replica, env| replica.batch_written(&result, env))
+            } => self.storage.lock().prefixes.batch_written(now, &result),
+            Event::Written {
+                by: by @ Writer::Replica(group_id, _),
+                result,
+            } => {
+                self.queue_mail(group_id, Mail::Written(by, result));
             }
             Event::Opened { by, to, entries } => self.with_writer(now, by, |replica, env| {
                 replica.scan_opened(&to, entries, env)
@@ -70,7 +83,7 @@ impl Groups {
             }
             Event::LocalReads { round: None } => {}
             Event::LocalReads { round: Some(group) } => {
-                self.with(now, group, |replica, _| replica.raft.contact_followers(now));
+                self.queue_mail(group, Mail::ReadRound);
             }
             Event::Subscribers(subscribers) => self.settings.subscribers = Some(subscribers),
             Event::Delivered(replies) => {
@@ -144,7 +157,14 @@ impl Groups {
         mut body: Bytes,
     ) {
         if self.removed_nodes.speaks(now, &from) {
+            self.deliver_mail(now);
             self.set_liveness(now, &from, true);
+        }
+        if !matches!(
+            message,
+            GroupMessage::Letters(_) | GroupMessage::Ask { .. } | GroupMessage::Answer { .. }
+        ) {
+            self.deliver_mail(now);
         }
         match message {
             GroupMessage::Letters(letters) => {
@@ -165,20 +185,15 @@ impl Groups {
                 self.relays.request_came(&from, via);
                 let to = from.clone();
                 let request = (id.boot, id.number);
-                let taken = self.with(now, group, |replica, env| {
-                    replica.receive_request(
-                        Arrival {
-                            from,
-                            id,
-                            attempt,
-                            part,
-                            body,
-                            client_writes,
-                        },
-                        env,
-                    );
-                });
-                if taken.is_none() {
+                let arrival = Arrival {
+                    from,
+                    id,
+                    attempt,
+                    part,
+                    body,
+                    client_writes,
+                };
+                if !self.queue_mail(group, Mail::Request(arrival)) {
                     let reply = match self.shards.heir(group) {
                         Some(heir) => GroupReply::WrongShard {
                             slots: (0, 0),
@@ -235,9 +250,15 @@ impl Groups {
             to,
             message,
         } = letter;
-        let tombstone = self.storage.tombstones.get(&group);
-        let is_over = tombstone.is_some_and(|tombstone| tombstone.is_over);
-        if is_over && message == Message::Inquire {
+        let is_over = |it: &ReplicaTombstone| it.is_over;
+        if message == Message::Inquire
+            && self
+                .storage
+                .lock()
+                .tombstones
+                .get(&group)
+                .is_some_and(is_over)
+        {
             let nobody = ReplicaId {
                 site: self.me.clone(),
                 number: 0,
@@ -264,13 +285,21 @@ impl Groups {
     /// Delivers a Raft message to its replica. Returns `false` if `body` lacks its entries, and
     /// therefore those of all later messages.
     fn read(&mut self, now: u64, mut letter: RaftEnvelope, body: &mut Bytes) -> bool {
-        let is_whole = letter.message.put_bodies(body);
-        if is_whole && self.shards.is_founded(letter.group) {
-            self.shards.keep(letter);
-        } else if is_whole {
-            self.deliver(now, letter);
+        if !letter.message.put_bodies(body) {
+            return false;
         }
-        is_whole
+        if self.shards.is_founded(letter.group) {
+            self.shards.keep(letter);
+        } else if !matches!(
+            letter.message,
+            Message::Append(_) | Message::Appended { .. }
+        ) {
+            self.deliver_mail(now);
+            self.deliver(now, letter);
+        } else if self.is_here(now, letter.group, letter.to.as_ref()) {
+            self.queue_mail(letter.group, Mail::Replication(letter.from, letter.message));
+        }
+        true
     }
 
     /// Returns whether the addressed replica exists, creating an empty one if it never has. A `to`
@@ -293,12 +322,17 @@ impl Groups {
             // A wiped store has a new identity and knows nothing of its predecessor's votes.
             return false;
         }
-        match ReplicaTombstone::receive(self.storage.tombstones.get(&group_id), here, to.number) {
+        let storage = self.storage.lock();
+        let delivery =
+            ReplicaTombstone::receive(storage.tombstones.get(&group_id), here, to.number);
+        drop(storage);
+        match delivery {
             Delivery::Deliver => true,
             Delivery::Drop => false,
             // This node would exit before the group could remove the new replica again.
             Delivery::Create if view.is_some_and(|view| view.lets_go) || self.leaves => false,
             Delivery::Create => {
+                self.deliver_mail(now);
                 let is_made = self.create(group_id, to.number, now);
                 // It may become leader before the next view arrives.
                 self.update_targets(now);
@@ -309,7 +343,7 @@ impl Groups {
 
     fn set_clock(&mut self, now: u64, reading: Option<ClockReading>) {
         self.clock = reading;
-        for (group_id, replica) in &mut self.replicas {
+        for (group_id, replica) in self.replicas.iter_mut() {
             if replica.set_clock(now, reading) {
                 self.schedule.touched.insert(*group_id);
             }

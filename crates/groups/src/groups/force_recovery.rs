@@ -275,7 +275,8 @@ impl Groups {
         let prefix = record.prefix;
         let opening = self.opening(next, ReplicaRecord::new(id, prefix), saved.clone());
         let mut replica = Replica::open(self.store.clone(), opening, now)?;
-        let tombstone = self.storage.tombstones.entry(old).or_default();
+        let mut storage = self.storage.lock();
+        let tombstone = storage.tombstones.entry(old).or_default();
         tombstone.is_over = true;
         let predecessor = Predecessor {
             group_id: old,
@@ -284,6 +285,7 @@ impl Groups {
             chunks: stored.chunks,
         };
         replica.take_over(&saved, predecessor);
+        drop(storage);
         self.remove(old);
         self.add(replica, now);
         self.update_targets(now);

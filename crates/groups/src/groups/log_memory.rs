@@ -32,9 +32,17 @@ impl LogMemory {
     }
 
     /// Returns the limit for a replica whose log has `bytes`.
-    pub(super) fn limit_for(&self, bytes: usize) -> usize {
+    fn limit_for(&self, bytes: usize) -> usize {
         let others = self.used.saturating_sub(bytes);
         self.limit.saturating_sub(others).max(self.equal_share())
+    }
+
+    /// Like [`LogMemory::limit_for`], for one of several replicas that grow at the same time. They
+    /// divide the free memory.
+    pub(super) fn limit_among(&self, replicas: usize, bytes: usize) -> usize {
+        let free = self.limit.saturating_sub(self.used);
+        let reserved = free - free / replicas;
+        (self.limit_for(bytes) - reserved).max(self.equal_share())
     }
 
     fn equal_share(&self) -> usize {
@@ -97,12 +105,12 @@ impl Groups {
     /// Limits the memory for old values that [snapshots](crate::export::frozen) still need.
     /// Initially there is no limit.
     pub fn limit_snapshots(&mut self, bytes: usize) {
-        self.storage.frozen.max_bytes = bytes;
+        self.storage.lock().frozen.max_bytes = bytes;
     }
 
     /// Returns the number of open snapshots, and the memory of their old values.
     pub fn snapshots(&self) -> (usize, usize) {
-        self.storage.frozen.usage()
+        self.storage.lock().frozen.usage()
     }
 
     /// Lets leaders archive compacted entries in the store for lagging followers. The archives may
@@ -117,6 +125,22 @@ impl Groups {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn concurrent_replicas_do_not_borrow_the_same_memory() {
+        let mut memory = LogMemory::new(1_000);
+        for number in 0..10 {
+            memory.record(
+                GroupId {
+                    number,
+                    ..crate::replica::fixtures::GROUP
+                },
+                20,
+            );
+        }
+        let limits = [1, 2, 10].map(|replicas| memory.limit_among(replicas, 20));
+        assert_eq!(limits, [820, 420, 100]);
+    }
 
     fn group(number: u64) -> GroupId {
         GroupId {

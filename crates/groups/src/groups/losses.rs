@@ -100,6 +100,7 @@ impl Groups {
         }
         let losses = losses.clone();
         for loss in losses.pending(Owner::Groups) {
+            self.deliver_mail(now);
             let mut is_recorded = true;
             self.with_each(now, |it, env| is_recorded &= it.handle_loss(&loss, env));
             let has_metadata = METADATA_RANGES
@@ -129,8 +130,8 @@ impl Groups {
     /// Returns whether the tombstones are durably restored. Call it only while all replicas have
     /// completed their restores, so that none has a tombstone in its write queue.
     fn restore_tombstones(&mut self, now: u64, loss: &Loss) -> bool {
-        let all = self
-            .storage
+        let storage = self.storage.lock();
+        let all = storage
             .tombstones
             .iter()
             .map(|(id, it)| (layout::row(*id, Row::Stone), it));
@@ -139,6 +140,7 @@ impl Groups {
             ops: lost.map(|(key, it)| Op::Put(key, to_msgpack(it))).collect(),
             without_values: true,
         };
+        drop(storage);
         if batch.is_empty() {
             return true;
         }

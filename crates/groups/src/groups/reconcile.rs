@@ -61,7 +61,7 @@ impl Groups {
         } else {
             self.coordinator.retry_outages(now);
         }
-        for (group_id, replica) in &mut self.replicas {
+        for (group_id, replica) in self.replicas.iter_mut() {
             let node = node.clone();
             replica.take(now, RaftEvent::Peer { node, is_up });
             self.schedule.touched.insert(*group_id);
@@ -96,7 +96,12 @@ impl Groups {
             if !self.is_kept(now, group_id, view) {
                 continue;
             }
-            self.storage.tombstones.entry(group_id).or_default().is_over = true;
+            self.storage
+                .lock()
+                .tombstones
+                .entry(group_id)
+                .or_default()
+                .is_over = true;
             self.recovery.successions.remove(&group_id);
             self.with(now, group_id, |replica, env| {
                 if !replica.raft.has_left() {
@@ -133,7 +138,7 @@ impl Groups {
         {
             let group_id = ring_group.group;
             let is_known = self.replicas.contains_key(&group_id)
-                || self.storage.tombstones.contains_key(&group_id)
+                || self.storage.lock().tombstones.contains_key(&group_id)
                 || self.recovery.is_successor(group_id);
             if is_known {
                 continue;

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rkv_raft::GroupId;
 
+use crate::replica::mail::Mail;
+
 /// Interval of periodic maintenance, which handles lost messages and unsynced state.
 const MAINTENANCE_MS: u64 = 1_000;
 /// The same interval while the node is idle.
@@ -15,6 +17,8 @@ const IDLE_REPLICA_MAINTENANCE_S: u64 = 16;
 pub(super) struct Schedule {
     /// Replicas that need to be settled now.
     pub(super) touched: BTreeSet<GroupId>,
+    /// The events that await them, in order of arrival.
+    pub(super) mail: Vec<(GroupId, Mail)>,
     /// When each replica is to be settled.
     timers: BTreeSet<(u64, GroupId)>,
     due_of: BTreeMap<GroupId, u64>,

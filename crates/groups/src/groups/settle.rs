@@ -6,7 +6,9 @@ use std::sync::Arc;
 use rkv_raft::GroupId;
 
 use super::Groups;
+use super::step::Executor;
 use crate::event::{Effect, Writer};
+use crate::replica::Replica;
 use crate::store::layout;
 
 impl Groups {
@@ -22,7 +24,7 @@ impl Groups {
     pub fn due(&self) -> u64 {
         let others = [
             self.coordinator.due(),
-            self.storage.prefixes.due(),
+            self.storage.lock().prefixes.due(),
             self.schedule.next_timer(),
             self.shards.step_at,
         ];
@@ -32,10 +34,22 @@ impl Groups {
 
     /// Appends the effects of all events processed so far.
     pub fn settle(&mut self, now: u64, effects: &mut Vec<Effect>) {
+        self.settle_with(now, effects, None);
+    }
+
+    /// Like [`Groups::settle`], but lets `executor` settle several replicas concurrently.
+    #[doc(hidden)]
+    pub fn settle_with(
+        &mut self,
+        now: u64,
+        effects: &mut Vec<Effect>,
+        mut executor: Option<&mut dyn Executor>,
+    ) {
         let first_effect = effects.len();
         self.watch_space(now);
         self.watch_losses(now);
         if now >= self.schedule.maintenance_at {
+            self.deliver_mail(now);
             let had_activity = self.schedule.take_activity();
             self.run_maintenance(now, effects);
             self.step_shards(now, effects);
@@ -47,13 +61,20 @@ impl Groups {
             let is_calm = !had_activity && self.rest() && self.policy.rests() && no_key_ends();
             self.schedule.finish_maintenance(now, is_calm);
         } else if self.shards.step_at.is_some_and(|at| now >= at) {
+            self.deliver_mail(now);
             self.step_shards(now, effects);
         }
         self.schedule.fire_timers(now);
         let mut local = VecDeque::new();
         loop {
+            if let Some(executor) = &mut executor {
+                self.run_round(now, effects, *executor);
+            }
+            self.deliver_mail(now);
             while let Some(group_id) = self.schedule.touched.pop_first() {
-                self.settle_one(now, group_id, effects);
+                self.before_settling(group_id, 1);
+                self.with(now, group_id, Replica::settle);
+                self.after_settling(now, group_id, effects);
             }
             let view = self.view.as_deref();
             self.coordinator
@@ -74,8 +95,9 @@ impl Groups {
         }
         let new_effects = &mut effects[first_effect..];
         self.relays.reroute(&self.me.node, new_effects);
-        self.storage.frozen.release(&mut self.storage.prefixes);
-        if let Some(batch) = self.storage.prefixes.step(now) {
+        let storage = &mut *self.storage.lock();
+        storage.frozen.release(&mut storage.prefixes);
+        if let Some(batch) = storage.prefixes.step(now) {
             effects.push(Effect::Write {
                 by: Writer::Plots,
                 batch: Arc::new(batch),
@@ -84,22 +106,35 @@ impl Groups {
         }
     }
 
-    fn settle_one(&mut self, now: u64, group_id: GroupId, effects: &mut Vec<Effect>) {
-        if self.is_full && self.replicas.contains_key(&group_id) {
-            // Its voters may have changed, or it is new.
-            let space = self.space_of(group_id);
-            self.with(now, group_id, |replica, _| replica.set_space(space));
+    /// Sets the limits of a replica, which is one of `concurrent` that are settled together.
+    pub(super) fn before_settling(&mut self, group_id: GroupId, concurrent: usize) {
+        // Its voters may have changed, or it is new.
+        let needs_space = self.is_full && self.replicas.contains_key(&group_id);
+        let space = needs_space.then(|| self.space_of(group_id));
+        let Some(replica) = self.replicas.get_mut(&group_id) else {
+            return;
+        };
+        if let Some(space) = space {
+            replica.set_space(space);
         }
-        if let Some(replica) = self.replicas.get_mut(&group_id) {
-            let (format, raft) = (replica.state().shard.format(), &mut replica.raft);
-            raft.set_log_limit(self.logs.memory.limit_for(raft.log_bytes()));
-            raft.set_archive_limit(self.logs.archives.limit_for(raft.archive_bytes()), format);
-        }
-        let new_leader = self.with(now, group_id, |replica, env| {
-            replica.settle(env);
-            replica.raft.take_new_leader()
-        });
-        if let Some(leader) = new_leader.flatten() {
+        let (format, raft) = (replica.state().shard.format(), &mut replica.raft);
+        let (memory, archives) = (&self.logs.memory, &self.logs.archives);
+        raft.set_log_limit(memory.limit_among(concurrent, raft.log_bytes()));
+        raft.set_archive_limit(
+            archives.limit_among(concurrent, raft.archive_bytes()),
+            format,
+        );
+    }
+
+    /// Updates the node-wide components from a replica that has been settled.
+    pub(super) fn after_settling(
+        &mut self,
+        now: u64,
+        group_id: GroupId,
+        effects: &mut Vec<Effect>,
+    ) {
+        let replica = self.replicas.get_mut(&group_id);
+        if let Some(leader) = replica.and_then(|it| it.raft.take_new_leader()) {
             self.coordinator.leader_changed(now, group_id, &leader);
         }
         self.write_children(now, group_id);

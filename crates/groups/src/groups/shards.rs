@@ -104,8 +104,10 @@ impl Groups {
     /// Returns whether the new group can be created here, which requires that at most an empty
     /// replica of it exists. That replica is stopped, and its vote stays on disk.
     fn may_found(&mut self, now: u64, group: GroupId, id: &ReplicaId) -> bool {
-        let tombstone = self.storage.tombstones.get(&group);
+        let storage = self.storage.lock();
+        let tombstone = storage.tombstones.get(&group);
         let has_left = tombstone.is_some_and(|it| it.is_over || it.left.contains(&id.number));
+        drop(storage);
         if has_left || self.shards.is_founded(group) {
             return false;
         }
@@ -123,8 +125,10 @@ impl Groups {
     pub(super) fn open_children(&mut self, now: u64) -> bool {
         let is_written =
             |group_id: &GroupId| self.replicas.get(group_id).is_none_or(Replica::is_written);
-        let children = &mut self.storage.ready_children;
+        let mut storage = self.storage.lock();
+        let children = &mut storage.ready_children;
         let ready = Vec::from_iter(children.extract_if(.., |(group_id, _)| is_written(group_id)));
+        drop(storage);
         let is_any = !ready.is_empty();
         for (group_id, timeline) in ready {
             if let Err(error) = self.open_one(group_id, timeline, now) {
@@ -479,7 +483,12 @@ impl Groups {
             return;
         };
         self.shards.heirs.insert(group_id, heir);
-        self.storage.tombstones.entry(group_id).or_default().is_over = true;
+        self.storage
+            .lock()
+            .tombstones
+            .entry(group_id)
+            .or_default()
+            .is_over = true;
         self.with(now, group_id, Replica::leave);
     }
 }

@@ -18,6 +18,7 @@ impl Groups {
         let is_blind = self.options.fault.active() == Fault::FullStoreBlocksGroup;
         let is_full = !is_blind && self.store.refusal().is_some();
         if std::mem::replace(&mut self.is_full, is_full) != is_full {
+            self.deliver_mail(now);
             self.send_hellos(true);
             self.review_space(now);
         }

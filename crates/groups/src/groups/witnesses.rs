@@ -129,7 +129,7 @@ impl Groups {
         self.guard_all_votes();
         // A quiesced leader would not notice that the member has lost entries, or its replica.
         let lasts = BTreeMap::from_iter(holds.iter().map(|it| (it.group, it.last.index)));
-        for (group_id, replica) in &mut self.replicas {
+        for (group_id, replica) in self.replicas.iter_mut() {
             let last = lasts.get(group_id).copied().unwrap_or(0);
             if replica.raft.wake_if_behind(now, from, last) {
                 self.schedule.touched.insert(*group_id);

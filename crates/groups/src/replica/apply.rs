@@ -244,7 +244,7 @@ impl Replica {
             self.reads.record_writes(writes);
             self.publisher
                 .record_writes(self.state.applied.index, writes);
-            let frozen = &env.storage.frozen;
+            let frozen = &env.storage.lock().frozen;
             frozen.before_writing(&self.state.prefix_map, writes);
         }
     }
@@ -252,7 +252,8 @@ impl Replica {
     /// Deletes all keys by switching to a new prefix.
     pub(super) fn flush(&mut self, batch: &mut Batch, env: &mut ReplicaContext<'_>) {
         self.write_queue.abandon(self.state.prefix_map.keys());
-        self.state.move_to(env.storage.prefixes.allocate(), batch);
+        self.state
+            .move_to(env.storage.lock().prefixes.allocate(), batch);
         self.state.applied.keys = 0;
         self.frozen_reads.record_change(self.state.applied.index);
     }
@@ -371,7 +372,7 @@ impl Replica {
             .shard
             .absorb(plan_id, state.applied.time_ms, right, shard);
         let mut prefix_map = (*state.prefix_map).clone();
-        prefix_map.extend(shard.end, env.storage.prefixes.allocate());
+        prefix_map.extend(shard.end, env.storage.lock().prefixes.allocate());
         state.prefix_map = Arc::new(prefix_map);
         let mut log = sealed.head.changes.as_deref().cloned();
         if env.fault.active() == Fault::MergeDropsChanges {

@@ -1,10 +1,12 @@
 //! The node-wide state that replicas share, and through which they emit their effects.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use rkv_messages::groups::Hello;
-use rkv_raft::{Fault, GroupId, ReplicaTombstone};
+use rkv_raft::{CommandId, Fault, GroupId, ReplicaTombstone};
 use rkv_ring::NodeName;
 use rkv_types::{EventClasses, Limits};
 
@@ -23,22 +25,22 @@ use crate::store::prefixes::Prefixes;
 use crate::store::read_guard::ReadGuard;
 use crate::task::{ShouldYield, Task, TaskLength};
 
-/// The node-wide state that a replica uses while it handles an event.
+/// The node-wide state that a replica uses while it handles an event. Other replicas may use all
+/// of it concurrently, except `out`.
 pub(crate) struct ReplicaContext<'a> {
     pub(crate) now: u64,
     /// The replica that handles the event. The results of its writes, jobs and tasks return to it.
     pub(crate) writer: Writer,
     pub(crate) out: &'a mut Outbox,
-    pub(crate) storage: &'a mut NodeStorage,
-    pub(crate) activity: &'a mut NodeActivity,
+    pub(crate) storage: &'a SharedStorage,
+    pub(crate) activity: &'a NodeActivity,
     pub(crate) settings: &'a NodeSettings,
     pub(crate) view: Option<&'a View>,
     /// The limit on each change log.
     pub(crate) change_bytes: u64,
     /// The latest hello from each node.
     pub(crate) hellos: &'a BTreeMap<NodeName, Hello>,
-    /// The requests of this node's clients.
-    pub(crate) coordinator: &'a Coordinator,
+    pub(crate) coordinator: &'a dyn LocalRequests,
     /// The guard of the replica's state.
     pub(crate) guard: Arc<ReadGuard>,
     pub(crate) fault: Fault,
@@ -84,6 +86,34 @@ impl<'a> ReplicaContext<'a> {
     }
 }
 
+/// The requests of this node's clients.
+pub(crate) trait LocalRequests {
+    /// See [`Coordinator::has_client`].
+    fn has_client(&self, id: &CommandId) -> bool;
+    /// See [`Coordinator::is_confined`].
+    fn is_confined(&self, now: u64, id: &CommandId) -> bool;
+}
+
+impl LocalRequests for Coordinator {
+    fn has_client(&self, id: &CommandId) -> bool {
+        Coordinator::has_client(self, id)
+    }
+
+    fn is_confined(&self, now: u64, id: &CommandId) -> bool {
+        Coordinator::is_confined(self, now, id)
+    }
+}
+
+impl LocalRequests for Mutex<Coordinator> {
+    fn has_client(&self, id: &CommandId) -> bool {
+        self.lock().is_ok_and(|it| it.has_client(id))
+    }
+
+    fn is_confined(&self, now: u64, id: &CommandId) -> bool {
+        self.lock().is_ok_and(|it| it.is_confined(now, id))
+    }
+}
+
 /// The settings of evaluations. Replicas only read them.
 #[derive(Default)]
 pub(crate) struct NodeSettings {
@@ -104,15 +134,24 @@ pub(crate) struct NodeStorage {
     pub(crate) ready_children: Vec<(GroupId, Timeline)>,
 }
 
-impl NodeStorage {
-    pub(crate) fn new(prefixes: Prefixes) -> NodeStorage {
-        NodeStorage {
+/// A handle to the [`NodeStorage`].
+#[derive(Clone)]
+pub(crate) struct SharedStorage(Arc<Mutex<NodeStorage>>);
+
+impl SharedStorage {
+    pub(crate) fn new(prefixes: Prefixes) -> SharedStorage {
+        SharedStorage(Arc::new(Mutex::new(NodeStorage {
             prefixes,
             frozen: FrozenStates::new(usize::MAX),
             tombstones: BTreeMap::new(),
             disk_load: DiskLoad::default(),
             ready_children: Vec::new(),
-        }
+        })))
+    }
+
+    pub(crate) fn lock(&self) -> MutexGuard<'_, NodeStorage> {
+        // A panic in any replica ends the driver.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -129,11 +168,31 @@ pub(crate) struct NodeActivity {
 /// The state of expiry, or of eviction, that a node's groups share.
 #[derive(Debug, Default)]
 pub(crate) struct NodeReclaim {
-    /// No group takes a background step before this time, so the driver handles its events between
-    /// any two.
-    pub(super) next_step_at: u64,
-    /// The number of keys that this node has deleted as a leader.
-    pub(crate) deleted_keys: u64,
+    next_step_at: AtomicU64,
+    deleted_keys: AtomicU64,
+}
+
+impl NodeReclaim {
+    /// Returns the earliest time for a background step of any group, so that the driver handles its
+    /// events between two steps. In a concurrent round, each thread may take one.
+    pub(super) fn next_step_at(&self) -> u64 {
+        self.next_step_at.load(Relaxed)
+    }
+
+    pub(super) fn record_step(&self, now: u64) {
+        self.next_step_at.store(now + 1, Relaxed);
+    }
+
+    /// Returns the number of keys that this node has deleted as a leader.
+    pub(crate) fn deleted_keys(&self) -> u64 {
+        self.deleted_keys.load(Relaxed)
+    }
+
+    pub(super) fn add_deleted(&self, keys: u64) {
+        if keys > 0 {
+            self.deleted_keys.fetch_add(keys, Relaxed);
+        }
+    }
 }
 
 /// The size from which an entry counts towards the [`DiskLoad`].

@@ -15,7 +15,7 @@ use rkv_storage::store::direct::Direct;
 use rkv_storage::{Faults, Store};
 
 use super::TaskOutput;
-use super::context::{NodeActivity, NodeSettings, NodeStorage, ReplicaContext};
+use super::context::{NodeActivity, NodeSettings, ReplicaContext, SharedStorage};
 use super::pending::{Arrival, LeaderRequest, PendingRequests};
 use super::raft_node::RaftNode;
 use super::request_context::RequestContext;
@@ -39,7 +39,7 @@ pub(crate) const GROUP: GroupId = GroupId {
     generation: 1,
 };
 
-pub(super) fn replica_id(node: &str) -> ReplicaId {
+pub(crate) fn replica_id(node: &str) -> ReplicaId {
     let site = StoreAddress {
         node: node.into(),
         store: StoreId(1),
@@ -80,7 +80,7 @@ pub(super) struct TestNode {
     pub(super) settings: NodeSettings,
     pub(super) store: Arc<dyn Store>,
     pub(super) guard: Arc<ReadGuard>,
-    pub(super) storage: NodeStorage,
+    pub(super) storage: SharedStorage,
     activity: NodeActivity,
     out: Outbox,
     hellos: BTreeMap<NodeName, Hello>,
@@ -96,7 +96,7 @@ impl TestNode {
             settings: NodeSettings::default(),
             activity: NodeActivity::default(),
             guard: ReadGuard::new(store.clone()),
-            storage: NodeStorage::new(Prefixes::open(store.clone(), std::iter::empty()).unwrap()),
+            storage: SharedStorage::new(Prefixes::open(store.clone(), std::iter::empty()).unwrap()),
             store,
             out: Outbox::default(),
             hellos: BTreeMap::new(),
@@ -109,8 +109,8 @@ impl TestNode {
             now: self.now,
             writer: Writer::Replica(GROUP, 1),
             out: &mut self.out,
-            storage: &mut self.storage,
-            activity: &mut self.activity,
+            storage: &self.storage,
+            activity: &self.activity,
             settings: &self.settings,
             view: None,
             change_bytes: u64::MAX,
@@ -124,7 +124,7 @@ impl TestNode {
     pub(super) fn empty_state(&mut self) -> State {
         State::open(
             self.store.clone(),
-            self.storage.prefixes.allocate(),
+            self.storage.lock().prefixes.allocate(),
             Machines::default(),
         )
         .unwrap()

@@ -300,7 +300,8 @@ fn freeze(
     if cx.state.shard.mirror.is_loading() {
         return Contents::Lost("the keyspace is still being loaded".to_owned());
     }
-    match cx.env.storage.frozen.freeze(cx.state) {
+    let frozen = cx.env.storage.lock().frozen.freeze(cx.state);
+    match frozen {
         Ok(state) => Contents::Keys(state, Box::new(read_context(false, leader, cx))),
         Err(error) => Contents::Lost(error.to_string()),
     }

@@ -76,7 +76,7 @@ impl LogWriter {
             Record::Vote(vote) => queue.write([put(group_id, Row::Vote, &vote)], false),
             Record::Base(base) => queue.write([put(group_id, Row::Base, &base)], false),
             Record::Entry { index, bytes } => {
-                env.storage.disk_load.add_entry(env.now, bytes.len());
+                env.storage.lock().disk_load.add_entry(env.now, bytes.len());
                 let is_chunked = is_large(&bytes, &env.settings.limits) && format >= Format::V2;
                 let chunk_bytes = is_chunked.then_some(env.settings.limits.chunk_bytes);
                 self.write_entry(index, bytes, chunk_bytes, queue);
@@ -143,10 +143,11 @@ impl LogWriter {
         queue: &mut WriteQueue,
         env: &mut ReplicaContext<'_>,
     ) {
-        let tombstone = env.storage.tombstones.entry(self.group_id).or_default();
+        let tombstones = &mut env.storage.lock().tombstones;
+        let tombstone = tombstones.entry(self.group_id).or_default();
         tombstone.left.extend(number);
         match env.fault.active() {
-            Fault::NoStones => drop(env.storage.tombstones.remove(&self.group_id)),
+            Fault::NoStones => drop(tombstones.remove(&self.group_id)),
             _ => queue.write([put(self.group_id, Row::Stone, tombstone)], false),
         }
         queue.write(delete_replica(self.group_id), false);

@@ -204,8 +204,7 @@ impl RaftNode {
             );
         }
         let (last, commit) = (self.last(), self.commit());
-        self.observer
-            .advance(last, commit, &mut env.activity.recorder);
+        self.observer.advance(last, commit, &env.activity.recorder);
     }
 
     /// Returns the Raft state machine for calls other than events.
@@ -337,11 +336,11 @@ impl RaftNode {
                     target: "rkv_groups::replica::status",
                     group, "became the leader of a Raft group"
                 );
-                self.observer.lead(term, last, &mut env.activity.recorder);
+                self.observer.lead(term, last, &env.activity.recorder);
             }
             Role::Follower { leader } => {
                 self.observer
-                    .follow(term, leader.is_some(), &mut env.activity.recorder)
+                    .follow(term, leader.is_some(), &env.activity.recorder)
             }
         }
     }

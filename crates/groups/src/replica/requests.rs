@@ -28,7 +28,7 @@ use crate::request::keyspace_commands::MachineOp;
 
 impl Replica {
     /// Handles a request from a coordinator.
-    pub(crate) fn receive_request(&mut self, arrival: Arrival, env: &mut ReplicaContext<'_>) {
+    pub(super) fn receive_request(&mut self, arrival: Arrival, env: &mut ReplicaContext<'_>) {
         if let Some((id, request)) = self.pending.find(&arrival.id) {
             // A retry of a pending request.
             let has_job = self.leader.as_ref().is_some_and(Leader::has_job) || self.reads.is_busy();

@@ -39,8 +39,9 @@ impl Replica {
     /// Executes the effects of all events so far, and submits the next write batch.
     pub(crate) fn settle(&mut self, env: &mut ReplicaContext<'_>) {
         let now = env.now;
+        self.recent_bytes /= 2;
         if self.raft.due().is_some_and(|due| due <= now) {
-            let allowance_ms = env.storage.disk_load.allowance_ms(now);
+            let allowance_ms = env.storage.lock().disk_load.allowance_ms(now);
             self.raft.group_mut().set_disk_allowance_ms(allowance_ms);
             self.raft.take(now, Event::Tick);
         }
@@ -243,7 +244,7 @@ impl Replica {
     }
 
     /// Handles the result of the in-flight write batch.
-    pub(crate) fn batch_written(
+    pub(super) fn batch_written(
         &mut self,
         result: &Result<(), Error>,
         env: &mut ReplicaContext<'_>,
@@ -276,7 +277,7 @@ impl Replica {
                     self.checkpointer
                         .write_page(prefix, state, raft, &mut self.write_queue)
                 }
-                After::Abandoned(range) => env.storage.frozen.abandoned(range),
+                After::Abandoned(range) => env.storage.lock().frozen.abandoned(range),
                 After::MarkedLost(prefix) => {
                     if state.prefix_map.notes == prefix && !self.write_queue.has(&action) {
                         state.condition = Condition::Lost;
@@ -285,7 +286,7 @@ impl Replica {
                 After::Restored(loss_id) => self.restores.finish(loss_id),
                 After::ChildWritten(group) => {
                     let timeline = self.timeline.for_child(now, self.log_state(now));
-                    env.storage.ready_children.push((group, timeline));
+                    env.storage.lock().ready_children.push((group, timeline));
                 }
             }
         }
@@ -351,7 +352,7 @@ impl Replica {
         match output {
             ExclusiveOutput::Checkpoint(serialized) => {
                 let (state, queue) = (&mut self.state, &mut self.write_queue);
-                let prefixes = &mut env.storage.prefixes;
+                let prefixes = &mut env.storage.lock().prefixes;
                 self.checkpointer
                     .write(serialized, state, &self.raft, queue, prefixes);
             }

@@ -40,12 +40,12 @@ impl ReplicaStats {
 
     pub(super) fn count_expired(&mut self, keys: u64, env: &mut ReplicaContext<'_>) {
         self.expired_keys += keys;
-        env.activity.expiry.deleted_keys += keys;
+        env.activity.expiry.add_deleted(keys);
     }
 
     pub(super) fn count_evicted(&mut self, keys: u64, env: &mut ReplicaContext<'_>) {
         self.evicted_keys += keys;
-        env.activity.eviction.deleted_keys += keys;
+        env.activity.eviction.add_deleted(keys);
     }
 
     /// Returns the counters, without the fields that only a leader knows.
@@ -75,11 +75,11 @@ mod tests {
         stats.count_evicted(3, &mut env);
         let report = stats.report();
         assert_eq!(
-            (report.expired_keys, env.activity.expiry.deleted_keys),
+            (report.expired_keys, env.activity.expiry.deleted_keys()),
             (2, 2)
         );
         assert_eq!(
-            (report.evicted_keys, env.activity.eviction.deleted_keys),
+            (report.evicted_keys, env.activity.eviction.deleted_keys()),
             (3, 3)
         );
     }

@@ -5,8 +5,8 @@ use rkv_messages::machine_keys::KeyRange;
 use rkv_resp::{CommandError, integer};
 use rkv_ring::Slot;
 
-use crate::request::Request;
 use crate::request::keyspace_commands::KeyspaceCommand;
+use crate::request::{EncodedRequest, Request};
 
 /// The slots that commands touch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -20,7 +20,7 @@ pub(crate) enum SlotSpan {
 }
 
 impl SlotSpan {
-    fn with(self, other: SlotSpan) -> SlotSpan {
+    pub(crate) fn with(self, other: SlotSpan) -> SlotSpan {
         match (self, other) {
             (SlotSpan::All, _) | (_, SlotSpan::All) => SlotSpan::All,
             (SlotSpan::Anywhere, other) | (other, SlotSpan::Anywhere) => other,
@@ -99,6 +99,23 @@ impl Request {
     pub(crate) fn reach(&self) -> SlotSpan {
         let all = self.commands.iter().map(|args| SlotSpan::of(args));
         all.fold(SlotSpan::Anywhere, SlotSpan::with)
+    }
+}
+
+impl EncodedRequest {
+    /// Records the slots of the `commands` that it encodes, so that the driver can route it among
+    /// several shards without decoding it.
+    #[doc(hidden)]
+    pub fn record_slots<'a>(&mut self, commands: impl Iterator<Item = &'a Vec<Bytes>>) {
+        let all = commands.map(|args| SlotSpan::of(args));
+        self.reach = Some(all.fold(SlotSpan::Anywhere, SlotSpan::with));
+    }
+
+    /// Returns the slots that it touches; `None` if it is malformed.
+    pub(crate) fn reach(&mut self) -> Option<SlotSpan> {
+        let decoded = || Some(Request::decode(self.body.clone())?.reach());
+        self.reach = self.reach.or_else(decoded);
+        self.reach
     }
 }
 

@@ -1,6 +1,9 @@
 //! Counts elections and measures commit latency. No decision depends on these values.
 
 use std::collections::VecDeque;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Inclusive upper bounds of the commit latency buckets, in microseconds. One more bucket counts
 /// longer durations.
@@ -30,16 +33,25 @@ pub struct RaftMetrics {
 pub(crate) struct RaftRecorder {
     /// The monotonic time of the driver's current turn. The groups' own clock has only
     /// milliseconds, which is longer than many commits.
-    pub(crate) now_us: u64,
-    pub(crate) metrics: RaftMetrics,
+    now_us: AtomicU64,
+    metrics: Mutex<RaftMetrics>,
 }
 
 impl RaftRecorder {
-    fn record_commits(&mut self, entries: u64, appended_us: u64) {
-        let us = self.now_us.saturating_sub(appended_us);
+    pub(crate) fn set_time(&self, now_us: u64) {
+        self.now_us.store(now_us, Relaxed);
+    }
+
+    pub(crate) fn metrics(&self) -> MutexGuard<'_, RaftMetrics> {
+        self.metrics.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn record_commits(&self, entries: u64, appended_us: u64) {
+        let us = self.now_us.load(Relaxed).saturating_sub(appended_us);
         let bucket = COMMIT_BOUNDS_US.partition_point(|bound| *bound < us);
-        self.metrics.commit_buckets[bucket] += entries;
-        self.metrics.commit_sum_us += us * entries;
+        let mut metrics = self.metrics();
+        metrics.commit_buckets[bucket] += entries;
+        metrics.commit_sum_us += us * entries;
     }
 }
 
@@ -56,24 +68,24 @@ pub(crate) struct ReplicaObserver {
 
 impl ReplicaObserver {
     /// Records that the replica follows a leader in `term`, or none.
-    pub(crate) fn follow(&mut self, term: u64, has_leader: bool, recorder: &mut RaftRecorder) {
+    pub(crate) fn follow(&mut self, term: u64, has_leader: bool, recorder: &RaftRecorder) {
         self.measured = None;
         self.appended.clear();
         if has_leader && term > self.counted_term {
             self.counted_term = term;
-            recorder.metrics.leader_changes += 1;
+            recorder.metrics().leader_changes += 1;
         }
     }
 
     /// Records that the replica has become the leader of `term`, with a log that ends at `last`.
-    pub(crate) fn lead(&mut self, term: u64, last: u64, recorder: &mut RaftRecorder) {
+    pub(crate) fn lead(&mut self, term: u64, last: u64, recorder: &RaftRecorder) {
         self.follow(term, true, recorder);
         self.measured = Some(last);
-        recorder.metrics.elections_won += 1;
+        recorder.metrics().elections_won += 1;
     }
 
     /// Records the last index and the commit index of the log. Does nothing on a follower.
-    pub(crate) fn advance(&mut self, last: u64, commit: u64, recorder: &mut RaftRecorder) {
+    pub(crate) fn advance(&mut self, last: u64, commit: u64, recorder: &RaftRecorder) {
         let Some(measured) = &mut self.measured else {
             return;
         };
@@ -81,7 +93,9 @@ impl ReplicaObserver {
         if last > self.appended.back().map_or(*measured, |(index, _)| *index) {
             match self.appended.back_mut() {
                 Some((index, _)) if is_full => *index = last,
-                _ => self.appended.push_back((last, recorder.now_us)),
+                _ => self
+                    .appended
+                    .push_back((last, recorder.now_us.load(Relaxed))),
             }
         }
         while let Some(&(index, appended_us)) = self.appended.front()
@@ -102,48 +116,48 @@ mod tests {
     use super::*;
 
     fn commits(recorder: &RaftRecorder) -> (u64, u64) {
-        let metrics = &recorder.metrics;
+        let metrics = recorder.metrics();
         (metrics.commit_buckets.iter().sum(), metrics.commit_sum_us)
     }
 
     #[test]
     fn each_entry_is_timed_from_its_append_to_its_commit() {
-        let (mut observer, mut recorder) = (ReplicaObserver::default(), RaftRecorder::default());
-        observer.lead(1, 10, &mut recorder);
+        let (mut observer, recorder) = (ReplicaObserver::default(), RaftRecorder::default());
+        observer.lead(1, 10, &recorder);
         for (now_us, last, commit, expected) in [
             (1_000, 13, 9, (0, 0)),
             (1_100, 14, 11, (1, 100)),
             (1_400, 14, 14, (4, 100 + 2 * 400 + 300)),
             (9_000, 15, 15, (5, 1_200)),
         ] {
-            recorder.now_us = now_us;
-            observer.advance(last, commit, &mut recorder);
+            recorder.set_time(now_us);
+            observer.advance(last, commit, &recorder);
             assert_eq!(commits(&recorder), expected, "at {now_us}");
         }
-        assert_eq!(recorder.metrics.commit_buckets[..3], [2, 0, 3]);
+        assert_eq!(recorder.metrics().commit_buckets[..3], [2, 0, 3]);
     }
 
     #[test]
     fn deposed_leader_times_nothing_and_each_term_counts_once() {
-        let (mut observer, mut recorder) = (ReplicaObserver::default(), RaftRecorder::default());
-        observer.lead(1, 0, &mut recorder);
-        observer.advance(5, 0, &mut recorder);
+        let (mut observer, recorder) = (ReplicaObserver::default(), RaftRecorder::default());
+        observer.lead(1, 0, &recorder);
+        observer.advance(5, 0, &recorder);
         for (term, has_leader) in [(2, false), (3, true), (3, false), (3, true)] {
-            observer.follow(term, has_leader, &mut recorder);
+            observer.follow(term, has_leader, &recorder);
         }
-        observer.advance(7, 7, &mut recorder);
+        observer.advance(7, 7, &recorder);
         assert_eq!(commits(&recorder), (0, 0));
-        let metrics = recorder.metrics;
+        let metrics = recorder.metrics();
         assert_eq!((metrics.elections_won, metrics.leader_changes), (1, 2));
     }
 
     #[test]
     fn append_times_are_bounded_and_no_entry_is_lost() {
-        let (mut observer, mut recorder) = (ReplicaObserver::default(), RaftRecorder::default());
-        observer.lead(1, 0, &mut recorder);
-        (1..=5_000).for_each(|last| observer.advance(last, 0, &mut recorder));
+        let (mut observer, recorder) = (ReplicaObserver::default(), RaftRecorder::default());
+        observer.lead(1, 0, &recorder);
+        (1..=5_000).for_each(|last| observer.advance(last, 0, &recorder));
         assert_eq!(observer.appended.len(), MAX_APPEND_TIMES);
-        observer.advance(5_000, 5_000, &mut recorder);
+        observer.advance(5_000, 5_000, &recorder);
         assert_eq!(commits(&recorder).0, 5_000);
     }
 }

@@ -337,6 +337,19 @@ fn machine_states_split_and_merge_under_faults() {
     }
 }
 
+#[test]
+fn concurrent_shards_split_and_merge_under_faults() {
+    for seed in rkv_testkit::seeds(700, 3) {
+        println!("seed {seed}");
+        let mut world = match seed % 4 {
+            0 => World::with_machine(seed, &["a", "b", "c"], 4, false),
+            _ => World::new(seed, &["a", "b", "c"], 4),
+        };
+        world.has_long_turns = true;
+        run_with_resharding(world);
+    }
+}
+
 fn run_with_resharding(mut world: World) {
     (world.clients.counters, world.pace) = (12, 4);
     world.run(3_000 * MS);

@@ -15,6 +15,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
+use rkv_groups::groups::Interleaver;
 use rkv_groups::machine::{MachineCall, answered};
 use rkv_groups::{
     Effect, Event, Failure, Groups, Identity, Job, ListedGroup, Machines, Replies, RequestId, View,
@@ -63,6 +64,8 @@ enum SimEvent {
         Box<rkv_groups::local_reads::SteppedRead>,
     ),
     View(String),
+    /// The end of a turn that has taken several events.
+    Settle(String),
     Ask(usize),
 }
 
@@ -109,6 +112,9 @@ pub(crate) struct World {
     pub(crate) archive_bytes: usize,
     /// The total time of the occasional slow evaluations, in microseconds.
     pub(crate) slow_work_us: u64,
+    /// Whether turns take several events, so that concurrent rounds are frequent. Some of their
+    /// steps then write to the store themselves.
+    pub(crate) has_long_turns: bool,
     /// Whether there are clients with jobs.
     pub(crate) has_jobs: bool,
     pub(crate) jobs: Jobs,
@@ -173,6 +179,7 @@ impl World {
             },
             archive_bytes: (seed as usize + 1) % 2 * (256 << 10),
             slow_work_us: 0,
+            has_long_turns: false,
             has_jobs: false,
             votes: Default::default(),
             jobs: Jobs::default(),
@@ -523,7 +530,9 @@ impl World {
             | SimEvent::Land(name, ..)
             | SimEvent::Read(name, ..)
             | SimEvent::Work(name, ..) => Some(name),
-            SimEvent::View(name) | SimEvent::RunTask(name, ..) => Some(name),
+            SimEvent::View(name) | SimEvent::Settle(name) | SimEvent::RunTask(name, ..) => {
+                Some(name)
+            }
             SimEvent::Ask(_) => None,
         };
         if whose.is_some_and(|name| !self.nodes.contains_key(name)) {
@@ -582,6 +591,10 @@ impl World {
             SimEvent::View(name) => {
                 let view = self.view_of(&name);
                 self.step(&name, Event::View(view));
+            }
+            SimEvent::Settle(name) => {
+                self.settle(&name);
+                self.plan(&name);
             }
             SimEvent::Ask(client) => self.client(client),
         }
@@ -658,6 +671,12 @@ impl World {
         let now = self.now / MS;
         if let Some(groups) = &mut self.nodes.get_mut(name).unwrap().groups {
             groups.take(now, event);
+            if self.has_long_turns && self.rng.random_ratio(3, 4) {
+                return self.at(
+                    2 * MS - self.now % (2 * MS),
+                    SimEvent::Settle(name.to_owned()),
+                );
+            }
             self.settle(name);
             self.plan(name);
         }
@@ -666,8 +685,19 @@ impl World {
     fn settle(&mut self, name: &str) {
         let now = self.now / MS;
         let mut effects = Vec::new();
-        if let Some(groups) = &mut self.nodes.get_mut(name).unwrap().groups {
-            groups.settle(now, &mut effects);
+        let node = self.nodes.get_mut(name).unwrap();
+        if let Some(groups) = &mut node.groups {
+            let mut apply = |batch: &Batch| {
+                node.store.apply(batch)?;
+                self.votes.check(name, batch);
+                Ok(())
+            };
+            let may_apply = self.has_long_turns && node.lands_at < self.now && self.rng.random();
+            let executor = &mut Interleaver {
+                seed: self.now,
+                apply: may_apply.then_some(&mut apply),
+            };
+            groups.settle_with(now, &mut effects, Some(executor));
             if self.clients.machine.is_some() && !self.probe.may_diverge {
                 let mut comparisons = groups.comparisons().into_iter();
                 assert_eq!(comparisons.find_map(|it| it.divergence), None);

@@ -206,8 +206,11 @@ fn send(
     let observation = Observation::begin(server, &all);
     let trace = observation.trace_command();
     let commands = commands.iter().flat_map(|it| it.iter()).chain(&trace);
-    let request =
-        EncodedRequest::of(protocol, waits_ms, commands).without_touching(first.is_no_touch);
+    let mut request = EncodedRequest::of(protocol, waits_ms, commands.clone())
+        .without_touching(first.is_no_touch);
+    if server.cluster.has_shards(&keyspace) {
+        request.record_slots(commands);
+    }
     let request = match all.len() {
         1 => request,
         _ => request.into_batch(),

@@ -6,6 +6,7 @@ use std::sync::{Arc, mpsc};
 
 use bytes::Bytes;
 use rand::RngExt;
+use rkv_groups::groups::Interleaver;
 use rkv_groups::{Effect, Event, Identity, ReplicaStatus, RequestId, ScriptFlags};
 use rkv_messages::message::Message;
 use rkv_raft::{GroupId, Options};
@@ -135,10 +136,14 @@ impl World {
     fn settle_groups(&mut self, node: usize) {
         let (now_ms, boot) = (self.now(), self.nodes[node].boot);
         let (mut effects, is_lost) = (Vec::new(), self.observer.groups_are_excused());
+        let seed = self.options.seed.rotate_left(32) ^ now_ms;
         let Some(strong) = self.strong(node) else {
             return;
         };
-        strong.groups.settle(now_ms, &mut effects);
+        let executor = &mut Interleaver { seed, apply: None };
+        strong
+            .groups
+            .settle_with(now_ms, &mut effects, Some(executor));
         strong.tell(is_lost);
         if let Some(running) = &self.nodes[node].running
             && let Some(strong) = &running.strong

@@ -76,9 +76,9 @@ impl Leader {
     // ---- purges and relocations -----------------------------------------------------------------
 
     fn purge(&mut self, cx: &mut RequestContext<'_, '_>) {
-        let (unapplied, frozen) = (&self.tail.unapplied, &cx.env.storage.frozen);
+        let (unapplied, storage) = (&self.tail.unapplied, cx.env.storage);
         if self.may_write()
-            && let Some(outcome) = self.reclaimer.sweep.next_page(unapplied, cx.state, frozen)
+            && let Some(outcome) = self.reclaimer.sweep.next_page(unapplied, cx.state, storage)
             && let Some(index) = cx.raft.propose_internal(cx.env.now, outcome.encode())
         {
             self.record_writes(index, outcome, cx.state);
@@ -116,7 +116,7 @@ impl Leader {
         if self.reclaimer.expiry.due().is_none_or(|due| due > now) {
             return;
         }
-        cx.env.activity.expiry.next_step_at = now + 1;
+        cx.env.activity.expiry.record_step(now);
         let pause = self.take_expiry_step(cx).unwrap_or_else(|error| {
             tracing::warn!(
                 target: "rkv_groups::replica::indexed_expiry",
@@ -208,7 +208,7 @@ impl Leader {
             .schedule_eviction(&self.tail, self.may_write(), cx);
         let due = self.reclaimer.eviction.due();
         if due.is_some_and(|due| due <= cx.env.now) {
-            cx.env.activity.eviction.next_step_at = cx.env.now + 1;
+            cx.env.activity.eviction.record_step(cx.env.now);
             self.take_eviction_step(cx);
         }
     }

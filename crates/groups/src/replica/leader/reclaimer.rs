@@ -61,7 +61,13 @@ impl Reclaimer {
         }
         let delay = self.expiry_delay(tail, cx.log_time_ms());
         let delay = delay.filter(|_| may_write);
-        let at = delay.map(|delay| cx.env.activity.expiry.next_step_at.max(cx.env.now + delay));
+        let at = delay.map(|delay| {
+            cx.env
+                .activity
+                .expiry
+                .next_step_at()
+                .max(cx.env.now + delay)
+        });
         self.expiry.schedule(at, cx.state.applied.index);
         let expired_keys = self.expiry.index.take_expired();
         cx.stats.count_expired(expired_keys, cx.env);
@@ -121,7 +127,7 @@ impl Reclaimer {
         cx: &RequestContext<'_, '_>,
     ) {
         self.follow_eviction(tail, cx.env.now, cx.evaluator.eviction(), cx.raft);
-        let earliest = cx.env.activity.eviction.next_step_at;
+        let earliest = cx.env.activity.eviction.next_step_at();
         let (index, pressure) = (cx.state.applied.index, self.pressure(tail));
         self.eviction.schedule(earliest, index, may_write, pressure);
     }

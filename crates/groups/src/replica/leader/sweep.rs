@@ -10,9 +10,9 @@ use rkv_types::{KeyPrefix, Table as _};
 use crate::evaluate::outcome::Outcome;
 use crate::job::Unapplied;
 use crate::reclaim::slot_scan::visit_used;
+use crate::replica::context::SharedStorage;
 use crate::shard::Shard;
 use crate::state::State;
-use crate::state::frozen::FrozenStates;
 use crate::store::overlay::Layered;
 
 /// Maximum number of elements deleted by one log entry.
@@ -58,13 +58,14 @@ impl Sweep {
         &mut self,
         unapplied: &Unapplied,
         state: &State,
-        frozen: &FrozenStates,
+        storage: &SharedStorage,
     ) -> Option<Outcome> {
         self.in_flight
             .take_if(|index| *index <= state.applied.index);
         let marker = self.markers.front().filter(|_| self.in_flight.is_none())?;
         // A snapshot would have to keep the deleted entries in memory.
-        if frozen.covers(&state.prefix_map, slot_of(marker).0) {
+        let (slot, _) = slot_of(marker);
+        if storage.lock().frozen.covers(&state.prefix_map, slot) {
             return None;
         }
         match state.read_under(&unapplied.layer, |table| {

@@ -175,13 +175,13 @@ mod tests {
     #[test]
     fn only_the_last_page_switches_to_the_new_prefix() {
         let Serving {
-            mut node,
+            node,
             raft,
             mut state,
             ..
         } = Serving::new();
         let (mut queue, old) = (WriteQueue::default(), state.prefix_map.notes);
-        let prefix = node.storage.prefixes.allocate();
+        let prefix = node.storage.lock().prefixes.allocate();
         let rows = ["a", "b"].map(|key| Op::Put(key.into(), "value".into()));
         let mut checkpointer = Checkpointer::new(LOG_DIVISOR);
         checkpointer.current = Some(Checkpoint {

@@ -68,7 +68,7 @@ impl ShardChanges {
         state.applied.keys -= keys;
         state.fresh.cut(at);
         let mut prefix_map = (*state.prefix_map).clone();
-        let child_map = prefix_map.split_off(at, env.storage.prefixes.allocate());
+        let child_map = prefix_map.split_off(at, env.storage.lock().prefixes.allocate());
         state.prefix_map = Arc::new(prefix_map);
         let sessions = match env.fault.active() {
             Fault::SessionNotSplit => Sessions::default(),

@@ -130,7 +130,7 @@ impl SnapshotReceiver {
         let incoming = self.incoming.get_or_insert_with(|| Incoming {
             from,
             base,
-            prefix: queue.reserve_prefix(&mut env.storage.prefixes),
+            prefix: queue.reserve_prefix(&mut env.storage.lock().prefixes),
             next: 0,
             waiting: Vec::new(),
             stored: 0,
