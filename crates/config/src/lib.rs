@@ -113,6 +113,18 @@ pub struct Node {
     pub zone: Option<String>,
     /// The node's share of the replicas, relative to other nodes. Default 1.0, for equal hosts.
     pub weight: f64,
+    /// The number of cores for which the thread pools are sized. Default: those that the process
+    /// may use.
+    pub cores: Option<u16>,
+}
+
+impl Node {
+    /// Returns [`Node::cores`], or else the detected number.
+    #[doc(hidden)]
+    pub fn effective_cores(&self) -> usize {
+        let detected = || std::thread::available_parallelism().map_or(1, usize::from);
+        self.cores.map_or_else(detected, usize::from)
+    }
 }
 
 impl Default for Node {
@@ -122,6 +134,7 @@ impl Default for Node {
             data_dir: "data".into(),
             zone: None,
             weight: 1.0,
+            cores: None,
         }
     }
 }

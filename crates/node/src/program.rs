@@ -72,7 +72,7 @@ impl Node {
 /// Runs one node until it is stopped.
 fn run(program: Node, options: StartOptions) -> anyhow::Result<()> {
     process::raise_open_files(u64::from(options.config.limits.connections));
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let cores = options.config.node.effective_cores();
     // Unpipelined requests get half of the cores, which leaves the rest for client and peer work.
     let node = runtime("rkv", cores.div_ceil(2))?;
     let pipelines = (0..cores).map(|_| runtime("rkv-pipelines", 1));

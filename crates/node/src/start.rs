@@ -80,6 +80,7 @@ impl Launch {
         };
         let node = rkv_server::Node::start(&settings, peer, switches.clone()).await;
         let node = node.map_err(NodeError::from_server)?;
+        node.strong().set_cores(config.node.effective_cores());
         if let Some(commit) = crate::COMMIT {
             node.node_core().host().set_commit(commit);
         }

@@ -488,6 +488,18 @@ impl Strong {
         self.driver.longest_turn(node_core.now_ms())
     }
 
+    /// See [`Driver::serial_time`].
+    #[doc(hidden)]
+    pub fn serial_time(&self) -> rkv_groups::driver::SerialTime {
+        self.driver.serial_time()
+    }
+
+    /// See [`Driver::set_cores`].
+    #[doc(hidden)]
+    pub fn set_cores(&self, cores: usize) {
+        self.driver.set_cores(cores);
+    }
+
     /// Returns whether the groups' driver has exited.
     pub(crate) fn has_ended(&self) -> bool {
         self.driver.has_ended()

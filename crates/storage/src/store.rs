@@ -291,6 +291,12 @@ pub trait Store: Send + Sync + 'static {
     /// before the call that submits it returns.
     fn is_volatile(&self) -> bool;
 
+    /// Returns the total time that its writer thread has taken to write jobs, apart from syncs.
+    #[doc(hidden)]
+    fn write_time(&self) -> std::time::Duration {
+        std::time::Duration::ZERO
+    }
+
     /// Returns whether the store accepts no more jobs, because it was closed or the writer
     /// panicked.
     fn has_ended(&self) -> bool {

@@ -17,6 +17,7 @@ mod clocks;
 mod clones;
 mod cluster_clients;
 mod compressed_import;
+mod concurrent_shards;
 mod continuous_backup;
 mod corrected_clocks;
 mod corruption;

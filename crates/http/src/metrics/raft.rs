@@ -52,6 +52,18 @@ pub(super) fn write_totals(node_core: &NodeCore, strong: &Strong, text: &mut Tex
          minutes. Heartbeats and all groups wait during a turn.",
         strong.longest_turn(node_core).as_secs_f64(),
     );
+    text.counter_family(
+        "rkv_raft_serial_seconds_total",
+        "Elapsed time in sections that one thread executes for all Raft groups of this node.",
+    );
+    let serial = strong.serial_time();
+    for (section, time) in [
+        ("driver", serial.driver),
+        ("barrier", serial.barrier),
+        ("store", node_core.host().store().write_time()),
+    ] {
+        text.sample(&[("section", section)], time.as_secs_f64());
+    }
     for (name, help, value) in [
         (
             "rkv_strong_evicted_keys_total",

@@ -328,6 +328,10 @@ impl Store for Writer {
         *compaction = thread.spawn(tidy).ok();
     }
 
+    fn write_time(&self) -> Duration {
+        self.latency.write_time()
+    }
+
     fn problems(&self) -> Vec<Problem> {
         let injected = self.faults.problem();
         let mut problems: Vec<Problem> = injected.into_iter().collect();
@@ -536,6 +540,9 @@ impl Committer {
         self.flush(&mut group);
         self.synced_in = None;
         let landed = self.persist(&group);
+        let synced_in = self.synced_in.unwrap_or_default();
+        self.latency
+            .add_write_time(began.elapsed().saturating_sub(synced_in));
         let in_flight = (jobs + self.job_queue.len()).min(MAX_GROUP_JOBS);
         let mut listener_batch = ListenerBatch::default();
         for completion in group.completions {
@@ -559,7 +566,6 @@ impl Committer {
             }
         }
         listener_batch.deliver();
-        let synced_in = self.synced_in.unwrap_or_default();
         let rest = began.elapsed().saturating_sub(synced_in);
         self.commit_wait.committed(in_flight, synced_in, rest);
     }

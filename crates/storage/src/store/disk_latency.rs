@@ -27,6 +27,8 @@ struct State {
     began: Option<Instant>,
     /// The end time and duration of the last slow group.
     slow: Option<(Instant, Duration)>,
+    /// See [`Store::write_time`](crate::Store::write_time).
+    write_time: Duration,
 }
 
 impl DiskLatency {
@@ -42,6 +44,14 @@ impl DiskLatency {
         if let Some(took) = took.filter(|took| *took >= stall_factor::scale(SLOW_THRESHOLD)) {
             state.slow = Some((now, took));
         }
+    }
+
+    pub(crate) fn add_write_time(&self, time: Duration) {
+        self.0.lock().write_time += time;
+    }
+
+    pub(crate) fn write_time(&self) -> Duration {
+        self.0.lock().write_time
     }
 
     /// Returns a problem if the current group or a recent one is slow.
