@@ -12,7 +12,7 @@ use rkv_storage::Store;
 
 use crate::groups::{Executor, ReplicaStep};
 
-/// The size of the commands or entries that justify waking a thread. Short SETs take 70 µs.
+/// The size of the commands or entries that justify waking a thread: about 70 µs of short SETs.
 const BYTES_PER_HELPER: usize = 4 << 10;
 /// A helper that is this many rounds behind is not invited to another.
 const MAX_INVITATIONS: usize = 4;
