@@ -5,9 +5,9 @@
 //! ```
 //!
 //! Each slot has its own shard with its own lock. A get therefore never contends with writers of
-//! other slots, and a slot range is a walk over adjacent shards. A batch locks all of its shards
-//! together, in ascending order. A scan does the same while it copies its entries, which makes it a
-//! snapshot.
+//! other slots, and a slot range is a walk over adjacent shards. A batch locks its shards in
+//! ascending order, and releases them together. A scan does the same while it copies its entries,
+//! which makes it a snapshot.
 //!
 //! A put copies the entry into a single allocation, and a get copies the value out. An entry thus
 //! has little overhead and never keeps a receive buffer alive. Only a memtable also stores
@@ -542,12 +542,18 @@ impl Backend for Memory {
             |(at, op): (usize, &Op)| (Memory::shard_of(op.key()) as u64) << 32 | at as u64;
         let mut ops: Vec<u64> = ops.map(numbered).collect();
         ops.sort_unstable();
-        let by_shard = || ops.chunk_by(|one, other| one >> 32 == other >> 32);
+        // The batch is atomic because no lock is released before its end. Each is taken as late as
+        // possible, since the batches of all Raft groups have metadata in the last shard.
         let mut guards = Vec::with_capacity(ops.len());
-        guards.extend(by_shard().map(|ops| self.shards[(ops[0] >> 32) as usize].write()));
-        for (shard, ops) in guards.iter_mut().zip(by_shard()) {
+        for ops in ops.chunk_by(|one, other| one >> 32 == other >> 32) {
+            let index = (ops[0] >> 32) as usize;
+            let mut shard = self.shards[index].write();
             shard.apply(ops.iter().map(|op| &batch.ops[*op as u32 as usize]));
-            self.report((ops[0] >> 32) as usize, shard);
+            guards.push((index, shard));
+        }
+        // Occupancy is read without a lock, so it changes only once all locks are held.
+        for (index, shard) in &mut guards {
+            self.report(*index, shard);
         }
         Ok(())
     }
