@@ -101,6 +101,13 @@ pub(crate) fn count_common(
     let Some((smallest, others)) = sets.split_first() else {
         return Ok(0);
     };
+    if let [other] = others
+        && smallest.len() <= limit as u64
+        && other.len() <= LOOKUP_COST * smallest.len()
+        && let Some(count) = on.briefly(|| smallest.count_shared(on, other))?
+    {
+        return Ok(count);
+    }
     let (mut count, mut from, mut page_size) = (0, 0, limit);
     loop {
         let (mut page, next) = on.briefly(|| smallest.page(on, from, page_size))?;

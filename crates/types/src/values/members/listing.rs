@@ -1,6 +1,7 @@
 //! Reads all elements of a collection, or a page of them.
 
 use std::cmp::Ordering;
+use std::ops::Range;
 
 use super::{Members, PAGE, Parts, UNIFORM, is_hidden, name_of, tag};
 use crate::Evaluation;
@@ -10,6 +11,9 @@ use crate::encoding::head::{Split, Type};
 use crate::error::Result;
 use crate::store::key_layout::{HASH_BYTES, ID, Tag, hash, joined};
 use crate::values::member_order::{self, is_intset, is_listpack, is_sequenced, without_number};
+
+/// The hash of a name, and its place in a buffer.
+type HashedName = (u64, Range<usize>);
 
 impl Members {
     /// Returns all names with their values. A small hash or set is in the order of Redis.
@@ -129,6 +133,46 @@ impl Members {
             Ok(at < sorted.len())
         })?;
         Ok(true)
+    }
+
+    /// Counts the common members of two sets or sorted sets by a merge on their stored hashes.
+    /// Returns `None` without reading if either is packed.
+    pub(crate) fn count_shared(
+        &self,
+        on: &Evaluation<'_>,
+        other: &Members,
+    ) -> Result<Option<usize>> {
+        let (Parts::Split(split), Parts::Split(other_split)) = (&self.parts, &other.parts) else {
+            return Ok(None);
+        };
+        let reserved = split.count.min(1_024) as usize;
+        let mut members: Vec<HashedName> = Vec::with_capacity(reserved);
+        let mut names: Vec<u8> = Vec::with_capacity(16 * reserved);
+        self.visit_stored(on, split, 0, split.count + 1, |key, _| {
+            let (start, name) = (names.len(), name_of(key));
+            on.hold_element(name.len())?;
+            names.extend_from_slice(name);
+            members.push((hash_in(key), start..names.len()));
+            Ok(true)
+        })?;
+        let from = members.first().map_or(0, |(hash, _)| *hash);
+        let (mut at, mut count) = (0_usize, 0_usize);
+        other.visit_stored(on, other_split, from, other_split.count + 1, |key, _| {
+            let hash = hash_in(key);
+            while members.get(at).is_some_and(|it| it.0 < hash) {
+                at += 1;
+            }
+            while let Some((_, name)) = members.get(at).filter(|it| it.0 == hash) {
+                match names[name.start..name.end].cmp(name_of(key)) {
+                    Ordering::Less => {}
+                    Ordering::Equal => count += 1,
+                    Ordering::Greater => break,
+                }
+                at += 1;
+            }
+            Ok(at < members.len())
+        })?;
+        Ok(Some(count))
     }
 
     /// Returns a page of about the requested size, starting at hash `from`, and the hash at which
