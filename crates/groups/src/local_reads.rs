@@ -67,7 +67,13 @@ impl LocalReads {
         }
         let (version, routes) = (self.version.load(Ordering::SeqCst), self.routes.load());
         let cells = routes.keyspaces.get(keyspace)?;
-        if routes.version < version || !cells.values().any(|(_, cell)| cell.may_serve()) {
+        let cell_at = |slot: u16| cells.range(..=slot).next_back().map(|(_, (_, cell))| cell);
+        // A request for another node's shard is not worth decoding.
+        let may_serve = match request.reach {
+            Some(SlotSpan::Slots(first, _)) => cell_at(first)?.may_serve(),
+            _ => cells.values().any(|(_, cell)| cell.may_serve()),
+        };
+        if routes.version < version || !may_serve {
             return None;
         }
         let body = Request::decode(request.body.clone())?;
@@ -78,7 +84,7 @@ impl LocalReads {
             Some(SlotSpan::All) | None => (0, SLOTS - 1),
         };
         // The ring may be outdated, so the handle's own slots decide.
-        let (_, (_, cell)) = cells.range(..=first).next_back()?;
+        let cell = cell_at(first)?;
         let admission = cell.admit(now, version, (first, last))?;
         Some(Acquired::new(cell.clone(), admission, now, body))
     }
