@@ -44,6 +44,14 @@ fn new_interpreter() -> Scripts {
     Scripts::brief(SCRIPT_LIMITS, Kill::default())
 }
 
+/// Divides the budgets of a whole turn among the commands of `request`, at most one to each. If
+/// they exceed their shares from the start, the attempt still ends after one budget.
+pub(crate) fn allow_whole_turn(budget: &Budget, request: &Request, limits: &rkv_types::Limits) {
+    let commands = request.commands.len() as u64;
+    let steps = limits.inline_steps.saturating_mul(BUDGETS_PER_TURN);
+    budget.allow_per_command(steps / commands.max(BUDGETS_PER_TURN), commands);
+}
+
 /// The outcome of a request, or the error for the client.
 pub(crate) type EvalResult = Result<Evaluated, String>;
 

@@ -9,6 +9,7 @@ use rkv_raft::{Fault, GroupId};
 
 use super::cell::{Admission, Grant, ReadCell, Scratch, Ticket};
 use crate::evaluate::{EvalContext, Evaluated, Source, evaluate_within};
+use crate::evaluator::allow_whole_turn;
 use crate::request::{EncodedRequest, Request, RequestTraits};
 use crate::store::overlay::{Layered, StoredTable};
 use crate::store::read_view::ReadView;
@@ -113,9 +114,12 @@ impl LocalRead {
         };
         let Scratch { evaluator, blocks } = &mut self.grant.scratch;
         let (mut steps, mut has_conflict) = (0, false);
-        // Each read is a turn of its own, with a whole budget.
+        // Each read is a turn of its own.
         let turn = context.seed;
         let result = evaluator.attempt(body, traits, turn, &context.limits, |scripts, budget| {
+            if !traits.is_long {
+                allow_whole_turn(budget, body, &context.limits);
+            }
             let stored = StoredTable::new(&*handle.store, &handle.prefix_map).metered(budget);
             let table = Layered {
                 layers: &[&handle.fresh],

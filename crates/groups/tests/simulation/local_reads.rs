@@ -312,3 +312,16 @@ fn cached_blocks_of_a_sorted_set_follow_writes() {
         }
     }
 }
+
+#[test]
+fn pipeline_shares_the_budgets_of_a_turn() {
+    let mut world = World::for_reads(&["a"], Fault::None);
+    for (key, first) in [("{s}a", 0), ("{s}b", 500)] {
+        let members = String::from_iter((first..first + 1_000).map(|it| format!(" m{it}")));
+        world.call("a", &format!("sadd {key}{members}"));
+    }
+    let pipeline = |count: usize| vec!["sintercard 2 {s}a {s}b"; count].join("; ");
+    let replies = world.read_locally("a", &pipeline(8));
+    assert_eq!(replies, Some([":500"; 8].join(" ")));
+    assert_eq!(world.read_locally("a", &pipeline(32)), None);
+}

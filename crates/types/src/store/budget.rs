@@ -80,6 +80,10 @@ pub struct Budget {
     clock: fn() -> Duration,
     started: OnceCell<Duration>,
     steps: Cell<u64>,
+    /// The commands that have begun.
+    commands: Cell<u64>,
+    /// The arguments of [`Budget::allow_per_command`].
+    per_command: Cell<(u64, u64)>,
     /// The step count from which the limits must be checked; 0 once one is exceeded.
     check_at: Cell<u64>,
     exceeded: Cell<Option<Exceeded>>,
@@ -121,6 +125,8 @@ impl Budget {
             clock,
             started: OnceCell::new(),
             steps: Cell::new(0),
+            commands: Cell::new(0),
+            per_command: Cell::new((0, 0)),
             check_at: Cell::new(CLOCK_STEPS.min(allowance.steps)),
             exceeded: Cell::new(None),
             output: Cell::new(0),
@@ -134,6 +140,19 @@ impl Budget {
     /// Returns the limits.
     pub fn allowance(&self) -> Allowance {
         self.allowance
+    }
+
+    /// Lets the work exceed [`Allowance::steps`] while it averages less than `steps` for each
+    /// command that has begun, of which at most `max_commands` count.
+    #[doc(hidden)]
+    pub fn allow_per_command(&self, steps: u64, max_commands: u64) {
+        self.per_command.set((steps, max_commands));
+    }
+
+    fn max_steps(&self) -> u64 {
+        let (steps, max_commands) = self.per_command.get();
+        let earned = steps.saturating_mul(self.commands.get().min(max_commands));
+        self.allowance.steps.max(earned)
     }
 
     /// Returns the first limit that was exceeded, if any.
@@ -174,7 +193,7 @@ impl Budget {
 
     #[cold]
     fn check(&self) -> Result<(), Exceeded> {
-        let (steps, max_steps) = (self.steps.get(), self.allowance.steps);
+        let (steps, max_steps) = (self.steps.get(), self.max_steps());
         if steps >= max_steps || self.exceeded.get().is_some() {
             return Err(self.exceed(Exceeded::Steps));
         }
@@ -226,6 +245,7 @@ impl Budget {
     /// Charges a command's arguments, and releases what the previous command declared.
     #[inline]
     pub(crate) fn begin_command(&self, args: &[Bytes]) -> Result<(), Exceeded> {
+        self.commands.set(self.commands.get() + 1);
         self.read.set(0);
         self.declared.set(0);
         self.spend_on(args.len() as u64, args.iter().map(Bytes::len).sum())
@@ -291,7 +311,7 @@ impl Budget {
         read: impl FnOnce(usize) -> Result<Vec<Entry>, ReadError>,
     ) -> Result<Vec<Entry>, ReadError> {
         self.spend(RANGE_STEPS)?;
-        let steps = self.allowance.steps - self.steps.get();
+        let steps = self.max_steps() - self.steps.get();
         let steps = usize::try_from(steps).unwrap_or(usize::MAX);
         let (by_steps, room) = (steps.saturating_mul(BYTES_PER_STEP), self.room());
         let page = read(by_steps.min(room))?;
