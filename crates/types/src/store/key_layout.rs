@@ -300,6 +300,12 @@ pub fn hash(bytes: &[u8]) -> [u8; HASH_BYTES] {
     [a, b, c, d, e, f]
 }
 
+/// Returns [`hash`] as a number, which has the same order and compares faster.
+#[inline]
+pub(crate) fn numeric_hash(bytes: &[u8]) -> u64 {
+    xxh3_64(bytes) >> (64 - 8 * HASH_BYTES)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -315,6 +321,12 @@ mod tests {
             1, 1, 0x2f, 0x96, 0, 0, 0, 7, 0xab, 0x6e, 0x5f, 0x64, 0x07, 0x7e, b'f', b'o', b'o',
         ];
         assert_eq!(place.head(b"foo")[..], expected);
+    }
+
+    #[test]
+    fn numeric_hash_has_the_bytes_of_the_hash() {
+        let [a, b, c, d, e, f] = hash(b"foo");
+        assert_eq!(numeric_hash(b"foo").to_be_bytes(), [0, 0, a, b, c, d, e, f]);
     }
 
     #[test]

@@ -16,7 +16,7 @@ use crate::encoding::entry_buffer::EntryBuffer;
 use crate::encoding::head::{Body, Ends, Head, Split, Type};
 use crate::error::{Result, WRONG_TYPE, reject};
 use crate::store::budget::ELEMENT_BYTES;
-use crate::store::key_layout::{HASH_BYTES, ID, Tag, hash, joined};
+use crate::store::key_layout::{HASH_BYTES, ID, Tag, hash, joined, numeric_hash};
 use crate::values::member_order::{
     self, is_intset, is_listpack, is_sequenced, take_number, with_number, without_number,
 };
@@ -43,6 +43,8 @@ pub(crate) struct Members {
     is_unstored: bool,
     /// The store key and current value of the element that is about to be written.
     cached: Option<(Bytes, Option<Bytes>)>,
+    /// The index at which [`Members::look`] found a packed element. It may have moved since.
+    found_at: Option<usize>,
 }
 
 #[derive(Debug)]
@@ -92,6 +94,7 @@ impl Members {
             is_changed: false,
             is_unstored: false,
             cached: None,
+            found_at: None,
         }
     }
 
@@ -188,6 +191,11 @@ impl Members {
         name: &[u8],
         see: impl FnOnce(&[u8]) -> T,
     ) -> Result<Option<T>> {
+        if let Parts::Packed(parts) = &self.parts {
+            on.spend(1, name.len())?;
+            self.found_at = position(self.kind, parts, name);
+            return Ok(self.found_at.map(|at| see(parts.get(at).1)));
+        }
         if let Parts::Split(split) = &self.parts
             && !is_sequenced(split)
         {
@@ -210,7 +218,9 @@ impl Members {
         let before = match &mut self.parts {
             Parts::Packed(parts) => {
                 self.is_changed = true;
-                match position(self.kind, parts, name) {
+                let is_current = |at: &usize| *at < parts.len() && *name == *parts.get(*at).0;
+                let found_at = self.found_at.take().filter(is_current);
+                match found_at.or_else(|| position(self.kind, parts, name)) {
                     Some(at) => {
                         let before = parts.value(at);
                         parts.set_value(at, &value);
@@ -419,8 +429,8 @@ fn position(kind: Type, parts: &EntryBuffer, name: &[u8]) -> Option<usize> {
 
 /// Binary-searches elements in hash order. Returns the index of `name`, or where to insert it.
 fn position_by_hash(parts: &EntryBuffer, name: &[u8]) -> usize {
-    let target = (hash(name), name);
-    parts.partition_point(|(other, _)| (hash(other), other) < target)
+    let target = (numeric_hash(name), name);
+    parts.partition_point(|(other, _)| (numeric_hash(other), other) < target)
 }
 
 /// Adds a new element to a packed collection.
