@@ -4,6 +4,7 @@
 //!
 //! - `keyspace_commands`: the commands that this crate evaluates itself.
 //! - `slots`: the slots that a request touches.
+//! - `partition`: divides a pipeline among shards.
 //! - `script_call`: the arguments of scripts and functions.
 //! - `client_writes`: the IDs by which a client can retry a write through another coordinator.
 //! - `invalidations`: the polls for changed keys, and the log that answers them.
@@ -11,6 +12,7 @@
 pub(crate) mod client_writes;
 pub(crate) mod invalidations;
 pub(crate) mod keyspace_commands;
+mod partition;
 pub(crate) mod script_call;
 pub(crate) mod slots;
 

@@ -37,8 +37,8 @@ use crate::quorum::operation::{KeyOp, Operation};
 use crate::raft::batch::{Batchable, Kind, PipelineBatch, take_replies};
 use crate::raft::feed::FeedRead;
 use crate::raft::queue::{self, Next, Queue};
-use crate::raft::request::StrongRequest;
-use crate::raft::send;
+use crate::raft::request::{Observers, RequestKind, StrongRequest};
+use crate::raft::{send, sharded_batch};
 use crate::replies::inbox::{Access, Inbox, OpResult, ReplyHandle, Ticket};
 use crate::replies::output::Output;
 use crate::replies::queue::{ReplyOptions, ReplyQueue, weight};
@@ -114,7 +114,8 @@ pub(crate) struct Pipeline {
     /// The reply queue entry of a batch that was split, and the replies that it has received so
     /// far.
     replies: (u64, BytesMut),
-    /// Whether the keyspace of the queued strong requests may have several shards.
+    /// Whether the keyspace of the queued strong requests may have several shards. It changes only
+    /// while the queue is empty, so a batch is sent in the way for which it was built.
     has_shards: bool,
     pub(crate) blocking: BlockingCommand,
     pub(crate) unblocking: Unblocking,
@@ -231,7 +232,9 @@ impl Pipeline {
     }
 
     /// Returns the number of reply queue entries so far.
-    pub(crate) fn started(&self) -> u64 {
+    pub(crate) fn started(&mut self) -> u64 {
+        // Unpacking it later would move earlier commands beyond the returned position.
+        self.unpack_last_batch();
         self.written() + self.reply_queue.len() as u64
     }
 
@@ -280,7 +283,7 @@ impl Pipeline {
     }
 
     /// Records the command of the next request, for statistics and the slow log.
-    pub(crate) fn record_command(&mut self, name: Name, args: &Args) {
+    pub(crate) fn record_command(&mut self, name: Name, args: &[Bytes]) {
         let is_secret = matches!(name, Name::AUTH | Name::HELLO);
         let first = || args.iter().take(slow_log::MAX_ARGS).cloned().collect();
         let is_logged = !is_secret && self.server.slow_log.is_on();
@@ -441,6 +444,7 @@ impl Pipeline {
     /// Queues a request for a strong keyspace. [`Pipeline::send_strong`] sends it together with its
     /// neighbours.
     pub(crate) fn submit_strong(&mut self, reply_options: ReplyOptions, request: StrongRequest) {
+        self.unpack_last_batch();
         if let Some(record) = &mut self.next_record
             && request.waits_ms().is_some()
         {
@@ -451,6 +455,42 @@ impl Pipeline {
         self.next += 1;
         self.in_flight += 1;
         self.strong_queue.push(ticket, request);
+    }
+
+    /// Turns an unsent batch for several shards into separate requests, so that it shares a round
+    /// trip with a request that cannot join it. Such a batch is never the half of a rejected one.
+    fn unpack_last_batch(&mut self) {
+        if !self.has_shards {
+            return;
+        }
+        let Some(batch) = self.strong_queue.pop_batch(self.reply_queue.last()) else {
+            return;
+        };
+        let (keyspace, reply_options) = (batch.keyspace.clone(), batch.reply_options);
+        let (mut first_slot, next_record) = (Some(batch.slot), self.next_record.take());
+        self.records.pop_back();
+        for (name, args) in batch.into_commands() {
+            self.record_command(name, &args);
+            self.record_raft_command(name);
+            self.open();
+            let slot = first_slot.take();
+            let slot = slot.unwrap_or_else(|| self.reply_queue.open(reply_options));
+            let request = StrongRequest {
+                keyspace: keyspace.clone(),
+                protocol: reply_options.protocol,
+                rules: None,
+                commands: vec![args],
+                kind: RequestKind::Command,
+                spans_shards: false,
+                is_no_touch: reply_options.is_no_touch,
+                must_not_write: false,
+                observers: Observers::default(),
+            };
+            let ticket = Ticket::unordered(self.next, slot, STRONG);
+            self.next += 1;
+            self.strong_queue.push(ticket, request);
+        }
+        self.next_record = next_record;
     }
 
     /// Starts no further request until the last one passed to [`Pipeline::submit_strong`] has
@@ -472,7 +512,17 @@ impl Pipeline {
         if self.strong_queue.is_empty() {
             self.has_shards = self.server.cluster.has_shards(keyspace);
         }
-        if self.has_shards || self.strong_queue.is_mixed() {
+        let may_batch = if self.has_shards {
+            // With tracking clients, a batch would wait for the invalidations of all shards.
+            sharded_batch::accepts(command.kind, args)
+                && self
+                    .strong_queue
+                    .may_continue_batch(self.reply_queue.last())
+                && !self.server.tracking.has_clients()
+        } else {
+            !self.strong_queue.is_mixed()
+        };
+        if !may_batch {
             return false;
         }
         match command.kind {
@@ -684,7 +734,10 @@ impl Pipeline {
             Some(Next::Batch(keyspace, request)) => {
                 let handle = handle(Ticket::unordered(self.next, 0, BATCH));
                 self.next += 1;
-                send::send_batch(&self.server, &keyspace, request, handle);
+                match self.has_shards {
+                    true => sharded_batch::send(&self.server, keyspace, request, handle),
+                    false => send::send_batch(&self.server, &keyspace, request, handle),
+                }
             }
         }
     }

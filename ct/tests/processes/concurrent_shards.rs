@@ -48,3 +48,29 @@ fn shards_write_concurrently_unless_the_node_has_one_core() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn pipelined_writes_keep_their_order_among_other_commands() -> Result<()> {
+    let cluster = Processes::start(1, "memory", "batch")?;
+    let node = &cluster.nodes[0];
+    node.cli(&["keyspace", "create", "sharded", "rule=strong", "shards=8"])?;
+    let mut redis = node.keyspace("sharded")?;
+    let others = [
+        ("GET 0:7", "7"),
+        ("PING", "PONG"),
+        ("DEL a b", "CROSSSLOT"),
+        ("LPUSH 3:7 x", "WRONGTYPE"),
+    ];
+    for (round, (other, expected)) in others.into_iter().enumerate() {
+        let add = Vec::from_iter((0..KEYS).map(|key| format!("INCRBY {round}:{key} {key}")));
+        let lines = [add.clone(), vec![other.to_owned()], add].concat();
+        let words = |line: &String| Vec::from_iter(line.split(' ').map(str::to_owned));
+        let replies = redis.pipeline(&Vec::from_iter(lines.iter().map(words)))?;
+        ensure!(replies[KEYS].text().starts_with(expected), "{replies:?}");
+        for (key, (first, second)) in replies.iter().zip(&replies[KEYS + 1..]).enumerate() {
+            ensure!(first.text() == key.to_string(), "{replies:?}");
+            ensure!(second.text() == (2 * key).to_string(), "{replies:?}");
+        }
+    }
+    Ok(())
+}

@@ -1,7 +1,7 @@
 //! Batches consecutive pipelined commands and scripts for a strong keyspace.
 //!
 //! A batch is sent as one request and its replies are written together, which keeps the overhead
-//! per command small.
+//! per command small. `sharded_batch` sends it if the keyspace may have several shards.
 
 use std::sync::{Arc, LazyLock};
 use std::time::Instant;
@@ -129,6 +129,12 @@ impl PipelineBatch {
 
     pub(crate) fn bytes(&self) -> usize {
         self.encoded.bytes()
+    }
+
+    /// Decodes the commands.
+    pub(crate) fn into_commands(mut self) -> impl Iterator<Item = (Name, Vec<Bytes>)> {
+        let commands = self.encoded.finish().to_commands();
+        self.labels.into_iter().map(|(name, _)| name).zip(commands)
     }
 
     pub(crate) fn begin(mut self) -> InFlight {

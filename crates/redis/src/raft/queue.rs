@@ -99,6 +99,26 @@ impl Queue {
         requests.any(|request| !request.is_batchable())
     }
 
+    /// Returns whether nothing waits, or the queue ends with the batch for this reply queue entry.
+    pub(crate) fn may_continue_batch(&self, slot: Option<u64>) -> bool {
+        match self.waiting.back() {
+            None => true,
+            Some(Waiting::PipelineBatch(last)) => Some(last.slot) == slot,
+            Some(Waiting::StrongRequest(..)) => false,
+        }
+    }
+
+    /// Removes the batch for this reply queue entry, if the queue ends with it.
+    pub(crate) fn pop_batch(&mut self, slot: Option<u64>) -> Option<PipelineBatch> {
+        if self.may_continue_batch(slot)
+            && let Some(Waiting::PipelineBatch(last)) = self.waiting.pop_back()
+        {
+            self.unsent -= last.len();
+            return Some(last);
+        }
+        None
+    }
+
     /// Appends a batch to the queue.
     pub(crate) fn push_batch(&mut self, batch: PipelineBatch) {
         self.unsent += batch.len();
