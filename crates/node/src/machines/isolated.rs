@@ -192,6 +192,10 @@ impl Vnode for IsolatedVnode {
         self.or_default(|vnode| vnode.shrunk(entry, wall_ms))
     }
 
+    fn finalized(&self, entry: &Bytes, wall_ms: u64) -> Option<(Bytes, u64)> {
+        self.or_default(|vnode| vnode.finalized(entry, wall_ms))
+    }
+
     fn handoff_starting(&mut self, to: &NodeName) -> Result<(), String> {
         guarded(|| self.0.handoff_starting(to))
     }
