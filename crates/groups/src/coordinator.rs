@@ -241,7 +241,9 @@ impl Coordinator {
 
     /// Starts the new requests, in batches by shard.
     fn start_new_requests(&mut self, now: u64, view: Option<&View>) {
-        let new_requests = std::mem::take(&mut self.new_requests);
+        // The next turn probably has as many.
+        let next = Vec::with_capacity(self.new_requests.len());
+        let new_requests = std::mem::replace(&mut self.new_requests, next);
         let view = view.filter(|_| new_requests.len() > 1);
         for batch in self.batches(new_requests, view) {
             self.begin(now, batch.request(), batch.all);

@@ -222,7 +222,11 @@ impl<S: Environment> EventLoop<S> {
                     }
                     Effect::Answer { ask, result } if helpers > 0 => match results.last_mut() {
                         Some(last) if last.len() < CALLBACKS_PER_ITEM => last.push((ask, result)),
-                        _ => results.push(vec![(ask, result)]),
+                        _ => {
+                            let mut item = Vec::with_capacity(CALLBACKS_PER_ITEM);
+                            item.push((ask, result));
+                            results.push(item);
+                        }
                     },
                     effect => self.execute(effect),
                 }

@@ -95,7 +95,9 @@ impl<T> Scheduler<T> {
         is: impl Fn(&T) -> bool,
     ) -> Option<VecDeque<T>> {
         self.orders.iter().take(max).all(is).then(|| {
-            let later = self.orders.split_off(self.orders.len().min(max));
+            let mut later = self.orders.split_off(self.orders.len().min(max));
+            // Growing the queue would copy its orders while the inbox is locked.
+            later.reserve(self.orders.len().saturating_sub(later.len()));
             std::mem::replace(&mut self.orders, later)
         })
     }
