@@ -27,6 +27,10 @@ use crate::replica::mail::Mail;
 
 /// The batches of a sole voter's write: one for the log, and one for the state.
 const MAX_WRITES_PER_STEP: usize = 2;
+/// With this much work beside the busiest replica's, leaders stop waiting for fuller batches.
+const MIN_BUSY_BYTES: usize = 16 << 10;
+/// The duration of that suspension. It spans several syncs, unless the disk is slow.
+const BUSY_MS: u64 = 20;
 
 impl Groups {
     /// Queues an event for a replica. Returns `false` if there is no such replica.
@@ -63,7 +67,15 @@ impl Groups {
         let replicas = touched.iter().filter_map(|id| self.replicas.get(id));
         let bytes = replicas.map(|it| it.recent_bytes);
         // The busiest replica occupies one thread in any case.
-        let helpers = executor.helpers_for(bytes.clone().sum::<usize>() - bytes.max().unwrap_or(0));
+        let other_bytes = bytes.clone().sum::<usize>() - bytes.max().unwrap_or(0);
+        if other_bytes >= MIN_BUSY_BYTES {
+            for group_id in touched {
+                if let Some(replica) = self.replicas.get_mut(group_id) {
+                    replica.suspend_batching(now + BUSY_MS);
+                }
+            }
+        }
+        let helpers = executor.helpers_for(other_bytes);
         if helpers == 0 {
             return;
         }

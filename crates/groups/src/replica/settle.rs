@@ -36,6 +36,13 @@ impl Replica {
         timers.into_iter().flatten().min()
     }
 
+    /// Makes a leader propose requests without waiting for others, up to the time `until`.
+    pub(crate) fn suspend_batching(&mut self, until: u64) {
+        if let Some(leader) = &mut self.leader {
+            leader.proposal_batch.suspend(until);
+        }
+    }
+
     /// Executes the effects of all events so far, and submits the next write batch.
     pub(crate) fn settle(&mut self, env: &mut ReplicaContext<'_>) {
         let now = env.now;

@@ -7,7 +7,9 @@
 //! single client never waits. If waiting does not fill the batch, it is tried less and less often.
 //!
 //! A batch whose CPU time equals the sync time is full and is proposed immediately. From that size
-//! on, it is better to evaluate one batch while another is being synced.
+//! on, it is better to evaluate one batch while another is being synced. The same holds if the node's
+//! other shards have that much work, so the node then suspends batching. A pipeline that spans
+//! shards would otherwise wait for one shard's batch, while that batch waits for its next commands.
 
 use rkv_raft::RequestId;
 use rkv_storage::Backoff;
@@ -36,6 +38,8 @@ pub(crate) struct ProposalBatch {
     /// Moving average of the sync duration, from samples in whole milliseconds.
     sync_ms: f64,
     backoff: Backoff,
+    /// No request waits for a sync that starts before this time.
+    suspended_until: u64,
 }
 
 impl ProposalBatch {
@@ -50,9 +54,16 @@ impl ProposalBatch {
         self.commands += commands;
     }
 
+    /// Starts no new batch before `until`. The current one is proposed as usual.
+    pub(crate) fn suspend(&mut self, until: u64) {
+        self.suspended_until = self.suspended_until.max(until);
+    }
+
     /// Records the start of a synced write.
     pub(crate) fn sync_started(&mut self, now: u64) {
-        self.synced_since.get_or_insert(now);
+        if now >= self.suspended_until {
+            self.synced_since.get_or_insert(now);
+        }
     }
 
     /// Records the end of a sync. `in_flight` counts all pending commands, including this batch.
@@ -165,6 +176,18 @@ mod tests {
         assert!(!quick.waits());
         quick.sync_finished(1_000, 64);
         assert!(!quick.waits());
+    }
+
+    #[test]
+    fn no_request_waits_during_a_suspension() {
+        let mut proposal_batch = proposal_batch();
+        proposal_batch.suspend(1_010);
+        proposal_batch.sync_started(1_000);
+        assert!(!proposal_batch.waits());
+        proposal_batch.sync_finished(1_002, 64);
+        assert!(!proposal_batch.waits());
+        proposal_batch.sync_started(1_010);
+        assert!(proposal_batch.waits());
     }
 
     #[test]
