@@ -122,9 +122,9 @@ fn every_known_bug_of_storage_faults_is_caught() {
         let last_seen = match bug {
             StorageBug::CorruptionReadAsMissing => 0,
             StorageBug::SoleCopyDiscarded => 0,
-            StorageBug::FailedSyncIgnored => 0,
+            StorageBug::FailedSyncIgnored => 96,
             StorageBug::LogDamageLosesStore => 2,
-            StorageBug::StoreReplacedAtOnce => 58,
+            StorageBug::StoreReplacedAtOnce => 38,
         };
         let seeds = std::iter::once(last_seen).chain(0..CAUGHT_WITHIN);
         let runs = seeds.map(|seed| Options::of_seed(seed).with_storage_faults());
@@ -172,7 +172,7 @@ fn runs_with_two_sites_satisfy_the_invariants() {
 #[test]
 fn every_known_fault_of_two_sites_is_caught() {
     // The seed that showed the fault last is tried first, and then others with the same scenario.
-    for (feed_fault, last_seen) in FEED_FAULTS.into_iter().zip([47, 90, 49, 18, 41, 37]) {
+    for (feed_fault, last_seen) in FEED_FAULTS.into_iter().zip([47, 121, 49, 18, 113, 37]) {
         let caught = (last_seen..CAUGHT_WITHIN).step_by(8).find_map(|seed| {
             let run = Options {
                 feed_fault,
@@ -241,15 +241,15 @@ fn simulation_is_deterministic() {
 /// Returns the seed that last exposed a fault. It is tried first, because the search is slow.
 fn last_seen(fault: Fault) -> u64 {
     match fault {
-        Fault::OverwriteInsteadOfMerge => 1,
+        Fault::OverwriteInsteadOfMerge => 2,
         Fault::AckBeforeForward => 20,
         Fault::DeleteSourceEarly => 6,
         Fault::HintToOldOwner => 12,
-        Fault::ExpireRewritesValue => 12,
+        Fault::ExpireRewritesValue => 19,
         Fault::FloorNotAppliedAtOpening => 8,
         Fault::MajoritySkipped => 2,
-        Fault::HintAckedBeforeSync => 16,
-        Fault::ReapByAgeAlone => 2,
+        Fault::HintAckedBeforeSync => 0,
+        Fault::ReapByAgeAlone => 25,
         Fault::FallbackAbsenceVotes => 8,
         Fault::MergeIntoLeftover => 4,
         Fault::DeadIdentityReused => 23,
@@ -257,12 +257,12 @@ fn last_seen(fault: Fault) -> u64 {
         Fault::UntriedTakenForDead => 8,
         Fault::OwnClockAlone => 0,
         Fault::ReadyByGossip => 5,
-        Fault::FirstClockTrusted => 0,
+        Fault::FirstClockTrusted => 16,
         Fault::PartsOutliveDelete => 40,
         Fault::NewReplicasCountAtOnce => 18,
         Fault::NumberReused => 3,
-        Fault::EntryNotSynced => 178,
-        Fault::NoStones => 192,
+        Fault::EntryNotSynced => 112,
+        Fault::NoStones => 93,
         _ => 0,
     }
 }
@@ -305,11 +305,11 @@ fn every_known_fault_of_outages_is_caught() {
     for group_fault in OUTAGE_FAULTS {
         // The seed that showed the fault last is tried first.
         let (last_seen, check) = match group_fault {
-            GroupFault::LocalReadWithoutLease => (346, "14 linear"),
-            GroupFault::EmptyWaitWithoutBarrier => (114, "14 linear"),
-            GroupFault::BlockedStayWithOldLeader => (5, "23 unblocked"),
-            GroupFault::PopWithoutClaim => (26, "26 departed"),
-            GroupFault::FullStoreBlocksGroup => (5, "22 available"),
+            GroupFault::LocalReadWithoutLease => (774, "14 linear"),
+            GroupFault::EmptyWaitWithoutBarrier => (81, "14 linear"),
+            GroupFault::BlockedStayWithOldLeader => (38, "23 unblocked"),
+            GroupFault::PopWithoutClaim => (5, "26 departed"),
+            GroupFault::FullStoreBlocksGroup => (37, "22 available"),
             _ => (26, "22 available"),
         };
         let seeds = std::iter::once(last_seen).chain(0..CAUGHT_WITHIN);
