@@ -457,6 +457,13 @@ impl Request {
         encoded.first().is_some_and(|flags| flags & BATCH != 0)
     }
 
+    /// Returns an encoded batch without its mark, so that it gets the limits of a single request.
+    pub(crate) fn without_batch_limits(encoded: &[u8]) -> Bytes {
+        let mut bytes = BytesMut::from(encoded);
+        bytes[0] &= !BATCH;
+        bytes.freeze()
+    }
+
     /// Returns whether an encoded request is marked by [`EncodedRequest::without_touching`].
     pub(crate) fn is_no_touch(encoded: &[u8]) -> bool {
         encoded.first().is_some_and(|flags| flags & NO_TOUCH != 0)

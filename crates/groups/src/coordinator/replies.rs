@@ -6,6 +6,7 @@ use rkv_ring::NodeName;
 
 use super::{ATTEMPT_TIMEOUT_MS, Coordinator, LATER_BOOT, RETRY_MS, Silence};
 use crate::event::Failure;
+use crate::request::Request;
 use crate::request::client_writes::NO_SESSION_CODE;
 
 /// Polling interval for a request that the leader has acknowledged as pending.
@@ -52,7 +53,15 @@ impl Coordinator {
             }
             // A rejection is not logged, so it says nothing about an attempt at another node.
             GroupReply::Refused { .. } if open.is_write && open.has_moved => {
-                self.end(number, Err(Failure::Unknown));
+                if Request::is_batch(&open.body) {
+                    // A stalled leader exceeds the time limit of any batch. Its parts would get new
+                    // numbers and could execute twice, so it is retried whole under this one.
+                    open.body = Request::without_batch_limits(&open.body);
+                    open.at = None;
+                    self.wake(number, now);
+                } else {
+                    self.end(number, Err(Failure::Unknown));
+                }
             }
             // An earlier attempt may be the reason why its session rejects this one.
             GroupReply::Refused { text } if open.is_unsure && text.starts_with(NO_SESSION_CODE) => {

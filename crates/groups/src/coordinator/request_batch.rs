@@ -2,7 +2,8 @@
 //!
 //! The batch takes effect atomically, which is a valid order for concurrent requests. Each client
 //! receives the replies to its own commands. If the leader rejects the batch, none of it was
-//! applied, and each request is retried individually.
+//! applied, and each request is retried individually. If an unanswered attempt may have written,
+//! the batch is retried whole instead.
 
 use bytes::BytesMut;
 use rkv_raft::GroupId;

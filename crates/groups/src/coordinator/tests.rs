@@ -230,6 +230,39 @@ fn rejection_does_not_settle_an_attempt_at_another_node() {
 }
 
 #[test]
+fn batch_rejected_after_an_unanswered_attempt_is_retried_whole_once() {
+    let text = "ERR the request was ended after 250 ms".to_owned();
+    let refused = GroupReply::Refused { text };
+    for (last_reply, expected) in [
+        (GroupReply::Done, Ok(Bytes::new())),
+        (refused.clone(), Err(Failure::Unknown)),
+    ] {
+        let (mut coordinator, now) = (asked(), ATTEMPT_TIMEOUT_MS);
+        let leader = NodeName::from("c");
+        ask(&mut coordinator, 2, increment(2), 5_000);
+        settle(&mut coordinator, 0);
+        settle(&mut coordinator, now);
+        let batch = coordinator.open[&1].body.clone();
+        assert!(Request::is_batch(&batch));
+
+        coordinator.answered(now, &leader, ((1, 1), 2), refused.clone(), Bytes::new());
+        let sent = attempts(&mut coordinator, now, &view());
+        assert_eq!(sent, [(leader.clone(), 1, 3)]);
+        let retry = coordinator.open[&1].body.clone();
+        assert!(!Request::is_batch(&retry));
+        assert_eq!(Request::decode(retry), Request::decode(batch));
+
+        coordinator.answered(now, &leader, ((1, 1), 3), last_reply, Bytes::new());
+        let results = settle(&mut coordinator, now).into_iter();
+        let results = results.filter_map(|effect| match effect {
+            Effect::Answer { result, .. } => Some(result),
+            _ => None,
+        });
+        assert_eq!(Vec::from_iter(results), vec![expected; 2]);
+    }
+}
+
+#[test]
 fn blocked_request_ignores_replies_to_earlier_attempts() {
     let mut coordinator = asked();
     let request = Request {
