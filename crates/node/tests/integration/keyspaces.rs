@@ -312,7 +312,10 @@ async fn key_listing_continues_across_a_split_and_a_leader_failure() {
     assert_eq!((outcome.applied, outcome.failed), (2_099, 1));
     assert_eq!((first.read(1).await, last.read(1).await), (Ok(2), Ok(111)));
     let at_once = stock.write_all(Change::RejectAt(2)).await.unwrap_err();
-    assert!(matches!(&at_once, Error::Refused(text) if text.contains("not this one")));
+    assert!(
+        matches!(&at_once, Error::Refused(text) if text.contains("not this one")),
+        "{at_once:?}"
+    );
     let midway = stock.write_all(Change::RejectAt(111)).await.unwrap_err();
     assert!(midway.was_maybe_applied(), "{midway}");
     stock
