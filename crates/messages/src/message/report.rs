@@ -45,7 +45,7 @@ pub struct Report {
     /// Number of entries that are tombstones or expired-value markers.
     #[serde(default)]
     pub traces: u64,
-    /// What blocks the reaping of tombstones that are old enough, if anything.
+    /// The reason why tombstones that are old enough cannot be reaped, if any.
     #[serde(default)]
     pub reaping_waits_for: Option<String>,
     /// Its replicas of strong keyspaces.

@@ -8,7 +8,7 @@ use std::fmt;
 use rkv_ring::{Change as RingChange, Member, MemberShare, NodeName, PartitionCount, Transfer};
 use serde::{Deserialize, Serialize};
 
-/// What a commit would do.
+/// The effects that a commit would have.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Plan {
     /// Hexadecimal digest of the staged changes and the resulting replica sets.
@@ -24,7 +24,7 @@ pub struct Plan {
     /// owner with the commit, before any transfer.
     #[serde(default)]
     pub refills: Vec<Transfer>,
-    /// What the operator should know before committing, including a staged placement rule.
+    /// Warnings to review before committing. A staged placement rule also appears here.
     pub warnings: Vec<String>,
 }
 
