@@ -13,7 +13,7 @@
 //!
 //! `run` gets the Redis ports in `PORTS`, `redis.mode` in `MODE`, and the number of a strong
 //! database in `DB`. [`failover`] describes the script `sentinel`. Exits with 0 if every client
-//! that could be installed passes every check.
+//! could be installed and passes every check.
 
 mod failover;
 mod install;
@@ -175,7 +175,7 @@ pub(crate) fn run(wanted: &[String]) -> Result<ExitCode> {
     table(&outcomes);
     let all_pass = outcomes.iter().all(|(_, outcome)| match outcome {
         Ok(lines) => !lines.is_empty() && lines.values().all(String::is_empty),
-        Err(_) => true,
+        Err(_) => false,
     });
     Ok(if all_pass {
         ExitCode::SUCCESS
