@@ -34,6 +34,8 @@ pub enum Exemption {
     ReplicaSetsChanged,
     /// A whole site was rolled back, and lost the writes that it had not passed on.
     SiteRolledBack,
+    /// A site purged an expired element before it was paired, and a later write replaced the TTL.
+    PurgedBeforePairing,
 }
 
 impl Exemption {
@@ -47,13 +49,14 @@ impl Exemption {
     ];
 
     /// The exemptions of individual requests. The check still applies to later requests.
-    pub const OF_REQUESTS: [Exemption; 6] = [
+    pub const OF_REQUESTS: [Exemption; 7] = [
         Exemption::SoleCopyLost,
         Exemption::FallbackVoted,
         Exemption::VotesOmitted,
         Exemption::CounterReset,
         Exemption::ReplicaSetsChanged,
         Exemption::SiteRolledBack,
+        Exemption::PurgedBeforePairing,
     ];
 }
 

@@ -170,6 +170,16 @@ fn runs_with_two_sites_satisfy_the_invariants() {
 }
 
 #[test]
+fn sites_agree_on_an_increment_that_was_purged_before_its_ttl_was_replaced() {
+    let outcome = World::new(Options::of_seed(1927).with_sites()).live();
+    assert_eq!(outcome.violation, None);
+    assert!(
+        outcome.exemptions.contains(&Exemption::PurgedBeforePairing),
+        "the seed no longer produces this scenario"
+    );
+}
+
+#[test]
 fn every_known_fault_of_two_sites_is_caught() {
     // The seed that showed the fault last is tried first, and then others with the same scenario.
     for (feed_fault, last_seen) in FEED_FAULTS.into_iter().zip([47, 121, 49, 18, 113, 37]) {

@@ -4,6 +4,10 @@
 //! of a site have had at once. No site may show a value that its reference hides, and in the end
 //! both show exactly the merge of their references. Independently of that, a [`Ledger`] has the
 //! acknowledged writes that no other request removes.
+//!
+//! Exemption: both sites may lack an expired element that was [`purged`] before they were paired.
+
+pub(crate) mod purged;
 
 use std::collections::BTreeMap;
 

@@ -13,6 +13,7 @@ use super::plan::Scenario;
 use super::{SITES, Sites};
 use crate::Outcome;
 use crate::check::converges;
+use crate::check::sites::purged::Purged;
 use crate::check::sites::{Contents, Entries, Write, difference};
 use crate::exemptions::Exemption;
 use crate::node::WALL_START_MS;
@@ -32,6 +33,8 @@ pub(super) struct Verdict {
     pub(super) references: [References; 2],
     /// The sites and keyspaces of which the other site has a complete base.
     pub(super) based: BTreeSet<(usize, u32)>,
+    /// What the first primary purged before it was paired, by keyspace.
+    purged: BTreeMap<String, Purged>,
     violation: Option<String>,
     /// The violation if the time runs out now.
     pending: String,
@@ -151,11 +154,25 @@ impl Sites {
         }
     }
 
+    /// Returns whether every node of a site has learned of the pairing.
+    fn is_paired(&self, site: usize) -> bool {
+        let world = self.world(site);
+        world.nodes.iter().filter(|it| !it.left).all(|node| {
+            let file = node.ring_file.lock();
+            file.as_ref()
+                .is_none_or(|it| it.ring.change_log.quorum.pairing.is_some())
+        })
+    }
+
     /// Fails if a site shows a value that it had deleted or replaced.
     fn update_reference(&self, site: usize, name: &str) -> Result<(), String> {
         let ((number, floor), wall_ms) = (self.keyspace(site, name), self.wall_ms());
         let (all, durable) = Entries::on_disks(&self.world(site).nodes, number, floor);
         let mut verdict = self.verdict.borrow_mut();
+        if site == 0 {
+            let purged = verdict.purged.entry(name.to_owned()).or_default();
+            purged.observe(&all, wall_ms, self.is_paired(site));
+        }
         let reference = verdict.references[site].entry(number).or_default();
         reference.merge(&durable, floor);
         let mut complete = reference.clone();
@@ -226,11 +243,19 @@ impl Sites {
         }
         reference.0.remove(&(EARLIER_KEY.into(), None));
         let (entries, contents) = self.stored(site, copy);
-        if let Some((key, _)) = difference(&contents, &reference.contents(floor, self.wall_ms())) {
+        let mut expected = reference.contents(floor, self.wall_ms());
+        let [a, b] = SITES.map(|site| self.stored(site, name).1);
+        let mut verdict = self.verdict.borrow_mut();
+        let is_exempt = (verdict.purged.get(name))
+            .is_some_and(|it| it.exempt(&reference, &[&a, &b, &contents], &mut expected));
+        if let Some((key, _)) = difference(&contents, &expected) {
             let (found, expected) = (entries.describe(key), reference.describe(key));
             return Err(format!(
                 "{key:?} of {copy} at site {site} is {found}, not {expected}"
             ));
+        }
+        if is_exempt {
+            verdict.exemptions.insert(Exemption::PurgedBeforePairing);
         }
         Ok(contents)
     }
