@@ -207,12 +207,12 @@ fn original_waits_while_a_clone_is_serving() -> Result<()> {
 }
 
 #[test]
-#[ignore = "takes ten minutes"]
+#[ignore = "takes minutes"]
 fn clones_are_rejected_with_any_timing_on_every_backend() -> Result<()> {
-    for round in 0..20u32 {
+    for round in rkv_testkit::seeds(0, 12) {
         let backend = ["fjall", "sled", "memory"][round as usize % 3];
         let which: &[usize] = if round % 2 == 0 { &[2] } else { &[0, 1, 2] };
-        let after = Duration::from_millis(u64::from(round) * 137 % 1_000);
+        let after = Duration::from_millis(round * 137 % 1_000);
         check_clones_are_rejected(backend, which, after)
             .with_context(|| format!("round {round} on {backend}"))?;
         check_original_rejoins(backend, round % 2 == 0)

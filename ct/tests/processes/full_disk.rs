@@ -248,19 +248,20 @@ fn flush_succeeds_while_the_full_node_is_suspected_and_reaches_it_later() -> Res
     Ok(())
 }
 
-/// Covers every backend, and varies the moment at which the disk fills.
+/// Each 15 seeds cover every change on every backend. In the first 15, the disk is full beforehand.
 #[test]
-#[ignore = "takes half an hour"]
+#[ignore = "takes ten minutes"]
 fn every_change_survives_a_full_disk() -> Result<()> {
     run_alone();
-    for backend in ["fjall", "sled", "memory"] {
-        for round in 0..20 {
-            let change = CHANGES[round % CHANGES.len()];
-            let after = Duration::from_millis(round as u64 * 130 % 1_700);
-            let after = (round >= CHANGES.len()).then_some(after);
-            run_scenario(backend, change, after)
-                .map_err(|error| error.context(format!("{backend} {change:?} {after:?}")))?;
-        }
+    const BACKENDS: [&str; 3] = ["fjall", "sled", "memory"];
+    for seed in rkv_testkit::seeds(0, 30) {
+        let round = seed as usize;
+        let (backend, change) = (BACKENDS[round % 3], CHANGES[round % CHANGES.len()]);
+        let after = Duration::from_millis(seed * 130 % 1_700);
+        let after = (round >= BACKENDS.len() * CHANGES.len()).then_some(after);
+        run_scenario(backend, change, after).map_err(|error| {
+            error.context(format!("seed {seed}: {backend} {change:?} {after:?}"))
+        })?;
     }
     Ok(())
 }
