@@ -269,12 +269,9 @@ impl Replica {
             match action {
                 After::Write(write) => raft.take(now, Event::Landed { write }),
                 After::Applied { index, prefix_map } => {
-                    self.progress.record_stored(index, prefix_map, is_synced);
+                    self.progress.record_stored(index, prefix_map);
                     env.free_runs(state.fresh.drop_through(index));
                     state.recent_changes.record_stored(index);
-                    if is_synced {
-                        raft.take(now, Event::Synced { index });
-                    }
                 }
                 After::Page { prefix, number } => {
                     self.snapshot_receiver
@@ -296,6 +293,9 @@ impl Replica {
                     env.storage.lock().ready_children.push((group, timeline));
                 }
             }
+        }
+        if is_synced && let Some(index) = self.progress.record_sync() {
+            self.raft.take(now, Event::Synced { index });
         }
     }
 

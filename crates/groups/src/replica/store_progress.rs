@@ -100,16 +100,17 @@ impl StoreProgress {
     }
 
     /// Handles [`After::Applied`].
-    pub(super) fn record_stored(
-        &mut self,
-        index: u64,
-        prefix_map: Arc<PrefixMap>,
-        is_synced: bool,
-    ) {
+    pub(super) fn record_stored(&mut self, index: u64, prefix_map: Arc<PrefixMap>) {
         (self.stored, self.prefix_map) = (index, prefix_map);
-        if is_synced {
-            self.synced = index;
-        }
+    }
+
+    /// Handles a synced batch, and returns the durable applied index if it has changed.
+    ///
+    /// A sync covers all earlier batches. The applied writes of a sequential client never share a
+    /// batch with a log entry, so only the next entry's sync lets the log be compacted.
+    pub(super) fn record_sync(&mut self) -> Option<u64> {
+        let before = std::mem::replace(&mut self.synced, self.stored);
+        (before != self.synced).then_some(self.synced)
     }
 }
 
@@ -131,12 +132,12 @@ mod tests {
             node.write(&mut queue)[..],
             [After::Applied { index: 5, .. }]
         ));
-        progress.record_stored(5, state.prefix_map.clone(), false);
+        progress.record_stored(5, state.prefix_map.clone());
         assert!(progress.stored_index() == 5 && !progress.is_synced(5));
 
         progress.queue_sync(&state, &mut queue);
         assert_eq!(node.write(&mut queue).len(), 1);
-        progress.record_stored(5, state.prefix_map.clone(), true);
+        assert_eq!(progress.record_sync(), Some(5));
         progress.queue_sync(&state, &mut queue);
         assert!(queue.is_empty());
     }

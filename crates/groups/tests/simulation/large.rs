@@ -142,6 +142,25 @@ fn slow_snapshot_does_not_keep_the_log_beyond_its_limit() {
 }
 
 #[test]
+fn sequential_client_does_not_grow_the_log_beyond_its_limit() {
+    // The applied writes are too large to wait for the next entry, or it comes too late.
+    for (bytes, pause_ms) in [(16 << 10, 2), (1 << 10, 10)] {
+        let (mut world, nodes) = World::idle(9, UNLIMITED);
+        let limit = 16 * bytes;
+        for node in nodes {
+            world.limit_logs(node, limit);
+        }
+        let set = format!("set key {}", value(bytes));
+        for _ in 0..50 {
+            assert_eq!(world.call(nodes[0], &set), "+OK");
+            world.run(pause_ms * MS);
+            let used = nodes.map(|node| world.groups(node).figures().log_bytes);
+            assert!(used.iter().all(|it| *it <= limit), "{bytes}: {used:?}");
+        }
+    }
+}
+
+#[test]
 fn slow_write_causes_an_election_only_if_it_is_small() {
     for (values, is_elected) in [(0, true), (4, false)] {
         let (mut world, [leader, ..]) = World::idle(7, UNLIMITED);
