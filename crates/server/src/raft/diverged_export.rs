@@ -23,6 +23,10 @@ const PARTIAL: &str = "partial";
 pub(crate) fn exporter(data_dir: &Path, node_core: Weak<NodeCore>) -> ExportSink {
     let dir = data_dir.join(DIRECTORY);
     Arc::new(move |aside: DivergedExport| {
+        if !needs_export(&aside.keyspace) {
+            aside.is_kept();
+            return;
+        }
         let (dir, node_core) = (dir.clone(), node_core.clone());
         // The export may be large, so it gets its own thread.
         std::thread::spawn(move || match write(&dir, &aside) {
@@ -39,6 +43,12 @@ pub(crate) fn exporter(data_dir: &Path, node_core: Weak<NodeCore>) -> ExportSink
             }
         });
     })
+}
+
+/// Returns whether a replica may have the only copy of a client's write. The change log of a quorum
+/// keyspace does not: it is derived from the vnodes. A staged keyspace may have replaced its target.
+fn needs_export(keyspace: &str) -> bool {
+    rkv_ring::quorum_log::source_of(keyspace).is_none()
 }
 
 fn write(dir: &Path, aside: &DivergedExport) -> io::Result<PathBuf> {
@@ -136,6 +146,14 @@ mod tests {
         assert_eq!(all(data_dir.path()).len(), 1);
         let next = unused_path(&directory, "strong-0-1", "resp").unwrap();
         assert!(next != path && status_note(&next).contains("RKV.USE strong;"));
+    }
+
+    #[test]
+    fn only_change_logs_are_not_exported() {
+        assert!(!needs_export("default:log-0-2"));
+        for name in ["strong", "log-0-2", "redis:users", "strong:staged-3"] {
+            assert!(needs_export(name), "{name}");
+        }
     }
 
     #[test]
