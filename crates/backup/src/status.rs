@@ -25,6 +25,10 @@ const READ_MS: u64 = 3_000;
 const READ_OBJECTS: usize = 256;
 const READ_BYTES: u64 = 128 << 20;
 
+/// The start of a [`Coverage::problem`] that is no evidence of damage. Clients match this text.
+#[doc(hidden)]
+pub const UNVERIFIED: &str = "failed to compare the backup with the keyspace";
+
 /// The state of a running backup.
 #[derive(Debug, Default)]
 pub struct Status {
@@ -42,7 +46,7 @@ pub struct Coverage {
     pub span: Option<(u64, u64)>,
     /// The time of the base that restores the last time.
     pub base_ms: Option<u64>,
-    /// The damage that keeps later uploads from being restored.
+    /// The damage that keeps later uploads from being restored, or the reason that this is unknown.
     pub problem: Option<String>,
     /// The number of objects for the last time that exist, but have not been read within a day.
     pub unread_objects: u64,
@@ -152,8 +156,7 @@ async fn cover(
         },
         () = host.sleep(VERIFY_MS) => Some("no reply in time".to_owned()),
     };
-    let unverified =
-        unverified.map(|it| format!("failed to compare the backup with the keyspace: {it}"));
+    let unverified = unverified.map(|it| format!("{UNVERIFIED}: {it}"));
     let mut history =
         History::sampled(store, chain, Sample::within(budget, reads, &**host)).await?;
     // The latest time has the first claim on the budget.

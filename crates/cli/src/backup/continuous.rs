@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use clap::ValueEnum;
 use rkv_api::backup::BackupStatus;
 use rkv_backup::history::MAX_AHEAD_MS;
+use rkv_backup::status::UNVERIFIED;
 use rkv_backup::{Store, catalog, time};
 use rkv_config::backup::Location;
 use rkv_ring::keyspace::DEFAULT_NAME;
@@ -114,7 +115,7 @@ fn describe(status: &BackupStatus, action: Action) -> String {
             None => "no complete base yet; `rkv status` shows its progress or error".to_owned(),
         };
         if let Some(problem) = &keyspace.problem {
-            state = format!("DAMAGED until a new base is complete: {problem}; {state}");
+            state = format!("{}: {problem}; {state}", verdict(problem));
         } else if let Some(base_ms) = keyspace.base_ms {
             let age = time_format::span(status.now_ms.saturating_sub(base_ms));
             state += &format!("; its base is {age} old");
@@ -137,6 +138,13 @@ fn describe(status: &BackupStatus, action: Action) -> String {
                  `rkv backup --continuous start`\n";
     }
     text
+}
+
+fn verdict(problem: &str) -> &'static str {
+    match problem.starts_with(UNVERIFIED) {
+        true => "NOT VERIFIED, try again",
+        false => "DAMAGED until a new base is complete",
+    }
 }
 
 fn describe_range((from_ms, to_ms): (u64, u64)) -> String {
@@ -167,6 +175,27 @@ fn progress(output: Output, label: String, total_bytes: Option<u64>) -> impl FnM
         if printed_at.elapsed() >= PROGRESS_INTERVAL {
             printed_at = Instant::now();
             output.inform(&format!("{label}: {}{total}", table::bytes(sum)));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_comparison_is_not_damage() {
+        let timeout = format!("{UNVERIFIED}: no reply in time");
+        for (problem, expected) in [
+            (timeout.as_str(), "strong: NOT VERIFIED"),
+            ("a segment is missing", "strong: DAMAGED"),
+        ] {
+            let status = json!({
+                "enabled": true, "retention_s": 60, "now_ms": 3, "omitted": [],
+                "keyspaces": [{"name": "strong", "from_ms": 1, "to_ms": 2, "problem": problem}],
+            });
+            let text = describe(&serde_json::from_value(status).unwrap(), Action::Status);
+            assert!(text.contains(expected), "{text}");
         }
     }
 }
