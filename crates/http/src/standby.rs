@@ -175,7 +175,8 @@ pub(crate) async fn promote(
     if !request.accept_data_loss {
         let text = "a promotion loses the writes that have not been applied, and empties Raft \
                     keyspaces without a complete copy; emptying redis:users restores the configured \
-                    users and passwords. Make sure that the primary is stopped, and retry with \
+                    users and passwords. If the primary still works, use `rkv standby switchover`, \
+                    which loses no write. Otherwise make sure that it is stopped, and retry with \
                     --accept-data-loss";
         return Err(ApiError::refused("data_loss", text));
     }

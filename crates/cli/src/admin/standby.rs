@@ -126,7 +126,9 @@ pub(crate) fn run(global: &Global, command: Command) -> Result<Outcome, Failure>
             accept_data_loss,
             wait,
         } => {
-            global.output().report(&render(&response()?.read()?));
+            global
+                .output()
+                .report(&render_before_promotion(response()?.read()?));
             post("promote", json!({ "accept_data_loss": accept_data_loss }))?;
             (Role::Primary, wait.timeout)
         }
@@ -240,7 +242,22 @@ fn state(keyspace: &MirrorStatus) -> String {
     }
 }
 
+/// Omits the remedy for a broken pairing, which a promotion expects and ends.
+fn render_before_promotion(mut status: StandbyStatus) -> String {
+    if status.role == Role::Standby
+        && let Some(error) = &mut status.error
+        && let Some(end) = error.find(": run `")
+    {
+        error.truncate(end);
+    }
+    render_with_label(&status, "Note")
+}
+
 fn render(status: &StandbyStatus) -> String {
+    render_with_label(status, "Error")
+}
+
+fn render_with_label(status: &StandbyStatus, error_label: &str) -> String {
     let partner = status.partner.join(", ");
     let mut text = match status.role {
         Role::Primary if partner.is_empty() => {
@@ -252,7 +269,7 @@ fn render(status: &StandbyStatus) -> String {
         Role::Changing => format!("This cluster's role is changing: {}\n", status.phase),
     };
     if let Some(error) = &status.error {
-        let _ = writeln!(text, "Error: {error}");
+        let _ = writeln!(text, "{error_label}: {error}");
     }
     if !status.keyspaces.is_empty() {
         let _ = writeln!(
@@ -316,6 +333,16 @@ mod tests {
             let text = render(&serde_json::from_value(status).unwrap());
             assert_eq!(text.contains("upgrade"), is_advised, "{text}");
         }
+    }
+
+    #[test]
+    fn promotion_does_not_advise_following() {
+        let status = json!({
+            "role": "standby", "phase": "", "partner": ["a:1"], "omitted": [], "keyspaces": [],
+            "error": "dropped: run `rkv standby follow`",
+        });
+        let text = render_before_promotion(serde_json::from_value(status).unwrap());
+        assert!(text.contains("Note: dropped\nNot in sync\n"), "{text}");
     }
 
     #[test]

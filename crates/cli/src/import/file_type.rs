@@ -80,6 +80,7 @@ impl FileType {
 
     /// Returns the reason that a file of this type cannot be imported as `expected`, if any.
     fn mismatch(self, expected: FileType, path: &Path) -> Option<String> {
+        let is_resp = path.extension().is_some_and(|it| it == "resp");
         let (path, is_rdb) = (path.display(), expected == FileType::Rdb);
         Some(match self {
             _ if self == expected => return None,
@@ -91,6 +92,10 @@ impl FileType {
                 format!("is an RDB file, not JSON lines: use `rkv import --rdb {path}`")
             }
             FileType::JsonLines => format!("has JSON lines, not RDB: use `rkv import {path}`"),
+            FileType::AppendOnly if is_resp => format!(
+                "has Redis commands, which overwrite existing keys: replay them with \
+                 `(echo RKV.USE KEYSPACE; cat {path}) | redis-cli -p PORT --pipe`"
+            ),
             FileType::AppendOnly => format!("is part of an append-only file (AOF): {AOF_REMEDY}"),
             FileType::Archive => "is an archive: extract the file to import".to_owned(),
             FileType::Compressed(program) => {
@@ -116,6 +121,13 @@ fn read_start(input: impl Read) -> io::Result<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn export_of_a_diverged_replica_is_not_called_an_aof() {
+        let path = Path::new("aside/strong-0-1.resp");
+        let problem = FileType::of(b"*3\r\n$3\r\nSET").mismatch(FileType::JsonLines, path);
+        assert!(problem.is_some_and(|it| it.contains("--pipe") && !it.contains("AOF")));
+    }
 
     #[test]
     fn wrong_file_types_are_named_with_a_remedy() {

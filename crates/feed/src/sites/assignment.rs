@@ -110,7 +110,8 @@ impl Task {
         }
         let has_same_rule = local.property(name, "rule") == other.property(name, "rule");
         let Some(number) = other.number(name).filter(|_| has_same_rule) else {
-            let text = "the other cluster has no keyspace with this name and rule";
+            // The status of either site can show this text.
+            let text = "waiting until both clusters have a keyspace with this name and rule";
             return Err(Error::Failed(text.to_owned()));
         };
         Ok(Views {

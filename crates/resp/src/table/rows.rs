@@ -692,7 +692,7 @@ macro_rules! command_table { ($column:ident) => { $crate::select_command_column!
         docs("1.0.0", "[ASYNC|SYNC]", "Deletes all keys of the connection's keyspace.")
         .differs("Any node empties the whole cluster once a majority has agreed. An error states whether the flush may have happened. ASYNC and SYNC are equivalent.");
     "flushall" -1 [write] [keyspace write slow dangerous] quorum(keys::flush_all) raft_group(Flush)
-        docs("1.0.0", "[ASYNC|SYNC]", "Deletes all keys of all keyspaces.")
+        docs("1.0.0", "[ASYNC|SYNC]", "Deletes all keys of all quorum keyspaces, or of the selected Raft keyspace; in standalone mode, of all databases.")
         .differs("Any node empties the whole cluster once a majority has agreed. An error states whether the flush may have happened. ASYNC and SYNC are equivalent.");
     "info" -1 [loading stale] [slow dangerous] node(server::info_command)
         docs("1.0.0", "[section [section ...]]", "Returns statistics about this node.")
