@@ -18,12 +18,10 @@ async fn scans_and_batches_cover_every_key_once_despite_a_node_failure() {
     client.create("sharded", policy).await.unwrap();
     let keys: Vec<Bytes> = (0..KEYS).map(|i| format!("key:{i}").into()).collect();
     let keyspaces = [client.clone(), client.keyspace("sharded")];
-    let mut scans = Vec::new();
     for keyspace in &keyspaces {
-        let written = keyspace.put_many(keys.iter().zip(keys.clone())).await;
-        assert_eq!(written, vec![Ok(()); KEYS]);
         keyspace.put("other", "x").await.unwrap();
     }
+    // A batch has no session, so a split during a slow attempt would leave its outcome unknown.
     let sharded = client.strong::<()>("sharded");
     let split = async {
         while sharded.shards().await.unwrap().len() < 2 {
@@ -32,6 +30,13 @@ async fn scans_and_batches_cover_every_key_once_despite_a_node_failure() {
     };
     tokio::time::timeout(LONG, split).await.unwrap();
     cluster.settled().await.unwrap();
+    for keyspace in &keyspaces {
+        let written = keyspace.put_many(keys.iter().zip(keys.clone())).await;
+        assert_eq!(written.len(), KEYS);
+        assert_eq!(written.into_iter().find_map(Result::err), None);
+    }
+    cluster.settled().await.unwrap();
+    let mut scans = Vec::new();
     for keyspace in &keyspaces {
         let mut scan = keyspace.scan("key:*");
         scans.push((scan.next().await.unwrap().unwrap(), scan));

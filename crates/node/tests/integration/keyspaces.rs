@@ -311,11 +311,16 @@ async fn key_listing_continues_across_a_split_and_a_leader_failure() {
     let outcome = stock.write_all(Change::PanicAt(111)).await.unwrap();
     assert_eq!((outcome.applied, outcome.failed), (2_099, 1));
     assert_eq!((first.read(1).await, last.read(1).await), (Ok(2), Ok(111)));
-    let at_once = stock.write_all(Change::RejectAt(2)).await.unwrap_err();
-    assert!(
-        matches!(&at_once, Error::Refused(text) if text.contains("not this one")),
-        "{at_once:?}"
-    );
+    let started = Instant::now();
+    match stock.write_all(Change::RejectAt(2)).await {
+        Err(Error::Refused(text)) if text.contains("not this one") => {}
+        // A page is sent again after about a second. The rejection of that attempt does not prove
+        // that the first one was rejected too.
+        Err(Error::Unknown(text)) if started.elapsed() >= Duration::from_millis(900) => {
+            assert!(!text.contains("the command failed after"), "{text}");
+        }
+        other => panic!("the first page was not rejected: {other:?}"),
+    }
     let midway = stock.write_all(Change::RejectAt(111)).await.unwrap_err();
     assert!(midway.was_maybe_applied(), "{midway}");
     stock
