@@ -26,7 +26,6 @@ async fn replies_match_redis() {
         ("TTL n", "100"),
         ("GETEX n PERSIST", "'-8'"),
         ("TTL n", "-1"),
-        ("SCAN 0 COUNT 100000 MATCH n TYPE string", "['0' ['n']]"),
         ("DBSIZE", "1"),
         ("SET n 5 EX 100", "+OK"),
         ("INCR n", "6"),
@@ -74,6 +73,19 @@ async fn replies_match_redis() {
         let lines = "INCR p\n".repeat(50) + "GET p";
         let replies = client.say(&lines).await;
         assert_eq!(replies[49..], ["50", "'50'"], "in one write, on {kind}");
+
+        // A call of SCAN has a time limit, so a slow host needs several.
+        let (mut cursor, mut matches) = ("0".to_owned(), 0);
+        loop {
+            let line = format!("SCAN {cursor} COUNT 100000 MATCH p TYPE string");
+            let page = client.say(&line).await.remove(0);
+            matches += page.matches("'p'").count();
+            page.split('\'').nth(1).unwrap().clone_into(&mut cursor);
+            if cursor == "0" {
+                break;
+            }
+        }
+        assert_eq!(matches, 1, "a counter is listed as a string, on {kind}");
     }
 }
 
