@@ -173,7 +173,7 @@ pub const CASES: [Case; 33] = [
     },
     Case {
         number: 9,
-        what: "strong keyspace, three nodes, synced, against etcd",
+        what: "Raft keyspace, three nodes, synced, against etcd",
     },
     Case {
         number: 10,

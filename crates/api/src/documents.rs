@@ -458,7 +458,7 @@ pub struct Staged {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RecoverRequest {
-    /// The permanently lost nodes. If empty, only strong keyspaces that lost a majority of their
+    /// The permanently lost nodes. If empty, only Raft keyspaces that lost a majority of their
     /// replicas are recovered, from the surviving ones.
     #[serde(default)]
     pub without: Vec<String>,
@@ -575,7 +575,7 @@ pub struct Keyspace {
     /// Whether every partition or shard has reported its keys.
     #[serde(default = "yes")]
     pub keys_known: bool,
-    /// The shards, if it is a strong keyspace.
+    /// The shards, if it is a Raft keyspace.
     #[serde(default)]
     pub shards: Vec<Shard>,
     /// The quorums of a quorum keyspace. Absent from lists, and from the replies of older nodes.
@@ -616,7 +616,7 @@ impl Shard {
     }
 }
 
-/// A shard of a strong keyspace: one Raft group that serves a range of slots.
+/// A shard of a Raft keyspace: one Raft group that serves a range of slots.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Shard {
     /// Its first slot.
@@ -657,7 +657,7 @@ pub struct HotKey {
     pub commands_per_s: u64,
 }
 
-/// The shards of all strong keyspaces.
+/// The shards of all Raft keyspaces.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct ShardCounts {
     /// The total number of shards.
@@ -723,7 +723,7 @@ pub struct Imported {
     pub written: u64,
     /// The number of lines skipped because the key had expired.
     pub ended: u64,
-    /// The Unix time in milliseconds at which a continuation found no key in a strong keyspace.
+    /// The Unix time in milliseconds at which a continuation found no key in a Raft keyspace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub missing_at_ms: Option<u64>,
 }
@@ -755,7 +755,7 @@ pub struct Cleared {
 pub struct Transfer {
     /// `ownership`, `hinted`, `repair` or `resize`.
     pub kind: String,
-    /// The strong keyspace that the replica belongs to, if any.
+    /// The Raft keyspace that the replica belongs to, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keyspace: Option<String>,
     /// The partition.
@@ -862,7 +862,7 @@ pub struct CanStop {
     /// Partitions that would lose their quorum.
     #[serde(default)]
     pub partitions: Vec<u16>,
-    /// Strong keyspaces that would lose their majority.
+    /// Raft keyspaces that would lose their majority.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub keyspaces: Vec<String>,
     /// The reason why it cannot be stopped.
@@ -921,7 +921,7 @@ pub struct Status {
     pub now_ms: u64,
     /// Partitions by health.
     pub partitions: PartitionHealth,
-    /// The shards of strong keyspaces.
+    /// The shards of Raft keyspaces.
     #[serde(default)]
     pub shards: ShardCounts,
     /// As in [`Members`].

@@ -28,7 +28,7 @@ use crate::{Global, Outcome, backup, bench, configuration, demo, export, import,
 /// A distributed key-value store with a Dynamo-style ring and Raft-backed keyspaces
 ///
 /// Any node accepts any request. Each key is stored on N replicas; reads wait for R of them and
-/// writes for W. Strong keyspaces use Raft instead.
+/// writes for W. Raft keyspaces use consensus instead.
 #[derive(Debug, Parser)]
 #[command(
     name = "rkv",
@@ -370,10 +370,10 @@ Example:
     /// Recover from the permanent loss of a majority of the nodes
     ///
     /// The contacted node continues without the lost nodes, and other survivors follow
-    /// automatically. If a lost node turns out to be alive, it hands off its data and exits. Strong
+    /// automatically. If a lost node turns out to be alive, it hands off its data and exits. Raft
     /// keyspaces that lost a majority of their replicas continue from the most up-to-date one.
     ///
-    /// If --without is omitted, only strong keyspaces are recovered; use this after nodes have
+    /// If --without is omitted, only Raft keyspaces are recovered; use this after nodes have
     /// restarted with empty stores. Nothing changes unless --accept-data-loss is given.
     #[command(after_help = "\
 Example:
@@ -470,7 +470,7 @@ you interrupt the command, the current member finishes and the others are left a
         #[arg(value_name = "NODE")]
         name: Option<String>,
     },
-    /// Verify all members' data now, and compare the replicas of strong keyspaces
+    /// Verify all members' data now, and compare the replicas of Raft keyspaces
     #[command(after_help = "\
 Damage is repaired from healthy replicas. The command exits with 1 if it finds any, or if a member
 or a shard could not be checked. If you interrupt it, the members finish the scrub; running it again

@@ -49,7 +49,7 @@ const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 /// The end of `rkv import --help`.
 pub(crate) const HELP: &str = "\
 Imported keys overwrite existing keys; --rdb needs --overwrite for that. Database N of Redis goes to
-the keyspace that SELECT N selects. Lists, streams and field TTLs require a strong keyspace.
+the keyspace that SELECT N selects. Lists, streams and field TTLs require a Raft keyspace.
 Files may be compressed with gzip or zstd.
 
 Examples:

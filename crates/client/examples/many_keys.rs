@@ -1,4 +1,4 @@
-//! A strong keyspace that splits as keys are added and merges again when they are deleted.
+//! A Raft keyspace that splits as keys are added and merges again when they are deleted.
 //!
 //!     cargo run -p rkv-client --example many_keys [PEER...]
 

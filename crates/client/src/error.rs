@@ -33,10 +33,10 @@ pub enum Error {
     /// version. Retrying does not help.
     #[error("connection rejected: {0}")]
     TurnedAway(String),
-    /// The service or strong keyspace rejected the request with this message. Nothing was applied.
+    /// The service or Raft keyspace rejected the request with this message. Nothing was applied.
     #[error("{0}")]
     Refused(String),
-    /// No majority of a strong keyspace's replicas was reached in time. Nothing was applied.
+    /// No majority of a Raft keyspace's replicas was reached in time. Nothing was applied.
     #[error("no leader: a majority cannot be reached; nothing was applied")]
     NoLeader,
     /// A node rejected the request temporarily: it is overloaded or shutting down, or its ring is

@@ -16,7 +16,7 @@ use crate::strong::{INSPECT_KEYSPACE, Strong};
 /// Name of the command that manages a keyspace.
 pub(crate) const KEYSPACE_COMMAND: &str = "rkv.keyspace";
 
-/// The properties of a keyspace or of `rkv_node::Node::machines`. The default describes a strong
+/// The properties of a keyspace or of `rkv_node::Node::machines`. The default describes a Raft
 /// keyspace with a single shard, which suits most uses.
 ///
 /// With several shards, all keys of one Redis script or transaction must share a hash slot, such as
@@ -226,7 +226,7 @@ impl Client {
     pub async fn create(&self, keyspace: &str, policy: Policy) -> Result<bool> {
         let (args, started) = (policy.named_arguments("ensure"), Instant::now());
         let reply = match self.keyspace_command(keyspace, args).await {
-            // An older node creates only strong keyspaces, and compares the whole policy.
+            // An older node creates only Raft keyspaces, and compares the whole policy.
             Err(error) if error.has_reason("bad_command") && policy.property("rule").is_none() => {
                 let args = [vec!["create".into()], policy.arguments()].concat();
                 let left = self.timeout_for(None)?.saturating_sub(started.elapsed());

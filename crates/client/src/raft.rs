@@ -1,4 +1,4 @@
-//! Inspection and control of the Raft groups of a strong keyspace or a state machine.
+//! Inspection and control of the groups of a Raft keyspace or a state machine.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -116,7 +116,7 @@ impl From<ControlError> for RaftError {
 
 /// # Raft groups
 impl Client {
-    /// Returns a handle to the Raft groups of a strong keyspace or a state machine.
+    /// Returns a handle to the groups of a Raft keyspace or a state machine.
     pub fn raft(&self, keyspace: &str) -> Raft {
         Raft {
             client: self.clone(),

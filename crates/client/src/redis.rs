@@ -61,7 +61,7 @@ pub struct Redis {
 /// # Redis commands
 impl Client {
     /// Returns a handle that runs Redis commands on this client's [`keyspace`](Client::keyspace).
-    /// Lists, streams, scripts and WATCH need a strong keyspace:
+    /// Lists, streams, scripts and WATCH need a Raft keyspace:
     /// `client.keyspace("strong").redis()`.
     pub fn redis(&self) -> Redis {
         Redis {
@@ -150,7 +150,7 @@ impl Redis {
         self.execute(&input).await
     }
 
-    /// Runs a Lua script on a strong keyspace, with `keys` as `KEYS` and `args` as `ARGV`. Write
+    /// Runs a Lua script on a Raft keyspace, with `keys` as `KEYS` and `args` as `ARGV`. Write
     /// `&[""; 0]` for an empty list.
     pub async fn eval(&self, script: &str, keys: &[impl Arg], args: &[impl Arg]) -> Result<Value> {
         let command = Command::from(("EVAL", script, keys.len()));

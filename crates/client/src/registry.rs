@@ -97,7 +97,7 @@ impl Client {
         self.change_keyspace(name, args).await
     }
 
-    /// Drops a state machine's keyspace or a strong keyspace, **with all its data**. The nodes
+    /// Drops a state machine's keyspace or a Raft keyspace, **with all its data**. The nodes
     /// delete their replicas in the background.
     ///
     /// The keyspace that has a machine's own name is created again, empty, by the next call.
@@ -111,14 +111,14 @@ impl Client {
         self.describe_keyspaces("list", "").await
     }
 
-    /// Returns the policy of a state machine's keyspace or of a strong keyspace.
+    /// Returns the policy of a state machine's keyspace or of a Raft keyspace.
     pub async fn keyspace_policy(&self, name: &str) -> Result<Policy, KeyspaceError> {
         let described = self.describe_keyspaces("describe", name).await?.pop();
         let policy = described.and_then(|keyspace| keyspace.policy);
         Ok(policy.ok_or_else(unexpected_reply)?)
     }
 
-    /// Replaces the policy of a state machine's keyspace or of a strong keyspace. Limits that
+    /// Replaces the policy of a state machine's keyspace or of a Raft keyspace. Limits that
     /// `policy` does not set return to their defaults. Shards adapt in the background.
     pub async fn set_keyspace_policy(
         &self,

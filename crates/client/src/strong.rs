@@ -1,4 +1,4 @@
-//! Linearizable values in strong keyspaces.
+//! Linearizable values in Raft keyspaces.
 
 use std::any::Any;
 use std::fmt;
@@ -34,7 +34,7 @@ pub trait Data: Serialize + DeserializeOwned + Send + Sync + 'static {}
 
 impl<T: Serialize + DeserializeOwned + Send + Sync + 'static> Data for T {}
 
-/// A handle to a strongly consistent keyspace. Created by [`Client::strong`]; cheap to clone.
+/// A handle to a Raft keyspace. Created by [`Client::strong`]; cheap to clone.
 ///
 /// Operations are linearizable: all callers see the same order of writes, and a read sees every
 /// write that was acknowledged before it began. The keyspace tolerates the failure of any minority
@@ -78,7 +78,7 @@ pub struct Strong<V> {
 
 /// # Strongly consistent values
 impl Client {
-    /// Returns a handle to values of type `V` in a strongly consistent keyspace. Every cluster has
+    /// Returns a handle to values of type `V` in a Raft keyspace. Every cluster has
     /// one named `strong`, which is database 1 for Redis clients.
     pub fn strong<V>(&self, keyspace: &str) -> Strong<V> {
         Strong::new(self.clone(), keyspace)
@@ -197,7 +197,7 @@ impl<V> Strong<V> {
             },
             Ok(_) => Err(operation.bad_reply(unexpected_reply())),
             Err(Error::Invalid { reason, .. }) if reason == "no_such_service" => {
-                let message = "the node runs a version that does not support strong keyspaces";
+                let message = "the node runs a version that does not support Raft keyspaces";
                 Err(Error::invalid(&reason, message))
             }
             Err(error) => Err(error),

@@ -318,7 +318,7 @@ impl Layers {
             Some((_, origin)) if redis.databases.iter().any(|it| it == DEFAULT_NAME) => {
                 self.notes.push(format!(
                     "redis.databases ({origin}) lists the keyspace `default`, which rejects many \
-                     Redis commands: remove redis.databases to get the sixteen strong databases of \
+                     Redis commands: remove redis.databases to get the sixteen Raft keyspaces of \
                      redis.mode = standalone"
                 ));
             }

@@ -346,9 +346,9 @@ pub struct Redis {
     /// What kind of Redis server the node presents itself as. Default `cluster`.
     pub mode: RedisMode,
     /// The names of the keyspaces that SELECT 0, 1, ... map to. Default `default` and `strong`, or
-    /// sixteen strong keyspaces in standalone mode.
+    /// sixteen Raft keyspaces in standalone mode.
     pub databases: Vec<String>,
-    /// The keyspace events that strong keyspaces publish, in Redis's flag syntax. Default none.
+    /// The keyspace events that Raft keyspaces publish, in Redis's flag syntax. Default none.
     pub notify_keyspace_events: Option<String>,
     /// The password for AUTH. Default none, which restricts `listen.redis` to loopback.
     pub password: Option<Secret>,
@@ -482,10 +482,10 @@ pub struct Limits {
     /// The maximum value size. Default 8388608: one value must not block a connection for long.
     /// Standalone mode raises it to 64 MiB if the memory budget is at least 768 MiB.
     pub value_bytes: u32,
-    /// The maximum size of the writes and replies of one request to a strong keyspace. See
+    /// The maximum size of the writes and replies of one request to a Raft keyspace. See
     /// [`Config::request_bytes`] for the default.
     pub request_bytes: Option<u64>,
-    /// The maximum evaluation time of one request to a strong keyspace. Default 5000, or 60000 in
+    /// The maximum evaluation time of one request to a Raft keyspace. Default 5000, or 60000 in
     /// standalone mode.
     pub request_ms: u64,
     /// The memory for caches, memtables, Raft logs, queues and requests. See

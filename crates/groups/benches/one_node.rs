@@ -1,4 +1,4 @@
-//! Benchmarks a strong keyspace on one in-memory node, without client connections or threads. Each
+//! Benchmarks a Raft keyspace on one in-memory node, without client connections or threads. Each
 //! iteration submits 50 concurrent requests of 1 or 16 commands.
 
 use std::sync::Arc;

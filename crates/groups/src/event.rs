@@ -92,7 +92,7 @@ pub struct View {
     pub groups: Vec<ListedGroup>,
     /// A group up to this number whose keyspace is not in `keyspaces` has been dropped.
     pub highest: u64,
-    /// The current or future group numbers of the strong keyspaces.
+    /// The current or future group numbers of the Raft keyspaces.
     pub keyspaces: BTreeSet<u64>,
     /// The numbers of groups that were merged into others.
     pub retired: BTreeSet<u64>,

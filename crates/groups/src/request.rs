@@ -1,4 +1,4 @@
-//! Encodes client requests to a strong keyspace, and their replies.
+//! Encodes client requests to a Raft keyspace, and their replies.
 //!
 //! The commands of one request take effect atomically. They come from a MULTI or a pipeline.
 //!
@@ -612,7 +612,7 @@ impl Request {
     }
 }
 
-/// Returns whether a strong keyspace executes this command; `false` if it concerns the connection
+/// Returns whether a Raft keyspace executes this command; `false` if it concerns the connection
 /// or the node. Within MULTI, the keyspace also executes some commands that nodes otherwise serve
 /// locally. An error is the command's reply.
 pub fn serves(args: &[Bytes], is_in_multi: bool) -> Result<bool, CommandError> {

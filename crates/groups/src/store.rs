@@ -31,7 +31,7 @@ pub(crate) fn to_msgpack(value: &impl Serialize) -> Bytes {
 }
 
 pub(crate) fn corrupt(description: impl std::fmt::Display) -> Error {
-    Error::Corrupt(format!("in a strong keyspace: {description}"))
+    Error::Corrupt(format!("in a Raft keyspace: {description}"))
 }
 
 /// Returns a copy that does not retain the original buffer.

@@ -208,7 +208,7 @@ impl From<KvError> for ApiError {
     }
 }
 
-/// Converts a rejection by a strong keyspace.
+/// Converts a rejection by a Raft keyspace.
 impl From<RequestError> for ApiError {
     fn from(refused: RequestError) -> ApiError {
         let kind = match (refused.remedy, &*refused.kind) {

@@ -45,7 +45,7 @@ pub(crate) struct KeyspaceInfo {
     keys: u64,
     /// Whether a replica of every partition, or the leader of every shard, has reported.
     keys_known: bool,
-    /// The shards of a strong keyspace, once it has been used.
+    /// The shards of a Raft keyspace, once it has been used.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     shards: Vec<Shard>,
     /// Set if one quorum keyspace was requested.
@@ -53,7 +53,7 @@ pub(crate) struct KeyspaceInfo {
     effective: Option<EffectiveQuorums>,
 }
 
-/// A shard of a strong keyspace.
+/// A shard of a Raft keyspace.
 #[derive(Debug, Serialize)]
 pub(crate) struct Shard {
     /// The start of the slot range. Both ends are inclusive.

@@ -182,7 +182,7 @@ async fn write(
     Ok(Json(show_written(put)))
 }
 
-/// Returns the response for a strong keyspace, which reports neither replicas nor a version.
+/// Returns the response for a Raft keyspace, which reports neither replicas nor a version.
 fn written_by_majority() -> WriteResponse {
     WriteResponse {
         ok: true,
@@ -193,7 +193,7 @@ fn written_by_majority() -> WriteResponse {
 }
 
 impl Operation {
-    /// Returns the request's keyspace if it is a strong one.
+    /// Returns the request's keyspace if it uses Raft.
     fn strong(&self, node_core: &NodeCore) -> Option<Option<String>> {
         let name = self.keyspace.as_deref();
         let name = name.filter(|name| plain_values::is_strong(node_core, name));

@@ -37,7 +37,7 @@ pub struct NodeParts {
     pub redis: RedisMetrics,
     /// The Redis databases and function libraries.
     pub redis_handle: rkv_redis::RedisHandle,
-    /// The Raft groups that serve strong keyspaces.
+    /// The groups that serve Raft keyspaces.
     pub strong: Option<Arc<Strong>>,
     /// Continuous backup.
     pub backup: Option<Arc<rkv_backup::service::BackupService>>,

@@ -48,7 +48,7 @@ pub(crate) struct Partitions {
     no_quorum: usize,
 }
 
-/// Returns the cluster's health: that of its worst partition or strong keyspace. Any alarm, and
+/// Returns the cluster's health: that of its worst partition or Raft keyspace. Any alarm, and
 /// any Raft replica without its state, makes it at best `Degraded`.
 pub(crate) fn health(
     cluster_report: &ClusterReport,
@@ -126,7 +126,7 @@ pub(crate) struct Overview {
     placement: Placement,
     format: FormatStatus,
     partitions: Partitions,
-    /// The shards of strong keyspaces and state machines.
+    /// The shards of Raft keyspaces and state machines.
     shards: Shards,
     members: Vec<Member>,
     transfers: Vec<Transfer>,

@@ -28,16 +28,16 @@ pub trait Environment: World {
         let _ = may_return;
         self.left();
     }
-    /// Starts or stops rejecting writes to strong keyspaces.
+    /// Starts or stops rejecting writes to Raft keyspaces.
     fn hold_strong_writes(&self, hold: bool) {
         let _ = hold;
     }
-    /// Starts or stops rejecting all requests to strong keyspaces; see
+    /// Starts or stops rejecting all requests to Raft keyspaces; see
     /// [`JoinGate::awaits_join`](crate::JoinGate::awaits_join).
     fn reject_strong_requests(&self, reject: bool) {
         let _ = reject;
     }
-    /// Calls `done` with the strong keyspaces in which this node has keys, taking all previously
+    /// Calls `done` with the Raft keyspaces in which this node has keys, taking all previously
     /// accepted writes into account.
     fn strong_keys(&self, done: Done<Vec<String>>) {
         done(Vec::new());

@@ -55,7 +55,7 @@ pub enum KvError {
     },
     /// Usage: counters are not enabled in this keyspace.
     #[error(
-        "concurrent increments would be lost in keyspace '{0}'; use SELECT 1 for a strong \
+        "concurrent increments would be lost in keyspace '{0}'; use SELECT 1 for a Raft \
          keyspace, or enable counters with `rkv keyspace set {0} counters=true`"
     )]
     NotCounted(String),

@@ -133,7 +133,7 @@ pub struct KeyspaceTable {
 impl KeyspaceTable {
     /// Builds the table from a ring's keyspaces and the node's `default.*` settings.
     fn new(definitions: &Keyspaces, defaults: &Defaults) -> KeyspaceTable {
-        // Strong keyspaces are served by Raft groups.
+        // Raft keyspaces are served by Raft groups.
         let eventual = definitions
             .visible()
             .filter(|(_, definition)| definition.rule.is_eventual());

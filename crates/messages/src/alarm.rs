@@ -38,9 +38,9 @@ pub enum AlarmKind {
     NotJoined,
     /// The node has not heard from a majority of the cluster's members.
     NoMajority,
-    /// A strong keyspace has no leader and is unavailable.
+    /// A Raft keyspace has no leader and is unavailable.
     NoLeader,
-    /// A replica of a strong keyspace or state machine has stopped, because it cannot decode or
+    /// A replica of a Raft keyspace or state machine has stopped, because it cannot decode or
     /// apply its data.
     ReplicaStopped,
     /// A Raft replica is in contact with its group, but stores or commits no entries.
@@ -57,7 +57,7 @@ pub enum AlarmKind {
     Address,
     /// The node's TLS certificate has expired or expires soon, or its replacement is unusable.
     Certificate,
-    /// The log time of a strong keyspace is far ahead of the clocks, for no known reason.
+    /// The log time of a Raft keyspace is far ahead of the clocks, for no known reason.
     LogTimeAhead,
     /// A Redis database number selects another keyspace than on a majority of the members.
     DatabaseConflict,

@@ -656,8 +656,8 @@ pub enum Message {
         body: Bytes,
     },
 
-    // ---- Strong keyspaces ----
-    /// A [`GroupMessage`]. Sent only once the ring lists a strong keyspace, which implies that all
+    // ---- Raft keyspaces ----
+    /// A [`GroupMessage`]. Sent only once the ring lists a Raft keyspace, which implies that all
     /// members support it.
     Raft {
         /// The message.

@@ -15,11 +15,11 @@ use serde::{Deserialize, Serialize};
 #[doc(hidden)]
 pub use crate::compat::request_names::*;
 
-/// The service name in a [`Request::Custom`] for a strong keyspace.
+/// The service name in a [`Request::Custom`] for a Raft keyspace.
 ///
 /// The request's `command` is the keyspace name. Its body is a Redis command, encoded as a
 /// MessagePack array of byte strings with the command name first. The body of the reply is RESP2. A
-/// node without strong keyspaces replies that the service does not exist.
+/// node without Raft keyspaces replies that the service does not exist.
 pub const STRONG_SERVICE: &str = "strong";
 
 /// Returns whether rkv itself serves requests to this service name, so that no user-defined
@@ -36,7 +36,7 @@ pub fn is_reserved_service(name: &str) -> bool {
     reserved.contains(&name)
 }
 
-/// The command that reads a possibly stale value of a strong keyspace from any replica. Its
+/// The command that reads a possibly stale value of a Raft keyspace from any replica. Its
 /// argument is the key.
 pub const STALE_GET: &str = "rkv.get-stale";
 
@@ -226,6 +226,6 @@ pub struct SessionOffer {
     /// The node's Unix time in milliseconds, from which the client derives
     /// [`WriteId::issued_ms`](rkv_raft::WriteId::issued_ms).
     pub unix_ms: u64,
-    /// The strong keyspaces and the Raft-backed state machines.
+    /// The Raft keyspaces and the Raft-backed state machines.
     pub keyspaces: Vec<String>,
 }

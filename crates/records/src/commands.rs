@@ -1,7 +1,7 @@
 //! The Redis commands that read a key in chunks and write it back.
 //!
-//! - [`KeyReader`] reads from a strong keyspace or from any Redis server
-//! - [`writes`] restores a record in a strong keyspace
+//! - [`KeyReader`] reads from a Raft keyspace or from any Redis server
+//! - [`writes`] restores a record in a Raft keyspace
 //! - [`PipeWriter`] writes records for `redis-cli --pipe`
 
 mod pipe;

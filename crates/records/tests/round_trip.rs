@@ -60,7 +60,7 @@ const STREAM_DETAILS: [&str; 2] = [
     "xpending gaps team - + 9",
 ];
 
-/// A strong keyspace in memory.
+/// A Raft keyspace in memory.
 #[derive(Default)]
 struct Keyspace {
     table: BTreeMap<Bytes, Bytes>,

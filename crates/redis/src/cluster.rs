@@ -2,7 +2,7 @@
 //!
 //! - `peers`: requests to the front ends of other nodes.
 //! - `internal_store`: the keyspaces that hold the front end's own state.
-//! - `maxmemory`: the memory limits of strong keyspaces.
+//! - `maxmemory`: the memory limits of Raft keyspaces.
 //! - `topology`: the ring as cluster clients see it.
 
 pub(crate) mod internal_store;
@@ -76,7 +76,7 @@ impl ClusterAccess {
         }
     }
 
-    /// Returns the name if it denotes a strong keyspace. A built-in one counts even before its
+    /// Returns the name if it denotes a Raft keyspace. A built-in one counts even before its
     /// first request creates it.
     pub(crate) fn strong(&self, name: &str) -> Option<Arc<str>> {
         let view = self.node_core.view();
@@ -88,7 +88,7 @@ impl ClusterAccess {
         (is_strong && self.config.strong.is_some()).then(|| name.into())
     }
 
-    /// Returns whether a strong keyspace may have several shards. The keys of a request must then
+    /// Returns whether a Raft keyspace may have several shards. The keys of a request must then
     /// share a hash slot.
     pub(crate) fn has_shards(&self, name: &str) -> bool {
         let view = self.node_core.view();
@@ -106,7 +106,7 @@ impl ClusterAccess {
             .collect()
     }
 
-    /// Returns the deadline of a request to a strong keyspace that starts now.
+    /// Returns the deadline of a request to a Raft keyspace that starts now.
     pub(crate) fn until_ms(&self) -> u64 {
         self.node_core.now_ms() + default_timeout_ms(&self.node_core)
     }

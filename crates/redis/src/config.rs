@@ -48,7 +48,7 @@ pub struct RedisConfig {
     pub patience: ClientTimeouts,
     /// The TLS acceptor. `None` disables TLS.
     pub door: Option<TlsGate>,
-    /// The service for strong keyspaces. `None` if they are unavailable.
+    /// The service for Raft keyspaces. `None` if they are unavailable.
     pub strong: Option<Arc<Strong>>,
     /// The link to the Redis listeners of other nodes.
     pub peers: Option<Arc<RedisPeers>>,

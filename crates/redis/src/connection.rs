@@ -74,7 +74,7 @@ pub(crate) struct Connection {
     pipeline: Pipeline,
     /// The transaction, from MULTI until EXEC has started its last command.
     transaction: Option<Box<Transaction>>,
-    /// The watched keys on a strong keyspace.
+    /// The watched keys on a Raft keyspace.
     watches: Option<Arc<Watches>>,
     /// A WATCH was rejected and no transaction has been attempted since, so the next one may depend
     /// on it.
@@ -477,7 +477,7 @@ impl Connection {
     fn next_request(&mut self) -> Result<Option<ParsedRequest>, ProtocolError> {
         let is_authenticated = self.session.is_authenticated();
         let scope = Some(&**self.session.scope());
-        // The leader of a strong keyspace does its own prefetching.
+        // The leader of a Raft keyspace does its own prefetching.
         let scope = scope.filter(|scope| is_authenticated && scope.strong.is_none());
         self.ahead.next(&mut self.parser, &mut self.input, scope)
     }

@@ -11,7 +11,7 @@
 //! - `session` holds the state of a connection, and `acl` authenticates and authorises its user.
 //! - `commands` has the handlers, with one file per command family; `custom` has an application's.
 //! - `pipeline` tracks the requests in flight.
-//! - `quorum` executes them on quorum keyspaces, and `raft` on strong keyspaces.
+//! - `quorum` executes them on quorum keyspaces, and `raft` on Raft keyspaces.
 //! - `replies` collects the results, and orders and buffers the replies.
 //!
 //! `server` holds the `config` and the components that connections share. Apart from `settings`,

@@ -51,7 +51,7 @@ use crate::stats::TurnStats;
 /// Maximum number of running or waiting operations per connection, and also of queued replies.
 const MAX_IN_FLIGHT: usize = 1024;
 
-/// The `part` of the ticket for a strong request, which bypasses per-key ordering.
+/// The `part` of the ticket for a Raft request, which bypasses per-key ordering.
 const STRONG: u32 = u32::MAX;
 
 /// The `part` of the ticket for a batch, which has one result for all its commands.
@@ -85,12 +85,12 @@ pub(crate) struct Pipeline {
     /// in flight.
     value_bytes: usize,
     pub(crate) counted: TurnStats,
-    /// Requests for strong keyspaces.
+    /// Requests for Raft keyspaces.
     strong_queue: Queue,
     /// The reply queue entry of a batch that was split, and the replies that it has received so
     /// far.
     replies: (u64, BytesMut),
-    /// Whether the keyspace of the queued strong requests may have several shards. It changes only
+    /// Whether the keyspace of the queued Raft requests may have several shards. It changes only
     /// while the queue is empty, so a batch is sent in the way for which it was built.
     has_shards: bool,
     pub(crate) blocking: BlockingCommand,

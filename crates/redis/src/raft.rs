@@ -1,4 +1,4 @@
-//! Sends commands to strong keyspaces, which a client selects with `SELECT 1`, for example. Their
+//! Sends commands to Raft keyspaces, which a client selects with `SELECT 1`, for example. Their
 //! Raft groups evaluate them. Commands about the connection and the node do not come here.
 //!
 //! - `request`: one client request. `batch` combines consecutive plain commands more cheaply.

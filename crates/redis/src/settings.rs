@@ -48,7 +48,7 @@ enum Binding {
     Remembered { default: &'static str },
     /// It follows from rkv's configuration, and can be set only to its current value.
     Fixed(fn(&Scope) -> String),
-    /// It is a property of the selected strong keyspace, with underscores in its name.
+    /// It is a property of the selected Raft keyspace, with underscores in its name.
     Keyspace(fn(&Scope) -> String),
     /// It is the password of the user `default`, which is never shown.
     Password,
@@ -115,7 +115,7 @@ impl Parameter {
                 "can't set immutable config: it follows from rkv's configuration at startup".into(),
             ),
             Binding::Keyspace(get) if scope.strong.is_none() && get(scope) != value => {
-                Err("eviction requires a strong keyspace, such as database 1".into())
+                Err("eviction requires a Raft keyspace, such as database 1".into())
             }
             _ if value.len() > MAX_STORED_BYTES && scope.cluster.shares_settings() => {
                 Err(format!("argument must be at most {MAX_STORED_BYTES} bytes"))

@@ -3,7 +3,7 @@
 //! Each connection counts locally and updates the shared counters once per turn.
 //!
 //! - `commands`, `latency`: the calls and latencies of each command.
-//! - `keyspaces`: the counts that the leaders of strong keyspaces collect.
+//! - `keyspaces`: the counts that the leaders of Raft keyspaces collect.
 //! - `slow_log`, `monitor`: SLOWLOG and MONITOR, without the secrets that `redact` removes.
 //! - `metrics`: the counters as the node's metrics read them.
 

@@ -5,7 +5,7 @@
 //! - `remote`: their delivery to a connection on another node.
 //! - `push`: their encoding.
 //!
-//! [`crate::raft::observer`] reports the requests to strong keyspaces here.
+//! [`crate::raft::observer`] reports the requests to Raft keyspaces here.
 
 mod options;
 mod push;

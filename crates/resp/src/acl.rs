@@ -653,7 +653,7 @@ impl Rules {
     }
 }
 
-/// Returns all distinct ACL categories, including those of commands that only strong keyspaces
+/// Returns all distinct ACL categories, including those of commands that only Raft keyspaces
 /// serve.
 pub fn categories() -> Vec<&'static str> {
     let mut distinct: Vec<&str> = Vec::new();

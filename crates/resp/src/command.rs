@@ -113,7 +113,7 @@ pub struct Spec {
     pub group: &'static str,
     /// Known differences from Redis, as sentences. Empty if there are none.
     pub differences: &'static str,
-    /// Differences from Redis on strong keyspaces, for commands that access keys.
+    /// Differences from Redis on Raft keyspaces, for commands that access keys.
     pub on_strong: &'static str,
     /// Why quorum keyspaces reject the command, and the remedy. `None` if they serve it.
     pub rejection: Option<&'static str>,

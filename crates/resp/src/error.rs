@@ -60,7 +60,7 @@ pub enum CommandError {
     WatchInMulti,
     /// WATCH on an eventual keyspace.
     #[error(
-        "ERR WATCH works on strong keyspaces only (use SELECT 1): this keyspace cannot detect \
+        "ERR WATCH works on Raft keyspaces only (use SELECT 1): this keyspace cannot detect \
          concurrent changes; the next transaction is discarded unless you send UNWATCH first{STANDALONE_ADVICE}"
     )]
     NoWatch,
@@ -223,7 +223,7 @@ pub enum CommandError {
     NoKeys,
     /// An option that requires consensus, used on an eventual keyspace.
     #[error(
-        "ERR {what} needs a consistent answer and keyspace '{keyspace}' is eventual: use a strong keyspace \
+        "ERR {what} needs a consistent answer and keyspace '{keyspace}' uses quorums: use a Raft keyspace \
          (SELECT 1){STANDALONE_ADVICE}"
     )]
     NeedsConsistency {
@@ -234,7 +234,7 @@ pub enum CommandError {
     },
     /// INCR or a related command on a keyspace without counters.
     #[error(
-        "ERR {what} would lose counts in keyspace '{keyspace}': use SELECT 1 for a strong keyspace, or enable \
+        "ERR {what} would lose counts in keyspace '{keyspace}': use SELECT 1 for a Raft keyspace, or enable \
          mergeable counters with 'rkv keyspace set {keyspace} counters=true'{STANDALONE_ADVICE}"
     )]
     NotCounted {
@@ -246,7 +246,7 @@ pub enum CommandError {
     /// A collection or counter command on a keyspace that keeps siblings.
     #[error(
         "ERR {what} is refused in keyspace '{keyspace}', which keeps concurrent writes as siblings: use a keyspace with rule=lww, or \
-         a strong keyspace (SELECT 1)"
+         a Raft keyspace (SELECT 1)"
     )]
     OnlyValues {
         /// The command.
@@ -291,7 +291,7 @@ impl CommandError {
 }
 
 /// Follows an error that recommends SELECT 1, which an existing application cannot always send.
-const STANDALONE_ADVICE: &str = "; with redis.mode=standalone, every database is a strong keyspace";
+const STANDALONE_ADVICE: &str = "; with redis.mode=standalone, every database is a Raft keyspace";
 
 fn standalone_advice(rejection: &str) -> &'static str {
     match rejection.contains("SELECT 1") {

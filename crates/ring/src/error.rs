@@ -134,7 +134,7 @@ pub enum AdminError {
         /// The affected keyspaces.
         keyspaces: Vec<String>,
     },
-    /// The joining node has keys in strong keyspaces. Like `HasKeyspaceData`, this is raised
+    /// The joining node has keys in Raft keyspaces. Like `HasKeyspaceData`, this is raised
     /// locally and never sent to a peer.
     HasStrongData {
         /// The affected keyspaces.
@@ -343,7 +343,7 @@ AdminError::HasKeyspaceData { keyspaces } => format!(
                 keyspaces.join(", ")
             ),
             AdminError::HasStrongData { keyspaces } => format!(
-                "this node has keys in strong keyspaces ({}), whose histories cannot be merged \
+                "this node has keys in Raft keyspaces ({}), whose histories cannot be merged \
                  with the cluster's: copy the data that you need to the cluster, empty them on \
                  this node with FLUSHDB (`redis-cli -n 1 flushdb`) or `rkv keyspace drop`, and \
                  retry",

@@ -46,7 +46,7 @@ pub use crate::compat::keyspace_names::*;
 pub const DEFAULT_KEYSPACE: u32 = 0;
 /// The name of the default keyspace.
 pub const DEFAULT_NAME: &str = "default";
-/// The name of the strong keyspace that stores the Redis users. It is not a valid [name](is_name),
+/// The name of the Raft keyspace that stores the Redis users. It is not a valid [name](is_name),
 /// so no application has a keyspace that could be mistaken for it.
 pub const USERS_NAME: &str = "redis:users";
 /// Count of numbers skipped after a forced recovery. It exceeds what a lost majority could
@@ -80,7 +80,7 @@ pub struct Keyspace {
     /// The change of the property `n` that is in progress, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replica_change: Option<ReplicaChange>,
-    /// The first Raft group of a strong keyspace. `None` until the keyspace's first request.
+    /// The first group of a Raft keyspace. `None` until the keyspace's first request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group: Option<Group>,
     /// The policy for splitting and merging shards.
@@ -147,7 +147,7 @@ pub enum KeyspaceChange {
         /// The properties to change.
         settings: Settings,
     },
-    /// Bootstraps a Raft group of a strong keyspace, or the group's next generation. Creates the
+    /// Bootstraps a group of a Raft keyspace, or the group's next generation. Creates the
     /// built-in keyspace `strong` if necessary.
     Begin {
         /// The keyspace's name.

@@ -1,6 +1,6 @@
 //! The ring's record of the change logs of quorum keyspaces.
 //!
-//! A *logged* keyspace has a hidden strong keyspace, its *log*, which stores only change records.
+//! A *logged* keyspace has a hidden Raft keyspace, its *log*, which stores only change records.
 //!
 //! **Invariant:** a quorum keyspace has a log exactly if it is not staged, and has a retention or
 //! the cluster has a consumer for it. The name and the number of a log are never reused.

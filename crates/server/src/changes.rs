@@ -37,7 +37,7 @@ pub struct LocalTransport {
 }
 
 impl LocalTransport {
-    /// Returns a transport to a strong keyspace, or to the current log of a quorum keyspace. Its
+    /// Returns a transport to a Raft keyspace, or to the current log of a quorum keyspace. Its
     /// first call creates the Raft group.
     pub fn new(strong: Arc<Strong>, keyspace: &str) -> LocalTransport {
         LocalTransport::from_weak(Arc::downgrade(&strong), keyspace)

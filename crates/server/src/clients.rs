@@ -6,7 +6,7 @@
 //! Each module decodes one kind of request and encodes its reply:
 //!
 //! - `quorum`, `siblings`: gets, puts and deletes on quorum keyspaces.
-//! - [`plain_values`], `strong_command`: the same on strong keyspaces, and their Redis commands.
+//! - [`plain_values`], `strong_command`: the same on Raft keyspaces, and their Redis commands.
 //! - `batch`, `scan`: requests for many keys.
 //! - `machine_call`: calls of Raft-backed state machines.
 //! - `service_call`, `service_checks`: calls of services and merging machines.

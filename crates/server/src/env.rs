@@ -54,7 +54,7 @@ pub(crate) struct NodeEnv {
     ring_driver: parking_lot::Mutex<Sender<Event>>,
     /// Weak, so that gossip stops with the node even if this struct outlives it.
     gossip: OnceLock<Weak<Gossip>>,
-    /// The strong keyspaces, once they have started.
+    /// The Raft keyspaces, once they have started.
     strong: OnceLock<Weak<Strong>>,
     /// The state to publish once gossip has started.
     unpublished: parking_lot::Mutex<Option<GossipState>>,
@@ -119,12 +119,12 @@ impl NodeEnv {
         }
     }
 
-    /// Attaches the strong keyspaces.
+    /// Attaches the Raft keyspaces.
     pub(crate) fn attach_strong(&self, strong: &Arc<Strong>) {
         self.strong.get_or_init(|| Arc::downgrade(strong));
     }
 
-    /// Returns the strong keyspaces. `None` before they start and after they are dropped.
+    /// Returns the Raft keyspaces. `None` before they start and after they are dropped.
     pub(crate) fn strong(&self) -> Option<Arc<Strong>> {
         self.strong.get()?.upgrade()
     }

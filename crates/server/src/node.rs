@@ -254,7 +254,7 @@ impl Node {
         &self.telemetry
     }
 
-    /// Returns the strong keyspaces.
+    /// Returns the Raft keyspaces.
     pub fn strong(&self) -> &Arc<Strong> {
         &self.components.strong
     }
@@ -310,7 +310,7 @@ impl Node {
                     self.feed_task.is_finished() && !self.clients.is_draining(),
                 ),
                 ("gossip", components.gossip.has_ended()),
-                ("the strong keyspaces", components.strong.has_ended()),
+                ("the Raft keyspaces", components.strong.has_ended()),
                 ("the storage writer", components.store.has_ended()),
                 (DISK, components.store.is_lost()),
                 ("a vnode", components.node_core.host().is_broken()),

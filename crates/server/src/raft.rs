@@ -1,4 +1,4 @@
-//! The Raft keyspaces of a node: strong keyspaces and those of state machines.
+//! The Raft keyspaces of a node, including those of state machines.
 //!
 //! [`Strong`] owns the driver of the groups, and passes it the ring, the clock and peer messages.
 //!
@@ -70,7 +70,7 @@ const ALARM_INTERVAL_MS: u64 = 1_000;
 /// A handler for the keyspace events of one keyspace.
 type Listener = Box<dyn Fn(&str, &[KeyEvent]) + Send + Sync>;
 
-/// The strong keyspaces of one node.
+/// The Raft keyspaces of one node.
 pub struct Strong {
     driver: Arc<Driver>,
     gateway: RaftGateway,

@@ -124,7 +124,7 @@ impl Phase {
             ),
             Phase::LeaveGroups => tracing::warn!(
                 target: "rkv_server::node",
-                "stopping before the strong keyspaces have replaced this node's replicas; wait for \
+                "stopping before the Raft keyspaces have replaced this node's replicas; wait for \
                  `rkv cluster can-stop` before stopping another node"
             ),
             Phase::Drain(_) => {}

@@ -1,7 +1,7 @@
 //! Redis's data types and commands, implemented over an ordered key-value table.
 //!
 //! The crate is pure: it has no replication, I/O, clock or source of randomness. The leader of a
-//! strong keyspace evaluates each command once, and the resulting writes and reply go into the Raft
+//! Raft keyspace evaluates each command once, and the resulting writes and reply go into the Raft
 //! log.
 //!
 //! **Invariant:** state changes only through the returned writes, and a command that replies with

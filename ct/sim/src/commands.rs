@@ -1,4 +1,4 @@
-//! The history of client commands on the strong keyspace, with their replies.
+//! The history of client commands on the Raft keyspace, with their replies.
 
 use bytes::Bytes;
 use rkv_groups::{Failure, Replies, Request};

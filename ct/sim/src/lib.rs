@@ -12,7 +12,7 @@
 //! - [`links`]: cuts and bandwidth between nodes
 //! - [`disk`]: what survives a crash; [`batching`]: which writes are persisted together
 //! - [`history`], [`collections`], [`commands`]: client operations on strings, on hashes and on the
-//!   strong keyspace
+//!   Raft keyspace
 //! - [`check`]: the invariants, one per file
 //! - [`coverage`]: the events that a long run must cover
 //! - [`exemptions`]: how often checks did not apply
@@ -65,7 +65,7 @@ pub const FAULTS: [Fault; 22] = [
     Fault::BatchStoresFirstPutOnly,
 ];
 
-/// Faults of strong groups that the checks must catch.
+/// Faults of Raft groups that the checks must catch.
 pub const STRONG_FAULTS: [Fault; 6] = [
     Fault::EntryNotSynced,
     Fault::NoStones,
@@ -75,7 +75,7 @@ pub const STRONG_FAULTS: [Fault; 6] = [
     Fault::FirstClockTrusted,
 ];
 
-/// Faults of strong groups that the checks must catch in runs with long outages.
+/// Faults of Raft groups that the checks must catch in runs with long outages.
 pub const OUTAGE_FAULTS: [rkv_raft::Fault; 6] = [
     rkv_raft::Fault::LocalReadWithoutLease,
     rkv_raft::Fault::EmptyWaitWithoutBarrier,

@@ -299,7 +299,7 @@ pub struct Running {
     pub engine: Arc<NodeCore>,
     /// Its ring driver.
     pub keeper: RingDriver,
-    /// Its strong keyspaces, in runs that have them.
+    /// Its Raft keyspaces, in runs that have them.
     pub strong: Option<Strong>,
     /// The effects that it has requested.
     pub wishes: Arc<Mutex<Vec<NodeEffect>>>,
@@ -341,7 +341,7 @@ impl SimNode {
         self.power_cut = how == Crash::PowerCut;
     }
 
-    /// Returns its Raft groups, if it runs and the run has a strong keyspace.
+    /// Returns its Raft groups, if it runs and the run has a Raft keyspace.
     pub fn groups(&self) -> Option<&Groups> {
         Some(&self.running.as_ref()?.strong.as_ref()?.groups)
     }

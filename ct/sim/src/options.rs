@@ -44,18 +44,18 @@ pub struct Options {
     pub flush_one_in: u32,
     /// Whether clients use a second keyspace, which is repeatedly dropped and recreated.
     pub keyspaces: bool,
-    /// Whether clients use the strong keyspace too.
+    /// Whether clients use the Raft keyspace too.
     pub strong: bool,
-    /// Whether the strong keyspace is split into shards and merged again.
+    /// Whether the Raft keyspace is split into shards and merged again.
     pub shards: bool,
-    /// Whether the clients of the change log replace those of the strong keyspace.
+    /// Whether the clients of the change log replace those of the Raft keyspace.
     pub changes: bool,
     /// Whether two clusters replicate their quorum keyspaces. Such a run uses only `seed`,
     /// `feed_fault` and `trace`.
     pub sites: bool,
     /// A deliberately injected bug in that replication; see [`crate::FEED_FAULTS`].
     pub feed_fault: rkv_feed::Fault,
-    /// Whether every other command on the strong keyspace is run by a Lua function.
+    /// Whether every other command on the Raft keyspace is run by a Lua function.
     pub functions: bool,
     /// Whether clients use hashes of the keyspace `default`.
     pub collections: bool,
@@ -101,7 +101,7 @@ pub struct Options {
     /// Whether clocks that jump are off by up to an hour.
     pub wrong_hours: bool,
     /// Whether the nemesis only skews clocks, by up to an hour. This tests a node with a wrong
-    /// clock while its peers are up and have correct ones. With the strong keyspace, nodes also
+    /// clock while its peers are up and have correct ones. With the Raft keyspace, nodes also
     /// boot with a wrong clock and then lead, and all clocks are stepped together.
     pub lone_clock: bool,
     /// Whether the only fault is that all clocks start far behind. Correcting them pauses purging.
@@ -385,7 +385,7 @@ impl Options {
     }
 
     /// Returns the same run with long outages in place of all other faults, and with few requests
-    /// beside those to the strong keyspace.
+    /// beside those to the Raft keyspace.
     pub fn with_outages(self) -> Options {
         Options {
             outages: true,
@@ -445,7 +445,7 @@ impl Options {
         }
     }
 
-    /// Returns the same run with the strong keyspace, and with clock faults in place of the usual
+    /// Returns the same run with the Raft keyspace, and with clock faults in place of the usual
     /// ones.
     pub fn with_clock_faults(self) -> Options {
         Options {

@@ -223,7 +223,7 @@ enum SimEvent {
     Sibling,
     /// A client uses the keyspace whose n changes.
     ChangingKeyspace,
-    /// A client uses the strong keyspace.
+    /// A client uses the Raft keyspace.
     Command,
     /// A step of a client's disconnect or of a graceful shutdown.
     Departure(departures::DepartureEvent),
@@ -240,7 +240,7 @@ enum SimEvent {
     Coverage,
     /// Connectivity, readiness and blocked requests are sampled.
     Sample,
-    /// The clients of the strong keyspace are idle until the next outage.
+    /// The clients of the Raft keyspace are idle until the next outage.
     ClientsIdle,
     OutageBegins,
     OutageEnds,
@@ -346,7 +346,7 @@ pub struct World {
     writable: Arc<Mutex<Writable>>,
     /// The number of hash reads before the final read.
     hash_reads_before: usize,
-    /// The history of the strong keyspace.
+    /// The history of the Raft keyspace.
     commands: Commands,
     /// The number of commands before the final read.
     commands_before: usize,

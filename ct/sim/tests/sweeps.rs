@@ -338,7 +338,7 @@ fn every_known_fault_of_outages_is_caught() {
     }
 }
 
-/// Returns a run with coverage calls and resizes, and without the slow strong keyspace.
+/// Returns a run with coverage calls and resizes, and without the slow Raft keyspace.
 fn with_coverage(seed: u64) -> Options {
     Options {
         coverage_calls: true,

@@ -12,7 +12,7 @@ use crate::replies::server::RedisServer;
 
 /// Number of entries generated at a time while a node is filled.
 const BATCH: usize = 1_000;
-/// Memory is sampled at this interval until it is stable. A node keeps the log of a strong keyspace
+/// Memory is sampled at this interval until it is stable. A node keeps the log of a Raft keyspace
 /// for a second or two.
 const POLL_INTERVAL: Duration = Duration::from_millis(2_500);
 const MAX_RELATIVE_CHANGE: f64 = 0.002;

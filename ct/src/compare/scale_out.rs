@@ -101,7 +101,7 @@ fn tcp_segments() -> Result<f64> {
     Ok(sent.context("no OutSegs in /proc/net/snmp")?.1.parse()?)
 }
 
-/// Starts a cluster with a sharded strong keyspace, and waits until its leaders are spread.
+/// Starts a cluster with a sharded Raft keyspace, and waits until its leaders are spread.
 fn start(count: usize) -> Result<Processes> {
     let nodes = servers::cluster_as_usual(count, binary())?;
     servers::create_sharded(&nodes, "sharded", SHARDS)?;

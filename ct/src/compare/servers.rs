@@ -295,7 +295,7 @@ pub fn slots(port: u16) -> Result<Vec<(u16, u16, u16)>> {
     rows.context("CLUSTER SLOTS answered something else")
 }
 
-/// Creates a strong keyspace with this number of shards, and bootstraps it with a first write.
+/// Creates a Raft keyspace with this number of shards, and bootstraps it with a first write.
 pub fn create_sharded(nodes: &Processes, keyspace: &str, shards: usize) -> Result<()> {
     let (node, shards) = (&nodes.nodes[0], format!("shards={shards}"));
     node.cli(&["keyspace", "create", keyspace, "rule=strong", &shards])?;
@@ -308,7 +308,7 @@ pub fn create_sharded(nodes: &Processes, keyspace: &str, shards: usize) -> Resul
     eventually("the first write succeeds", || write().is_ok())
 }
 
-/// Like [`slots`], for the shards of a strong keyspace. Fails if one has no leader.
+/// Like [`slots`], for the shards of a Raft keyspace. Fails if one has no leader.
 pub fn leaders(nodes: &Processes, keyspace: &str) -> Result<Vec<(u16, u16, u16)>> {
     let status = nodes.nodes[0].cli(&["raft", "status", keyspace])?;
     let range = |group: &serde_json::Value| {

@@ -1,4 +1,4 @@
-//! Case 9: a strong keyspace against etcd, with three nodes each and every write synced.
+//! Case 9: a Raft keyspace against etcd, with three nodes each and every write synced.
 //!
 //! rkv is loaded through the Rust client, and etcd by the same number of callers in `ct/etcd`, a
 //! separate gRPC program. Both use one connection per node.

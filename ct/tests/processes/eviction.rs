@@ -37,7 +37,7 @@ fn limit_is_set_enforced_and_reported_on_any_node() -> Result<()> {
     rejects_writes_as_soon_as_the_limit_is_set(&mut all)?;
     evicts_and_reports(&cluster, &mut all)?;
     tracks_accesses(&cluster, &mut all[2])?;
-    let quorum = "requires a strong keyspace";
+    let quorum = "requires a Raft keyspace";
     let on_database_0 = [
         ("CONFIG SET maxmemory 1mb", quorum),
         ("CONFIG SET maxmemory 0 maxmemory-policy noeviction", "OK"),

@@ -113,7 +113,7 @@ fn invalid_keyspace_commands_give_a_reason_and_change_nothing() -> Result<()> {
     let expected = (Some(4), "has_keyspace_data".to_owned());
     ensure!(outcome == expected, "{outcome:?}");
     one.cli(&["keyspace", "drop", "orders", "--yes"])?;
-    // Two histories of one strong keyspace do not merge.
+    // Two histories of one Raft keyspace do not merge.
     expect(&mut redis, "SELECT 1", "OK")?;
     expect(&mut redis, "SET k v", "OK")?;
     let outcome = exit_and_reason(one, &join)?;

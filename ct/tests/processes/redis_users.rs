@@ -1,4 +1,4 @@
-//! Redis users on a real node: ACL files, and isolation from strong keyspaces.
+//! Redis users on a real node: ACL files, and isolation from Raft keyspaces.
 
 use anyhow::{Result, ensure};
 use rkv_ct::processes::{Processes, Redis, Reply, eventually};

@@ -1,4 +1,4 @@
-//! Scripts and transactions at the boundaries of strong keyspaces and of the node's limits.
+//! Scripts and transactions at the boundaries of Raft keyspaces and of the node's limits.
 
 use anyhow::{Result, ensure};
 use rkv_ct::processes::{Processes, Redis};
@@ -77,5 +77,5 @@ fn switching_to_a_strong_keyspace_is_rejected_when_queued() -> Result<()> {
         expect(&mut redis, &["EXISTS", "before", "x"], "0")?;
     }
     let get = ["RKV.GET", "x", "KEYSPACE", "strong"];
-    expect(&mut redis, &get, "ERR 'strong' is a strong keyspace")
+    expect(&mut redis, &get, "ERR 'strong' is a Raft keyspace")
 }

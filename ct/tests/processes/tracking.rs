@@ -93,7 +93,7 @@ fn invalidations_are_ordered_with_replies(port: u16, other: &mut Redis) -> Resul
     )?;
     expect(client, "SELECT 0; GET a", "OK; ..cannot be tracked")?;
     let commands = "CLIENT TRACKING OFF; GET a; CLIENT TRACKING ON BCAST";
-    expect(client, commands, "OK; nil; ..requires a strong keyspace")
+    expect(client, commands, "OK; nil; ..requires a Raft keyspace")
 }
 
 fn modes_choose_the_keys(port: u16, other: &mut Redis) -> Result<()> {

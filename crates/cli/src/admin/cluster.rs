@@ -169,7 +169,7 @@ pub(crate) fn recover(
     let response = node.post("/v1/cluster/recover", &request, RESPONSE_TIMEOUT)?;
     response.print(output, |recovered: &Recovered| {
         match recovered.without.is_empty() {
-            true => "Success: strong keyspaces continue from their surviving replicas\n".to_owned(),
+            true => "Success: Raft keyspaces continue from their surviving replicas\n".to_owned(),
             false => format!(
                 "Success: the cluster continues without {}, epoch {}\n",
                 recovered.without.join(", "),

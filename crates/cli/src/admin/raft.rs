@@ -24,7 +24,7 @@ const UNKNOWN: &str = "?";
 pub(crate) enum Command {
     /// Show the role, term, log indexes and lag of each replica, with or without a leader
     Status {
-        /// Name of the strong keyspace or state machine
+        /// Name of the Raft keyspace or state machine
         keyspace: String,
     },
     /// Force an election and wait for the new leader
@@ -81,7 +81,7 @@ pub(crate) enum Command {
 /// The arguments that all changes share.
 #[derive(Debug, Args)]
 pub(crate) struct Target {
-    /// Name of the strong keyspace or state machine
+    /// Name of the Raft keyspace or state machine
     keyspace: String,
     /// Maximum time to wait, such as 30s or 2m; a bare number is seconds
     #[arg(long, value_name = "T", default_value = "60", value_parser = rkv_config::duration::parse_seconds)]

@@ -393,7 +393,7 @@ pub(crate) fn keyspaces(all: &[Keyspace]) -> String {
     text
 }
 
-/// Renders the shards of a strong keyspace.
+/// Renders the shards of a Raft keyspace.
 pub(crate) fn shards(all: &[Shard]) -> String {
     let mut text = title("Shards");
     let _ = writeln!(

@@ -1,4 +1,4 @@
-//! Caches the leader of each shard of a strong keyspace. Any other node has to forward the request
+//! Caches the leader of each shard of a Raft keyspace. Any other node has to forward the request
 //! to the leader, which costs an extra hop.
 
 use std::collections::BTreeMap;

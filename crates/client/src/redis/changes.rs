@@ -1,6 +1,6 @@
 //! Watches: the changes of a keyspace, as a stream that survives node failures.
 //!
-//! The keyspace needs a [retention](crate::Policy::change_retention). A strong keyspace reports its
+//! The keyspace needs a [retention](crate::Policy::change_retention). A Raft keyspace reports its
 //! committed transactions in order. A quorum keyspace reports the current state of each changed
 //! key, possibly more than once, and in no order across keys; once writes stop, the last report is
 //! the final state.
@@ -121,7 +121,7 @@ impl Changes {
     }
 }
 
-/// A [`Stream`] of the changes after a token, without a gap and, in a strong keyspace, each once
+/// A [`Stream`] of the changes after a token, without a gap and, in a Raft keyspace, each once
 /// and in order.
 ///
 /// If its node fails, the stream resumes on another. After a minute without success it yields a

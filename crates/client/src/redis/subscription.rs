@@ -138,7 +138,7 @@ impl Redis {
         self.listen(TunnelMode::Session, command, |it| it).await
     }
 
-    /// Subscribes to the changes of the keys that match a glob pattern, in a strong keyspace.
+    /// Subscribes to the changes of the keys that match a glob pattern, in a Raft keyspace.
     ///
     /// The nodes' `redis.notify_keyspace_events` selects the events; `KA` enables the usual ones.
     /// Without it, the call fails with [`Error::Invalid`] and the reason `events_disabled`.

@@ -42,7 +42,7 @@ pub struct Watch {
 impl Redis {
     /// Runs commands between MULTI and EXEC, and returns the result of each.
     ///
-    /// The transaction is atomic only on a strong keyspace. As in Redis, an invalid command rejects
+    /// The transaction is atomic only on a Raft keyspace. As in Redis, an invalid command rejects
     /// the whole transaction, but one that fails during execution does not undo the others.
     pub async fn transaction(
         &self,
@@ -57,7 +57,7 @@ impl Redis {
         results.ok_or_else(unexpected_reply)
     }
 
-    /// Watches keys of a strong keyspace, for a transaction that runs only if they do not change.
+    /// Watches keys of a Raft keyspace, for a transaction that runs only if they do not change.
     pub async fn watch(&self, keys: impl IntoIterator<Item = impl Arg>) -> Result<Watch> {
         let watch = Input::unchecked(&[Command::new("WATCH").args(keys)])?;
         let (tunnel, replies) = Tunnel::open(self, TunnelMode::Session, &watch).await?;

@@ -24,7 +24,7 @@ async fn killing_the_contacted_leader_loses_and_repeats_no_increment() {
         let mut replies = Vec::new();
         while !is_over.load(Ordering::Relaxed) {
             replies.push(numbers.add("n", 1).await.unwrap());
-            // A plain put to a strong keyspace has a session too.
+            // A plain put to a Raft keyspace has a session too.
             client.keyspace("strong").put("k", "v").await.unwrap();
             done.fetch_add(1, Ordering::Relaxed);
         }

@@ -1,4 +1,4 @@
-//! Tests strong keyspaces on clusters whose nodes fail and restart.
+//! Tests Raft keyspaces on clusters whose nodes fail and restart.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

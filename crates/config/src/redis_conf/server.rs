@@ -57,7 +57,7 @@ fn mode(converter: &mut Converter) -> Result<(), String> {
             converter.set("redis.databases", STANDALONE_DATABASES[..count].to_vec());
         } else if count > available {
             converter.add_note(format!(
-                "databases is {count}, but standalone mode has {available}: for more, create strong \
+                "databases is {count}, but standalone mode has {available}: for more, create Raft \
                  keyspaces and list all databases in redis.databases"
             ));
         }

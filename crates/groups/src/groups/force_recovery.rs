@@ -292,7 +292,7 @@ impl Groups {
         tracing::warn!(
             group = next.number,
             generation = next.generation,
-            "a strong keyspace has permanently lost its majority; recovering from the replica \
+            "a Raft keyspace has permanently lost its majority; recovering from the replica \
              on this node"
         );
         Ok(())

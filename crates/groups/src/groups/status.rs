@@ -94,7 +94,7 @@ impl Groups {
     }
 
     /// Returns the keyspaces with a shard whose leader this node cannot reach, directly or through
-    /// a relay. The node is ready for strong requests if there is none.
+    /// a relay. The node is ready for Raft requests if there is none.
     pub fn unserved(&self) -> Vec<String> {
         let all = self.leaderless(self.schedule.maintained_at).into_iter();
         Vec::from_iter(BTreeSet::from_iter(all.map(|it| it.keyspace)))

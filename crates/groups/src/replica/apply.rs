@@ -290,7 +290,7 @@ impl Replica {
                 target: "rkv_groups::replica::split",
                 group = self.raft.group_id().number,
                 step = ?change,
-                "applying a shard change of a strong keyspace"
+                "applying a shard change of a Raft keyspace"
             );
         }
         let state = &mut self.state;

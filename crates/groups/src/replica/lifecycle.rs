@@ -83,7 +83,7 @@ impl Replica {
         }
         tracing::warn!(
             group = self.raft.group_id().number, %cause,
-            "a replica of a strong keyspace has lost its state; waiting for a snapshot"
+            "a replica of a Raft keyspace has lost its state; waiting for a snapshot"
         );
         self.state.guard.trip(&cause);
         let marker = Op::Put(
@@ -209,7 +209,7 @@ impl Replica {
         tracing::info!(
             target: "rkv_groups::replica",
             group = self.raft.group_id().number, replica = %self.raft.id(),
-            "removing a replica of a strong keyspace"
+            "removing a replica of a Raft keyspace"
         );
     }
 

@@ -125,7 +125,7 @@ fn keys_of_script(args: &[Bytes]) -> impl Iterator<Item = &Bytes> {
     args.iter().skip(3).take(count.unwrap_or(0))
 }
 
-/// Returns the keys of a command, in order. Fails if strong keyspaces do not serve the command or
+/// Returns the keys of a command, in order. Fails if Raft keyspaces do not serve the command or
 /// its arity is wrong.
 pub fn keys_of(args: &[Bytes]) -> Result<Vec<&Bytes>, CommandError> {
     let Some(command) = KeyspaceCommand::find(args) else {

@@ -1,4 +1,4 @@
-//! Deterministic simulations of a strong keyspace on up to four nodes; see `world.rs`.
+//! Deterministic simulations of a Raft keyspace on up to four nodes; see `world.rs`.
 
 mod archive;
 mod blocking;

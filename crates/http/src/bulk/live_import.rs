@@ -1,5 +1,5 @@
 //! `GET /v1/import/position` and `POST /v1/import/step`: apply the replication stream of a Redis
-//! server to a strong keyspace, exactly once. `groups/src/evaluate/import.rs` describes the protocol.
+//! server to a Raft keyspace, exactly once. `groups/src/evaluate/import.rs` describes the protocol.
 
 use std::sync::Arc;
 
@@ -83,8 +83,8 @@ pub(crate) async fn step(
     let name = &params.keyspace;
     if !plain_values::is_strong(&http.node_core, name) {
         let text = format!(
-            "keyspace {name} is not a strong keyspace: set redis.mode = standalone, or list \
-             strong keyspaces in redis.databases"
+            "keyspace {name} is not a Raft keyspace: set redis.mode = standalone, or list \
+             Raft keyspaces in redis.databases"
         );
         return Err(ApiError::refused("not_strong", text));
     } else if params.next.len() > MAX_POSITION_BYTES {

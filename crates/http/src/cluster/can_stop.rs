@@ -26,7 +26,7 @@ pub(crate) struct CanStop {
     node: NodeName,
     /// Partitions that have no majority of their owners if the node stops.
     partitions: Vec<Partition>,
-    /// Strong keyspaces that would have no majority.
+    /// Raft keyspaces that would have no majority.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     keyspaces: Vec<String>,
     /// Why the node must not stop; null if it may.

@@ -276,7 +276,7 @@ fn survivor_warnings(cluster_report: &ClusterReport) -> Vec<String> {
     warnings
 }
 
-/// Recovers the strong keyspaces that have lost a majority of their replicas although no member is
+/// Recovers the Raft keyspaces that have lost a majority of their replicas although no member is
 /// missing. They continue from the remaining replicas.
 async fn recover_strong(http: &Http, is_accepted: bool) -> Result<Json<Recovered>, ApiError> {
     let cluster_report = ClusterReport::take(http).await?;
@@ -287,7 +287,7 @@ async fn recover_strong(http: &Http, is_accepted: bool) -> Result<Json<Recovered
     let lost: BTreeSet<GroupId> = reports.filter(|it| it.is_lost).map(|it| it.group).collect();
     let Some(strong) = http.parts.strong.as_ref().filter(|_| !lost.is_empty()) else {
         let message = "`without` must name the permanently lost nodes; no reachable node \
-            reports a strong keyspace that has lost a majority of its replicas";
+            reports a Raft keyspace that has lost a majority of its replicas";
         return Err(ApiError::usage("missing_field", message.to_owned()));
     };
     if !is_accepted {
@@ -298,7 +298,7 @@ async fn recover_strong(http: &Http, is_accepted: bool) -> Result<Json<Recovered
         let losses = named.map(|strong| {
             let label = strong.label.trim_end_matches(',');
             format!(
-                "strong keyspace {label} has lost a majority of its replicas and will continue \
+                "Raft keyspace {label} has lost a majority of its replicas and will continue \
                  from the most up-to-date one; the latest acknowledged writes may be lost"
             )
         });

@@ -37,7 +37,7 @@ pub(crate) struct PlanDocument {
 #[derive(Debug, Serialize)]
 pub(crate) struct PlannedTransfer {
     kind: TransferKind,
-    /// The name of the keyspace if it is a strong one; otherwise omitted.
+    /// The name of the keyspace if it uses Raft; otherwise omitted.
     #[serde(skip_serializing_if = "Option::is_none")]
     keyspace: Option<String>,
     partition: Partition,
@@ -48,7 +48,7 @@ pub(crate) struct PlannedTransfer {
     bytes: u64,
     /// Whether the source has reported `keys`.
     keys_known: bool,
-    /// The same for `bytes`, which strong keyspaces do not report.
+    /// The same for `bytes`, which Raft keyspaces do not report.
     bytes_known: bool,
 }
 

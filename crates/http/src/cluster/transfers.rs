@@ -32,7 +32,7 @@ pub(crate) enum Progress {
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(crate) struct Transfer {
     kind: TransferKind,
-    /// The name of the keyspace if it is a strong one; otherwise omitted.
+    /// The name of the keyspace if it uses Raft; otherwise omitted.
     #[serde(skip_serializing_if = "Option::is_none")]
     keyspace: Option<String>,
     partition: Partition,

@@ -74,7 +74,7 @@ fn write_strong(view: &View, report: &Report, text: &mut Text) {
     let strong: Vec<_> = strong.collect();
     text.gauge_family(
         "rkv_strong_shards",
-        "Shards per strong keyspace or state machine.",
+        "Shards per Raft keyspace or state machine.",
     );
     for (_, keyspace) in &strong {
         text.sample(
@@ -132,7 +132,7 @@ fn write_strong(view: &View, report: &Report, text: &mut Text) {
     }
     text.gauge_family(
         "rkv_strong_replicas",
-        "Replicas of strong keyspaces on this node, by role.",
+        "Replicas of Raft keyspaces on this node, by role.",
     );
     let leaders = report.groups.iter().filter(|it| it.led.is_some()).count();
     let followers = report.groups.len() - leaders;

@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 pub(crate) enum RecordError {
     /// An error from an eventual keyspace.
     Kv(KvError),
-    /// A strong keyspace has no leader. Nothing was applied.
+    /// A Raft keyspace has no leader. Nothing was applied.
     NoLeader,
     /// The request may have been applied.
     Unknown,

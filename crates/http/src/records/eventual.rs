@@ -264,7 +264,7 @@ impl Eventual {
         let elements = match content {
             Content::Nothing => return self.put(&key, Write::Delete).await,
             Content::String(_) if continues => {
-                let text = "a string longer than limits.value_bytes requires a strong keyspace";
+                let text = "a string longer than limits.value_bytes requires a Raft keyspace";
                 return Err(RecordError::Refused(text.to_owned()));
             }
             Content::String(body) => {
@@ -278,7 +278,7 @@ impl Eventual {
         };
         let Some((collection, parts)) = elements else {
             let name = &self.keyspace.name;
-            let text = format!("{unsupported} need a strong keyspace, and {name} is not one");
+            let text = format!("{unsupported} need a Raft keyspace, and {name} is not one");
             return Err(RecordError::Refused(text));
         };
         let mut key_read = self.head(&key).await?;

@@ -1,4 +1,4 @@
-//! A common interface to the records of eventual and strong keyspaces.
+//! A common interface to the records of quorum and Raft keyspaces.
 
 use std::sync::Arc;
 

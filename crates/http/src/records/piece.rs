@@ -40,7 +40,7 @@ pub(crate) struct EventualCursor {
     pub(super) count: u32,
 }
 
-/// A cursor into a collection of a strong keyspace.
+/// A cursor into a collection of a Raft keyspace.
 pub(crate) struct StrongCursor {
     pub(super) reading: KeyReader,
     /// The reply to `RKV.ID`, which changes when the collection is replaced.

@@ -1,4 +1,4 @@
-//! Reads and writes the records of a strong keyspace by sending Redis commands to its shard
+//! Reads and writes the records of a Raft keyspace by sending Redis commands to its shard
 //! leaders.
 //!
 //! Each request is atomic, and a rejected request was not applied. A rejected multi-key request is
@@ -31,7 +31,7 @@ const MAX_BATCH_KEYS: usize = 4_096;
 const MAX_MSET_KEYS: usize = 128;
 const MAX_MSET_VALUE_BYTES: usize = 4 << 10;
 
-/// A strong keyspace.
+/// A Raft keyspace.
 #[derive(Clone)]
 pub(crate) struct Strong {
     pub(super) node_core: Arc<NodeCore>,

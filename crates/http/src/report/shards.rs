@@ -1,4 +1,4 @@
-//! Combines the members' reports on strong keyspaces: the leader of each shard, and whether its
+//! Combines the members' reports on Raft keyspaces: the leader of each shard, and whether its
 //! replicas are where the ring places them.
 
 use std::collections::BTreeSet;
@@ -15,7 +15,7 @@ use serde::Serialize;
 
 use super::ClusterReport;
 
-/// The status of one shard of a strong keyspace that is in use.
+/// The status of one shard of a Raft keyspace that is in use.
 pub(crate) struct ShardStatus<'a> {
     pub(crate) name: &'a str,
     /// The shard's name in messages: the keyspace, plus the slots if it has several shards.
@@ -44,7 +44,7 @@ pub(crate) struct ShardStatus<'a> {
     cluster_report: &'a ClusterReport,
 }
 
-/// Shard counts over all strong keyspaces.
+/// Shard counts over all Raft keyspaces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 pub(crate) struct Shards {
     all: usize,
@@ -182,11 +182,11 @@ impl ShardStatus<'_> {
         let remedy = "start them before the commit if possible: then nothing is lost";
         match lost.len() {
             all if all == voters.len() => Some(format!(
-                "ALL replicas of strong keyspace {label} are on {names}, which are unreachable: it \
+                "ALL replicas of Raft keyspace {label} are on {names}, which are unreachable: it \
                  will restart empty; {remedy}"
             )),
             max_reached if max_reached > voters.len() / 2 => Some(format!(
-                "{max_reached} of {} replicas of strong keyspace {label} are on {names}, which are \
+                "{max_reached} of {} replicas of Raft keyspace {label} are on {names}, which are \
                  unreachable: it will continue from the remaining ones, and the latest \
                  acknowledged writes may be lost; {remedy}",
                 voters.len()
@@ -374,9 +374,7 @@ mod tests {
         );
         assert_eq!(loses(&["node3"], &["node2", "node3"]), "");
         let warning = loses(&["node2", "node3"], &["node2", "node3"]);
-        assert!(
-            warning.starts_with("2 of 3 replicas of strong keyspace strong are on node2, node3")
-        );
+        assert!(warning.starts_with("2 of 3 replicas of Raft keyspace strong are on node2, node3"));
     }
 
     #[test]

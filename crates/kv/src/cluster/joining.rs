@@ -242,7 +242,7 @@ impl JoinGate {
         self.node.env().strong_keys(Box::new(on_strong_keys));
     }
 
-    /// `strong` lists the strong keyspaces in which this node has keys.
+    /// `strong` lists the Raft keyspaces in which this node has keys.
     fn check_and_join(
         self: &Arc<Self>,
         request: AdminRequest,

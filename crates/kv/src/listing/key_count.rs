@@ -53,7 +53,7 @@ pub struct KeyCounts {
     activity_of_peers: KeyActivity,
 }
 
-/// The totals of what replicas have done with the keys of strong keyspaces.
+/// The totals of what replicas have done with the keys of Raft keyspaces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct KeyActivity {
     /// Keys that were removed because of `maxmemory`.
@@ -255,7 +255,7 @@ impl KeyCounter {
         key_counts.total(keyspace.id)
     }
 
-    /// Like [`KeyCounter::cached_count`], for the strong keyspace `name`.
+    /// Like [`KeyCounter::cached_count`], for the Raft keyspace `name`.
     pub fn cached_strong_count(self: &Arc<Self>, name: &str) -> (u64, u64) {
         self.refresh_if_stale();
         let Some((key_counts, groups)) = self.cached_groups(name) else {
@@ -265,7 +265,7 @@ impl KeyCounter {
         counts.fold((0, 0), |all, one| (all.0 + one.0, all.1 + one.1))
     }
 
-    /// Returns the cached mean TTL in milliseconds of the strong keyspace's keys that have one.
+    /// Returns the cached mean TTL in milliseconds of the Raft keyspace's keys that have one.
     /// `None` if there are none, or if no leader knows it.
     pub fn strong_mean_ttl_ms(&self, name: &str) -> Option<u64> {
         let (key_counts, groups) = self.cached_groups(name)?;
@@ -278,7 +278,7 @@ impl KeyCounter {
         Some(mean_ms.saturating_sub(self.node.wall_ms()))
     }
 
-    /// Returns the cached number of the strong keyspace's hashes that have field TTLs. `None` if
+    /// Returns the cached number of the Raft keyspace's hashes that have field TTLs. `None` if
     /// the keyspace has not been counted.
     pub fn strong_hashes_with_ttls(&self, name: &str) -> Option<u64> {
         let (key_counts, groups) = self.cached_groups(name)?;
@@ -295,7 +295,7 @@ impl KeyCounter {
             .unwrap_or_default()
     }
 
-    /// Returns the cached counts, and the numbers of the Raft groups of the strong keyspace `name`.
+    /// Returns the cached counts, and the numbers of the groups of the Raft keyspace `name`.
     fn cached_groups(&self, name: &str) -> Option<(Arc<KeyCounts>, Range<u64>)> {
         let (view, key_counts) = (self.node.view(), self.cached_counts()?);
         let (number, _) = view.ring().keyspaces.named(name)?;

@@ -2,7 +2,7 @@
 //!
 //! It covers single-key puts and gets and their replies, both between nodes and between a client
 //! and a node. From protocol version 2 it also covers a client's service calls, which carry the
-//! commands of strong keyspaces. It takes a third of the time of MessagePack with named fields.
+//! commands of Raft keyspaces. It takes a third of the time of MessagePack with named fields.
 //!
 //! A message that needs anything else (a hint, an error, a rare option) falls back to MessagePack.
 //! The layout is not extensible: when you add a field to one of these messages, either fall back

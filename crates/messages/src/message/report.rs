@@ -48,7 +48,7 @@ pub struct Report {
     /// The reason why tombstones that are old enough cannot be reaped, if any.
     #[serde(default)]
     pub reaping_waits_for: Option<String>,
-    /// Its replicas of strong keyspaces.
+    /// Its replicas of Raft keyspaces.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<GroupReport>,
     /// The hot keys among the Redis commands that it receives for quorum keyspaces, each with the

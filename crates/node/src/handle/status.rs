@@ -45,7 +45,7 @@ pub struct MemberStatus {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LocalReplica {
-    /// The name of the state machine or strong keyspace.
+    /// The name of the state machine or Raft keyspace.
     pub keyspace: String,
     /// The slots of its shard: `0..16384` if there is only one.
     pub slots: Range<u16>,

@@ -106,7 +106,7 @@ async fn operator_inspects_and_controls_raft_groups() {
     assert_ne!(raft.trigger_election(None).await.unwrap(), node(3));
     wait_for(&raft, |it| it.term > before.term).await;
 
-    // A strong keyspace with two shards.
+    // A Raft keyspace with two shards.
     let policy = Policy::default().shards(2..=2).raft(options);
     client.create("orders", policy).await.unwrap();
     let orders = client.strong::<i64>("orders").raft().within(TIMEOUT);

@@ -38,7 +38,7 @@ impl Kind {
 pub struct KeyReader {
     kind: Kind,
     at: ReadState,
-    /// Whether the key is in a strong keyspace of rkv.
+    /// Whether the key is in a Raft keyspace of rkv.
     is_rkv: bool,
 }
 
@@ -50,14 +50,14 @@ enum ReadState {
     Offset(usize, usize),
     /// The cursor of HSCAN, SSCAN or ZSCAN.
     Cursor(Bytes),
-    /// The cursor of `RKV.HASH`, which only strong keyspaces have.
+    /// The cursor of `RKV.HASH`, which only Raft keyspaces have.
     FieldCursor(Bytes),
     /// The TTLs of this page of HSCAN, and the next cursor.
     FieldTtls(Vec<(Bytes, Bytes)>, Option<Bytes>),
     /// An index into a list.
     Index(usize),
     /// After this position in a list. Unlike an index, it is stable under concurrent pushes and
-    /// pops. Only strong keyspaces provide positions.
+    /// pops. Only Raft keyspaces provide positions.
     Position(Bytes),
     /// The entries of a stream, starting at this ID.
     Entries(Bytes),
@@ -132,7 +132,7 @@ fn exclusive_start(id: &Bytes) -> Bytes {
 }
 
 impl KeyReader {
-    /// Creates a cursor at the start of a key. `has_positions` is true on an rkv strong keyspace,
+    /// Creates a cursor at the start of a key. `has_positions` is true on an rkv Raft keyspace,
     /// which supports `RKV.LIST` and `RKV.HASH`.
     pub fn begin(kind: Kind, has_positions: bool) -> KeyReader {
         let at = match kind {
@@ -160,7 +160,7 @@ impl KeyReader {
         }
     }
 
-    /// Creates a cursor at the start of a key of a strong keyspace, whose strings may be longer
+    /// Creates a cursor at the start of a key of a Raft keyspace, whose strings may be longer
     /// than one reply and are read in chunks of `string_bytes`.
     pub fn in_keyspace(kind: Kind, string_bytes: usize) -> KeyReader {
         match kind {

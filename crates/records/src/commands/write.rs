@@ -1,4 +1,4 @@
-//! The commands that write a record to a strong keyspace.
+//! The commands that write a record to a Raft keyspace.
 
 use bytes::Bytes;
 use rkv_resp::Reply;
@@ -6,7 +6,7 @@ use rkv_resp::Reply;
 use super::{decimal, word};
 use crate::{Content, Record, Stream};
 
-/// Returns the commands that write a record to a strong keyspace, which must be executed atomically.
+/// Returns the commands that write a record to a Raft keyspace, which must be executed atomically.
 /// They are idempotent, except for continuations of strings, lists and streams.
 pub fn writes(record: &Record) -> Vec<Vec<Bytes>> {
     let key = || record.key.clone();

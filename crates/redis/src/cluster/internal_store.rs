@@ -23,12 +23,12 @@ pub(crate) struct InternalStore<'a> {
 }
 
 impl<'a> InternalStore<'a> {
-    /// Refers to a keyspace without creating it. Fails if the node has no strong keyspaces.
+    /// Refers to a keyspace without creating it. Fails if the node has no Raft keyspaces.
     pub(crate) fn new(cluster: &'a ClusterAccess, keyspace: &'static str) -> Result<Self, String> {
         let strong = cluster.config.strong.as_ref();
         Ok(InternalStore {
             cluster,
-            strong: strong.ok_or("ERR strong keyspaces are not available on this node")?,
+            strong: strong.ok_or("ERR Raft keyspaces are not available on this node")?,
             keyspace,
         })
     }

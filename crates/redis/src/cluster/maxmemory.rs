@@ -1,6 +1,6 @@
 //! The `maxmemory` settings and usage of the connection's database, for CONFIG and INFO.
 //!
-//! The settings are properties of a strong keyspace, so the ring stores them. Only the leaders of
+//! The settings are properties of a Raft keyspace, so the ring stores them. Only the leaders of
 //! its shards know the usage.
 
 use std::collections::BTreeSet;

@@ -1,4 +1,4 @@
-//! Presents the ring, or the shards of a strong keyspace, as the hash slots of Redis Cluster.
+//! Presents the ring, or the shards of a Raft keyspace, as the hash slots of Redis Cluster.
 //!
 //! - `snapshot`: the members and slot ranges of one routing view.
 //! - `leaders`: finds the leader of each shard.
@@ -22,7 +22,7 @@ use super::ClusterAccess;
 /// sent back to it.
 const LOST_MS: u64 = 2_000;
 
-/// Caches the most recent snapshot of the ring, and that of a strong keyspace.
+/// Caches the most recent snapshot of the ring, and that of a Raft keyspace.
 pub(crate) struct Snapshots {
     cluster: Arc<ClusterAccess>,
     /// This node's address for clients.
@@ -62,7 +62,7 @@ impl Snapshots {
         made
     }
 
-    /// Returns the snapshot of a strong keyspace's shards.
+    /// Returns the snapshot of a Raft keyspace's shards.
     pub(crate) fn strong(&self, keyspace: &str) -> Arc<Snapshot> {
         let ring = self.now();
         let shards = self.leaders.shards(&self.cluster, ring.view(), keyspace);

@@ -2,7 +2,7 @@
 //!
 //! The ring is presented as hash slots. Any node accepts any key, so clients are never redirected;
 //! cluster clients connect directly to the first live replica, or to the shard's leader if their
-//! keyspace is strong. Replies are built from a
+//! keyspace uses Raft. Replies are built from a
 //! [`Snapshot`] of the routing view, which is rebuilt when the view changes and caches the long
 //! replies in encoded form.
 

@@ -1,4 +1,4 @@
-//! FUNCTION: manages the libraries of the cluster. Strong keyspaces execute FCALL.
+//! FUNCTION: manages the libraries of the cluster. Raft keyspaces execute FCALL.
 
 use std::future::Future;
 use std::sync::Arc;

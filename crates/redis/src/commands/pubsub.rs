@@ -74,7 +74,7 @@ fn publish(args: &Arguments, is_sharded: bool) -> Work {
     Work::Key(Bytes::new(), KeyOp::run(Access::Read, run))
 }
 
-/// Runs a PUBSUB query. On a strong keyspace it covers all nodes, because such a client sees a
+/// Runs a PUBSUB query. On a Raft keyspace it covers all nodes, because such a client sees a
 /// single Redis server. Otherwise it covers only this node, as in Redis Cluster, where clients
 /// query each node.
 fn query(

@@ -1,4 +1,4 @@
-//! SCRIPT: manages the loaded scripts. Strong keyspaces execute EVAL itself.
+//! SCRIPT: manages the loaded scripts. Raft keyspaces execute EVAL itself.
 
 use std::sync::Arc;
 

@@ -57,7 +57,7 @@ fn enable(session: &mut Session, options: Options, target: Option<Target>) -> Re
     let (server, keyspace) = (session.server.clone(), session.scope().strong.clone());
     if options.mode == Mode::Broadcast && keyspace.is_none() {
         return Err(Reply::error(
-            "ERR BCAST requires a strong keyspace, because the replicas of this one do not agree on an order of writes: use SELECT 1",
+            "ERR BCAST requires a Raft keyspace, because the replicas of this one do not agree on an order of writes: use SELECT 1",
         ));
     }
     if !server.node_core.view().ring().format_2 {

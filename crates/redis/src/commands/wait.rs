@@ -56,7 +56,7 @@ pub(super) fn wait_aof(scope: &Scope, args: &mut Arguments) -> CommandResult<Wor
     if scope.strong.is_none() {
         return Err(CommandError::Refused {
             name: "WAITAOF".to_owned(),
-            text: "counts synced logs, which requires a strong keyspace: use SELECT 1",
+            text: "counts synced logs, which requires a Raft keyspace: use SELECT 1",
         });
     }
     let (local, nodes) = (args.integer(1)?, args.integer(2));
@@ -93,13 +93,13 @@ pub(super) fn wait_aof(scope: &Scope, args: &mut Arguments) -> CommandResult<Wor
     }))
 }
 
-/// Replies once the connection's earlier writes to a strong keyspace are on a majority.
+/// Replies once the connection's earlier writes to a Raft keyspace are on a majority.
 fn after_earlier_writes(reply: impl FnOnce(&Scope) -> Reply + Send + Sync + 'static) -> Work {
     let run = move |scope: &Arc<Scope>, _, handle: ReplyHandle| handle.reply(reply(scope));
     Work::Exclusive(KeyOp::run(Access::Read, run))
 }
 
-/// Returns the number of nodes that have each acknowledged write of a strong keyspace.
+/// Returns the number of nodes that have each acknowledged write of a Raft keyspace.
 fn majority_size(scope: &Scope) -> usize {
     let view = scope.node_core.view();
     let ring = view.ring();

@@ -249,7 +249,7 @@ impl Connection {
         }
         if !spec.is_on_raft {
             let name = spec.text.to_ascii_uppercase();
-            let reply = Reply::error(format!("ERR {name} is not supported on a strong keyspace"));
+            let reply = Reply::error(format!("ERR {name} is not supported on a Raft keyspace"));
             return self.reject(reply_options, Some(spec.name), reply);
         }
         // A script must carry the user's rules, which a batch cannot do.

@@ -92,7 +92,7 @@ impl Connection {
             .is_some_and(|it| it.tracks_reads());
         if is_cached && !is_raft && spec.has_flag("readonly") && spec.keys.is_some() {
             return Err(Reply::error(
-                "ERR reads on this keyspace cannot be tracked, because its replicas do not agree on an order of writes: use a strong keyspace (SELECT 1) or CLIENT TRACKING OFF",
+                "ERR reads on this keyspace cannot be tracked, because its replicas do not agree on an order of writes: use a Raft keyspace (SELECT 1) or CLIENT TRACKING OFF",
             ));
         }
         let uses_keys = spec.has_flag("readonly") || spec.has_flag("write") || runs_script(spec);
@@ -111,13 +111,13 @@ impl Connection {
         Ok(())
     }
 
-    /// Returns whether a command for a strong keyspace must not be added to a batch.
+    /// Returns whether a command for a Raft keyspace must not be added to a batch.
     pub(super) fn needs_own_request(&self, spec: &Spec) -> bool {
         self.session.tracking.is_some()
             || self.admitted.server.monitors.is_on() && runs_script(spec)
     }
 
-    /// Returns the observers of the next request to a strong keyspace.
+    /// Returns the observers of the next request to a Raft keyspace.
     pub(super) fn observers(&self) -> Observers {
         let server = &self.admitted.server;
         let tracking = self.session.tracking.as_ref();

@@ -177,7 +177,7 @@ impl Connection {
         );
         if is_too_late || !self.is_for_node(spec) {
             return Err(Reply::error(format!(
-                "ERR {name} is not allowed inside MULTI on a strong keyspace"
+                "ERR {name} is not allowed inside MULTI on a Raft keyspace"
             )));
         }
         let config = &self.admitted.server.config;
@@ -213,7 +213,7 @@ impl Connection {
         let is_strong = |keyspace: &str| server.cluster.strong(keyspace).is_some();
         if may_select(&server.config, user, name, &request.args, is_strong) {
             return Err(Reply::error(format!(
-                "ERR {} inside MULTI must not switch to a strong keyspace; send it before MULTI",
+                "ERR {} inside MULTI must not switch to a Raft keyspace; send it before MULTI",
                 spec.text.to_ascii_uppercase()
             )));
         }

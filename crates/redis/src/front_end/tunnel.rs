@@ -198,7 +198,7 @@ impl Tunnels {
             return Err(rejection(Remedy::Yours, "no_permission", text));
         }
         if server.cluster.strong(keyspace).is_none() {
-            let text = format!("'{keyspace}' is not a strong keyspace, so it has no events");
+            let text = format!("'{keyspace}' is not a Raft keyspace, so it has no events");
             return Err(rejection(Remedy::Yours, "not_strong", text));
         }
         if !server.events.classes().is_on() {

@@ -20,7 +20,7 @@ use crate::replies::{UNKNOWN_OUTCOME, text_of};
 use crate::stats::{RequestCounts, slow_log};
 
 impl Pipeline {
-    /// Queues a request for a strong keyspace. [`Pipeline::send_strong`] sends it together with its
+    /// Queues a request for a Raft keyspace. [`Pipeline::send_strong`] sends it together with its
     /// neighbours.
     pub(crate) fn submit_strong(&mut self, reply_options: ReplyOptions, request: StrongRequest) {
         self.unpack_last_batch();
@@ -78,7 +78,7 @@ impl Pipeline {
         self.exclusive = Exclusive::InFlight(self.next - 1);
     }
 
-    /// Adds a plain command or a script to a batch for a strong keyspace. Returns `false` if it
+    /// Adds a plain command or a script to a batch for a Raft keyspace. Returns `false` if it
     /// must be submitted separately.
     #[inline]
     pub(crate) fn submit_batched(
@@ -197,12 +197,12 @@ impl Pipeline {
         self.server.node_core.host().store().is_volatile()
     }
 
-    /// Returns whether requests for a strong keyspace are queued or in flight.
+    /// Returns whether requests for a Raft keyspace are queued or in flight.
     pub(crate) fn has_strong_requests(&self) -> bool {
         !self.strong_queue.is_empty()
     }
 
-    /// Sends the next queued requests to their strong keyspace, unless some are in flight or the
+    /// Sends the next queued requests to their Raft keyspace, unless some are in flight or the
     /// unsent output, `written` bytes, is at its limit.
     pub(crate) fn send_strong(&mut self, written: usize) {
         let is_full = || written >= self.server.read_ahead_bytes();

@@ -1,4 +1,4 @@
-//! Publishes the keyspace events of strong keyspaces on all nodes.
+//! Publishes the keyspace events of Raft keyspaces on all nodes.
 //!
 //! A Raft group's leader generates the events, and any node may be a leader. CONFIG SET therefore
 //! applies to the whole cluster: the latest setting wins, and is gossiped for nodes that restart or

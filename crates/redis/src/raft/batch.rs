@@ -1,4 +1,4 @@
-//! Batches consecutive pipelined commands and scripts for a strong keyspace.
+//! Batches consecutive pipelined commands and scripts for a Raft keyspace.
 //!
 //! A batch is sent as one request and its replies are written together, which keeps the overhead
 //! per command small. `sharded_batch` sends it if the keyspace may have several shards.

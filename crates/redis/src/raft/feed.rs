@@ -1,6 +1,6 @@
 //! Serves XREAD, XRANGE and XINFO STREAM on the `__changes__` streams; see `WATCHES.md`.
 //!
-//! Such a request is queued and blocks like any other for a strong keyspace, but a task on this node
+//! Such a request is queued and blocks like any other for a Raft keyspace, but a task on this node
 //! executes it. `Query` parses it, `cursor` reads the change log, and `entries` builds the replies.
 
 mod cursor;

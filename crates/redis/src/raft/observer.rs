@@ -1,4 +1,4 @@
-//! Reports requests to strong keyspaces to client-side caching and to monitors.
+//! Reports requests to Raft keyspaces to client-side caching and to monitors.
 //!
 //! Reads are registered before they are sent. The calls of scripts are known only from the reply.
 //! While a node has tracking clients, it holds back the reply to a write until their invalidations

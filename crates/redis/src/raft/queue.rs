@@ -1,4 +1,4 @@
-//! Orders a connection's requests for strong keyspaces, and decides which are sent together.
+//! Orders a connection's requests for Raft keyspaces, and decides which are sent together.
 //!
 //! The commands that a client has pipelined are sent as one request, and those that arrive
 //! meanwhile form the next. The commands of a connection therefore take effect in order at any
@@ -27,7 +27,7 @@ const MAX_COMMANDS: usize = 256;
 /// Number of queued requests among which [`Queue::is_mixed`] looks for one that cannot be batched.
 const MIXED_WINDOW: usize = 16;
 
-/// A connection's strong requests, which wait for the earlier ones to complete.
+/// A connection's Raft requests, which wait for the earlier ones to complete.
 #[derive(Debug, Default)]
 pub(crate) struct Queue {
     waiting: VecDeque<Waiting>,

@@ -1,4 +1,4 @@
-//! One client request for a strong keyspace, and the construction of its reply.
+//! One client request for a Raft keyspace, and the construction of its reply.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -19,7 +19,7 @@ use crate::clients::blocking_keys::BlockingKeys;
 use crate::replies::command_reply;
 use crate::scripting::functions;
 
-/// One client request for a strong keyspace.
+/// One client request for a Raft keyspace.
 #[derive(Debug)]
 pub(crate) struct StrongRequest {
     pub(crate) keyspace: Arc<str>,

@@ -1,4 +1,4 @@
-//! Sends requests to the shards of a strong keyspace, and completes them with the replies.
+//! Sends requests to the shards of a Raft keyspace, and completes them with the replies.
 //!
 //! If a keyspace may have several shards, the keys of each client request must share a hash slot.
 //! Pipelined commands are then split by shard, and a keyspace-wide command waits for all earlier
@@ -56,7 +56,7 @@ pub(crate) fn send_batch(
 }
 
 fn not_served() -> Failure {
-    Failure::Refused("ERR strong keyspaces are not available on this node".to_owned())
+    Failure::Refused("ERR Raft keyspaces are not available on this node".to_owned())
 }
 
 /// Requests with their reply handles.

@@ -40,7 +40,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The state of a connection on which WAIT depends.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct WaitContext {
-    /// The strong keyspaces that the connection has selected.
+    /// The Raft keyspaces that the connection has selected.
     keyspaces: BTreeSet<Arc<str>>,
     /// Whether the current command is part of a transaction, in which WAIT does not block.
     pub(crate) is_in_transaction: bool,

@@ -59,7 +59,7 @@ pub(crate) enum OpResult {
     Counts(Result<bool, KvError>),
     /// One key of MGET.
     Part(Result<Option<Bytes>, KvError>),
-    /// The encoded replies to a batch on a strong keyspace.
+    /// The encoded replies to a batch on a Raft keyspace.
     Batch(Result<Bytes, Failure>),
     /// Whether the flush of the inline writes succeeded.
     Flushed(bool),

@@ -1,6 +1,6 @@
 //! The function libraries of the cluster.
 //!
-//! They are stored in one hash of the strong keyspace `redis-functions`, together with a version
+//! They are stored in one hash of the Raft keyspace `redis-functions`, together with a version
 //! that every change replaces. Each node caches them. Before it uses its cache, it reads the version
 //! from that keyspace's leader, so a change is visible on all nodes as soon as it has committed.
 //!

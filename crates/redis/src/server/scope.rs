@@ -21,7 +21,7 @@ use crate::acl::isolation::check_not_internal;
 pub(crate) struct Scope {
     server: Arc<Server>,
     pub(crate) keyspace: Keyspace,
-    /// The name of the keyspace if it is strong. Requests then go to its Raft groups.
+    /// The name of the keyspace if it uses Raft. Requests then go to its Raft groups.
     pub(crate) strong: Option<Arc<str>>,
     /// Whether the keyspace is internal. The scope then leads to no data.
     pub(crate) is_internal: bool,
@@ -70,7 +70,7 @@ impl Scope {
         check_not_internal(name)?;
         if self.server.cluster.strong(name).is_some() {
             return Err(Reply::error(format!(
-                "ERR '{name}' is a strong keyspace, which does not support this command; use RKV.USE and plain Redis commands"
+                "ERR '{name}' is a Raft keyspace, which does not support this command; use RKV.USE and plain Redis commands"
             )));
         }
         Scope::of(&self.server, name).map_err(|error| Reply::error(error.redis_text()))
@@ -143,7 +143,7 @@ impl Scope {
         }
     }
 
-    /// Returns the selected keyspace if it is strong and has a limit.
+    /// Returns the selected keyspace if it uses Raft and has a limit.
     pub(crate) fn limited_keyspace(&self) -> Option<&Arc<str>> {
         (self.strong.as_ref()).filter(|it| self.cluster.eviction_of(it).maxmemory > 0)
     }

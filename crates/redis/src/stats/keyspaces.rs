@@ -1,4 +1,4 @@
-//! The statistics of strong keyspaces in INFO, which their leaders collect.
+//! The statistics of Raft keyspaces in INFO, which their leaders collect.
 
 use parking_lot::Mutex;
 use rkv_kv::listing::key_count::KeyActivity;

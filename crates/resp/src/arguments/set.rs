@@ -256,7 +256,7 @@ mod tests {
                 .unwrap_err();
             let error = error.to_string();
             let expected = format!(
-                "ERR {what} needs a consistent answer and keyspace 'default' is eventual: "
+                "ERR {what} needs a consistent answer and keyspace 'default' uses quorums: "
             );
             assert!(error.starts_with(&expected), "{error}");
         }

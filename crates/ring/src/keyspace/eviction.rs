@@ -1,4 +1,4 @@
-//! The size limit of a strong keyspace, and the policy by which its keys are evicted.
+//! The size limit of a Raft keyspace, and the policy by which its keys are evicted.
 
 use serde::{Deserialize, Serialize};
 

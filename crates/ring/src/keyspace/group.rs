@@ -1,4 +1,4 @@
-//! The ring's record of a strong keyspace's Raft group: its bootstrap node and desired placement.
+//! The ring's record of a Raft keyspace's group: its bootstrap node and desired placement.
 //!
 //! The group's actual membership is recorded in its own Raft log, not in the ring.
 
@@ -10,7 +10,7 @@ use crate::error::{AdminError, bad_property};
 use crate::member::NodeName;
 use crate::slot::{SLOTS, Slot};
 
-/// The name of the built-in strong keyspace, which is created on its first request.
+/// The name of the built-in Raft keyspace, which is created on its first request.
 pub const STRONG_NAME: &str = "strong";
 
 /// The keyspaces of the sixteen Redis databases in standalone mode, by database number.
@@ -33,7 +33,7 @@ pub const STANDALONE_DATABASES: [&str; 16] = [
     "redis-15",
 ];
 
-/// Returns whether the first request to `name` creates it as a strong keyspace.
+/// Returns whether the first request to `name` creates it as a Raft keyspace.
 pub fn is_created_on_first_use(name: &str) -> bool {
     STANDALONE_DATABASES.contains(&name)
 }
@@ -44,7 +44,7 @@ pub fn group_number(keyspace: u32) -> u64 {
     u64::from(keyspace) << 32
 }
 
-/// The first Raft group of a strong keyspace.
+/// The first group of a Raft keyspace.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Group {
     /// Incremented when the group is recovered after permanently losing a majority of its replicas.
@@ -58,7 +58,7 @@ pub struct Group {
 }
 
 impl Keyspaces {
-    /// Records a new group of a strong keyspace, or a group's next generation.
+    /// Records a new group of a Raft keyspace, or a group's next generation.
     pub(super) fn begin(
         &mut self,
         name: &str,

@@ -1,7 +1,7 @@
 //! Keyspaces of user-defined state machines, which the embedding application creates.
 //!
 //! A state machine with a single state always has one shard. One with a state per key splits and
-//! merges like a strong keyspace.
+//! merges like a Raft keyspace.
 
 use super::{Eviction, Keyspace, Keyspaces, Policy, Rule, Settings};
 use crate::error::{AdminError, bad_property};

@@ -1,4 +1,4 @@
-//! The policy for splitting and merging the shards of a strong keyspace.
+//! The policy for splitting and merging the shards of a Raft keyspace.
 
 use serde::{Deserialize, Serialize};
 
@@ -22,7 +22,7 @@ const MAX_INTERVAL_S: u32 = 86_400;
 /// Maximum of [`Policy::change_retention_s`]: a year.
 pub(super) const MAX_RETENTION_S: u32 = 365 * 86_400;
 
-/// The sharding policy of a strong keyspace. `None` means no limit or the default value.
+/// The sharding policy of a Raft keyspace. `None` means no limit or the default value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Policy {
@@ -193,7 +193,7 @@ impl Policy {
                 }
                 _ => {
                     return Err(bad_property(format!(
-                        "a strong keyspace has no property {name:?}: it always uses a \
+                        "a Raft keyspace has no property {name:?}: it always uses a \
                          majority; its properties are shards, keys_per_shard, bytes_per_shard, \
                          load_per_shard, merge_ratio, missing_key_load, stats_interval_s, \
                          check_interval_s, cooldown_s, stale_reads, change_retention_s, {}, {}",

@@ -1,4 +1,4 @@
-//! The ring's record of a strong keyspace's shards: slot ranges, their Raft groups, and pending
+//! The ring's record of a Raft keyspace's shards: slot ranges, their Raft groups, and pending
 //! splits and merges.
 //!
 //! A split or merge takes two epochs. The first records the request ([`ShardRequest`]), and a later
@@ -18,7 +18,7 @@ use crate::slot::{SLOTS, Slot};
 #[doc(hidden)]
 pub use crate::compat::keyspace_shards_names::*;
 
-/// The sharding state of a strong keyspace, apart from its first shard.
+/// The sharding state of a Raft keyspace, apart from its first shard.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Shards {

@@ -26,7 +26,7 @@ pub(super) struct Preview<'a> {
 impl Preview<'_> {
     /// Returns warnings about data loss, poor placement and members that are down.
     pub(super) fn warnings(&self) -> Vec<String> {
-        // The loss in strong keyspaces depends on which nodes are up, so the caller reports it.
+        // The loss in Raft keyspaces depends on which nodes are up, so the caller reports it.
         let mut warnings = self.losses_of_copies();
         warnings.extend(self.too_few_nodes());
         warnings.extend(self.shared_zones());
@@ -51,7 +51,7 @@ impl Preview<'_> {
         lost.map(|change| self.loss(change)).collect()
     }
 
-    /// Describes the shards of strong keyspaces that lose a majority of their replicas.
+    /// Describes the shards of Raft keyspaces that lose a majority of their replicas.
     fn strong_losses(&self) -> Vec<String> {
         let lost: BTreeSet<&NodeName> = self.now.staged.iter().filter_map(Change::lost).collect();
         let all = self.now.keyspaces.all();
@@ -71,10 +71,10 @@ impl Preview<'_> {
             // If at most half are lost, a survivor has every acknowledged write.
             match gone {
                 all if all == owners.len() => Some(format!(
-                    "ALL replicas of strong keyspace {name} are lost: it restarts empty"
+                    "ALL replicas of Raft keyspace {name} are lost: it restarts empty"
                 )),
                 count if count > owners.len() / 2 => Some(format!(
-                    "{gone} of {} replicas of strong keyspace {name} are lost: it continues \
+                    "{gone} of {} replicas of Raft keyspace {name} are lost: it continues \
                      from the most up-to-date survivor, which may lack the latest acknowledged \
                      writes",
                     owners.len()

@@ -5,7 +5,7 @@
 //! | request | checked as |
 //! |---|---|
 //! | get, put, delete; also stale and sibling variants | `GET`, `SET`, `DEL` |
-//! | command on a strong keyspace | that command; compare-and-swap and locks as `SET ... GET` |
+//! | command on a Raft keyspace | that command; compare-and-swap and locks as `SET ... GET` |
 //! | batch | the get or put of each key, when it is executed |
 //! | scan | `SCAN` |
 //! | Redis command | that command, by the Redis front end |
@@ -204,7 +204,7 @@ impl Equivalent<'_> {
     }
 }
 
-/// Checks a command on a strong keyspace by its own keys: the key of the request only routes it.
+/// Checks a command on a Raft keyspace by its own keys: the key of the request only routes it.
 fn authorize_strong(rules: &Rules, keyspace: &str, body: &Bytes) -> Result<(), String> {
     if let Some(args) = keyspace_command_args(body) {
         let command = match args.get(1).map(|verb| &verb[..]) {

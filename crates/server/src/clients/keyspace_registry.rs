@@ -38,7 +38,7 @@ pub(super) enum Action {
     Submit(KeyspaceChange),
 }
 
-/// Creates a keyspace, which is strong unless `properties` name another rule. If it exists, replies
+/// Creates a keyspace, which uses Raft unless `properties` name another rule. If it exists, replies
 /// with 0, or fails if its rule or one of the named properties differs.
 pub(super) fn create(ring: &Ring, name: String, properties: &[Bytes]) -> Result<Action, Rejection> {
     let mut settings = settings_of(properties);
@@ -142,13 +142,13 @@ pub(super) fn register(
     }))
 }
 
-/// Drops a strong keyspace or that of a state machine, with all its data.
+/// Drops a Raft keyspace or that of a state machine, with all its data.
 pub(super) fn deregister(ring: &Ring, name: &str) -> Result<Action, Rejection> {
     let name = raft_keyspace(ring, name)?.name.clone();
     Ok(Action::Submit(KeyspaceChange::Drop { name }))
 }
 
-/// Replaces the policy of a strong keyspace or that of a state machine.
+/// Replaces the policy of a Raft keyspace or that of a state machine.
 pub(super) fn set_policy(
     ring: &Ring,
     name: &str,

@@ -1,4 +1,4 @@
-//! Translates plain gets, puts and deletes on strong keyspaces into Redis commands.
+//! Translates plain gets, puts and deletes on Raft keyspaces into Redis commands.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::raft::Strong;
 use crate::raft::admission::Admission;
 use crate::reply::{self, Rejection};
 
-/// Returns whether `request` is a get, put or delete on a strong keyspace.
+/// Returns whether `request` is a get, put or delete on a Raft keyspace.
 pub(super) fn is_strong_value_request(node_core: &NodeCore, request: &Request) -> bool {
     let (Request::Get { keyspace, .. }
     | Request::Put { keyspace, .. }
@@ -28,7 +28,7 @@ pub(super) fn is_strong_value_request(node_core: &NodeCore, request: &Request) -
         .is_some_and(|name| is_strong(node_core, name))
 }
 
-/// Returns whether `name` is a strong keyspace. A built-in one counts even before its first request
+/// Returns whether `name` is a Raft keyspace. A built-in one counts even before its first request
 /// creates it.
 pub fn is_strong(node_core: &NodeCore, name: &str) -> bool {
     match node_core.view().ring().keyspaces.named(name) {
@@ -37,7 +37,7 @@ pub fn is_strong(node_core: &NodeCore, name: &str) -> bool {
     }
 }
 
-/// Starts a get, put or delete on a strong keyspace. `done` is called exactly once.
+/// Starts a get, put or delete on a Raft keyspace. `done` is called exactly once.
 pub fn begin(
     node_core: &Arc<NodeCore>,
     strong: Option<Arc<Strong>>,
@@ -68,7 +68,7 @@ pub(super) fn execute(
     };
     debug_assert!(
         is_strong(admission.node_core, &keyspace),
-        "the keyspace must be strong"
+        "the keyspace must use Raft"
     );
     let call = admission.plain_value(&keyspace, args);
     admission.submit(call, move |replies| to_reply(is_get, replies), done);
@@ -113,7 +113,7 @@ fn redis_command(request: Request, body: Bytes) -> Result<(String, Vec<Bytes>), 
     let name = name.unwrap_or_default();
     if quorums.iter().any(Option::is_some) {
         let text = format!(
-            "keyspace '{name}' is strongly consistent: a majority decides, so n, r, w, pr and pw \
+            "keyspace '{name}' is a Raft keyspace: a majority decides, so n, r, w, pr and pw \
              do not apply"
         );
         return Err(reply::usage("bad_quorum", text).into());

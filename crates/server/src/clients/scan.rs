@@ -1,4 +1,4 @@
-//! Returns one page of a Rust client's scan, from a quorum or a strong keyspace.
+//! Returns one page of a Rust client's scan, from a quorum or a Raft keyspace.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Executes a Rust client's Redis command on a strong keyspace.
+//! Executes a Rust client's Redis command on a Raft keyspace.
 
 use bytes::Bytes;
 use rkv_groups::Replies;

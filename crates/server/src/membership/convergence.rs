@@ -26,7 +26,7 @@ pub type Reports = BTreeMap<NodeName, Report>;
 /// - no hint is held for a reachable member
 /// - no keyspace's n is changing
 /// - every leaving member is out of the ring
-/// - the replicas of strong keyspaces are where the ring places them, and have their state
+/// - the replicas of Raft keyspaces are where the ring places them, and have their state
 pub fn obstacles(view: &View, reports: &Reports) -> Vec<String> {
     let ring = view.ring();
     let mut reasons = Vec::new();

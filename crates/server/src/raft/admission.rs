@@ -55,7 +55,7 @@ impl Admission<'_> {
         Ok(self.call(keyspace, request).timed(timer))
     }
 
-    /// Admits a GET, SET or DEL of one key, in a keyspace that is known to be strong.
+    /// Admits a GET, SET or DEL of one key, in a keyspace that is known to use Raft.
     pub(crate) fn plain_value<'k>(
         &self,
         keyspace: &'k str,
@@ -160,7 +160,7 @@ impl Admission<'_> {
                 "keyspace '{name}' holds a state machine; call it with `client.machine(\"{name}\")`"
             ),
             Some(_) => format!(
-                "keyspace '{name}' is not strongly consistent; access it with \
+                "keyspace '{name}' is not a Raft keyspace; access it with \
                  `client.keyspace(\"{name}\")`"
             ),
         };

@@ -70,7 +70,7 @@ pub(super) fn report_stopped(host: &Host, stopped: &[(Option<String>, Stop)]) {
             host.recovered(cause);
             continue;
         };
-        let keyspace = keyspace.as_deref().unwrap_or("a strong keyspace");
+        let keyspace = keyspace.as_deref().unwrap_or("a Raft keyspace");
         let others = match matching.count() {
             0 => String::new(),
             count => format!(" (and {count} more replicas)"),

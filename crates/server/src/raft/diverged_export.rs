@@ -1,4 +1,4 @@
-//! Exports the diverged writes of a strong keyspace: those acknowledged by a replica whose
+//! Exports the diverged writes of a Raft keyspace: those acknowledged by a replica whose
 //! generation was superseded by a forced recovery, or whose peers were rolled back.
 
 use std::fs::{self, File};
@@ -116,7 +116,7 @@ fn status_note(path: &Path) -> String {
         );
     }
     format!(
-        "strong keyspace {keyspace} was recovered without this node's replica, which may have had \
+        "Raft keyspace {keyspace} was recovered without this node's replica, which may have had \
          acknowledged writes of its own. All its keys were exported to {file}. Replaying that file \
          overwrites later writes to them, so review it first, or name a new keyspace: \
          `(echo RKV.USE {keyspace}; cat {file}) | redis-cli -p PORT --pipe`; then remove the file"

@@ -1,4 +1,4 @@
-//! Locates the shards of a strong keyspace and their leaders, so that clients can connect to them.
+//! Locates the shards of a Raft keyspace and their leaders, so that clients can connect to them.
 
 use rkv_raft::GroupId;
 use rkv_ring::NodeName;

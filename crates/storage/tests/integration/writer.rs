@@ -228,7 +228,7 @@ fn each_durability_level_syncs_as_specified() {
     }
 }
 
-/// Otherwise a write to a strong keyspace would wait for two syncs at `always`.
+/// Otherwise a write to a Raft keyspace would wait for two syncs at `always`.
 #[test]
 fn repeatable_write_does_not_wait_for_sync() {
     let disk = Handle::default();

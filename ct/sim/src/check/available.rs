@@ -1,4 +1,4 @@
-//! Invariant 22: while a majority can serve the strong keyspace, every node that reports ready
+//! Invariant 22: while a majority can serve the Raft keyspace, every node that reports ready
 //! serves it, and every node that reaches a majority serves it and reports ready.
 //!
 //! Failure detection and elections take time, so the invariant applies once the cluster has been

@@ -1,4 +1,4 @@
-//! Invariant 14: the strong keyspace is linearizable. Every command takes effect once, at one
+//! Invariant 14: the Raft keyspace is linearizable. Every command takes effect once, at one
 //! moment between its request and its reply.
 //!
 //! So each key must have a total order of its commands that explains every reply and respects real

@@ -16,7 +16,7 @@
 //! | [`read_latency`] | 11: a get succeeds while R owners are healthy |
 //! | [`fallbacks`] | 12: a fallback replaces only an owner that is suspected or has failed |
 //! | [`clocks`] | 13: keys expire by true time, even at a node with a wrong clock |
-//! | [`linearizability`] | 14: the strong keyspace is linearizable |
+//! | [`linearizability`] | 14: the Raft keyspace is linearizable |
 //! | [`one_leader`] | 15: a group has one leader per term, and no replica forgets its vote |
 //! | [`committed`] | 16: committed entries never change, and replicas apply them identically |
 //! | [`placement`] | 17: each group converges on the nodes that the ring specifies |
@@ -269,7 +269,7 @@ impl Observer {
         self.keep("15 one leader", said.err());
     }
 
-    /// Records the result of a check of the strong keyspace, unless a group has lost its majority.
+    /// Records the result of a check of the Raft keyspace, unless a group has lost its majority.
     pub fn report_groups(&mut self, invariant: &str, checked: Result<(), String>) {
         if !self.has_lost_group {
             self.keep(invariant, checked.err());
@@ -498,7 +498,7 @@ impl Observer {
 
 const EVENTUAL_PREFIX: [u8; 2] = [rkv_storage::Space::Data as u8, 1];
 
-/// Returns whether a store key is an entry of a quorum keyspace. Strong keyspaces use another
+/// Returns whether a store key is an entry of a quorum keyspace. Raft keyspaces use another
 /// layout.
 fn is_eventual(key: &[u8]) -> bool {
     key.starts_with(&EVENTUAL_PREFIX)

@@ -39,7 +39,7 @@ impl Scan {
     }
 }
 
-/// Checks a scan of the strong keyspace that has just completed.
+/// Checks a scan of the Raft keyspace that has just completed.
 pub fn strong(scan: &Scan, commands: &Commands) -> Result<(), String> {
     let is_earlier = |it: &&Command| it.reply().is_some() && it.ended < scan.began;
     let creates = commands
@@ -50,7 +50,7 @@ pub fn strong(scan: &Scan, commands: &Commands) -> Result<(), String> {
     for create in missing.filter(is_earlier) {
         let may_follow = |it: &Command| it.deed == CommandOp::Delete && it.ended > create.began;
         if !commands.of(&create.key).any(may_follow) {
-            return Err(format!("a scan of the strong keyspace misses {create:?}"));
+            return Err(format!("a scan of the Raft keyspace misses {create:?}"));
         }
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! Clients that use queues, streams and leases in the strong keyspace.
+//! Clients that use queues, streams and leases in the Raft keyspace.
 //!
 //! All nodes share the queue `queue` and the busy stream `stream`. Each node also has a worker
 //! that blocks on a queue of its own, and the `feed` streams are rarely written, so that a request

@@ -23,7 +23,7 @@ pub(super) const SLEEP_AFTER_MS: u64 = 1_000;
 /// How long the clients are idle before some outages, so that the groups fall asleep.
 const IDLE_MS: u64 = 2_500;
 
-/// The nodes that receive new commands for the strong keyspace, apart from those of workers.
+/// The nodes that receive new commands for the Raft keyspace, apart from those of workers.
 ///
 /// Any command makes a node look for the leader, which hides a blocked request that would not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -43,7 +43,7 @@ impl World {
         self.push(after_ms, SimEvent::OutageBegins);
     }
 
-    /// Returns whether clients send new commands for the strong keyspace to a node.
+    /// Returns whether clients send new commands for the Raft keyspace to a node.
     pub(super) fn has_traffic(&self, node: usize) -> bool {
         self.healed || [Traffic::AllNodes, Traffic::OneNode(node)].contains(&self.traffic)
     }

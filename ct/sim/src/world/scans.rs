@@ -1,4 +1,4 @@
-//! Clients that scan the default and the strong keyspace, and write the items that scans look for.
+//! Clients that scan the default and the Raft keyspace, and write the items that scans look for.
 //!
 //! Each keyspace has one scan at a time. Each page is requested from a random node, and again if it
 //! fails, so a scan spans faults, handoffs, splits and merges.

@@ -1,4 +1,4 @@
-//! Observes whether nodes serve the strong keyspace when they can, for the checks `available`,
+//! Observes whether nodes serve the Raft keyspace when they can, for the checks `available`,
 //! `unblocked` and `full`.
 
 use std::collections::BTreeSet;

@@ -1,4 +1,4 @@
-//! Splits and merges the shards of the strong keyspace at random slots and times.
+//! Splits and merges the shards of the Raft keyspace at random slots and times.
 
 use crate::strong::groups_view;
 use rand::RngExt;

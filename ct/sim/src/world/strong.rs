@@ -1,4 +1,4 @@
-//! The strong keyspaces of the simulated nodes, and the clients that use them.
+//! The Raft keyspaces of the simulated nodes, and the clients that use them.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
@@ -32,7 +32,7 @@ const TIMEOUTS_MS: [u64; 2] = [1_000, 4_000];
 const KEEP_BYTES: usize = 4 << 10;
 
 impl World {
-    /// Opens the Raft groups on a node's disk. Returns `None` if the run has no strong keyspace.
+    /// Opens the Raft groups on a node's disk. Returns `None` if the run has no Raft keyspace.
     pub(super) fn open_strong(
         &self,
         node: usize,
@@ -266,7 +266,7 @@ impl World {
 
     // ---- clients ----
 
-    /// Sends a random command on the strong keyspace to a random node.
+    /// Sends a random command on the Raft keyspace to a random node.
     pub(super) fn command(&mut self) {
         if self.now() >= self.options.trouble_ms + AFTERWARDS_MS {
             return;

@@ -28,7 +28,7 @@ pub(super) struct MemberStats {
     pub(super) writes_per_s: f64,
     /// Failed requests per second.
     pub(super) failed_per_s: f64,
-    /// Redis commands per second, including those on strong keyspaces.
+    /// Redis commands per second, including those on Raft keyspaces.
     pub(super) commands_per_s: f64,
     /// The p99 latency of successful gets in seconds, or `None` if there were none.
     pub(super) reads_within_s: Option<f64>,

@@ -3,7 +3,7 @@
 use rkv_api::databases::Databases;
 use rkv_rdb::{Item, Limits, Unsupported};
 
-/// The maximum length of a string on a strong keyspace, as in Redis.
+/// The maximum length of a string on a Raft keyspace, as in Redis.
 const MAX_STRING_BYTES: usize = 512 << 20;
 
 /// The properties of a value that limit where it can be stored.
@@ -111,7 +111,7 @@ impl Needs {
             }
             _ if self.string_bytes > MAX_STRING_BYTES => "the string exceeds 512 MiB".to_owned(),
             (_, Some(feature), _) if !is_strong => format!(
-                "{feature} need a strong keyspace, and {keyspace} is not one: set redis.mode = \
+                "{feature} need a Raft keyspace, and {keyspace} is not one: set redis.mode = \
                  standalone, or use --keyspace strong"
             ),
             (.., Some(feature)) if !node.upgraded => {
@@ -150,7 +150,7 @@ mod tests {
                 Item::Chunk(text(101)),
                 false,
                 true,
-                Some("strong keyspace"),
+                Some("Raft keyspace"),
             ),
             (
                 1,
@@ -187,7 +187,7 @@ mod tests {
                 field(1, 1, Some(1)),
                 false,
                 true,
-                Some("field TTLs need a strong"),
+                Some("field TTLs need a Raft keyspace"),
             ),
             (1, group(), true, false, Some("cluster upgrade")),
             (1, group(), true, true, None),

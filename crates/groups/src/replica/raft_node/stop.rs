@@ -53,7 +53,7 @@ impl RaftNode {
         let (group, reason) = (self.group_id.number, &stop.reason);
         tracing::error!(
             target: "rkv_groups::replica::stop",
-            group, %reason, "a replica of a strong keyspace stops here"
+            group, %reason, "a replica of a Raft keyspace stops here"
         );
         self.has_ended = true;
         self.progress = Progress::Stopped(stop);

@@ -1,4 +1,4 @@
-//! Finds the leaders of a strong keyspace's shards, for cluster clients.
+//! Finds the leaders of a Raft keyspace's shards, for cluster clients.
 //!
 //! A node knows the leader of each shard of which it has a replica. For the others it asks the
 //! members in the background, at most once a second and only while clients ask it.
@@ -34,7 +34,7 @@ struct Reported {
 }
 
 impl ReportedLeaders {
-    /// Returns the shards of a strong keyspace with their leaders.
+    /// Returns the shards of a Raft keyspace with their leaders.
     pub(crate) fn shards(
         &self,
         cluster: &ClusterAccess,

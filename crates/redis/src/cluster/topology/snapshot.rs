@@ -1,7 +1,7 @@
 //! The ring as cluster clients see it.
 //!
 //! A snapshot lists the members with their IDs and addresses, and each partition's slot range with
-//! its owners in preference order. For a strong keyspace, the ranges are its shards, each with its
+//! its owners in preference order. For a Raft keyspace, the ranges are its shards, each with its
 //! leader first. A snapshot is built once per view, and its long replies are encoded once per
 //! protocol.
 
@@ -23,7 +23,7 @@ pub(crate) struct Snapshot {
     view: Arc<View>,
     /// Nodes that are hidden from clients although the failure detector does not suspect them yet.
     lost: Vec<NodeName>,
-    /// The shards of a strong keyspace; `None` for the ring.
+    /// The shards of a Raft keyspace; `None` for the ring.
     shards: Option<Vec<LedShard>>,
     /// All members, sorted by name.
     pub(crate) nodes: Vec<Node>,
@@ -155,7 +155,7 @@ impl Snapshot {
         Arc::ptr_eq(&self.view, view) && self.lost == lost
     }
 
-    /// Returns the snapshot of a strong keyspace with these shards. One that has none yet gets the
+    /// Returns the snapshot of a Raft keyspace with these shards. One that has none yet gets the
     /// owners of the first partition.
     pub(crate) fn with_shards(&self, shards: Vec<LedShard>) -> Snapshot {
         let range = |(shard, leader): &LedShard| {

@@ -1,7 +1,7 @@
 //! Evaluates a collection command on the elements that a quorum read returned.
 //!
 //! The elements are loaded into a temporary in-memory keyspace, and `rkv-types` evaluates the
-//! command there, as it does on the leader of a strong keyspace. Both kinds of keyspace therefore
+//! command there, as it does on the leader of a Raft keyspace. Both kinds of keyspace therefore
 //! give the same replies and errors.
 
 use std::collections::BTreeMap;
