@@ -109,6 +109,8 @@ fn measure(
         Fault::Partition => cluster.set_isolated(master, false)?,
     }
     resumed.context("during the fault")?;
+    // A node that was cut off rejects Redis and Sentinel clients until it reaches a majority.
+    cluster.agreed_master(&[0, 1, 2])?;
     let master = cluster.leading_master(0)?;
     run.await_progress().context("after the fault")?;
 
