@@ -22,6 +22,7 @@ use axum::extract::State;
 use axum::http::header;
 use axum::response::IntoResponse;
 use rkv_server::Strong;
+use rkv_server::process::ResidentMemory;
 use rkv_server::settings::memory_budget::MemoryBudget;
 
 use super::Http;
@@ -56,10 +57,11 @@ pub struct NodeParts {
 /// `GET /metrics`
 pub(crate) async fn show(State(http): State<Arc<Http>>) -> impl IntoResponse {
     let format = "text/plain; version=0.0.4; charset=utf-8";
-    ([(header::CONTENT_TYPE, format)], render(&http))
+    let resident = memory::measure_resident().await;
+    ([(header::CONTENT_TYPE, format)], render(&http, resident))
 }
 
-fn render(http: &Http) -> String {
+fn render(http: &Http, resident: Option<ResidentMemory>) -> String {
     let node_core = &http.node_core;
     let (view, report) = (node_core.view(), node_core.host().report());
     let mut text = Text::default();
@@ -76,6 +78,9 @@ fn render(http: &Http) -> String {
         raft::write_totals(node_core, strong, &mut text);
     }
     memory::write(http, &mut text);
+    if let Some(resident) = resident {
+        memory::write_resident(resident, &mut text);
+    }
     node::write_times(&report, &mut text);
     node::write_process(&mut text);
     text.finish()

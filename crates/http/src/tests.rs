@@ -473,7 +473,8 @@ async fn metrics_track_requests_with_bounded_label_sets() {
         let [theirs, ours] = ["process_", "rkv_process_"].map(|start| format!("{start}{known}"));
         assert_eq!(after[&theirs], after[&ours], "{known}");
     }
-    assert!(after["rkv_memory_resident_bytes{kind=\"anonymous\"}"] > 0.0);
+    assert!(after["rkv_memory_resident_bytes{kind=\"heap\"}"] > 0.0);
+    assert!(after["rkv_memory_resident_bytes{kind=\"stacks\"}"] > 0.0);
     assert!(after.contains_key("rkv_memory_used_bytes{part=\"wal_buffers\"}"));
     assert!(moved("rkv_storage_bytes{backend=\"\"}") > 0.0);
 

@@ -1,11 +1,15 @@
 //! Resource limits and usage of this process, mostly read from `/proc`.
 
 mod cgroup;
+mod resident;
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+
+#[doc(hidden)]
+pub use self::resident::ResidentMemory;
 
 /// File descriptors that a node needs besides client connections: for the store, peers and HTTP.
 const OWN_FILES: u64 = 2_048;
@@ -43,24 +47,22 @@ pub fn raise_open_files(connections: u64) {
     }
 }
 
+/// Disables transparent huge pages for this process, unless `MIMALLOC_ALLOW_THP` is set.
+///
+/// mimalloc uses its address space sparsely. With huge pages, Linux gradually fills each partly
+/// used 2 MiB of it, so resident memory grows under a constant load.
+#[doc(hidden)]
+pub fn disable_huge_pages() {
+    #[cfg(target_os = "linux")]
+    if std::env::var_os("MIMALLOC_ALLOW_THP").is_none() {
+        // A failure only costs memory, and shows in `rkv_memory_huge_pages_bytes`.
+        let _ = nix::sys::prctl::set_thp_disable(true);
+    }
+}
+
 /// Returns the resident set size in bytes.
 pub fn resident_bytes() -> Option<u64> {
-    status_bytes("VmRSS:")
-}
-
-/// Returns the kinds of resident memory that the kernel reports, with their sizes in bytes.
-#[doc(hidden)]
-pub fn resident_bytes_by_kind() -> impl Iterator<Item = (&'static str, u64)> {
-    let kinds = [
-        ("anonymous", "RssAnon:"),
-        ("file", "RssFile:"),
-        ("shared", "RssShmem:"),
-    ];
-    (kinds.into_iter()).filter_map(|(kind, field)| Some((kind, status_bytes(field)?)))
-}
-
-fn status_bytes(field: &str) -> Option<u64> {
-    let kib: u64 = status(field)?.strip_suffix(" kB")?.trim().parse().ok()?;
+    let kib: u64 = status("VmRSS:")?.strip_suffix(" kB")?.trim().parse().ok()?;
     Some(kib * 1024)
 }
 

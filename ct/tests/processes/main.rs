@@ -48,6 +48,7 @@ mod limits;
 mod live_migration;
 mod log_output;
 mod membership;
+mod memory;
 mod messages;
 mod migration;
 mod monitoring;

@@ -1,11 +1,11 @@
 //! Metrics of the memory budget and of resident memory.
 
-use rkv_server::process;
+use rkv_server::process::ResidentMemory;
 
 use super::text::Text;
 use crate::Http;
 
-/// Writes the budget, the limit and use of its parts, and the kinds of resident memory.
+/// Writes the budget, and the limit and use of its parts.
 pub(super) fn write(http: &Http, text: &mut Text) {
     let (node_core, parts) = (&http.node_core, &http.parts);
     let (budget, limits) = (&parts.memory, &parts.memory.storage);
@@ -56,10 +56,30 @@ pub(super) fn write(http: &Http, text: &mut Text) {
         text.sample(&[("part", part)], used);
     }
     text.sample(&[("part", "wal_buffers")], store.wal_buffer_bytes as f64);
-    let help =
-        "Resident memory in bytes: anonymous (heap and stacks), file (program code) or shared.";
+}
+
+/// Measures off the runtime's workers, because the duration grows with the size of the heap.
+pub(super) async fn measure_resident() -> Option<ResidentMemory> {
+    let task = tokio::task::spawn_blocking(ResidentMemory::measure);
+    task.await.ok()?
+}
+
+/// Writes the kinds of resident memory.
+pub(super) fn write_resident(resident: ResidentMemory, text: &mut Text) {
+    let help = "Resident memory in transparent huge pages in bytes.";
+    text.gauge(
+        "rkv_memory_huge_pages_bytes",
+        help,
+        resident.huge_pages as f64,
+    );
+    let help = "Resident memory by kind in bytes. The heap contains the parts of the budget.";
     text.gauge_family("rkv_memory_resident_bytes", help);
-    for (kind, bytes) in process::resident_bytes_by_kind() {
+    for (kind, bytes) in [
+        ("code", resident.code),
+        ("static_data", resident.static_data),
+        ("stacks", resident.stacks),
+        ("heap", resident.heap),
+    ] {
         text.sample(&[("kind", kind)], bytes as f64);
     }
 }

@@ -1,0 +1,31 @@
+//! The resident memory of a real node.
+
+use anyhow::{Context, Result, ensure};
+use rkv_ct::processes::{Processes, eventually};
+use rkv_ct::prometheus::sum_of;
+
+#[test]
+fn node_disables_transparent_huge_pages() -> Result<()> {
+    let cluster = Processes::start(1, "memory", "batch")?;
+    let status = std::fs::read_to_string(format!("/proc/{}/status", cluster.nodes[0].pid()?))?;
+    ensure!(status.contains("THP_enabled:\t0"), "{status}");
+    Ok(())
+}
+
+#[test]
+fn kinds_add_up_to_the_resident_memory() -> Result<()> {
+    let cluster = Processes::start(1, "memory", "batch")?;
+    let share = || -> Result<f64> {
+        let (metrics, mut sum) = (cluster.nodes[0].metrics()?, 0.0);
+        for kind in ["code", "static_data", "stacks", "heap"] {
+            let name = format!("rkv_memory_resident_bytes{{kind=\"{kind}\"}}");
+            sum += sum_of(&metrics, &name)?.context(name)?;
+        }
+        Ok(sum / cluster.nodes[0].resident_bytes()? as f64)
+    };
+    share()?;
+    // A starting node's memory changes between the two readings.
+    eventually("the kinds to add up", || {
+        share().is_ok_and(|it| (0.95..1.05).contains(&it))
+    })
+}
