@@ -5,14 +5,16 @@
 //! - `traffic`: the clients of one keyspace, and its expected contents
 //! - `watcher`: a copy of a keyspace, kept by a watch
 //! - `resources`: samples the nodes, and judges their growth
+//! - `memory`: a node's memory, from its metrics
 
+mod memory;
 mod resources;
 mod traffic;
 mod watcher;
 
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Error, Result, ensure};
 use rkv_client::Client;
 use tokio::runtime::Runtime;
 
@@ -21,8 +23,8 @@ use self::traffic::{BURST_REQUESTS, Traffic};
 use self::watcher::Watcher;
 use crate::compare::servers;
 use crate::pending_unless;
-use crate::processes::{Node, binary};
-use crate::transient::retry;
+use crate::processes::{Node, PROCESS_TIMEOUT, binary};
+use crate::transient::{is_transient, retry_if};
 
 /// A quorum keyspace and a Raft keyspace.
 const KEYSPACES: [&str; 2] = ["default", "orders"];
@@ -32,6 +34,9 @@ const SETTINGS: [&str; 3] = [
     "delete.grace_s=60",
     "backup.retention_s=180",
 ];
+/// A stall of a busy host must not act as a fault, after which a sloppy quorum may read stale data.
+const TIMINGS: [&str; 2] = ["test_stall_factor=30", "request.timeout_ms=30000"];
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// The interval at which the data is verified and the nodes are sampled.
 const ROUND: Duration = Duration::from_secs(60);
 /// In a shorter run, filling caches and logs look like a leak.
@@ -57,18 +62,19 @@ impl Soak {
         let url = backup.path().join("backup").display().to_string();
         let location = format!("backup.url={url}");
         let further = self.settings.iter().chain([&location]).map(String::as_str);
-        let settings = Vec::from_iter(SETTINGS.into_iter().chain(further));
+        let settings = Vec::from_iter(SETTINGS.into_iter().chain(TIMINGS).chain(further));
         let cluster = servers::three_nodes_with(binary(), &settings)?;
         let nodes = &cluster.nodes[..];
         servers::create_sharded(&cluster, KEYSPACES[1], 2)?;
         for name in KEYSPACES {
-            nodes[0].cli(&["keyspace", "set", name, "change_retention_s=120"])?;
+            retry(|| nodes[0].cli(&["keyspace", "set", name, "change_retention_s=120"]))?;
         }
-        nodes[0].cli(&["backup", "--continuous", "start"])?;
-        cluster.settle()?;
+        retry(|| nodes[0].cli(&["backup", "--continuous", "start"]))?;
+        retry(|| cluster.settle())?;
 
         let runtime = Runtime::new()?;
-        let client = runtime.block_on(Client::connect(nodes.iter().map(Node::peer_address)))?;
+        let connect = || Client::connect(nodes.iter().map(Node::peer_address));
+        let client = retry(|| Ok(runtime.block_on(connect())?))?;
         let mut keyspaces = Vec::new();
         for name in KEYSPACES {
             let watch = |reconnects| Watcher::start(&runtime, &client.keyspace(name), reconnects);
@@ -92,11 +98,8 @@ impl Soak {
         history.print_memory_metrics()?;
         await_backup(&nodes[0])?;
         for (name, traffic) in KEYSPACES.iter().zip(&keyspaces) {
-            let copy = format!("restored-{name}");
-            nodes[0].cli(&["restore", &url, "--keyspace", name, "--as", &copy])?;
-            traffic
-                .verify_at(&mut nodes[0].keyspace(&copy)?)
-                .context(copy)?;
+            let copy = restore(&nodes[0], &url, name)?;
+            traffic.verify_at(&copy).context(copy)?;
         }
         println!("the keyspaces, the watchers' copies and the restored backup are correct");
         if self.duration < MIN_JUDGED_DURATION {
@@ -124,6 +127,33 @@ impl Soak {
         }
         Ok(requests)
     }
+}
+
+/// Repeats `attempt` while its error can result from a busy host. Wrong data fails at once.
+fn retry<T>(attempt: impl FnMut() -> Result<T>) -> Result<T> {
+    let may_repeat = |error: &Error| {
+        is_transient(error)
+            || error
+                .downcast_ref()
+                .is_some_and(rkv_client::Error::is_retryable)
+            || matches!(
+                error.downcast_ref(),
+                Some(ureq::Error::Timeout(_) | ureq::Error::StatusCode(503 | 504))
+            )
+    };
+    retry_if(PROCESS_TIMEOUT, RETRY_INTERVAL, may_repeat, attempt)
+}
+
+/// Restores a keyspace, and returns the name of the copy. Each attempt starts a new copy.
+fn restore(node: &Node, url: &str, keyspace: &str) -> Result<String> {
+    let mut attempt = 0;
+    retry(|| {
+        attempt += 1;
+        let copy = format!("restored-{keyspace}-{attempt}");
+        node.cli(&["restore", url, "--keyspace", keyspace, "--as", &copy])
+            .inspect_err(|error| eprintln!("a restore failed: {error}"))?;
+        Ok(copy)
+    })
 }
 
 /// Waits until the backup has all acknowledged writes.

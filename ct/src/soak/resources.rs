@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Instant;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 
+use super::memory::Memory;
+use super::retry;
 use crate::processes::Node;
-use crate::prometheus::sum_of;
 use crate::usage::directory_bytes;
 
 const MIB: f64 = (1 << 20) as f64;
@@ -33,7 +34,8 @@ fn cpu_seconds(nodes: &[Node]) -> Result<f64> {
 impl<'a> History<'a> {
     /// Prints the header of the table.
     pub(super) fn start(nodes: &'a [Node], backup: &'a Path) -> Result<History<'a>> {
-        let columns = " | resident MiB explained  fds disk MiB".repeat(nodes.len());
+        let columns =
+            " | resident MiB steady MiB named accounted  fds disk MiB".repeat(nodes.len());
         println!("minute  req/s cores backup MiB{columns}");
         Ok(History {
             nodes,
@@ -66,16 +68,11 @@ impl<'a> History<'a> {
         );
         let mut line = format!("{:6.1} {rate:6.0} {cores:5.2} {backup:10.1}", now.0 / 60.0);
         for node in self.nodes {
-            let metrics = node.metrics()?;
-            let used = sum_of(&metrics, "rkv_memory_used_bytes")?.context("no memory metrics")?;
-            // The other kinds are the kernel's totals, which explain nothing.
-            let code = sum_of(&metrics, r#"rkv_memory_resident_bytes{kind="file"}"#)?;
-            let resident = record(
-                "resident MiB",
-                &node.name,
-                node.resident_bytes()? as f64 / MIB,
-            );
-            let percent = 100.0 * (used + code.unwrap_or(0.0)) / MIB / resident;
+            let memory = Memory::parse(&retry(|| node.metrics())?)?;
+            let resident = memory.resident / MIB;
+            let steady = record("steady MiB", &node.name, memory.steady / MIB);
+            let [named, accounted] =
+                [memory.named, memory.accounted].map(|it| 100.0 * it / memory.resident);
             let descriptors = std::fs::read_dir(format!("/proc/{}/fd", node.pid()?))?.count();
             record("descriptors", &node.name, descriptors as f64);
             let disk = record(
@@ -83,7 +80,8 @@ impl<'a> History<'a> {
                 &node.name,
                 directory_bytes(node.data()) as f64 / MIB,
             );
-            line += &format!(" | {resident:12.1} {percent:7.0} % {descriptors:4} {disk:8.1}");
+            line += &format!(" | {resident:12.1} {steady:10.1} {named:3.0} % {accounted:7.0} %");
+            line += &format!(" {descriptors:4} {disk:8.1}");
         }
         println!("{line}");
         Ok(())
@@ -93,7 +91,7 @@ impl<'a> History<'a> {
     pub(super) fn print_memory_metrics(&self) -> Result<()> {
         for node in self.nodes {
             let is_use = |it: &&str| it.starts_with("rkv_memory_") && !it.contains("_limit_");
-            for line in node.metrics()?.lines().filter(is_use) {
+            for line in retry(|| node.metrics())?.lines().filter(is_use) {
                 println!("{} {line}", node.name);
             }
         }

@@ -3,10 +3,11 @@
 use anyhow::{Result, ensure};
 use rkv_testkit::Rng;
 
+use super::retry;
 use super::watcher::{Contents, PREFIX, Watcher};
 use crate::chaos::ledger::value;
 use crate::processes::{Node, Redis, Reply};
-use crate::transient::{check_reply, retry};
+use crate::transient::check_reply;
 
 const KEYS: u64 = 2_000;
 const BURST_WRITES: u32 = 30;
@@ -46,7 +47,7 @@ impl<'a> Traffic<'a> {
             keyspace,
             connections: nodes
                 .iter()
-                .map(|it| it.keyspace(keyspace))
+                .map(|it| open(it, keyspace))
                 .collect::<Result<_>>()?,
             short_lived: Vec::new(),
             watchers,
@@ -74,7 +75,7 @@ impl<'a> Traffic<'a> {
                 .rng
                 .pick(&LAST_COMMANDS)
                 .replace('#', &self.rng.draw().to_string());
-            let mut redis = node.keyspace(self.keyspace)?;
+            let mut redis = open(node, self.keyspace)?;
             redis.send(&Vec::from_iter(line.split(' ')))?;
             self.short_lived.push(redis);
         }
@@ -113,9 +114,21 @@ impl<'a> Traffic<'a> {
     }
 
     /// Checks all strings in another keyspace.
-    pub(super) fn verify_at(&self, redis: &mut Redis) -> Result<()> {
-        expect(redis, &self.expected, 0..KEYS)
+    pub(super) fn verify_at(&self, keyspace: &str) -> Result<()> {
+        expect(
+            &mut open(&self.nodes[0], keyspace)?,
+            &self.expected,
+            0..KEYS,
+        )
     }
+}
+
+fn open(node: &Node, keyspace: &str) -> Result<Redis> {
+    retry(|| {
+        let mut redis = node.redis()?;
+        check_reply(redis.call(&["RKV.USE", keyspace])?)?;
+        Ok(redis)
+    })
 }
 
 /// Repeats a pipeline while a reply is a transient error.

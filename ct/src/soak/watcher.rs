@@ -13,8 +13,8 @@ use rkv_client::changes::Change;
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
+use super::retry;
 use crate::pending_unless;
-use crate::transient::retry;
 
 /// The prefix of the watched keys.
 pub(super) const PREFIX: &str = "key:";
@@ -33,12 +33,18 @@ impl Watcher {
     /// Starts with an empty copy. With `reconnects`, it regularly resumes on a new connection.
     pub(super) fn start(runtime: &Runtime, client: &Client, reconnects: bool) -> Result<Watcher> {
         let changes = client.changes().prefix(PREFIX);
-        let mut stream = runtime.block_on(changes.start())?;
+        let mut stream = retry(|| Ok(runtime.block_on(changes.start())?))?;
         let copy = Arc::<Mutex<Contents>>::default();
         let (shared, mut connected_at) = (copy.clone(), Instant::now());
         let task = runtime.spawn(async move {
             loop {
-                let batch = stream.try_next().await?.context("the stream ended")?;
+                let batch = match stream.try_next().await {
+                    Err(error) if error.is_retryable() => {
+                        eprintln!("a watch failed to read: {error}");
+                        continue;
+                    }
+                    result => result?.context("the stream ended")?,
+                };
                 for change in batch.changes {
                     match change {
                         Change::Put {
@@ -50,7 +56,14 @@ impl Watcher {
                     };
                 }
                 if reconnects && connected_at.elapsed() >= RECONNECT_INTERVAL {
-                    (stream, connected_at) = (changes.after(batch.token).await?, Instant::now());
+                    match changes.after(batch.token).await {
+                        // The old stream continues at the same position.
+                        Err(error) if error.is_retryable() => {
+                            eprintln!("a watch failed to resume: {error}");
+                        }
+                        result => stream = result?,
+                    }
+                    connected_at = Instant::now();
                 }
             }
         });
