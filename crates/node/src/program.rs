@@ -36,10 +36,8 @@ impl Node {
     }
 
     /// The entry point of `rkv` itself: [`main`](Node::main), but `start` sets the umask to 077.
-    /// It also disables transparent huge pages.
     #[doc(hidden)]
     pub fn main_with_private_umask(self) -> ExitCode {
-        rkv_server::process::disable_huge_pages();
         let args = std::env::args_os().collect();
         self.run(args, rkv_server::data_dir::permissions::restrict_umask)
     }

@@ -47,19 +47,6 @@ pub fn raise_open_files(connections: u64) {
     }
 }
 
-/// Disables transparent huge pages for this process, unless `MIMALLOC_ALLOW_THP` is set.
-///
-/// mimalloc uses its address space sparsely. With huge pages, Linux gradually fills each partly
-/// used 2 MiB of it, so resident memory grows under a constant load.
-#[doc(hidden)]
-pub fn disable_huge_pages() {
-    #[cfg(target_os = "linux")]
-    if std::env::var_os("MIMALLOC_ALLOW_THP").is_none() {
-        // A failure only costs memory, and shows in `rkv_memory_huge_pages_bytes`.
-        let _ = nix::sys::prctl::set_thp_disable(true);
-    }
-}
-
 /// Returns the resident set size in bytes.
 pub fn resident_bytes() -> Option<u64> {
     let kib: u64 = status("VmRSS:")?.strip_suffix(" kB")?.trim().parse().ok()?;

@@ -1,16 +1,8 @@
 //! The resident memory of a real node.
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use rkv_ct::processes::{Processes, eventually};
 use rkv_ct::prometheus::sum_of;
-
-#[test]
-fn node_disables_transparent_huge_pages() -> Result<()> {
-    let cluster = Processes::start(1, "memory", "batch")?;
-    let status = std::fs::read_to_string(format!("/proc/{}/status", cluster.nodes[0].pid()?))?;
-    ensure!(status.contains("THP_enabled:\t0"), "{status}");
-    Ok(())
-}
 
 #[test]
 fn kinds_add_up_to_the_resident_memory() -> Result<()> {
