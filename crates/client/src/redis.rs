@@ -116,7 +116,7 @@ impl Redis {
     ///
     /// A reply of another type fails with [`Error::Value`](crate::Error::Value) if the command is
     /// read-only, and otherwise with [`Error::Unknown`](crate::Error::Unknown), because the command
-    /// has run.
+    /// has run. The client treats every custom command as a write.
     pub async fn query<T: FromValue>(&self, command: impl Into<Command>) -> Result<T> {
         let input = Input::of(&[command.into()])?;
         let deadline = Instant::now() + self.timeout()?;

@@ -90,6 +90,8 @@ impl RedisCommand {
     }
 
     /// Sets the time after which the handler is cancelled. Default: 30 s.
+    ///
+    /// Its earlier writes remain. A caller that stops waiting does not cancel the handler.
     pub fn timeout(self, timeout: Duration) -> RedisCommand {
         RedisCommand { timeout, ..self }
     }
