@@ -3,6 +3,7 @@
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -35,6 +36,7 @@ pub struct Builder {
     seeds: Vec<String>,
     /// The node in this process, which replaces all TCP connections.
     local: Option<LocalListener>,
+    node_stopped: Arc<AtomicBool>,
     secret: Option<String>,
     /// User name and password.
     user: Option<(String, String)>,
@@ -62,6 +64,7 @@ impl Builder {
         Builder {
             seeds: Vec::new(),
             local: None,
+            node_stopped: Arc::default(),
             secret: None,
             user: None,
             ca_file: None,
@@ -79,6 +82,13 @@ impl Builder {
             local: Some(listener),
             ..Builder::new()
         }
+    }
+
+    /// Sets the flag that an in-process client's node raises when it has stopped permanently.
+    #[doc(hidden)]
+    pub fn stop_flag(mut self, flag: Arc<AtomicBool>) -> Builder {
+        self.node_stopped = flag;
+        self
     }
 
     /// Adds seed addresses: the `host:port` of a node's `listen.peer`, which is `127.0.0.1:7379` by
@@ -157,6 +167,7 @@ impl Builder {
             leaders: Leaders::default(),
             distances: Default::default(),
             seeds: self.seeds,
+            node_stopped: self.node_stopped,
         });
         let refresher = tokio::spawn(shared.clone().refresh_topology()).abort_handle();
         Ok(Client::new(Inner {

@@ -141,6 +141,9 @@ impl Client {
 
     /// Reads with the keyspace's read quorum, by default a majority of the key's replicas. Returns
     /// `None` if the key does not exist.
+    ///
+    /// If the key holds a hash, a quorum keyspace returns `None`, whereas a Raft keyspace fails
+    /// with a `WRONGTYPE` message. Read collections through [`redis`](Client::redis).
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>, Error> {
         let got = self.get_with(key, &ReadOptions::default()).await;
         got.map(|got| got.value)

@@ -141,6 +141,7 @@ impl Dispatcher {
         let mut session = sessions.begin(&self.shared.routing.load(), operation);
         let mut tries = 0;
         loop {
+            let was_stopped = self.shared.check_not_stopped().is_err();
             let tried = self.attempt(operation, session.as_ref(), (number, tries), (now, until));
             let tried = tried.await;
             self.shared.distances.record_request(now.elapsed());
@@ -163,6 +164,7 @@ impl Dispatcher {
                 .retry
                 .after(tries, retryable.as_ref().unwrap_or(&error));
             let wait = wait.filter(|wait| Instant::now() + *wait < until);
+            let wait = wait.filter(|_| !was_stopped);
             let Some(wait) = wait else {
                 let error = match &session {
                     Some(session) => session.outcome(error),
@@ -301,6 +303,9 @@ impl Dispatcher {
         let (ring, reply, body) = match response {
             Response::Reply(ring, reply, body) => (ring, *reply, body),
             Response::NotSent => {
+                if let Err(error) = shared.check_not_stopped() {
+                    return Verdict::Next(error);
+                }
                 let text = format!("{} at {} cannot be reached", peer.name, peer.address);
                 return Verdict::Next(Error::Unreachable(text));
             }

@@ -69,14 +69,15 @@ pub enum Error {
         code: String,
         /// The whole reply.
         message: String,
-        /// Whether the command may have written something before it failed, as a script can.
+        /// Whether the command may have written something before it failed, as a script or a
+        /// custom command can.
         maybe_applied: bool,
     },
     /// The lease of a [`Lock`](crate::Lock) has ended, so another caller may hold the lock.
     #[error("the lease of the lock has ended")]
     LockLost,
     /// The changes after a watch's token are no longer retained. Take a new token, reload the keys,
-    /// and watch from that token.
+    /// and watch from that token. A token of another keyspace can also cause this error.
     #[error("{0}")]
     Compacted(String),
     /// A node sent a reply that this client cannot interpret. Their versions may be too far apart.
@@ -147,6 +148,15 @@ impl Error {
     /// write, so the error must not promise that it was not applied.
     pub(crate) fn after_write(self) -> Error {
         Error::Unknown(format!("failed to decode the reply ({self})"))
+    }
+
+    /// Adapts the error of a write's last attempt, when an earlier one may have been applied.
+    pub(crate) fn after_unanswered_attempt(self) -> Error {
+        let text = self.to_string();
+        let cause = text.trim_end_matches("; nothing was applied");
+        Error::Unknown(format!(
+            "an attempt got no reply, and the last failed ({cause})"
+        ))
     }
 
     /// Returns whether this is an [`Error::Invalid`] with this reason.
@@ -226,6 +236,13 @@ mod tests {
             replicas: Replicas::new(),
         });
         (error.is_retryable(), error.was_maybe_applied())
+    }
+
+    #[test]
+    fn unknown_outcome_does_not_claim_that_nothing_was_applied() {
+        let text = Error::NoLeader.after_unanswered_attempt().to_string();
+        assert!(text.contains("no leader"), "{text}");
+        assert!(!text.contains("nothing was applied"), "{text}");
     }
 
     #[test]

@@ -88,7 +88,7 @@ impl Client {
                 Err(error) => return Err(error),
             };
             let left = wait.saturating_sub(started.elapsed());
-            if left.is_zero() {
+            if left.is_zero() || self.shared().check_not_stopped().is_err() {
                 return Err(unknown.unwrap_or(error));
             }
             attempts = attempts.saturating_add(1);

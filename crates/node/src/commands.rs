@@ -40,6 +40,8 @@ pub use into_reply::IntoReply;
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The declaration of a command.
+///
+/// Requires the Cargo feature `redis`.
 #[derive(Debug, Clone)]
 #[must_use]
 pub struct RedisCommand {

@@ -18,6 +18,9 @@
 #![cfg_attr(not(feature = "cli"), allow(dead_code))]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
+// Rustdoc lists methods in the order of their modules.
+mod handle;
+
 #[cfg(feature = "redis")]
 pub mod commands;
 mod compat;
@@ -27,7 +30,6 @@ mod features;
 // The code in the guides consists of excerpts, which are not doctests.
 #[cfg(all(doc, not(doctest)))]
 pub mod guides;
-mod handle;
 mod listeners;
 mod machines;
 #[cfg(all(test, feature = "cli"))]

@@ -6,6 +6,7 @@
 mod settings_report;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use rkv_config::{Config, Secret, TlsMode};
@@ -40,6 +41,8 @@ pub(crate) struct Launch {
     pub(crate) pipelines: Vec<Handle>,
     /// The endpoint of in-process clients.
     pub(crate) local: LocalListener,
+    /// Set once the node has stopped and will not restart.
+    pub(crate) stop_flag: Arc<AtomicBool>,
 }
 
 impl Launch {
@@ -47,6 +50,7 @@ impl Launch {
     pub(crate) fn new(program: Node, config: Config, runtime: &Handle) -> Launch {
         Launch {
             local: LocalListener::new(config.node.name.as_str().into(), runtime.clone()),
+            stop_flag: Arc::default(),
             program,
             config,
             faults: false,

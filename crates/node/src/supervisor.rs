@@ -1,6 +1,7 @@
 //! The task that owns a running node: it restarts or stops the node when the cluster, a failure or
 //! the application requires it.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -92,8 +93,10 @@ pub(crate) fn supervise(running: Running) -> Supervisor {
     let (publisher, state) = watch::channel(State::of(&running));
     let (shutdown, requested) = watch::channel(false);
     running.serving.set_ready();
+    let stop_flag = running.launch.stop_flag.clone();
     task::spawn(async move {
         let result = run(running, &publisher, requested).await;
+        stop_flag.store(true, Ordering::Release);
         publisher.send_replace(State::Stopped(result));
     });
     Supervisor { state, shutdown }

@@ -154,9 +154,7 @@ impl Write<'_> {
     /// Returns the error for the caller. The last attempt's error says nothing about the others.
     pub(crate) fn outcome(&self, error: Error) -> Error {
         match self.may_be_applied() && !error.was_maybe_applied() {
-            true => Error::Unknown(format!(
-                "an attempt got no reply, and the last failed ({error})"
-            )),
+            true => error.after_unanswered_attempt(),
             false => error,
         }
     }

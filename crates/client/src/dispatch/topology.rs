@@ -5,6 +5,7 @@
 //! probes unreachable nodes, so that requests do not have to.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -45,9 +46,20 @@ pub(crate) struct Shared {
     pub(crate) leaders: Leaders,
     pub(crate) distances: Distances,
     pub(crate) seeds: Vec<String>,
+    pub(crate) node_stopped: Arc<AtomicBool>,
 }
 
 impl Shared {
+    /// Fails if this is an in-process client whose node has stopped permanently.
+    pub(crate) fn check_not_stopped(&self) -> Result<(), Error> {
+        if self.node_stopped.load(Ordering::Acquire) {
+            return Err(Error::Unreachable(
+                "this client's node has stopped".to_owned(),
+            ));
+        }
+        Ok(())
+    }
+
     /// Keeps the ring and the distances up to date. Runs until the task is aborted.
     pub(crate) async fn refresh_topology(self: Arc<Shared>) {
         tokio::join!(self.refresh_ring(), self.survey_distances());

@@ -30,7 +30,7 @@ use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt};
 use rkv_messages::tunnel::TunnelMode;
 use rkv_resp::change_feed::Feed;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use self::entries::{Batcher, field};
 use super::Redis;
@@ -90,12 +90,15 @@ impl Changes {
     /// Starts a watch at the current position.
     pub async fn start(&self) -> Result<ChangeStream> {
         let limit = self.redis.timeout()?;
-        let started = timeout(limit, async { self.after(self.latest().await?).await });
+        let deadline = Instant::now() + limit;
+        // `latest` has the same limit, and reports its last failure when that expires.
+        let token = self.latest().await?;
+        let started = timeout_at(deadline, self.after(token));
         started.await.unwrap_or(Err(Error::Timeout(limit)))
     }
 
     /// Starts a watch after `token`. Fails with [`Error::Compacted`] if the changes after it are no
-    /// longer retained.
+    /// longer retained. The token must come from the same keyspace.
     pub async fn after(&self, token: Token) -> Result<ChangeStream> {
         let mut watcher = Watcher {
             connection: self.connection(),
@@ -106,7 +109,9 @@ impl Changes {
         let rest = stream::unfold(Some(watcher), |watcher| async move {
             let mut watcher = watcher?;
             let result = watcher.next().await;
-            let continues = result.as_ref().err().is_none_or(Error::is_retryable);
+            let may_recover = watcher.connection.check_not_stopped().is_ok();
+            let error = result.as_ref().err();
+            let continues = error.is_none_or(|it| may_recover && it.is_retryable());
             Some((result, continues.then_some(watcher)))
         });
         let all = stream::iter(first.map(Ok)).chain(rest);
@@ -127,6 +132,8 @@ impl Changes {
 /// If its node fails, the stream resumes on another. After a minute without success it yields a
 /// [retryable](Error::is_retryable) error, and can be polled again. Any other error ends it, such
 /// as [`Error::Compacted`] once it is further behind than the keyspace's retention.
+///
+/// On an embedded node's own client, it ends with [`Error::Unreachable`] once that node has stopped.
 #[must_use = "a stream reads nothing unless it is polled"]
 pub struct ChangeStream(BoxStream<'static, Result<Batch>>);
 
@@ -184,6 +191,10 @@ struct Connection {
 }
 
 impl Connection {
+    fn check_not_stopped(&self) -> Result<()> {
+        self.redis.client.shared().check_not_stopped()
+    }
+
     /// Runs a read. One that does not wait for changes has the client's timeout.
     async fn call(&mut self, command: Command) -> Result<Value> {
         let mut input = Input::of(&[command])?;
@@ -202,6 +213,7 @@ impl Connection {
         loop {
             match self.attempt(input).await {
                 Err(error) if error.is_retryable() => {
+                    self.check_not_stopped()?;
                     if first_failure.get_or_insert_with(Instant::now).elapsed() >= RETRY_TIMEOUT {
                         return Err(error);
                     }

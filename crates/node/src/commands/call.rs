@@ -24,6 +24,8 @@ const REJECTION_CODES: [&str; 12] = [
 ];
 
 /// One request, which has passed the checks of arity and permissions.
+///
+/// Requires the Cargo feature `redis`.
 #[derive(Debug)]
 pub struct Call {
     pub(super) client: Client,
@@ -82,12 +84,17 @@ fn invalid(position: usize, reason: impl Display) -> CommandError {
 
 /// The error reply of a command.
 ///
-/// `?` turns a failed call or an invalid argument into an `ERR` reply, which means that nothing was
-/// applied. Once the handler may have written through the clients of its [`Call`], the code is
+/// `?` turns a failed call or an invalid argument into an `ERR` reply if the handler has written
+/// nothing. Once it may have written through the clients of its [`Call`], the code is
 /// `UNKNOWN` instead. Every call of a vnode service counts as a write.
 ///
 /// An error from [`new`](CommandError::new) is sent unchanged. The exception is a code that denies
 /// the execution, such as `TRYAGAIN`, which also becomes `UNKNOWN` after a write.
+///
+/// A Rust client cannot distinguish these two origins of `ERR`, so its
+/// [`was_maybe_applied`](rkv_client::Error::was_maybe_applied) is `true` for both.
+///
+/// Requires the Cargo feature `redis`.
 #[derive(Debug, Clone)]
 pub struct CommandError {
     text: String,

@@ -19,6 +19,8 @@ use rkv_resp::Reply;
 /// | `Vec<T>`, tuples of up to six | an array |
 /// | maps, sets | a map or a set, which is an array in RESP2 |
 /// | [`Reply`], [`Value`] | the same reply |
+///
+/// Requires the Cargo feature `redis`.
 pub trait IntoReply: Sized {
     /// Returns the reply.
     fn into_reply(self) -> Reply;

@@ -217,6 +217,10 @@ async fn single_node_runs_on_a_current_thread_runtime_and_frees_its_resources() 
     assert_eq!(node.plan().await, Err(NodeError::NotRunning));
     let late = impatient.put("food", "figs").await;
     assert!(matches!(late, Err(ClientError::Unreachable(_))), "{late:?}");
+    let stopped = ClientError::Unreachable("this client's node has stopped".to_owned());
+    let orphan = node.client();
+    assert_eq!(orphan.get("food").await, Err(stopped.clone()));
+    assert_eq!(orphan.changes().start().await.unwrap_err(), stopped);
 
     // The old handle and its clients are still alive, and must not hold the directory.
     let file = dir.path().join("node.toml");
