@@ -177,7 +177,7 @@ impl Chaos {
             .map(|it| format!("127.0.0.1:{}", it.peer))
             .collect();
         let client = runtime.block_on(Client::builder().seeds(seeds).build())?;
-        let losses = Losses::default();
+        let losses = Losses::prepare(fleet)?;
         let (stop, stop_faults) = (AtomicBool::new(false), AtomicBool::new(false));
         let disturber = Nemesis {
             fleet,

@@ -2,24 +2,25 @@
 //!
 //! A write is safe while fewer than w of its replicas are lost. Before the next loss, every replica
 //! must therefore have completed a full anti-entropy exchange since the last one, and every shard
-//! of database 1 must be fully replicated.
+//! of database 1 must be fully replicated. The latter also applies to the first loss, because a new
+//! Raft group starts with a single voter.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use anyhow::{Context, Result};
 use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::fleet::Fleet;
+use crate::processes::eventually;
 
 /// Tracks the most recent loss of a node's replicas.
-#[derive(Default)]
 pub struct Losses {
     state: Mutex<State>,
 }
 
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy)]
 enum State {
-    #[default]
     Filled,
     /// A loss is in progress.
     Losing,
@@ -28,6 +29,21 @@ enum State {
 }
 
 impl Losses {
+    /// Creates database 1, and waits until it tolerates the loss of a node.
+    pub fn prepare(fleet: &Fleet) -> Result<Losses> {
+        let members = fleet.members();
+        let first = members.first().context("the cluster has no nodes")?;
+        let mut redis = first.node.lock().database(1)?;
+        // The request may time out while the group is being placed.
+        eventually("a fully replicated database 1", || {
+            let reply = redis.call(&["SET", "created", "1"]);
+            reply.is_ok_and(|it| it.text() == "OK") && has_all_of_strong(fleet)
+        })?;
+        Ok(Losses {
+            state: Mutex::new(State::Filled),
+        })
+    }
+
     /// Returns whether a node may lose its replicas. If so, blocks other losses until it is
     /// rebuilt.
     pub fn may_lose(&self, fleet: &Fleet) -> bool {

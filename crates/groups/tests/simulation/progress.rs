@@ -42,6 +42,33 @@ fn new_group_is_replicated_while_a_node_that_never_reported_its_store_is_down() 
 }
 
 #[test]
+fn new_group_whose_only_voter_is_wiped_waits_for_the_loss_to_be_accepted() {
+    let nodes = ["a", "b", "c"];
+    let mut world = World::new(1, &nodes, 3);
+    let mut next_replica = |except: &str| {
+        let found = (0..50_000).find_map(|_| {
+            world.run(MS / 10);
+            let mut others = nodes.into_iter().filter(|it| *it != except);
+            others.find(|it| !world.groups(it).reports().is_empty())
+        });
+        found.unwrap()
+    };
+    let voter = next_replica("");
+    let learner = next_replica(voter);
+    world.empty(voter);
+    world.run(15_000 * MS);
+    assert_eq!(world.clients.done, 0);
+    assert!(world.groups(learner).reports()[0].is_lost);
+    world.pause();
+    for node in nodes {
+        world.accept_loss(node);
+    }
+    world.run(15_000 * MS);
+    assert_eq!(world.voters(), ["abc"]);
+    assert_eq!(world.call(voter, "set key v"), "+OK");
+}
+
+#[test]
 fn voter_that_stores_nothing_is_reported_and_not_relied_on() {
     let (mut world, [leader, stalled, other]) = World::idle(1, [1 << 40; 3]);
     let led = |world: &World| world.leader_reports().remove(0).led.unwrap();
