@@ -93,6 +93,13 @@ impl Fleet {
         self.members.read().clone()
     }
 
+    /// Returns the current and former members.
+    pub fn all_nodes(&self) -> Vec<Arc<Member>> {
+        let mut nodes = self.members();
+        nodes.extend(self.gone.lock().iter().cloned());
+        nodes
+    }
+
     /// Returns the Redis ports of the nodes that are open to writers.
     pub fn redis_ports(&self) -> Vec<u16> {
         let members = self.members.read();
@@ -158,7 +165,7 @@ impl Fleet {
 
     /// Fails if a current or former member has panicked, or a command had an unexpected error.
     pub fn expect_no_internal_errors(&self) -> Result<()> {
-        for member in self.members().iter().chain(self.gone.lock().iter()) {
+        for member in self.all_nodes() {
             admin::expect_no_panic(&member.node.lock())?;
         }
         match &*self.unexpected_error.lock() {

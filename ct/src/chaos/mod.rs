@@ -15,12 +15,14 @@
 //! - [`change`], [`membership`]: membership changes
 //! - [`rebuild`]: decides when another node may lose its replicas
 //! - [`verify`]: the final check
+//! - [`evidence`]: what a failed run keeps
 //! - [`stats`]: counters and statistics
 //! - [`waiting`]: polling for conditions
 //! - [`progress`]: reports during long waits
 
 pub mod change;
 pub mod clients;
+pub mod evidence;
 pub mod fleet;
 pub mod ledger;
 pub mod membership;
@@ -94,6 +96,11 @@ pub fn never(told: &Stats) -> Vec<String> {
     never
 }
 
+/// Returns whether a completed run has found no violation and no stuck node.
+pub fn has_passed(stats: &Stats, findings: &Findings) -> bool {
+    findings.is_clean() && stats.how_often("reads of unwritten values") + stats.sum("stuck") == 0
+}
+
 impl Chaos {
     /// Runs the test. Returns the statistics, the violations and the number of keys verified.
     pub fn run(&self) -> Result<(Stats, Findings, usize)> {
@@ -116,30 +123,51 @@ impl Chaos {
         processes.join()?;
         let told = Stats::new(self.aloud);
         let fleet = Fleet::new(processes);
+        let result = self.run_phases(&fleet, &told, &progress);
+        if !result
+            .as_ref()
+            .is_ok_and(|(findings, _)| has_passed(&told, findings))
+        {
+            progress.phase("saving the evidence");
+            match evidence::save(&fleet, &told) {
+                Ok(path) => eprintln!("events, statuses and logs are in {}", path.display()),
+                Err(error) => eprintln!("failed to save the evidence: {error:#}"),
+            }
+        }
+        let (findings, keys) = result?;
+        Ok((told, findings, keys))
+    }
+
+    fn run_phases(
+        &self,
+        fleet: &Fleet,
+        stats: &Stats,
+        progress: &Progress,
+    ) -> Result<(Findings, usize)> {
         progress.phase("preloading keys");
-        let mut ledger = self.preload(&fleet)?;
+        let mut ledger = self.preload(fleet)?;
         let history = Mutex::default();
         progress.phase("injecting faults");
-        self.run_workload(&fleet, &told, &progress, &mut ledger, &history)?;
+        self.run_workload(fleet, stats, progress, &mut ledger, &history)?;
         progress.phase("healing the cluster");
-        heal(&fleet, &told)?;
+        heal(fleet, stats)?;
         fleet.expect_no_internal_errors()?;
         progress.phase("waiting for the cluster to settle");
-        verify::wait(&fleet, &told, &progress)?;
+        verify::wait(fleet, stats, progress)?;
         progress.phase("comparing replicas before repair");
         // Check before requesting any repair: quorum reads must not depend on one.
-        let behind = verify::unequal(&fleet, &ledger, &progress)?.len() as u64;
-        told.count_many("keys whose replicas differed after settling", behind);
+        let behind = verify::unequal(fleet, &ledger, progress)?.len() as u64;
+        stats.count_many("keys whose replicas differed after settling", behind);
         progress.phase("reading all keys");
-        let mut findings = verify::read_back(&fleet, &ledger, &progress)?;
+        let mut findings = verify::read_back(fleet, &ledger, progress)?;
         progress.phase("waiting for anti-entropy");
-        verify::compare(&fleet, &progress)?;
+        verify::compare(fleet, progress)?;
         progress.phase("comparing replicas");
-        findings.differ(verify::unequal(&fleet, &ledger, &progress)?);
+        findings.differ(verify::unequal(fleet, &ledger, progress)?);
         progress.phase("checking database 1");
-        findings.unordered = strong::verify(&fleet, &told, &history)?;
+        findings.unordered = strong::verify(fleet, stats, &history)?;
         fleet.expect_no_internal_errors()?;
-        Ok((told, findings, ledger.len()))
+        Ok((findings, ledger.len()))
     }
 
     fn preload(&self, fleet: &Fleet) -> Result<Vec<Entry>> {

@@ -7,10 +7,11 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// Named counters, and the longest interval without an acknowledged write.
+/// Named counters, events, and the longest interval without an acknowledged write.
 pub struct Stats {
     begun: Instant,
     counts: Mutex<BTreeMap<String, u64>>,
+    events: Mutex<String>,
     last_ms: AtomicU64,
     longest_ms: AtomicU64,
     /// Whether to print events to stderr.
@@ -23,6 +24,10 @@ impl Stats {
         Stats {
             begun: Instant::now(),
             counts: Mutex::default(),
+            events: Mutex::new(format!(
+                "started at Unix time {} ms\n",
+                super::rebuild::now_ms()
+            )),
             last_ms: AtomicU64::new(0),
             longest_ms: AtomicU64::new(0),
             aloud,
@@ -44,11 +49,18 @@ impl Stats {
         *self.counts.lock().entry(what.to_owned()).or_default() += times;
     }
 
-    /// Prints an event with a timestamp, if verbose output is on.
+    /// Records an event with a timestamp, and prints it if verbose output is on.
     pub fn say(&self, what: &str) {
+        let line = format!("{:8.3} {what}\n", self.begun.elapsed().as_secs_f64());
         if self.aloud {
-            eprintln!("{:8.3} {what}", self.begun.elapsed().as_secs_f64());
+            eprint!("{line}");
         }
+        self.events.lock().push_str(&line);
+    }
+
+    /// Returns the events so far, one per line.
+    pub fn events(&self) -> String {
+        self.events.lock().clone()
     }
 
     /// Records an acknowledged write under the counter `kind`.

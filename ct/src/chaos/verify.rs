@@ -134,6 +134,7 @@ fn diagnostics(fleet: &Fleet) -> String {
         &["cluster", "members"],
         &["cluster", "transfers"],
         &["cluster", "plan"],
+        &["raft", "status", "strong"],
     ] {
         let document = fleet.ask(words).unwrap_or_default();
         told += &format!("\n{words:?} {document}");

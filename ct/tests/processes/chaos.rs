@@ -6,7 +6,9 @@ use anyhow::{Result, ensure};
 use rkv_ct::chaos::fleet::Fleet;
 use rkv_ct::chaos::ledger::Entry;
 use rkv_ct::chaos::progress::{Progress, REPORT_INTERVAL};
-use rkv_ct::chaos::{Chaos, verify};
+use rkv_ct::chaos::rebuild::Losses;
+use rkv_ct::chaos::stats::Stats;
+use rkv_ct::chaos::{Chaos, evidence, verify};
 use rkv_ct::processes::{Processes, Reply, eventually, expect_equal_copies, run_alone};
 
 #[test]
@@ -33,6 +35,24 @@ fn no_acknowledged_write_is_lost_under_faults_and_membership_changes() -> Result
         "no membership change occurred: {stats}"
     );
     ensure!(stats.how_often("reads of unwritten values") == 0, "{stats}");
+    Ok(())
+}
+
+#[test]
+fn evidence_outlives_the_cluster_and_shows_three_voters_before_the_first_fault() -> Result<()> {
+    let fleet = Fleet::new(Processes::cluster(3, "memory")?);
+    Losses::prepare(&fleet)?;
+    let stats = Stats::new(false);
+    stats.say("an event");
+    let directory = evidence::save(&fleet, &stats)?;
+    drop(fleet);
+    let [events, view, log] = ["events.txt", "node2.txt", "node3.log"]
+        .map(|name| std::fs::read_to_string(directory.join(name)));
+    std::fs::remove_dir_all(directory)?;
+    let (events, view, log) = (events?, view?, log?);
+    ensure!(events.contains("an event") && !log.is_empty(), "{events}");
+    let voters = view.matches(r#""is_voter": true"#).count();
+    ensure!(voters == 3, "{view}");
     Ok(())
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::Args;
-use rkv_ct::chaos::{Chaos, never};
+use rkv_ct::chaos::{Chaos, has_passed, never};
 
 #[derive(Args)]
 pub(crate) struct Options {
@@ -52,8 +52,7 @@ pub(crate) fn run(options: Options) -> Result<ExitCode> {
     for line in &findings.told {
         println!("{line}");
     }
-    let strange = told.how_often("reads of unwritten values") + told.sum("stuck");
-    if findings.is_clean() && strange == 0 {
+    if has_passed(&told, &findings) {
         println!("no writes lost, no deletes undone, all replicas equal");
         return Ok(ExitCode::SUCCESS);
     }
