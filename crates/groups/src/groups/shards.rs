@@ -349,7 +349,9 @@ impl Groups {
             let plan_id = ring_group.wish.map(|(plan_id, _)| plan_id);
             ring_group.group == group_id && plan_id == Some(seal.wish)
         });
-        let gives_up = for_ms > GIVE_UP_MS || !is_planned;
+        // A follower can apply the seal before it receives the ring with the plan.
+        let is_cancelled = !is_planned && replica.is_some_and(Replica::leads);
+        let gives_up = for_ms > GIVE_UP_MS || is_cancelled;
         if fault.active() == Fault::SealForgotten && for_ms > STEP_MS {
             self.with_leader(now, group_id, |it, cx| it.unseal(seal.wish, cx));
         }

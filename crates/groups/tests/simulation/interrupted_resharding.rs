@@ -161,6 +161,19 @@ fn survivor_that_missed_a_merge_serves_all_slots_and_exports_the_absorbed_keys()
     }
 }
 
+/// Nodes learn of a plan at random times, so a follower may apply the seal first.
+#[test]
+fn follower_with_an_older_ring_does_not_cancel_a_merge() {
+    for seed in 0..120 {
+        let mut world = cluster(seed, &["a", "b", "c"], true);
+        // Varies the time until the next maintenance.
+        world.run(seed % 40 * 25 * MS);
+        world.merge_first();
+        world.run(3_000 * MS);
+        assert_eq!(world.shards(), (1, 1));
+    }
+}
+
 #[test]
 fn replica_that_missed_a_split_or_merge_catches_up_without_an_export() {
     for seed in 0..2 {
