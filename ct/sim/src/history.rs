@@ -90,15 +90,20 @@ fn has_too_few(outcome: &GetOutcome) -> bool {
     !outcome.replicas.is_empty() && votes(outcome) < R && !is_of_lone_owner(outcome)
 }
 
-/// Returns whether a get has the object of the only owner that replied, and a fallback's reply.
+/// Returns whether a get has an object, a reply from exactly one owner, and a fallback's reply.
 fn is_of_lone_owner(outcome: &GetOutcome) -> bool {
     let replicas = &outcome.replicas;
     let owners: Vec<_> = replicas
         .iter()
         .filter(|it| it.role == Role::Owner)
         .collect();
-    let is_serving =
-        |it: &ReplicaResult| matches!(it.result, ReplicaStatus::Ok | ReplicaStatus::NotFound);
+    // The owner is stale if a newer object came in a reply that a ring change has since discarded.
+    let is_serving = |it: &ReplicaResult| {
+        matches!(
+            it.result,
+            ReplicaStatus::Ok | ReplicaStatus::Stale | ReplicaStatus::NotFound
+        )
+    };
     outcome.object.is_some()
         && replicas.len() >= R
         && matches!(owners[..], [owner] if is_serving(owner))
