@@ -15,7 +15,7 @@
 //! - [`change`], [`membership`]: membership changes
 //! - [`rebuild`]: decides when another node may lose its replicas
 //! - [`verify`]: the final check
-//! - [`evidence`]: what a failed run keeps
+//! - [`evidence`]: saves the logs and status of a failed run
 //! - [`stats`]: counters and statistics
 //! - [`waiting`]: polling for conditions
 //! - [`progress`]: reports during long waits

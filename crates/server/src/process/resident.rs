@@ -23,7 +23,7 @@ pub struct ResidentMemory {
 }
 
 impl ResidentMemory {
-    /// Blocks while the kernel walks the page tables. Returns `None` if it provides no figures.
+    /// Blocks while the kernel walks the page tables. Returns `None` if they are unavailable.
     pub fn measure() -> Option<ResidentMemory> {
         let smaps = std::fs::read("/proc/self/smaps").ok()?;
         ResidentMemory::parse(&String::from_utf8_lossy(&smaps))
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_format_yields_no_figures() {
+    fn unknown_format_yields_none() {
         assert_eq!(ResidentMemory::parse(""), None);
         assert_eq!(ResidentMemory::parse(&smaps().replace("kB", "MB")), None);
     }

@@ -33,7 +33,7 @@ pub(super) struct Verdict {
     pub(super) references: [References; 2],
     /// The sites and keyspaces of which the other site has a complete base.
     pub(super) based: BTreeSet<(usize, u32)>,
-    /// What the first primary purged before it was paired, by keyspace.
+    /// The writes that the first primary purged before it was paired, by keyspace.
     purged: BTreeMap<String, Purged>,
     violation: Option<String>,
     /// The violation if the time runs out now.
