@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-use rkv_raft::GroupId;
 use rkv_storage::integrity::loss::METADATA_RANGES;
 use rkv_storage::key_encoding::after;
 use rkv_storage::{Batch, Error, Job, Loss, LossExtent, Losses, Op, Owner, Store};
 
 use super::Groups;
 use super::consent::Consent;
+use crate::event::ListedGroup;
 use crate::replica::Replica;
 use crate::replica::restore::Restore;
 use crate::store::layout::{self, Row};
@@ -165,15 +165,12 @@ impl Groups {
     }
 
     /// Returns whether each selected group that the ring places here has an intact local voter.
-    pub(super) fn has_intact_voters(&self, is_selected: impl Fn(GroupId) -> bool) -> bool {
+    pub(super) fn has_intact_voters(&self, is_selected: impl Fn(&ListedGroup) -> bool) -> bool {
         let is_intact = |it: &Replica| {
             it.raft.votes() && !it.has_lost_state() && it.raft.lost_through().is_none()
         };
         self.view.as_ref().is_some_and(|view| {
-            let ring_groups = view
-                .groups
-                .iter()
-                .filter(|it| !it.is_expected && is_selected(it.group));
+            let ring_groups = view.groups.iter().filter(|it| is_selected(it));
             let mut here = ring_groups.filter(|it| it.row.contains(&self.me.node));
             here.all(|it| self.replicas.get(&it.group).is_some_and(is_intact))
         })
@@ -186,7 +183,7 @@ impl Groups {
 
     /// Returns the progress of rebuilding this node's replicas.
     pub fn rebuild_status(&self) -> RebuildStatus {
-        let is_whole = self.has_intact_voters(|_| true);
+        let is_whole = self.has_intact_voters(|it| !it.is_expected);
         let lost = self.replicas.values().filter(|it| it.has_lost_state());
         let corrupt = lost.filter_map(|it| it.state().corruption());
         let corrupt = corrupt.chain(self.lost_entries().map(|_| LOST_ENTRIES));

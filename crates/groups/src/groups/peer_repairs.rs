@@ -6,6 +6,7 @@ use rkv_ring::NodeName;
 use rkv_storage::Error;
 
 use super::Groups;
+use crate::event::ListedGroup;
 use crate::store::layout;
 
 impl Groups {
@@ -68,8 +69,9 @@ impl Groups {
     pub(super) fn announce_repairs(&mut self, now: u64) {
         let watch = &self.loss_watch;
         let is_urgent = watch.awaits_replacement() || watch.awaits_rebuild && self.is_full;
-        let is_rebuilt =
-            watch.awaits_rebuild && !watch.is_rebuilding() && self.has_intact_voters(|_| true);
+        let is_rebuilt = watch.awaits_rebuild
+            && !watch.is_rebuilding()
+            && self.has_intact_voters(|it| !it.is_expected);
         let may_ask = match is_urgent {
             true => !self.has_sole_replica(),
             false => is_rebuilt,
@@ -132,13 +134,18 @@ impl Groups {
     /// Returns whether this node needs nothing from the store of the sender of `hello`. Its own store
     /// may be waiting for its replacement too, as long as it works.
     fn can_spare(&self, hello: &Hello) -> bool {
+        let is_listed = |id: GroupId| hello.holds.iter().any(|it| it.group.number == id.number);
         // A store that was set aside may have any group.
-        let is_held = |group_id: GroupId| {
-            hello.awaits_rebuild
-                || hello
-                    .holds
-                    .iter()
-                    .any(|it| it.group.number == group_id.number)
+        let is_held = |id: GroupId| hello.awaits_rebuild || is_listed(id);
+        // The new shard of a split has its parent's voters as soon as the split commits, even if
+        // the ring has not confirmed it and the sender has not applied it.
+        let is_split_off = |id: GroupId| {
+            let mut parents = self.replicas.iter();
+            parents.any(|(parent, it)| it.state().shard.has_founded(id) && is_held(*parent))
+        };
+        let is_affected = |it: &ListedGroup| match it.is_expected {
+            true => is_listed(it.group) || is_split_off(it.group),
+            false => is_held(it.group),
         };
         // The vnodes of an obsolete store reveal nothing, so a rebuild may be waiting for it to go.
         let is_obsolete = hello
@@ -152,6 +159,6 @@ impl Groups {
                 .as_ref()
                 .is_some_and(|view| view.ring == hello.ring)
             && !matches!(self.store.get(&layout::logs().0), Err(Error::Broken(_)))
-            && self.has_intact_voters(is_held)
+            && self.has_intact_voters(is_affected)
     }
 }

@@ -204,6 +204,33 @@ fn lost_stores_are_replaced_one_at_a_time_and_only_beside_intact_peers() {
 }
 
 #[test]
+fn consent_requires_an_intact_replica_of_an_unconfirmed_split() {
+    for is_damaged in [false, true] {
+        let (mut world, _) = cluster(8);
+        world.set(&[("shards", "1..2"), ("cooldown_s", "3600")]);
+        world.split_at(1_000);
+        // Stop the ring updates before the new shard can report the split.
+        assert!((0..5_000).any(|_| {
+            world.run(MS);
+            NODES.iter().any(|it| world.groups(it).reports().len() == 2)
+        }));
+        world.blind.extend(NODES.map(str::to_owned));
+        world.run(8_000 * MS);
+        if is_damaged {
+            for name in NODES {
+                world.corrupt(name, 2_000..=16_000);
+            }
+            world.scrub();
+            world.run(3_000 * MS);
+        }
+        let losses = world.losses("a");
+        losses.record(LossExtent::Store, "manifest".to_owned());
+        world.run(8_000 * MS);
+        assert_eq!(losses.is_spared(), !is_damaged);
+    }
+}
+
+#[test]
 fn obsolete_stores_wait_for_all_members_but_not_for_each_others_vnodes() {
     let (mut world, _) = cluster(8);
     let spared = |world: &World| {
