@@ -150,5 +150,5 @@ pub fn not_applied(nodes: &[SimNode], history: &History) -> Result<(), String> {
 fn contains(haystack: &[u8], needle: &[u8]) -> bool {
     haystack
         .windows(needle.len())
-        .any(|window| window == needle)
+        .any(|window| window[0] == needle[0] && window == needle)
 }
