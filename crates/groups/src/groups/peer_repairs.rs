@@ -33,11 +33,23 @@ impl Groups {
 
     /// Returns whether a node should not lead: its store is full, or may fail to send a snapshot.
     pub(super) fn shuns_leadership(&self, node: &NodeName) -> bool {
-        self.is_node_full(node)
-            || match *node == self.me.node {
-                true => self.loss_watch.is_store_lost(),
-                false => self.repairs_on(node).is_some_and(|it| it.is_store_lost),
-            }
+        self.is_node_full(node) || self.is_store_lost_on(node)
+    }
+
+    fn is_store_lost_on(&self, node: &NodeName) -> bool {
+        match *node == self.me.node {
+            true => self.loss_watch.is_store_lost(),
+            false => self.repairs_on(node).is_some_and(|it| it.is_store_lost),
+        }
+    }
+
+    /// Returns a voter of the group whose store is beyond repair. A split waits for its replacement:
+    /// the store may fail to open the new shard, and a shard without a majority blocks the consent.
+    pub(super) fn voter_with_lost_store(&self, group_id: GroupId) -> Option<&NodeName> {
+        let voters = self.replicas.get(&group_id)?.raft.members().voters.iter();
+        voters
+            .map(|id| &id.site.node)
+            .find(|node| self.is_store_lost_on(node))
     }
 
     /// Returns whether the replica on `node` can vote for no live replica, because each may lack

@@ -196,6 +196,10 @@ impl Groups {
         if need == Need::Split {
             return if ring_group.shards.1 >= policy.most() {
                 wait("it is too large, and there are as many shards as `shards` allows")
+            } else if let Some(node) = self.voter_with_lost_store(group_id) {
+                wait(&format!(
+                    "it will be split after {node} has replaced its store"
+                ))
             } else if let Some(at) = leader.middle() {
                 Some(Ok(ShardChange::Split { group, at }))
             } else if ring_group.shards.1 < policy.least() {

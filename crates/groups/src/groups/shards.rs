@@ -264,7 +264,9 @@ impl Groups {
                     let group = number_of(into);
                     return is_late.then_some(ShardChange::IsSplit { group, at });
                 }
-                self.with(now, group_id, |it, env| it.split(at, into, true, env));
+                if self.voter_with_lost_store(group_id).is_none() {
+                    self.with(now, group_id, |it, env| it.split(at, into, true, env));
+                }
                 None
             }
             Some((plan_id, ShardPlan::Absorb { right })) => match shard.fates.get(&plan_id) {

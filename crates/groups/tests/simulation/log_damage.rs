@@ -231,6 +231,23 @@ fn consent_requires_an_intact_replica_of_an_unconfirmed_split() {
 }
 
 #[test]
+fn split_waits_until_a_lost_store_is_replaced() {
+    let (mut world, _) = cluster(8);
+    world.set(&[("shards", "1..2"), ("cooldown_s", "3600")]);
+    let losses = world.losses("b");
+    losses.record(LossExtent::Store, "manifest".to_owned());
+    world.run(3_000 * MS);
+    world.split_at(8_000);
+    world.run(8_000 * MS);
+    assert_eq!(world.shards(), (1, 2));
+    assert!(losses.is_spared());
+    world.empty("b");
+    world.run(8_000 * MS);
+    assert_eq!(world.shards(), (2, 2));
+    assert_eq!(world.call("b", "incr n"), ":1001");
+}
+
+#[test]
 fn obsolete_stores_wait_for_all_members_but_not_for_each_others_vnodes() {
     let (mut world, _) = cluster(8);
     let spared = |world: &World| {
