@@ -4,7 +4,7 @@
 //! it is complete. So neither a standby's earlier data nor its earlier flush reaches the primary.
 
 use rkv_changes::mirror::MirrorError;
-use rkv_changes::{Error, Position, Reader};
+use rkv_changes::{Error, Position, Reader, quorum};
 use rkv_ring::KeyspaceChange;
 use rkv_ring::keyspace::staging::staged_name;
 use rkv_ring::quorum_log::Link;
@@ -46,7 +46,11 @@ pub(super) async fn link(
     match views.local.link(name) {
         Some(link) if link.number == number => waiting("the primary has not accepted the copy yet"),
         // Within one history, a replacement has a higher number.
-        Some(link) if link.number > number => Err(MirrorError::Diverged),
+        Some(link) if link.number > number => {
+            // A node with a stale ring reports the old number too, but its log has no majority.
+            quorum::state(&*views.source).await?;
+            Err(MirrorError::Diverged)
+        }
         _ if !task.partner.is_source() => waiting("the copy is paused: see `rkv standby status`"),
         _ => {
             let result = advance(task, views, staged_copy).await;
