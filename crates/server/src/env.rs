@@ -146,6 +146,13 @@ impl NodeEnv {
             .is_some_and(|reads| *reads >= version)
     }
 
+    /// Returns whether `node` runs the first release and `message` is unknown to it. It would close
+    /// the connection, which fails the requests in flight. Senders check for later additions.
+    fn cannot_decode(&self, node: &NodeName, message: &Message) -> bool {
+        matches!(message, Message::Raft { .. } | Message::Redis { .. })
+            && self.ring_versions.lock().get(node) == Some(&1)
+    }
+
     /// Records the address of `node`.
     pub(crate) fn record_address(&self, node: &NodeName, address: &str) {
         if self.peers.load().is_new(node, address) {
@@ -299,7 +306,9 @@ impl World for NodeEnv {
     }
 
     fn send(&self, to: &NodeName, message: Message) {
-        if let Some(peer) = self.peers.load().get(to) {
+        if let Some(peer) = self.peers.load().get(to)
+            && !self.cannot_decode(to, &message)
+        {
             self.transport.send(peer, self.envelope(message));
         }
     }

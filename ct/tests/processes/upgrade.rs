@@ -41,12 +41,14 @@ fn write(cluster: &Processes, stage: usize, written: &mut Written) -> Result<()>
     }
     for key in before.iter().skip(stage).step_by(19) {
         let value = format!("changed at stage {stage}");
-        ensure!(there.call(&["SET", key, &value, "EX", "100000"])? == ok);
+        let reply = there.call(&["SET", key, &value, "EX", "100000"])?;
+        ensure!(reply == ok, "{key}: {reply:?}");
         written.insert(key.clone(), Some(value));
     }
     for at in 0..KEYS {
         let (key, value) = (format!("stage{stage}-{at}"), format!("{at}"));
-        ensure!(here.call(&["SET", &key, &value])? == ok);
+        let reply = here.call(&["SET", &key, &value])?;
+        ensure!(reply == ok, "{key}: {reply:?}");
         written.insert(key, Some(value));
     }
     Ok(())
@@ -239,6 +241,9 @@ fn new_node_that_joins_an_old_cluster_can_be_downgraded() -> Result<()> {
             let result = cluster.nodes[2].cli_raw(&["cluster", "upgrade"]);
             result.is_ok_and(|(_, rejected)| rejected["error"]["reason"] == "too_old")
         })?;
+        // An old node closes the connection if it cannot decode a message.
+        let log = std::fs::read_to_string(cluster.nodes[2].log())?;
+        ensure!(!log.contains("connection lost"), "{log}");
     }
     restart(&mut cluster, 2, Some(&old))?;
     cluster.settle()?;
