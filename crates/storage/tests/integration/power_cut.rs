@@ -164,7 +164,7 @@ fn synced_writes_survive_power_cut_at_each_sync_of_a_flush() {
 
 #[test]
 #[ignore = "takes minutes"]
-fn synced_writes_survive_many_power_cuts() {
+fn synced_writes_survive_many_power_cuts_on_each_engine() {
     for seed in 2..26 {
         DISKS
             .into_iter()
