@@ -17,7 +17,6 @@ use crate::usage::directory_bytes;
 const BUDGET: &str = "limits.memory_budget_bytes=1073741824";
 /// The factor by which a node may exceed its budget.
 const MAX_BUDGET_RATIO: f64 = 1.25;
-const MAX_P99_MS: f64 = 50.0;
 const TTL: Duration = Duration::from_secs(1);
 const MAX_EVENT_DELAY: Duration = Duration::from_secs(1);
 /// What a node logs when one of its replicas wins an election.
@@ -44,7 +43,7 @@ pub struct Row {
     pub failures: Vec<String>,
 }
 
-/// Runs `scenario`, and calls `report` after each measured step.
+/// Runs `scenario`, and calls `report` after each measured step. The caller judges the latency.
 pub fn run(scenario: &Scenario, mut report: impl FnMut(Row)) -> Result<()> {
     let settings = ["redis.notify_keyspace_events=Ex", BUDGET].into_iter();
     let settings = Vec::from_iter(settings.chain(scenario.settings.iter().map(String::as_str)));
@@ -110,9 +109,6 @@ fn measure(nodes: &Processes, step: impl FnOnce() -> Result<bool>) -> Result<Row
     let mut observed: Observed = observed.map_err(&mut failure).unwrap_or_default();
     (row.is_limited, row.peak_bytes) = (is_limited, observed.peak_bytes);
     row.p99_ms = quantile(&mut observed.latencies_ms, 0.99).unwrap_or(f64::NAN);
-    if row.p99_ms > MAX_P99_MS {
-        row.failures.push("another keyspace was delayed".to_owned());
-    }
     if elections(nodes)? > elections_before {
         row.failures.push("a leader was elected".to_owned());
     }

@@ -56,6 +56,9 @@ enum Tool {
     Stalls {
         /// Scenarios to run [default: all]
         names: Vec<String>,
+        /// Highest acceptable p99 latency of another keyspace's writes
+        #[arg(long, value_name = "MS", default_value_t = 50)]
+        max_p99_ms: u32,
     },
     /// Run the Tcl test suite of Redis or Valkey against standalone nodes
     Tcl(tcl::Options),
@@ -90,7 +93,7 @@ fn main() -> Result<ExitCode> {
         Tool::Eviction(options) => eviction::run(&options),
         Tool::Replies { files } => replies::run(files),
         Tool::Soak(options) => soak::run(options).map(|()| ExitCode::SUCCESS),
-        Tool::Stalls { names } => stalls::run(&names),
+        Tool::Stalls { names, max_p99_ms } => stalls::run(&names, max_p99_ms),
         Tool::Tcl(options) => tcl::run(&options),
     }
 }

@@ -9,7 +9,7 @@ use rkv_ct::stalls::{self, scenario};
 /// Longer steps are cut off in the table.
 const STEP_CHARS: usize = 52;
 
-pub(crate) fn run(names: &[String]) -> Result<ExitCode> {
+pub(crate) fn run(names: &[String], max_p99_ms: u32) -> Result<ExitCode> {
     let mut scenarios = scenario::all()?;
     let known = Vec::from_iter(scenarios.iter().map(|it| it.name.clone()));
     if let Some(name) = names.iter().find(|name| !known.contains(name)) {
@@ -20,7 +20,10 @@ pub(crate) fn run(names: &[String]) -> Result<ExitCode> {
     for scenario in &scenarios {
         let columns = "      s   CPU s  p99 ms  RSS MiB  disk MiB";
         println!("\n{:<STEP_CHARS$} {columns}", scenario.name);
-        let result = stalls::run::run(scenario, |row| {
+        let result = stalls::run::run(scenario, |mut row| {
+            if row.p99_ms > f64::from(max_p99_ms) {
+                row.failures.push("another keyspace was delayed".to_owned());
+            }
             failures += usize::from(!row.failures.is_empty());
             print(&row);
         });
