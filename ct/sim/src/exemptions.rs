@@ -26,7 +26,8 @@ pub enum Exemption {
     SoleCopyLost,
     /// A fallback voted in a get or a put, whose quorum need not intersect others.
     FallbackVoted,
-    /// A get overlapped a flush or the drop of its keyspace, so its outcome omits votes.
+    /// A get overlapped a flush or the drop of its keyspace, or met a hint from before a flush, so
+    /// its outcome omits votes.
     VotesOmitted,
     /// A delete or a flush may have removed increments, so a counter has bounds but no exact value.
     CounterReset,

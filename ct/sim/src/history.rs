@@ -48,7 +48,7 @@ pub enum GetResult {
     ByFallback,
     /// The read succeeded with only this many valid votes, fewer than [`R`].
     TooFew(usize),
-    /// The read succeeded, but a concurrent flush hides whether its votes were valid.
+    /// The read succeeded, but a flush hides whether its votes were valid.
     VotesOmitted,
     /// The read failed.
     Failed,

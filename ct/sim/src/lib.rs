@@ -105,7 +105,7 @@ pub const FEED_FAULTS: [rkv_feed::Fault; 6] = [
     rkv_feed::Fault::ForkMerged,
 ];
 
-/// Faults that show in less than one run in fifty, which is too slow for the system tier.
+/// Faults that show in few runs, or only in a directed scenario.
 pub const RARE_FAULTS: [Fault; 7] = [
     Fault::VoteNotSynced,
     Fault::ReadWithoutBarrier,

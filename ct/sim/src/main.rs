@@ -180,6 +180,9 @@ fn options(seed: u64, faults: Faults, args: &[String]) -> Options {
     if has("--rollbacks") || options.group_fault == rkv_raft::Fault::RollbackUnnoticed {
         options = options.with_rollbacks();
     }
+    if has("--elections") || options.fault == Fault::VoteNotSynced {
+        options = options.with_election_faults();
+    }
     if has("--splits") {
         options = options.with_splits();
     }

@@ -111,6 +111,8 @@ pub struct Options {
     pub reads_rely_on_purging: bool,
     /// Whether disks fill up, reject writes and stall for seconds.
     pub disks_fail: bool,
+    /// Whether nodes lose power just after they have voted in a Raft election.
+    pub power_cuts_after_votes: bool,
     /// Whether blocks are corrupted, WALs get holes, and failed syncs lose the unsynced writes.
     pub storage_faults: bool,
     /// A deliberately injected bug in the handling of those faults.
@@ -352,6 +354,7 @@ impl Options {
             paused_purging: false,
             reads_rely_on_purging: false,
             disks_fail: seed % 5 == 2,
+            power_cuts_after_votes: false,
             storage_faults: false,
             storage_bug: None,
             long_absence,
@@ -667,9 +670,18 @@ impl Options {
         }
     }
 
+    /// Returns this run with the Raft keyspace, and with power cuts just after votes.
+    pub fn with_election_faults(self) -> Options {
+        Options {
+            strong: true,
+            power_cuts_after_votes: true,
+            ..self
+        }
+    }
+
     /// Returns whether this run can expose `fault`. For example, a lost promise needs a storm, a
     /// reused identity a restored disk, trust in the local clock correct peers, and a read at a
-    /// deposed leader a partition.
+    /// deposed leader a storm or an outage.
     pub fn may_show(&self, fault: Fault) -> bool {
         match fault {
             Fault::PromiseNotPersisted => self.is_stormy(),
@@ -677,10 +689,12 @@ impl Options {
                 self.upheaval == Some(MembershipFault::OldDisk) || self.rollback.is_some()
             }
             Fault::ReapDespiteHints => self.long_absence,
+            Fault::ForcedOwnerVotes => self.upheaval.is_some(),
+            Fault::ActOnOldReady => self.is_delayed(),
             Fault::OwnClockAlone => self.lone_clock,
             Fault::FirstClockTrusted => self.lone_clock && self.strong,
             Fault::ReadyByGossip => self.outages,
-            Fault::ReadWithoutBarrier => self.strong && self.is_stormy(),
+            Fault::ReadWithoutBarrier => self.strong && (self.is_stormy() || self.outages),
             Fault::VoteNotSynced | Fault::EntryNotSynced => {
                 self.strong && !self.volatile && self.landing != Batching::Synced
             }

@@ -16,6 +16,7 @@
 //! - `network`: message delivery and gossip
 //! - `batching`: the timing of disk writes
 //! - `nemesis`, `disks`, `outages`: random faults, disk faults and long faults
+//! - `elections`: power cuts just after a Raft vote
 //! - `slow_nodes`: a distant node, and the reads that must not wait for it
 //! - `rollbacks`: restarts on older copies of the data directories
 //! - `splits`, `zones`: long network partitions; the loss of a zone
@@ -48,6 +49,7 @@ mod departures;
 mod deposed;
 mod discovery;
 mod disks;
+mod elections;
 mod exemptions;
 mod fault_overlap;
 mod isolation;
@@ -193,6 +195,10 @@ enum SimEvent {
     /// A gossip round between all nodes.
     Gossip,
     Start {
+        node: usize,
+    },
+    /// A node that has just voted loses power.
+    PowerCutAfterVote {
         node: usize,
     },
     /// A node probes its seeds.
@@ -833,6 +839,7 @@ impl World {
             SimEvent::Storage(event) => self.storage_event(event),
             SimEvent::DiskWorks { node } => self.restore_disk(node),
             SimEvent::Start { node } => self.start(node),
+            SimEvent::PowerCutAfterVote { node } => self.cut_power_after_vote(node),
             SimEvent::Discover { node, boot } => self.discover(node, boot),
             SimEvent::Resume { node } => self.resume(node),
             SimEvent::OwnKey { node, number } => self.own_key(node, number),

@@ -190,6 +190,11 @@ fn every_known_fault_of_two_sites_is_caught() {
 }
 
 #[test]
+fn runs_with_power_cuts_after_votes_satisfy_the_invariants() {
+    assert_invariants_hold((0..32).map(|seed| Options::of_seed(seed).with_election_faults()));
+}
+
+#[test]
 fn runs_with_rollbacks_satisfy_the_invariants() {
     assert_invariants_hold((0..8).map(|seed| Options::of_seed(seed).with_rollbacks()));
 }
@@ -263,6 +268,12 @@ fn last_seen(fault: Fault) -> u64 {
         Fault::NumberReused => 3,
         Fault::EntryNotSynced => 112,
         Fault::NoStones => 23,
+        Fault::ResumeByCursorAlone => 20,
+        Fault::ForcedOwnerVotes => 7,
+        Fault::DriftCheckOnMerges => 11,
+        Fault::ActOnOldReady => 222,
+        Fault::PromiseNotPersisted => 1592,
+        Fault::ReadWithoutBarrier => 48,
         _ => 0,
     }
 }
@@ -271,7 +282,11 @@ fn last_seen(fault: Fault) -> u64 {
 fn caught(fault: Fault) -> Option<(u64, String)> {
     let seeds = std::iter::once(last_seen(fault)).chain(0..CAUGHT_WITHIN);
     let seeds = seeds.map(Options::of_seed).map(Options::in_format_1);
-    let runs = seeds.filter(|run| run.may_show(fault));
+    let runs = seeds.map(|run| match fault {
+        Fault::VoteNotSynced => run.with_election_faults(),
+        _ => run,
+    });
+    let runs = runs.filter(|run| run.may_show(fault));
     let mut violations = runs.filter_map(|run| {
         let seed = run.seed;
         let violation = World::new(Options { fault, ..run }).live().violation?;
@@ -372,7 +387,6 @@ fn broken_coverage_cursors_are_caught() {
 }
 
 #[test]
-#[ignore = "minutes of one core"]
 fn every_rare_fault_is_caught() {
     assert_caught(RARE_FAULTS);
 }

@@ -32,6 +32,7 @@
 //! | [`departed`] | 26: no element is consumed for a client that has gone |
 //! | [`replica_changes`] | 27: reads see acknowledged writes while n changes |
 //! | [`round_trips`] | 28: a node that cannot reach a majority stops reporting one |
+//! | `new_owners` | 29: a new owner serves only after its handoff or a catch-up |
 //! | [`last_copy`] | a node discards its store only if its groups keep a majority and a state |
 //! | [`one_cluster`] | nodes that list each other as seeds never serve as two clusters |
 //! | `change_log` | 30 to 34: readers and mirrors get exactly the committed changes |
@@ -45,6 +46,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rkv_groups::{Groups, ReplicaStatus};
+use rkv_kv::NodeCore;
 use rkv_messages::groups::GroupMessage;
 use rkv_messages::message::Message;
 use rkv_quorum::clock::Timestamp;
@@ -72,6 +74,7 @@ pub mod flushed;
 pub mod full;
 pub mod last_copy;
 pub mod linearizability;
+pub(crate) mod new_owners;
 pub mod no_lost_writes;
 pub mod one_cluster;
 pub mod one_leader;
@@ -124,6 +127,15 @@ impl Observer {
         self.keep("1 one ring", adopted.err());
         let rises = self.flushed.adopted(ring);
         self.keep("9 dead stays dead", rises.err());
+    }
+
+    /// Checks the replicas that a node has gained in a step of its ring driver.
+    pub(crate) fn check_new_owner(
+        &mut self,
+        before: &new_owners::UnownedReplicas,
+        node_core: &NodeCore,
+    ) {
+        self.keep("29 new owners", before.check(node_core).err());
     }
 
     /// Records and checks a ring state that a node persisted.

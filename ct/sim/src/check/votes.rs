@@ -5,10 +5,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rkv_messages::message::{Answer, Message, RequestId, Role, ServiceId, VnodeId};
+use rkv_quorum::Version;
 use rkv_ring::cluster::GossipState;
 use rkv_ring::{Incarnation, boot};
+use rkv_storage::{Space, StoreKey};
 use rkv_vnode::Phase;
+use rkv_vnode::replica_store::hint::Hint;
 
+use crate::check::no_lost_writes::store_key;
 use crate::history::{GetResult, History, Put};
 use crate::node::SimNode;
 
@@ -125,6 +129,18 @@ impl Votes {
             _ => Ok(()),
         }
     }
+}
+
+/// Returns whether a node still has a hint for `key` that lies below the flush watermark. A fallback
+/// votes with it as with any outdated hint, and the coordinator then discards the object.
+pub(crate) fn has_flushed_hint(nodes: &[SimNode], key: &str, watermark: u64) -> bool {
+    let hint_key = StoreKey::respace(&store_key(key), Space::Hint);
+    let hinted_version = |node: &SimNode| {
+        let hint = Hint::decode(node.disk.entry(&hint_key)?)?;
+        Version::peek(&hint.entry?).ok()
+    };
+    let mut versions = nodes.iter().filter_map(hinted_version);
+    versions.any(|version| version.above(watermark).is_none())
 }
 
 /// Fails if a disk has the value of a put that was reported as not applied.

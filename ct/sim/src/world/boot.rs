@@ -20,6 +20,7 @@ use rkv_vnode::service::ping::Ping;
 use rkv_vnode::{BootKind, Fault, Host, Service, Settings};
 
 use super::{SimEvent, TICK_MS, World};
+use crate::check::new_owners::UnownedReplicas;
 use crate::check::no_lost_writes::has_kept_quorum_data;
 use crate::coverage::death_before;
 use crate::disk::Crash;
@@ -335,7 +336,9 @@ impl World {
             engine: &running.engine.clone(),
             mortal: &mortal,
         };
+        let unowned = UnownedReplicas::of(&running.engine);
         running.keeper.step(self.now(), event, &crashing);
+        self.observer.check_new_owner(&unowned, &running.engine);
         running
             .engine
             .join_gate()

@@ -12,6 +12,7 @@ use rkv_quorum::policy::{Defaults, GetOptions, PutOptions};
 use super::keyspaces::keyspace_with;
 use super::{SimEvent, World};
 use crate::check::no_lost_writes::keyspace_of;
+use crate::check::votes::has_flushed_hint;
 use crate::history::{Expired, GetResult, Put, ReadObject};
 use crate::node::WALL_START_MS;
 
@@ -189,6 +190,7 @@ impl World {
         let judge = running.map(|running| Arc::downgrade(&running.engine));
         let keyspace = keyspace_of(key);
         let floor = running.map(|running| running.engine.view().floors().of(keyspace));
+        let has_flushed_hint = floor.is_some_and(|it| has_flushed_hint(&self.nodes, key, it));
         let relies_on_purging = self.options.reads_rely_on_purging;
         let done = Box::new(move |result: Result<_, KvError>| {
             let at = clock.load(Ordering::Relaxed);
@@ -213,7 +215,7 @@ impl World {
             }
             let got = match GetResult::of(result) {
                 // The outcome omits a flushed tombstone with which a fallback voted.
-                GetResult::TooFew(_) if was_flushed => GetResult::VotesOmitted,
+                GetResult::TooFew(_) if was_flushed || has_flushed_hint => GetResult::VotesOmitted,
                 got => got,
             };
             history.lock().get_ends(number, at, got, saw);

@@ -216,9 +216,11 @@ impl World {
             Effect::DropRange(from, to) => disk.drop_range(from, to, Box::new(|_| {})),
             Effect::Send { to, message, body } => {
                 self.observer.groups_say(&message);
+                let effects = running.wishes.clone();
+                self.plan_power_cut_after_vote(node, &message);
                 let message = Box::new(message);
                 let message = Message::Raft { message, body };
-                running.wishes.lock().push(NodeEffect::Send(to, message));
+                effects.lock().push(NodeEffect::Send(to, message));
             }
             Effect::Answer { ask, result } if ask.0 >= FIRST_ID => match &self.site {
                 Some(site) => site.complete(ask.0, result),
