@@ -344,20 +344,34 @@ async fn check_shard_limit(http: &Http, name: &str, settings: &Settings) -> Resu
     let max_shards = after.map(|all| all.0.get(&number).map_or(1, |after| after.policy.most()));
     let cluster_report = ClusterReport::take(http).await?;
     let shards = cluster_report.shards_of(number, keyspace);
-    let excess = shards
-        .len()
-        .saturating_sub(max_shards.unwrap_or(usize::MAX));
-    let bytes = |strong: &ShardStatus<'_>| Some(strong.leader?.2.usage?.bytes);
-    let is_small =
-        |strong: &&ShardStatus<'_>| bytes(strong).is_some_and(|it| it <= MAX_MERGE_BYTES);
-    if shards.iter().skip(1).filter(is_small).count() < excess {
-        let reason = format!(
-            "{excess} of {} shards would have to be merged, but too few are known to hold at most \
-             {} MiB: delete keys first",
-            shards.len(),
+    let size = |shard: &ShardStatus<'_>| Some(shard.leader?.2.usage?.bytes);
+    let sizes = Vec::from_iter(shards.iter().map(size));
+    check_merges(&sizes, max_shards.unwrap_or(usize::MAX))
+}
+
+/// Fails unless shards with these sizes in bytes can be merged into `max_shards`. A size is `None`
+/// until the shard has a leader that has measured it.
+fn check_merges(sizes: &[Option<u64>], max_shards: usize) -> Result<(), ApiError> {
+    let (total, excess) = (sizes.len(), sizes.len().saturating_sub(max_shards));
+    // A shard is merged into its predecessor, so the size of the first does not matter.
+    let candidates = sizes.iter().skip(1);
+    let unknown = candidates.clone().filter(|size| size.is_none()).count();
+    let is_small = |size: &&u64| **size <= MAX_MERGE_BYTES;
+    let small = candidates.flatten().filter(is_small).count();
+    if small + unknown < excess {
+        let why = format!(
+            "{excess} of {total} shards would have to be merged, but too few hold at most {} MiB: \
+             delete keys first",
             MAX_MERGE_BYTES >> 20
         );
-        return Err(AdminError::BadProperty { why: reason }.into());
+        return Err(AdminError::BadProperty { why }.into());
+    }
+    if small < excess {
+        let message = format!(
+            "{excess} of {total} shards would have to be merged, but no leader has reported the \
+             size of {unknown} of them: retry, and see `rkv status` if this persists"
+        );
+        return Err(ApiError::busy("unavailable", message));
     }
     Ok(())
 }
@@ -417,6 +431,21 @@ pub(crate) async fn apply_change(
 mod tests {
     use super::super::report::fixture::{cluster, healthy_report, json};
     use super::*;
+
+    #[test]
+    fn unknown_shard_size_is_transient_and_only_large_shards_reject_a_limit() {
+        let (small, large) = (Some(MAX_MERGE_BYTES), Some(MAX_MERGE_BYTES + 1));
+        let check = |sizes: [Option<u64>; 3], max_shards| {
+            check_merges(&sizes, max_shards).map_err(|error| error.is_transient())
+        };
+        let (transient, permanent) = (Err(true), Err(false));
+        assert_eq!(check([small, None, small], 1), transient);
+        assert_eq!(check([small, None, large], 2), transient);
+        assert_eq!(check([small, None, large], 1), permanent);
+        assert_eq!(check([large, small, small], 1), Ok(()));
+        assert_eq!(check([None, None, small], 2), Ok(()));
+        assert_eq!(check([None, None, large], 3), Ok(()));
+    }
 
     #[test]
     fn key_count_is_unknown_if_a_partition_has_no_reachable_replica() {
