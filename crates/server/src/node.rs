@@ -499,6 +499,25 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn kill_waits_for_a_write_of_the_identity() {
+        let dir = tempfile::tempdir().unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let peer = listener.local_addr().unwrap().to_string();
+        let settings = Settings::in_memory("node1".into(), dir.path().to_owned(), peer);
+        let node = Node::start(&settings, listener, FaultSwitches::default())
+            .await
+            .unwrap();
+        let pending_write = node.components.identity.clone();
+        let mut kill = std::pin::pin!(node.kill());
+        let early = tokio::time::timeout(Duration::from_millis(500), &mut kill).await;
+        assert!(early.is_err(), "returned while the directory was locked");
+
+        drop(pending_write);
+        kill.await.unwrap();
+        crate::data_dir::identity::Identity::open(dir.path(), &settings.name).unwrap();
+    }
+
+    #[tokio::test]
     async fn broken_reports_a_failed_component_and_nothing_else() {
         let dir = tempfile::tempdir().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

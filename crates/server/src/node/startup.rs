@@ -53,6 +53,8 @@ const ANTI_ENTROPY_MS: u64 = 10_000;
 const VOID_AFTER_MS: u64 = 10_000;
 /// How long startup waits for the previous run in this process to close its engine.
 const ENGINE_CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long shutdown waits for a write of the identity file.
+const IDENTITY_WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long shutdown waits for the ring driver to finish saving a ring.
 pub(crate) const RING_DRIVER_EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -112,7 +114,24 @@ impl Components {
             std::thread::sleep(TICK);
         }
         drop(self.store);
-        drop(self.identity);
+        unlock_data_dir(self.identity);
+    }
+}
+
+/// Releases the directory lock once no other thread shares `identity`. Aborting the membership task
+/// does not cancel its blocking write, which must finish before another node opens the directory.
+fn unlock_data_dir(identity: Arc<Mutex<Identity>>) {
+    let until = Instant::now() + stall_factor::scale(IDENTITY_WRITE_TIMEOUT);
+    while Arc::strong_count(&identity) > 1 {
+        if Instant::now() > until {
+            tracing::warn!(
+                target: LOG_TARGET,
+                "timed out waiting for a write of the identity; the data directory stays locked \
+                 until it finishes"
+            );
+            return;
+        }
+        std::thread::sleep(TICK);
     }
 }
 
