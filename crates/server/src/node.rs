@@ -445,7 +445,8 @@ impl Node {
     }
 
     /// Stops immediately, like a crash: peers are not notified and no work is completed. Afterwards
-    /// the addresses and the data directory are free, so tests can restart the node.
+    /// the addresses and the data directory are free, so tests can restart the node. If the disk
+    /// hangs, the directory can stay locked until the pending write finishes.
     pub async fn kill(self) -> anyhow::Result<()> {
         let components = self.stop_tasks().await?;
         components.transport.abort().await;
@@ -479,6 +480,15 @@ mod tests {
     use super::*;
     use crate::node::startup::RING_DRIVER_EXIT_TIMEOUT;
 
+    async fn start_in_memory(dir: &std::path::Path) -> Node {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let peer = listener.local_addr().unwrap().to_string();
+        let settings = Settings::in_memory("node1".into(), dir.to_owned(), peer);
+        Node::start(&settings, listener, FaultSwitches::default())
+            .await
+            .unwrap()
+    }
+
     #[tokio::test]
     async fn restart_waits_for_the_killed_node_to_close_its_engine() {
         let dir = tempfile::tempdir().unwrap();
@@ -501,12 +511,7 @@ mod tests {
     #[tokio::test]
     async fn kill_waits_for_a_write_of_the_identity() {
         let dir = tempfile::tempdir().unwrap();
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let peer = listener.local_addr().unwrap().to_string();
-        let settings = Settings::in_memory("node1".into(), dir.path().to_owned(), peer);
-        let node = Node::start(&settings, listener, FaultSwitches::default())
-            .await
-            .unwrap();
+        let node = start_in_memory(dir.path()).await;
         let pending_write = node.components.identity.clone();
         let mut kill = std::pin::pin!(node.kill());
         let early = tokio::time::timeout(Duration::from_millis(500), &mut kill).await;
@@ -514,18 +519,13 @@ mod tests {
 
         drop(pending_write);
         kill.await.unwrap();
-        crate::data_dir::identity::Identity::open(dir.path(), &settings.name).unwrap();
+        crate::data_dir::identity::Identity::open(dir.path(), &"node1".into()).unwrap();
     }
 
     #[tokio::test]
     async fn broken_reports_a_failed_component_and_nothing_else() {
         let dir = tempfile::tempdir().unwrap();
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let peer = listener.local_addr().unwrap().to_string();
-        let settings = Settings::in_memory("node1".into(), dir.path().to_owned(), peer);
-        let node = Node::start(&settings, listener, FaultSwitches::default())
-            .await
-            .unwrap();
+        let node = start_in_memory(dir.path()).await;
         let whole = tokio::time::timeout(2 * HEALTH_CHECK_INTERVAL, node.broken()).await;
         assert!(
             whole.is_err(),
@@ -541,12 +541,7 @@ mod tests {
     #[ignore = "system tier: bounds the wall time"]
     async fn clean_shutdown_does_not_wait_for_a_timeout() {
         let dir = tempfile::tempdir().unwrap();
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let peer = listener.local_addr().unwrap().to_string();
-        let settings = Settings::in_memory("node1".into(), dir.path().to_owned(), peer);
-        let node = Node::start(&settings, listener, FaultSwitches::default())
-            .await
-            .unwrap();
+        let node = start_in_memory(dir.path()).await;
         let begun = std::time::Instant::now();
         node.close().await.unwrap();
         assert!(
