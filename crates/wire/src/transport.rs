@@ -75,6 +75,13 @@ pub trait Handler: Send + Sync + 'static {
         let _ = name;
     }
 
+    /// Called before [`Handler::appeared`] when `peer` has accepted a connection to `address`.
+    /// Unlike an advertised address, this proves which process listens there.
+    #[doc(hidden)]
+    fn dialled(&self, address: &str, peer: &PeerInfo) {
+        let _ = (address, peer);
+    }
+
     /// Called when `peer` has completed a handshake.
     fn appeared(&self, peer: &PeerInfo) {
         let _ = peer;

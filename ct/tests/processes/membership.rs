@@ -204,6 +204,23 @@ fn every_membership_change_follows_its_plan_and_keeps_all_keys() -> Result<()> {
 }
 
 #[test]
+fn wiped_member_rejoins_before_gossip_has_detected_its_failure() -> Result<()> {
+    let mut cluster = Processes::cluster(3, "fjall")?;
+    set_all(&mut cluster.nodes[0].redis()?, entries(0..100))?;
+    // The peers are paused during the restart, so that none of their connections is refused.
+    let (wiped, peers) = cluster.nodes.split_last_mut().context("no nodes")?;
+    peers.iter().try_for_each(Node::pause)?;
+    wiped.kill()?;
+    wiped.wipe()?;
+    wiped.start()?;
+    peers.iter().try_for_each(Node::resume)?;
+
+    wiped.cli(&["cluster", "join", &peer(&peers[0])])?;
+    commit(&cluster)?;
+    expect_all(&mut cluster.nodes[2].redis()?, entries(0..100))
+}
+
+#[test]
 fn cancel_stops_transfers_in_progress_and_keeps_all_keys() -> Result<()> {
     let slow = [("RKV_TRANSFERS__BYTES_PER_S", "20000")];
     let mut cluster = Processes::start_with(3, "fjall", "batch", &slow)?;

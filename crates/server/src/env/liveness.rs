@@ -3,6 +3,7 @@
 //! Gossip suspects a node only after a period of silence, whereas a refused connection is
 //! conclusive at once. The node then counts as down until it connects again or gossip reports a
 //! change. For a member that gossip has not reported on yet, only a refused connection counts.
+//! Finding another incarnation at a member's address is equivalent to a refused connection.
 //!
 //! A node and a process on a clone of its data directory share one identity, and the clone looks
 //! like a later boot. It is held back while the original is up, unless it uses the same address,

@@ -212,6 +212,28 @@ impl Handler for Inbox {
         });
     }
 
+    /// Marks a member as down if another incarnation has taken its address. That can happen before
+    /// any connection is refused.
+    fn dialled(&self, address: &str, peer: &PeerInfo) {
+        let Some(node_core) = self.node_core.upgrade() else {
+            return;
+        };
+        let view = node_core.view();
+        let is_replaced = view.ring().members.get(&peer.name).is_some_and(|member| {
+            member.addresses.peer == address && member.incarnation != peer.incarnation
+        });
+        // Gossip clears the mark when it reports the new incarnation, so it must not have done so.
+        if is_replaced && self.env.seed_state(peer).is_none() {
+            self.env.liveness.refused(&peer.name, |up| {
+                tracing::info!(
+                    target: "rkv_server::inbox",
+                    node = %peer.name, "is down: another incarnation listens at its address"
+                );
+                node_core.suspect(&peer.name, up);
+            });
+        }
+    }
+
     fn appeared(&self, peer: &PeerInfo) {
         let node_core = self.node_core.upgrade();
         let is_another = |node_core: &Arc<NodeCore>| {

@@ -97,8 +97,10 @@ impl Link {
                 }
                 self.queue.woken().await;
             }
-            let undelivered = match self.dial(&config).await {
+            let address = self.queue.address();
+            let undelivered = match self.dial(&config, &address).await {
                 Ok(established) => {
+                    handler.dialled(&address, &established.peer);
                     handler.appeared(&established.peer);
                     let since = Instant::now();
                     let undelivered = self.run_connection(established, &config, &handler).await;
@@ -123,12 +125,12 @@ impl Link {
         }
     }
 
-    async fn dial(&self, config: &TcpConfig) -> Result<Established, ConnectError> {
+    async fn dial(&self, config: &TcpConfig, address: &str) -> Result<Established, ConnectError> {
         if config.faults.drops(&self.name) {
             sleep(config.timings.connect).await;
             return Err(ConnectError::Timeout(config.timings.connect));
         }
-        let established = dial(config, &self.queue.address(), self.purpose).await?;
+        let established = dial(config, address, self.purpose).await?;
         let peer = &established.peer;
         match peer.name == self.name || peer.life() == self.name {
             true => Ok(established),
