@@ -27,6 +27,8 @@
 //! - `flush`: writes the tables of level 0. `writeback` spreads out the syncs of new files.
 //! - `compaction`: the background threads. `partial_files` cleans up after an aborted compaction.
 //! - `reclaim`: full compactions. `stepwise` and `blobs` have their steps for a disk with little room.
+//! - `bisect`: cuts a table that is too wide for any step.
+//! - `table_builder`, `version`: write a replacement for a table, and exchange it in the open tree.
 //! - `filter`: the compaction filter, which drops discarded entries.
 //! - `garbage`: decides when a full compaction is worth its cost.
 //! - `bursts`: decides which compactions can wait during a burst of writes.
@@ -35,6 +37,7 @@
 //! - `span`: range reads that pass a bounded number of tombstones.
 //! - `repair`, `scrub`: remove corruption, and search for it. `pinned` restores metadata.
 
+mod bisect;
 mod blobs;
 mod bursts;
 mod compaction;
@@ -54,7 +57,9 @@ mod space;
 mod span;
 mod stepwise;
 mod suspects;
+mod table_builder;
 mod tree;
+mod version;
 pub(crate) mod view;
 mod writeback;
 

@@ -49,7 +49,7 @@ fn to_entry((key, value): Write<'_>, seqno: SeqNo) -> lsm_tree::Result<InternalV
 
 /// The write path of a tree.
 pub(super) struct TreeWriter {
-    tree: Arc<Tree>,
+    pub(super) tree: Arc<Tree>,
     memtable_bytes: u64,
     /// Held while the memtable is written or flushed.
     writing: Mutex<()>,

@@ -1,5 +1,6 @@
 //! Tests a tree on a small simulated disk.
 
+use lsm_tree::compaction::MoveDown;
 use rkv_testkit::eventually;
 
 use super::flush::tests::ingest;
@@ -177,6 +178,44 @@ fn whole_segments_of_compressible_values_fit_a_full_disk() {
     filled.lsm.compact().unwrap();
     assert!(filled.freed_percent() >= 20);
     filled.check(Some(&value));
+}
+
+/// Level 5 is too large to copy, and each of its tables overlaps too much of level 6 to be merged.
+#[test]
+fn sparse_level_that_exceeds_the_free_space_is_merged() {
+    let dir = temp_dir();
+    let (disk, path) = (Disk::mount(dir.path(), DISK_BYTES), dir.path().join("lsm"));
+    let mut lsm = Lsm::create(&path, MemoryLimits::default()).unwrap();
+    compact_inline(&mut lsm);
+    let entry = |n| (key(1, n), Some(noise(n, SMALL)));
+    let old: Vec<_> = (100..12_000).map(entry).collect();
+    let change = |n| match n % 5 {
+        0 => (key(1, n), None),
+        1 => (key(1, n), Some(noise(!n, LARGE))),
+        _ => (key(1, n), Some(noise(!n, SMALL))),
+    };
+    let new: Vec<_> = (0..12_100).step_by(6).map(change).collect();
+    ingest(&lsm, &old).unwrap();
+    lsm.compactor.run(MoveDown(0, 6)).unwrap();
+    for table in new.chunks(new.len().div_ceil(6)) {
+        let op = |(key, value)| match value {
+            Some(value) => Op::Put(key, value),
+            None => Op::Delete(key),
+        };
+        apply(&lsm, table.iter().cloned().map(op));
+        lsm.sync().unwrap();
+        lsm.compactor.run(MoveDown(0, 5)).unwrap();
+    }
+    (disk.foreign_bytes).store(disk.free() - (3 << 19), Ordering::Relaxed);
+
+    lsm.compact().unwrap();
+    assert_eq!(lsm.compactor.level_bytes(0..6), 0);
+    assert!(disk.least_free.load(Ordering::Relaxed) > 0);
+    drop(lsm);
+    let lsm = Lsm::open(&path, MemoryLimits::default()).unwrap();
+    let latest = std::collections::BTreeMap::from_iter(old.into_iter().chain(new));
+    let expected = (latest.into_iter()).filter_map(|(key, value)| Some((key, value?)));
+    assert!(lsm.scan(&[], &[0xff; 9]).map(Result::unwrap).eq(expected));
 }
 
 #[test]

@@ -39,6 +39,6 @@ impl Published {
     }
 }
 
-fn table_path(tree: &AnyTree, id: TableId) -> PathBuf {
+pub(super) fn table_path(tree: &AnyTree, id: TableId) -> PathBuf {
     tree.tree_config().path.join(TABLES).join(id.to_string())
 }

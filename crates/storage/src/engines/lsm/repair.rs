@@ -9,14 +9,12 @@
 //! none of them reverts to an older value. Reads and writes continue meanwhile.
 //!
 //! - `table`, `blob`: replace one file. `blob_format` has the records of a blob file.
-//! - `version`: exchanges a table in the open tree.
 //! - `retry`: repeats a compaction after the repair of its input.
 
 mod blob;
 mod blob_format;
 mod retry;
 mod table;
-mod version;
 
 use std::io;
 use std::ops::Range;

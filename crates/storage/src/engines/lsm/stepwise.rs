@@ -10,9 +10,7 @@
 //! ```
 //!
 //! *Markers* are tombstones of keys that do not exist. They make level 5 cover all of level 6, and
-//! cut it into narrow tables even if it has few entries. The last merge drops them.
-
-use std::ops::ControlFlow;
+//! the steps drop them. A table that is still too wide for a step is cut in two (`bisect`).
 
 use lsm_tree::compaction::{Leveled, MoveDown, PullDown};
 use lsm_tree::{AbstractTree as _, InternalValue, KeyRange, Table};
@@ -24,8 +22,12 @@ use crate::error::Error;
 /// The level that is split into narrow tables.
 const SPLIT_LEVEL: u8 = LAST_LEVEL - 1;
 
-/// Size of a data block. A marker of this length ends its block, after which a table can end.
-const BLOCK_BYTES: usize = 4_096;
+/// A marker starts with at most this many bytes of a key.
+const MAX_MARKER_BYTES: usize = 4_096;
+
+/// A split has at most one table for this much room. Each takes disk blocks however small it is, and
+/// so does its table of markers.
+const ROOM_PER_SPLIT_TABLE: u64 = 64 << 10;
 
 /// A step rewrites about this many tables of the last level, if there is room for four times that.
 const STEP_TABLES: u64 = 16;
@@ -35,13 +37,6 @@ const MAX_STEPS: u64 = 512;
 
 /// The leveled strategy rejects steps above 50 times the target size of a table.
 const MAX_STEP_TARGETS: u64 = 32;
-
-/// Number of splits in one merge. Later ones take up the tables that were still too wide.
-const MAX_ROUNDS: usize = 4;
-
-/// Prefixes that sort before and after all keys of the store.
-const BELOW_ALL: [u8; 8] = [0; 8];
-const ABOVE_ALL: [u8; 8] = [0xff; 8];
 
 /// Returns a strategy that compacts the lowest level above the last one, however small it is.
 fn push_lowest(target_bytes: u64) -> Leveled {
@@ -57,53 +52,34 @@ fn push_highest(target_bytes: u64) -> Leveled {
     leveled.with_table_target_size(target_bytes)
 }
 
-/// Returns a marker of `suffix_bytes` that sorts closely after `key`.
-fn marker(key: &[u8], suffix_bytes: usize) -> Vec<u8> {
-    let mut marker = key[..key.len().min(BLOCK_BYTES)].to_vec();
-    marker.resize(marker.len() + suffix_bytes, 0);
-    marker
-}
-
-/// Divides `tables` into groups of about `step_bytes`, and returns markers for the ends of each.
-fn group_markers(tables: &[(KeyRange, u64)], step_bytes: u64) -> Vec<Vec<Vec<u8>>> {
+/// Divides `tables` into groups of about `group_bytes`, and returns a marker for each table.
+fn group_markers(tables: &[(KeyRange, u64)], group_bytes: u64) -> Vec<Vec<Vec<u8>>> {
     let all = KeyRange::aggregate(tables.iter().map(|(range, _)| range));
-    let (mut groups, mut first, mut bytes) = (Vec::new(), 0, 0);
-    for (at, (range, table_bytes)) in tables.iter().enumerate() {
+    let (mut groups, mut group, mut bytes) = (Vec::new(), Vec::new(), 0);
+    for (range, table_bytes) in tables {
+        let first = range.min();
+        let marker = [&first[..first.len().min(MAX_MARKER_BYTES)], &[0]].concat();
+        group.extend(all.contains_key(&marker).then_some(marker));
         bytes += table_bytes;
-        if bytes >= step_bytes || at + 1 == tables.len() {
-            let start = marker(tables[first].0.min(), 1);
-            let mut ends = vec![start, marker(range.min(), BLOCK_BYTES)];
-            ends.retain(|key| all.contains_key(key));
-            ends.sort();
-            groups.extend((!ends.is_empty()).then_some(ends));
-            (first, bytes) = (at + 1, 0);
+        if bytes >= group_bytes {
+            groups.push(std::mem::take(&mut group));
+            bytes = 0;
         }
     }
+    groups.push(group);
+    groups.retain(|group| !group.is_empty());
     groups
-}
-
-/// Returns markers under `prefix` that fill more than a table of `target_bytes`.
-fn edge_markers(prefix: &[u8], target_bytes: u64) -> Vec<Vec<u8>> {
-    let numbers = 0..target_bytes / BLOCK_BYTES as u64 + 3;
-    let numbered = |number: u64| marker(&[prefix, &number.to_be_bytes()].concat(), BLOCK_BYTES);
-    numbers.map(numbered).collect()
 }
 
 impl Compactor {
     /// Merges all tables into the last level. Fails with [`Error::Full`] if a step does not fit.
     pub(super) fn merge_in_steps(&self) -> Result<(), Error> {
-        for round in 0..MAX_ROUNDS {
-            self.shrink_upper_levels()?;
-            if !self.has_tables(LAST_LEVEL) {
-                return self.merge_at_once();
-            }
-            let result = self.split(round == 0).and_then(|it| self.take_steps(it));
-            self.release_lower_levels()?;
-            if result?.is_break() {
-                return Ok(());
-            }
+        self.shrink_upper_levels()?;
+        if !self.has_tables(LAST_LEVEL) {
+            return self.merge_at_once();
         }
-        Err(Error::Full)
+        let result = self.split().and_then(|it| self.take_steps(it));
+        self.release_lower_levels().and(result)
     }
 
     /// Returns the key ranges and sizes of the tables in `levels`.
@@ -128,8 +104,8 @@ impl Compactor {
         Err(Error::Full)
     }
 
-    /// Runs any one compaction that moves tables down and fits the disk. The caller must hold
-    /// `upper`.
+    /// Runs any one compaction that moves tables down and fits the disk, or else cuts a table so
+    /// that a later one does. The caller must hold `upper`.
     pub(super) fn push_any_level(&self) -> Result<(), Error> {
         let headroom = self.tree.headroom();
         let fits = |strategy: &Leveled| {
@@ -139,41 +115,29 @@ impl Compactor {
         let target_bytes = headroom.table_bytes();
         let highest = [1, 2, 4].map(|divisor| push_highest(target_bytes / divisor));
         let mut strategies = highest.into_iter().chain([push_lowest(target_bytes)]);
-        self.run(strategies.find(fits).ok_or(Error::Full)?)
+        match strategies.find(fits) {
+            Some(strategy) => self.run(strategy),
+            None => self.bisect_table(),
+        }
     }
 
     /// Rewrites all upper levels as narrow tables of [`SPLIT_LEVEL`], and takes over the lower
-    /// levels. Those tables overlap every table of the last level if `covers_all`. Returns the size
-    /// of a step.
-    fn split(&self, covers_all: bool) -> Result<u64, Error> {
+    /// levels. Returns the size of a step.
+    fn split(&self) -> Result<u64, Error> {
         let mut is_full_running = self.upper.lock();
         for level in (1..SPLIT_LEVEL).filter(|level| self.has_tables(*level)) {
             self.run(PullDown(level, self.level_below(level).min(SPLIT_LEVEL)))?;
         }
-        let upper = self.tables_in(0..LAST_LEVEL);
-        let mut last = self.tables_in(LAST_LEVEL..LAST_LEVEL + 1);
-        let range_of =
-            |tables: &[(KeyRange, u64)]| KeyRange::aggregate(tables.iter().map(|(range, _)| range));
-        let (upper_range, last_range) = (range_of(&upper), range_of(&last));
-        last.retain(|(range, _)| {
-            covers_all || (upper.iter()).any(|(above, _)| above.overlaps_with_key_range(range))
-        });
+        let last = self.tables_in(LAST_LEVEL..LAST_LEVEL + 1);
         let (headroom, sizes) = (self.tree.headroom(), last.iter().map(|(_, bytes)| *bytes));
+        let last_bytes: u64 = sizes.clone().sum();
         let step_bytes = (headroom.room() / 4)
             .min(STEP_TABLES * headroom.table_bytes())
-            .max(sizes.clone().sum::<u64>() / MAX_STEPS);
-        let mut markers = group_markers(&last, step_bytes);
+            .max(last_bytes / MAX_STEPS);
+        let max_tables = (headroom.room() / ROOM_PER_SPLIT_TABLE).max(1);
+        let markers = group_markers(&last, step_bytes.max(last_bytes / max_tables));
         // With fewer multiples of this size below it than it has tables, level 0 is compacted.
         let target_bytes = self.level_bytes(0..LAST_LEVEL) / markers.len().max(1) as u64 + 1;
-        // A step takes only tables within the range of the last level. A table of markers beyond
-        // that range moves there first, and so extends it.
-        let has_room = target_bytes <= headroom.room() / 16;
-        if has_room && !upper.is_empty() && upper_range.min() < last_range.min() {
-            markers.push(edge_markers(&BELOW_ALL, target_bytes));
-        }
-        if has_room && upper_range.max() > last_range.max() {
-            markers.push(edge_markers(&ABOVE_ALL, target_bytes));
-        }
         self.add_markers(markers)?;
         self.run(push_highest(target_bytes))?;
         *is_full_running = true;
@@ -186,9 +150,9 @@ impl Compactor {
         self.tree.check()?;
         let add = || -> lsm_tree::Result<()> {
             let (mut tables, mut previous) = (Vec::new(), Vec::new());
-            let mut groups = groups;
-            groups.sort();
             for mut keys in groups {
+                // Truncated keys can yield equal markers.
+                keys.dedup();
                 // The tables form one run, so they must not overlap.
                 keys.retain(|key| *key > previous && self.tree.size_of(key).is_none());
                 previous = keys.last().cloned().unwrap_or(previous);
@@ -203,25 +167,37 @@ impl Compactor {
         add().map_err(|error| self.tree.fail(&convert(error)))
     }
 
-    /// Merges the tables of [`SPLIT_LEVEL`] into the last level, the cheapest first. Breaks if none
-    /// is left, and continues if the remaining ones need another split.
-    fn take_steps(&self, step_bytes: u64) -> Result<ControlFlow<()>, Error> {
-        let target_bytes = (self.tree.headroom().table_bytes()).max(step_bytes / MAX_STEP_TARGETS);
-        // The strategy may also move new tables from level 0.
-        for _ in 0..4 * MAX_STEPS {
-            if !self.has_tables(SPLIT_LEVEL) {
-                return Ok(ControlFlow::Break(()));
-            }
-            let result = match self.has_tables(LAST_LEVEL) {
-                true if self.input_bytes(&push_lowest(target_bytes)).is_none() => break,
-                true => self.run(push_lowest(target_bytes)),
-                false => self.run(MoveDown(SPLIT_LEVEL, LAST_LEVEL)),
-            };
-            match result {
-                Err(Error::Full) => break,
-                result => result?,
+    /// Merges the tables of [`SPLIT_LEVEL`] into the last level, the cheapest first.
+    fn take_steps(&self, step_bytes: u64) -> Result<(), Error> {
+        // Cuts count too, and the strategy may also move new tables from level 0.
+        for _ in 0..4 * (MAX_STEPS + self.tree.table_count() as u64) {
+            match (self.has_tables(SPLIT_LEVEL), self.has_tables(LAST_LEVEL)) {
+                (false, _) => return Ok(()),
+                (true, false) => self.run(MoveDown(SPLIT_LEVEL, LAST_LEVEL))?,
+                (true, true) => self.take_step(step_bytes)?,
             }
         }
-        Ok(ControlFlow::Continue(()))
+        Err(Error::Full)
+    }
+
+    /// Merges or cuts one table. Prefers the cut if the merge far exceeds `step_bytes`.
+    fn take_step(&self, step_bytes: u64) -> Result<(), Error> {
+        let headroom = self.tree.headroom();
+        let strategy = push_lowest(headroom.table_bytes().max(step_bytes / MAX_STEP_TARGETS));
+        let merge = || self.run(strategy.clone());
+        let cut = || {
+            let _upper = self.upper.lock();
+            self.bisect_table()
+        };
+        // The strategy skips tables that are very wide, or extend beyond the last level.
+        let Some(bytes) = self.input_bytes(&strategy) else {
+            return cut();
+        };
+        let is_narrow = bytes <= headroom.room().min(2 * step_bytes);
+        match if is_narrow { merge() } else { cut() } {
+            Err(Error::Full) if is_narrow => cut(),
+            Err(Error::Full) => merge(),
+            result => result,
+        }
     }
 }

@@ -19,12 +19,12 @@ use lsm_tree::coding::Encode;
 use lsm_tree::{AbstractTree as _, BlobFile, InternalValue, SeqNo, Table};
 
 use super::blob_format::{Footer, HEADER_BYTES, Record, read_footer};
-use super::version::Scratch;
 use super::{Obstacle, Repair};
 use crate::disk::files::sync_dir;
 use crate::engines::lsm::BLOBS;
 use crate::engines::lsm::files::{Pointer, TreeFile};
 use crate::engines::lsm::read::{Merged, contain};
+use crate::engines::lsm::version::Scratch;
 use crate::key_encoding::after;
 
 /// The key of a record that fills a gap. A relocation skips it, as it sorts before all others.

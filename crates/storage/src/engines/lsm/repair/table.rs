@@ -15,18 +15,17 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use lsm_tree::blob_tree::{FragmentationEntry, FragmentationMap};
 use lsm_tree::coding::Decode;
-use lsm_tree::config::BloomConstructionPolicy;
 use lsm_tree::mvcc_stream::MvccStream;
 use lsm_tree::table::block::decoder::ParsedItem;
 use lsm_tree::table::block::{BlockType, Header};
-use lsm_tree::table::writer::LinkedFile;
-use lsm_tree::table::{Block, BlockOffset, DataBlock, IndexBlock, KeyedBlockHandle, Writer};
+use lsm_tree::table::{Block, BlockOffset, DataBlock, IndexBlock, KeyedBlockHandle};
 use lsm_tree::{AbstractTree as _, InternalValue, Table, UserKey};
 
 use super::{Obstacle, Repair};
 use crate::engines::lsm::files::Pointer;
+use crate::engines::lsm::partial_files::table_path;
 use crate::engines::lsm::read::{Merged, contain, get_in};
-use crate::engines::lsm::{FILTER_BITS_PER_KEY, TABLES};
+use crate::engines::lsm::table_builder::TableBuilder;
 use crate::key_encoding::after;
 
 /// The table that is being written.
@@ -36,50 +35,24 @@ struct Replacement<'a> {
     /// The tables that a read consults before and after the damaged one.
     newer: Vec<Table>,
     older: Merged,
-    writer: Writer,
-    links: BTreeMap<u64, LinkedFile>,
+    writer: TableBuilder,
     lost: Vec<Range<Bytes>>,
 }
 
 impl Repair<'_> {
     /// Returns the number of lost ranges.
     pub(super) fn replace_table(&self, damaged: &Table) -> Result<usize, Obstacle> {
-        let (tree, meta) = (&self.tree.inner, &damaged.metadata);
-        let id = tree.get_next_table_id();
-        let path = self.tree.dir.join(TABLES).join(id.to_string());
+        let id = self.tree.get_next_table_id();
         let write = || -> Result<_, Obstacle> {
-            let writer = Writer::new(path.clone(), id, 0)?
-                .use_data_block_compression(meta.data_block_compression)
-                .use_index_block_compression(meta.index_block_compression)
-                .use_bloom_policy(BloomConstructionPolicy::BitsPerKey(FILTER_BITS_PER_KEY))
-                .use_partitioned_index()
-                .use_partitioned_filter();
+            let writer = TableBuilder::create(self.tree, id, damaged)?;
             let mut replacement = Replacement::new(self, damaged, writer);
             replacement.copy_blocks()?;
             let garbage = replacement.garbage()?;
-            for link in replacement.links.values() {
-                let (file, writer) = (link.blob_file_id, &mut replacement.writer);
-                writer.link_blob_file(file, link.len, link.bytes, link.on_disk_bytes);
-            }
-            let open = |(_, checksum)| {
-                let config = tree.tree_config();
-                let (cache, descriptors) = (config.cache.clone(), config.descriptor_table.clone());
-                Table::recover(
-                    path.clone(),
-                    checksum,
-                    0,
-                    tree.id(),
-                    cache,
-                    descriptors,
-                    false,
-                    false,
-                )
-            };
-            let table = replacement.writer.finish()?.map(open).transpose()?;
+            let table = replacement.writer.finish(self.tree)?;
             let lost = self.writer.pinned.uncovered(&replacement.lost);
             let removal = self.begin_removal(&lost)?;
             self.writer.restore_pinned(&replacement.lost)?;
-            self.exchange_table(damaged, table.as_ref(), garbage)?;
+            (self.writer).exchange_table(damaged, table.as_slice(), garbage)?;
             drop(removal);
             Ok(lost.len())
         };
@@ -88,7 +61,7 @@ impl Repair<'_> {
             Ok(_) => damaged.is_deleted.store(true, Ordering::Release),
             // The manifest of a failed tree may already list the new table.
             Err(_) if self.tree.check().is_err() => {}
-            Err(_) => drop(std::fs::remove_file(&path)),
+            Err(_) => drop(std::fs::remove_file(table_path(self.tree, id))),
         }
         result
     }
@@ -132,7 +105,7 @@ fn stored_bytes(header: &Header) -> u64 {
 }
 
 impl<'a> Replacement<'a> {
-    fn new(repair: &'a Repair<'a>, damaged: &'a Table, writer: Writer) -> Replacement<'a> {
+    fn new(repair: &'a Repair<'a>, damaged: &'a Table, writer: TableBuilder) -> Replacement<'a> {
         let mut tables = repair.tree.tables().into_iter();
         let newer = tables.by_ref().take_while(|it| it.id() != damaged.id());
         Replacement {
@@ -141,7 +114,6 @@ impl<'a> Replacement<'a> {
             newer: newer.collect(),
             older: Merged::new(tables.collect()),
             writer,
-            links: BTreeMap::new(),
             lost: Vec::new(),
         }
     }
@@ -205,15 +177,6 @@ impl<'a> Replacement<'a> {
             let tombstone = InternalValue::new_tombstone(key, entry.key.seqno);
             return Ok(self.writer.write(tombstone)?);
         }
-        let link = self.links.entry(pointer.file).or_insert(LinkedFile {
-            blob_file_id: pointer.file,
-            bytes: 0,
-            on_disk_bytes: 0,
-            len: 0,
-        });
-        link.len += 1;
-        link.bytes += u64::from(pointer.value_bytes);
-        link.on_disk_bytes += u64::from(pointer.stored_bytes);
         Ok(self.writer.write(entry)?)
     }
 
@@ -266,7 +229,7 @@ impl<'a> Replacement<'a> {
             return Ok(garbage);
         }
         for old in self.repair.source.links(self.damaged)?.unwrap_or_default() {
-            let kept = self.links.get(&old.blob_file_id);
+            let kept = self.writer.links.get(&old.blob_file_id);
             let (len, bytes, on_disk_bytes) =
                 kept.map_or((0, 0, 0), |it| (it.len, it.bytes, it.on_disk_bytes));
             let entry = FragmentationEntry::new(

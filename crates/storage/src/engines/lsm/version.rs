@@ -14,11 +14,9 @@ use lsm_tree::blob_tree::FragmentationMap;
 use lsm_tree::compaction::MoveDown;
 use lsm_tree::{AbstractTree as _, AnyTree, Config, KvSeparationOptions, Table};
 
-use super::Repair;
-use crate::engines::lsm::convert;
-use crate::error::Error;
+use super::flush::TreeWriter;
 
-/// A directory for the temporary files of a repair, which is deleted with this.
+/// A directory for the temporary files of a repair or an exchange, which is deleted with this.
 pub(super) struct Scratch(pub(super) PathBuf);
 
 impl Scratch {
@@ -38,24 +36,24 @@ impl Drop for Scratch {
     }
 }
 
-impl Repair<'_> {
+impl TreeWriter {
     /// Atomically replaces the table `old`, at its position among the levels. `garbage` has the
-    /// blobs that only `old` refers to. The caller must exclude compactions.
+    /// blobs that only `old` refers to. The caller must exclude compactions and repairs.
     pub(super) fn exchange_table(
         &self,
         old: &Table,
-        new: Option<&Table>,
+        new: &[Table],
         garbage: FragmentationMap,
-    ) -> Result<(), Error> {
-        let scratch = Scratch::create(&self.tree.dir).map_err(|error| Error::from_io(&error))?;
-        let _writing = self.writer.lock();
+    ) -> lsm_tree::Result<()> {
+        let scratch = Scratch::create(&self.tree.dir)?;
+        let _writing = self.lock();
         // Only a failed flush leaves a sealed memtable, which the new version would lack.
-        self.tree.check()?;
-        let builder = self.build(&scratch, old, new, garbage).map_err(convert)?;
+        self.tree.check().map_err(io::Error::other)?;
+        let builder = self.build(&scratch, old, new, garbage)?;
         let mut version = builder.get_version_history_lock().latest_version();
         version.active_memtable = self.tree.active_memtable();
         self.tree.get_version_history_lock().append_version(version);
-        self.tree.rewrite_manifest()
+        Ok(self.tree.rewrite_manifest().map_err(io::Error::other)?)
     }
 
     /// Returns a tree in `scratch` whose version is the desired one.
@@ -63,7 +61,7 @@ impl Repair<'_> {
         &self,
         scratch: &Scratch,
         old: &Table,
-        new: Option<&Table>,
+        new: &[Table],
         mut garbage: FragmentationMap,
     ) -> lsm_tree::Result<AnyTree> {
         let version = self.tree.current_version();
@@ -74,9 +72,9 @@ impl Repair<'_> {
             for run in level.iter().rev() {
                 let exchange = |table| match Table::id(table) == old.id() {
                     true => new,
-                    false => Some(table),
+                    false => std::slice::from_ref(table),
                 };
-                let tables: Vec<Table> = run.iter().filter_map(exchange).cloned().collect();
+                let tables: Vec<Table> = run.iter().flat_map(exchange).cloned().collect();
                 builder.register_tables(&tables, None, None, &[], 0)?;
                 if number > 0 {
                     builder.compact(Arc::new(MoveDown(0, number)), 0)?;
