@@ -23,6 +23,7 @@ pub mod placement;
 mod quota;
 mod zone_totals;
 
+pub(crate) use order::balance_positions;
 use quota::{Quotas, Zones};
 
 /// A member, as input to [`claim`].

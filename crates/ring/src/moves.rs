@@ -13,6 +13,14 @@
 //! position. It keeps its replica and receives all of the source's data, because the source may
 //! have acknowledged writes that it lacks.
 //!
+//! The order of a replica set is normally free. If a keyspace uses only the first positions
+//! ([`Ring::keeps_order`]), the last step is a series of *swaps* instead: handoffs after which the
+//! target has the source's position, and the source a later one of the target's.
+//!
+//! ```text
+//! a e d   --a>d-->   d e a
+//! ```
+//!
 //! **Guarantee:** Each partition has at most one handoff in progress, and positions change owner
 //! only through a completed handoff. Completing handoffs in any order leads to the target. The ring
 //! alone shows that a handoff was dropped or restarted: its entry is gone, or has a higher attempt
@@ -38,10 +46,29 @@ pub struct Transfer {
     pub to: NodeName,
 }
 
+/// Whether the owners of a partition may change positions without a handoff.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Order {
+    /// Requests use all positions, so the order does not affect quorums.
+    Free,
+    /// For every k, a node enters the first k positions only with the data of the node that it
+    /// displaces.
+    Kept,
+}
+
+impl Order {
+    fn of(ring: &Ring) -> Order {
+        match ring.keeps_order() {
+            true => Order::Kept,
+            false => Order::Free,
+        }
+    }
+}
+
 /// Replaces the ring's target with `target`, which has one replica set per partition.
 ///
-/// A replica set that only needs reordering is updated immediately. A handoff in progress is kept
-/// if the new target still requires it.
+/// A replica set that only needs reordering is updated immediately, unless the ring keeps its
+/// order. A handoff in progress is kept if the new target still requires it.
 pub fn set_target(ring: &mut Ring, target: Vec<ReplicaSet>) {
     assert_eq!(
         target.len(),
@@ -49,16 +76,19 @@ pub fn set_target(ring: &mut Ring, target: Vec<ReplicaSet>) {
         "a target has a row for each partition"
     );
     ring.next.clear();
+    let order = Order::of(ring);
     for (partition, target) in ring.partitions.partitions().zip(target) {
-        let row = &mut ring.rows[partition.index()];
-        if next_to(row, &target).is_none() {
-            *row = target;
+        let row = ring.row(partition);
+        let Some((position, to)) = next_step(ring, order, row, &target) else {
+            ring.rows[partition.index()] = target;
             ring.moves.remove(&partition);
             continue;
-        }
+        };
         if let Some(in_progress) = ring.moves.get(&partition) {
-            let is_wanted = lacks(row, &target, &in_progress.to) > 0;
-            if !is_wanted || lacks(&target, row, &in_progress.from) == 0 {
+            let is_next = usize::from(in_progress.place) == position && in_progress.to == to;
+            let is_wanted = lacks(row, &target, &in_progress.to) > 0
+                && lacks(&target, row, &in_progress.from) > 0;
+            if !is_next && !is_wanted {
                 ring.moves.remove(&partition);
             }
         }
@@ -116,7 +146,7 @@ pub fn begin_anew(ring: &mut Ring, node: &NodeName) {
 }
 
 /// Starts the next handoff in each partition that has a target and no handoff in progress. A
-/// replica set that only needs reordering takes the target's order. Idempotent.
+/// replica set that needs no handoff takes the target's order. Idempotent.
 pub fn start(ring: &mut Ring) {
     let waiting: Vec<Partition> = ring
         .next
@@ -124,16 +154,17 @@ pub fn start(ring: &mut Ring) {
         .filter(|p| !ring.moves.contains_key(p))
         .copied()
         .collect();
+    let order = Order::of(ring);
     for partition in waiting {
-        start_in(ring, partition);
+        start_in(ring, order, partition);
     }
 }
 
-fn start_in(ring: &mut Ring, partition: Partition) {
+fn start_in(ring: &mut Ring, order: Order, partition: Partition) {
     let Some(target) = ring.next.get(&partition) else {
         return;
     };
-    match next_step(ring, ring.row(partition), target) {
+    match next_step(ring, order, ring.row(partition), target) {
         Some((position, to)) => {
             let in_progress = Move {
                 place: position as u8,
@@ -158,6 +189,7 @@ pub fn complete(ring: &mut Ring, partition: Partition) -> bool {
         return false;
     };
     ring.completed.insert(partition, done.attempt);
+    let order = Order::of(ring);
     let row = &mut ring.rows[partition.index()];
     let position = usize::from(done.place);
     assert_eq!(
@@ -165,23 +197,57 @@ pub fn complete(ring: &mut Ring, partition: Partition) -> bool {
         "a handoff's source must own the position"
     );
     match ring.next.get(&partition) {
-        Some(target) => hand_over(row, target, position, &done.to),
+        Some(target) => hand_over(order, row, target, position, &done.to),
         None => row[position] = done.to,
     }
-    start_in(ring, partition);
+    start_in(ring, order, partition);
     true
 }
 
 /// Gives `position` to `to`, along with as many of the previous owner's other positions as
-/// `target` requires.
-fn hand_over(row: &mut ReplicaSet, target: &ReplicaSet, position: usize, to: &NodeName) {
+/// `target` requires. In a swap, the previous owner gets a later position of `to` in return.
+///
+/// **Invariant:** In the first k positions, for every k, only the source loses positions and only
+/// `to` gains them. Quorums of any n therefore still intersect, because `to` has the source's data.
+fn hand_over(
+    order: Order,
+    row: &mut ReplicaSet,
+    target: &ReplicaSet,
+    position: usize,
+    to: &NodeName,
+) {
     let from = row[position].clone();
     let limit = lacks(row, target, to).min(lacks(target, row, &from));
+    let swapped = (position + 1..row.len())
+        .filter(|&later| row[later] == *to)
+        .min_by_key(|&later| (target[later] != from, target[later] == *to));
     row[position] = to.clone();
-    let others = row.iter_mut().rev().filter(|node| **node == from);
-    for node in others.take(limit.saturating_sub(1)) {
-        *node = to.clone();
+    let others = row.iter_mut().zip(target).rev();
+    let others = others.filter(|(node, _)| **node == from);
+    match order {
+        Order::Free => others
+            .take(limit.saturating_sub(1))
+            .for_each(|(node, _)| node.clone_from(to)),
+        Order::Kept => others
+            .filter(|(_, wanted)| *wanted == to)
+            .for_each(|(node, _)| node.clone_from(to)),
     }
+    let is_needed = |&later: &usize| {
+        lacks(row, target, &from) > 0 || (order == Order::Kept && target[later] == from)
+    };
+    if let Some(later) = swapped.filter(is_needed) {
+        row[later] = from;
+    }
+}
+
+/// Returns the nodes of `target` in the order that needs no swap: each new owner of `row` has the
+/// position of the node whose replica it receives.
+pub(crate) fn inherited_order(ring: &Ring, row: &ReplicaSet, target: &ReplicaSet) -> ReplicaSet {
+    let mut row = row.clone();
+    while let Some((position, to)) = next_step(ring, Order::Free, &row, target) {
+        hand_over(Order::Free, &mut row, target, position, &to);
+    }
+    row
 }
 
 /// Abandons the current attempt of the handoff in `partition`, so that it is retried with a higher
@@ -197,14 +263,15 @@ pub fn cancel(ring: &mut Ring, partition: Partition) -> bool {
 
 /// Returns all transfers needed to reach the target, in execution order within each partition.
 pub fn transfers(ring: &Ring) -> Vec<Transfer> {
+    let order = Order::of(ring);
     let mut transfers = Vec::new();
     for (&partition, target) in &ring.next {
         let mut row = ring.row(partition).clone();
         let in_progress = ring.moves.get(&partition);
         let mut step = in_progress.map(|m| (usize::from(m.place), m.to.clone()));
-        while let Some((position, to)) = step.or_else(|| next_step(ring, &row, target)) {
+        while let Some((position, to)) = step.or_else(|| next_step(ring, order, &row, target)) {
             let from = row[position].clone();
-            hand_over(&mut row, target, position, &to);
+            hand_over(order, &mut row, target, position, &to);
             transfers.push(Transfer {
                 partition,
                 from,
@@ -227,14 +294,26 @@ pub fn goal(ring: &Ring) -> Vec<ReplicaSet> {
     ring.partitions.partitions().map(row).collect()
 }
 
-/// Returns the next position of `row` to hand off and its new owner, or `None` if every node has as
-/// many positions as in `target`.
+/// Returns the next position of `row` to hand off and its new owner, or `None` if `row` can
+/// become `target` without a handoff.
 ///
 /// Leaving nodes give up their positions first, then other nodes that are not in the target, then
 /// nodes with surplus positions. Ties go to the last position, so that the first replica changes as
 /// late as possible. Under placement by zones, a source whose zone can spare a replica precedes a
 /// leaving one, so that the replica set stays spread between its handoffs.
-fn next_step(ring: &Ring, row: &ReplicaSet, target: &ReplicaSet) -> Option<(usize, NodeName)> {
+///
+/// If the order is kept, a node prefers its own position in `target`. Once all nodes have a
+/// replica, the positions are corrected from first to last, so a swap never demotes its target.
+fn next_step(
+    ring: &Ring,
+    order: Order,
+    row: &ReplicaSet,
+    target: &ReplicaSet,
+) -> Option<(usize, NodeName)> {
+    if order == Order::Kept && target.iter().all(|node| row.contains(node)) {
+        let position = (0..row.len()).find(|&position| row[position] != target[position])?;
+        return Some((position, target[position].clone()));
+    }
     let to = next_to(row, target)?;
     let leaving = |node: &NodeName| {
         ring.members
@@ -252,6 +331,7 @@ fn next_step(ring: &Ring, row: &ReplicaSet, target: &ReplicaSet) -> Option<(usiz
                 target.contains(node),
                 (depletes_zone, leaves_zone),
                 !leaving(node),
+                order == Order::Kept && target[position] != *to,
                 Reverse(position),
             )
         })
@@ -361,6 +441,27 @@ mod tests {
     }
 
     #[test]
+    fn order_is_kept_by_swaps_if_a_keyspace_has_a_low_n() {
+        for (from, to, moves) in [
+            (&[0, 0, 0], &[1, 2, 0], "0:n0>n1 1:n0>n2"),
+            (&[0, 0, 0], &[1, 0, 1], "2:n0>n1"),
+            (&[0, 1, 2], &[0, 3, 2], "1:n1>n3"),
+            (&[0, 1, 2], &[3, 1, 0], "2:n2>n3 0:n0>n3"),
+            (&[0, 1, 2], &[2, 0, 1], "0:n0>n2 1:n1>n0"),
+            (&[0, 2, 1], &[0, 1, 0], "1:n2>n1 2:n1>n0"),
+            (&[0, 1, 0], &[1, 0, 1], "0:n0>n1"),
+        ] {
+            let mut ring = ring(6, 3);
+            ring.keyspaces.0.get_mut(&0).unwrap().properties.n = Some(1);
+            ring.rows.fill(row(from));
+            set_target(&mut ring, vec![row(to); 8]);
+            start(&mut ring);
+            assert_eq!(script(&mut ring), moves, "{from:?} to {to:?}");
+            assert_eq!(*ring.row(P), row(to));
+        }
+    }
+
+    #[test]
     fn leaving_nodes_hand_off_first() {
         let mut ring = ring(6, 3);
         ring.rows.fill(row(&[0, 1, 2]));
@@ -427,8 +528,10 @@ mod tests {
             rows in prop::collection::vec(any_row(), 8),
             targets in prop::collection::vec(prop::collection::vec(any_row(), 8), 1..4),
             picks in prop::collection::vec((0usize..8, 0u8..10), 0..60),
+            n in 2u8..=3,
         ) {
             let mut ring = ring(6, 3);
+            ring.keyspaces.0.get_mut(&0).unwrap().properties.n = Some(n);
             ring.rows = rows;
             let mut targets = targets.into_iter();
             let mut target = targets.next().unwrap();

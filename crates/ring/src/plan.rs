@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::change::{Change, Removed};
-use crate::claim::{Claimable, claim_with};
+use crate::claim::{Claimable, balance_positions, claim_with};
 pub use crate::error::AdminError;
 use crate::member::{Member, NodeName, Status};
 use crate::moves::{self, Transfer};
@@ -300,6 +300,10 @@ impl Outcome {
         let id = id(&ring.staged, &target);
         moves::evict(&mut proposed, &target, &replacements);
         let forced = Forced::of(ring, &proposed);
+        let target = match proposed.highest_low_n() {
+            Some(n) => with_few_swaps(&proposed, &target, n),
+            None => target,
+        };
         moves::set_target(&mut proposed, target);
         moves::start(&mut proposed);
         for change in &ring.staged {
@@ -422,6 +426,29 @@ fn target(ring: &Ring, replacements: &Replacements) -> Vec<ReplicaSet> {
             &holders,
         ),
     }
+}
+
+/// Reorders `target` for a ring in which each change of order costs a handoff. The owners keep or
+/// inherit their positions, except as needed to balance each of the first `n`.
+///
+/// A swap with a member that is down would wait for it, so balancing is left to a later commit.
+fn with_few_swaps(ring: &Ring, target: &[ReplicaSet], n: u8) -> Vec<ReplicaSet> {
+    // Partitions that are to be merged need equal replica sets.
+    let merged_count = ring.shrinks_to.unwrap_or(ring.partitions);
+    let parts = usize::from(ring.partitions.get() / merged_count.get());
+    let inherited: Vec<ReplicaSet> = (ring.rows.iter().zip(target).step_by(parts))
+        .map(|(row, target)| moves::inherited_order(ring, row, target))
+        .collect();
+    let is_down = |node: &NodeName| {
+        let member = ring.members.get(node);
+        member.is_some_and(|member| member.status == Status::Down)
+    };
+    let rows = match inherited.iter().flatten().any(is_down) {
+        true => inherited,
+        false => balance_positions(&inherited, n.into()),
+    };
+    let repeated = rows.into_iter().map(|row| std::iter::repeat_n(row, parts));
+    repeated.flatten().collect()
 }
 
 /// Returns the plan ID: 16 hexadecimal digits of a hash of the sorted changes and the target.

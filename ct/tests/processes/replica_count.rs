@@ -1,6 +1,6 @@
-//! Changes of a keyspace's n on real nodes.
+//! Keyspaces with their own n on real nodes, while it or the membership changes.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use rkv_ct::processes::{Node, Processes, Redis, Reply, entries, expect_all, set_all};
 
 const KEYS: usize = 300;
@@ -73,5 +73,25 @@ fn deleted_keys_do_not_return_when_n_is_lowered_and_raised_again() -> Result<()>
             ensure!(reply == Reply::Bulk(None), "{key} is {reply:?}");
         }
     }
+    Ok(())
+}
+
+#[test]
+fn keyspace_with_n_1_is_read_and_backed_up_in_full_after_a_join() -> Result<()> {
+    const KEYS: usize = 400;
+    let mut cluster = start(&["n=1"])?;
+    cluster.nodes.push(cluster.another("node4")?);
+    let (first, joiner) = (&cluster.nodes[0], &cluster.nodes[3]);
+    joiner.cli(&["cluster", "join", &first.peer_address()])?;
+    set_all(&mut connect(first)?, entries(0..KEYS))?;
+    first.cli(&["cluster", "commit"])?;
+    expect_all(&mut connect(first)?, entries(0..KEYS))?;
+    cluster.settle()?;
+    expect_everywhere(&cluster, KEYS)?;
+
+    let directory = tempfile::tempdir()?;
+    let path = directory.path().to_str().context("the path is not UTF-8")?;
+    let backup = first.cli(&["backup", path, "--keyspace", "test"])?;
+    ensure!(backup["keyspaces"][0]["keys"] == KEYS, "{backup}");
     Ok(())
 }

@@ -1,17 +1,20 @@
 //! Orders the nodes within each replica set (row).
 //!
-//! The order moves no data; it only determines the first replica. Each node is first in its share
-//! of the rows, rounded down or up. This is always possible: making each of a row's N nodes first
-//! with weight 1/N is an exact fractional solution, and a flow problem with integer bounds that has
-//! a fractional solution also has an integral one.
+//! Each node is first in its share of the rows, rounded down or up. This is always possible: making
+//! each of a row's N nodes first with weight 1/N is an exact fractional solution, and a flow problem
+//! with integer bounds that has a fractional solution also has an integral one. The same holds for
+//! the next position among the remaining nodes.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
-use super::{Node, Problem};
+use super::{Node, Problem, indexes_of};
+use crate::member::NodeName;
+use crate::ring::ReplicaSet;
 
 /// Returns rows of N nodes, first replica first. With fewer than N nodes, the nodes repeat.
 pub(super) fn order(problem: &Problem<'_>, owners: Vec<Vec<Node>>) -> Vec<Vec<Node>> {
-    let firsts = Firsts::new(problem, &owners).choose();
+    let previous = problem.had.iter().map(|had| had.first().copied());
+    let firsts = Firsts::new(problem.nodes.len(), &owners, previous).choose();
     owners
         .into_iter()
         .enumerate()
@@ -20,6 +23,29 @@ pub(super) fn order(problem: &Problem<'_>, owners: Vec<Vec<Node>>) -> Vec<Vec<No
             None => Vec::new(),
         })
         .collect()
+}
+
+/// Returns `rows` with each of the first `positions` balanced, by few exchanges within rows. A node
+/// repeats only after all nodes of its row.
+pub(crate) fn balance_positions(rows: &[ReplicaSet], positions: usize) -> Vec<ReplicaSet> {
+    let names: BTreeSet<&NodeName> = rows.iter().flatten().collect();
+    let names: Vec<NodeName> = names.into_iter().cloned().collect();
+    let mut owners: Vec<Vec<Node>> = rows.iter().map(|row| indexes_of(row, &names)).collect();
+    for position in 0..positions {
+        let rest = |row: &Vec<Node>| row.iter().copied().skip(position).collect();
+        let candidates: Vec<Vec<Node>> = owners.iter().map(rest).collect();
+        let chosen = Firsts::new(names.len(), &candidates, std::iter::repeat(None)).choose();
+        for (row, chosen) in owners.iter_mut().zip(chosen) {
+            if let Some(current) = row.iter().position(|node| Some(*node) == chosen) {
+                row.swap(position, current);
+            }
+        }
+    }
+    let named = |(owners, row): (&Vec<Node>, &ReplicaSet)| {
+        let repeated = owners.iter().cycle().take(row.len());
+        repeated.map(|node| names[*node].clone()).collect()
+    };
+    owners.iter().zip(rows).map(named).collect()
 }
 
 fn row(problem: &Problem<'_>, partition: usize, mut owners: Vec<Node>, first: Node) -> Vec<Node> {
@@ -52,9 +78,13 @@ struct Firsts<'a> {
 }
 
 impl<'a> Firsts<'a> {
-    /// Starts from the previous first replicas, where they are still owners.
-    fn new(problem: &Problem<'_>, owners: &'a [Vec<Node>]) -> Firsts<'a> {
-        let nodes = problem.nodes.len();
+    /// Starts from the `previous` first replicas where they are still owners, and otherwise from
+    /// the first owner listed.
+    fn new(
+        nodes: usize,
+        owners: &'a [Vec<Node>],
+        previous: impl Iterator<Item = Option<Node>>,
+    ) -> Firsts<'a> {
         let mut load = vec![0; nodes];
         for &node in owners.iter().flatten() {
             load[node] += 1;
@@ -62,10 +92,10 @@ impl<'a> Firsts<'a> {
         let total = load.iter().sum::<usize>().max(1);
         let first: Vec<Option<Node>> = owners
             .iter()
-            .zip(&problem.had)
-            .map(|(owners, had)| {
-                let before = had.first().filter(|n| owners.contains(n));
-                before.or(owners.first()).copied()
+            .zip(previous)
+            .map(|(owners, previous)| {
+                let before = previous.filter(|n| owners.contains(n));
+                before.or(owners.first().copied())
             })
             .collect();
         let mut rows_of = vec![Vec::new(); nodes];

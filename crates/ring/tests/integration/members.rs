@@ -9,6 +9,7 @@ mod duplicate_names;
 mod forks;
 mod network;
 mod paxos;
+mod positions;
 mod resize;
 mod upgrade;
 mod zones;
