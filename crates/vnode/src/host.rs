@@ -281,7 +281,7 @@ impl Host {
         };
         let event = route.event(ReplyTo::Local(route.id), command, body);
         let mut outbox = Outbox::default();
-        self.deliver(mailbox, event, &mut outbox);
+        self.deliver_fenced(mailbox, event, Some(route.ring), &mut outbox);
         let mine = outbox.take_answer(&ReplyTo::Local(route.id));
         self.dispatch(outbox);
         mine

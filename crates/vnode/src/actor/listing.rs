@@ -36,6 +36,10 @@ impl Actor {
         if let Some(rejection) = self.may_not_list(cx) {
             return send_reply(to, rejection, effects);
         }
+        // With a low n, the handoff target may be the only replica that has the newest keys.
+        if self.phase.relays_reads() && cx.view.ring().keeps_order() {
+            return send_reply(to, Answer::Busy, effects);
+        }
         match live_keys(cx, self.contents(), self.id.service, range, limit) {
             Ok((answer, body)) => effects.push(Effect::Answer { to, answer, body }),
             Err(error) => send_reply(to, failed(&error), effects),

@@ -136,7 +136,11 @@ impl Actor {
                 let goes_on = |source: &NodeName| {
                     handoff.is_some_and(|m| m.to == *cx.view.me() && m.from == *source)
                 };
-                self.incoming.take_if(|incoming| !goes_on(&incoming.from));
+                // A session confirms no write after its attempt has ended: the source may have
+                // left the positions that the write's quorum uses.
+                let is_same_attempt = before.awaited == self.assignment.awaited;
+                self.incoming
+                    .take_if(|incoming| !is_same_attempt || !goes_on(&incoming.from));
                 if before.grew_by_force(&self.assignment, completed) {
                     self.catch_up = None;
                     self.enter(cx, cx.lossy(), Continuation::Nothing, effects);

@@ -8,6 +8,7 @@ use rkv_messages::message::{Answer, Command, RequestId, Role, ServiceId, VnodeId
 use rkv_ring::{NodeName, RingId, Slot};
 
 use super::Host;
+use super::mailbox::Outbox;
 use crate::actor::{Event, Request};
 use crate::effect::ReplyTo;
 
@@ -89,7 +90,12 @@ impl Host {
             Err(returned) => returned,
         };
         let to = ReplyTo::Remote(from.clone(), route.id);
-        self.notify(vnode_id, route.event(to, command, body));
+        // The target of a handoff answers relayed reads under later rings too, unless a swap may
+        // have passed its position on.
+        let is_fenced = !relayed || view.ring().keeps_order();
+        let (event, mut outbox) = (route.event(to, command, body), Outbox::default());
+        self.deliver_fenced(mailbox, event, is_fenced.then_some(route.ring), &mut outbox);
+        self.dispatch(outbox);
     }
 
     /// Holds a command from a newer ring until that ring is adopted.

@@ -28,7 +28,8 @@ use crate::view::View;
 /// An actor and its queued events.
 pub(super) struct Mailbox {
     pub(super) actor: Mutex<Actor>,
-    queue: Mutex<VecDeque<Event>>,
+    /// The events, each with the ring that it must not outlive.
+    queue: Mutex<VecDeque<(Event, Option<RingId>)>>,
     /// Whether the actor is in the host's set of replicas with background work.
     pub(super) active: AtomicBool,
 }
@@ -49,12 +50,12 @@ impl Mailbox {
 
     /// Queues an event for the thread that holds the actor. If the event is a command and the
     /// mailbox is full, returns its reply address instead.
-    fn enqueue(&self, event: Event) -> Result<(), ReplyTo> {
+    fn enqueue(&self, event: Event, ring: Option<RingId>) -> Result<(), ReplyTo> {
         let mut queue = self.queue.lock();
         match event {
             Event::Command(Request { to, .. }) if queue.len() >= MAX_QUEUED_WRITES => Err(to),
             event => {
-                queue.push_back(event);
+                queue.push_back((event, ring));
                 Ok(())
             }
         }
@@ -66,7 +67,7 @@ impl Mailbox {
             token: write.number,
             result: std::mem::replace(&mut write.result, Ok(())),
         });
-        self.queue.lock().extend(events);
+        self.queue.lock().extend(events.map(|event| (event, None)));
     }
 }
 
@@ -107,6 +108,16 @@ fn withhold(host: &Host, view: &View, event: &mut Option<Event>, outbox: &mut Ou
         // It would start transfers, whose messages are dropped.
         Some(Event::Tick) if view.peers_up().next().is_some() => *event = None,
         _ => {}
+    }
+}
+
+/// Rejects a command that was routed by an older ring than that of `view`. The replica may since
+/// have left the positions that the command's quorum uses, although it is still an owner.
+fn reject_outdated(view: &View, ring: RingId, event: &mut Option<Event>, outbox: &mut Outbox) {
+    if view.id().supersedes(&ring)
+        && let Some(Event::Command(request)) = event.take()
+    {
+        outbox.push_reply(request.to, Answer::NotOwner(view.id()), Bytes::new());
     }
 }
 
@@ -277,20 +288,32 @@ impl Host {
     /// Handles the event inline if the actor is not locked, and queues it otherwise. The lock
     /// holder checks the mailbox before and after unlocking, so no event is stranded.
     pub(super) fn deliver(&self, mailbox: &Mailbox, event: Event, outbox: &mut Outbox) {
+        self.deliver_fenced(mailbox, event, None, outbox);
+    }
+
+    /// Like [`Host::deliver`]. With `ring`, the event is a command, which is rejected if a newer
+    /// ring is adopted before the actor handles it.
+    pub(super) fn deliver_fenced(
+        &self,
+        mailbox: &Mailbox,
+        event: Event,
+        ring: Option<RingId>,
+        outbox: &mut Outbox,
+    ) {
         let mut event = Some(event);
         loop {
             let Some(actor) = mailbox.actor.try_lock() else {
                 let Some(event) = event.take() else {
                     return;
                 };
-                if let Err(to) = mailbox.enqueue(event) {
+                if let Err(to) = mailbox.enqueue(event, ring) {
                     self.counters.count_rejection();
                     outbox.push_reply(to, Answer::Busy, Bytes::new());
                     return;
                 }
                 continue;
             };
-            self.serve(mailbox, actor, &mut event, outbox);
+            self.serve(mailbox, actor, &mut event, ring, outbox);
             if mailbox.queue.lock().is_empty() {
                 return;
             }
@@ -320,7 +343,7 @@ impl Host {
             let Some(actor) = mailbox.actor.try_lock() else {
                 return;
             };
-            self.serve(mailbox, actor, &mut None, outbox);
+            self.serve(mailbox, actor, &mut None, None, outbox);
         }
     }
 
@@ -340,19 +363,23 @@ impl Host {
         mailbox: &Mailbox,
         mut actor: MutexGuard<'_, Actor>,
         event: &mut Option<Event>,
+        ring: Option<RingId>,
         outbox: &mut Outbox,
     ) {
         loop {
-            let mut left = mailbox.queue.lock().pop_front();
-            let next = if left.is_some() {
-                &mut left
-            } else {
-                &mut *event
+            let (mut queued, queued_ring) = mailbox.queue.lock().pop_front().unzip();
+            let (next, ring) = match queued_ring {
+                Some(queued_ring) => (&mut queued, queued_ring),
+                None => (&mut *event, ring),
             };
             if next.is_none() {
                 break;
             }
-            self.run(&self.view.load(), &mut actor, next, outbox);
+            let view = self.view.load();
+            if let Some(ring) = ring {
+                reject_outdated(&view, ring, next, outbox);
+            }
+            self.run(&view, &mut actor, next, outbox);
         }
         self.update_active(mailbox, &actor);
     }

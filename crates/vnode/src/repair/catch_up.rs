@@ -3,7 +3,8 @@
 //! It counts once no reachable member holds a counted hint for it. If it may have lost acknowledged
 //! writes, it must also complete an anti-entropy exchange with at least n - w + 1 other owners
 //! (members marked down are excluded). Every write that it acknowledged is on w nodes, including
-//! itself, so any n - w + 1 of the other owners include one that has the write. An exchange counts
+//! itself, so any n - w + 1 of the other owners include one that has the write. A keyspace with a
+//! lower n has fewer copies, so all other owners are needed while one exists. An exchange counts
 //! only if the store has accepted all writes up to its end.
 //!
 //! If a service lets a single owner answer commands, the replica also needs the writes that others
@@ -118,6 +119,7 @@ impl CatchUp {
         let possible = others.iter().filter(counted).count();
         let exchanged = self.exchanged.iter().filter(|node| others.contains(node));
         let needed = match self.lost {
+            true if ring.keeps_order() => others.len(),
             true => n - w + 1,
             false => (others.len() + 1).saturating_sub(w),
         };
@@ -133,5 +135,30 @@ impl CatchUp {
     /// Returns whether enough exchanges have completed. The caller must check for hints itself.
     pub fn is_done(&self, view: &View, vnode_id: VnodeId) -> bool {
         self.comparison.is_none() && self.has_exchanged(view, vnode_id)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use rkv_ring::Ring;
+
+    use super::*;
+    use crate::fixtures::{Fixture, ID};
+
+    #[test]
+    fn rebuild_needs_all_owners_if_a_keyspace_has_a_low_n() {
+        let node = Fixture::new(&["a", "b", "c", "d", "e"]);
+        let mut catch_up = CatchUp::new(0, true, true);
+        catch_up.exchanged = vec!["c".into(), "d".into(), "e".into()];
+        assert!(catch_up.is_done(&node.view, ID));
+
+        let mut ring = Ring::clone(node.view.ring());
+        ring.keyspaces.0.get_mut(&0).unwrap().properties.n = Some(3);
+        let view = View::new("a".into(), Arc::new(ring));
+        assert!(!catch_up.is_done(&view, ID));
+        catch_up.exchanged.push("b".into());
+        assert!(catch_up.is_done(&view, ID));
     }
 }

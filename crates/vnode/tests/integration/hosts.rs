@@ -4,6 +4,7 @@ mod counting;
 mod disk_errors;
 mod drop_replica;
 mod exchange;
+mod fence;
 mod handler;
 mod pause;
 mod removed_nodes;
