@@ -22,7 +22,7 @@ pub enum Exemption {
     RepairsAllowed,
     /// Several clocks were wrong at once, and their skew is tolerated in a Raft keyspace's TTLs.
     ClocksSkewed,
-    /// A node lost its disk, and no other node had a write that it had accepted before joining.
+    /// A node lost data, and a write had only one copy: it preceded the join, or had a low n.
     SoleCopyLost,
     /// A fallback voted in a get or a put, whose quorum need not intersect others.
     FallbackVoted,
@@ -31,8 +31,6 @@ pub enum Exemption {
     VotesOmitted,
     /// A delete or a flush may have removed increments, so a counter has bounds but no exact value.
     CounterReset,
-    /// Writes to the keyspace whose n changes preceded a power cut or new replica sets.
-    ReplicaSetsChanged,
     /// A whole site was rolled back, and lost the writes that it had not passed on.
     SiteRolledBack,
     /// A site purged an expired element before it was paired, and a later write replaced the TTL.
@@ -50,12 +48,11 @@ impl Exemption {
     ];
 
     /// The exemptions of individual requests. The check still applies to later requests.
-    pub const OF_REQUESTS: [Exemption; 7] = [
+    pub const OF_REQUESTS: [Exemption; 6] = [
         Exemption::SoleCopyLost,
         Exemption::FallbackVoted,
         Exemption::VotesOmitted,
         Exemption::CounterReset,
-        Exemption::ReplicaSetsChanged,
         Exemption::SiteRolledBack,
         Exemption::PurgedBeforePairing,
     ];

@@ -34,7 +34,7 @@ pub mod strong;
 pub mod sweep;
 pub mod world;
 
-pub use options::{ConsensusOptions, CursorFault, FormatPlan, Options, StorageBug};
+pub use options::{ConsensusOptions, CursorFault, FormatPlan, KeyspaceN, Options, StorageBug};
 pub use world::{Outcome, World};
 
 use rkv_vnode::Fault;

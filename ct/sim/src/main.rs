@@ -16,7 +16,9 @@ use rkv_ring::discovery;
 use rkv_sim::coverage::{self, ENOUGH_SEEDS};
 use rkv_sim::exemptions::ExemptionCounts;
 use rkv_sim::sweep::in_parallel;
-use rkv_sim::{CHANGE_FAULTS, FEED_FAULTS, OUTAGE_FAULTS, Options, StorageBug, World, fault_named};
+use rkv_sim::{
+    CHANGE_FAULTS, FEED_FAULTS, KeyspaceN, OUTAGE_FAULTS, Options, StorageBug, World, fault_named,
+};
 use rkv_vnode::Fault;
 
 /// The values of [`Options::fault`], [`Options::group_fault`] and [`Options::storage_bug`].
@@ -28,6 +30,8 @@ const NO_FAULTS: Faults = (Fault::None, rkv_raft::Fault::None, None);
 const SILENT_SEEDS_IGNORED: &str = "SilentSeedsIgnored";
 /// The value of `--fault` that selects [`Options::reads_rely_on_purging`].
 const READS_RELY_ON_PURGING: &str = "ReadsRelyOnPurging";
+/// The value of `--fault` that selects [`Options::reorders_without_handoff`].
+const REORDER_WITHOUT_HANDOFF: &str = "ReorderWithoutHandoff";
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
@@ -40,7 +44,12 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     let is_own_option = |name: &String| {
-        name == SILENT_SEEDS_IGNORED || name == READS_RELY_ON_PURGING || feed_fault(name).is_some()
+        let own = [
+            SILENT_SEEDS_IGNORED,
+            READS_RELY_ON_PURGING,
+            REORDER_WITHOUT_HANDOFF,
+        ];
+        own.contains(&name.as_str()) || feed_fault(name).is_some()
     };
     let Some(faults) = faults(value("--fault").filter(|name| !is_own_option(name))) else {
         eprintln!("unknown fault; the simulator's README lists them");
@@ -215,7 +224,14 @@ fn options(seed: u64, faults: Faults, args: &[String]) -> Options {
         options = options.in_format_1();
     }
     if has("--change-n") {
-        options = options.with_replica_changes();
+        options = options.with_keyspace_n(KeyspaceN::Changing);
+    }
+    options.reorders_without_handoff = has(REORDER_WITHOUT_HANDOFF);
+    if has("--n1") || options.reorders_without_handoff {
+        options = options.with_keyspace_n(KeyspaceN::Fixed(1));
+    }
+    if has("--n2") {
+        options = options.with_keyspace_n(KeyspaceN::Fixed(2));
     }
     if has("--resize") {
         options = options.resizing();

@@ -63,8 +63,11 @@ pub struct Options {
     pub counters: bool,
     /// Whether clients write to a keyspace that keeps concurrent values as siblings.
     pub siblings: bool,
-    /// Whether clients use a keyspace whose n keeps changing.
-    pub replica_changes: bool,
+    /// The n of a further keyspace that clients use, if any.
+    pub keyspace_n: Option<KeyspaceN>,
+    /// A deliberately injected bug: only the requests specify a fixed n, so the ring reorders
+    /// replica sets without handoffs.
+    pub reorders_without_handoff: bool,
     /// Whether clients scan the keyspaces.
     pub scans: bool,
     /// Whether the nodes run a user-defined service, on which a client makes coverage calls.
@@ -125,6 +128,15 @@ pub struct Options {
     pub council: ConsensusOptions,
     /// Whether to print every step.
     pub trace: bool,
+}
+
+/// The n of a keyspace that does not simply use the ring's.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum KeyspaceN {
+    /// The keyspace keeps this n.
+    Fixed(u8),
+    /// An operator keeps changing it.
+    Changing,
 }
 
 /// A known bug in the cursor of a coverage call.
@@ -325,7 +337,14 @@ impl Options {
             counters: seed / 5 % 4 == 3,
             siblings: seed / 5 % 8 == 5,
             // With n = 1, a member that loses its data loses acknowledged writes.
-            replica_changes: seed % 19 == 18 && upheaval.is_none() && !volatile,
+            keyspace_n: match seed % 19 {
+                _ if volatile => None,
+                5 if !destroys_data(upheaval) => Some(KeyspaceN::Fixed(1)),
+                5 | 9 => Some(KeyspaceN::Fixed(2)),
+                18 if upheaval.is_none() => Some(KeyspaceN::Changing),
+                _ => None,
+            },
+            reorders_without_handoff: false,
             scans: seed.is_multiple_of(11) || seed % 13 < 4,
             changes: false,
             sites: false,
@@ -399,7 +418,7 @@ impl Options {
             collections: false,
             counters: false,
             siblings: false,
-            replica_changes: false,
+            keyspace_n: None,
             upheaval: None,
             fidgets: false,
             resizes: false,
@@ -498,7 +517,7 @@ impl Options {
     pub fn with_storage_faults(self) -> Options {
         Options {
             storage_faults: true,
-            replica_changes: false,
+            keyspace_n: None,
             volatile: false,
             // A lost replica counts as rebuilt after six seconds at the earliest.
             trouble_ms: self.trouble_ms.max(20_000),
@@ -522,7 +541,7 @@ impl Options {
             lone_clock: false,
             long_absence: false,
             council: ConsensusOptions::CALM,
-            replica_changes: false,
+            keyspace_n: None,
             ..self
         }
     }
@@ -571,20 +590,27 @@ impl Options {
             fidgets: false,
             pauses: false,
             resizes: false,
-            replica_changes: false,
+            keyspace_n: None,
             ..self.with_clock_faults()
         }
     }
 
-    /// Returns the same run with changes of n, and without the faults that destroy a member's data.
-    pub fn with_replica_changes(self) -> Options {
+    /// Returns the same run with a keyspace of this n, and without the faults that destroy more
+    /// data than it tolerates.
+    pub fn with_keyspace_n(self, n: KeyspaceN) -> Options {
+        let is_tolerated = n == KeyspaceN::Fixed(2) || !self.destroys_member();
         Options {
-            replica_changes: true,
+            keyspace_n: Some(n),
             volatile: false,
-            upheaval: None,
+            upheaval: self.upheaval.filter(|_| is_tolerated),
             storage_faults: false,
             ..self
         }
+    }
+
+    /// Returns whether the membership fault takes a member's data away without a handoff.
+    pub fn destroys_member(&self) -> bool {
+        destroys_data(self.upheaval)
     }
 
     /// Returns the same run with the clients of the change log, on durable disks.
@@ -598,7 +624,7 @@ impl Options {
             collections: false,
             counters: false,
             siblings: false,
-            replica_changes: false,
+            keyspace_n: None,
             trouble_ms: self.trouble_ms.max(20_000),
             ..self
         }
@@ -649,7 +675,7 @@ impl Options {
             collections: false,
             counters: false,
             siblings: false,
-            replica_changes: false,
+            keyspace_n: None,
             late_one_in: 200,
             council: ConsensusOptions::CALM,
             ..Options::of_seed(seed)
@@ -699,7 +725,7 @@ impl Options {
                 self.strong && !self.volatile && self.landing != Batching::Synced
             }
             Fault::PartsOutliveDelete => self.collections,
-            Fault::NewReplicasCountAtOnce => self.replica_changes,
+            Fault::NewReplicasCountAtOnce => self.keyspace_n == Some(KeyspaceN::Changing),
             Fault::NoStones | Fault::NumberReused | Fault::SessionForgotten => self.strong,
             _ => true,
         }
@@ -714,6 +740,10 @@ impl Options {
     pub fn is_stormy(&self) -> bool {
         self.council.unrest
     }
+}
+
+fn destroys_data(upheaval: Option<MembershipFault>) -> bool {
+    upheaval.is_some_and(|fault| fault != MembershipFault::Replace)
 }
 
 /// Returns whether the ring may be resized. It may not if a node joins later, because that node was

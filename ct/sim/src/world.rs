@@ -22,7 +22,7 @@
 //! - `splits`, `zones`: long network partitions; the loss of a zone
 //! - `operator`, `membership_faults`: joins and leaves; forced removals, replacements, restores
 //! - `client`, `collections`, `counters`, `siblings`, `keyspaces`: clients of quorum keyspaces
-//! - `replica_changes`: a keyspace whose n changes, and its clients
+//! - `replica_changes`: a keyspace whose n is low or changes, and its clients
 //! - `coverage_calls`: a user-defined service and its coverage calls
 //! - `strong`, `shards`: the Raft groups and their clients; splits and merges
 //! - `blocking`, `scans`, `deposed`: queues, streams and leases; scans; reads at deposed leaders
@@ -228,7 +228,7 @@ enum SimEvent {
     /// A client writes a sibling.
     Sibling,
     /// A client uses the keyspace whose n changes.
-    ChangingKeyspace,
+    KeyspaceWithOwnN,
     /// A client uses the Raft keyspace.
     Command,
     /// A step of a client's disconnect or of a graceful shutdown.
@@ -523,8 +523,8 @@ impl World {
         if world.options.siblings {
             world.push(500, SimEvent::Sibling);
         }
-        if world.options.replica_changes {
-            world.push(500, SimEvent::ChangingKeyspace);
+        if world.options.keyspace_n.is_some() {
+            world.push(500, SimEvent::KeyspaceWithOwnN);
         }
         let alone_ms = world.plan_storage_faults();
         world.push(500 + alone_ms, SimEvent::Operator);
@@ -630,6 +630,7 @@ impl World {
                 .read_back(nodes, &self.history.lock(), before, last)?;
             let read = read
                 && self.groups_are_read()?
+                && self.replica_changes.lock().is_read_back()
                 && self.collections_are_read()
                 && self.check_counters()?
                 && self.check_siblings()?;
@@ -672,6 +673,7 @@ impl World {
             Ok(()) => {
                 self.read_back();
                 self.read_groups_back();
+                self.read_own_n_keys_back();
                 self.read_collections_back();
                 self.read_counters_back();
                 self.read_siblings_back();
@@ -849,7 +851,7 @@ impl World {
             SimEvent::Collection => self.use_collection(),
             SimEvent::Counter => self.use_counter(),
             SimEvent::Sibling => self.use_siblings(),
-            SimEvent::ChangingKeyspace => self.use_changing_keyspace(),
+            SimEvent::KeyspaceWithOwnN => self.use_keyspace_with_own_n(),
             SimEvent::Command => self.command(),
             SimEvent::Departure(event) => self.departure_event(event),
             SimEvent::Changes => self.poll_change_clients(),

@@ -9,8 +9,8 @@ use rkv_raft::Fault as GroupFault;
 use rkv_sim::exemptions::Exemption;
 use rkv_sim::sweep::assert_invariants_hold;
 use rkv_sim::{
-    CHANGE_FAULTS, CursorFault, FAULTS, FEED_FAULTS, OUTAGE_FAULTS, Options, Outcome, RARE_FAULTS,
-    STRONG_FAULTS, StorageBug, World,
+    CHANGE_FAULTS, CursorFault, FAULTS, FEED_FAULTS, KeyspaceN, OUTAGE_FAULTS, Options, Outcome,
+    RARE_FAULTS, STRONG_FAULTS, StorageBug, World,
 };
 use rkv_vnode::Fault;
 
@@ -106,6 +106,29 @@ fn placement_that_ignores_zones_is_caught() {
     });
     assert!(
         format!("{violation:?}").contains("the loss of a zone"),
+        "{violation:?}"
+    );
+}
+
+#[test]
+fn runs_with_a_low_n_satisfy_the_invariants() {
+    for n in [1, 2].map(KeyspaceN::Fixed) {
+        assert_invariants_hold((0..16).map(|seed| Options::of_seed(seed).with_keyspace_n(n)));
+    }
+}
+
+#[test]
+fn reordering_without_a_handoff_is_caught() {
+    let violation = (0..40).find_map(|seed| {
+        let options = Options {
+            reorders_without_handoff: true,
+            ..Options::of_seed(seed).with_keyspace_n(KeyspaceN::Fixed(1))
+        };
+        World::new(options).live().violation
+    });
+    let is_stale_read = |why: &String| why.starts_with("27 ");
+    assert!(
+        violation.as_ref().is_some_and(is_stale_read),
         "{violation:?}"
     );
 }

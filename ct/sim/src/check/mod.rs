@@ -30,7 +30,7 @@
 //! | [`writable`] | 25: both sides of a partition accept increments and siblings |
 //! | [`coverage_calls`] | 25: a coverage call returns each key exactly once |
 //! | [`departed`] | 26: no element is consumed for a client that has gone |
-//! | [`replica_changes`] | 27: reads see acknowledged writes while n changes |
+//! | [`replica_changes`] | 27: reads see acknowledged writes with any n, also while it changes |
 //! | [`round_trips`] | 28: a node that cannot reach a majority stops reporting one |
 //! | `new_owners` | 29: a new owner serves only after its handoff or a catch-up |
 //! | [`last_copy`] | a node discards its store only if its groups keep a majority and a state |

@@ -1,25 +1,25 @@
-//! Invariant 27: while a keyspace's n changes, a get still returns every write that was
-//! acknowledged before it began, and a later put still gets a higher timestamp, unless a fallback
-//! voted.
+//! Invariant 27: with any n, and while n or the membership changes, a get returns every write that
+//! was acknowledged before it began, and a later put gets a higher timestamp, unless a fallback
+//! voted. After convergence, every node reads the newest version of every key.
 //!
-//! A handoff can reorder a replica set, which changes its first n positions without copying to
-//! them. Writes from before a change of the replica sets are therefore not checked.
+//! When a disk loses writes, those that a single node acknowledged are excused.
 
 use std::collections::BTreeMap;
 
 use rkv_quorum::clock::Timestamp;
-use rkv_ring::{ReplicaSet, Ring};
 
-/// Tracks the acknowledged writes of the keyspace whose n changes.
+/// Tracks the acknowledged writes of the keyspace that has its own n.
 #[derive(Default)]
 pub struct ReplicaChanges {
     /// The newest write of each key that owners alone have acknowledged.
     newest: BTreeMap<u32, Timestamp>,
-    /// The number of times that all writes were excused.
+    /// The same, of the writes that several nodes have acknowledged.
+    newest_replicated: BTreeMap<u32, Timestamp>,
+    /// The number of times that a disk has lost writes.
     losses: u64,
     has_excused_write: bool,
-    /// The replica sets of the ring that was last adopted anywhere.
-    rows: Vec<ReplicaSet>,
+    /// The number of final gets in flight.
+    final_reads: usize,
     violation: Option<String>,
 }
 
@@ -41,11 +41,14 @@ impl ReplicaChanges {
         }
     }
 
-    /// Excuses all writes so far, for example because one disk may have lost their only copy.
-    pub fn excuse_writes(&mut self) {
+    /// Excuses the writes that one disk may have lost, or with `is_quorum_lost`, all so far.
+    pub fn disk_lost_writes(&mut self, is_quorum_lost: bool) {
         self.losses += 1;
-        self.has_excused_write |= !self.newest.is_empty();
-        self.newest.clear();
+        if is_quorum_lost {
+            self.newest_replicated.clear();
+        }
+        self.has_excused_write |= self.newest != self.newest_replicated;
+        self.newest.clone_from(&self.newest_replicated);
     }
 
     /// Returns whether an acknowledged write has been excused.
@@ -53,16 +56,8 @@ impl ReplicaChanges {
         self.has_excused_write
     }
 
-    /// Records a ring that a node uses, and excuses all writes if its replica sets are different.
-    pub fn ring_in_use(&mut self, ring: &Ring) {
-        if self.rows != ring.rows {
-            self.rows.clone_from(&ring.rows);
-            self.excuse_writes();
-        }
-    }
-
-    /// Checks a put that owners alone have acknowledged.
-    pub fn acknowledged(&mut self, start: Start, stamp: Timestamp) {
+    /// Checks a put that owners alone have acknowledged, on several nodes if `is_replicated`.
+    pub fn acknowledged(&mut self, start: Start, stamp: Timestamp, is_replicated: bool) {
         if start.losses != self.losses {
             return;
         }
@@ -74,6 +69,10 @@ impl ReplicaChanges {
         }
         let newest = self.newest.entry(start.key).or_default();
         *newest = stamp.max(*newest);
+        if is_replicated {
+            let newest = self.newest_replicated.entry(start.key).or_default();
+            *newest = stamp.max(*newest);
+        }
     }
 
     /// Checks a get that owners alone have answered. Finding nothing is correct if the key may have
@@ -89,6 +88,31 @@ impl ReplicaChanges {
                 "a get of r{key} read {found:?}, after {stamp} was acknowledged"
             ));
         }
+    }
+
+    /// Records the start of a get after convergence.
+    pub fn begin_final_read(&mut self, key: u32) -> Start {
+        self.final_reads += 1;
+        self.begin(key)
+    }
+
+    /// Checks a get after convergence, which must succeed.
+    pub fn final_read(&mut self, start: Start, found: Result<Option<Timestamp>, String>) {
+        self.final_reads -= 1;
+        match found {
+            Ok(found) => self.read(start, found),
+            Err(error) => {
+                let key = start.key;
+                self.fail(format!(
+                    "after convergence, a get of r{key} failed: {error}"
+                ));
+            }
+        }
+    }
+
+    /// Returns whether all gets after convergence have completed.
+    pub fn is_read_back(&self) -> bool {
+        self.final_reads == 0
     }
 
     fn fail(&mut self, why: String) {

@@ -291,7 +291,6 @@ impl World {
                 self.epochs = self.epochs.max(ring.epoch.0);
                 let now_ms = self.now();
                 self.observer.adopted(&self.nodes[node].name, &ring, now_ms);
-                self.replica_changes.lock().ring_in_use(&ring);
             }
             NodeEffect::Superseded => self.rejoin(node),
             NodeEffect::Left => {
@@ -392,11 +391,12 @@ impl World {
             Crash::PowerCut if has_kept_quorum_data(&disk, &entries_before) => Crash::Kill,
             how => how,
         };
-        if how != Crash::Kill {
-            self.replica_changes.lock().excuse_writes();
-        }
         self.observer
             .crashed(&self.nodes, node, how, &self.history.lock());
+        if how != Crash::Kill {
+            let is_quorum_lost = self.observer.is_excused();
+            self.replica_changes.lock().disk_lost_writes(is_quorum_lost);
+        }
         self.gossip_round(node);
     }
 

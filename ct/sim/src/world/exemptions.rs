@@ -16,13 +16,13 @@ impl World {
             || puts.any(|(_, result)| matches!(result, Put::Acknowledged { fallback: true, .. }));
         let omits_votes = gets().any(|(_, result)| matches!(result, GetResult::VotesOmitted));
         let has_reset = self.counts.lock().has_inexact_read(&history.flushes);
-        let has_new_replicas = self.replica_changes.lock().has_excused_write();
+        let has_lost_copy = self.replica_changes.lock().has_excused_write();
         let of_clients = [
             (Exemption::ClocksSkewed, self.tolerates_wrong_clocks()),
             (Exemption::FallbackVoted, has_fallback),
             (Exemption::VotesOmitted, omits_votes),
             (Exemption::CounterReset, has_reset),
-            (Exemption::ReplicaSetsChanged, has_new_replicas),
+            (Exemption::SoleCopyLost, has_lost_copy),
         ];
         let all = of_clients.into_iter().chain(self.observer.exemptions());
         all.filter_map(|(exemption, applies)| applies.then_some(exemption))
