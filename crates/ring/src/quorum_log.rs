@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::change_log::{ChangeLogChange, StandbyChange};
 use crate::error::AdminError;
 use crate::keyspace::{Keyspace, KeyspaceChange, Keyspaces, Rule};
-use crate::ring::Ring;
+use crate::ring::{Ring, is_false};
 
 /// No valid keyspace name contains this.
 const INFIX: &str = ":log-";
@@ -39,6 +39,9 @@ pub struct Pairing {
     pub merge_request: u64,
     /// The keyspaces that exchange entries with the other site, by local number.
     pub links: BTreeMap<u32, Link>,
+    /// Whether both sites are known to have [`Ring::timestamp_order`].
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub timestamp_order: bool,
 }
 
 /// A keyspace's counterpart in the other site.
@@ -155,6 +158,13 @@ impl Ring {
     pub fn is_shared(&self, keyspace: u32) -> bool {
         self.change_log.quorum.link(keyspace).is_some()
             && (self.keyspaces.0.get(&keyspace)).is_some_and(|it| it.properties.both_sites)
+    }
+
+    /// Returns whether writers may rely on [`Ring::timestamp_order`]. The nodes of a second site read
+    /// the same entries, so that site must have it too.
+    pub fn writes_in_timestamp_order(&self) -> bool {
+        let pairing = self.change_log.quorum.pairing.as_ref();
+        self.timestamp_order && pairing.is_none_or(|it| it.timestamp_order)
     }
 
     /// Applies a change. The caller must then call [`Ring::update_quorum_logs`].

@@ -51,7 +51,10 @@ pub use crate::compat::ring_names::*;
 /// 13. Placement by zones ([`WITH_ZONE_PLACEMENT`]); TTLs of collections that last through a
 ///     network partition ([`WITH_LASTING_TTLS`]).
 /// 14. Quorum keyspaces that are logged, staged or written in two sites ([`WITH_QUORUM_LOG`]).
-pub const RING_VERSION: u16 = WITH_QUORUM_LOG;
+/// 15. Writes of collections, counters and siblings in timestamp order ([`WITH_TIMESTAMP_ORDER`]).
+pub const RING_VERSION: u16 = WITH_TIMESTAMP_ORDER;
+/// The first version that supports [`Ring::timestamp_order`].
+pub const WITH_TIMESTAMP_ORDER: u16 = 15;
 /// The first version whose quorum keyspaces can have a change log.
 pub const WITH_QUORUM_LOG: u16 = 14;
 /// The first version that supports [`Placement::Zones`].
@@ -291,10 +294,15 @@ pub struct Ring {
     /// Set at bootstrap or by an operator's upgrade, and never cleared.
     #[serde(default, skip_serializing_if = "is_false")]
     pub lasting_ttls: bool,
+    /// Whether all replicas derive a collection's metadata record from its elements, and let an
+    /// expiry end only the writes before its time. Set at bootstrap or by an operator's upgrade, and
+    /// never cleared. Writers consult [`Ring::writes_in_timestamp_order`].
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub timestamp_order: bool,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]
-fn is_false(value: &bool) -> bool {
+pub(crate) fn is_false(value: &bool) -> bool {
     !*value
 }
 
@@ -343,6 +351,7 @@ impl Ring {
             ancestry: Ancestry::default(),
             placement: Placement::Balanced,
             lasting_ttls: false,
+            timestamp_order: false,
         }
     }
 
@@ -353,6 +362,7 @@ impl Ring {
             format_2: true,
             placement: Placement::Zones,
             lasting_ttls: true,
+            timestamp_order: true,
             ..self
         }
     }
@@ -369,6 +379,9 @@ impl Ring {
     /// Returns the ring version that a node must support to read this ring. An older node would
     /// drop the unknown fields and compute a different digest.
     pub fn version(&self) -> u16 {
+        if self.timestamp_order {
+            return WITH_TIMESTAMP_ORDER;
+        }
         if self.change_log.quorum.enabled {
             return WITH_QUORUM_LOG;
         }

@@ -48,7 +48,7 @@ fn cluster_keeps_format_1_until_upgraded_and_then_compacts() -> Result<()> {
     ensure!(joiner.cli(&["cluster", "upgrade"])?["changed"] == true);
     ensure!(joiner.cli(&["cluster", "upgrade"])?["changed"] == false);
     await_migration(first)?;
-    ensure!(first.cli(&["status"])?["ring_version"] == 13);
+    ensure!(first.cli(&["status"])?["ring_version"] == 15);
     ensure!(back_up()?["keyspaces"][0]["point_in_time"] == true);
 
     for round in 1..=2 {

@@ -62,6 +62,12 @@ pub(super) struct Views {
     pub(super) consumer: String,
 }
 
+impl Views {
+    fn has_timestamp_order(&self) -> bool {
+        self.local.timestamp_order && self.other.timestamp_order
+    }
+}
+
 impl Task {
     pub(super) fn new(
         cluster: Arc<dyn Cluster>,
@@ -123,7 +129,8 @@ impl Task {
         })
     }
 
-    /// Changes keyspaces and adds a link, unless the pairing has changed since `views`.
+    /// Changes keyspaces and adds a link, unless the pairing has changed since `views`. Also records
+    /// whether both sites have timestamp order.
     pub(super) async fn change_ring(
         &self,
         views: &Views,
@@ -133,6 +140,7 @@ impl Task {
         let (expected, mut next) = (views.local.pairing.clone(), views.local.pairing.clone());
         if let Some(next) = &mut next {
             next.links.extend(link);
+            next.timestamp_order |= views.has_timestamp_order();
         }
         let change = QuorumChange::Pair {
             expected,
@@ -143,7 +151,8 @@ impl Task {
         self.cluster.change_ring(change).await
     }
 
-    /// Enables the types that the clients of the other site can write.
+    /// Enables the types that the clients of the other site can write, and timestamp order once
+    /// both sites have it.
     pub(super) async fn adopt_features(&self, views: &Views) -> Result<(), Error> {
         let (name, view) = (self.assignment.name.clone(), self.cluster.node().view());
         let is_missing =
@@ -157,6 +166,10 @@ impl Task {
         if missing.is_empty()
             || !(self.partner.is_source() || view.ring().is_shared(self.assignment.keyspace))
         {
+            if views.has_timestamp_order() && !view.ring().writes_in_timestamp_order() {
+                // This fails if the task of another keyspace is first. The next call checks again.
+                let _ = self.change_ring(views, Vec::new(), None).await;
+            }
             return Ok(());
         }
         let settings = Settings::of(&missing);

@@ -42,6 +42,9 @@ pub struct SiteView {
     pub recoveries: BTreeMap<u32, u32>,
     /// The node's Unix time.
     pub wall_ms: u64,
+    /// See [`Ring::timestamp_order`].
+    #[serde(default)]
+    pub timestamp_order: bool,
 }
 
 impl SiteView {
@@ -67,6 +70,7 @@ impl SiteView {
             keyspaces: keyspaces.collect(),
             recoveries: recoveries.collect(),
             wall_ms,
+            timestamp_order: ring.timestamp_order,
         }
     }
 

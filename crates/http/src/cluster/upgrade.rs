@@ -14,7 +14,7 @@ use crate::error::ApiError;
 use crate::report::ClusterReport;
 
 fn is_pending(ring: &Ring) -> bool {
-    !ring.format_2 || !ring.lasting_ttls || ring.change_log.awaits_upgrade()
+    !ring.timestamp_order || ring.change_log.awaits_upgrade()
 }
 
 /// `POST /v1/cluster/upgrade`

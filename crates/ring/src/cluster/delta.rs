@@ -114,6 +114,7 @@ fn header(ring: &Ring, before: Option<&Ring>) -> Header {
             ancestry: ring.ancestry.clone(),
             placement: ring.placement,
             lasting_ttls: ring.lasting_ttls,
+            timestamp_order: ring.timestamp_order,
         },
         gone: members_before.keys().filter(is_gone).cloned().collect(),
         members: BTreeMap::new(),

@@ -14,7 +14,7 @@ use crate::member::{Incarnation, NodeName, Status};
 use crate::plan::{self, AdminError};
 use crate::ring::{
     RING_VERSION, Ring, WITH_BRANCHES, WITH_CHANGE_LOG, WITH_FORMAT_2, WITH_LASTING_TTLS,
-    WITH_QUORUM_LOG, WITH_RESIZE, WITH_ZONE_PLACEMENT,
+    WITH_QUORUM_LOG, WITH_RESIZE, WITH_TIMESTAMP_ORDER, WITH_ZONE_PLACEMENT,
 };
 use crate::slot::PartitionCount;
 
@@ -146,15 +146,17 @@ impl Cluster {
         Ok(proposed)
     }
 
-    /// Returns `ring` in data format 2, with lasting TTLs, and branches if it has a change log.
-    /// Fails unless every member is reachable and supports that. A ring in format 1 goes without
-    /// lasting TTLs if a member lacks only those.
+    /// Returns `ring` in data format 2, with lasting TTLs, timestamp order, and branches if it has a
+    /// change log. Fails unless every member is reachable and supports that. If members lack only
+    /// the later features and `ring` lacks an earlier one, it goes without the later ones.
     pub(super) fn upgrade(&self, ring: &Ring) -> Result<Ring, AdminError> {
         let mut proposed = ring.clone();
         proposed.format_2 = true;
         proposed.lasting_ttls =
             ring.format_2 || self.cannot_read(ring, WITH_LASTING_TTLS).is_none();
         proposed.change_log.has_branches |= ring.change_log.enabled;
+        proposed.timestamp_order =
+            proposed == *ring || self.cannot_read(ring, WITH_TIMESTAMP_ORDER).is_none();
         if let Some(rejection) = self.cannot_read(ring, proposed.version()) {
             return Err(rejection);
         }
@@ -235,6 +237,9 @@ fn version_of(request: &AdminRequest, ring: &Ring) -> Option<u16> {
         AdminRequest::ChangeLog(ChangeLogChange::Quorum(_)) => Some(WITH_QUORUM_LOG),
         AdminRequest::ChangeLog(_) => Some(WITH_CHANGE_LOG),
         AdminRequest::Placement(_) => Some(WITH_ZONE_PLACEMENT),
+        AdminRequest::Upgrade if ring.lasting_ttls && !ring.change_log.awaits_upgrade() => {
+            Some(WITH_TIMESTAMP_ORDER)
+        }
         AdminRequest::Upgrade if ring.format_2 => Some(WITH_LASTING_TTLS),
         AdminRequest::Upgrade => Some(WITH_FORMAT_2),
         _ => None,

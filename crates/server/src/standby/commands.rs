@@ -170,6 +170,11 @@ impl Standby {
                 standby: before.as_partner(),
                 stamp: state.stamp,
                 can_pair,
+                reads_timestamp_order: pairing::all_read(
+                    &self.site.node_core,
+                    self.env.upgrade().as_deref(),
+                    rkv_ring::WITH_TIMESTAMP_ORDER,
+                ),
             };
             let reply = connection
                 .call(&register, Bytes::new())

@@ -31,10 +31,14 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Returns whether all members are known to replicate quorum keyspaces.
 pub(super) fn is_supported(node_core: &NodeCore, env: Option<&NodeEnv>) -> bool {
+    all_read(node_core, env, WITH_QUORUM_LOG)
+}
+
+/// Returns whether all members are known to support the ring version `version`.
+pub(super) fn all_read(node_core: &NodeCore, env: Option<&NodeEnv>, version: u16) -> bool {
     let (me, ring) = (node_core.me(), node_core.view().ring().clone());
     let mut others = ring.members.keys().filter(|it| *it != me);
-    ring.version() >= WITH_QUORUM_LOG
-        || others.all(|node| env.is_some_and(|it| it.reads(node, WITH_QUORUM_LOG)))
+    ring.version() >= version || others.all(|node| env.is_some_and(|it| it.reads(node, version)))
 }
 
 /// Returns a pairing without links.

@@ -30,6 +30,9 @@ pub(super) enum SiteRequest {
         stamp: u64,
         #[serde(default)]
         can_pair: bool,
+        /// Whether all its members support [`Ring::timestamp_order`].
+        #[serde(default)]
+        reads_timestamp_order: bool,
     },
     /// Returns a text for each part of the data that is not mirrored.
     Unmirrored,

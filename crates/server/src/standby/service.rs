@@ -23,6 +23,10 @@ use crate::reply::{self, Done};
 pub(crate) const NOT_LISTED: &str =
     "the primary does not list this standby: run `rkv standby follow` again";
 
+/// The error of a standby that would misread the primary's counters, siblings and collections.
+const STANDBY_TOO_OLD: &str = "it uses ring version 15, which a node of the standby does not support: upgrade the standby's \
+     nodes first";
+
 /// Returns whether a client has proved the secret that the sites share.
 pub(crate) fn is_other_site(client: &PeerInfo) -> bool {
     client.user.as_deref() == Some(STANDBY_USER)
@@ -78,7 +82,12 @@ async fn execute(
             standby,
             stamp,
             can_pair,
+            reads_timestamp_order,
         } => {
+            let ring = site.node_core.view().ring().clone();
+            if can_pair && !reads_timestamp_order && ring.writes_in_timestamp_order() {
+                return Err(Error::Failed(STANDBY_TOO_OLD.to_owned()));
+            }
             let id = register(site, standby, stamp, can_pair).await?;
             Ok(id.map(|it| encode(&it)).unwrap_or_default())
         }

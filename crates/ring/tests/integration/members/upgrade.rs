@@ -2,7 +2,10 @@
 
 use crate::members::network::{Network, name};
 use rkv_ring::cluster::{AdminRequest, Fault};
-use rkv_ring::{AdminError, Placement, WITH_CHANGE_LOG, WITH_FORMAT_2, WITH_LASTING_TTLS};
+use rkv_ring::{
+    AdminError, Placement, WITH_CHANGE_LOG, WITH_FORMAT_2, WITH_LASTING_TTLS, WITH_QUORUM_LOG,
+    WITH_TIMESTAMP_ORDER, WITH_ZONE_PLACEMENT,
+};
 
 const NODES: [&str; 3] = ["a", "b", "c"];
 
@@ -27,7 +30,7 @@ fn upgrade_needs_support_from_all_members_and_is_idempotent() {
     let upgraded = network.answer("c", AdminRequest::Upgrade);
     network.run(2_000);
     for node in NODES {
-        assert_eq!(network.ring(node).version(), WITH_LASTING_TTLS);
+        assert_eq!(network.ring(node).version(), WITH_TIMESTAMP_ORDER);
         assert_eq!(network.ring(node).placement, Placement::Balanced);
     }
     assert_eq!(network.answer("b", AdminRequest::Upgrade), upgraded);
@@ -45,9 +48,12 @@ fn upgrade_is_rejected_while_a_member_is_down() {
 
 #[test]
 fn zone_placement_and_lasting_ttls_wait_for_all_members_and_an_operator() {
-    for request in [
-        AdminRequest::Placement(Placement::Zones),
-        AdminRequest::Upgrade,
+    for (request, version) in [
+        (
+            AdminRequest::Placement(Placement::Zones),
+            WITH_ZONE_PLACEMENT,
+        ),
+        (AdminRequest::Upgrade, WITH_TIMESTAMP_ORDER),
     ] {
         let mut network = started();
         (network.old, network.old_version) = ([name("b")].into(), WITH_CHANGE_LOG);
@@ -59,6 +65,22 @@ fn zone_placement_and_lasting_ttls_wait_for_all_members_and_an_operator() {
         network.run(2_000);
         assert_eq!(network.ring("c").version(), WITH_FORMAT_2);
         network.answer("c", request).unwrap();
-        assert_eq!(network.ring("c").version(), 13);
+        assert_eq!(network.ring("c").version(), version);
     }
+}
+
+#[test]
+fn timestamp_order_waits_for_all_members_and_an_operator() {
+    let mut network = started();
+    (network.old, network.old_version) = ([name("b")].into(), WITH_QUORUM_LOG);
+    network.run(2_000);
+    network.answer("a", AdminRequest::Upgrade).unwrap();
+    assert_eq!(network.ring("a").version(), WITH_LASTING_TTLS);
+    let rejected = network.answer("a", AdminRequest::Upgrade);
+    assert_eq!(rejected, Err(AdminError::TooOld { node: name("b") }));
+    network.old.clear();
+    network.run(2_000);
+    assert!(!network.ring("c").writes_in_timestamp_order());
+    network.answer("c", AdminRequest::Upgrade).unwrap();
+    assert!(network.ring("c").writes_in_timestamp_order());
 }
