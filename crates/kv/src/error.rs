@@ -189,6 +189,34 @@ impl KvError {
         }
     }
 
+    /// Converts the error of one step of a write into "may have been applied", because other steps
+    /// have or may have taken effect. The message keeps the cause.
+    #[doc(hidden)]
+    pub fn partially_applied(self) -> KvError {
+        let (kind, counted, replicas, cause) = match self {
+            error if error.was_maybe_applied() => return error,
+            KvError::Quorum(error) => {
+                let error = *error;
+                // The first two clauses are the count and the claim that nothing was written.
+                let cause = error.message.splitn(3, "; ").nth(2).map(str::to_owned);
+                (error.kind, (error.got, error.needed), error.replicas, cause)
+            }
+            error => (
+                ErrorKind::Timeout,
+                (0, 1),
+                Replicas::new(),
+                Some(error.to_string()),
+            ),
+        };
+        let mut error = QuorumError::of_put(kind, counted, true);
+        error.replicas = replicas;
+        error.message.push_str(" in part");
+        error
+            .message
+            .extend(cause.map(|cause| format!("; {cause}")));
+        error.into()
+    }
+
     /// Returns the status of each replica that was queried.
     pub fn replicas(&self) -> Replicas {
         match self {

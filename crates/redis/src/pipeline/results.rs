@@ -8,7 +8,7 @@ use super::accounting::{RequestRecord, count_value};
 use super::flush::FlushState;
 use super::{BATCH, Exclusive, FLUSH, Pipeline, STRONG};
 use crate::raft::batch::take_replies;
-use crate::replies::inbox::OpResult;
+use crate::replies::inbox::{Access, OpResult};
 use crate::replies::is_unknown_outcome;
 use crate::replies::output::Output;
 use crate::replies::queue::weight;
@@ -123,6 +123,9 @@ impl Pipeline {
                         let max_bytes = self.server.output_bytes();
                         self.reply_queue
                             .gather(ticket.slot, ticket.part, value, max_bytes);
+                    }
+                    OpResult::Counts(counts) if ticket.access == Access::Write => {
+                        self.reply_queue.count_write(ticket.slot, counts);
                     }
                     OpResult::Counts(counts) => self.reply_queue.count(ticket.slot, counts),
                     // Handled above, by their tickets.

@@ -68,6 +68,8 @@ struct Failures {
     failed: usize,
     /// The most severe error. One that may have applied a write takes precedence.
     error: Option<KvError>,
+    /// Whether another key was written, so that no error may say "not applied".
+    has_written: bool,
 }
 
 impl ReplyQueue {
@@ -152,6 +154,14 @@ impl ReplyQueue {
         let bytes = weight(&reply);
         *slot = Entry::Ready(reply);
         self.bytes = self.bytes - before + bytes;
+    }
+
+    /// Like [`ReplyQueue::count`], for a key that the request writes.
+    pub(crate) fn count_write(&mut self, number: u64, counts: Result<bool, KvError>) {
+        if let Some(Entry::Counting(count)) = self.slot(number) {
+            count.failures.has_written |= counts.is_ok();
+        }
+        self.count(number, counts);
     }
 
     /// Records the result for one key of request `number`.
@@ -286,6 +296,7 @@ impl Failures {
             keys,
             failed: 0,
             error: None,
+            has_written: false,
         }
     }
 
@@ -297,7 +308,12 @@ impl Failures {
     }
 
     fn reply(&mut self) -> Option<Reply> {
-        Some(match self.error.take()? {
+        let error = match self.error.take()? {
+            // A usage error does not claim that nothing was written, and must not be retried.
+            error if self.has_written && error.kind() != "usage" => error.partially_applied(),
+            error => error,
+        };
+        Some(match error {
             error if self.keys == 1 => Reply::error(error.redis_text()),
             error => Reply::error(format!(
                 "{} ({} of {} keys failed)",
@@ -358,6 +374,24 @@ mod tests {
         assert_eq!(left(&mut entries), [], "a late result is ignored");
         entries.reply(c, Reply::Null);
         assert_eq!(left(&mut entries), [Reply::Null]);
+    }
+
+    #[test]
+    fn multi_key_write_is_not_applied_only_if_no_key_is() {
+        for (other, code) in [
+            (Ok(false), "UNKNOWN"),
+            (Err(KvError::NotServing), "CLUSTERDOWN"),
+        ] {
+            let mut entries = ReplyQueue::default();
+            let number = entries.open_all(PLAIN, 2);
+            entries.count_write(number, Err(KvError::NotServing));
+            entries.count_write(number, other);
+            let replies = format!("{:?}", left(&mut entries));
+            assert!(
+                replies.contains(code) && replies.contains("no longer a member"),
+                "{replies}"
+            );
+        }
     }
 
     #[test]
