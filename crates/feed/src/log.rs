@@ -12,9 +12,6 @@ use crate::layout::Layout;
 use crate::peers::Peers;
 use crate::{Fault, LogLimits};
 
-/// A keyspace is current if it had all writes of the other site this recently.
-const CURRENT_MS: u64 = 3_000;
-
 /// The log of one quorum keyspace.
 pub(crate) struct Log {
     cluster: ClusterId,
@@ -101,7 +98,6 @@ impl Log {
                 (Fault::NoStandbyHorizon, true) | (Fault::NoPrimaryHorizon, false) => u64::MAX,
                 _ => state.horizon_ms,
             },
-            is_current: peers.node.host().wall_ms().abs_diff(state.current_ms) <= CURRENT_MS,
         }
     }
 }

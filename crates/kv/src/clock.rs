@@ -55,9 +55,10 @@ impl ClockGuard {
         self.hlc.reading(self.node.env().wall_ms())
     }
 
-    /// Like [`ClockGuard::reading`], but by the wall clock that decides expiry.
-    pub(crate) fn corrected_reading(&self) -> u64 {
-        self.hlc.reading(self.node.wall_ms())
+    /// Returns the time of a write that starts now with a read. `None` if this node's clock has
+    /// drifted.
+    pub(crate) fn write_time(&self) -> Option<u64> {
+        self.check_drift().ok().map(|()| self.next_stamp().time)
     }
 
     /// Returns the next HLC timestamp. It uses the uncorrected wall clock even if the peers

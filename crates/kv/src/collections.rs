@@ -11,21 +11,23 @@
 //! key + "field2" -> element:  collection version, timestamp, value
 //! ```
 //!
-//! Each element carries the collection version under which it was written. Deleting the key only
-//! updates the metadata record, which invalidates the elements of all earlier versions.
+//! An element's version is normally the time of its own write. Deleting the key only updates the
+//! metadata record, which invalidates the elements of all earlier versions.
 //!
 //! - `read`: reads elements by name, in pages or through a fold.
+//! - `plan`: decides what a write stores. `model` checks its rules in all short histories.
 //! - `write`: writes and deletes elements.
 //! - `counter`: INCR and related commands.
 //! - `siblings`: concurrently written values.
 //! - `text`: assembles strings that are stored as elements.
-//! - `sloppy`: writes while most owners are unreachable.
+//! - `sloppy`: the quorum of the read that precedes a write.
 //! - `fan_out`: runs many requests concurrently.
 //! - `score`: the encoding of sorted set scores.
 //! - [`salvage`]: reads the keys in a damaged store.
 
 mod counter;
 mod fan_out;
+mod plan;
 mod read;
 pub mod salvage;
 mod score;
@@ -47,7 +49,9 @@ pub use counter::{CounterStore, IncrementResult};
 pub use read::{CollectionReader, ElementFold, ElementSelection, Folded};
 pub use score::{score_bytes, score_of};
 pub use siblings::{CausalContext, Replaces, Sibling, SiblingStore, Siblings, ending_of};
-pub use write::{Change, Changed, CollectionWriter};
+pub use write::{Change, ChangeOutcome, Changed, CollectionWriter};
+
+pub(crate) use plan::{Rules, expiry_write};
 
 #[doc(hidden)]
 pub use crate::compat::collections_names::*;
@@ -64,8 +68,11 @@ pub struct KeyRead {
     pub parts: Vec<(Bytes, Bytes)>,
     /// The cursor for the next page. `None` if there are no more pages.
     pub next: Option<u64>,
-    /// The HLC time just before the read. `None` if it was not recorded.
+    /// The HLC time just before the read, which a write that follows takes as its own. `None` if it
+    /// was not recorded.
     pub as_of: Option<u64>,
+    /// The highest HLC time of the elements that were read by name, including removed ones.
+    pub newest: u64,
     /// Whether the read was served without a majority of the owners because some are unavailable.
     /// It may then lack any write that this side of a network partition has not seen.
     pub is_partial: bool,
@@ -129,6 +136,6 @@ fn living(head: &Version, part: Option<&Object>, wall_ms: u64) -> Option<Bytes> 
 }
 
 #[cfg(test)]
-mod convergence_tests;
+mod model;
 #[cfg(test)]
 mod tests;

@@ -1,9 +1,8 @@
 //! EXPIRE and PERSIST: changes a key's expiry time without rewriting its value.
 //!
 //! The coordinator reads the version with a quorum, then writes only an expiry time that is bound
-//! to the value it read. A value written in the meantime is therefore unaffected. The expiry time
-//! of a collection covers every version of it that was created earlier. With
-//! [lasting TTLs](rkv_ring::Ring::lasting_ttls), it also covers those created until it passes.
+//! to the value it read. A value written in the meantime is therefore unaffected. The expiry of a
+//! collection is bound to the last write that was read, and covers the writes until it passes.
 
 use std::sync::Arc;
 
@@ -15,7 +14,7 @@ use rkv_quorum::put::WriteOp;
 use rkv_vnode::Fault;
 
 use crate::clock::ClockGuard;
-use crate::collections::{CollectionReader, KeyType};
+use crate::collections::{CollectionReader, KeyType, Rules, expiry_write};
 use crate::environment::Done;
 use crate::error::KvError;
 use crate::keyspace::{Keyspace, StringMode};
@@ -166,40 +165,24 @@ impl KeyExpiry {
                 Ok(read) => read,
                 Err(error) => return done(Err(error)),
             };
+            let is_admitted = |object: &&Object| {
+                change.when.admits(object.version().ends_ms(), change.at_ms)
+                    || (may_hide_ttl && change == PERSIST)
+            };
             let selected = object.as_ref().filter(|object| is_selected(object));
-            let admitted = selected.and_then(|object| {
-                let target = expiry.target_of(object.version())?;
-                let admits = change.when.admits(object.version().ends_ms(), change.at_ms)
-                    || (may_hide_ttl && change == PERSIST);
-                admits.then(|| {
-                    (
-                        expiry.expiry_write(object, target, change.at_ms),
-                        object.version(),
-                    )
-                })
-            });
-            let Some((write_op, version)) = admitted else {
+            let Some(record) = selected.filter(is_admitted).cloned() else {
                 return done(Ok(ExpiryOutcome { object, put: None }));
             };
-            if let Err(error) = expiry.clock.check_drift() {
-                return expiry.records.reject(Op::Put, error, done);
-            }
-            let stamp = expiry.stamp_above_expiry(version);
             // The read has used part of the timeout.
             let left_ms = until_ms.saturating_sub(expiry.node.now_ms());
             let policy = PutPolicy {
                 timeout_ms: left_ms,
                 ..policy
             };
-            let callback = Box::new(move |put: Result<PutOutcome, KvError>| {
-                done(put.map(|put| ExpiryOutcome {
-                    object,
-                    put: Some(put),
-                }));
+            let callback = Box::new(move |put: Result<Option<PutOutcome>, KvError>| {
+                done(put.map(|put| ExpiryOutcome { object, put }));
             });
-            expiry
-                .records
-                .start_put(&space, &name, (write_op, stamp), policy, callback);
+            expiry.write(&space, &name, (&record, change.at_ms), policy, callback);
         });
         self.get_existing(keyspace, key, &read, and_write);
     }
@@ -219,7 +202,9 @@ impl KeyExpiry {
                 Ok(got) => got,
                 Err(error) => return done(Err(error)),
             };
-            let may_last = |object: &Object| expiry.lasting_target(object.version()).is_some();
+            let may_last = |object: &Object| {
+                object.version().collection().is_some() && expiry.rules() >= Rules::LastingTtls
+            };
             let may_hide_ttl = got.object.as_ref().is_some_and(may_last)
                 && expiry.reader.is_partial(&space, &name, &got);
             let object = got.object;
@@ -235,29 +220,34 @@ impl KeyExpiry {
         self.records.get_record(keyspace, key, options, looked);
     }
 
-    /// Returns the timestamp that a new expiry refers to, or `None` if there is nothing to expire.
-    fn target_of(&self, version: &Version) -> Option<Timestamp> {
-        self.lasting_target(version).or_else(|| version.ending())
+    fn rules(&self) -> Rules {
+        Rules::of(self.node.host().view_now().ring())
     }
 
-    /// The same for a lasting expiry. `None` for strings, and until the ring has lasting TTLs.
-    fn lasting_target(&self, version: &Version) -> Option<Timestamp> {
-        let target = version.lasting_ending()?;
-        let is_enabled = self.node.host().view_now().ring().lasting_ttls;
-        is_enabled.then_some(target)
-    }
-
-    fn expiry_write(&self, object: &Object, target: Timestamp, at_ms: Option<u64>) -> WriteOp {
+    /// Sets the expiry time of the key whose record was read as `record`. The result is `None` if
+    /// there is nothing to expire.
+    pub(crate) fn write(
+        &self,
+        keyspace: &Keyspace,
+        key: &[u8],
+        (record, at_ms): (&Object, Option<u64>),
+        policy: PutPolicy,
+        done: Done<Result<Option<PutOutcome>, KvError>>,
+    ) {
+        let Some(mut write_op) = expiry_write(record, at_ms, self.rules()) else {
+            return done(Ok(None));
+        };
         if self.node.host().fault() == Fault::ExpireRewritesValue {
-            let body = object.body().clone();
-            return WriteOp::Value { body, at_ms };
+            let body = record.body().clone();
+            write_op = WriteOp::Value { body, at_ms };
         }
-        let value = object.clone();
-        WriteOp::Deadline {
-            at_ms,
-            of: target,
-            value,
+        if let Err(error) = self.clock.check_drift() {
+            return self.records.reject(Op::Put, error, done);
         }
+        let stamp = self.stamp_above_expiry(record.version());
+        let callback = Box::new(move |put: Result<PutOutcome, KvError>| done(put.map(Some)));
+        self.records
+            .start_put(keyspace, key, (write_op, stamp), policy, callback);
     }
 
     /// Returns a timestamp above the stored expiry's timestamp and above the collection version.

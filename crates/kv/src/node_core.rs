@@ -106,7 +106,7 @@ impl NodeCore {
 
         let records = RecordStore::new(&node, &clock, &coordinator, &join_gate);
         let ranges = RangeReader::new(&node, &coordinator);
-        let reader = CollectionReader::new(&node, &clock, &ranges, &records);
+        let reader = CollectionReader::new(&node, &ranges, &records);
         let expiry = KeyExpiry::new(&node, &clock, &records, &reader);
         let writer =
             CollectionWriter::new(&node, &clock, &records, &reader, &expiry, &ring_requests);
@@ -114,7 +114,7 @@ impl NodeCore {
 
         let node_core = Arc::new(NodeCore {
             keys: KeyStore::new(&node, &clock, &records, &reader, &siblings),
-            counters: CounterStore::new(&node, &clock, &records, &reader, &expiry),
+            counters: CounterStore::new(&node, &clock, &records, &reader, &writer),
             scanner: KeyScanner::new(
                 &node,
                 &coordinator,

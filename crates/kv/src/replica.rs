@@ -7,7 +7,10 @@
 //!   the coordinator can restamp the write above it.
 //! - It is an expiry time for a value that this replica lacks. The coordinator then resends it with
 //!   the value.
-//! - It is an element of a collection that this replica knows to be deleted.
+//! - It is an element with a version from before its timestamp, which this replica knows to be
+//!   deleted. A coordinator of an earlier release then reads the key again, and others merge it.
+//!
+//! An element's value also raises the version of its collection's metadata record.
 
 use bytes::Bytes;
 use rkv_messages::message::{Answer, Command, ServiceId};
@@ -58,7 +61,8 @@ impl KvVnode {
         if flushed == DROPPED {
             return dropped();
         }
-        if let Some(collection) = incoming.linked_collection().filter(|_| incoming.is_part()) {
+        let is_earlier = |it: &CollectionVersion| incoming.is_part() && it.time < incoming.newest();
+        if let Some(collection) = incoming.linked_collection().filter(is_earlier) {
             match is_gone(cx, &key, collection) {
                 Ok(false) => {}
                 Ok(true) => return Decision::Answer(Answer::NotFound, Bytes::new()),
@@ -70,7 +74,9 @@ impl KvVnode {
         if let Err(error) = looked {
             return failed(error.to_string());
         }
-        let reaped = (cx.reaped > 0 && existing.is_none()).then(|| Timestamp::last_of(cx.reaped));
+        // An element can be stored while its metadata record is not.
+        let may_be_reaped = cx.reaped > 0 && (existing.is_none() || incoming.is_part());
+        let reaped = may_be_reaped.then(|| Timestamp::last_of(cx.reaped));
         let dead = (flushed > 0).then(|| Timestamp::last_of(flushed));
         let floor = cx.floor.max(dead).max(reaped);
         let floor = floor.filter(|floor| incoming.written() <= Some(*floor));
@@ -102,12 +108,14 @@ impl KvVnode {
         };
         let forgets = existing.is_none() && cx.floor.is_none();
         let (object, incoming) = match incoming.collection() {
-            // Skip counters with a base value: that value is live, and so is every version created
-            // above it. A flushed watermark must not be stored, since no other replica accepts it.
+            // Only the record that precedes a collection's first element qualifies. Any other may
+            // belong to old live data that this replica lacks, for example while n is raised. A
+            // flushed watermark must not be stored, since no other replica accepts it.
             Some(collection)
                 if forgets
                     && flushed < cx.reaped
                     && cx.reaped < collection.time
+                    && incoming.deadline().is_none()
                     && !incoming.has_value_beneath() =>
             {
                 above_reaped(object, cx.reaped)
@@ -196,6 +204,22 @@ impl Vnode for KvVnode {
         is_head.then(|| StoreKey::parts_of(key))
     }
 
+    fn update_record(&self, cx: &Context<'_>, key: &Bytes, entry: &[u8]) -> Option<Decision> {
+        let record = Version::peek(entry).ok()?.implied_record()?;
+        let (key, ..) = StoreKey::split_part(key)?;
+        let existing = match (cx.held)(&key) {
+            Ok(existing) => existing,
+            Err(error) => return Some(failed(error.to_string())),
+        };
+        // The element may belong to a collection whose tombstone has been reaped.
+        if existing.is_none() && record.newest() <= cx.reaped {
+            return None;
+        }
+        let here = existing.as_deref().map(StoredEntry::look);
+        let encoded = Bytes::from(record.encode_with(&[]));
+        Some(stored(key, here, existing.as_ref(), (encoded, record)))
+    }
+
     fn holds(&self, head: &[u8], part: &[u8], wall_ms: u64) -> bool {
         let (head, part) = (Version::peek(head), Version::peek(part));
         head.is_ok_and(|head| part.is_ok_and(|part| head.holds(&part, wall_ms)))
@@ -257,7 +281,7 @@ fn nature(version: Option<&Version>) -> EntryMeta {
 fn buries(version: &Version) -> u64 {
     let expired_by = |wall_ms| {
         let time = version.buries(wall_ms);
-        time.saturating_add(u64::from(time > version.buries(0)))
+        time.saturating_add(u64::from(time > version.delete_watermark()))
     };
     match (version.linked_collection(), version.has_ended()) {
         (Some(_), _) if version.is_part() => 0,
@@ -265,7 +289,7 @@ fn buries(version: &Version) -> u64 {
         // Includes an expiry that had passed when the collection was created again, so that purged
         // elements are restored if that expiry is replaced.
         (Some(_), false) if version.ends_ms().is_none() => expired_by(version.created_ms()),
-        (Some(_), false) => version.buries(0),
+        (Some(_), false) => version.delete_watermark(),
         (None, _) => 0,
     }
 }
@@ -374,13 +398,13 @@ fn is_gone(
     let head = head.filter(|head| !head.is_part());
     Ok(collection.time <= flushed
         || match head {
-            Some(head) => head.rejects(collection, cx.wall_ms),
+            Some(head) => collection.time <= head.delete_watermark(),
             None => cx.floor.is_none() && collection.time <= cx.reaped,
         })
 }
 
-/// Merges the reap watermark into the metadata of a new collection, so that older elements that
-/// arrive late count as deleted.
+/// Merges the reap watermark into the metadata of a new collection, so that the reaped elements of
+/// the key count as deleted wherever they still exist, such as in a continuous backup.
 fn above_reaped(object: Bytes, reaped: u64) -> (Bytes, Version) {
     let mut head = Object::tombstone(Timestamp::last_of(reaped));
     if let Ok(born) = Object::decode(object) {

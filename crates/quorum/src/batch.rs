@@ -78,7 +78,7 @@ pub struct Votes {
     timeout_ms: u64,
     /// How long the other owners are deferred, if there are any.
     hedge_ms: Option<u64>,
-    /// The valid encoded object that all replies so far contained.
+    /// The valid encoded object that all replies so far contained; see also `later_record`.
     object: Option<Bytes>,
 }
 
@@ -200,6 +200,10 @@ impl Votes {
             Vote::Found(it) if !self.is_put && self.replies == 0 && Version::peek(it).is_ok() => {
                 self.object = Some(it.clone());
             }
+            Vote::Found(record) => match self.later_record(record) {
+                Some(later) => self.object = Some(later),
+                None => return Counted::Unusual,
+            },
             _ => return Counted::Unusual,
         }
         let had_quorum = self.has_quorum();
@@ -210,6 +214,18 @@ impl Votes {
             true => Counted::Quorum,
             false => Counted::Nothing,
         }
+    }
+
+    /// Returns the later of `record` and the earlier replies' object, if both are metadata records
+    /// that show the same elements.
+    fn later_record(&self, record: &Bytes) -> Option<Bytes> {
+        let earlier = self.object.as_ref()?;
+        let (one, other) = (Version::peek(earlier).ok()?, Version::peek(record).ok()?);
+        let later = match other.collection() > one.collection() {
+            true => record,
+            false => earlier,
+        };
+        one.shows_same_elements(&other).then(|| later.clone())
     }
 
     /// Returns whether the operation has succeeded.

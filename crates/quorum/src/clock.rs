@@ -27,7 +27,8 @@ const LOGICAL_BITS: u32 = 16;
 const MAX_WALL_MS: u64 = (1 << 47) - 1;
 
 /// Returns the first hybrid time of the Unix millisecond `wall_ms`.
-pub(crate) fn at(wall_ms: u64) -> u64 {
+#[doc(hidden)]
+pub fn at(wall_ms: u64) -> u64 {
     wall_ms.min(MAX_WALL_MS) << LOGICAL_BITS
 }
 

@@ -36,9 +36,7 @@ pub use clock::{Clock, Drift, Timestamp};
 #[doc(hidden)]
 pub use compat::*;
 pub use get::Get;
-pub use object::{
-    Collection, CollectionVersion, Expiry, Object, ObjectError, Version, WriteVersion,
-};
+pub use object::{Collection, CollectionVersion, Expiry, Object, ObjectError, Version};
 pub use outcome::{ErrorKind, GetOutcome, PutOutcome, QuorumError, ReplicaResult, ReplicaStatus};
 pub use policy::{Defaults, GetOptions, GetPolicy, PolicyError, PutOptions, PutPolicy};
 pub use put::{Put, WriteOp};

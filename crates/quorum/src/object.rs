@@ -24,7 +24,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::clock::Timestamp;
 
-pub use collection::{Collection, CollectionVersion, WriteVersion};
+pub use collection::{Collection, CollectionVersion};
 use collection::{Link, later_link, later_part};
 
 #[doc(hidden)]

@@ -36,7 +36,8 @@ pub enum WriteOp {
     },
     /// A deletion.
     Tombstone,
-    /// A new collection, versioned with the time of the put's timestamp.
+    /// The metadata record that precedes a collection's first element, versioned with the time of
+    /// the put's timestamp.
     Birth {
         /// The type of the collection.
         of: Collection,
@@ -57,7 +58,7 @@ pub enum WriteOp {
         /// The expiry time in Unix milliseconds. `None` removes the TTL.
         at_ms: Option<u64>,
     },
-    /// A field or member of a collection.
+    /// Like `Element`, with a fixed version.
     Part {
         /// The collection version that it is written under.
         birth: CollectionVersion,
@@ -74,6 +75,18 @@ pub enum WriteOp {
         /// as in read repair.
         value: Object,
     },
+    /// An element of a collection. Its version is the time of the put's timestamp, or `cap` if that
+    /// is lower.
+    Element {
+        /// The type of the collection.
+        of: Collection,
+        /// The highest version that the element may take, also after a restamp.
+        cap: Option<u64>,
+        /// The element's value. `None` deletes the element.
+        body: Option<Bytes>,
+    },
+    /// An object that the replicas merge as it is. It is never rejected or restamped.
+    Merge(Object),
 }
 
 impl WriteOp {
@@ -113,6 +126,21 @@ impl WriteOp {
                 }
                 object
             }
+            WriteOp::Element { of, cap, body } => {
+                let time = cap.map_or(stamp.time, |cap| cap.min(stamp.time));
+                Object::part(CollectionVersion::new(time, *of), stamp, body.clone())
+            }
+            WriteOp::Merge(object) => object.clone(),
+        }
+    }
+
+    /// Returns whether a restamp can order this write after the stored write `newer`. It cannot if an
+    /// element's version would stay below that: a version that has expired or was deleted must not
+    /// displace a later value.
+    pub(crate) fn can_follow(&self, newer: Timestamp) -> bool {
+        match self {
+            WriteOp::Element { cap: Some(cap), .. } => newer.time < *cap,
+            _ => true,
         }
     }
 
@@ -120,11 +148,13 @@ impl WriteOp {
     pub fn bytes(&self) -> usize {
         match self {
             WriteOp::Value { body, .. } => body.len(),
-            WriteOp::Tombstone | WriteOp::Birth { .. } | WriteOp::Part { body: None, .. } => 0,
-            WriteOp::Part {
-                body: Some(body), ..
-            } => body.len(),
-            WriteOp::Deadline { value, .. } | WriteOp::Text { above: value } => value.body().len(),
+            WriteOp::Tombstone | WriteOp::Birth { .. } => 0,
+            WriteOp::Part { body, .. } | WriteOp::Element { body, .. } => {
+                body.as_ref().map_or(0, Bytes::len)
+            }
+            WriteOp::Deadline { value, .. }
+            | WriteOp::Text { above: value }
+            | WriteOp::Merge(value) => value.body().len(),
             WriteOp::Renew { above, .. } => above.as_ref().map_or(0, |it| it.body().len()),
         }
     }

@@ -6,12 +6,13 @@ use crate::object::Version;
 
 /// Returns the nodes in `answers` that do not cover `merged`, in their original order. A node that
 /// stores nothing is included. A node with an equal digest is not, even if it has dropped the body
-/// of an expired value.
+/// of an expired value. Nor is one whose metadata record shows the same elements.
 pub fn behind<'a>(
     answers: impl IntoIterator<Item = (&'a NodeName, Option<&'a Version>)>,
     merged: &Version,
 ) -> impl Iterator<Item = &'a NodeName> {
-    let lacks = |stored: Option<&Version>| stored.is_none_or(|stored| !stored.covers(merged));
+    let suffices = |stored: &Version| stored.covers(merged) || stored.shows_same_elements(merged);
+    let lacks = move |stored: Option<&Version>| !stored.is_some_and(suffices);
     answers
         .into_iter()
         .filter(move |(_, stored)| lacks(*stored))

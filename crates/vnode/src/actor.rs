@@ -46,6 +46,7 @@ mod catch_up;
 mod commands;
 mod confirmation;
 mod drop_replica;
+mod elements;
 mod event;
 mod exchange;
 mod fast_path;

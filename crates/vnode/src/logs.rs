@@ -21,8 +21,6 @@ pub struct LogLimits {
     pub exported_ms: u64,
     /// The Unix time up to which the other site needs no tombstones.
     pub horizon_ms: u64,
-    /// Whether the keyspace has all but the latest writes of the other site.
-    pub is_current: bool,
 }
 
 /// The state that all replicas of a node share.

@@ -500,19 +500,31 @@ impl ReplicaStore {
         vnode: &dyn Vnode,
         write: Write,
     ) -> Option<Result<(), Error>> {
+        self.write_all_inline(store, vnode, &[write])
+    }
+
+    /// Like [`ReplicaStore::write_at_once`], for writes of distinct keys that form one batch.
+    pub(crate) fn write_all_inline(
+        &mut self,
+        store: &dyn Store,
+        vnode: &dyn Vnode,
+        writes: &[Write],
+    ) -> Option<Result<(), Error>> {
         let applied = store.apply_at_once(&mut || {
             self.last_token += 1;
-            let mark = self.recount(store, vnode, &write);
             let mut batch = Batch {
-                without_values: !write.needs_capacity(vnode),
+                without_values: true,
                 ..Batch::default()
             };
-            if let Some(mark) = mark {
-                batch.put(mark, Bytes::new());
-            }
-            match &write.value {
-                Some(value) => batch.put(write.key.clone(), value.clone()),
-                None => batch.delete(write.key.clone()),
+            for write in writes {
+                if let Some(mark) = self.recount(store, vnode, write) {
+                    batch.put(mark, Bytes::new());
+                }
+                batch.without_values &= !write.needs_capacity(vnode);
+                match &write.value {
+                    Some(value) => batch.put(write.key.clone(), value.clone()),
+                    None => batch.delete(write.key.clone()),
+                }
             }
             batch
         })?;

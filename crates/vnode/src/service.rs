@@ -265,6 +265,14 @@ pub trait Vnode: Send {
         None
     }
 
+    /// Returns the update of the metadata record that must be stored together with the element
+    /// `entry` under `key`, even if that is a duplicate. `None` if the element implies none.
+    #[doc(hidden)]
+    fn update_record(&self, cx: &Context<'_>, key: &Bytes, entry: &[u8]) -> Option<Decision> {
+        let _ = (cx, key, entry);
+        None
+    }
+
     /// Returns whether the element `part` is live at `wall_ms`, given its collection's metadata
     /// record `head`.
     fn holds(&self, head: &[u8], part: &[u8], wall_ms: u64) -> bool {

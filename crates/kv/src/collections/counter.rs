@@ -15,37 +15,34 @@
 //! a member's liveness. Otherwise the counter may have been deleted in between, unseen.
 
 mod elements;
+mod sum;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rkv_quorum::clock::Timestamp;
-use rkv_quorum::object::{Collection, CollectionVersion, Kind, Object, Version};
+use rkv_quorum::object::{Collection, Kind, Version};
 use rkv_quorum::outcome::{ErrorKind, PutOutcome, QuorumError};
 use rkv_quorum::policy::{GetOptions, PutOptions, PutPolicy, majority};
-use rkv_quorum::put::WriteOp;
 use rkv_ring::Preflist;
 
 use super::read::{CollectionReader, ElementQuery};
-use super::sloppy::{for_write, has_fallback, renewal};
-use super::text::{beneath, counted, number_of, sum_of};
+use super::sloppy::{for_write, has_fallback};
+use super::write::{ChangeOutcome, CollectionWriter, ElementPuts};
 use super::{ElementSelection, KeyRead, KeyType, element_location, key_location};
 use crate::clock::ClockGuard;
 use crate::environment::Done;
 use crate::error::KvError;
-use crate::expire::{ExpiryChange, ExpiryCondition, KeyExpiry};
 use crate::keyspace::{Keyspace, StringMode};
 use crate::local_node::LocalNode;
 use crate::metrics::Op;
 use crate::store::RecordStore;
 
 use elements::{OwnElement, OwnElements, SloppyWrite};
+pub(super) use sum::add_up;
 
 const TEXT: Collection = Collection::Text;
-/// Maximum number of retries after replicas reject a sum.
-const MAX_RETRIES: u8 = 20;
 
 /// The result of an increment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -110,33 +107,8 @@ struct Round {
     increments: Vec<Increment>,
     /// The element that the round writes.
     element: OwnElement,
-    tries: u8,
-    tried: Option<UncertainWrite>,
-    /// Set if a fallback acknowledged a write of this round, so that the next read may miss it.
-    used_fallback: bool,
-    /// The key's preference list, if the latest read was partial.
+    /// The key's preference list, if the read was partial.
     partial_under: Option<Arc<Preflist>>,
-}
-
-/// A write that missed its quorum but may have reached some replicas.
-struct UncertainWrite {
-    collection: CollectionVersion,
-    /// The element's value before the write.
-    before: i128,
-    error: KvError,
-}
-
-/// A sum to write, and the replies to send once it is written.
-struct Sum {
-    name: Bytes,
-    /// The element's value before the write.
-    before: i128,
-    /// The timestamp of the element's last write.
-    last_stamp: Option<Timestamp>,
-    more: i128,
-    replies: Vec<IncrementResult>,
-    /// The expiry time to set, if this write creates the key in a keyspace with a default TTL.
-    ends_ms: Option<u64>,
 }
 
 component! {
@@ -146,7 +118,7 @@ component! {
         clock: Arc<ClockGuard>,
         records: Arc<RecordStore>,
         reader: Arc<CollectionReader>,
-        expiry: Arc<KeyExpiry>,
+        writer: Arc<CollectionWriter>,
     }
     state {
         state: Mutex<State>,
@@ -196,9 +168,6 @@ impl CounterStore {
             store_key,
             until_ms: soonest.unwrap_or(0),
             increments,
-            tries: 0,
-            tried: None,
-            used_fallback: false,
             partial_under: None,
         };
         match self.policy_to_count(&round) {
@@ -228,11 +197,9 @@ impl CounterStore {
     fn read_number(self: &Arc<Self>, round: Round) {
         let PutPolicy { n, w, .. } = round.policy;
         let reachable = self.records.reachable(&round.key, Some(n));
-        let keyspace = for_write(&round.keyspace, round.policy, reachable);
-        let usual = keyspace.defaults.r.unwrap_or(majority(n));
+        let keyspace = for_write(&round.keyspace, round.policy, reachable).into_owned();
         let options = GetOptions {
             n: Some(u32::from(n)),
-            r: Some(u32::from(usual.max(n + 1 - w).min(n))),
             timeout_ms: Some(round.left_ms(self.node.now_ms()).max(1)),
             ..GetOptions::default()
         };
@@ -251,82 +218,51 @@ impl CounterStore {
             }
             Err(error) => counters.fail_round(round, error),
         });
+        let callback = self.writer.dated(callback);
         self.reader
             .read_elements(&keyspace, &key, query, &options, callback);
     }
 
-    fn number_read(self: &Arc<Self>, mut round: Round, key_read: KeyRead) {
-        let wall_ms = self.node.wall_ms();
+    fn number_read(self: &Arc<Self>, mut round: Round, mut key_read: KeyRead) {
         let head = key_read.head.as_ref().map(|head| *head.version());
-        let head = head.unwrap_or_default();
+        let (head, wall_ms) = (head.unwrap_or_default(), self.node.wall_ms());
         round.partial_under = key_read
             .is_partial
             .then(|| self.node.preflist(&round.key).1);
-        let is_continued = match &round.tried {
-            // The earlier attempt is void if the key has been deleted, overwritten or flushed since.
-            Some(tried) => {
-                let flushed = self.node.view().floors().of(round.keyspace.id);
-                tried.collection.time > head.buries(wall_ms).max(flushed)
-            }
-            None => round.may_continue(&head, key_read.probed.as_ref(), wall_ms),
-        };
-        if !is_continued {
+        if !round.may_continue(&head, key_read.probed.as_ref(), wall_ms) {
             round.element = self.state.lock().elements.retire(&round.store_key);
-            round.tried = None;
         }
-        let stored = key_read.probed.filter(|_| is_continued);
+        key_read.newest = key_read.probed.map_or(0, |it| it.newest());
         let name = self.element_name(&round.element);
-        let stored_sum = key_read.parts.iter().find(|(part, _)| *part == name);
-        let element_collection = stored_sum
-            .and(stored)
-            .and_then(|stored| stored.linked_collection());
-        let stored_sum = stored_sum.map_or(0, |(_, sum)| sum_of(sum));
-        // The element has no other writer, so any change in it stems from the earlier attempt.
-        let before = round
-            .tried
-            .as_ref()
-            .map_or(stored_sum, |tried| tried.before);
         let by: Vec<i64> = round.increments.iter().map(|it| it.by).collect();
-        let (replies, more) = add_up(&key_read, stored_sum - before, &by);
-        let Some(more) = more else {
-            return match round.tried.take() {
-                Some(tried) => self.fail_round(round, tried.error),
-                None => self.added(round, replies),
-            };
+        let (replies, write) = add_up(&key_read, &name, &by);
+        let planned = write.and_then(|(sum, intent)| {
+            let plan = self.writer.plan(&round.keyspace, &key_read, TEXT, intent)?;
+            Some((sum, plan))
+        });
+        let Some((sum, plan)) = planned else {
+            return self.added(round, replies);
         };
-        let is_new = head.collection_at(wall_ms).is_none() && !head.is_live(wall_ms);
-        let sum = Sum {
-            name,
-            before,
-            last_stamp: stored.and_then(|stored| stored.stamp()),
-            more,
-            replies,
-            ends_ms: round.keyspace.ends_ms(wall_ms).filter(|_| is_new),
+        let puts = ElementPuts {
+            keyspace: round.keyspace.clone(),
+            key: round.key.clone(),
+            elements: vec![(name, Some(sum))],
+            plan,
+            policy: round.policy,
+            until_ms: round.until_ms,
+            is_known: true,
         };
-        // An element keeps its version. A newer one could be above a DEL that the read has missed.
-        if let Some(collection) = element_collection.filter(|_| round.tries == 0) {
-            return self.write_sum(round, sum, collection);
-        }
-        if key_read.is_partial {
-            return self.begin_number(round, sum, (renewal(key_read.head, wall_ms), head));
-        }
-        let above = key_read
-            .head
-            .unwrap_or_else(|| Object::tombstone(Timestamp::default()));
-        let write_op = match head.collection_at(wall_ms) {
-            Some(collection) if collection.of == TEXT && round.tries == 0 => {
-                return self.write_sum(round, sum, collection);
+        let (counters, is_new) = (self.clone(), key_read.what == KeyType::Nothing);
+        let callback = move |outcome: ChangeOutcome| match outcome.into_result() {
+            Ok(put) => counters.sum_written(round, &put, is_new, replies),
+            Err(error) => {
+                if error.was_maybe_applied() {
+                    counters.state.lock().elements.retire(&round.store_key);
+                }
+                counters.fail_round(round, error);
             }
-            // A replica has reaped the counter or considers it expired. Add another collection
-            // version, which keeps the existing ones live.
-            Some(collection) if collection.of == TEXT => WriteOp::Text { above },
-            None if head.is_live(wall_ms) => WriteOp::Text { above },
-            _ => WriteOp::Birth {
-                of: TEXT,
-                floor: head.all_seen(),
-            },
         };
-        self.begin_number(round, sum, (write_op, head));
+        self.writer.execute(puts, Box::new(callback));
     }
 
     /// Returns the name of one of this boot's elements.
@@ -336,105 +272,21 @@ impl CounterStore {
         Bytes::from(name)
     }
 
-    fn begin_number(
+    fn sum_written(
         self: &Arc<Self>,
-        mut round: Round,
-        sum: Sum,
-        (write_op, head): (WriteOp, Version),
+        round: Round,
+        put: &PutOutcome,
+        is_new: bool,
+        replies: Vec<IncrementResult>,
     ) {
-        let stamp = match self.clock.stamp_above(head.all_seen()) {
-            Ok(stamp) => stamp,
-            Err(error) => return self.fail_round(round, error),
-        };
-        let location = key_location(&round.keyspace, &round.key);
-        let (policy, counters) = (round.policy_at(self.node.now_ms()), self.clone());
-        let callback = Box::new(move |put: Result<PutOutcome, KvError>| match put {
-            Ok(put) => {
-                round.used_fallback |= has_fallback(&put.replicas);
-                let time = put.stamp.time;
-                counters.write_sum(round, sum, CollectionVersion::new(time, TEXT));
-            }
-            // The metadata write alone does not change the count.
-            Err(KvError::Quorum(error)) => {
-                let counted = (error.got, error.needed);
-                let error = QuorumError::of_put(error.kind, counted, false);
-                counters.fail_round(round, error.into());
-            }
-            Err(error) => counters.fail_round(round, error),
-        });
-        self.records
-            .start_put_at(location, (write_op, stamp), policy, callback);
-    }
-
-    fn write_sum(self: &Arc<Self>, mut round: Round, sum: Sum, collection: CollectionVersion) {
-        let seen = sum
-            .last_stamp
-            .max(Some(Timestamp::last_of(collection.time)));
-        let stamp = match self.clock.stamp_above(seen) {
-            Ok(stamp) => stamp,
-            Err(error) => return self.fail_round(round, error),
-        };
-        let location = element_location(&round.keyspace, &round.key, TEXT, &sum.name);
-        let body = Some(Bytes::copy_from_slice(
-            &(sum.before + sum.more).to_be_bytes(),
-        ));
-        let (policy, counters) = (round.policy_at(self.node.now_ms()), self.clone());
-        let callback = Box::new(move |put: Result<PutOutcome, KvError>| match put {
-            Ok(put) => {
-                let (key, element) = (&round.store_key, round.element_after(&put));
-                counters.state.lock().elements.written(key, element);
-                counters.end_number(&round, sum.ends_ms);
-                counters.added(round, sum.replies);
-            }
-            Err(error) => {
-                let is_refused = matches!(&error, KvError::Quorum(error) if error.kind == ErrorKind::QuorumNotMet);
-                let may_go_on =
-                    round.tries < MAX_RETRIES && round.left_ms(counters.node.now_ms()) > 0;
-                if error.was_maybe_applied() {
-                    let (before, error) = (sum.before, error.clone());
-                    round.tried = Some(UncertainWrite {
-                        collection,
-                        before,
-                        error,
-                    });
-                }
-                if !(is_refused && may_go_on) {
-                    return counters.fail_round(round, error);
-                }
-                round.tries += 1;
-                counters
-                    .node
-                    .defer(&counters, move |counters| counters.read_number(round));
-            }
-        });
-        self.records.start_put_at(
-            location,
-            (
-                WriteOp::Part {
-                    birth: collection,
-                    body,
-                },
-                stamp,
-            ),
-            policy,
-            callback,
-        );
-    }
-
-    /// Applies the keyspace's default TTL to a new counter. The increment stands even if this write
-    /// fails.
-    fn end_number(&self, round: &Round, at_ms: Option<u64>) {
-        if at_ms.is_some() {
-            let when = ExpiryCondition::Unset;
-            let (ending, options) = (ExpiryChange { at_ms, when }, PutOptions::default());
-            self.expiry.change(
-                &round.keyspace,
-                &round.key,
-                ending,
-                &options,
-                Box::new(drop),
-            );
+        let (key, element) = (&round.store_key, round.element_after(put));
+        self.state.lock().elements.written(key, element);
+        if is_new && round.keyspace.ttl_ms.is_some() {
+            // The increment stands even if this write fails.
+            self.writer
+                .set_default_ttl(&round.keyspace, &round.key, Box::new(drop));
         }
+        self.added(round, replies);
     }
 
     fn added(self: &Arc<Self>, round: Round, replies: Vec<IncrementResult>) {
@@ -442,14 +294,7 @@ impl CounterStore {
         self.finish_round(round, replies);
     }
 
-    fn fail_round(self: &Arc<Self>, mut round: Round, error: KvError) {
-        let error = match round.tried.take() {
-            Some(tried) => {
-                self.state.lock().elements.retire(&round.store_key);
-                tried.error
-            }
-            None => error,
-        };
+    fn fail_round(self: &Arc<Self>, round: Round, error: KvError) {
         let replies = round.increments.iter().map(|_| Err(error.clone()));
         let replies = replies.collect();
         self.finish_round(round, replies);
@@ -476,7 +321,7 @@ impl Round {
     fn may_continue(&self, head: &Version, stored: Option<&Version>, wall_ms: u64) -> bool {
         let is_visible = stored.is_some_and(|stored| head.holds(stored, wall_ms));
         let Some(last) = &self.element.sloppy_write else {
-            // The owners may store a sum without the metadata record that makes it visible.
+            // A replica of an earlier release may store a sum without its metadata record.
             let is_live = |stored: &Version| {
                 let created = stored.linked_collection().map_or(0, |it| it.time);
                 stored.kind() == Some(Kind::Value) && created > head.buries(wall_ms)
@@ -495,8 +340,7 @@ impl Round {
 
     /// Returns the state of the round's element once its sum has been written by `put`.
     fn element_after(&self, put: &PutOutcome) -> OwnElement {
-        let is_sloppy =
-            self.used_fallback || has_fallback(&put.replicas) || self.partial_under.is_some();
+        let is_sloppy = has_fallback(&put.replicas) || self.partial_under.is_some();
         OwnElement {
             number: self.element.number,
             sloppy_write: is_sloppy.then(|| SloppyWrite {
@@ -509,37 +353,6 @@ impl Round {
     fn left_ms(&self, now_ms: u64) -> u64 {
         self.until_ms.saturating_sub(now_ms)
     }
-
-    fn policy_at(&self, now_ms: u64) -> PutPolicy {
-        PutPolicy {
-            timeout_ms: self.left_ms(now_ms),
-            ..self.policy
-        }
-    }
-}
-
-/// Applies the increments in order. Returns the reply to each and their total, which is `None` if
-/// there is nothing to write. `seen` is the share of the value read that stems from an earlier
-/// attempt.
-fn add_up(key_read: &KeyRead, seen: i128, by: &[i64]) -> (Vec<IncrementResult>, Option<i128>) {
-    let all = |reply| (vec![reply; by.len()], None);
-    if matches!(key_read.what, KeyType::Collection(_)) {
-        return all(IncrementResult::OtherType);
-    }
-    let Some(number) = beneath(key_read).map_or(Some(0), |text| number_of(text)) else {
-        return all(IncrementResult::NoNumber);
-    };
-    let before = i128::from(number) + counted(key_read) - seen;
-    let (mut now, mut is_counted) = (before, false);
-    let add = |by: &i64| match i64::try_from(now + i128::from(*by)) {
-        Ok(number) => {
-            (now, is_counted) = (i128::from(number), true);
-            IncrementResult::Number(number)
-        }
-        Err(_) => IncrementResult::Overflow,
-    };
-    let replies = by.iter().map(add).collect();
-    (replies, is_counted.then_some(now - before))
 }
 
 #[cfg(test)]

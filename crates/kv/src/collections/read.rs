@@ -19,7 +19,6 @@ use super::fan_out::fan_out;
 use super::sloppy::has_fallback;
 use super::text::assemble;
 use super::{KeyRead, KeyType, element_location, key_location, living};
-use crate::clock::ClockGuard;
 use crate::coordinate::KeyLocation;
 use crate::environment::Done;
 use crate::error::KvError;
@@ -36,7 +35,6 @@ component! {
     /// Reads the values that are stored as elements.
     pub struct CollectionReader {
         node: Arc<LocalNode>,
-        clock: Arc<ClockGuard>,
         ranges: Arc<RangeReader>,
         records: Arc<RecordStore>,
     }
@@ -55,7 +53,6 @@ impl CollectionReader {
         (collection_type, names): (Collection, Vec<Bytes>),
         done: Done<Result<KeyRead, KvError>>,
     ) {
-        let done = self.dated(done);
         let head_location = key_location(keyspace, key);
         let parts = names
             .iter()
@@ -71,6 +68,8 @@ impl CollectionReader {
             let is_partial = results
                 .iter()
                 .any(|got| reader.is_partial(&space, &name, got));
+            let elements = results.iter().skip(1).flat_map(|got| &got.object);
+            let newest = elements.map(|it| it.version().newest()).max().unwrap_or(0);
             let mut objects = results.into_iter().map(|got| got.object);
             let head = objects.next().flatten();
             let wall_ms = reader.node.wall_ms();
@@ -87,6 +86,7 @@ impl CollectionReader {
                     head,
                     what: KeyType::Collection(collection_type),
                     parts,
+                    newest,
                     is_partial,
                     ..KeyRead::default()
                 }));
@@ -96,6 +96,7 @@ impl CollectionReader {
                 done(key_type.map(|key_type| KeyRead {
                     head,
                     what: key_type,
+                    newest,
                     is_partial,
                     ..KeyRead::default()
                 }));
@@ -153,12 +154,6 @@ impl CollectionReader {
         self.records.get_record(keyspace, key, options, looked);
     }
 
-    /// Wraps `done` so that the result carries the current HLC time in [`KeyRead::as_of`].
-    fn dated(&self, done: Done<Result<KeyRead, KvError>>) -> Done<Result<KeyRead, KvError>> {
-        let as_of = Some(self.clock.corrected_reading());
-        Box::new(move |key_read| done(key_read.map(|key_read| KeyRead { as_of, ..key_read })))
-    }
-
     /// Determines the type of a key from its record `object`. For a collection, also checks that it
     /// has at least one element.
     pub fn key_type(
@@ -180,23 +175,6 @@ impl CollectionReader {
             done(key_read.map(|key_read| key_read.what))
         });
         self.read(keyspace, key, ElementSelection::Any, callback);
-    }
-
-    /// Reads the metadata record of a collection. The result may be partial.
-    pub(super) fn get_metadata(
-        &self,
-        keyspace: &Keyspace,
-        key: &[u8],
-        done: Done<Result<GetOutcome, KvError>>,
-    ) {
-        let location = key_location(keyspace, key);
-        self.records.get_at(
-            keyspace,
-            key,
-            location,
-            (&GetOptions::default(), ReadMode::Partial),
-            done,
-        );
     }
 
     /// Returns whether `got` is partial; see [`KeyRead::is_partial`].

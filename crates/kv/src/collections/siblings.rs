@@ -16,7 +16,7 @@ use rkv_quorum::policy::{GetOptions, PutOptions};
 
 use super::read::CollectionReader;
 use super::sloppy::for_write;
-use super::write::{CollectionWriter, partially_applied};
+use super::write::CollectionWriter;
 use super::{Change, Changed, ElementSelection, KeyRead};
 use crate::clock::ClockGuard;
 use crate::environment::Done;
@@ -199,13 +199,14 @@ impl SiblingStore {
         if let Err(error) = reachable.check(policy) {
             return self.records.reject(Op::Put, error, done);
         }
-        let (keyspace, timeout_ms) = (&for_write(keyspace, policy, reachable), policy.timeout_ms);
+        let (keyspace, timeout_ms) = (&*for_write(keyspace, policy, reachable), policy.timeout_ms);
         let writing = SiblingWrite {
             keyspace: keyspace.clone(),
             key: Bytes::copy_from_slice(key),
             sibling,
             options: *options,
             until_ms: self.node.now_ms().saturating_add(timeout_ms),
+            old_expiry_ms: None,
             done,
         };
         let read = GetOptions {
@@ -218,13 +219,15 @@ impl SiblingStore {
             Ok(key_read) => siblings.add_sibling(writing, key_read),
             Err(error) => (writing.done)(Err(error)),
         });
+        let callback = self.writer.dated(callback);
         self.reader
             .read_elements(keyspace, key, ElementSelection::Names, &read, callback);
     }
 
     fn add_sibling(self: &Arc<Self>, mut writing: SiblingWrite, key_read: KeyRead) {
-        let is_idle =
-            |change: &ExpiryChange| change.at_ms.is_none() && key_read.ends_ms().is_none();
+        let may_have_ttl = key_read.ends_ms().is_some() || key_read.is_partial;
+        let is_idle = |change: &ExpiryChange| change.at_ms.is_none() && !may_have_ttl;
+        writing.old_expiry_ms = key_read.ends_ms().filter(|_| !key_read.parts.is_empty());
         writing.sibling.ends = writing.sibling.ends.filter(|change| !is_idle(change));
         let over: Vec<Bytes> = match &writing.sibling.over {
             Replaces::All => key_read
@@ -306,9 +309,6 @@ impl SiblingStore {
         let callback = Box::new(
             move |changed: Result<Changed, KvError>| match (changed, put) {
                 (Ok(_), Some(put)) => siblings.update_expiry(writing, put),
-                (Ok(Changed::Written { replicas }), None) if replicas.is_empty() => {
-                    siblings.finish_empty_delete(writing);
-                }
                 (Ok(Changed::Written { replicas }), None) => {
                     let reason = FINISHED;
                     (writing.done)(Ok(PutOutcome {
@@ -319,7 +319,7 @@ impl SiblingStore {
                 }
                 (Ok(Changed::OtherType), None) => (writing.done)(Err(KvError::Siblings)),
                 // The new value is stored, but the replaced ones may remain.
-                (Err(error), Some(_)) => (writing.done)(Err(partially_applied(&error))),
+                (Err(error), Some(_)) => (writing.done)(Err(error.partially_applied())),
                 (Err(error), _) => (writing.done)(Err(error)),
             },
         );
@@ -356,12 +356,34 @@ impl SiblingStore {
         };
         let (keyspace, key) = (writing.keyspace.clone(), writing.key.clone());
         let options = writing.options_at(self.node.now_ms());
+        let siblings = self.clone();
         let callback = Box::new(move |outcome: Result<ExpiryOutcome, KvError>| {
-            let callback = outcome.map(|_| put);
-            (writing.done)(callback.map_err(|error| partially_applied(&error)));
+            let has_passed = |at_ms: u64| at_ms <= siblings.node.wall_ms();
+            match outcome {
+                Ok(it) if it.object.is_none() && writing.old_expiry_ms.is_some_and(has_passed) => {
+                    siblings.repeat(writing);
+                }
+                Ok(_) => (writing.done)(Ok(put)),
+                Err(error) => (writing.done)(Err(error.partially_applied())),
+            }
         });
         self.expiry
             .change(&keyspace, &key, ending, &options, callback);
+    }
+
+    /// Writes again, because the value has expired with the TTL that the write was to replace.
+    fn repeat(self: &Arc<Self>, writing: SiblingWrite) {
+        let (options, done) = (writing.options_at(self.node.now_ms()), writing.done);
+        let callback = Box::new(move |put: Result<PutOutcome, KvError>| {
+            done(put.map_err(KvError::partially_applied));
+        });
+        self.put(
+            &writing.keyspace,
+            &writing.key,
+            writing.sibling,
+            &options,
+            callback,
+        );
     }
 }
 
@@ -372,6 +394,8 @@ struct SiblingWrite {
     sibling: Sibling,
     options: PutOptions,
     until_ms: u64,
+    /// The expiry time of the values that were read.
+    old_expiry_ms: Option<u64>,
     done: Done<Result<PutOutcome, KvError>>,
 }
 

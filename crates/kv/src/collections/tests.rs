@@ -21,7 +21,7 @@ fn node_core() -> Arc<NodeCore> {
 }
 
 fn ring() -> Ring {
-    test_node::ring_with("collections", "true")
+    test_node::ring_with("collections", "true").with_current_features()
 }
 
 fn named(node_core: &Arc<NodeCore>, key: &str, of: Collection, names: &[&str]) -> KeyRead {
@@ -303,7 +303,7 @@ fn change_is_complete_whether_or_not_the_fast_path_takes_all_of_it() {
 }
 
 #[test]
-fn standby_writes_a_shared_keyspace_with_new_versions_while_it_lags() {
+fn standby_writes_a_shared_keyspace_until_it_is_deposed() {
     use rkv_ring::quorum_log::{Link, Pairing};
 
     let mut ring = ring();
@@ -325,14 +325,7 @@ fn standby_writes_a_shared_keyspace_with_new_versions_while_it_lags() {
     node.role_gate().set_standby(true);
     assert_eq!(node.check_mirrored(0, "default"), Ok(()));
     assert_eq!(node.check_mirrored(1, "other"), Err(KvError::Copying));
-    let [first, second] = ["a", "b"].map(|field| {
-        change(&node, "h", Collection::Hash, &[(field, Some("v"))]);
-        named(&node, "h", Collection::Hash, &[field])
-            .head
-            .unwrap()
-            .digest()
-    });
-    assert_ne!(first, second);
+    change(&node, "h", HASH, &[("a", Some("v")), ("b", Some("v"))]);
     assert_eq!(all(&node, "h").1.len(), 2);
     node.role_gate().set_deposed(true);
     assert_eq!(

@@ -46,7 +46,10 @@ fn text_of(key_read: &KeyRead) -> Option<Bytes> {
 
 /// Returns the base value written by SET, if the key is a string and has one.
 pub(super) fn beneath(key_read: &KeyRead) -> Option<&Bytes> {
-    let is_value = |object: &&Object| object.version().kind() == Some(Kind::Value);
+    let is_value = |object: &&Object| match object.version().is_text() {
+        true => object.version().has_value_beneath(),
+        false => object.version().kind() == Some(Kind::Value),
+    };
     let head = key_read.head.as_ref().filter(is_value);
     head.filter(|_| key_read.what == KeyType::String)
         .map(Object::body)

@@ -85,7 +85,7 @@ impl Coordinator {
             let preflist = operation.preflist(&view);
             let is_joint = |n| self.joint.applies(operation.keyspace(), n, || now.ms());
             let votes = match &operation.kind {
-                Kind::Put(policy, ..) if is_joint(policy.n) => None,
+                Kind::Put(policy, content, ..) if is_joint(policy.n) || content.is_merge() => None,
                 Kind::Put(policy, ..) => Votes::of_put(policy, preflist, &mut nodes),
                 Kind::Get(policy, ..) => Votes::of_get(policy, preflist, &mut nodes),
             };

@@ -54,6 +54,11 @@ pub(super) enum Content {
 }
 
 impl Content {
+    /// Returns whether replicas get it as a merge, which a batch cannot carry.
+    pub(super) fn is_merge(&self) -> bool {
+        matches!(self, Content::Other(write_op) if matches!(**write_op, WriteOp::Merge(_)))
+    }
+
     fn write_op(&self) -> WriteOp {
         match self {
             Content::Value(body, at_ms) => WriteOp::Value {
@@ -74,7 +79,7 @@ impl Operation {
     ) -> Operation {
         let bytes = location.key.len() + write_op.bytes();
         let op = match write_op {
-            WriteOp::Tombstone | WriteOp::Part { body: None, .. } => Op::Delete,
+            WriteOp::Tombstone | WriteOp::Element { body: None, .. } => Op::Delete,
             _ => Op::Put,
         };
         let content = match write_op {

@@ -45,6 +45,17 @@ pub struct Located {
     entry: Bytes,
 }
 
+/// The result of [`RecordStore::put_all_inline`].
+#[derive(Debug, Default)]
+pub(crate) struct InlinePuts {
+    /// The number of leading objects that are stored and persisted.
+    pub(crate) stored: usize,
+    /// The number of leading objects that may be stored, including those.
+    pub(crate) may_be_stored: usize,
+    /// The replicas of the stored objects.
+    pub(crate) replicas: Replicas,
+}
+
 impl RecordStore {
     /// Computes the slot and store key of `key`.
     pub fn locate(&self, keyspace: &Keyspace, key: &[u8]) -> Located {
@@ -193,16 +204,14 @@ impl RecordStore {
         is_stored
     }
 
-    /// Writes objects to one slot inline and persists them. Returns the replicas that stored them.
-    ///
-    /// After `None`, any of the objects may have been written but not persisted. The caller must
-    /// then write them all with a quorum, under new timestamps.
+    /// Writes as many of `objects` to one slot inline as possible, and persists them. `None` if the
+    /// fast path does not apply. The caller must write the rest with a quorum, under new timestamps.
     pub(crate) fn put_all_inline(
         &self,
         (keyspace, slot): (u32, Slot),
-        objects: impl Iterator<Item = Option<(Bytes, Object)>>,
+        objects: impl Iterator<Item = (Bytes, Object)>,
         policy: &PutPolicy,
-    ) -> Option<Replicas> {
+    ) -> Option<InlinePuts> {
         let (host, view) = (self.node.host(), self.node.view());
         let preflist = view.preflist(view.ring().partition_of(slot));
         if !holds_all_replicas(&view, preflist, policy.n)
@@ -215,18 +224,24 @@ impl RecordStore {
         let persist = || pending.map_or(Some(()), |it| self.try_persist(it)?.ok());
         // Find out before writing whether the store can persist without a wait.
         persist()?;
-        let mut count = 0;
-        for object in objects {
-            let (key, object) = object.filter(|it| it.1.body().len() <= MAX_INLINE_VALUE_BYTES)?;
+        let (mut stored, mut may_be_stored) = (0, 0);
+        for (key, object) in objects.take_while(|it| it.1.body().len() <= MAX_INLINE_VALUE_BYTES) {
             let route = self.inline_route(slot, preflist, policy.timeout_ms);
             let hint_for = Vec::new();
             let (command, body) = (Command::Put { key, hint_for }, object.encode().into());
-            let (reply, _) = host.ask_at_once(preflist.partition, route, command, body)?;
-            matches!(reply, Answer::Stored).then_some(())?;
-            count += 1;
+            match host.ask_at_once(preflist.partition, route, command, body) {
+                Some((Answer::Stored, _)) => (stored, may_be_stored) = (stored + 1, stored + 1),
+                Some((Answer::Failed { maybe_applied, .. }, _)) => {
+                    may_be_stored += usize::from(maybe_applied);
+                    break;
+                }
+                _ => break,
+            }
         }
-        persist()?;
-        (0..count).for_each(|_| self.record_inline(Op::Put, RequestResult::Ok, None));
+        if persist().is_none() {
+            stored = 0;
+        }
+        (0..stored).for_each(|_| self.record_inline(Op::Put, RequestResult::Ok, None));
         let replica = |replica| ReplicaResult {
             node: view.me().clone(),
             partition: preflist.partition,
@@ -234,7 +249,11 @@ impl RecordStore {
             role: rkv_quorum::Role::Owner,
             result: ReplicaStatus::Ok,
         };
-        Some((0..policy.n).map(replica).collect())
+        Some(InlinePuts {
+            stored,
+            may_be_stored,
+            replicas: (0..policy.n).filter(|_| stored > 0).map(replica).collect(),
+        })
     }
 
     /// Returns whether a put with this n also needs the quorum of another n.

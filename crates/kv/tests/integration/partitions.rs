@@ -124,7 +124,7 @@ impl Cluster {
     fn change(&mut self, node: usize, of: Collection, name: &'static str, is_present: bool) {
         let names = (of, vec![Bytes::from(name)]);
         let read = self.run(node, |core, space, done| {
-            core.collection_reader().read_named(space, KEY, names, done)
+            core.collection_writer().read(space, KEY, names, done)
         });
         let parts = vec![(Bytes::from(name), is_present.then(Bytes::new))];
         let (change, options) = ((Change { of, parts }, read.unwrap()), PutOptions::default());
@@ -198,9 +198,9 @@ fn increment_survives_an_earlier_reset_that_its_side_missed() {
         (|cluster| cluster.set(0, "50", None), "51"),
         (|cluster| cluster.flush(), "1"),
     ];
-    for side in [&[2, 4], &[3, 4]] {
+    for (side, is_upgraded) in [(&[2, 4], true), (&[3, 4], true), (&[2, 4], false)] {
         for (reset, expected) in resets {
-            let mut cluster = Cluster::start(COUNTERS);
+            let mut cluster = Cluster::start_with(COUNTERS, is_upgraded);
             cluster.add(4, 7);
             cluster.partition(side);
             reset(&mut cluster);
@@ -221,12 +221,12 @@ fn increment_survives_an_earlier_expiry_that_its_side_missed() {
     cluster.add(4, 1);
     cluster.assert_heals_to("1");
 
-    // A hint still has this value, which returns because the increment replaces its TTL.
+    // A hint still has this value.
     cluster.partition(&[2, 4]);
     cluster.set(0, "50", Some(100));
     cluster.pass(3_000);
     cluster.add(4, 1);
-    cluster.assert_heals_to("51");
+    cluster.assert_heals_to("1");
 }
 
 #[test]
@@ -347,9 +347,9 @@ fn delete_removes_only_the_siblings_that_its_side_has_seen() {
 
 #[test]
 fn sibling_survives_an_earlier_expiry_or_flush_on_the_other_side() {
-    for side in [&[2, 4], &[3, 4]] {
+    for (side, is_upgraded) in [(&[2, 4], true), (&[3, 4], false)] {
         for (writer, other) in [(0, 4), (4, 0)] {
-            let mut cluster = Cluster::start(SIBLINGS);
+            let mut cluster = Cluster::start_with(SIBLINGS, is_upgraded);
             cluster.put(0, "old", None);
             cluster.partition(side);
             cluster.put(other, "expired", Some(100));
@@ -370,15 +370,41 @@ fn sibling_survives_an_earlier_expiry_or_flush_on_the_other_side() {
 }
 
 #[test]
-fn sibling_that_extends_a_ttl_survives_recreation_on_the_other_side() {
+fn sibling_written_after_a_disputed_expiry_survives_a_new_ttl() {
     let mut cluster = Cluster::start(SIBLINGS);
     cluster.put(0, "old", Some(1_000));
     cluster.partition(&[2, 4]);
-    cluster.put(0, "a", Some(60_000));
+    cluster.put(0, "before", Some(60_000));
     cluster.pass(3_000);
-    cluster.put(4, "b", Some(60_000));
+    cluster.put(0, "after", None);
+    cluster.put(4, "other", Some(60_000));
     cluster.heal();
-    assert_eq!(cluster.siblings(0), ["a", "b"]);
+    assert_eq!(cluster.siblings(0), ["after", "other"]);
+}
+
+#[test]
+fn sibling_with_a_new_ttl_survives_if_the_old_one_passes_during_its_put() {
+    for messages in 0.. {
+        let mut cluster = Cluster::start(SIBLINGS);
+        cluster.put(0, "old", Some(20));
+        let sibling = Sibling {
+            body: Some("new".into()),
+            over: Replaces::All,
+            ends: Some(ending_of(Some(cluster.wall_ms() + 60_000))),
+        };
+        let put = cluster.submit(0, |core, space, done| {
+            core.siblings()
+                .put(space, KEY, sibling, &PutOptions::default(), done);
+        });
+        let is_complete = (0..messages).any(|_| !cluster.deliver_one());
+        cluster.advance(20);
+        cluster.deliver();
+        put.try_recv().unwrap().unwrap();
+        assert_eq!(cluster.siblings(1), ["new"], "after {messages} messages");
+        if is_complete {
+            break;
+        }
+    }
 }
 
 #[test]

@@ -7,20 +7,21 @@
 //! ```
 //!
 //! The key's own object is the collection's metadata record. It has one extra register, the highest
-//! collection version ([`CollectionVersion`]). Each field or member is a separate object that
-//! records the collection version it was written under. The metadata record's value register acts
-//! as the delete watermark ("floor"): versions at or below its time are deleted, together with all
-//! their elements. Versions and watermarks compare by time only, and a writer that has seen one
-//! writes the next at least a tick later.
+//! collection version ([`CollectionVersion`]). Each field or member is a separate object whose
+//! version is normally the time of its own write. A replica that stores an element's value merges
+//! that version into the record ([`Version::implied_record`]). The record's value register acts as
+//! the delete watermark ("floor"): elements with a version at or below its time are deleted. Versions
+//! and watermarks compare by time only, and a writer that has seen one writes the next at least a
+//! tick later.
 //!
 //! A multi-element string ("text") is a counter incremented on several nodes, or a set of siblings.
 //! The value written by SET is its base value and stays in the metadata record's value register.
-//! The base value and the elements share one expiry time, and a writer that recreates the string
-//! raises the watermark above both.
+//! The base value and the elements share one expiry.
 //!
-//! An expiry ends the versions created before it was written. A *lasting* expiry also ends those
-//! created before its expiry time, by writers that had not seen it. The two kinds are encoded
-//! differently, because stored data has live versions above expiries that passed long ago.
+//! A *lasting* expiry ends the versions before its expiry time, whether or not their writers had
+//! seen it. Every expiry of a string is lasting. That of a hash, set or sorted set from before ring
+//! version 13 ends only the versions up to its own timestamp. The two kinds are encoded differently,
+//! because stored data has live versions above expiries that passed long ago.
 //!
 //! Every register is thus a maximum, and an element's visibility depends only on the version that
 //! it records. Metadata records and elements can arrive in any order and any number of times.
@@ -68,7 +69,7 @@ impl Collection {
     }
 }
 
-/// A collection version: the time at which the collection was created, and its type. The type
+/// A collection version: the time of a write to the collection, and its type. The type
 /// breaks ties, so that all replicas choose the same version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CollectionVersion {
@@ -79,7 +80,7 @@ pub struct CollectionVersion {
 }
 
 impl CollectionVersion {
-    /// Returns the version of a collection that was created at the HLC time `time`.
+    /// Returns the version of a write at the HLC time `time`.
     pub fn new(time: u64, collection_type: Collection) -> CollectionVersion {
         CollectionVersion {
             time,
@@ -126,17 +127,6 @@ pub(super) enum Link {
     Part(CollectionVersion),
 }
 
-/// The collection version to write elements under, based on a quorum read of the key.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum WriteVersion {
-    /// The collection exists and has this version.
-    Birth(CollectionVersion),
-    /// A new version is needed, with this delete watermark. `None` if the key had no stored state.
-    New(Option<Timestamp>),
-    /// The key is a string or a collection of another type.
-    Other,
-}
-
 impl Version {
     /// Returns the metadata record of a collection created at the time of `stamp`, with the delete
     /// watermark `floor`.
@@ -156,6 +146,30 @@ impl Version {
         }
     }
 
+    /// Returns the metadata record that this element implies. A removal implies none, or it would
+    /// replace a key of another type that its writer has not seen.
+    #[doc(hidden)]
+    pub fn implied_record(&self) -> Option<Version> {
+        let Link::Part(collection) = self.link else {
+            return None;
+        };
+        let is_value = self.kind() == Some(Kind::Value);
+        is_value.then(|| Version::of_birth(collection.of, collection.as_stamp(), None))
+    }
+
+    /// Returns whether both are metadata records that differ at most in the time of their version,
+    /// and so show the same elements. The replicas of a busy collection nearly always do.
+    #[doc(hidden)]
+    pub fn shows_same_elements(&self, other: &Version) -> bool {
+        let (Some(one), Some(another)) = (self.collection(), other.collection()) else {
+            return false;
+        };
+        one.of == another.of
+            && (self.value, self.deadline) == (other.value, other.deadline)
+            && self.deadline_of_collection() == other.deadline_of_collection()
+            && self.outlived_expiry() == other.outlived_expiry()
+    }
+
     /// Returns the highest collection version in a metadata record, or the version that an element
     /// was written under.
     pub fn linked_collection(&self) -> Option<CollectionVersion> {
@@ -173,7 +187,9 @@ impl Version {
     /// Returns the key's collection version if it is above the delete watermark. Ignores expiry.
     pub fn collection(&self) -> Option<CollectionVersion> {
         match self.link {
-            Link::Head { collection, .. } if collection.time > self.floor() => Some(collection),
+            Link::Head { collection, .. } if collection.time > self.delete_watermark() => {
+                Some(collection)
+            }
             _ => None,
         }
     }
@@ -187,7 +203,8 @@ impl Version {
     }
 
     /// Returns the delete watermark, which is the time of the value register.
-    fn floor(&self) -> u64 {
+    #[doc(hidden)]
+    pub fn delete_watermark(&self) -> u64 {
         self.stamp().map_or(0, |stamp| stamp.time)
     }
 
@@ -197,9 +214,10 @@ impl Version {
         collection_type == Some(Collection::Text)
     }
 
-    /// Returns whether the key is a multi-element string with a base value written by SET.
+    /// Returns whether the key is a multi-element string with a base value written by SET. A value
+    /// that had expired before the latest increment does not count.
     pub fn has_value_beneath(&self) -> bool {
-        self.is_text() && self.kind() == Some(Kind::Value)
+        self.is_text() && self.kind() == Some(Kind::Value) && self.outlived_expiry().is_none()
     }
 
     /// Returns the expiry if it applies to a collection version above the delete watermark. A
@@ -209,27 +227,42 @@ impl Version {
             self.is_text() && self.stamp() == Some(target) && self.kind() != Some(Kind::Tombstone)
         };
         let lives = |deadline: &&Expiry| match deadline.is_for_birth() {
-            true => deadline.of.time > self.floor(),
+            true => deadline.of.time > self.delete_watermark(),
             false => is_beneath(deadline.of),
         };
         self.deadline.as_ref().filter(lives)
     }
 
-    /// Returns the time up to which collection versions expire with `deadline`. For a multi-element
-    /// string this includes every version seen: concurrent creators share one string, and a writer
-    /// that recreates it raises the watermark above them.
+    /// Returns the time up to which collection versions expire with `expiry`.
     ///
-    /// Invariant: a hash, set or sorted set that is created after both the expiry's write and its
-    /// expiry time is never included.
-    fn ends_up_to(&self, deadline: &Expiry) -> u64 {
-        let joined = self.collection().filter(|_| self.is_text());
-        let joined = joined.map_or(0, |collection| collection.time);
-        let lasts_until_ms = deadline.at_ms.filter(|_| deadline.is_lasting());
-        let unseen = lasts_until_ms.map_or(0, |at_ms| clock::at(at_ms).saturating_sub(1));
-        deadline.stamp.time.max(joined).max(unseen)
+    /// Invariant: this includes a version above the delete watermark, so a writer can always keep
+    /// the TTL. That of a base value therefore covers at least the tick after its own timestamp.
+    fn ends_up_to(&self, expiry: &Expiry) -> u64 {
+        let is_of_value = !expiry.is_for_birth();
+        let is_lasting = expiry.is_lasting() || is_of_value || self.is_text();
+        let lasts_until_ms = expiry.at_ms.filter(|_| is_lasting);
+        let before_expiry = lasts_until_ms.map_or(0, |at_ms| clock::at(at_ms).saturating_sub(1));
+        let written = expiry.stamp.time.saturating_add(u64::from(is_of_value));
+        written.max(before_expiry)
     }
 
-    /// Returns the expiry of the current collection, or `None` if the collection was created later.
+    /// Returns the time of the last version that expires with the key. For a plain value, that is
+    /// the last of the increments above it. `None` if the key has no TTL.
+    #[doc(hidden)]
+    pub fn last_expiring_version(&self) -> Option<u64> {
+        self.ends_ms()?;
+        self.deadline.map(|expiry| self.ends_up_to(&expiry))
+    }
+
+    /// Returns the expiry if the collection was written after it had passed. It then counts as
+    /// passed on every clock.
+    fn outlived_expiry(&self) -> Option<&Expiry> {
+        let (collection, expiry) = (self.collection()?, self.deadline_of_births()?);
+        let is_beyond = expiry.at_ms? <= self.created_ms();
+        (is_beyond && collection.time > self.ends_up_to(expiry)).then_some(expiry)
+    }
+
+    /// Returns the expiry of the current collection, or `None` if it has a version beyond that.
     pub(super) fn deadline_of_collection(&self) -> Option<&Expiry> {
         let collection = self.collection()?;
         self.deadline_of_births()
@@ -240,14 +273,16 @@ impl Version {
     pub fn buries(&self, now_ms: u64) -> u64 {
         let passed = |deadline: &&Expiry| deadline.at_ms.is_some_and(|at_ms| at_ms <= now_ms);
         let expiry = self.deadline_of_births().filter(passed);
-        self.floor()
+        let expiry = expiry.or_else(|| self.outlived_expiry());
+        self.delete_watermark()
             .max(expiry.map_or(0, |deadline| self.ends_up_to(deadline)))
     }
 
     /// Returns the Unix time in milliseconds at which version `collection` was deleted or expired,
-    /// or `None` if it is still live at `now_ms`.
+    /// or `None` if it is still live at `now_ms`. Unlike [`Version::buries`], it judges an expiry by
+    /// `now_ms` alone, because the result decides whether data is purged.
     pub fn buried_ms(&self, collection: CollectionVersion, now_ms: u64) -> Option<u64> {
-        if collection.time <= self.floor() {
+        if collection.time <= self.delete_watermark() {
             return self.stamp().map(|floor| floor.wall_ms());
         }
         let expiry = self.deadline_of_births()?;
@@ -285,25 +320,6 @@ impl Version {
         is_value && collection.of == current.of && collection.time > self.buries(now_ms)
     }
 
-    /// Returns whether an element written under `collection` must be rejected at `now_ms`, because
-    /// that version is deleted, expired or superseded by a live collection of another type.
-    pub fn rejects(&self, collection: CollectionVersion, now_ms: u64) -> bool {
-        let is_other =
-            |current: CollectionVersion| current.of != collection.of && current > collection;
-        collection.time <= self.buries(now_ms) || self.collection_at(now_ms).is_some_and(is_other)
-    }
-
-    /// Returns the version under which to write elements of type `collection_type`. `self` must be
-    /// the metadata record returned by a quorum read.
-    pub fn under(&self, collection_type: Collection, now_ms: u64) -> WriteVersion {
-        match self.collection_at(now_ms) {
-            Some(collection) if collection.of == collection_type => WriteVersion::Birth(collection),
-            Some(_) => WriteVersion::Other,
-            None if self.is_live(now_ms) => WriteVersion::Other,
-            None => WriteVersion::New(self.all_seen()),
-        }
-    }
-
     /// Returns the lowest delete watermark that deletes everything this record refers to.
     pub fn all_seen(&self) -> Option<Timestamp> {
         let collection = self
@@ -322,33 +338,18 @@ impl Version {
     }
 
     /// Returns a record that turns the expiry into a delete watermark, if the collection was
-    /// created again after it had passed.
+    /// written after it had passed.
     ///
     /// Invariant: a write that replaces such an expiry includes this record. Nothing else hides the
-    /// expired elements.
+    /// expired elements. A merge never adds it, since its replica may have missed a PERSIST.
     pub(crate) fn expiry_as_watermark(&self) -> Option<Object> {
-        let (collection, expiry) = (self.collection()?, self.deadline_of_births()?);
-        let floor = Some(Timestamp::last_of(expiry.stamp.time));
-        (expiry.at_ms? <= self.created_ms() && collection.time > self.ends_up_to(expiry))
-            .then(|| Object::birth(collection.of, collection.as_stamp(), floor))
-    }
-
-    /// Returns when a lasting TTL was set or the TTL was removed, if that is above the version. A
-    /// version at that time has the same TTL, but is above the watermarks of earlier expiries.
-    #[doc(hidden)]
-    pub fn ttl_changed_at(&self) -> Option<Timestamp> {
-        let expiry = self.deadline_of_collection();
-        let expiry = expiry.filter(|it| it.is_lasting() || it.at_ms.is_none())?;
-        (self.collection()?.time < expiry.stamp.time).then_some(expiry.stamp)
-    }
-
-    /// Like [`Version::ending`], for a lasting expiry. `None` for strings. It keeps the target of
-    /// the current expiry, so that concurrent changes of one TTL are ordered by their timestamps.
-    #[doc(hidden)]
-    pub fn lasting_ending(&self) -> Option<Timestamp> {
-        let collection = self.collection().filter(|_| !self.is_text())?;
-        let current = self.deadline_of_collection().filter(|it| it.is_lasting());
-        Some(current.map_or(collection.as_lasting_stamp(), |it| it.of))
+        let (collection, expiry) = (self.collection()?, self.outlived_expiry()?);
+        let watermark = Some(Timestamp::last_of(self.ends_up_to(expiry)));
+        Some(Object::birth(
+            collection.of,
+            collection.as_stamp(),
+            watermark,
+        ))
     }
 
     /// Returns the timestamp that a new expiry for the current value or collection must refer to,

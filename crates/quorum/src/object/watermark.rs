@@ -11,7 +11,7 @@
 use bytes::Bytes;
 
 use super::collection::Link;
-use super::{Kind, Object, Version};
+use super::{CollectionVersion, Expiry, Kind, Object, Version};
 use crate::clock::Timestamp;
 
 impl Version {
@@ -89,40 +89,43 @@ impl Object {
     }
 
     /// Maps all collection versions at or below `floor` to one version at the time of `stamp`. A
-    /// metadata record loses its value register.
+    /// metadata record keeps its expiry, even if its own version is above `floor`, and loses a value
+    /// register that is not.
     fn lifted_with_birth(mut self, floor: u64, stamp: Timestamp) -> Option<Bytes> {
         let is_part = self.version.is_part();
         if is_part && self.version.kind() != Some(Kind::Value) {
             return None;
         }
+        let expiry = self.version.deadline_of_births().copied();
         let (Link::Head { collection, .. } | Link::Part(collection)) = &mut self.version.link
         else {
             return None;
         };
-        if collection.time > floor {
-            return self.above(floor).map(|left| Bytes::from(left.encode()));
-        }
-        collection.time = stamp.time;
-        let target = collection.as_stamp();
-        if is_part {
+        let was_below = collection.time <= floor;
+        collection.time = collection.time.max(stamp.time);
+        if is_part && was_below {
             let lifted = |(old, kind): (Timestamp, Kind)| (old.max(stamp), kind);
             self.version.value = self.version.value.map(lifted);
-        } else {
-            self.version.value = None;
-            self.body = Bytes::new();
-            if let Some(deadline) = &mut self.version.deadline {
-                deadline.of = target;
-                deadline.stamp = deadline.stamp.max(stamp);
-            }
         }
-        Some(Bytes::from(self.encode()))
+        if let Some(expiry) = expiry.filter(|it| it.of.time <= floor) {
+            let target = CollectionVersion::new(stamp.time, collection.of);
+            self.version.deadline = Some(Expiry {
+                of: match expiry.is_lasting() {
+                    true => target.as_lasting_stamp(),
+                    false => target.as_stamp(),
+                },
+                stamp: expiry.stamp.max(stamp),
+                ..expiry
+            });
+        }
+        self.above(floor).map(|left| Bytes::from(left.encode()))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::object::{Collection, Expiry};
+    use crate::object::Collection;
 
     fn at(time: u64) -> Timestamp {
         Timestamp {
@@ -208,5 +211,26 @@ mod tests {
         let (head, part) = (lifted(&head), lifted(&part(6)));
         assert!(head.version().holds(part.version(), 0));
         assert_eq!((cut(&head, 7), cut(&part, 7)), (Some(head), Some(part)));
+    }
+
+    #[test]
+    fn restamped_collection_that_straddles_the_watermark_keeps_its_ttl() {
+        let version = |time| CollectionVersion::new(time, Collection::Hash);
+        let mut record = Object::birth(Collection::Hash, at(20), None);
+        record.merge(&Object::deadline(Expiry {
+            at_ms: Some(99),
+            stamp: at(6),
+            of: version(5).as_lasting_stamp(),
+        }));
+        let lifted = |object: Object| {
+            let lifted = Object::lifted(&object.encode().into(), 7, at(8));
+            Version::peek(&lifted.unwrap()).unwrap()
+        };
+        let record = lifted(record);
+        assert_eq!(record.ends_ms(), Some(99));
+        for time in [5, 20] {
+            let element = lifted(Object::part(version(time), at(time), Some("v".into())));
+            assert!(record.holds(&element, 98) && !record.holds(&element, 99));
+        }
     }
 }

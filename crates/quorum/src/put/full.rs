@@ -17,6 +17,9 @@
 //!
 //! A delete is a put of a tombstone. EXPIRE and PERSIST are puts of an expiry: it is sent on its
 //! own first, and together with the value if the replica reports that it lacks the value.
+//!
+//! The writer of an element has read its key first. A deletion that makes a replica reject the
+//! element is therefore concurrent, and the replica merges the element too.
 
 use rkv_ring::{NodeName, Preflist, RingId};
 use smallvec::{SmallVec, smallvec};
@@ -116,8 +119,7 @@ pub(crate) struct FullPut {
     quorums: SmallVec<[WriteQuorum; 1]>,
     /// The number of restamps above a watermark.
     restamps: u8,
-    /// Whether the write was below a watermark after the last allowed restamp, or is an element of
-    /// a deleted collection version.
+    /// Whether the write was below a watermark after the last allowed restamp.
     is_superseded: bool,
     deadline_ms: u64,
     /// If the put can no longer succeed, the latest time at which it reports the failure. No
@@ -341,7 +343,9 @@ impl FullPut {
                 self.restamps += 1;
                 self.restamp(floor, clock);
             }
-            (_, Some(_)) if self.ordered.contains(&replica) => {
+            (_, Some(newer))
+                if self.ordered.contains(&replica) || !self.write_op.can_follow(newer) =>
+            {
                 // The newer write cannot count in place of this one, since it may not be durable.
                 state.retry();
                 self.merge_at(replica);
@@ -366,17 +370,21 @@ impl FullPut {
 
     fn is_merging(&self, state: &ReplicaState<Reply>) -> bool {
         let mut merging = self.merging.iter();
-        merging.any(|(node, role)| *node == state.node && *role == state.role)
+        matches!(self.write_op, WriteOp::Merge(_))
+            || merging.any(|(node, role)| *node == state.node && *role == state.role)
     }
 
-    /// Handles [`Answer::Lacks`] by resending an expiry once, together with its value.
+    /// Handles [`Answer::Lacks`]: merges an element, and resends an expiry once with its value.
     fn lacks(&mut self, now_ms: u64, node: &NodeName, request_id: ReplicaRequestId) {
-        if matches!(self.write_op, WriteOp::Part { .. }) {
-            // The replica's state covers the write. No fallback may store it instead; the caller
-            // has to read the key again.
+        if matches!(
+            self.write_op,
+            WriteOp::Element { .. } | WriteOp::Part { .. }
+        ) {
+            // The deletion cannot count in place of this write, since it may not be durable.
             if let Some(state) = self.tracker.awaited(node, request_id) {
-                state.status = Status::Answered(Reply::Newer);
-                self.is_superseded = true;
+                let replica = (node.clone(), state.role);
+                state.retry();
+                self.merge_at(replica);
             }
             return;
         }

@@ -7,7 +7,6 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::fixtures::{preflist, ring};
-use crate::object::CollectionVersion;
 use crate::tracker::Liveness;
 
 fn policy(n: u8, w: u8, pw: u8) -> PutPolicy {
@@ -703,34 +702,41 @@ fn expiry_includes_value_only_for_replicas_that_lack_it() {
     );
 }
 
+/// Returns a put of an element that has begun.
+fn element_put(cap: Option<u64>) -> Script {
+    let (of, body) = (crate::object::Collection::Hash, Some(Bytes::new()));
+    let mut script = Script::of(policy(3, 2, 0), "abc", "de");
+    let (preflist, element) = (preflist(1, "abc", "de"), WriteOp::Element { of, cap, body });
+    script.put = FullPut::new(policy(3, 2, 0), &preflist, element, stamp(100), "a".into());
+    assert_eq!(script.begin(), "a@100, b@100, c@100");
+    script
+}
+
 #[test]
-fn element_of_deleted_version_is_not_sent_to_fallbacks() {
-    let of = crate::object::Collection::Hash;
-    let draft = WriteOp::Part {
-        birth: CollectionVersion { time: 50, of },
-        body: None,
-    };
-    let part = || {
-        let mut script = Script::of(policy(3, 2, 0), "abc", "de");
-        let preflist = preflist(1, "abc", "de");
-        let (stamp, me) = (stamp(100), "a".into());
-        script.put = FullPut::new(policy(3, 2, 0), &preflist, draft.clone(), stamp, me);
-        assert_eq!(script.begin(), "a@100, b@100, c@100");
-        script
-    };
-    let mut t = part();
-    let unknown = "UNKNOWN 0 of 2 answered; the write may have been applied";
-    assert_eq!(t.reply("c", Answer::Lacks), unknown);
-    assert_eq!(
-        (t.stored("a"), t.stored("b")),
-        (String::new(), "end".to_owned())
-    );
-    let mut late = part();
-    assert_eq!(
-        (late.stored("a"), late.stored("b")),
-        (String::new(), "ok@100 [a0:ok b1:ok]".to_owned())
-    );
-    assert_eq!(late.reply("c", Answer::Lacks), "end", "no hint is needed");
+fn element_of_a_deleted_version_is_merged() {
+    let mut t = element_put(Some(50));
+    assert_eq!(t.reply("c", Answer::Lacks), "merge c@100 []");
+    assert_eq!(t.stored("a"), "");
+    assert_eq!(t.stored("c"), "ok@100 [a0:ok c2:ok]");
+}
+
+#[test]
+fn element_is_restamped_only_while_its_version_can_follow() {
+    let restamped = "a@201, b@201, c@201";
+    for (cap, effects) in [
+        (None, restamped),
+        (Some(201), restamped),
+        (Some(200), "merge c@100 []"),
+    ] {
+        assert_eq!(
+            element_put(cap).reply("c", Answer::Newer(stamp(200))),
+            effects
+        );
+    }
+    let mut t = element_put(Some(150));
+    assert_eq!(t.reply("c", Answer::Floor(stamp(200))), restamped);
+    let version = t.put.object(Extent::Draft).version().linked_collection();
+    assert_eq!(version.unwrap().time, 150, "a restamp must not end the TTL");
 }
 
 /// The state of the replicas in a randomised test.

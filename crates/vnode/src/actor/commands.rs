@@ -10,6 +10,7 @@ use rkv_messages::service::{CallScope, VnodeRequest};
 use rkv_ring::NodeName;
 use rkv_storage::{Error, Store, StoreKey};
 
+use super::elements::element_of;
 use super::gates::Gate;
 use super::reply::{PendingReply, bad_key, failed, rejected, send_reply};
 use super::writes::Continuation;
@@ -170,6 +171,7 @@ impl Actor {
         let counts = !matches!(self.phase, Phase::CatchingUp { .. })
             || role != Role::Owner
             || cx.settings.fault.active() == Fault::EmptiedCopyVotes;
+        let element = element_of(&command, &body);
         let decision = match command {
             Command::Custom(command) if replications => {
                 match self.call_with_reader(cx, (body, command), scope) {
@@ -188,6 +190,10 @@ impl Actor {
             }
             command => self.call_service(CommandEnv::of(cx), command, body),
         };
+        if let Some(record) = self.record_decision(CommandEnv::of(cx), element, &decision) {
+            let pending = PendingReply::stored(to, until_ms);
+            return self.store_with_record(cx, [record, decision], &hint_for, pending, effects);
+        }
         match decision {
             Decision::Write {
                 key,
@@ -239,6 +245,7 @@ impl Actor {
         command: Command,
         body: Bytes,
     ) -> Decision {
+        self.counters.commands_handled += 1;
         self.with_context(env, |vnode, context, _| {
             vnode.handle_command(context, command, body)
         })
@@ -250,6 +257,7 @@ impl Actor {
         (key, command): (Bytes, Bytes),
         scope: CallScope,
     ) -> CallDecision {
+        self.counters.commands_handled += 1;
         let service = self.id.service;
         self.with_context(CommandEnv::of(cx), |vnode, context, replica| {
             let reader = PartitionReader {
@@ -268,12 +276,11 @@ impl Actor {
         })
     }
 
-    fn with_context<T>(
+    pub(super) fn with_context<T>(
         &mut self,
         env: CommandEnv<'_>,
         call: impl FnOnce(&mut dyn Vnode, &Context<'_>, &ReplicaStore) -> T,
     ) -> T {
-        self.counters.commands_handled += 1;
         let CommandEnv {
             view,
             store,

@@ -11,10 +11,11 @@ use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
 use rkv_messages::message::{Answer, Command};
-use rkv_storage::{Error, Store};
+use rkv_storage::{Error, Store, StoreKey};
 
 use super::Actor;
 use super::commands::CommandEnv;
+use super::elements::element_of;
 use super::reply::failed;
 use crate::replica_store::Write;
 use crate::service::Decision;
@@ -37,8 +38,12 @@ impl Actor {
         command: &Command,
         is_landed_by_caller: bool,
     ) -> bool {
-        let may_land_later =
-            |key| is_landed_by_caller && store.takes_at_once() && self.replica.may_overtake(key);
+        let may_land_later = |key: &Bytes| {
+            is_landed_by_caller
+                && store.takes_at_once()
+                && self.replica.may_overtake(key)
+                && self.may_overtake_record(key)
+        };
         let key = match command {
             Command::Get { key } => key,
             Command::Put { key, hint_for }
@@ -58,6 +63,12 @@ impl Actor {
             && self.replica.is_place_of(key)
     }
 
+    /// Returns whether a put of `key` may update its metadata record, if it is an element.
+    fn may_overtake_record(&self, key: &Bytes) -> bool {
+        self.replica.in_flight() == 0
+            || StoreKey::split_part(key).is_none_or(|it| self.replica.may_overtake(&it.0))
+    }
+
     /// Records that inline writes failed to persist.
     pub(crate) fn has_lost(&mut self) {
         self.writes.count_inline_failure();
@@ -74,31 +85,53 @@ impl Actor {
         if let Command::Put { key, .. } = &command {
             self.replica.expect(key);
         }
-        match self.call_service(env, command, body) {
-            Decision::Write {
-                key,
-                value,
-                answer: reply,
-                known,
-            } => {
-                let write = Write::put(key, value).knowing(known);
-                let CommandEnv { store, .. } = env;
-                if let Some(error) = self.capacity_error(store, &write) {
-                    return (failed(&error), Bytes::new());
-                }
-                let reply = match self.replica.write_at_once(store, &*self.vnode, write) {
-                    Some(Ok(())) => reply,
-                    // The retry takes the normal path.
-                    None => failed(&Error::Busy),
-                    Some(Err(error)) => {
-                        self.writes.count_inline_failure();
-                        failed(&error)
-                    }
-                };
-                (reply, Bytes::new())
+        let element = element_of(&command, &body);
+        let decision = self.call_service(env, command, body);
+        let record = match self.record_decision(env, element, &decision) {
+            Some(Decision::Write {
+                key, value, known, ..
+            }) => Some(Write::put(key, value).knowing(known)),
+            Some(Decision::Answer(reply, body)) => return (reply, body),
+            Some(Decision::Held { .. }) | None => None,
+        };
+        let reply = match (decision, record) {
+            (Decision::Answer(reply, body), _) => return (reply, body),
+            (Decision::Held { .. }, None) => Answer::Stored,
+            (Decision::Held { .. }, Some(record)) => {
+                self.write_inline(env.store, &[record], Answer::Stored)
             }
-            Decision::Held { .. } => (Answer::Stored, Bytes::new()),
-            Decision::Answer(reply, body) => (reply, body),
+            (
+                Decision::Write {
+                    key,
+                    value,
+                    answer,
+                    known,
+                },
+                record,
+            ) => {
+                let write = Write::put(key, value).knowing(known);
+                match record {
+                    Some(record) => self.write_inline(env.store, &[record, write], answer),
+                    None => self.write_inline(env.store, &[write], answer),
+                }
+            }
+        };
+        (reply, Bytes::new())
+    }
+
+    /// Applies `writes` as one batch. Returns `reply`, or the reply that reports their failure.
+    fn write_inline(&mut self, store: &dyn Store, writes: &[Write], reply: Answer) -> Answer {
+        if let Some(error) = writes.iter().find_map(|it| self.capacity_error(store, it)) {
+            return failed(&error);
+        }
+        match self.replica.write_all_inline(store, &*self.vnode, writes) {
+            Some(Ok(())) => reply,
+            // The retry takes the normal path.
+            None => failed(&Error::Busy),
+            Some(Err(error)) => {
+                self.writes.count_inline_failure();
+                failed(&error)
+            }
         }
     }
 }

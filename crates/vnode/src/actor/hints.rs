@@ -1,8 +1,10 @@
 //! Stores the writes that owners missed, and serves commands as their fallback.
 
+use bytes::Bytes;
 use rkv_messages::message::{Answer, Command};
 use rkv_storage::{Space, StoreKey};
 
+use super::elements::{Element, element_of};
 use super::reply::{PendingReply, bad_key, failed, send_reply};
 use super::writes::Continuation;
 use super::{Actor, Request};
@@ -10,7 +12,7 @@ use crate::cx::Cx;
 use crate::effect::Effect;
 use crate::replica_store::hint::Hint;
 use crate::replica_store::{Contents, Write};
-use crate::service::{Context, Decision};
+use crate::service::{Context, Decision, Vnode};
 
 impl Actor {
     /// Executes a command as a fallback, on the key's hint instead of its data.
@@ -38,6 +40,53 @@ impl Actor {
             Err(error) => return send_reply(to, failed(&error), effects),
         };
         let entry = existing.as_ref().and_then(|hint| hint.entry.clone());
+        let element = element_of(&command, &body);
+        let decision = self.with_hint_context(cx, entry, |vnode, context| {
+            vnode.handle_command(context, command, body)
+        });
+        let (write, reply) = match decision {
+            Decision::Write { value, answer, .. } => {
+                let mut hint = existing.unwrap_or_else(|| Hint::under(cx.view.id()));
+                hint.absorb(Some(cx.view.id()), &hint_for, true);
+                hint.entry = Some(value);
+                (Some(Write::put(hint_key, hint.encode())), answer)
+            }
+            Decision::Held { .. } => (None, Answer::Stored),
+            Decision::Answer(answer, body) => {
+                return effects.push(Effect::Answer { to, answer, body });
+            }
+        };
+        let record = self.implied_record(cx, element).map(|(key, record)| {
+            self.contents()
+                .hint_of_entry(cx, &key, (&hint_for, true), &record)
+        });
+        let record = match record.transpose() {
+            Ok(record) => record,
+            Err(error) => return send_reply(to, failed(&error), effects),
+        };
+        let pending = PendingReply {
+            reply,
+            ..PendingReply::stored(to, until_ms)
+        };
+        match write {
+            Some(write) => {
+                let writes = record.into_iter().chain([write]);
+                self.write_then_reply(cx, writes, pending, None, effects);
+            }
+            None => {
+                let then = Continuation::Answer(pending, None);
+                self.write_and_confirm(cx, record, false, then, effects);
+            }
+        }
+    }
+
+    /// Calls the vnode with a context in which every lookup returns `entry`.
+    fn with_hint_context<T>(
+        &mut self,
+        cx: &Cx<'_>,
+        entry: Option<Bytes>,
+        call: impl FnOnce(&mut dyn Vnode, &Context<'_>) -> T,
+    ) -> T {
         let context = Context {
             node: cx.view.me(),
             partition: self.id.partition,
@@ -51,27 +100,19 @@ impl Actor {
                 Ok(())
             },
         };
-        match self.vnode.handle_command(&context, command, body) {
-            Decision::Write { value, answer, .. } => {
-                let ring = Some(cx.view.id());
-                let mut hint = existing.unwrap_or_else(|| Hint::under(cx.view.id()));
-                hint.absorb(ring, &hint_for, true);
-                hint.entry = Some(value);
-                let pending = PendingReply {
-                    to,
-                    reply: answer,
-                    until_ms,
-                    replication: None,
-                };
-                let writes = vec![Write::put(hint_key, hint.encode())];
-                self.write_then_reply(cx, writes, pending, None, effects);
-            }
-            Decision::Held { .. } => {
-                let pending = PendingReply::stored(to, until_ms);
-                let then = Continuation::Answer(pending, None);
-                self.write_and_confirm(cx, None, false, then, effects);
-            }
-            Decision::Answer(answer, body) => effects.push(Effect::Answer { to, answer, body }),
+        call(&mut *self.vnode, &context)
+    }
+
+    /// Returns the key and the entry of the metadata record that `element` implies by itself. The
+    /// hint of an element is always stored with one of that record.
+    fn implied_record(&mut self, cx: &Cx<'_>, element: Option<Element>) -> Option<(Bytes, Bytes)> {
+        let Element { key, entry } = element?;
+        let decision = self.with_hint_context(cx, None, |vnode, context| {
+            vnode.update_record(context, &key, &entry)
+        });
+        match decision? {
+            Decision::Write { key, value, .. } => Some((key, value)),
+            Decision::Held { .. } | Decision::Answer(..) => None,
         }
     }
 
@@ -87,15 +128,20 @@ impl Actor {
         let Some(body) = self.contents().above(cx, &key, request.body) else {
             return send_reply(request.to, Answer::Stored, effects);
         };
-        let write = if self.is_owner(cx) {
-            self.contents().hint_of_key(cx, &key, &missing, Some(&body))
-        } else {
-            self.contents().hint_of_entry(cx, &key, &missing, &body)
+        let record = self.implied_record(cx, Element::of(&key, &body));
+        let hint = |(key, entry): (Bytes, Bytes)| match self.is_owner(cx) {
+            true => self
+                .contents()
+                .hint_of_key(cx, &key, &missing, Some(&entry)),
+            false => self
+                .contents()
+                .hint_of_entry(cx, &key, (&missing, false), &entry),
         };
-        match write {
-            Ok(write) => {
+        let entries = record.into_iter().chain([(key, body)]);
+        match entries.map(hint).collect::<Result<Vec<_>, _>>() {
+            Ok(writes) => {
                 let pending = PendingReply::stored(request.to, until_ms);
-                self.write_then_reply(cx, vec![write], pending, None, effects);
+                self.write_then_reply(cx, writes, pending, None, effects);
             }
             Err(error) => send_reply(request.to, failed(&error), effects),
         }

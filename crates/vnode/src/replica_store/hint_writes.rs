@@ -36,17 +36,18 @@ impl Contents<'_> {
     }
 
     /// Returns the write of a hint that contains `entry`, for a node that is not an owner.
+    /// `is_vote` is set if it counts towards a write quorum.
     pub(crate) fn hint_of_entry(
         &self,
         cx: &Cx<'_>,
         key: &Bytes,
-        missing: &[NodeName],
+        (missing, is_vote): (&[NodeName], bool),
         entry: &Bytes,
     ) -> Result<Write, Error> {
         let hint_key = StoreKey::respace(key, Space::Hint);
         let existing = self.hint_at(cx, &hint_key)?;
         let mut hint = existing.unwrap_or_else(|| Hint::under(cx.view.id()));
-        hint.absorb(Some(cx.view.id()), missing, false);
+        hint.absorb(Some(cx.view.id()), missing, is_vote);
         if let Merged::Changed(merged) = self.vnode.merge(hint.entry.as_ref(), entry) {
             hint.entry = Some(merged);
         }

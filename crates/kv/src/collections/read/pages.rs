@@ -112,7 +112,6 @@ impl CollectionReader {
         selection: ElementQuery,
         done: Done<Result<KeyRead, KvError>>,
     ) {
-        let done = self.dated(done);
         if self.allows_collections(keyspace) {
             return self.read_elements(keyspace, key, selection, &GetOptions::default(), done);
         }
@@ -391,6 +390,7 @@ impl CollectionRead {
             parts,
             next,
             as_of: None,
+            newest: 0,
             is_partial: self.is_partial,
             probed,
         }));

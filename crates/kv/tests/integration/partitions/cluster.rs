@@ -43,7 +43,15 @@ pub(super) struct Cluster {
 impl Cluster {
     /// Starts a cluster with the keyspace `test`.
     pub(super) fn start(properties: &[(&str, &str)]) -> Cluster {
+        Cluster::start_with(properties, true)
+    }
+
+    /// Like [`Cluster::start`]. Unless `is_upgraded` is set, the ring has no optional feature.
+    pub(super) fn start_with(properties: &[(&str, &str)], is_upgraded: bool) -> Cluster {
         let mut ring = single_node_ring("n0", 8);
+        if is_upgraded {
+            ring = ring.with_current_features();
+        }
         for node in 1..NODES {
             let member = Member::for_test(node as u128 + 1, Status::Valid);
             ring.members.insert(name(node), member);

@@ -45,10 +45,7 @@ impl Cluster {
 
 /// Returns a cluster in which a hash has a TTL, and a side without owners has added a field to it.
 fn hash_written_without_owners(is_upgraded: bool) -> Cluster {
-    let mut cluster = Cluster::start(COLLECTIONS);
-    if is_upgraded {
-        cluster.upgrade();
-    }
+    let mut cluster = Cluster::start_with(COLLECTIONS, is_upgraded);
     cluster.hset(0, "old");
     assert_eq!(cluster.expire(0, Some(TTL_MS)), Ok(true));
     cluster.partition(&[3, 4]);
@@ -84,7 +81,6 @@ fn field_written_after_an_unseen_ttl_has_passed_is_kept() {
 /// Returns a partitioned cluster in which both sides know the TTL of a hash.
 fn divided_hash() -> Cluster {
     let mut cluster = Cluster::start(COLLECTIONS);
-    cluster.upgrade();
     cluster.hset(0, "old");
     assert_eq!(cluster.expire(0, Some(TTL_MS)), Ok(true));
     cluster.partition(&[2, 4]);
@@ -115,7 +111,7 @@ fn write_after_an_expiry_that_the_other_side_replaced_deletes_nothing() {
 }
 
 #[test]
-fn new_ttl_makes_an_expiry_final_but_spares_writes_after_an_extension() {
+fn new_ttl_makes_an_expiry_final_but_spares_later_writes() {
     for (extender, other) in [(0, 4), (4, 0)] {
         let mut cluster = divided_hash();
         cluster.hset(extender, "early");
@@ -128,21 +124,36 @@ fn new_ttl_makes_an_expiry_final_but_spares_writes_after_an_extension() {
         assert_eq!(cluster.elements(other), ["b"]);
         cluster.hset(extender, "c");
         cluster.heal();
-        assert_eq!(cluster.elements(0), ["a", "b", "c"]);
+        assert_eq!(cluster.elements(0), ["b", "c"]);
         cluster.pass(TTL_MS);
         assert!(cluster.elements(0).is_empty());
     }
 }
 
 #[test]
-fn later_change_of_a_ttl_wins_although_the_other_side_wrote_elements() {
-    let mut cluster = divided_hash();
-    cluster.hset(4, "a");
-    assert_eq!(cluster.expire(4, Some(TTL_MS)), Ok(true));
-    assert_eq!(cluster.expire(0, None), Ok(true));
-    cluster.heal();
-    cluster.pass(TTL_MS);
-    assert_eq!(cluster.elements(0), ["a", "old"]);
+fn change_of_a_ttl_that_saw_the_later_write_wins() {
+    for (writer, expected) in [(0, &["a", "old"][..]), (4, &[])] {
+        let mut cluster = divided_hash();
+        cluster.hset(writer, "a");
+        assert_eq!(cluster.expire(4, Some(TTL_MS)), Ok(true));
+        assert_eq!(cluster.expire(0, None), Ok(true));
+        cluster.heal();
+        cluster.pass(TTL_MS);
+        assert_eq!(cluster.elements(0), expected);
+    }
+}
+
+#[test]
+fn delete_removes_the_earlier_writes_of_both_sides_and_no_later_one() {
+    for (deleter, other) in [(0, 4), (4, 0)] {
+        let mut cluster = divided_hash();
+        cluster.hset(other, "earlier");
+        cluster.write(deleter, Write::Delete);
+        cluster.hset(other, "later");
+        cluster.heal();
+        cluster.pass(TTL_MS);
+        assert_eq!(cluster.elements(0), ["later"]);
+    }
 }
 
 #[test]
@@ -187,7 +198,6 @@ fn hash_that_lost_its_ttl_before_the_upgrade_keeps_its_fields() {
 #[test]
 fn first_collection_in_format_2_needs_no_ring_change() {
     let mut cluster = Cluster::start(&[]);
-    cluster.upgrade();
     cluster.partition(&[3, 4]);
     cluster.hset(4, "a");
     assert_eq!(cluster.elements(3), ["a"]);

@@ -2,14 +2,15 @@
 //!
 //! A write takes up to three round trips, and writes to one key are ordered. The writes that have
 //! queued up behind it therefore share one read of their elements and one set of puts. They are
-//! evaluated in order, so each gets the reply that it would have got alone.
+//! evaluated in order, so each gets the reply that it would have got alone, and an error only if one
+//! of its own elements has failed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use rkv_kv::KvError;
-use rkv_kv::collections::{Changed, KeyRead};
+use rkv_kv::collections::{ChangeOutcome, KeyRead};
 use rkv_quorum::policy::PutOptions;
 use rkv_resp::Reply;
 
@@ -36,6 +37,14 @@ impl ElementWrite {
         let max_bytes = limits.key_bytes.min(limits.value_bytes);
         let is_small = command.args.iter().all(|arg| arg.len() <= max_bytes);
         ElementWrite { command, is_small }
+    }
+
+    /// Returns the names of the elements that the command writes.
+    fn names(&self) -> Vec<Bytes> {
+        match read_set(self.command.name, &self.command.args) {
+            ReadSet::Named(names) => names,
+            _ => Vec::new(),
+        }
     }
 }
 
@@ -79,9 +88,7 @@ impl WriteBatch {
         let name = self.writes[0].command.name;
         let mut names = BTreeSet::new();
         for write in &self.writes {
-            if let ReadSet::Named(named) = read_set(name, &write.command.args) {
-                names.extend(named);
-            }
+            names.extend(write.names());
         }
         let (own_scope, key) = (scope.clone(), self.key.clone());
         let done = Box::new(move |read: Result<KeyRead, KvError>| match read {
@@ -91,8 +98,8 @@ impl WriteBatch {
         let named = (type_of(name), Vec::from_iter(names));
         scope
             .node_core
-            .collection_reader()
-            .read_named(&scope.keyspace, &key, named, done);
+            .collection_writer()
+            .read(&scope.keyspace, &key, named, done);
     }
 
     fn write(self, scope: &Scope, read: KeyRead) {
@@ -104,18 +111,23 @@ impl WriteBatch {
         let Some(change) = change else {
             return replies.for_each(|(handle, reply)| handle.reply(reply));
         };
-        let done = Box::new(move |changed: Result<Changed, KvError>| {
-            for (handle, reply) in replies {
-                handle.reply(match (&changed, &reply) {
-                    (Ok(Changed::Written { .. }), _) | (_, Reply::Error(_)) => reply,
-                    (Ok(Changed::OtherType), _) => Reply::error(WRONG_TYPE),
-                    (Err(error), _) => failed(error),
+        let writes = self.writes;
+        let done = Box::new(move |outcome: Result<Option<ChangeOutcome>, KvError>| {
+            for ((handle, reply), write) in replies.zip(writes) {
+                handle.reply(match &outcome {
+                    _ if matches!(reply, Reply::Error(_)) => reply,
+                    Ok(Some(outcome)) if outcome.is_complete() => reply,
+                    Ok(Some(outcome)) => {
+                        (outcome.error_of(&write.names())).map_or(reply, |error| failed(&error))
+                    }
+                    Ok(None) => Reply::error(WRONG_TYPE),
+                    Err(error) => failed(error),
                 });
             }
         });
         let (key, read) = key;
         let (node, options) = (&scope.node_core, PutOptions::default());
         node.collection_writer()
-            .apply(&scope.keyspace, &key, (change, read), &options, done);
+            .apply_each(&scope.keyspace, &key, (change, read), &options, done);
     }
 }

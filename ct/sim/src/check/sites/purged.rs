@@ -65,7 +65,8 @@ impl Purged {
 /// Returns whether an expiry hides an element that is not deleted.
 fn has_expired(head: &Version, element: &Version, wall_ms: u64) -> bool {
     let collection = element.linked_collection();
-    collection.is_some_and(|it| head.buries(0) < it.time && it.time <= head.buries(wall_ms))
+    collection
+        .is_some_and(|it| head.delete_watermark() < it.time && it.time <= head.buries(wall_ms))
 }
 
 #[cfg(test)]

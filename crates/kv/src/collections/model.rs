@@ -1,0 +1,89 @@
+//! The specification of collections, counters and siblings, checked on all short histories of a key.
+//!
+//! The histories run the production planner, put state machine and vnode, without a network. Some
+//! faults need one exact race, which random seeds miss and an enumeration does not.
+//!
+//! - `reference`: the rules of `CONSISTENCY.md`, computed from the commands alone.
+//! - `sides`: two sides of a partition, or two sites, compared with those rules.
+//! - `quorums`: sequential commands with every read and write quorum, compared with a Redis key.
+//! - `convergence`: long random histories of three sites, which must end equal to their backup.
+//! - `client`, `replica`: execute the commands.
+//!
+//! Each [`Flaw`] is a plausible alternative to a rule, which the enumeration must reject.
+
+mod client;
+mod convergence;
+mod quorums;
+mod reference;
+mod replica;
+mod sides;
+
+use rkv_quorum::object::Collection;
+
+const HASH: Collection = Collection::Hash;
+const SET: Collection = Collection::Set;
+const TEXT: Collection = Collection::Text;
+
+/// TTLs end at multiples of this. A history of commands takes less.
+const PERIOD_MS: u64 = 100;
+
+/// A client's command on the key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Command {
+    /// HSET or SADD of the element with this name.
+    Add(Collection, u8),
+    /// HDEL or SREM.
+    Remove(Collection, u8),
+    /// SET, with a TTL of this many periods.
+    Set(Option<u64>),
+    Delete,
+    Increment,
+    /// A put of a sibling without a context.
+    AddSibling,
+    /// A DEL of the siblings that are visible.
+    RemoveSiblings,
+    /// EXPIRE at the end of this many periods. 0 expires the key at once.
+    Expire(u64),
+    Persist,
+}
+
+/// A set of commands, by their position in the history. Each command writes its own bit as its
+/// value, so the value of a counter shows which increments it has.
+type Commands = u64;
+
+/// What a read returns.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Hash)]
+struct View {
+    /// The type, which is [`TEXT`] for any string. `None` if the key does not exist.
+    of: Option<Collection>,
+    /// The commands whose values are visible.
+    values: Commands,
+    expiry_ms: Option<u64>,
+}
+
+/// A deliberate departure from the production code.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Flaw {
+    None,
+    /// As in release 0.6: an element takes the version that was read, and implies no record.
+    VersionFromRead,
+    /// A replica adds its reap watermark to a record that it derives.
+    ReapWatermarkOnDerivedRecord,
+    /// An element at or below the reap watermark creates a record.
+    RecordBelowReapWatermark,
+    /// A removal implies a record.
+    RemovalImpliesRecord,
+    /// A TTL does not cap the version.
+    NoTtlCap,
+    /// A new TTL deletes an expired collection only up to the old expiry's timestamp.
+    WatermarkAtExpiryTimestamp,
+    /// Each sum of a counter takes a fresh version.
+    FreshCounterVersion,
+    /// A merge turns an expiry that it replaces into a watermark.
+    MergeFinalizesExpiry,
+}
+
+/// Returns the expiry time of a TTL of `periods` that is set at `wall_ms`.
+fn expiry_ms(wall_ms: u64, periods: u64) -> u64 {
+    wall_ms.max((wall_ms / PERIOD_MS + periods) * PERIOD_MS)
+}
