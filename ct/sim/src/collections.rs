@@ -78,21 +78,6 @@ impl Collections {
         self.changes.len() - 1
     }
 
-    /// Returns whether a change is an HDEL whose field an unacknowledged delete may hide.
-    ///
-    /// Such an HDEL writes nothing if its read sees that delete. A later read may miss the delete
-    /// and see the field again.
-    pub fn may_skip_write(&self, number: usize) -> bool {
-        let hdel = &self.changes[number];
-        let hides = |(at, other): (usize, &Change)| {
-            let deletes = other.deed == CollectionOp::Delete || other.deed == hdel.deed;
-            let is_open =
-                other.fate == CollectionOutcome::Unknown || other.ended_ms >= hdel.began_ms;
-            at != number && other.key == hdel.key && deletes && is_open
-        };
-        matches!(hdel.deed, CollectionOp::Remove(_)) && self.changes.iter().enumerate().any(hides)
-    }
-
     /// Records the outcome of a write.
     pub fn ends(&mut self, number: usize, now_ms: u64, fate: CollectionOutcome) {
         let change = &mut self.changes[number];

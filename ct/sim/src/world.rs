@@ -63,6 +63,7 @@ mod network;
 mod operator;
 mod outages;
 mod replica_changes;
+mod retries;
 mod rollbacks;
 mod scans;
 mod service;
@@ -346,6 +347,7 @@ pub struct World {
     counts: Arc<Mutex<Counts>>,
     /// The history of siblings.
     carts: Arc<Mutex<SiblingHistory>>,
+    failed_writes: retries::FailedWrites,
     replica_changes: Arc<Mutex<ReplicaChanges>>,
     /// The long network partition in progress.
     split: Option<splits::Split>,
@@ -433,6 +435,7 @@ impl World {
             fields: Fields::default(),
             counts: Arc::default(),
             carts: Arc::default(),
+            failed_writes: Arc::default(),
             replica_changes: Arc::default(),
             split: None,
             writable: Arc::default(),
@@ -567,6 +570,9 @@ impl World {
                 None => self.acted.extend(0..self.nodes.len()),
             }
             self.dispatch(sim_event);
+            if !is_of_groups {
+                self.retry_failed_writes();
+            }
             violation = match is_of_groups {
                 true => self.observer.broken(),
                 false => {

@@ -1,11 +1,12 @@
 //! Invariant 18: a read of a hash reflects the writes to it. It returns no field that was
 //! overwritten or deleted, alone or with its key, before the read began. It misses an acknowledged
-//! field only if some operation may have removed it. So no part of a hash survives a DEL.
+//! field only if some operation may have removed it. So no part of a hash survives a DEL. No read
+//! returns a write that is reported as not applied, before or after that report.
 //!
 //! If a fallback voted, quorums need not intersect. Such a write is treated like one with an
 //! unknown outcome: reads may miss it, and it may take effect late.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::collections::{Change, CollectionOp, CollectionOutcome, CollectionRead, Collections};
 use crate::history::FlushRecord;
@@ -18,6 +19,8 @@ const OPEN_MS: u64 = 10_000;
 #[derive(Debug, Default)]
 pub struct Fields {
     judged: usize,
+    /// The writes that reads have returned.
+    seen: BTreeSet<u64>,
 }
 
 impl Fields {
@@ -34,6 +37,11 @@ impl Fields {
             let look = &all.looks[*number];
             if let Some((ended_ms, saw)) = &look.saw {
                 judge(all, flushes, (look, *ended_ms, saw), excused)?;
+                self.seen.extend(saw.values());
+            }
+            let mut seen = self.seen.iter().map(|it| &all.changes[*it as usize]);
+            if let Some(write) = seen.find(|it| it.fate == CollectionOutcome::Nothing) {
+                return Err(format!("{write:?} was read, but reported as not applied"));
             }
         }
         Ok(())
@@ -142,6 +150,19 @@ mod tests {
         let look = all.looks_begin("h", 100_000);
         all.looks_end(look, 100_001, Some(saw.iter().copied().collect()));
         Fields::default().step(&all, &[], false)
+    }
+
+    #[test]
+    fn write_that_was_read_must_not_be_reported_as_not_applied() {
+        let mut all = Collections::default();
+        let write = all.begins("h", CollectionOp::Set(1), 1);
+        let (mut fields, first) = (Fields::default(), all.looks_begin("h", 2));
+        all.looks_end(first, 3, Some([(1, 0)].into()));
+        assert_eq!(fields.step(&all, &[], true), Ok(()));
+        all.ends(write, 4, CollectionOutcome::Nothing);
+        let second = all.looks_begin("h", 5);
+        all.looks_end(second, 6, None);
+        assert!(fields.step(&all, &[], true).is_err());
     }
 
     #[test]

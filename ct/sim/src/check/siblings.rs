@@ -1,5 +1,5 @@
 //! Invariant 20: in a keyspace with siblings, an acknowledged value is lost only if a client that
-//! had read it overwrote it.
+//! had read it overwrote it. No read returns a value whose put is reported as not applied.
 
 use crate::collections::CollectionOutcome;
 
@@ -58,6 +58,11 @@ impl SiblingHistory {
             if let Some(number) = values.iter().find(|number| !is_it(number)) {
                 return Err(format!("{} was never written there", told(*number)));
             }
+            let mut read = self.puts.iter().flat_map(|it| &it.over).chain(values);
+            let is_rejected = |it: &Put| it.fate == CollectionOutcome::Nothing;
+            if let Some(number) = read.find(|it| self.puts.get(**it).is_some_and(is_rejected)) {
+                return Err(format!("{number} was read, but reported as not applied"));
+            }
             let of_key = || {
                 self.puts
                     .iter()
@@ -95,6 +100,8 @@ mod tests {
         };
         assert!(judged([done; 3], &[1, 2]) && !judged([done; 3], &[2]));
         assert!(judged([done, CollectionOutcome::Unknown, done], &[2]));
+        assert!(!judged([done, CollectionOutcome::Nothing, done], &[1, 2]));
+        assert!(!judged([CollectionOutcome::Nothing, done, done], &[1, 2]));
         assert!(
             !judged([done, done, CollectionOutcome::Nothing], &[1])
                 && !judged([done; 3], &[1, 2, 3])

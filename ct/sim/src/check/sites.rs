@@ -136,13 +136,31 @@ pub(crate) struct Write {
     pub(crate) created_ms: u64,
     /// `None` if the result is unknown.
     pub(crate) acknowledged_ms: Option<u64>,
+    /// How long before its start the last DEL of its key had ended, if there was one. It lasts only
+    /// if the clocks differ by less.
+    pub(crate) after_delete_ms: Option<u64>,
 }
 
 /// The writes that must last.
 #[derive(Default)]
-pub(crate) struct Ledger(pub(crate) Vec<Write>);
+pub(crate) struct Ledger {
+    pub(crate) writes: Vec<Write>,
+    /// The keys and values of the writes that were reported as not applied.
+    pub(crate) rejected: Vec<(Bytes, Bytes)>,
+}
 
 impl Ledger {
+    /// Fails if `contents` have a value that was reported as not applied.
+    pub(crate) fn check_rejected(&self, contents: &Contents) -> Result<(), String> {
+        let is_rejected = |((key, _), value): &(&Item, &Bytes)| {
+            self.rejected.iter().any(|it| it.0 == key && it.1 == value)
+        };
+        match contents.iter().find(is_rejected) {
+            Some(value) => Err(format!("{value:?} was reported as not applied")),
+            None => Ok(()),
+        }
+    }
+
     /// Fails if `contents` lack an acknowledged value for which `is_due` holds.
     pub(crate) fn check(
         &self,
@@ -155,7 +173,7 @@ impl Ledger {
             (write.value.as_ref()).is_some_and(|value| !own.any(|it| it.1.ends_with(value)))
         };
         let mut due =
-            (self.0.iter()).filter(|it| it.acknowledged_ms.is_some_and(|ms| is_due(it, ms)));
+            (self.writes.iter()).filter(|it| it.acknowledged_ms.is_some_and(|ms| is_due(it, ms)));
         due.find(is_missing)
             .map_or(Ok(()), |it| Err(format!("{it:?} is missing")))
     }
@@ -167,7 +185,7 @@ impl Ledger {
         value: usize,
         lasts: impl Fn(&Write) -> bool,
     ) -> Result<(), String> {
-        let all = self.0.iter().filter(|it| it.key == key);
+        let all = self.writes.iter().filter(|it| it.key == key);
         let certain = all
             .clone()
             .filter(|it| it.acknowledged_ms.is_some() && lasts(it));

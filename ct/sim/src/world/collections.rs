@@ -14,6 +14,7 @@ use rkv_quorum::tally::Role;
 
 use super::client::{AFTERWARDS_MS, TIMEOUT_MS};
 use super::keyspaces::keyspace_with;
+use super::retries::{ClientWrite, Retry};
 use super::{SimEvent, World};
 use crate::collections::{CollectionOp, CollectionOutcome};
 
@@ -38,14 +39,20 @@ impl World {
         let key = format!("h{}", self.rng.random_range(0..HASHES));
         let field = self.rng.random_range(0..FIELDS);
         match self.rng.random_range(0..10) {
-            0..5 => self.change_collection(node, &key, CollectionOp::Set(field)),
-            5 => self.change_collection(node, &key, CollectionOp::Remove(field)),
-            6 => self.change_collection(node, &key, CollectionOp::Delete),
+            0..5 => self.write_with_retry(node, ClientWrite::Hash(key, CollectionOp::Set(field))),
+            5 => self.write_with_retry(node, ClientWrite::Hash(key, CollectionOp::Remove(field))),
+            6 => self.write_with_retry(node, ClientWrite::Hash(key, CollectionOp::Delete)),
             _ => self.read_collection(node, &key),
         }
     }
 
-    fn change_collection(&mut self, node: usize, key: &str, deed: CollectionOp) {
+    pub(super) fn change_collection(
+        &mut self,
+        node: usize,
+        key: &str,
+        deed: CollectionOp,
+        retry: Retry,
+    ) {
         let number = self.collections.lock().begins(key, deed, self.now());
         self.log(|| {
             format!(
@@ -60,10 +67,10 @@ impl World {
             if trace {
                 println!("{at:>7} change {number} ends {result:?}");
             }
+            retry.if_failed(&result);
             let fate = match result {
-                Ok(written) if written.is_empty() && all.lock().may_skip_write(number) => {
-                    CollectionOutcome::Nothing
-                }
+                // An HDEL before the ring allows collections.
+                Ok(written) if written.is_empty() => CollectionOutcome::Nothing,
                 Ok(replicas) => CollectionOutcome::Done {
                     fallback: replicas.iter().any(|it| it.role == Role::Fallback),
                 },
@@ -114,8 +121,8 @@ impl World {
                 Err(error) => done(Err(error)),
             });
             engine
-                .collection_reader()
-                .read_named(&keyspace, &key, (of, vec![name]), read);
+                .collection_writer()
+                .read(&keyspace, &key, (of, vec![name]), read);
         });
     }
 

@@ -15,6 +15,7 @@ use rkv_ring::cluster::AdminRequest;
 use rkv_ring::keyspace::Settings;
 
 use super::client::{AFTERWARDS_MS, TIMEOUT_MS};
+use super::retries::{ClientWrite, Retry};
 use super::{SimEvent, World};
 use crate::collections::CollectionOutcome;
 
@@ -35,16 +36,24 @@ impl World {
         if !(is_bootstrap_node || self.is_joined(node)) || !self.is_reachable(node) {
             return;
         }
-        let Some(keyspace) = self.counted(node) else {
+        if self.counted(node).is_none() {
             let name = "default".to_owned();
             let settings = Settings::of(&[("counters", "true")]);
             let request = AdminRequest::Keyspace(KeyspaceChange::Set { name, settings });
             return self.with(node, |engine| engine.admin(request, Box::new(|_| ())));
-        };
+        }
         let key = self.rng.random_range(0..COUNTERS);
         // The first counter is never deleted, which gives the tightest bounds on its value.
         let is_deleted = key > 0 && self.rng.random_range(0..60) == 0;
         let more = (!is_deleted).then(|| self.rng.random_range(1..6));
+        self.write_with_retry(node, ClientWrite::Counter(key, more));
+    }
+
+    /// Adds `more` to a counter, or deletes it for `None`.
+    pub(super) fn change_counter(&mut self, node: usize, key: u32, more: Option<u8>, retry: Retry) {
+        let Some(keyspace) = self.counted(node) else {
+            return;
+        };
         let number = self.counts.lock().begins(key, more, self.now());
         if let Some(split) = &self.split {
             self.counts.lock().in_split(number, split.began_ms);
@@ -59,6 +68,7 @@ impl World {
             if trace {
                 println!("{at:>7} operation {number} ends {result:?}");
             }
+            retry.if_failed(&result);
             let fate = match result {
                 Ok(fallback) => CollectionOutcome::Done { fallback },
                 Err(error) if error.was_maybe_applied() => CollectionOutcome::Unknown,

@@ -13,6 +13,7 @@ use rkv_ring::cluster::AdminRequest;
 use rkv_ring::keyspace::Settings;
 
 use super::client::{AFTERWARDS_MS, TIMEOUT_MS};
+use super::retries::{ClientWrite, Retry};
 use super::{SimEvent, World};
 use crate::collections::CollectionOutcome;
 
@@ -42,15 +43,23 @@ impl World {
         if !(is_bootstrap_node || self.is_joined(node)) || !self.is_reachable(node) {
             return;
         }
-        let Some(keyspace) = self.carts_of(node) else {
+        if self.carts_of(node).is_none() {
             let request = AdminRequest::Keyspace(KeyspaceChange::Create {
                 name: CARTS.to_owned(),
                 settings: Settings::of(&[("rule", "siblings")]),
             });
             return self.with(node, |engine| engine.admin(request, Box::new(|_| ())));
-        };
+        }
         let key = self.rng.random_range(0..KEYS);
         let looks = self.rng.random_range(0..4) > 0;
+        self.write_with_retry(node, ClientWrite::Sibling(key, looks));
+    }
+
+    /// Puts a value, which replaces those that a read returns if `looks` is set.
+    pub(super) fn put_sibling(&mut self, node: usize, key: u32, looks: bool, retry: Retry) {
+        let Some(keyspace) = self.carts_of(node) else {
+            return;
+        };
         let number = self.carts.lock().begins(key);
         self.log(|| format!("{} writes s{key}, put {number}", self.nodes[node].name));
         let (carts, trace) = (self.carts.clone(), self.options.trace);
@@ -66,6 +75,7 @@ impl World {
             if trace {
                 println!("        put {number} ends {put:?}");
             }
+            retry.if_failed(&put);
             let fate = match put {
                 Ok(_) => CollectionOutcome::Done { fallback: false },
                 Err(error) if error.was_maybe_applied() => CollectionOutcome::Unknown,

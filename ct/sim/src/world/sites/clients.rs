@@ -53,7 +53,7 @@ const STORIES: &[Story] = &[
     ('s', &[Set], 0),
     ('s', &[Set, Set], NONE),
     ('s', &[Set, Delete], NONE),
-    ('s', &[Set, Delete, Set], NONE),
+    ('s', &[Set, Delete, Set], 2),
     ('s', &[Set, Delete, Expire(LONG_TTL_MS), Persist], NONE),
     (
         's',
@@ -68,7 +68,7 @@ const STORIES: &[Story] = &[
         &[SetField(0), DeleteField(0), SetField(1), SetField(2)],
         2,
     ),
-    ('h', &[SetField(0), SetField(1), Delete, SetField(2)], NONE),
+    ('h', &[SetField(0), SetField(1), Delete, SetField(2)], 3),
     (
         'h',
         &[SetField(0), Expire(SHORT_TTL_MS), SetField(1), Persist],
@@ -103,7 +103,7 @@ const SIBLING_STORIES: &[Story] = &[
     ),
     ('v', &[AddSibling, AddSibling], 0),
     ('v', &[AddSibling, AddSibling, ReplaceSiblings], 2),
-    ('v', &[AddSibling, Delete, AddSibling], NONE),
+    ('v', &[AddSibling, Delete, AddSibling], 2),
 ];
 
 /// The times at which the keys of [`TIMED_STORIES`] are written.
@@ -175,8 +175,8 @@ async fn execute(
             let (of, name) = (Collection::Hash, Bytes::from(field.to_string()));
             let parts = vec![(name.clone(), (op == SetField(field)).then_some(body))];
             let read = reply(|done| {
-                node.collection_reader()
-                    .read_named(keyspace, key, (of, vec![name]), done)
+                node.collection_writer()
+                    .read(keyspace, key, (of, vec![name]), done)
             });
             let change = (Change { of, parts }, read.await?);
             reply(|done| {
@@ -279,20 +279,31 @@ impl Sites {
             ('c', 0) => (Bytes::from(runtime.pick(&COUNTERS)), 0),
             _ => (format!("{letter}{number}").into(), runtime.now_ms()),
         };
+        let mut deleted_ms = None;
         for (step, op) in ops.iter().enumerate() {
             let max_pause_ms = runtime.pick(&[200, 3_000, 8_000, 20_000]);
             if step > 0 && !self.pause_unless_over(0..max_pause_ms).await {
                 return;
             }
             let (site, body) = (self.writable_site(), Bytes::from(step.to_string()));
+            let after_delete_ms = deleted_ms.map(|ms| runtime.now_ms().saturating_sub(ms));
             let is_applied = self.request(site, keyspace, &key, *op, body.clone()).await;
+            if *op == Delete {
+                // A DEL with an unknown result can take effect at any time.
+                deleted_ms = Some(is_applied.map_or(u64::MAX, |_| runtime.now_ms()));
+            }
+            if is_applied == Some(false) {
+                let rejected = (key.clone(), body.clone());
+                self.ledger.borrow_mut().rejected.push(rejected);
+            }
             if step >= lasting_from && is_applied != Some(false) {
-                self.ledger.borrow_mut().0.push(Write {
+                self.ledger.borrow_mut().writes.push(Write {
                     site,
                     keyspace,
                     key: key.clone(),
                     value: (*op != Increment).then_some(body),
                     created_ms,
+                    after_delete_ms,
                     acknowledged_ms: is_applied.map(|_| runtime.now_ms()),
                 });
             }

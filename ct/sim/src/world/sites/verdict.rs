@@ -18,6 +18,8 @@ use crate::check::sites::{Contents, Entries, Write, difference};
 use crate::exemptions::Exemption;
 use crate::node::WALL_START_MS;
 
+/// How far a restamp can be ahead of every wall clock.
+const MAX_HYBRID_LEAD_MS: u64 = 1_000;
 /// The interval between scans of all disks. Every tombstone lasts for several.
 const SCAN_MS: u64 = 1_000;
 /// The virtual time by which a run must have ended.
@@ -190,7 +192,7 @@ impl Sites {
         Ok(())
     }
 
-    /// Returns whether neither a flush nor a rollback can have removed a write.
+    /// Returns whether no flush, rollback or DEL with a later timestamp can have removed a write.
     fn lasts(&self, write: &Write) -> bool {
         let verdict = self.verdict.borrow();
         let is_flushed = |site| {
@@ -198,7 +200,9 @@ impl Sites {
             WALL_START_MS + write.created_ms <= floor_ms + verdict.skew_ms
         };
         let is_forked = |(site, until_ms)| site == write.site && write.created_ms <= until_ms;
+        let is_deleted = |after_ms| after_ms <= 2 * verdict.skew_ms + MAX_HYBRID_LEAD_MS;
         !(verdict.fork.is_some_and(is_forked)
+            || write.after_delete_ms.is_some_and(is_deleted)
             || self.plan.flushes && SITES.into_iter().any(is_flushed))
     }
 
@@ -243,6 +247,7 @@ impl Sites {
         }
         reference.0.remove(&(EARLIER_KEY.into(), None));
         let (entries, contents) = self.stored(site, copy);
+        self.ledger.borrow().check_rejected(&contents)?;
         let mut expected = reference.contents(floor, self.wall_ms());
         let [a, b] = SITES.map(|site| self.stored(site, name).1);
         let mut verdict = self.verdict.borrow_mut();
