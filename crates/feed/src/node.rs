@@ -23,6 +23,7 @@ use crate::export::Exporter;
 use crate::log::Log;
 use crate::peers::{Incoming, Peers};
 use crate::protocol::{Body, Origin, Reply, Request};
+use crate::sites::base_request;
 use crate::{Cluster, EntryPage, Environment, Fault, Pending, Replicas, progress, quorums};
 
 /// The interval at which the ring is checked for logs, and the pause after an error.
@@ -143,6 +144,7 @@ impl Feed {
             }),
             self.repeat(log, || self.exporter.step(peers, log).boxed()),
             self.repeat(log, || progress::lead(peers, log).boxed()),
+            self.repeat(log, || base_request::forward(self, log.keyspace).boxed()),
         ];
         if self.fault.active() != Fault::SurvivorsNotLogged {
             jobs.push(self.repeat(log, || base::relog(peers, log).boxed()));

@@ -14,9 +14,11 @@
 //! - `assignment`: the keyspaces that a node works on.
 //! - `copy`: links two keyspaces, by replacing one with a copy of the other.
 //! - `follower`: applies the other site's log.
+//! - `base_request`: has the follower restore what a wrong clock has purged.
 //! - `markers`: tells the other site which tombstones it may reap.
 
 mod assignment;
+pub(crate) mod base_request;
 mod checkpoint;
 mod comparison;
 mod copy;

@@ -253,6 +253,11 @@ impl Vnode for KvVnode {
         shrunk.then(|| Bytes::from(object.encode()))
     }
 
+    fn reopened(&self, entry: &Bytes, wall_ms: u64) -> Option<Bytes> {
+        let object = Object::decode(entry.clone()).ok()?.reopened(wall_ms)?;
+        Some(Bytes::from(object.encode()))
+    }
+
     fn finalized(&self, entry: &Bytes, wall_ms: u64) -> Option<(Bytes, u64)> {
         let mut object = Object::decode(entry.clone()).ok()?;
         let (deletion, due_ms) = object.version().final_deletion(wall_ms)?;

@@ -10,10 +10,12 @@
 //!
 //! - `watermark`: removes data below a keyspace's flush watermark.
 //! - `finalize`: turns an expiry that has passed into a deletion.
+//! - `early_purge`: reopens an object that a wrong clock has purged.
 //! - `collection`: hashes, sets and sorted sets, stored as one metadata record per key and one
 //!   object per element.
 
 mod collection;
+mod early_purge;
 mod finalize;
 mod watermark;
 

@@ -3,14 +3,16 @@
 //! Each scan owns its cursor, reads a limited amount per tick, and returns the writes to submit.
 //!
 //! - `expiry`: replaces expired values with markers.
+//! - `early_purges`: reopens the markers that a wrong clock has written.
 //! - `collections`: purges the elements of deleted collections.
 //! - `reaping`: removes tombstones.
 //! - `finalize`: turns expiries into deletions while there is a second site.
 //! - `proof`: establishes that all owners have the writes from before some time.
-//! - `scan`: finds the entries for `expiry`, `reaping` and `finalize`.
+//! - `scan`: finds the entries for `expiry`, `early_purges`, `reaping` and `finalize`.
 //! - `sweep`: deletes flushed entries.
 
 pub(crate) mod collections;
+pub(crate) mod early_purges;
 pub(crate) mod expiry;
 mod finalize;
 pub(crate) mod proof;
@@ -24,6 +26,7 @@ use rkv_ring::NodeName;
 #[derive(Default)]
 pub(crate) struct Collector {
     pub(crate) expiry_scan: expiry::ExpiryScan,
+    pub(crate) early_purge_scan: early_purges::EarlyPurgeScan,
     pub(crate) purge: collections::CollectionPurge,
     pub(crate) reaping: reaping::Reaping,
     pub(crate) requested_proof: proof::RequestedProof,
@@ -31,9 +34,11 @@ pub(crate) struct Collector {
 }
 
 impl Collector {
-    /// Returns whether the expiry scan or reaping needs the next tick.
+    /// Returns whether a scan or reaping needs the next tick.
     pub(crate) fn is_in_progress(&self) -> bool {
-        self.expiry_scan.is_in_progress() || self.reaping.is_in_progress()
+        self.expiry_scan.is_in_progress()
+            || self.early_purge_scan.is_in_progress()
+            || self.reaping.is_in_progress()
     }
 
     /// Counts a completed exchange with `peer` towards both proofs.

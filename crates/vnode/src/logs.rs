@@ -1,10 +1,11 @@
 //! What the change logs of quorum keyspaces require of a node's replicas.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use rkv_messages::message::ServiceId;
 use rkv_ring::Ring;
 use rkv_storage::StoreKey;
@@ -29,6 +30,8 @@ pub(crate) struct NodeLogs {
     changes: AtomicU64,
     /// The limits by the number of the log.
     pub(crate) limits: ArcSwap<BTreeMap<u32, LogLimits>>,
+    /// The keyspaces in which a replica lacks values that only the other site may have.
+    pub(crate) base_requests: Mutex<BTreeSet<u32>>,
 }
 
 impl NodeLogs {
@@ -37,6 +40,7 @@ impl NodeLogs {
             env,
             changes: AtomicU64::new(0),
             limits: ArcSwap::default(),
+            base_requests: Mutex::default(),
         })
     }
 
@@ -104,6 +108,13 @@ impl Logs {
         match self.has_staged {
             true => "the restore or first copy of a quorum keyspace",
             false => "the other site to confirm the deletions",
+        }
+    }
+
+    /// Requests a base of a keyspace from the other site, if there is one.
+    pub(crate) fn request_base(&self, keyspace: u32) {
+        if self.is_paired {
+            self.node.base_requests.lock().insert(keyspace);
         }
     }
 

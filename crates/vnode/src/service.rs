@@ -316,6 +316,14 @@ pub trait Vnode: Send {
         None
     }
 
+    /// Returns `entry` in a form that repair restores, if [`Vnode::shrunk`] has replaced it for an
+    /// expiry after `wall_ms`. Returns it unchanged if it already waits for its value.
+    #[doc(hidden)]
+    fn reopened(&self, entry: &Bytes, wall_ms: u64) -> Option<Bytes> {
+        let _ = (entry, wall_ms);
+        None
+    }
+
     /// Returns `entry` with its expiry turned into a deletion written at `wall_ms`, and the Unix time
     /// up to which a replica must have all writes to store that. `None` if nothing in it expires.
     #[doc(hidden)]

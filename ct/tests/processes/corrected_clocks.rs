@@ -189,3 +189,45 @@ fn quorum_keys_survive_a_forward_step_of_every_clock() -> Result<()> {
         call_on(node, "0", "EXISTS rewritten").is_ok_and(|it| it == "0")
     })
 }
+
+#[test]
+fn standby_that_booted_a_day_ahead_gets_its_purged_keys_back() -> Result<()> {
+    const KEYS: usize = 20;
+    let clock = WrongClock::new()?;
+    let primary = Processes::start(1, "fjall", "batch")?;
+    let mut standby = start(&clock, 1)?;
+    let (primary, standby) = (&primary.nodes[0], &mut standby.nodes[0]);
+    for number in 0..KEYS {
+        call_on(primary, "0", &format!("SET string{number} v EX 3600"))?;
+        call_on(primary, "0", &format!("HSET hash{number} field v"))?;
+        call_on(primary, "0", &format!("EXPIRE hash{number} 3600"))?;
+    }
+    standby.cli(&["standby", "follow", &primary.peer_address()])?;
+    let await_keys = |node: &Node, count: usize| {
+        eventually(&format!("{count} keys on the standby"), || {
+            call_on(node, "0", "DBSIZE").is_ok_and(|it| it == count.to_string())
+        })
+    };
+    await_keys(standby, 2 * KEYS)?;
+
+    standby.stop()?;
+    clock.set(&[("node1", DAY_MS)])?;
+    standby.start()?;
+    let purged = format!("rkv_tombstones {}", 2 * KEYS);
+    eventually("the purge", || {
+        (standby.metrics()).is_ok_and(|it| it.lines().any(|line| line == purged))
+    })?;
+    standby.stop()?;
+    clock.set(&[])?;
+    standby.start()?;
+
+    await_keys(standby, 2 * KEYS)?;
+    let listed = standby.redis()?.call(&["KEYS", "*"])?;
+    ensure!(matches!(&listed, Reply::Array(keys) if keys.len() == 2 * KEYS));
+    retry(|| standby.cli(&["standby", "switchover"]))?;
+    for number in 0..KEYS {
+        ensure!(call_on(standby, "0", &format!("GET string{number}"))? == "v");
+        ensure!(call_on(standby, "0", &format!("HGET hash{number} field"))? == "v");
+    }
+    Ok(())
+}

@@ -273,3 +273,49 @@ fn replica_whose_purging_is_paused_does_not_resend_deleted_elements() {
     assert_eq!(pair.ring.host("b").repairs(), 0);
     assert!(!pair.has(&set));
 }
+
+#[test]
+fn keys_purged_by_a_clock_that_was_ahead_are_restored_after_its_correction() {
+    const HOUR_MS: u64 = 3_600_000;
+    for restarts in [false, true] {
+        let mut pair = Pair::new(SETTINGS.delete_grace_ms);
+        let (string, set) = (key(3, "string"), key(5, "set"));
+        pair.put(BOTH, &string, &pair.value(Some(HOUR_MS)));
+        pair.add_set(&set, 1);
+        let (stamp, of) = (pair.now(), Collection::Set);
+        let expiry = Expiry {
+            at_ms: Some(stamp.wall_ms() + HOUR_MS),
+            stamp,
+            of: CollectionVersion::new(stamp.time, of).as_lasting_stamp(),
+        };
+        pair.put(BOTH, &set, &Object::deadline(expiry));
+        let member = StoreKey::part(&set, of as u8, b"member:000000000000");
+        let entries = |pair: &Pair| {
+            [&string, &set, &member].map(|key| pair.ring.host("b").store().get(key).unwrap())
+        };
+        let intact = entries(&pair);
+
+        pair.ring.host("a").clock_fits(false);
+        pair.ring.set_clocks(2 * HOUR_MS);
+        pair.pass(7_000);
+        assert_eq!(pair.tombstones(), 3);
+        pair.ring.set_clocks(0);
+        if restarts {
+            pair.ring.restart("b");
+        }
+        BOTH.iter()
+            .for_each(|it| pair.ring.host(it).clock_fits(true));
+        pair.pass(10_000);
+        assert_eq!(entries(&pair), intact);
+    }
+}
+
+#[test]
+fn markers_of_past_expiries_and_deletions_from_a_fast_clock_cause_no_scan() {
+    let mut pair = Pair::new(SETTINGS.delete_grace_ms);
+    pair.put(BOTH, &key(3, "expired"), &pair.value(Some(100)));
+    pair.pass(7_000);
+    let ahead = Timestamp::last_of((pair.ring.now_ms() + 60_000) << 16);
+    pair.put(BOTH, &key(3, "deleted"), &Object::tombstone(ahead));
+    assert_eq!((pair.pass(3_000).0, pair.tombstones()), (0, 2));
+}

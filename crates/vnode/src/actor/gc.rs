@@ -47,9 +47,14 @@ impl Actor {
         self.is_settled() && cx.clock_fits && !self.replica.is_full() && !is_writing(effects)
     }
 
-    /// Frees expired values and the elements of deleted collections.
+    /// Frees expired values and the elements of deleted collections, and reopens early purges.
     pub(super) fn run_purges(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
         self.gc.expiry_scan.start_delay(cx.now_ms);
+        if self.may_rewrite(cx, effects) {
+            let (replica, vnode) = (&mut self.replica, &*self.vnode);
+            let writes = self.gc.early_purge_scan.run(cx, replica, vnode, effects);
+            self.write_in_background(cx, writes, effects);
+        }
         if self.may_rewrite(cx, effects) {
             let (replica, vnode) = (&mut self.replica, &*self.vnode);
             let writes = self.gc.expiry_scan.run(cx, replica, vnode, effects);

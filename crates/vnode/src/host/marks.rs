@@ -106,6 +106,18 @@ impl Host {
         self.logs.changes()
     }
 
+    /// Returns whether a replica has requested a base of the other site's keyspace, and forgets that.
+    #[doc(hidden)]
+    pub fn take_base_request(&self, keyspace: u32) -> bool {
+        self.logs.base_requests.lock().remove(&keyspace)
+    }
+
+    /// Renews a request that [`Host::take_base_request`] has returned.
+    #[doc(hidden)]
+    pub fn request_base(&self, keyspace: u32) {
+        self.logs.base_requests.lock().insert(keyspace);
+    }
+
     /// Returns the limits of a log.
     #[doc(hidden)]
     pub fn log_limits(&self, log: u32) -> LogLimits {

@@ -31,6 +31,13 @@ pub(crate) enum Due {
     Orphan,
     /// An expiry becomes a deletion once the horizon has passed it.
     FinalExpiry,
+    /// A key was purged for an expiry that the clock may not have reached. Its time is [`reversed`].
+    EarlyPurge,
+}
+
+/// Reverses the order of Unix times, so that a section's time stands for its latest entry.
+pub(crate) fn reversed(unix_ms: u64) -> u64 {
+    NEVER - unix_ms
 }
 
 /// The keys or the elements of one slot. Sections are numbered in store key order.
@@ -66,7 +73,7 @@ struct Times {
 pub(crate) struct DueIndex {
     service: u8,
     sections: Range<usize>,
-    times: [Times; 4],
+    times: [Times; 5],
 }
 
 impl DueIndex {
@@ -81,6 +88,22 @@ impl DueIndex {
     /// Returns a lower bound on the times of all sections. `None` if none has a time.
     pub(super) fn earliest_ms(&self, due: Due) -> Option<u64> {
         self.times[due as usize].earliest_ms
+    }
+
+    /// Returns an upper bound on the expiry times for which keys were purged, or 0.
+    pub(crate) fn last_purged_expiry_ms(&self) -> u64 {
+        self.earliest_ms(Due::EarlyPurge).map_or(0, reversed)
+    }
+
+    /// Records the expiry time of a purged key, or `max_ms` if that is earlier. A deletion has none,
+    /// because it dates from its own write.
+    pub(crate) fn note_purge(&mut self, key: &[u8], meta: &EntryMeta, max_ms: u64) {
+        if let Some(at_ms) = meta.trace_ms
+            && at_ms > Timestamp::last_of(meta.newest).wall_ms()
+            && !StoreKey::is_part(key)
+        {
+            self.note(Due::EarlyPurge, key, Some(reversed(at_ms.min(max_ms))));
+        }
     }
 
     /// Lowers the time of the section of `key` to `at_ms`.
@@ -102,6 +125,7 @@ impl DueIndex {
     pub(super) fn note_entry(&mut self, key: &[u8], meta: &EntryMeta, may_lack_collection: bool) {
         self.note(Due::Expiry, key, meta.ends_ms);
         self.note(Due::Tombstone, key, meta.trace_ms);
+        self.note_purge(key, meta, u64::MAX);
         if meta.needs_parts || (may_lack_collection && StoreKey::is_part(key)) {
             let written_ms = Timestamp::last_of(meta.newest).wall_ms();
             self.note(Due::Orphan, key, Some(written_ms));
@@ -130,7 +154,13 @@ impl DueIndex {
 
     /// Adds the times that `other` has for this replica's slots.
     pub(super) fn inherit(&mut self, other: &DueIndex) {
-        for due in [Due::Expiry, Due::Tombstone, Due::Orphan, Due::FinalExpiry] {
+        for due in [
+            Due::Expiry,
+            Due::Tombstone,
+            Due::Orphan,
+            Due::FinalExpiry,
+            Due::EarlyPurge,
+        ] {
             let times = &other.times[due as usize].by_section;
             for (section, at_ms) in other.sections.clone().zip(times) {
                 self.lower(due, section, *at_ms);

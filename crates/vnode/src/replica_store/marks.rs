@@ -151,6 +151,13 @@ impl Marks {
         self.horizon_ms() < u64::MAX
     }
 
+    /// See [`Logs::request_base`].
+    pub(crate) fn request_base(&self, key: &[u8]) {
+        if let Some((logs, keyspace)) = self.logs.as_ref().zip(StoreKey::keyspace_of(key)) {
+            logs.request_base(keyspace);
+        }
+    }
+
     pub(crate) fn index(&self, keyspace: u32) -> Option<&BTreeMap<Bytes, Mark>> {
         self.keyspaces.get(&keyspace).map(|it| &it.index)
     }
