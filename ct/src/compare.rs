@@ -18,7 +18,7 @@
 //!   `engines` (15), `node_failure` (16), `latency` (17), `thousand` (18), `ageing` (19),
 //!   `on_disk` (20 to 22), `scale_out` (23, 31), `distant` (24), `scrub` (25), `goals` (26),
 //!   `tail_latency` (27), `beyond_memory` (28, 35), `change_log` (29), `quorum_cost` (30),
-//!   `watches` (32), `cores` (33), `serial_time` (34)
+//!   `watches` (32), `cores` (33), `serial_time` (34), `quorum_types` (36)
 //! - [`commands`]: compares every data command with Valkey instead
 //! - [`before`]: compares with an older rkv binary instead
 
@@ -45,6 +45,7 @@ mod on_disk;
 mod one_node;
 mod peers;
 mod quorum_cost;
+mod quorum_types;
 mod replicated_write;
 mod scale_out;
 mod scrub;
@@ -117,12 +118,13 @@ pub fn run(case: u8, extent: RunSize) -> Result<Vec<Line>> {
         33 => cores::two_over_one(case, extent),
         34 => serial_time::against_valkey(case, extent),
         35 => beyond_memory::against_kvrocks(case, beyond_memory::BULK, extent),
+        36 => quorum_types::against_valkey(case, extent),
         _ => anyhow::bail!("there is no case {case}"),
     }
 }
 
 /// The cases, in the order in which they run. The first three make up the main table.
-pub const CASES: [Case; 33] = [
+pub const CASES: [Case; 34] = [
     Case {
         number: 20,
         what: "one node, database 0, against Valkey and Kvrocks without syncs",
@@ -254,6 +256,10 @@ pub const CASES: [Case; 33] = [
     Case {
         number: 35,
         what: "a bulk load beyond the memory budget and hot reads, against Kvrocks",
+    },
+    Case {
+        number: 36,
+        what: "CPU per command by type in a quorum keyspace, three nodes, on disk, against Valkey",
     },
 ];
 

@@ -9,13 +9,16 @@ use anyhow::{Result, bail};
 use super::servers::{self, Tool};
 use super::spread::{Spread, spread};
 use super::table::Line;
-use super::{RunSize, in_turns, latency, lines, one_node, replicated_write, strong, three_nodes};
+use super::{
+    RunSize, in_turns, latency, lines, one_node, quorum_types, replicated_write, strong,
+    three_nodes,
+};
 use crate::processes::binary;
 
-/// Runs one of the cases 1, 2, 4, 5, 9 and 17 with [`binary`] and with `before`.
+/// Runs one of the cases 1, 2, 4, 5, 9, 17 and 36 with [`binary`] and with `before`.
 pub fn run(case: u8, before: &Path, extent: RunSize) -> Result<Vec<Line>> {
     let wants: &[Tool] = match case {
-        5 | 9 | 17 => &[],
+        5 | 9 | 17 | 36 => &[],
         _ => &[Tool::Benchmark],
     };
     if let Some(skipped) = servers::missing(case, wants) {
@@ -49,8 +52,9 @@ pub fn run(case: u8, before: &Path, extent: RunSize) -> Result<Vec<Line>> {
         17 => pairs(case, latency::FIGURES, before, extent, |program| {
             latency::rkv(program, extent)
         }),
+        36 => quorum_types::against_binary(case, before, extent),
         _ => {
-            bail!("case {case} does not support --before: choose 1, 2, 4, 5, 9 or 17")
+            bail!("case {case} does not support --before: choose 1, 2, 4, 5, 9, 17 or 36")
         }
     }
 }

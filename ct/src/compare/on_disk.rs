@@ -63,6 +63,22 @@ impl Row {
         row.with_context(|| format!("there is no row {name:?}"))
     }
 
+    /// Returns a row whose command has random numbers below `keys`.
+    pub(super) fn of_50_clients(
+        name: &'static str,
+        command: &[&str],
+        keys: u32,
+        pipeline: usize,
+    ) -> Row {
+        Row {
+            name,
+            command: command.iter().map(|word| (*word).to_owned()).collect(),
+            keys,
+            connections: 50,
+            pipeline,
+        }
+    }
+
     pub(super) fn is_read(&self) -> bool {
         self.command[0] == "GET"
     }

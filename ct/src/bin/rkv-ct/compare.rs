@@ -22,8 +22,8 @@ pub(crate) struct Options {
     /// Run only this case; may be repeated
     #[arg(long = "case", value_name = "N", value_parser = parse_case)]
     cases: Vec<u8>,
-    /// Compare with this rkv binary instead of other systems; runs cases 1, 2, 4 and 5, or 9 and
-    /// 17 if named
+    /// Compare with this rkv binary instead of other systems; runs cases 1, 2, 4 and 5, or 9, 17
+    /// and 36 if named
     #[arg(long, value_name = "BINARY")]
     before: Option<PathBuf>,
     /// Compare the CPU time of all data commands with Valkey's, or of these commands and @groups
