@@ -110,6 +110,11 @@ impl Redis {
         Ok(self.0.send(&encode(&[args]))?)
     }
 
+    /// Sends all commands in one write, without waiting for their replies.
+    pub fn send_pipeline(&mut self, commands: &[Vec<String>]) -> Result<()> {
+        Ok(self.0.send(&encode(commands))?)
+    }
+
     /// Reads the next reply, or a message.
     pub fn reply(&mut self) -> Result<Reply> {
         Reply::from_resp2(self.0.reply()?)

@@ -10,7 +10,7 @@ use super::fleet::Fleet;
 use crate::processes::{Redis, Reply};
 
 /// Longer than the nodes' request timeout (`config/ct.toml`).
-const TIMEOUT: Duration = Duration::from_secs(4);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The outcome of a write.
 #[derive(Debug, Clone, PartialEq, Eq)]

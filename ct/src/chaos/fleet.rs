@@ -12,13 +12,16 @@ use serde_json::Value;
 use super::waiting::SLOW_POLL;
 use crate::admin::{self, AdminError};
 use crate::pending_unless;
-use crate::processes::{Node, Processes};
+use crate::processes::{Node, NodeOptions, Processes};
 use crate::transient::{is_transient, is_transient_under_faults, retry_if};
 
 /// How long an admin command is retried after transient errors.
 const ADMIN_RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long `not_member` is retried, since it may come from a node that has just left.
 const NOT_MEMBER_RETRY_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The start of the setting that names a node's zone.
+const ZONE_KEY: &str = "node.zone=";
 
 /// One node, running or not.
 pub struct Member {
@@ -28,6 +31,8 @@ pub struct Member {
     pub redis: u16,
     /// Its peer port.
     pub peer: u16,
+    /// Its `node.zone`.
+    pub zone: Option<String>,
     /// Its process. Lock this to act on the node.
     pub node: Mutex<Node>,
     /// Whether writers send requests to it.
@@ -40,6 +45,7 @@ impl Member {
             name: node.name.clone(),
             redis: node.redis,
             peer: node.peer,
+            zone: (node.sets.iter()).find_map(|it| Some(it.strip_prefix(ZONE_KEY)?.to_owned())),
             node: Mutex::new(node),
             is_open: AtomicBool::new(true),
         })
@@ -61,6 +67,8 @@ impl Member {
 /// All nodes.
 pub struct Fleet {
     processes: Processes,
+    /// The zones that new nodes get in turn. Empty if they have none.
+    zones: &'static [&'static str],
     members: RwLock<Vec<Arc<Member>>>,
     /// Former members.
     gone: Mutex<Vec<Arc<Member>>>,
@@ -79,6 +87,7 @@ impl Fleet {
         let nodes = std::mem::take(&mut processes.nodes);
         Fleet {
             processes,
+            zones: &[],
             named: Mutex::new(nodes.len()),
             members: RwLock::new(nodes.into_iter().map(Member::new).collect()),
             gone: Mutex::default(),
@@ -86,6 +95,26 @@ impl Fleet {
             has_had_fault: AtomicBool::new(false),
             unexpected_error: Mutex::default(),
         }
+    }
+
+    /// Starts and joins `count` nodes, which get the `zones` in turn. So do later ones. Any of them
+    /// may be suspected.
+    pub fn in_zones(
+        count: usize,
+        zones: &'static [&'static str],
+        options: NodeOptions,
+    ) -> Result<Fleet> {
+        let mut processes = Processes::start_shaped(0, options)?;
+        for number in 1..=count {
+            let node = start_node(&processes, number, zones)?;
+            node.plan_fault();
+            processes.nodes.push(node);
+        }
+        processes.join()?;
+        Ok(Fleet {
+            zones,
+            ..Fleet::new(processes)
+        })
     }
 
     /// Returns the members, including those that are joining or leaving.
@@ -116,7 +145,7 @@ impl Fleet {
             *named += 1;
             *named
         };
-        let member = Member::new(self.processes.another(&format!("node{number}"))?);
+        let member = Member::new(start_node(&self.processes, number, self.zones)?);
         member.open(false);
         self.members.write().push(member.clone());
         Ok(member)
@@ -216,4 +245,13 @@ impl Fleet {
             }
         })
     }
+}
+
+/// Starts the node with this number, which counts from 1, in its zone.
+fn start_node(processes: &Processes, number: usize, zones: &[&str]) -> Result<Node> {
+    let mut node = processes.unstarted(&format!("node{number}"))?;
+    let zone = zones.iter().cycle().nth(number - 1);
+    node.sets.extend(zone.map(|it| format!("{ZONE_KEY}{it}")));
+    node.start()?;
+    Ok(node)
 }

@@ -54,21 +54,7 @@ impl Operator<'_> {
             forget_who_left(self.fleet, self.told)?;
             let members = self.fleet.members().len();
             let change = Change::drawn(&mut rng, members, self.usual, self.told);
-            let name = format!("{change:?}");
-            match self.execute(change, &mut rng, stop) {
-                Ok(true) => {
-                    self.told.count(&change.name());
-                    self.told.say(&format!("operator: {name} is done"));
-                }
-                Ok(false) => {}
-                Err(why) => {
-                    self.told
-                        .count(&format!("  not done: {name}: {}", why.root_cause()));
-                    self.told.say(&format!("operator: {name}: {why:#}"));
-                    // Otherwise the staged changes would become part of the next plan.
-                    let _ = self.fleet.ask(&["cluster", "clear"]);
-                }
-            }
+            self.attempt(change, &mut rng, stop);
             // Sometimes let the next change overlap with this one's transfers.
             if rng.random_bool(0.7) {
                 self.wait_until_settled(stop)?;
@@ -76,6 +62,27 @@ impl Operator<'_> {
             rest(Duration::from_millis(rng.random_range(200..2_000)), stop);
         }
         Ok(())
+    }
+
+    /// Tries to make a change, and counts the outcome. Returns false if the cluster cannot tolerate
+    /// it now.
+    pub(super) fn attempt(&self, change: Change, rng: &mut ChaCha8Rng, stop: &AtomicBool) -> bool {
+        let name = format!("{change:?}");
+        match self.execute(change, rng, stop) {
+            Ok(true) => {
+                self.told.count(&change.name());
+                self.told.say(&format!("operator: {name} is done"));
+            }
+            Ok(false) => return false,
+            Err(why) => {
+                self.told
+                    .count(&format!("  not done: {name}: {}", why.root_cause()));
+                self.told.say(&format!("operator: {name}: {why:#}"));
+                // Otherwise the staged changes would become part of the next plan.
+                let _ = self.fleet.ask(&["cluster", "clear"]);
+            }
+        }
+        true
     }
 
     fn execute(&self, change: Change, rng: &mut ChaCha8Rng, stop: &AtomicBool) -> Result<bool> {

@@ -19,22 +19,32 @@
 //! - [`stats`]: counters and statistics
 //! - [`waiting`]: polling for conditions
 //! - [`progress`]: reports during long waits
+//!
+//! [`zoned`] is a shorter run that checks every read of a strict quorum keyspace. It adds:
+//!
+//! - [`values`]: the commands for each type of value
+//! - [`history`]: the operations on one key, and their check
+//! - [`pipelines`]: its clients
 
 pub mod change;
 pub mod clients;
 pub mod evidence;
 pub mod fleet;
+pub mod history;
 pub mod ledger;
 pub mod membership;
 pub mod nemesis;
+pub mod pipelines;
 pub mod progress;
 pub mod rebuild;
 pub mod shards;
 pub mod stats;
 pub mod strong;
+pub mod values;
 pub mod verify;
 pub mod waiting;
 pub mod writers;
+pub mod zoned;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

@@ -27,7 +27,7 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A fault of one node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Fault {
+pub(super) enum Fault {
     Kill,
     KillClaimant,
     Pause,
@@ -154,7 +154,8 @@ impl Nemesis<'_> {
         members.iter().find(|it| it.name == name).cloned()
     }
 
-    fn inject(
+    /// Injects `fault` into a reserved node, and heals it after `duration`.
+    pub(super) fn inject(
         &self,
         fault: Fault,
         victim: &Member,

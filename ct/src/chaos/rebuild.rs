@@ -39,9 +39,14 @@ impl Losses {
             let reply = redis.call(&["SET", "created", "1"]);
             reply.is_ok_and(|it| it.text() == "OK") && has_all_of_strong(fleet)
         })?;
-        Ok(Losses {
+        Ok(Losses::of_quorum_keyspaces())
+    }
+
+    /// Permits the first loss at once, in a cluster that does not use database 1.
+    pub fn of_quorum_keyspaces() -> Losses {
+        Losses {
             state: Mutex::new(State::Filled),
-        })
+        }
     }
 
     /// Returns whether a node may lose its replicas. If so, blocks other losses until it is

@@ -39,6 +39,11 @@ impl Stats {
         self.begun.elapsed().as_millis() as u64
     }
 
+    /// Returns the time since the start of the run.
+    pub fn elapsed(&self) -> Duration {
+        self.begun.elapsed()
+    }
+
     /// Increments a counter.
     pub fn count(&self, what: &str) {
         self.count_many(what, 1);

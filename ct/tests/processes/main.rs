@@ -63,6 +63,7 @@ mod paths;
 mod point_in_time;
 mod pubsub_order;
 mod quorum_requests;
+mod quorum_values;
 mod raft_control;
 mod rdb_transfer;
 mod recovery;

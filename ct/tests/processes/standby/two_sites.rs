@@ -1,4 +1,4 @@
-//! Two writable clusters of three nodes, 100 ms apart in each direction.
+//! Two writable clusters, usually of three nodes and 100 ms apart in each direction.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -6,9 +6,11 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
+use rkv_ct::chaos::values::{ValueType, create_keyspaces};
 use rkv_ct::firewall::Firewall;
 use rkv_ct::processes::{Node, Processes, Redis, Reply, eventually, run_alone};
-use rkv_testkit::Rng;
+use rkv_ct::transient::{check_reply, retry};
+use rkv_testkit::{Rng, holds_within};
 
 use super::quorum::{count_bases, dump};
 use super::{await_reply, call, expect};
@@ -48,9 +50,13 @@ const SIBLING_COMMANDS: [&str; 5] = [
     "DEL cart#",
 ];
 
-fn start_site(firewalls: &mut Vec<Firewall>) -> Result<Processes> {
-    let mut site = Processes::start_with(0, "fjall", "batch", &ENVIRONMENT)?;
-    for number in 1..=3 {
+fn start_site(
+    nodes: usize,
+    environment: &[(&str, &str)],
+    firewalls: &mut Vec<Firewall>,
+) -> Result<Processes> {
+    let mut site = Processes::start_with(0, "fjall", "batch", environment)?;
+    for number in 1..=nodes {
         let mut node = site.unstarted(&format!("node{number}"))?;
         let firewall = Firewall::before(node.peer)?;
         node.sets.extend([
@@ -62,7 +68,10 @@ fn start_site(firewalls: &mut Vec<Firewall>) -> Result<Processes> {
         node.start()?;
         site.nodes.push(node);
     }
-    site.join().map(|()| site)
+    if nodes > 1 {
+        site.join()?;
+    }
+    Ok(site)
 }
 
 /// The client of one site. Its node is never killed, so every command must succeed.
@@ -137,7 +146,8 @@ fn run_apart(sites: &mut [Processes; 2], writers: &[Writer; 2], duration: Durati
 
 fn converge_after_cut(duration: Duration) -> Result<()> {
     let mut firewalls = Vec::new();
-    let mut sites = [start_site(&mut firewalls)?, start_site(&mut firewalls)?];
+    let mut start = || start_site(3, &ENVIRONMENT, &mut firewalls);
+    let mut sites = [start()?, start()?];
     let [primary, standby] = clients(&sites);
     primary.cli(&["keyspace", "set", "default", "sites=both", "counters=true"])?;
     primary.cli(&["keyspace", "create", "carts", "rule=siblings", "sites=both"])?;
@@ -214,4 +224,55 @@ fn sites_converge_after_a_cut_of_ten_minutes() -> Result<()> {
     run_alone();
     let seconds = std::env::var("RKV_CT_CUT_S").map_or(Ok(600), |it| it.parse())?;
     converge_after_cut(Duration::from_secs(seconds))
+}
+
+#[test]
+fn writes_of_both_sites_survive_if_only_one_has_reaped_the_empty_key() -> Result<()> {
+    const TYPES: [ValueType; 3] = [ValueType::Hash, ValueType::Set, ValueType::Siblings];
+    let mut firewalls = Vec::new();
+    let mut start = |grace_s| start_site(1, &[("RKV_DELETE__GRACE_S", grace_s)], &mut firewalls);
+    let mut sites = [start("86400")?, start("12")?];
+    let [keeper, reaper] = sites.each_mut().map(|it| &mut it.nodes[0]);
+    create_keyspaces(keeper, "sites=both")?;
+    reaper.cli(&["standby", "follow", &keeper.peer_address()])?;
+    let run = |node: &Node, value_type: ValueType, line: String| {
+        retry(|| check_reply(value_type.call(node, &line)?)).context(line)
+    };
+    let key = |value_type: ValueType| format!("{value_type:?}");
+    for value_type in TYPES {
+        let key = key(value_type);
+        run(keeper, value_type, value_type.write(&key, 0))?;
+        let removal = value_type.remove(&key, 0);
+        run(keeper, value_type, removal.unwrap_or(format!("DEL {key}")))?;
+    }
+
+    // Each key has a metadata record and an element.
+    let reaped = format!("rkv_tombstones_reaped_total {}", 2 * TYPES.len());
+    let has_reaped = || (reaper.metrics()).is_ok_and(|it| it.lines().any(|line| line == reaped));
+    let mut restarts = 0;
+    while !holds_within(Duration::from_secs(20), DELAY, has_reaped) {
+        ensure!(restarts < 8, "the keys were not reaped");
+        restarts += 1;
+        // With its long grace period, this site confirms deletions 11 s after its start, and then only
+        // every five minutes.
+        keeper.stop()?;
+        keeper.start()?;
+    }
+
+    firewalls.iter().for_each(|it| it.cut_other_site(true));
+    for (node, number) in [(&*keeper, 1), (&*reaper, 2)] {
+        for value_type in TYPES {
+            run(node, value_type, value_type.write(&key(value_type), number))?;
+        }
+    }
+    firewalls.iter().for_each(|it| it.cut_other_site(false));
+    for node in [&*keeper, &*reaper] {
+        for value_type in TYPES {
+            let read = || value_type.read_at(node, &key(value_type));
+            let has_both = || read().is_ok_and(|it| it == BTreeSet::from([1, 2]));
+            eventually("the writes of both sites", has_both)
+                .with_context(|| format!("{value_type:?}: {:?}", read()))?;
+        }
+    }
+    Ok(())
 }
