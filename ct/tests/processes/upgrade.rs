@@ -2,6 +2,7 @@
 //! binaries and runs this test.
 
 mod consumers;
+mod two_sites;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -19,6 +20,8 @@ use super::rolling::restart;
 
 /// The environment variable that names the earlier binary.
 const OLD: &str = "RKV_OLD";
+/// The ring version after `rkv cluster upgrade`.
+const CURRENT_RING_VERSION: u64 = 15;
 /// Number of keys written between two restarts.
 const KEYS: usize = 200;
 /// Number of times that all nodes switch binaries.
@@ -193,15 +196,16 @@ fn upgrade_and_rollback_under_load_lose_nothing() -> Result<()> {
         has_strong(&cluster).is_ok_and(|reply| reply == Reply::Simple("OK".to_owned()))
     })?;
     let status = cluster.nodes[0].cli(&["status"])?;
-    ensure!(status["ring_version"].as_u64() >= Some(2), "{status}");
+    let ring_version = status["ring_version"].as_u64();
+    ensure!(ring_version >= Some(2), "{status}");
 
     let is_pending = status["format"]["upgrade_pending"] == true;
     ensure!(
-        is_pending == (status["ring_version"].as_u64() < Some(13)),
+        is_pending == (ring_version < Some(CURRENT_RING_VERSION)),
         "{status}"
     );
     ensure!(
-        is_pending == (status["placement"] == "balanced"),
+        (ring_version < Some(13)) == (status["placement"] == "balanced"),
         "{status}"
     );
     cluster.nodes[1].cli(&["cluster", "upgrade"])?;
