@@ -19,6 +19,7 @@ const SITES: usize = 3;
 /// No clock is behind by this much.
 const SKEW_MS: u64 = 40;
 
+const LONG_TTL: Command = Command::Expire(50);
 const COMMANDS: [Command; 12] = [
     Command::Set(None),
     Command::Set(Some(1)),
@@ -96,9 +97,18 @@ impl Model {
         changes.iter().for_each(|(key, _)| self.log(site, key));
     }
 
-    fn write(&mut self, site: usize) {
-        self.writes += 1;
+    fn write_at_random(&mut self, site: usize) {
         let (wall_ms, is_hinted) = (self.now_ms - self.rng.below(SKEW_MS), self.rng.chance(300));
+        let mut commands = vec![*self.rng.pick(&COMMANDS)];
+        if is_hinted && self.rng.chance(500) {
+            commands.push(LONG_TTL);
+        }
+        self.write(site, &commands, wall_ms, is_hinted);
+    }
+
+    /// Executes commands, on fallbacks that have not seen the key if `is_hinted` is set.
+    fn write(&mut self, site: usize, commands: &[Command], wall_ms: u64, is_hinted: bool) {
+        self.writes += 1;
         let mut replicas = [self.sites[site].clone()];
         if is_hinted {
             (replicas[0].entries, replicas[0].reaped) = Default::default();
@@ -116,10 +126,8 @@ impl Model {
             rules: Rules::TimestampOrder,
             flaw: Flaw::None,
         };
-        client.execute(*self.rng.pick(&COMMANDS));
-        // This replaces a TTL that the fallbacks have not seen.
-        if is_hinted && self.rng.chance(500) {
-            client.execute(Command::Expire(50));
+        for command in commands {
+            client.execute(*command);
         }
         for (key, entry) in &replicas[0].entries {
             if self.sites[site].merge(key, entry, Flaw::None) {
@@ -137,23 +145,35 @@ impl Model {
         }
         self.advance_horizon();
     }
+
+    fn new(seed: u64, finalizes: bool) -> Model {
+        Model {
+            rng: Rng(seed),
+            finalizes,
+            sites: Default::default(),
+            backup: Replica::default(),
+            in_transit: Vec::new(),
+            now_ms: 1_000,
+            horizon_ms: 0,
+            writes: 0,
+        }
+    }
+
+    /// Returns whether all sites end equal to the backup.
+    fn converges(mut self) -> bool {
+        self.settle();
+        let expected = view(&self.backup, self.now_ms);
+        let mut sites = self.sites.iter();
+        sites.all(|it| view(it, self.now_ms) == expected)
+    }
 }
 
-fn converges(seed: u64, finalizes: bool) -> bool {
-    let mut model = Model {
-        rng: Rng(seed),
-        finalizes,
-        sites: Default::default(),
-        backup: Replica::default(),
-        in_transit: Vec::new(),
-        now_ms: 1_000,
-        horizon_ms: 0,
-        writes: 0,
-    };
+fn random_history(seed: u64) -> Model {
+    let mut model = Model::new(seed, true);
     for _ in 0..10 + seed % 40 {
         let site = model.rng.below(SITES as u64) as usize;
         match model.rng.below(24) {
-            0..7 => model.write(site),
+            0..7 => model.write_at_random(site),
             7..12 => model.deliver(),
             12..16 => model.collect(site),
             16..18 => model.advance_horizon(),
@@ -162,16 +182,13 @@ fn converges(seed: u64, finalizes: bool) -> bool {
             _ => model.now_ms += model.rng.below(100),
         }
     }
-    model.settle();
-    let expected = view(&model.backup, model.now_ms);
-    let mut sites = model.sites.iter();
-    sites.all(|it| view(it, model.now_ms) == expected)
+    model
 }
 
 #[test]
 fn copies_converge_whenever_they_flush_purge_and_reap() {
     for seed in 0..rkv_testkit::by_tier(300, 10_000) {
-        assert!(converges(seed, true), "seed {seed}");
+        assert!(random_history(seed).converges(), "seed {seed}");
     }
 }
 
@@ -190,5 +207,16 @@ fn new_collection_gets_no_flushed_reap_watermark() {
 
 #[test]
 fn copies_diverge_if_they_purge_without_a_final_deletion() {
-    assert!((0..300).any(|seed| !converges(seed, false)));
+    for finalizes in [true, false] {
+        let mut model = Model::new(0, finalizes);
+        model.write(
+            0,
+            &[Command::Add(HASH, 0), Command::Expire(0)],
+            model.now_ms,
+            false,
+        );
+        model.settle();
+        model.write(1, &[Command::Add(HASH, 1), LONG_TTL], model.now_ms, true);
+        assert_eq!(model.converges(), finalizes);
+    }
 }
