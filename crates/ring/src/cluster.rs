@@ -419,6 +419,8 @@ pub struct Cluster {
     config: Config,
     /// See [`Cluster::set_stall_factor`].
     stall_factor: u32,
+    /// See [`Cluster::set_default_n`].
+    default_n: Option<u8>,
     /// The state on disk once all effects emitted so far have been performed.
     stored: Stored,
     /// Digest of the chosen ring.
@@ -446,6 +448,7 @@ impl Cluster {
             me,
             config,
             stall_factor: 1,
+            default_n: None,
             stored,
             digest,
             digests: Digests::default(),
@@ -479,6 +482,13 @@ impl Cluster {
     #[doc(hidden)]
     pub fn set_stall_factor(&mut self, factor: u32) {
         self.stall_factor = factor;
+    }
+
+    /// Sets the n that this node uses for keyspaces without that property. As the claimant, it
+    /// records a low one in the ring, which then [keeps its order](Ring::keeps_order).
+    #[doc(hidden)]
+    pub fn set_default_n(&mut self, n: Option<u8>) {
+        self.default_n = n;
     }
 
     /// Returns the time that the stall factor adds to a request's deadline.

@@ -299,6 +299,11 @@ pub struct Ring {
     /// never cleared. Writers consult [`Ring::writes_in_timestamp_order`].
     #[serde(default, skip_serializing_if = "is_false")]
     pub timestamp_order: bool,
+    /// The highest `default.n` below N that a claimant was configured with. Never cleared, because
+    /// other members may still use it. Set only together with [`Ring::timestamp_order`].
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub low_default_n: Option<u8>,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]
@@ -352,6 +357,7 @@ impl Ring {
             placement: Placement::Balanced,
             lasting_ttls: false,
             timestamp_order: false,
+            low_default_n: None,
         }
     }
 

@@ -115,6 +115,7 @@ fn header(ring: &Ring, before: Option<&Ring>) -> Header {
             placement: ring.placement,
             lasting_ttls: ring.lasting_ttls,
             timestamp_order: ring.timestamp_order,
+            low_default_n: ring.low_default_n,
         },
         gone: members_before.keys().filter(is_gone).cloned().collect(),
         members: BTreeMap::new(),

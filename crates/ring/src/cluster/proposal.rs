@@ -205,6 +205,7 @@ impl Cluster {
         self.unstage_obsolete_rejoins(&mut ring, effects);
         let mut granted = Vec::new();
         for pending in std::mem::take(&mut self.backlog.pending) {
+            ring.record_default_n(self.default_n);
             if let Operation::Join(request) = &pending.operation {
                 // Record the version again: it is dropped on adopting a ring that does not list the
                 // joiner.
@@ -503,7 +504,10 @@ impl Cluster {
             AdminRequest::Resize { partitions } => self.stage_resize(ring, *partitions),
             AdminRequest::Placement(placement) => self.stage_placement(ring, *placement),
             AdminRequest::Down { node } => plan::mark_down(ring, node, !self.is_suspected(node)),
-            AdminRequest::Commit { plan, wall_ms } => plan::commit(ring, plan.as_deref(), *wall_ms),
+            AdminRequest::Commit { plan, wall_ms } => match self.cannot_keep_order(ring) {
+                Some(rejection) => Err(rejection),
+                None => plan::commit(ring, plan.as_deref(), *wall_ms),
+            },
             AdminRequest::Clear => Ok(plan::clear(ring)),
             AdminRequest::Cancel => Ok(plan::cancel(ring)),
             AdminRequest::Flush { keyspace, .. }

@@ -57,6 +57,19 @@ impl Cluster {
         unheard.map(|node| AdminError::NotReachable { node })
     }
 
+    /// Returns the error that prevents a commit while `ring` must keep its order: an older member
+    /// could become the claimant, and reorder replica sets without handoffs. A forced removal is
+    /// always allowed, because the lost member may be the one that cannot be upgraded.
+    pub(super) fn cannot_keep_order(&self, ring: &Ring) -> Option<AdminError> {
+        let is_forced = ring.staged.iter().any(|change| change.lost().is_some());
+        let has_low_default = self.default_n.is_some_and(|n| n < ring.replicas);
+        if ring.staged.is_empty() || is_forced || !(ring.keeps_order() || has_low_default) {
+            return None;
+        }
+        let rejection = self.cannot_read(ring, WITH_TIMESTAMP_ORDER)?;
+        matches!(rejection, AdminError::TooOld { .. }).then_some(rejection)
+    }
+
     /// Returns `ring` with `change` applied to its keyspaces.
     pub(super) fn change_keyspaces(
         &self,
@@ -181,6 +194,9 @@ impl Cluster {
     /// forwarding, because an old claimant could not even decode the request.
     pub(super) fn is_too_new(&self, request: &AdminRequest) -> Option<AdminError> {
         let ring = &self.stored.ring;
+        if let AdminRequest::Commit { .. } = request {
+            return self.cannot_keep_order(ring);
+        }
         let rejection = self.cannot_read(ring, version_of(request, ring)?)?;
         matches!(rejection, AdminError::TooOld { .. }).then_some(rejection)
     }

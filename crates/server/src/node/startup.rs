@@ -393,6 +393,7 @@ pub(crate) async fn open(
     };
     let mut machine = Cluster::new(member, stored, machine_config, env.now_ms());
     machine.set_stall_factor(stall_factor::get());
+    machine.set_default_n(settings.defaults.n);
     let initial_state = machine.gossip_state();
     // This must precede client writes, which the join could lose.
     node_core

@@ -3,12 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
+use rkv_ring::cluster::{AdminRequest, Fault};
 use rkv_ring::keyspace::Settings;
 use rkv_ring::member::{Addresses, Incarnation};
 use rkv_ring::{
     ClusterId, KeyspaceChange, Member, NodeName, PartitionCount, Placement, Ring, Slot, Status,
     moves, plan, resize,
 };
+
+use crate::members::network::{Network, name};
 
 fn node(number: u8) -> NodeName {
     format!("n{number}").into()
@@ -236,4 +239,47 @@ fn plan_id_does_not_depend_on_the_keyspaces() {
     let staged = stage_join(&settled(join(&single_node(64, 3), 1..3)), 3).unwrap();
     let id = plan::plan(&staged).unwrap().id;
     assert!(plan::commit(&with_keyspace(staged, 2), Some(&id), 0).is_ok());
+}
+
+const NODES: [&str; 4] = ["a", "b", "c", "d"];
+
+fn commit_request() -> AdminRequest {
+    let (plan, wall_ms) = (None, 0);
+    AdminRequest::Commit { plan, wall_ms }
+}
+
+#[test]
+fn only_a_forced_removal_is_committed_while_a_member_cannot_keep_the_order() {
+    let mut network = Network::of_cluster(&NODES, 1, Fault::None);
+    (network.old, network.old_version) = ([name("b")].into(), rkv_ring::WITH_QUORUM_LOG);
+    network.run(2_000);
+    let create = KeyspaceChange::Create {
+        name: "low".to_owned(),
+        settings: Settings::of(&[("n", "1")]),
+    };
+    network.answer("a", AdminRequest::Keyspace(create)).unwrap();
+    let leave = AdminRequest::Leave { node: name("d") };
+    network.answer("a", leave).unwrap();
+    for node in ["a", "c"] {
+        let rejection = plan::AdminError::TooOld { node: name("b") };
+        assert_eq!(network.answer(node, commit_request()), Err(rejection));
+    }
+    let remove = AdminRequest::Remove { node: name("b") };
+    network.answer("a", remove).unwrap();
+    network.answer("a", commit_request()).unwrap();
+}
+
+#[test]
+fn claimant_records_a_low_default_n_once_the_ring_is_upgraded() {
+    let mut network = Network::of_cluster(&NODES, 1, Fault::None);
+    network.run(2_000);
+    for node in network.nodes.values_mut() {
+        node.machine.as_mut().unwrap().set_default_n(Some(1));
+    }
+    let leave = |node| AdminRequest::Leave { node: name(node) };
+    network.answer("b", leave("d")).unwrap();
+    assert!(!network.ring("b").keeps_order());
+    network.answer("b", AdminRequest::Upgrade).unwrap();
+    network.answer("b", leave("c")).unwrap();
+    assert!(network.ring("b").keeps_order());
 }
