@@ -2,7 +2,8 @@
 //!
 //! The copies write with skewed clocks, also without seeing the key. They flush, purge and reap at
 //! different times, and receive changes in any order. In the end each must show the same data as a
-//! backup, which merges all changes and never purges.
+//! backup, which merges all changes and never purges. Only a SET value that another type has replaced
+//! may be kept there and lost in the copies.
 
 use bytes::Bytes;
 use rkv_messages::message;
@@ -11,9 +12,10 @@ use rkv_quorum::object::Object;
 use rkv_testkit::Rng;
 
 use super::client::{Client, view};
-use super::replica::{Replica, record_key};
-use super::{Command, Flaw, HASH};
+use super::replica::{Replica, decode, record_key};
+use super::{Command, Commands, Flaw, HASH, View};
 use crate::collections::Rules;
+use crate::collections::text::number_of;
 
 const SITES: usize = 3;
 /// No clock is behind by this much.
@@ -41,6 +43,8 @@ struct Model {
     finalizes: bool,
     sites: [Replica; SITES],
     backup: Replica,
+    /// The SET values that a hash has replaced.
+    replaced: Commands,
     /// Each change has its recipient, and the flush watermark of its sender.
     in_transit: Vec<(usize, u64, Bytes, Bytes)>,
     now_ms: u64,
@@ -55,6 +59,14 @@ impl Model {
         let above = Object::cut(entry, flushed);
         assert_eq!(above.as_ref(), Some(entry), "flushed data is stored");
         self.backup.merge(key, entry, Flaw::None);
+        if let Some(record) = self.backup.entries.get(&record_key()).map(decode)
+            && record
+                .version()
+                .collection()
+                .is_some_and(|it| it.of == HASH)
+        {
+            self.replaced |= number_of(record.body()).unwrap_or(0) as Commands;
+        }
         for to in (0..SITES).filter(|to| *to != site) {
             self.in_transit
                 .push((to, flushed, key.clone(), entry.clone()));
@@ -152,6 +164,7 @@ impl Model {
             finalizes,
             sites: Default::default(),
             backup: Replica::default(),
+            replaced: 0,
             in_transit: Vec::new(),
             now_ms: 1_000,
             horizon_ms: 0,
@@ -159,12 +172,27 @@ impl Model {
         }
     }
 
-    /// Returns whether all sites end equal to the backup.
-    fn converges(mut self) -> bool {
+    /// Fails unless all sites end equal to the backup.
+    fn check(mut self) -> Result<(), String> {
         self.settle();
-        let expected = view(&self.backup, self.now_ms);
-        let mut sites = self.sites.iter();
-        sites.all(|it| view(it, self.now_ms) == expected)
+        let shown = |it: &Replica| view(it, self.now_ms);
+        let describe = |it: &Replica| {
+            let objects = Vec::from_iter(it.entries.values().map(decode));
+            format!("{:?} of {objects:?}", shown(it))
+        };
+        let mut expected = shown(&self.backup);
+        expected.values &= shown(&self.sites[0]).values | !self.replaced;
+        if expected.values == 0 {
+            expected = View::default();
+        }
+        match self.sites.iter().find(|it| shown(it) != expected) {
+            Some(site) => Err(format!(
+                "{}, not {}",
+                describe(site),
+                describe(&self.backup)
+            )),
+            None => Ok(()),
+        }
     }
 }
 
@@ -188,7 +216,7 @@ fn random_history(seed: u64) -> Model {
 #[test]
 fn copies_converge_whenever_they_flush_purge_and_reap() {
     for seed in 0..rkv_testkit::by_tier(300, 10_000) {
-        assert!(random_history(seed).converges(), "seed {seed}");
+        assert_eq!(random_history(seed).check(), Ok(()), "seed {seed}");
     }
 }
 
@@ -217,6 +245,6 @@ fn copies_diverge_if_they_purge_without_a_final_deletion() {
         );
         model.settle();
         model.write(1, &[Command::Add(HASH, 1), LONG_TTL], model.now_ms, true);
-        assert_eq!(model.converges(), finalizes);
+        assert_eq!(model.check().is_ok(), finalizes);
     }
 }

@@ -124,7 +124,7 @@ impl Key {
             // "The later write or removal of an element wins." "Increments add up, each once."
             Effect::Add(of, name) => {
                 // "The latest write decides the type. Values of that type from before a write of
-                // another can be kept or lost."
+                // another can be kept or lost".
                 self.values.retain(|it, _| it.0 == of || bias == Bias::Keep);
                 self.values.insert((of, name), (event.time, event.position));
                 self.last_write = Some(event);
