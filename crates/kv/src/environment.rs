@@ -42,6 +42,12 @@ pub trait Environment: World {
     fn strong_keys(&self, done: Done<Vec<String>>) {
         done(Vec::new());
     }
+    /// Runs `task` soon, after the other work that is ready. Unlike [`World::defer`], a node does so
+    /// whichever thread calls this.
+    #[doc(hidden)]
+    fn yield_to_others(&self, task: Box<dyn FnOnce() + Send>) {
+        self.defer(task);
+    }
     /// Logs a warning.
     fn warn(&self, text: String);
 }

@@ -10,7 +10,7 @@ mod search;
 
 use std::sync::Arc;
 
-use rkv_quorum::policy::GetPolicy;
+use rkv_quorum::policy::{GetPolicy, majority};
 
 use crate::cluster::JoinGate;
 use crate::collections::CollectionReader;
@@ -37,11 +37,14 @@ component! {
 }
 
 impl KeyScanner {
-    /// Returns the policy for a page from `quorum(n)` of the keyspace's n owners, without fallbacks.
-    fn page_policy(&self, keyspace: &Keyspace, quorum: impl FnOnce(u8) -> u8) -> GetPolicy {
+    /// Returns the policy for a page from enough owners that one has every acknowledged write.
+    fn page_policy(&self, keyspace: &Keyspace) -> GetPolicy {
         let ring_n = self.node.view().ring().replicas;
         let n = keyspace.defaults.n.unwrap_or(ring_n).clamp(1, ring_n);
-        let r = quorum(n);
+        let r = match keyspace.defaults.is_strict {
+            true => keyspace.defaults.min_owners(n),
+            false => n - keyspace.defaults.w.unwrap_or(majority(n)).clamp(1, n) + 1,
+        };
         GetPolicy {
             n,
             r,

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rkv_messages::items::read_items;
+use rkv_messages::listing::WITH_EVIDENCE;
 use rkv_messages::message::{Answer, Command};
 use rkv_quorum::policy::GetPolicy;
 use rkv_ring::{Preflist, Slot};
@@ -27,6 +28,9 @@ use crate::trampoline;
 
 use page_quorum::{PageQuorum, Query, Status, Step};
 pub(crate) use resend::ResendTimer;
+
+/// Maximum number of elements in a reply whose reader continues without yielding.
+const MAX_INLINE_ELEMENTS: usize = 128;
 
 /// A request for one page.
 pub(crate) struct RangeRequest {
@@ -109,8 +113,8 @@ component! {
 }
 
 impl RangeReader {
-    /// Reads one page, and calls `done` exactly once. It may start another read without growing
-    /// the stack.
+    /// Reads one page, and calls `done` exactly once. It may start another read, which neither
+    /// grows the stack nor keeps the thread from its other work.
     pub(crate) fn read(
         self: &Arc<Self>,
         request: RangeRequest,
@@ -126,7 +130,7 @@ impl RangeReader {
             done,
         })));
         let reader = self.clone();
-        trampoline::run(move || reader.tick(shared));
+        trampoline::run(self.node.env(), move || reader.tick(shared));
     }
 
     /// Advances the read now and on every tick until it completes.
@@ -171,7 +175,10 @@ impl RangeReader {
                         slot,
                         ring: preflist.ring,
                         command: read.request.command.clone(),
-                        body: Bytes::new(),
+                        body: match read.request.command {
+                            Command::Keys { .. } => Bytes::from_static(WITH_EVIDENCE),
+                            _ => Bytes::new(),
+                        },
                         timeout_ms: read.remaining_ms(now_ms).max(1),
                     };
                     drop(state);
@@ -223,10 +230,22 @@ impl RangeReader {
             let order = self.coordinator.order();
             order.record_hedge(ReadKind::Range, &stragglers, read.began_ms, now_ms);
         }
-        (read.done)(Ok(Pages {
+        let pages = Pages {
             replies: read.quorum.into_pages(),
             is_partial,
             last_slot: read.last_slot,
-        }));
+        };
+        // A caller that awaits one page after another would not yield by itself. Even an empty page
+        // of keys may have passed many tombstones.
+        let is_small =
+            |it: &ReplicaPage| it.next.is_none() && it.items.len() <= MAX_INLINE_ELEMENTS;
+        let (done, is_keys) = (
+            read.done,
+            matches!(read.request.command, Command::Keys { .. }),
+        );
+        match is_keys || !pages.replies.iter().all(is_small) {
+            true => trampoline::run_later(self.node.env(), move || done(Ok(pages))),
+            false => done(Ok(pages)),
+        }
     }
 }

@@ -1,10 +1,13 @@
-//! Runs a chain of callbacks in a loop instead of recursively.
+//! Runs a chain of callbacks in separate turns instead of recursively.
 //!
 //! A local replica may reply inline, and the callback of one page then requests the next. The
-//! stack would otherwise grow with the amount of data.
+//! stack, and the time for which the thread serves nothing else, would otherwise grow with the
+//! amount of data.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
+
+use crate::environment::Environment;
 
 type Step = Box<dyn FnOnce()>;
 
@@ -22,8 +25,22 @@ impl Drop for LoopGuard {
     }
 }
 
-/// Runs `step` on this thread: immediately, or after the enclosing step if there is one.
-pub(crate) fn run(step: impl FnOnce() + 'static) {
+/// Runs `step` immediately, or in a later turn if it continues an enclosing step.
+pub(crate) fn run(env: &dyn Environment, step: impl FnOnce() + Send + 'static) {
+    match QUEUE.with_borrow(Option::is_some) {
+        true => run_later(env, step),
+        false => enter(step),
+    }
+}
+
+/// Runs `step` after the node's other work that is ready.
+pub(crate) fn run_later(env: &dyn Environment, step: impl FnOnce() + Send + 'static) {
+    env.yield_to_others(Box::new(move || enter(step)));
+}
+
+/// Runs `step` on this thread. It waits for an enclosing step, which exists only in an environment
+/// that has no other work to yield to.
+fn enter(step: impl FnOnce() + 'static) {
     if let Some(mut queue) = QUEUE.replace(Some(VecDeque::new())) {
         queue.push_back(Box::new(step));
         return QUEUE.set(Some(queue));
@@ -41,11 +58,11 @@ mod tests {
 
     #[test]
     fn nested_step_runs_last_even_after_a_panic() {
-        std::panic::catch_unwind(|| run(|| panic!("injected"))).unwrap_err();
+        std::panic::catch_unwind(|| enter(|| panic!("injected"))).unwrap_err();
         let (outer, order) = std::sync::mpsc::channel();
         let inner = outer.clone();
-        run(move || {
-            run(move || inner.send(2).unwrap());
+        enter(move || {
+            enter(move || inner.send(2).unwrap());
             outer.send(1).unwrap();
         });
         assert_eq!(Vec::from_iter(order.try_iter()), [1, 2]);

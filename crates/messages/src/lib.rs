@@ -36,6 +36,8 @@ pub mod coverage;
 pub mod groups;
 pub mod handler;
 pub mod items;
+#[doc(hidden)]
+pub mod listing;
 pub mod machine;
 pub mod machine_keys;
 pub mod message;

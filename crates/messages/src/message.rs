@@ -122,6 +122,7 @@ pub enum Command {
         key: Bytes,
     },
     /// Lists one page of the live keys in a range, from this replica only. Used for key scans.
+    /// The body may request the [evidence](crate::listing) for collections.
     Keys {
         /// Start of the range, inclusive.
         from: Bytes,
@@ -189,7 +190,7 @@ pub enum Answer {
     /// The reply to [`Command::Inspect`]: the replica's state. The body holds the object, or is
     /// empty.
     Held(ReplicaState),
-    /// The reply to [`Command::Keys`], with the keys in the body as items without values. Also the
+    /// The reply to [`Command::Keys`], with the keys in the body as items. Also the
     /// reply to [`Command::Parts`], with the metadata record, if any, followed by the elements.
     Keys {
         /// Number of live keys among those scanned, or the number of elements.

@@ -333,6 +333,14 @@ impl World for NodeEnv {
 }
 
 impl Environment for NodeEnv {
+    fn yield_to_others(&self, work: Box<dyn FnOnce() + Send>) {
+        self.spawn(async {
+            // A new task would run next on this thread, before any socket is polled.
+            tokio::task::yield_now().await;
+            work();
+        });
+    }
+
     fn tell_keeper(&self, event: Event) {
         // A node may leave only after its Raft groups have removed it too.
         if matches!(event, Event::Drained) && self.strong().is_some_and(|it| !it.may_go()) {

@@ -33,12 +33,13 @@ mod tree;
 mod watermarks;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 
 use bytes::Bytes;
 use rkv_messages::message::{KeyCount, RangeHash, Span, Totals, VnodeId};
 use rkv_ring::{DEFAULT_KEYSPACE, PartitionCount};
 use rkv_storage::key_encoding::after;
-use rkv_storage::{Batch, Error, Space, Store, StoreKey};
+use rkv_storage::{Batch, Caching, Direction, Error, RangeCursor, Space, Store, StoreKey};
 use smallvec::SmallVec;
 
 use crate::cx::Cx;
@@ -52,6 +53,7 @@ use due::{Due, DueIndex};
 use initial_count::InitialCount;
 use marks::{MARK_SPACE, Marks, mark_key};
 
+pub(crate) use collections::read_cost;
 pub(crate) use count::entry_hash;
 pub(crate) use initial_count::CountLimit;
 
@@ -61,6 +63,9 @@ pub use crate::compat::replica_store_names::*;
 /// Maximum number of in-flight writes, and of queued commands, per replica. Further commands are
 /// rejected as busy.
 pub const MAX_QUEUED_WRITES: usize = 4096;
+
+/// The number of the engine's own tombstones after which [`ReplicaStore::bounded_page`] stops.
+const MAX_SKIPPED_ENTRIES: usize = 2_048;
 
 /// A put or delete of one store key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -415,8 +420,68 @@ impl ReplicaStore {
         }
         let stored = store.page(from, to, entries, bytes)?;
         let next = stored.last().map(|(last, _)| after(last));
-        let end = next.clone().unwrap_or_else(|| to.clone());
-        let pending = self.leaving.range(from.clone()..end);
+        Ok(self.with_in_flight(from..to, stored, next))
+    }
+
+    /// Like [`ReplicaStore::stored`], but also ends the page after many entries that the engine has
+    /// deleted and not yet compacted. Returns their number too. A page may thus be short or empty
+    /// although more follow.
+    pub(crate) fn bounded_page(
+        &self,
+        store: &dyn Store,
+        range: Range<&Bytes>,
+        entries: usize,
+        mut bytes: usize,
+    ) -> Result<(Page, usize), Error> {
+        if range.is_empty() {
+            let (entries, next) = (Vec::new(), None);
+            return Ok((Page { entries, next }, 0));
+        }
+        let (from, to) = (range.start, range.end);
+        let mut cursor = RangeCursor::new(from, to, Direction::Forward, Caching::Bypass);
+        let (mut stored, mut skipped) = (Vec::new(), 0);
+        let next = loop {
+            cursor.limit_bytes(bytes);
+            let read = cursor.read(entries - stored.len(), |request, span| {
+                store.read_span(request, span)
+            });
+            let Some(span) = read? else {
+                break None;
+            };
+            skipped += span.skipped();
+            let mut is_full = false;
+            for at in 0..span.len() {
+                bytes = bytes.saturating_sub(span.key(at).len() + span.value(at).len());
+                stored.push(span.to_entry(at));
+                is_full = stored.len() >= entries || bytes == 0;
+                if is_full {
+                    break;
+                }
+            }
+            match span.boundary() {
+                _ if is_full => break stored.last().map(|(last, _)| after(last)),
+                Some(_) if skipped < MAX_SKIPPED_ENTRIES => {}
+                boundary => break boundary.map(Bytes::copy_from_slice),
+            }
+        };
+        let next = next.filter(|next| next < to);
+        Ok((self.with_in_flight(range, stored, next), skipped))
+    }
+
+    /// Returns the part of an entry of the store that no flush has deleted, if any.
+    pub(crate) fn visible(&self, key: &[u8], stored: Bytes) -> Option<Bytes> {
+        self.mask.see(key, stored)
+    }
+
+    /// Applies the in-flight writes to `stored`, which are the entries of `range` before `next`.
+    fn with_in_flight(
+        &self,
+        range: Range<&Bytes>,
+        stored: Vec<(Bytes, Bytes)>,
+        next: Option<Bytes>,
+    ) -> Page {
+        let end = next.as_ref().unwrap_or(range.end);
+        let pending = self.leaving.range::<Bytes, _>(range.start..end);
         let entries = if pending.clone().next().is_none() {
             stored
         } else {
@@ -429,7 +494,7 @@ impl ReplicaStore {
             }
             merged.into_iter().collect()
         };
-        Ok(Page { entries, next })
+        Page { entries, next }
     }
 
     /// Submits `writes` as one batch and updates the totals. Returns the token that identifies the

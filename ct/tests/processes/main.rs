@@ -86,6 +86,7 @@ mod scripts;
 mod scrub;
 mod security;
 mod sentinel;
+mod set_as_queue;
 mod settings;
 mod shrink;
 mod signals;

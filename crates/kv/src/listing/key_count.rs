@@ -40,6 +40,9 @@ pub const MAX_KEYS: u32 = 100_000;
 pub struct KeyCounts {
     at_ms: u64,
     partitions: Vec<Vec<KeyCount>>,
+    /// The number of leading replicas among which every partition has one that has reported. A
+    /// keyspace with a lower n may have uncounted keys.
+    min_n: usize,
     /// Whether the counts of a partition are those of a replica that is still counting.
     is_counting: bool,
     /// Whether a member has a newer ring, and so may have omitted a keyspace that was replaced.
@@ -125,6 +128,17 @@ impl KeyCounts {
             })
         };
         let replicas: Vec<_> = view.ring().partitions.partitions().map(best).collect();
+        let first_reported = |partition| {
+            let mut row = view.ring().row(partition).iter();
+            let position = row.position(|node| reports.contains_key(node));
+            position.map_or(usize::MAX, |position| position + 1)
+        };
+        let min_n = view
+            .ring()
+            .partitions
+            .partitions()
+            .map(first_reported)
+            .max();
         let live = |replica: &Option<&ReplicaReport>| replica.map_or(Vec::new(), by_keyspace);
         let mut groups = BTreeMap::<u64, (u64, u64)>::new();
         let (mut mean_expiry_ms, mut hashes_with_ttls) = (BTreeMap::new(), BTreeMap::new());
@@ -150,6 +164,7 @@ impl KeyCounts {
         KeyCounts {
             at_ms,
             partitions: replicas.iter().map(live).collect(),
+            min_n: min_n.unwrap_or(0),
             is_counting: replicas.iter().flatten().any(|replica| lacks_keys(replica)),
             has_stale_ring: reports
                 .values()
@@ -359,6 +374,7 @@ impl KeyCounter {
         done: impl FnOnce(Result<Arc<KeyCounts>, KvError>) + Send + 'static,
     ) {
         let (node, id) = (self.node.clone(), keyspace.id);
+        let n = usize::from(keyspace.defaults.n.unwrap_or(u8::MAX));
         self.finished_counts(
             keyspace.defaults.n,
             Box::new(move |key_counts| {
@@ -368,6 +384,9 @@ impl KeyCounter {
                     Ok(_) if key_counts.is_counting => Err(KvError::Counting),
                     Ok(_) if key_counts.has_stale_ring => Err(KvError::NotListed {
                         why: "this node's ring is out of date".to_owned(),
+                    }),
+                    Ok(_) if key_counts.min_n > n => Err(KvError::NotListed {
+                        why: "no owner of some partition has replied".to_owned(),
                     }),
                     Ok(_) => Ok(key_counts),
                 });
@@ -497,6 +516,7 @@ mod tests {
         };
         let key_counts = KeyCounts {
             at_ms: 0,
+            min_n: 1,
             is_counting: false,
             has_stale_ring: false,
             groups: BTreeMap::new(),

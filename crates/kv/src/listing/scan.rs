@@ -6,14 +6,14 @@
 //! the ring.
 //!
 //! Each page is read from enough replicas that at least one has every acknowledged write. A key
-//! that only some of them list is checked with a quorum read before it is returned.
+//! is checked with a quorum read unless all of them list it with the same conclusive [`Evidence`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rkv_messages::listing::Evidence;
 use rkv_messages::message::Command;
-use rkv_quorum::policy::majority;
 use rkv_ring::Slot;
 use rkv_ring::slot::SLOTS;
 use rkv_storage::key_encoding::{HASH_BYTES, HEADER_BYTES, after};
@@ -24,7 +24,6 @@ use crate::environment::Done;
 
 use super::KeyScanner;
 use super::key_count::MAX_KEYS;
-use super::search::next_in_keyspace;
 use crate::error::KvError;
 use crate::keyspace::Keyspace;
 use crate::range_read::{Pages, RangeRequest, ReplicaPage};
@@ -32,7 +31,7 @@ use crate::replica::KV;
 use crate::trampoline;
 
 /// Number of key hash bits in a cursor.
-const HASH_BITS: u32 = 38;
+pub(super) const HASH_BITS: u32 = 38;
 /// Number of bits of the 48-bit key hash that the cursor omits.
 const REST_BITS: u32 = 48 - HASH_BITS;
 
@@ -47,8 +46,8 @@ pub struct Page {
 
 /// The keys that one replica listed.
 struct List {
-    /// Store keys.
-    keys: Vec<Bytes>,
+    /// Store keys, each with its encoded evidence.
+    keys: Vec<(Bytes, Bytes)>,
     /// `keys` is complete up to this store key, exclusive.
     end: Bytes,
 }
@@ -57,7 +56,7 @@ struct List {
 struct PageRead {
     keyspace: Keyspace,
     position: u64,
-    /// The last slot of the cursor's partition.
+    /// The last slot of the page, which is in the cursor's partition.
     last: u16,
     limit: u32,
     done: Done<Result<Page, KvError>>,
@@ -102,6 +101,17 @@ impl KeyScanner {
         limit: u32,
         done: Done<Result<Page, KvError>>,
     ) {
+        self.scan_through(keyspace, (position, SLOTS - 1), limit, done);
+    }
+
+    /// Like [`KeyScanner::scan`], but the page ends with the slot `last` at the latest.
+    pub(super) fn scan_through(
+        self: &Arc<Self>,
+        keyspace: &Keyspace,
+        (position, last): (u64, u16),
+        limit: u32,
+        done: Done<Result<Page, KvError>>,
+    ) {
         if let Err(error) = self.join_gate.check_joined() {
             return done(Err(error));
         }
@@ -114,7 +124,7 @@ impl KeyScanner {
         self.read_page(PageRead {
             keyspace: keyspace.clone(),
             position,
-            last: *slots.end(),
+            last: last.min(*slots.end()),
             // The extra key shows where the next page starts.
             limit: limit.clamp(1, MAX_KEYS) + 1,
             done,
@@ -122,11 +132,6 @@ impl KeyScanner {
     }
 
     fn read_page(self: &Arc<Self>, walk: PageRead) {
-        let defaults = &walk.keyspace.defaults;
-        let quorum = |n| match defaults.is_strict {
-            true => defaults.min_owners(n),
-            false => n - defaults.w.unwrap_or(majority(n)).clamp(1, n) + 1,
-        };
         let request = RangeRequest {
             keyspace: walk.keyspace.id,
             slot: Slot(slot_of(walk.position).unwrap_or_default()),
@@ -135,7 +140,7 @@ impl KeyScanner {
                 to: walk.end(),
                 most: walk.limit,
             },
-            policy: self.page_policy(&walk.keyspace, quorum),
+            policy: self.page_policy(&walk.keyspace),
             fails_fast: true,
         };
         let scanner = self.clone();
@@ -162,28 +167,30 @@ impl KeyScanner {
         }
         let next = next.max(walk.position + 1);
         let replicas = lists.len();
-        let mut named = BTreeMap::<Bytes, usize>::new();
-        for key in lists.into_iter().flat_map(|list| list.keys) {
+        let mut named = BTreeMap::<Bytes, Vec<Bytes>>::new();
+        for (key, evidence) in lists.into_iter().flat_map(|list| list.keys) {
             if position_of(&key) < next {
-                *named.entry(key).or_default() += 1;
+                named.entry(key).or_default().push(evidence);
             }
         }
         let (mut page, mut unconfirmed) = (Page::default(), Vec::new());
         page.next = slot_of(next).map_or(0, |_| next);
-        for (key, count) in named {
-            match StoreKey::parse(key) {
-                Ok(key) if count == replicas => page.keys.push(key.key()),
-                Ok(key) => unconfirmed.push(key.key()),
-                Err(_) => {}
+        for (key, all) in named {
+            let is_unanimous = all.len() == replicas && all.iter().all(|it| *it == all[0]);
+            let is_live = Evidence::proves_live(&all[0]).filter(|_| is_unanimous);
+            match (StoreKey::parse(key), is_live) {
+                (Ok(key), Some(true)) => page.keys.push(key.key()),
+                (Ok(key), None) => unconfirmed.push(key.key()),
+                _ => {}
             }
         }
         self.confirm_keys(walk.keyspace, page, unconfirmed, walk.done);
     }
 
-    /// Checks the keys that only some replicas listed. They may have just been deleted or written.
+    /// Reads the keys that the lists leave in doubt, with the quorum of a page.
     fn confirm_keys(
         self: &Arc<Self>,
-        keyspace: Keyspace,
+        mut keyspace: Keyspace,
         mut page: Page,
         mut unconfirmed: Vec<Bytes>,
         done: Done<Result<Page, KvError>>,
@@ -194,12 +201,18 @@ impl KeyScanner {
         let scanner = self.clone();
         let (space, name) = (keyspace.clone(), key.clone());
         let looked = Box::new(move |key_read: Result<KeyRead, KvError>| {
-            if !key_read.is_ok_and(|key_read| key_read.what == KeyType::Nothing) {
-                page.keys.push(name);
+            match key_read {
+                Ok(key_read) if key_read.what == KeyType::Nothing => {}
+                Ok(_) => page.keys.push(name),
+                Err(error) => return done(Err(error)),
             }
-            trampoline::run(move || scanner.confirm_keys(space, page, unconfirmed, done));
+            let node = scanner.node.clone();
+            trampoline::run(node.env(), move || {
+                scanner.confirm_keys(space, page, unconfirmed, done);
+            });
         });
-        let keyspace = keyspace.with_owner_reads(self.node.view().ring().replicas);
+        let policy = self.page_policy(&keyspace);
+        (keyspace.defaults.r, keyspace.defaults.pr) = (Some(policy.r), policy.pr);
         self.reader
             .read(&keyspace, &key, ElementSelection::Any, looked);
     }
@@ -227,10 +240,34 @@ impl PageRead {
             true => end,
             false => next_in_keyspace(&end, id),
         };
-        let keys = items.into_iter().map(|(key, _)| key);
-        let keys = keys.filter(is_ours).collect();
+        let keys = items.into_iter().filter(|(key, _)| is_ours(key)).collect();
         List { keys, end }
     }
+}
+
+/// Returns the next store key at which `keyspace` can have entries, given a `key` of another
+/// keyspace.
+fn next_in_keyspace(key: &[u8], keyspace: u32) -> Bytes {
+    let slot = key.get(2..4).and_then(|slot| slot.try_into().ok());
+    let slot = slot.map_or(u16::MAX, u16::from_be_bytes);
+    let here = slot_range(Slot(slot), keyspace).0;
+    match slot.checked_add(1) {
+        Some(next) if *here <= *key => slot_range(Slot(next), keyspace).0,
+        None if *here <= *key => StoreKey::range(Space::Data, KV.0, slot..=slot).1,
+        _ => here,
+    }
+}
+
+/// Returns the store key range of a keyspace within a slot.
+fn slot_range(slot: Slot, keyspace: u32) -> (Bytes, Bytes) {
+    let (start, end) = StoreKey::range(Space::Data, KV.0, slot.0..=slot.0);
+    // `StoreKey::keyspace_of` needs a whole header.
+    let from = [&start[..], &keyspace.to_be_bytes(), &[0; HASH_BYTES]].concat();
+    let to = match keyspace.checked_add(1) {
+        Some(next) => Bytes::from([&start[..], &next.to_be_bytes()].concat()),
+        None => end,
+    };
+    (Bytes::from(from), to)
 }
 
 #[cfg(test)]
@@ -289,7 +326,6 @@ mod tests {
         (node_core, both)
     }
 
-    /// A replica may end its page among those tombstones. SCAN and backups must not miss keys then.
     #[test]
     fn chain_of_inline_pages_fits_a_small_stack() {
         fn chain(node_core: Arc<NodeCore>, pages: u32, done: Done<Result<(), KvError>>) {
@@ -310,6 +346,7 @@ mod tests {
         thread.spawn(read).unwrap().join().unwrap();
     }
 
+    /// A replica may end its page among those tombstones. SCAN and backups must not miss keys then.
     #[test]
     fn tombstones_of_another_keyspace_do_not_hide_keys() {
         let (node_core, [first, second]) = two_keyspaces();
@@ -412,5 +449,23 @@ mod tests {
         let from = start_key(position, 3);
         assert!(from <= key && key < start_key(position + 1, 3));
         assert_eq!(slot_of(16_384 << HASH_BITS), None);
+    }
+
+    #[test]
+    fn keys_of_other_keyspaces_are_skipped() {
+        let key = |slot, keyspace| StoreKey::entry(Space::Data, KV.0, slot, keyspace, b"k");
+        let next = |slot, keyspace| next_in_keyspace(&key(slot, keyspace), 3);
+        assert_eq!(next(7, 1), slot_range(Slot(7), 3).0);
+        assert_eq!(next(7, 5), slot_range(Slot(8), 3).0);
+        assert!(next(7, 5) > key(7, 5) && next(16_383, 5) > key(16_383, 5));
+    }
+
+    #[test]
+    fn slot_range_contains_only_its_slot_and_keyspace() {
+        let (from, to) = slot_range(Slot(7), 3);
+        let key = |slot, keyspace| StoreKey::entry(Space::Data, KV.0, slot, keyspace, b"k");
+        let is_in = |key: Bytes| from <= key && key < to;
+        assert!(is_in(key(7, 3)));
+        assert!(!is_in(key(7, 2)) && !is_in(key(7, 4)) && !is_in(key(8, 3)));
     }
 }

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod contention;
+mod listing;
 mod minority;
 mod slow_owners;
 mod suspicion;

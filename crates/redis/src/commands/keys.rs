@@ -116,10 +116,12 @@ async fn page(scope: &Arc<Scope>, position: u64, limit: usize) -> Result<Page, K
         .node_core
         .scanner()
         .scan(&scope.keyspace, position, limit, done);
-    receiver.await.unwrap_or_else(|_| {
-        let reason = "the node is shutting down".to_owned();
-        Err(KvError::NotListed { why: reason })
-    })
+    receiver.await.unwrap_or_else(|_| Err(shutting_down()))
+}
+
+fn shutting_down() -> KvError {
+    let why = "the node is shutting down".to_owned();
+    KvError::NotListed { why }
 }
 
 /// Returns the type of a scanned key.
@@ -143,7 +145,7 @@ async fn key_type_of(scope: &Arc<Scope>, key: &Bytes) -> Result<KeyType, KvError
     });
     let (node_core, options) = (&scope.node_core, GetOptions::default());
     node_core.keys().get(&scope.keyspace, key, &options, done);
-    receiver.await.unwrap_or(Ok(KeyType::Nothing))
+    receiver.await.unwrap_or_else(|_| Err(shutting_down()))
 }
 
 pub(super) fn scan(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {

@@ -5,6 +5,7 @@
 //! handoff, at the target.
 
 use bytes::Bytes;
+use rkv_messages::listing::WITH_EVIDENCE;
 use rkv_messages::message::{Answer, Command, Role};
 use rkv_messages::service::{CallScope, VnodeRequest};
 use rkv_ring::NodeName;
@@ -12,6 +13,7 @@ use rkv_storage::{Error, Store, StoreKey};
 
 use super::elements::element_of;
 use super::gates::Gate;
+use super::listing::KeyQuery;
 use super::reply::{PendingReply, bad_key, failed, rejected, send_reply};
 use super::writes::Continuation;
 use super::{Actor, Request};
@@ -73,7 +75,13 @@ impl Actor {
             most: limit,
         } = request.command
         {
-            return self.list_keys(cx, request.to, (from, to), limit, effects);
+            let query = KeyQuery {
+                from,
+                to,
+                limit: limit as usize,
+                with_evidence: request.body == WITH_EVIDENCE,
+            };
+            return self.list_keys(cx, request.to, query, effects);
         }
         if let Command::Parts { .. } = request.command {
             return self.list_parts(cx, request, effects);

@@ -3,12 +3,10 @@
 //! Used by `SCAN`, `RANDOMKEY`, `CLUSTER COUNTKEYSINSLOT` and commands that read a whole
 //! collection. Entries that are added or removed between two pages may be missed.
 
-use std::ops::ControlFlow;
-
 use bytes::Bytes;
 use rkv_messages::items::ItemsWriter;
 use rkv_messages::message::{Answer, Command, Role, ServiceId};
-use rkv_storage::key_encoding::after;
+use rkv_storage::key_encoding::{HEADER_BYTES, after};
 use rkv_storage::{Error, Space, StoreKey};
 
 use super::reply::{bad_key, failed, send_reply};
@@ -17,11 +15,28 @@ use crate::cx::Cx;
 use crate::effect::{Effect, ReplyTo};
 use crate::phase::Phase;
 use crate::repair::range_diff::FILL_BYTES;
-use crate::replica_store::Contents;
 use crate::replica_store::hint::Hint;
+use crate::replica_store::{Contents, read_cost};
 
 /// Maximum number of entries scanned for one reply.
 const MAX_SCANNED_ENTRIES: usize = 4096;
+/// The [cost](read_cost) after which the search for a live element of one collection gives up.
+const MAX_COLLECTION_COST: usize = 64;
+/// Limits on one read of a listing, which may run into the elements of a slot.
+const PAGE_ENTRIES: usize = 256;
+const PAGE_BYTES: usize = 256 << 10;
+/// Keys that share a prefix of this length may have the same SCAN cursor.
+const CURSOR_BYTES: usize = HEADER_BYTES - 2;
+
+/// The arguments of [`Command::Keys`].
+pub(super) struct KeyQuery {
+    pub(super) from: Bytes,
+    pub(super) to: Bytes,
+    pub(super) limit: usize,
+    /// See [`rkv_messages::listing`]. An older coordinator trusts every listed key, so its query
+    /// may have to read all tombstones of a collection.
+    pub(super) with_evidence: bool,
+}
 
 impl Actor {
     /// Replies with the number of live keys in a key range, and the first `limit` of them.
@@ -29,8 +44,7 @@ impl Actor {
         &self,
         cx: &Cx<'_>,
         to: ReplyTo,
-        range: (Bytes, Bytes),
-        limit: u32,
+        query: KeyQuery,
         effects: &mut Vec<Effect>,
     ) {
         if let Some(rejection) = self.may_not_list(cx) {
@@ -40,7 +54,7 @@ impl Actor {
         if self.phase.relays_reads() && cx.view.ring().keeps_order() {
             return send_reply(to, Answer::Busy, effects);
         }
-        match live_keys(cx, self.contents(), self.id.service, range, limit) {
+        match live_keys(cx, self.contents(), self.id.service, query) {
             Ok((answer, body)) => effects.push(Effect::Answer { to, answer, body }),
             Err(error) => send_reply(to, failed(&error), effects),
         }
@@ -86,60 +100,62 @@ fn live_keys(
     cx: &Cx<'_>,
     contents: Contents<'_>,
     service: ServiceId,
-    (from, to): (Bytes, Bytes),
-    limit: u32,
+    query: KeyQuery,
 ) -> Result<(Answer, Bytes), Error> {
     let replica = contents.holding;
     let (start, end) = replica.range(Space::Data);
-    let (from, to) = (from.max(start), to.min(end));
+    let (mut from, to) = (query.from.max(start), query.to.min(end));
     let mut items = ItemsWriter::new();
-    let (mut live, mut next, mut scanned) = (0, Some(from), 0);
-    while let Some(from) = next.take()
-        && scanned < MAX_SCANNED_ENTRIES
-    {
-        let remaining = MAX_SCANNED_ENTRIES - scanned;
-        let page = replica.page(cx.store, &from, &to, remaining, usize::MAX)?;
-        scanned += page.entries.len().max(1);
-        next = page.next.filter(|next| *next < to);
-        for (key, entry) in &page.entries {
-            if let ControlFlow::Break(behind) = skip_elements(service, key) {
-                // The rest of the page has been read already, so use it while keys are wanted.
-                let is_within_page = page.entries.last().is_some_and(|it| it.0 >= behind);
-                if is_within_page && items.count() < limit as usize {
-                    continue;
-                }
-                next = Some(behind).filter(|next| *next < to);
-                break;
+    let (mut live, mut cost, mut previous) = (0, 0, Bytes::new());
+    let next = 'pages: loop {
+        let (page, skipped) =
+            replica.bounded_page(cx.store, &from..&to, PAGE_ENTRIES, PAGE_BYTES)?;
+        let costs = page.entries.iter().map(|it| read_cost(&it.0, &it.1));
+        cost += 1 + skipped + costs.sum::<usize>();
+        let (mut next, mut ends_with_key) = (page.next, false);
+        for (key, stored) in page.entries {
+            ends_with_key = !StoreKey::is_part(&key);
+            if !ends_with_key {
+                next = next.map(|next| next.max(end_of_slot(service, &key)));
+                continue;
             }
-            if !contents.is_live(cx.store, (key, entry), cx.wall_ms)? {
+            let is_full = cost >= MAX_SCANNED_ENTRIES
+                || items.bytes() >= FILL_BYTES
+                || (query.with_evidence && items.count() >= query.limit.max(1));
+            // A reply that ends within one cursor would not let the coordinator advance.
+            let has_advanced = previous.get(..CURSOR_BYTES) != key.get(..CURSOR_BYTES);
+            if is_full && has_advanced && !previous.is_empty() {
+                break 'pages Some(key);
+            }
+            previous = key.clone();
+            let Some(entry) = replica.visible(&key, stored) else {
+                continue;
+            };
+            let (meta, mut evidence) = (contents.vnode.nature(&entry), None);
+            if query.with_evidence && meta.needs_parts && meta.is_live(cx.wall_ms) {
+                let (found, spent) =
+                    contents.examine(cx.store, (&key, &entry), cx.wall_ms, MAX_COLLECTION_COST)?;
+                (evidence, cost) = (Some(found.encode()), cost + spent);
+            } else if !contents.is_live(cx.store, (&key, &entry), cx.wall_ms)? {
                 continue;
             }
             live += 1;
-            if items.count() < limit as usize {
-                items.push(key, b"");
-            }
-            if items.bytes() >= FILL_BYTES {
-                next = Some(after(key));
-                return Ok((Answer::Keys { live, next }, items.finish()));
+            if items.count() < query.limit {
+                items.push(&key, evidence.as_ref().map_or(&[], |it| &it[..]));
             }
         }
-        if scanned >= MAX_SCANNED_ENTRIES {
-            break;
+        match next.filter(|next| *next < to) {
+            Some(next) if ends_with_key || cost < MAX_SCANNED_ENTRIES => from = next,
+            next => break next,
         }
-    }
+    };
     Ok((Answer::Keys { live, next }, items.finish()))
 }
 
-/// If `key` is a collection element, breaks with the start of the next slot. Elements sort
-/// after all keys of their slot.
-fn skip_elements(service: ServiceId, key: &[u8]) -> ControlFlow<Bytes> {
-    match StoreKey::slot_of(key) {
-        Some(slot) if StoreKey::is_part(key) => {
-            let (_, end) = StoreKey::range(Space::Data, service.0, slot..=slot);
-            ControlFlow::Break(end)
-        }
-        _ => ControlFlow::Continue(()),
-    }
+/// Returns the first key after the slot of `key`. Elements sort after all keys of their slot.
+fn end_of_slot(service: ServiceId, key: &[u8]) -> Bytes {
+    let slot = StoreKey::slot_of(key).unwrap_or_default();
+    StoreKey::range(Space::Data, service.0, slot..=slot).1
 }
 
 /// Reads a page from `space`. The command and the reply always contain data keys.
@@ -182,21 +198,13 @@ fn element_page(
     let to = to.min(replica.range(Space::Data).1);
     let limit = (limit as usize).clamp(1, MAX_SCANNED_ENTRIES);
     let (start, end) = (respace(&from, space), respace(&to, space));
-    let page = replica.page(cx.store, &start, &end, limit, FILL_BYTES)?;
-    // Without masked entries or in-flight writes, a short page is the last one. This saves the
-    // caller a request for an empty page.
-    let is_plain = replica.in_flight() == 0 && !replica.is_masked();
-    let bytes = page
-        .entries
-        .iter()
-        .map(|(key, entry)| key.len() + entry.len());
-    let is_last = is_plain && page.entries.len() < limit && bytes.sum::<usize>() < FILL_BYTES / 2;
-    let next = page.next.filter(|next| *next < end && !is_last);
-    let (mut live, mut next) = (0, next.map(|next| respace(&next, Space::Data)));
+    let (page, _) = replica.bounded_page(cx.store, &start..&end, limit, FILL_BYTES)?;
+    let (mut live, mut next) = (0, page.next.map(|next| respace(&next, Space::Data)));
     for (key, stored) in page.entries {
-        let (key, Some(entry)) = (respace(&key, Space::Data), entry_of(stored)) else {
+        let Some(entry) = replica.visible(&key, stored).and_then(entry_of) else {
             continue;
         };
+        let key = respace(&key, Space::Data);
         live += 1;
         match bare.then(|| contents.vnode.bared(&entry)).flatten() {
             Some(bare) => items.push(&key, &bare),

@@ -72,9 +72,10 @@ impl CollectionPurge {
             return Ok(0);
         };
         let from = self.cursor.take().filter(|at| start <= *at && *at < end);
-        let page = replica.page(cx.store, &from.unwrap_or(start), &end, max, PAGE_BYTES)?;
+        let from = from.unwrap_or(start);
+        let (page, skipped) = replica.bounded_page(cx.store, &from..&end, max, PAGE_BYTES)?;
         let expired_ms = expired_ms(cx);
-        let checked = page.entries.len();
+        let checked = page.entries.len() + skipped;
         let mut due_ms = None;
         let final_ms = finalized(cx, replica, vnode, (key, &head)).map(|it| it.1);
         replica.due.note(Due::FinalExpiry, key, final_ms);
@@ -85,7 +86,10 @@ impl CollectionPurge {
         };
         // The expiry scan queues a collection whose own expiry is still to come.
         let may_defer = vnode.nature(&head).ends_ms.is_none();
-        for (key, element) in page.entries {
+        for (key, stored) in page.entries {
+            let Some(element) = replica.visible(&key, stored) else {
+                continue;
+            };
             if vnode.fate(&head, &element, expired_ms) == ElementAction::Goes {
                 writes.push(Write::delete(key));
             } else if let ElementAction::Becomes(tombstone) = vnode.fate(&head, &element, purged_ms)

@@ -59,22 +59,16 @@ impl DueScan {
             }
             let left = TICK_READS - reads;
             reads += SEEK_READS;
-            match replica.stored(
-                cx.store,
-                &unread.start,
-                &unread.end,
-                left,
-                left * READ_BYTES,
-            ) {
-                Ok(page) => {
+            let range = &unread.start..&unread.end;
+            match replica.bounded_page(cx.store, range, left, left * READ_BYTES) {
+                Ok((page, skipped)) => {
+                    // The engine passes its own tombstones for a fraction of the cost.
+                    reads += skipped / FREED_CREDIT;
                     for (key, entry) in page.entries {
                         let cost = 1 + (key.len() + entry.len()) / READ_BYTES;
                         reads += cost;
                         // Flushed entries cost a read too, but are left to the sweep.
-                        let visible = match replica.is_masked() {
-                            true => replica.above(&key, entry),
-                            false => Some(entry),
-                        };
+                        let visible = replica.visible(&key, entry);
                         if let Some(write) = visible.and_then(|it| visit(replica, key, &it)) {
                             credit += FREED_CREDIT * cost;
                             writes.push(write);

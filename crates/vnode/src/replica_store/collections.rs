@@ -5,14 +5,25 @@
 //! without it the elements could not be recognised as deleted.
 
 use bytes::Bytes;
+use rkv_messages::listing::Evidence;
 use rkv_quorum::clock::Timestamp;
 use rkv_storage::{Error, Store, StoreKey};
 
-use super::{Contents, ReplicaStore};
+use super::{Contents, ReplicaStore, entry_hash};
 use crate::service::{ElementAction, EntryMeta, Vnode};
 
-/// The number of elements read per page.
+/// Limits on a page of elements.
 const PAGE_ENTRIES: usize = 64;
+const PAGE_BYTES: usize = 256 << 10;
+/// The number of elements in the first page of a search for a live one.
+const FIRST_PAGE_ENTRIES: usize = 2;
+/// The cost of starting a page, in entries.
+const SEEK_COST: usize = 4;
+
+/// Returns the cost of reading an entry: one, and one more per KiB.
+pub(crate) fn read_cost(key: &[u8], entry: &[u8]) -> usize {
+    1 + ((key.len() + entry.len()) >> 10)
+}
 
 impl ReplicaStore {
     /// Queues a collection for purging if its delete watermark has changed.
@@ -86,7 +97,7 @@ impl ReplicaStore {
 
 impl Contents<'_> {
     /// Returns whether the key exists for readers at `wall_ms`. A collection exists only if it has
-    /// a live element.
+    /// a live element, so this may read all its tombstones.
     pub fn is_live(
         &self,
         store: &dyn Store,
@@ -97,22 +108,42 @@ impl Contents<'_> {
         if !nature.is_live(wall_ms) || !nature.needs_parts {
             return Ok(nature.is_live(wall_ms));
         }
+        let (evidence, _) = self.examine(store, (key, entry), wall_ms, usize::MAX)?;
+        Ok(matches!(evidence, Evidence::Live(_)))
+    }
+
+    /// Searches a collection for a live element, and gives up once the [cost](read_cost) has
+    /// reached `max_cost`. Returns the result and its cost.
+    pub(crate) fn examine(
+        &self,
+        store: &dyn Store,
+        (key, entry): (&Bytes, &Bytes),
+        wall_ms: u64,
+        max_cost: usize,
+    ) -> Result<(Evidence, usize), Error> {
+        let (replica, digest) = (self.holding, self.vnode.digest(entry));
         let Some((mut from, to)) = self.vnode.parts(key, entry) else {
-            return Ok(false);
+            return Ok((Evidence::Empty(digest), 0));
         };
-        loop {
-            let page = self
-                .holding
-                .page(store, &from, &to, PAGE_ENTRIES, usize::MAX)?;
-            let mut parts = page.entries.iter();
-            if parts.any(|(_, part)| self.vnode.holds(entry, part, wall_ms)) {
-                return Ok(true);
+        let (mut entries, mut cost) = (FIRST_PAGE_ENTRIES, 0);
+        while cost < max_cost {
+            let (page, skipped) = replica.bounded_page(store, &from..&to, entries, PAGE_BYTES)?;
+            let costs = page.entries.iter().map(|it| read_cost(&it.0, &it.1));
+            cost += SEEK_COST + skipped + costs.sum::<usize>();
+            for (key, stored) in page.entries {
+                if let Some(element) = replica.visible(&key, stored)
+                    && self.vnode.holds(entry, &element, wall_ms)
+                {
+                    let hash = entry_hash(&key, self.vnode.digest(&element));
+                    return Ok((Evidence::Live(digest ^ hash), cost));
+                }
             }
-            match page.next {
-                Some(next) => from = next,
-                None => return Ok(false),
-            }
+            let Some(next) = page.next else {
+                return Ok((Evidence::Empty(digest), cost));
+            };
+            (from, entries) = (next, PAGE_ENTRIES);
         }
+        Ok((Evidence::Undecided, cost))
     }
 
     /// Returns whether any elements of `entry` are stored, including deleted ones.
@@ -165,12 +196,13 @@ impl Contents<'_> {
         };
         let page = self
             .holding
-            .page(store, &from, &to, PAGE_ENTRIES, usize::MAX)?;
+            .page(store, &from, &to, PAGE_ENTRIES, PAGE_BYTES)?;
+        let bytes: usize = page.entries.iter().map(|it| it.0.len() + it.1.len()).sum();
         let parts = page.entries.iter();
         let deleted_at = parts.map(|(_, part)| self.vnode.nature(part).trace_ms);
         let mut deleted_at = deleted_at.chain([Some(written_ms)]);
         let last_ms = deleted_at.try_fold(0, |last, at_ms| Some(last.max(at_ms?)));
         // Only one page is inspected, so a larger collection never counts as deleted.
-        Ok(last_ms.filter(|_| page.entries.len() < PAGE_ENTRIES))
+        Ok(last_ms.filter(|_| page.entries.len() < PAGE_ENTRIES && bytes < PAGE_BYTES))
     }
 }

@@ -212,6 +212,11 @@ impl Cluster {
         self.network.advance(ms);
     }
 
+    /// See [`TestNetwork::in_one_turn`].
+    pub(super) fn in_one_turn<T>(&self, requests: impl FnOnce() -> T) -> T {
+        self.network.in_one_turn(requests)
+    }
+
     pub(super) fn deliver(&self) {
         while self.deliver_one() {}
     }
