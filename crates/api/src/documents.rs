@@ -194,6 +194,9 @@ pub struct GetResponse {
     /// All concurrently written values, newest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub siblings: Vec<Sibling>,
+    /// The number of further siblings, which did not fit in the response.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub omitted_siblings: Option<usize>,
     /// The causal context to pass with the next write of this key.
     #[serde(default)]
     pub context: Option<String>,

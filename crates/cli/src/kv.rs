@@ -151,7 +151,14 @@ pub(crate) fn get(global: &Global, key: OsString, args: &ReadArgs) -> Result<Out
         return Ok(absent);
     }
     output.bytes(&displayed(value(&got)?, args.raw))?;
-    if got.siblings.len() > 1 {
+    if let Some(omitted) = got.omitted_siblings {
+        let shown = got.siblings.len();
+        output.inform(&format!(
+            "showing the latest of {} siblings: --json shows the newest {shown} and the context \
+             needed to replace those",
+            shown + omitted
+        ));
+    } else if got.siblings.len() > 1 {
         output.inform(&format!(
             "showing the latest of {} siblings: --json shows all of them and the context needed to \
              replace them",

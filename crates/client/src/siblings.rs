@@ -1,10 +1,12 @@
 //! Concurrently written values (siblings), in keyspaces with `rule=siblings`.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use rkv_messages::request::{Reply, Request};
 use rkv_messages::siblings::{SIBLINGS_SERVICE, SiblingsOp, SiblingsReply, SiblingsRequest};
+use rkv_quorum::clock::Timestamp;
 
 use crate::client::{Client, unexpected_reply};
 use crate::dispatch::operation::Operation;
@@ -31,7 +33,8 @@ pub struct Siblings {
 
 /// # Siblings
 impl Client {
-    /// Reads all concurrent values of a key, in a keyspace with `rule=siblings`.
+    /// Reads all concurrent values of a key, in a keyspace with `rule=siblings`. Values of more than
+    /// 32 MiB in total take several requests, each with its own timeout.
     ///
     /// ```
     /// # #[tokio::main]
@@ -62,24 +65,30 @@ impl Client {
         key: impl AsRef<[u8]>,
         options: &ReadOptions,
     ) -> Result<Outcome<Siblings>> {
-        let siblings_request = SiblingsRequest {
-            n: options.n,
-            answers: options.r,
-            owners: options.pr,
-            ..self.siblings_request(SiblingsOp::Get, &CausalContext::default())
-        };
-        let reply = self.run_siblings(
-            key.as_ref(),
-            siblings_request,
-            Bytes::new(),
-            options.timeout,
-        );
-        let reply = reply.await?;
-        let siblings = Siblings {
-            values: reply.values,
-            context: CausalContext(reply.context),
-        };
-        Ok(Outcome::finished(siblings, reply.replicas))
+        let (mut values, mut context) = (BTreeMap::<Timestamp, Bytes>::new(), String::new());
+        loop {
+            let request = SiblingsRequest {
+                n: options.n,
+                answers: options.r,
+                owners: options.pr,
+                except: Some(context),
+                ..self.siblings_request(SiblingsOp::Get, &CausalContext::default())
+            };
+            let reply = self.run_siblings(key.as_ref(), request, Bytes::new(), options.timeout);
+            let reply = reply.await?;
+            for (stamp, value) in reply.context.split(',').zip(reply.values) {
+                let invalid = |_| Error::Value(format!("invalid context {:?}", reply.context));
+                values.insert(stamp.parse().map_err(invalid)?, value);
+            }
+            context = reply.context;
+            if reply.omitted == 0 {
+                let siblings = Siblings {
+                    values: values.into_values().rev().collect(),
+                    context: CausalContext(context),
+                };
+                return Ok(Outcome::finished(siblings, reply.replicas));
+            }
+        }
     }
 
     /// Replaces the values that `context` covers with `value`, and keeps all others as siblings.
@@ -139,6 +148,7 @@ impl Client {
             n: None,
             answers: None,
             owners: None,
+            except: None,
         }
     }
 

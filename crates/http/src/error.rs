@@ -120,6 +120,12 @@ impl ApiError {
         self.document.reason == "data_loss"
     }
 
+    /// Puts the failed operation before the message.
+    pub(crate) fn during(mut self, operation: &str) -> ApiError {
+        self.document.message = format!("{operation}: {}", self.document.message);
+        self
+    }
+
     /// Puts `warnings` before the message.
     pub(crate) fn after(mut self, warnings: &[String]) -> ApiError {
         for warning in warnings.iter().rev() {

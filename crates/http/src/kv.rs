@@ -4,6 +4,7 @@
 //! values that a write replaces. Other keyspaces validate the context but ignore it: under the rule
 //! `lww`, the last write always wins.
 
+use std::num::NonZeroUsize;
 use std::sync::Arc;
 
 use axum::Json;
@@ -11,7 +12,7 @@ use axum::extract::State;
 use base64::Engine as _;
 use base64::engine::general_purpose::{GeneralPurpose, STANDARD};
 use bytes::Bytes;
-use rkv_kv::collections::{CausalContext, Sibling, Siblings};
+use rkv_kv::collections::{CausalContext, Sibling, SiblingSelection, Siblings};
 use rkv_kv::{Keyspace, NodeCore, StringMode, Write};
 use rkv_messages::request::{Reply, Request};
 use rkv_quorum::outcome::{FINISHED, GetOutcome, PutOutcome, Replicas};
@@ -43,6 +44,8 @@ pub(crate) struct Operation {
     pw: Option<u32>,
     timeout_ms: Option<u64>,
     context: Option<String>,
+    /// The context of the siblings that an earlier get has returned.
+    except: Option<String>,
 }
 
 /// The response to a put or delete.
@@ -68,6 +71,9 @@ pub(crate) struct GetResponse {
     /// All concurrent values, newest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     siblings: Vec<SiblingValue>,
+    /// The number of further siblings, which did not fit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    omitted_siblings: Option<NonZeroUsize>,
 }
 
 /// One sibling.
@@ -103,7 +109,15 @@ pub(crate) async fn get(
     node_core.check_mirrored(keyspace.id, &keyspace.name)?;
     let options = operation.get_options();
     if keyspace.strings == StringMode::Siblings {
-        let read = await_callback(|done| node_core.siblings().get(&keyspace, &key, &options, done));
+        let selection = SiblingSelection {
+            except: context_of(operation.except.as_deref())?.unwrap_or_default(),
+            max_bytes: node_core.bounds().sibling_reply_bytes(),
+        };
+        let read = await_callback(|done| {
+            node_core
+                .siblings()
+                .get_selected(&keyspace, &key, (&options, selection), done)
+        });
         return Ok(Json(show_siblings(read.await??)));
     }
     let got =
@@ -316,7 +330,7 @@ fn show_got(got: GetOutcome, wall_ms: u64) -> GetResponse {
     }
 }
 
-fn show_siblings(read: Siblings) -> GetResponse {
+fn show_siblings((read, omitted): (Siblings, usize)) -> GetResponse {
     let one = |value: &Bytes| SiblingValue {
         value: str::from_utf8(value).ok().map(str::to_owned),
         value_base64: BASE64.encode(value),
@@ -326,6 +340,7 @@ fn show_siblings(read: Siblings) -> GetResponse {
         context: Some(context).filter(|context| !context.is_empty()),
         replicas: read.replicas,
         siblings: read.values.iter().map(one).collect(),
+        omitted_siblings: NonZeroUsize::new(omitted),
         ..show_value(read.values.first())
     }
 }
@@ -340,6 +355,7 @@ fn show_value(value: Option<&Bytes>) -> GetResponse {
         reason: FINISHED,
         replicas: Replicas::new(),
         siblings: Vec::new(),
+        omitted_siblings: None,
     }
 }
 

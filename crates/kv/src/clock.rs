@@ -86,7 +86,8 @@ impl ClockGuard {
 
     /// Returns a timestamp for a new write that is above `seen`. Fails if this node's clock has
     /// drifted.
-    pub(crate) fn stamp_above(&self, seen: Option<Timestamp>) -> Result<Timestamp, KvError> {
+    #[doc(hidden)]
+    pub fn stamp_above(&self, seen: Option<Timestamp>) -> Result<Timestamp, KvError> {
         self.check_drift()?;
         let now = self.stamp(&self.node.host().view_now());
         Ok(match seen.filter(|seen| seen.time >= now.time) {

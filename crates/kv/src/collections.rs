@@ -44,8 +44,10 @@ use rkv_storage::StoreKey;
 use crate::coordinate::KeyLocation;
 use crate::keyspace::Keyspace;
 
-pub use crate::limits::MAX_SIBLINGS;
+pub use crate::limits::{MAX_SIBLINGS, SIBLING_REPLY_BYTES};
 pub use counter::{CounterStore, IncrementResult};
+#[doc(hidden)]
+pub use read::SiblingSelection;
 pub use read::{CollectionReader, ElementFold, ElementSelection, Folded};
 pub use score::{score_bytes, score_of};
 pub use siblings::{CausalContext, Replaces, Sibling, SiblingStore, Siblings, ending_of};

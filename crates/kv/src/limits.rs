@@ -9,6 +9,10 @@ pub const MAX_REQUEST_BYTES: usize = 512 << 20;
 /// Maximum number of siblings per key. Concurrent writers can exceed it.
 pub const MAX_SIBLINGS: usize = 100;
 
+/// The size of the siblings in one reply to a client. It fits in a frame of the Rust client.
+#[doc(hidden)]
+pub const SIBLING_REPLY_BYTES: usize = 32 << 20;
+
 /// Size limits for keys and values, and the load threshold for reading from fewer replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NodeLimits {
@@ -36,6 +40,12 @@ impl NodeLimits {
             most if length > most => Err(KvError::Key { length, most }),
             _ => Ok(()),
         }
+    }
+
+    /// Returns the size of the siblings in one Redis or HTTP reply.
+    #[doc(hidden)]
+    pub fn sibling_reply_bytes(&self) -> usize {
+        SIBLING_REPLY_BYTES.max(self.value_bytes)
     }
 
     /// Fails if a value of `length` bytes is too long.

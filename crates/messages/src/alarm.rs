@@ -75,6 +75,8 @@ pub enum AlarmKind {
     ExportLag,
     /// Tombstones and expired elements accumulate, because the other site may still need them.
     TombstonesRetained,
+    /// A key has nearly as many siblings as puts accept.
+    ManySiblings,
     /// A cause that was added in a newer version.
     #[serde(other)]
     Other,
@@ -82,7 +84,7 @@ pub enum AlarmKind {
 
 impl AlarmKind {
     /// All causes known to this version, most urgent first.
-    pub const ALL: [AlarmKind; 31] = [
+    pub const ALL: [AlarmKind; 32] = [
         AlarmKind::RingForked,
         AlarmKind::NoLeader,
         AlarmKind::NoMajority,
@@ -111,6 +113,7 @@ impl AlarmKind {
         AlarmKind::StandbyLag,
         AlarmKind::ExportLag,
         AlarmKind::TombstonesRetained,
+        AlarmKind::ManySiblings,
         AlarmKind::Address,
         AlarmKind::Certificate,
         AlarmKind::Other,
@@ -145,6 +148,7 @@ impl AlarmKind {
             AlarmKind::StandbyLag => "standby_lag",
             AlarmKind::ExportLag => "export_lag",
             AlarmKind::TombstonesRetained => "tombstones_retained",
+            AlarmKind::ManySiblings => "many_siblings",
             AlarmKind::Restoring => "restoring",
             AlarmKind::CutLinks => "cut_links",
             AlarmKind::Address => "address",

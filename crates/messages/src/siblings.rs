@@ -49,6 +49,10 @@ pub struct SiblingsRequest {
     /// Number of those replies that must come from owners rather than fallbacks.
     #[serde(default)]
     pub owners: Option<u32>,
+    /// For a get: the context of the values that the client already has. An older client sends
+    /// none, and gets an error instead of a partial reply.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub except: Option<String>,
 }
 
 /// The reply to a siblings request.
@@ -57,9 +61,12 @@ pub struct SiblingsReply {
     /// The causal context to pass to a write that should supersede these values. After a put, it
     /// covers the written value.
     pub context: String,
-    /// All siblings, newest first.
+    /// The siblings, newest first. The context starts with their timestamps.
     #[serde(default)]
     pub values: Vec<Bytes>,
+    /// The number of further siblings, which did not fit.
+    #[serde(default)]
+    pub omitted: u32,
     /// The results of the replicas that had replied.
     pub replicas: Replicas,
 }

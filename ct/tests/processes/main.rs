@@ -44,6 +44,7 @@ mod joining;
 mod key_counts;
 mod keyspaces;
 mod large_requests;
+mod large_siblings;
 mod limits;
 mod live_migration;
 mod log_output;

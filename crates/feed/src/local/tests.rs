@@ -422,3 +422,26 @@ fn idle_export_resumes_after_a_write() {
     merge(&ring, "a", [(key("k"), value(1))]);
     assert_eq!([entries(), entries()], [1, 1]);
 }
+
+#[test]
+fn large_siblings_are_exported_in_several_records_before_their_removals() {
+    let ring = cluster(&[]);
+    let version = CollectionVersion::new(at(5).time, Collection::Text);
+    let sibling = |number: u8, body: Option<Bytes>| {
+        let key = StoreKey::part(&key("k"), Collection::Text as u8, &[number]);
+        (key, Object::part(version, at(6), body))
+    };
+    let large = Bytes::from(vec![0; 1 << 20]);
+    let head = (key("k"), Object::birth(Collection::Text, at(5), None));
+    let values = (0..3).map(|it| sibling(it, Some(large.clone())));
+    let removals = (3..11).map(|it| sibling(it, None));
+    merge(&ring, "a", values.chain(removals).chain([head]));
+    let records = [(); 3].map(|()| {
+        let export = export(&ring, "a");
+        on(&ring, "a").clear(export.ticket);
+        let elements = export.entries.iter().filter(|it| StoreKey::is_part(&it.0));
+        let (values, removals): (Vec<_>, Vec<_>) = elements.partition(|it| it.1.len() > 1 << 20);
+        (values.len(), removals.len(), export.has_more)
+    });
+    assert_eq!(records, [(1, 0, true), (1, 0, true), (1, 8, false)]);
+}

@@ -109,6 +109,7 @@ impl From<RecordError> for ApiError {
     fn from(error: RecordError) -> ApiError {
         match error {
             RecordError::Kv(error) => error.into(),
+            RecordError::During(operation, cause) => ApiError::from(*cause).during(&operation),
             RecordError::NoLeader => {
                 let text = "no majority of the keyspace's replicas was reached in time; nothing \
                     was applied";

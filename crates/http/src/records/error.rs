@@ -18,9 +18,22 @@ pub(crate) enum RecordError {
     Refused(String),
     /// The node is shutting down.
     Stopping,
+    /// An error, with a description of the operation that it made fail.
+    During(String, Box<RecordError>),
 }
 
 impl RecordError {
+    /// Names the keyspace, and the key if there is one, whose read has failed. An error that names
+    /// them already is unchanged.
+    pub(super) fn reading(self, keyspace: &str, key: Option<&Bytes>) -> RecordError {
+        let operation = match key.map(|key| key.escape_ascii()) {
+            _ if matches!(self, RecordError::During(..)) => return self,
+            Some(key) => format!("failed to read key '{key}' of keyspace {keyspace}"),
+            None => format!("failed to read keyspace {keyspace}"),
+        };
+        RecordError::During(operation, Box::new(self))
+    }
+
     /// Returns the error for a key whose type changed during every attempt.
     pub(super) fn changes(key: &Bytes) -> RecordError {
         let key = key.escape_ascii();

@@ -7,18 +7,19 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::StreamExt;
 use futures::future::try_join_all;
+use futures::{StreamExt, TryFutureExt};
 use rkv_kv::collections::{
-    Change, Changed, ElementSelection, KeyRead, KeyType, Sibling, score_bytes, score_of,
+    Change, Changed, ElementSelection, KeyRead, KeyType, score_bytes, score_of,
 };
 use rkv_kv::listing::scan::Page;
 use rkv_kv::{ExpiryChange, ExpiryCondition, Keyspace, KvError, NodeCore, StringMode, Write};
+use rkv_quorum::object::{Collection, Object};
 use rkv_quorum::policy::{GetOptions, PutOptions};
 use rkv_records::{Content, MAX_CHUNK_BYTES, Record};
 
 use super::error::{RecordError, await_callback};
-use super::piece::{EventualCursor, Piece, Rest};
+use super::piece::{EventualCursor, Piece, Rest, SiblingCursor};
 
 /// Maximum attempts to read a key whose type keeps changing.
 const MAX_READ_ATTEMPTS: usize = 8;
@@ -48,7 +49,8 @@ impl Eventual {
     pub(super) async fn read(&self, keys: &[Bytes]) -> Result<Vec<Option<Piece>>, RecordError> {
         let mut reading = Vec::with_capacity(keys.len());
         for key in keys {
-            reading.push(self.first(key));
+            let name_key = |error: RecordError| error.reading(&self.keyspace.name, Some(key));
+            reading.push(self.first(key).map_err(name_key));
         }
         try_join_all(reading).await
     }
@@ -56,68 +58,100 @@ impl Eventual {
     async fn first(&self, key: &Bytes) -> Result<Option<Piece>, RecordError> {
         let options = GetOptions::default();
         for _ in 0..MAX_READ_ATTEMPTS {
-            let get = |done| {
-                self.node_core
-                    .keys()
-                    .get(&self.keyspace, key, &options, done)
-            };
-            let got = await_callback(get).await??;
-            let Some(object) = got.object else {
-                return Ok(None);
-            };
-            let (version, wall_ms) = (object.version(), self.node_core.wall_ms());
-            if let Some(value) = object.read(wall_ms) {
-                let content = self.with_siblings(key, value.clone()).await?;
-                return Ok(Some(Piece::new(key, content, version.ends_ms(), None)));
+            // A get of siblings would read the newest value in vain.
+            if self.keyspace.strings != StringMode::Siblings {
+                let get = |done| {
+                    self.node_core
+                        .keys()
+                        .get(&self.keyspace, key, &options, done)
+                };
+                let Some(object) = await_callback(get).await??.object else {
+                    return Ok(None);
+                };
+                let (version, wall_ms) = (object.version(), self.node_core.wall_ms());
+                if let Some(value) = object.read(wall_ms) {
+                    let content = Content::String(value.clone());
+                    return Ok(Some(Piece::new(key, content, version.ends_ms(), None)));
+                }
+                if version.collection_at(wall_ms).is_none() {
+                    return Ok(None);
+                }
             }
-            let Some(collection_version) = version.collection_at(wall_ms) else {
-                return Ok(None);
-            };
             let key_read = match self.parts(key, ElementSelection::All).await {
                 Ok(key_read) => key_read,
                 Err(RecordError::Kv(KvError::Collection { .. })) => {
-                    let next = EventualCursor {
-                        version: collection_version,
-                        from: 0,
-                        count: INITIAL_PAGE_ELEMENTS,
-                    };
-                    match self.page_of(key, next).await? {
+                    match self.first_of_many(key).await? {
                         Some(piece) => return Ok(Some(piece)),
                         None => continue,
                     }
                 }
                 Err(error) => return Err(error),
             };
-            match key_read.what {
+            let ends_ms = key_read.ends_ms();
+            let content = match key_read.what {
                 KeyType::Nothing => return Ok(None),
                 KeyType::Collection(collection) => {
-                    let ends_ms = key_read.ends_ms();
-                    let content = Content::from_elements(collection, key_read.parts, score_of);
-                    return Ok(Some(Piece::new(key, content, ends_ms, None)));
+                    Content::from_elements(collection, key_read.parts, score_of)
                 }
-                KeyType::String => {}
-            }
+                KeyType::String if self.keyspace.strings == StringMode::Siblings => {
+                    siblings_of(key_read)
+                }
+                KeyType::String => continue,
+            };
+            return Ok(Some(Piece::new(key, content, ends_ms, None)));
         }
         Err(RecordError::changes(key))
     }
 
-    /// Returns `value`, or all siblings of the key, oldest first, if it has several.
-    async fn with_siblings(&self, key: &Bytes, value: Bytes) -> Result<Content, RecordError> {
-        if self.keyspace.strings != StringMode::Siblings {
-            return Ok(Content::String(value));
+    /// Returns the first piece of a key that is too large for one read. `None` if it has been
+    /// replaced meanwhile.
+    async fn first_of_many(&self, key: &Bytes) -> Result<Option<Piece>, RecordError> {
+        let any = self.head(key).await?;
+        match (any.what, any.head) {
+            (KeyType::Collection(collection), Some(head)) => {
+                let next = EventualCursor {
+                    collection,
+                    watermark: head.version().buries(self.node_core.wall_ms()),
+                    from: 0,
+                    count: INITIAL_PAGE_ELEMENTS,
+                };
+                self.page_of(key, next).await
+            }
+            (KeyType::String, _) if self.keyspace.strings == StringMode::Siblings => {
+                let listed = self.parts(key, ElementSelection::Names).await?;
+                let ends_ms = listed.ends_ms();
+                let mut names = Vec::from_iter(listed.parts.into_iter().map(|(name, _)| name));
+                names.sort_by(|one, other| other.cmp(one));
+                let is_single = names.len() == 1;
+                let cursor = SiblingCursor { names, ends_ms };
+                let mut piece = self.oldest_sibling(key, cursor).await?;
+                if let Some(Piece { record, .. }) = piece.as_mut().filter(|_| is_single)
+                    && let Content::Siblings(values) = &record.content
+                {
+                    record.content = Content::String(values[0].clone());
+                }
+                Ok(piece)
+            }
+            _ => Ok(None),
         }
-        let options = GetOptions::default();
-        let get = |done| {
-            self.node_core
-                .siblings()
-                .get(&self.keyspace, key, &options, done);
+    }
+
+    /// Reads the next value of `cursor`. `None` if it has been replaced.
+    async fn oldest_sibling(
+        &self,
+        key: &Bytes,
+        mut cursor: SiblingCursor,
+    ) -> Result<Option<Piece>, RecordError> {
+        let Some(name) = cursor.names.pop() else {
+            return Ok(None);
         };
-        let mut values = await_callback(get).await??.values;
-        values.reverse();
-        Ok(match values.len() {
-            0 | 1 => Content::String(value),
-            _ => Content::Siblings(values),
-        })
+        let (reader, options) = (self.node_core.collection_reader(), GetOptions::default());
+        let read = |done| reader.read_sibling(&self.keyspace, (key, &name), &options, done);
+        Ok(await_callback(read).await??.map(|value| {
+            let ends_ms = cursor.ends_ms;
+            let rest = (!cursor.names.is_empty()).then_some(Rest::Siblings(cursor));
+            Piece::new(key, Content::Siblings(vec![value]), ends_ms, rest)
+        }))
     }
 
     async fn parts(
@@ -139,7 +173,25 @@ impl Eventual {
         key: &Bytes,
         next: EventualCursor,
     ) -> Result<Option<Piece>, RecordError> {
-        match self.page_of(key, next).await? {
+        self.continued(key, self.page_of(key, next).await?).await
+    }
+
+    /// Returns the next sibling. Starts over if it has been replaced, to find its successor.
+    pub(super) async fn read_next_sibling(
+        &self,
+        key: &Bytes,
+        next: SiblingCursor,
+    ) -> Result<Option<Piece>, RecordError> {
+        let piece = self.oldest_sibling(key, next).await?;
+        self.continued(key, piece).await
+    }
+
+    async fn continued(
+        &self,
+        key: &Bytes,
+        piece: Option<Piece>,
+    ) -> Result<Option<Piece>, RecordError> {
+        match piece {
             Some(mut piece) => {
                 piece.record.continues = true;
                 Ok(Some(piece))
@@ -154,7 +206,7 @@ impl Eventual {
         key: &Bytes,
         next: EventualCursor,
     ) -> Result<Option<Piece>, RecordError> {
-        let (collection, count) = (next.version.of, next.count);
+        let (collection, count) = (next.collection, next.count);
         let page = ElementSelection::Page {
             of: collection,
             from: next.from,
@@ -162,8 +214,12 @@ impl Eventual {
         };
         let key_read = self.parts(key, page).await?;
         let wall_ms = self.node_core.wall_ms();
-        let head = key_read.head.as_ref();
-        if head.and_then(|head| head.version().collection_at(wall_ms)) != Some(next.version) {
+        let is_same = |head: &Object| {
+            let current = head.version().collection_at(wall_ms);
+            current.is_some_and(|it| it.of == collection)
+                && head.version().buries(wall_ms) == next.watermark
+        };
+        if !key_read.head.as_ref().is_some_and(is_same) {
             return Ok(None);
         }
         let (ends_ms, from) = (key_read.ends_ms(), key_read.next);
@@ -232,22 +288,36 @@ impl Eventual {
         (values, continues): (Vec<Bytes>, bool),
         at_ms: Option<u64>,
     ) -> Result<(), RecordError> {
-        let (keyspace, options) = (&self.keyspace, PutOptions::default());
         for (at, body) in values.into_iter().enumerate() {
-            let write = Write::Value { body, at_ms };
-            if at == 0 && !continues || keyspace.strings != StringMode::Siblings {
-                self.put(key, write).await?;
-                continue;
+            match at == 0 && !continues || self.keyspace.strings != StringMode::Siblings {
+                true => self.put(key, Write::Value { body, at_ms }).await?,
+                false => self.add_sibling(key, body, at_ms).await?,
             }
-            let sibling = Sibling::of(write, None);
-            let put = |done| {
-                self.node_core
-                    .siblings()
-                    .put(keyspace, key, sibling, &options, done);
-            };
-            await_callback(put).await??;
         }
         Ok(())
+    }
+
+    /// Adds a value after the existing ones. Unlike a put, this has no limit on their number, which
+    /// concurrent writers may have exceeded in the source, and does not read them.
+    async fn add_sibling(
+        &self,
+        key: &Bytes,
+        body: Bytes,
+        ends_ms: Option<u64>,
+    ) -> Result<(), RecordError> {
+        let (reader, names) = (
+            self.node_core.collection_reader(),
+            (Collection::Text, Vec::new()),
+        );
+        let read = |done| reader.read_named(&self.keyspace, key, names, done);
+        let key_read = await_callback(read).await??;
+        let newest = key_read.head.as_ref().and_then(|it| it.version().written());
+        let name = self.node_core.clock().stamp_above(newest)?.encode();
+        let change = Change {
+            of: Collection::Text,
+            parts: vec![(Bytes::copy_from_slice(&name), Some(body))],
+        };
+        self.apply(key, (change, key_read), ends_ms).await
     }
 
     async fn write_one(&self, record: Record) -> Result<(), RecordError> {
@@ -296,15 +366,25 @@ impl Eventual {
             of: collection,
             parts: parts.collect(),
         };
+        self.apply(&key, (change, key_read), ends_ms).await
+    }
+
+    /// Writes elements, and then the key's expiry time if it has one.
+    async fn apply(
+        &self,
+        key: &Bytes,
+        change: (Change, KeyRead),
+        ends_ms: Option<u64>,
+    ) -> Result<(), RecordError> {
         let options = PutOptions::default();
         let (node_core, keyspace) = (&self.node_core, &self.keyspace);
         let write = |done| {
             node_core
                 .collection_writer()
-                .apply(keyspace, &key, (change, key_read), &options, done)
+                .apply(keyspace, key, change, &options, done)
         };
         if await_callback(write).await?? == Changed::OtherType {
-            return Err(RecordError::changes(&key));
+            return Err(RecordError::changes(key));
         }
         if ends_ms.is_some() {
             let ending = ExpiryChange {
@@ -314,7 +394,7 @@ impl Eventual {
             await_callback(|done| {
                 node_core
                     .expiry()
-                    .change(keyspace, &key, ending, &options, done)
+                    .change(keyspace, key, ending, &options, done)
             })
             .await??;
         }
@@ -325,4 +405,15 @@ impl Eventual {
     async fn head(&self, key: &Bytes) -> Result<KeyRead, RecordError> {
         self.parts(key, ElementSelection::Any).await
     }
+}
+
+/// Returns the only value of a string, or all its siblings, oldest first.
+fn siblings_of(mut key_read: KeyRead) -> Content {
+    key_read.parts.sort();
+    let mut values = Vec::from_iter(key_read.parts.into_iter().map(|(_, value)| value));
+    if values.len() > 1 {
+        return Content::Siblings(values);
+    }
+    let value = values.pop().or(key_read.head.map(Object::into_body));
+    value.map_or(Content::Nothing, Content::String)
 }

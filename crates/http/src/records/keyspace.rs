@@ -66,32 +66,45 @@ impl Keyspace {
         }))
     }
 
+    fn name(&self) -> &str {
+        match self {
+            Keyspace::Eventual(eventual) => &eventual.keyspace.name,
+            Keyspace::Strong(strong) => &strong.name,
+        }
+    }
+
     /// Lists a page of keys starting at `position`, in storage order.
     async fn page(&self, position: u64) -> Result<Page, RecordError> {
-        let mut page = match self {
-            Keyspace::Eventual(eventual) => eventual.page(position, KEYS_PER_PAGE).await?,
-            Keyspace::Strong(strong) => strong.page(position, KEYS_PER_PAGE).await?,
+        let page = match self {
+            Keyspace::Eventual(eventual) => eventual.page(position, KEYS_PER_PAGE).await,
+            Keyspace::Strong(strong) => strong.page(position, KEYS_PER_PAGE).await,
         };
+        let mut page = page.map_err(|error| error.reading(self.name(), None))?;
         page.keys
             .sort_by_cached_key(|key| rkv_records::sort_key(key));
         Ok(page)
     }
 
     pub(super) async fn read(&self, keys: &[Bytes]) -> Result<Vec<Option<Piece>>, RecordError> {
-        match self {
+        let pieces = match self {
             Keyspace::Eventual(eventual) => eventual.read(keys).await,
             Keyspace::Strong(strong) => strong.read(keys).await,
-        }
+        };
+        pieces.map_err(|error| error.reading(self.name(), None))
     }
 
     async fn read_next(&self, key: &Bytes, rest: Rest) -> Result<Option<Piece>, RecordError> {
-        match (self, rest) {
+        let piece = match (self, rest) {
             (Keyspace::Eventual(eventual), Rest::Eventual(next)) => {
                 eventual.read_next(key, next).await
             }
+            (Keyspace::Eventual(eventual), Rest::Siblings(next)) => {
+                eventual.read_next_sibling(key, next).await
+            }
             (Keyspace::Strong(strong), Rest::Strong(next)) => strong.read_next(key, next).await,
             _ => unreachable!("the cursor belongs to this keyspace"),
-        }
+        };
+        piece.map_err(|error| error.reading(self.name(), Some(key)))
     }
 
     /// Writes records, preserving their order per key. An error has the index of the first failed

@@ -1,7 +1,7 @@
 //! The pages in which a key is read.
 
 use bytes::Bytes;
-use rkv_quorum::object::CollectionVersion;
+use rkv_quorum::object::Collection;
 use rkv_records::commands::KeyReader;
 use rkv_records::{Content, Record};
 use rkv_resp::Reply;
@@ -28,12 +28,22 @@ impl Piece {
 /// A cursor into a partly read key.
 pub(crate) enum Rest {
     Eventual(EventualCursor),
+    Siblings(SiblingCursor),
     Strong(StrongCursor),
+}
+
+/// A cursor into the siblings of a key.
+pub(crate) struct SiblingCursor {
+    /// The element names of the remaining values, newest first.
+    pub(super) names: Vec<Bytes>,
+    pub(super) ends_ms: Option<u64>,
 }
 
 /// A cursor into a collection of an eventual keyspace.
 pub(crate) struct EventualCursor {
-    pub(super) version: CollectionVersion,
+    pub(super) collection: Collection,
+    /// The delete watermark, which rises if the collection is replaced.
+    pub(super) watermark: u64,
     /// The hash of the next element's name.
     pub(super) from: u64,
     /// The number of elements in the next page.

@@ -4,13 +4,18 @@
 //!
 //! - `pages`: reads all elements, or a page of them.
 //! - `fold`: streams all elements in bounded memory.
+//! - `siblings`: reads as many siblings as fit in a reply.
+//! - `sibling_alarm`: reports a key that has nearly too many.
 
 mod fold;
 mod pages;
+mod sibling_alarm;
+mod siblings;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rkv_quorum::object::{Collection, Object};
 use rkv_quorum::outcome::GetOutcome;
 use rkv_quorum::policy::GetOptions;
@@ -22,7 +27,7 @@ use super::{KeyRead, KeyType, element_location, key_location, living};
 use crate::coordinate::KeyLocation;
 use crate::environment::Done;
 use crate::error::KvError;
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Keyspace, StringMode};
 use crate::local_node::LocalNode;
 use crate::range_read::RangeReader;
 use crate::store::{ReadMode, RecordStore};
@@ -30,6 +35,17 @@ use crate::store::{ReadMode, RecordStore};
 pub use fold::{ElementFold, Folded};
 pub(super) use pages::ElementQuery;
 pub use pages::ElementSelection;
+use sibling_alarm::CrowdedKey;
+pub use siblings::SiblingSelection;
+
+/// The result of [`CollectionReader::get_with_elements`].
+pub(super) struct TextRead {
+    pub(super) got: GetOutcome,
+    /// The selected elements, in descending order of their names.
+    pub(super) elements: Option<KeyRead>,
+    /// The number of elements that did not fit.
+    pub(super) omitted: usize,
+}
 
 component! {
     /// Reads the values that are stored as elements.
@@ -37,6 +53,9 @@ component! {
         node: Arc<LocalNode>,
         ranges: Arc<RangeReader>,
         records: Arc<RecordStore>,
+    }
+    state {
+        crowded_key: Mutex<Option<CrowdedKey>>,
     }
 }
 
@@ -115,8 +134,12 @@ impl CollectionReader {
         done: Done<Result<GetOutcome, KvError>>,
     ) {
         let strings = keyspace.strings;
-        let callback = move |read: Result<(GetOutcome, Option<KeyRead>), KvError>| {
-            done(read.map(|(got, key_read)| match key_read {
+        let selection = match strings {
+            StringMode::Siblings => SiblingSelection::up_to(0),
+            _ => SiblingSelection::up_to(usize::MAX),
+        };
+        let callback = move |read: Result<TextRead, KvError>| {
+            done(read.map(|TextRead { got, elements, .. }| match elements {
                 Some(key_read) => GetOutcome {
                     object: assemble(&key_read, strings),
                     ..got
@@ -124,32 +147,41 @@ impl CollectionReader {
                 None => got,
             }));
         };
-        self.get_with_elements(keyspace, key, options, Box::new(callback));
+        self.get_with_elements(keyspace, key, (options, selection), Box::new(callback));
     }
 
-    /// Reads a key's own record and, if it is a string stored as elements, all of its elements.
+    /// Reads a key's own record and, if it is a string stored as elements, those of `selection`.
     pub(super) fn get_with_elements(
         self: &Arc<Self>,
         keyspace: &Keyspace,
         key: &[u8],
-        options: &GetOptions,
-        done: Done<Result<(GetOutcome, Option<KeyRead>), KvError>>,
+        (options, selection): (&GetOptions, SiblingSelection),
+        done: Done<Result<TextRead, KvError>>,
     ) {
         let (reader, space) = (Arc::downgrade(self), keyspace.clone());
         let (name, read) = (Bytes::copy_from_slice(key), *options);
         let looked = Box::new(move |got: Result<GetOutcome, KvError>| {
             let is_text = |object: &Object| object.version().is_text();
+            let without_elements = |got| TextRead {
+                got,
+                elements: None,
+                omitted: 0,
+            };
             let got = match got {
                 Ok(got) if got.object.as_ref().is_some_and(is_text) => got,
-                got => return done(got.map(|got| (got, None))),
+                got => return done(got.map(without_elements)),
             };
             let Some(reader) = reader.upgrade() else {
-                return done(Ok((got, None)));
+                return done(Ok(without_elements(got)));
             };
-            let callback = Box::new(move |key_read: Result<KeyRead, KvError>| {
-                done(key_read.map(|key_read| (got, Some(key_read))));
+            let callback = Box::new(move |selected: Result<(KeyRead, usize), KvError>| {
+                done(selected.map(|(key_read, omitted)| TextRead {
+                    got,
+                    elements: Some(key_read),
+                    omitted,
+                }));
             });
-            reader.read_elements(&space, &name, ElementSelection::All, &read, callback);
+            reader.read_selected(space, name, (read, selection), callback);
         });
         self.records.get_record(keyspace, key, options, looked);
     }

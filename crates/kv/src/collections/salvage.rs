@@ -22,7 +22,7 @@ const ELEMENTS: u32 = 1 << 31;
 pub enum Page {
     /// A string or a counter.
     String(Bytes),
-    /// Concurrently written values, oldest first.
+    /// A page of concurrently written values, oldest first.
     Siblings(Vec<Bytes>),
     /// Fields and values.
     Hash(Vec<(Bytes, Bytes)>),
@@ -41,6 +41,10 @@ pub struct KeyPages<'a> {
     now_ms: u64,
     /// The elements that remain; `None` after the last page.
     rest: Option<(Bytes, Bytes)>,
+    /// The store key of the key's own record.
+    key: Bytes,
+    /// The names of the siblings that remain, newest first.
+    siblings: Vec<Bytes>,
 }
 
 impl<'a> KeyPages<'a> {
@@ -56,6 +60,8 @@ impl<'a> KeyPages<'a> {
         Some(KeyPages {
             head: head.above(floor).filter(|head| exists(head.version()))?,
             rest: Some(StoreKey::parts_of(key)),
+            key: key.clone(),
+            siblings: Vec::new(),
             recovered,
             strings,
             floor,
@@ -89,11 +95,14 @@ impl<'a> KeyPages<'a> {
         let mut parts = Vec::new();
         while self.rest.is_some() {
             parts.extend(self.elements()?);
+            // Siblings may not fit in memory together, so their values are read again in order.
+            if self.strings == StringMode::Siblings && parts.len() + self.siblings.len() > 1 {
+                self.siblings.extend(parts.drain(..).map(|(name, _)| name));
+            }
         }
-        if self.strings == StringMode::Siblings && parts.len() > 1 {
-            parts.sort();
-            let values = parts.into_iter().map(|(_, value)| value);
-            return Ok(Some(Page::Siblings(values.collect())));
+        if !self.siblings.is_empty() {
+            self.siblings.sort_by(|one, other| other.cmp(one));
+            return self.next_siblings();
         }
         let key_read = KeyRead {
             what: match self.head.version().has_value_beneath() || !parts.is_empty() {
@@ -108,8 +117,28 @@ impl<'a> KeyPages<'a> {
         Ok(object.and_then(|it| it.read(self.now_ms).cloned().map(Page::String)))
     }
 
+    /// Returns the oldest siblings that remain.
+    fn next_siblings(&mut self) -> Result<Option<Page>, Error> {
+        let (mut values, mut bytes) = (Vec::new(), 0);
+        while bytes < PAGE_BYTES
+            && let Some(name) = self.siblings.pop()
+        {
+            let key = StoreKey::part(&self.key, Collection::Text as u8, &name);
+            self.rest = Some((key.clone(), after(&key)));
+            for (_, value) in self.elements()? {
+                bytes += value.len();
+                values.push(value);
+            }
+        }
+        self.rest = None;
+        Ok((!values.is_empty()).then_some(Page::Siblings(values)))
+    }
+
     /// Returns the next page, which is not empty.
     pub fn next_page(&mut self) -> Result<Option<Page>, Error> {
+        if !self.siblings.is_empty() {
+            return self.next_siblings();
+        }
         while self.rest.is_some() {
             let collection = self.head.version().collection_at(self.now_ms);
             let collection_type = match collection.map(|it| it.of) {

@@ -14,7 +14,7 @@ use rkv_quorum::object::Collection;
 use rkv_quorum::outcome::{FINISHED, GetOutcome, PutOutcome, Replicas};
 use rkv_quorum::policy::{GetOptions, PutOptions};
 
-use super::read::CollectionReader;
+use super::read::{CollectionReader, SiblingSelection, TextRead};
 use super::sloppy::for_write;
 use super::write::CollectionWriter;
 use super::{Change, Changed, ElementSelection, KeyRead};
@@ -132,24 +132,39 @@ impl SiblingStore {
         options: &GetOptions,
         done: Done<Result<Siblings, KvError>>,
     ) {
-        let callback = move |read: Result<(GetOutcome, Option<KeyRead>), KvError>| {
-            done(read.map(|(got, key_read)| {
-                let mut parts = key_read.map(|key_read| key_read.parts).unwrap_or_default();
-                parts.sort_by(|(one, _), (other, _)| other.cmp(one));
-                Siblings {
-                    seen: CausalContext(
-                        parts
-                            .iter()
-                            .filter_map(|(name, _)| stamp_of(name))
-                            .collect(),
-                    ),
+        let callback = Box::new(move |read: Result<(Siblings, usize), KvError>| {
+            done(read.map(|(siblings, _)| siblings));
+        });
+        let selection = SiblingSelection::up_to(usize::MAX);
+        self.get_selected(keyspace, key, (options, selection), callback);
+    }
+
+    /// Reads some values of a key, and returns the number of those that did not fit. The context
+    /// covers the returned values in their order, and then `selection.except`. A write with it
+    /// therefore never replaces a value that the caller has not received.
+    #[doc(hidden)]
+    pub fn get_selected(
+        &self,
+        keyspace: &Keyspace,
+        key: &[u8],
+        (options, selection): (&GetOptions, SiblingSelection),
+        done: Done<Result<(Siblings, usize), KvError>>,
+    ) {
+        let except = selection.except.0.clone();
+        let callback = move |read: Result<TextRead, KvError>| {
+            done(read.map(|read| {
+                let parts = read.elements.map(|it| it.parts).unwrap_or_default();
+                let stamps = parts.iter().filter_map(|(name, _)| stamp_of(name));
+                let siblings = Siblings {
+                    seen: CausalContext(stamps.chain(except).collect()),
                     values: parts.into_iter().map(|(_, value)| value).collect(),
-                    replicas: got.replicas,
-                }
+                    replicas: read.got.replicas,
+                };
+                (siblings, read.omitted)
             }));
         };
         self.reader
-            .get_with_elements(keyspace, key, options, Box::new(callback));
+            .get_with_elements(keyspace, key, (options, selection), Box::new(callback));
     }
 
     /// Executes a write without a context, which replaces all values that a quorum read returns.
@@ -200,7 +215,7 @@ impl SiblingStore {
             return self.records.reject(Op::Put, error, done);
         }
         let (keyspace, timeout_ms) = (&*for_write(keyspace, policy, reachable), policy.timeout_ms);
-        let writing = SiblingWrite {
+        let mut writing = SiblingWrite {
             keyspace: keyspace.clone(),
             key: Bytes::copy_from_slice(key),
             sibling,
@@ -216,7 +231,12 @@ impl SiblingStore {
         };
         let siblings = self.clone();
         let callback = Box::new(move |key_read: Result<KeyRead, KvError>| match key_read {
-            Ok(key_read) => siblings.add_sibling(writing, key_read),
+            Ok(key_read) => {
+                // Large siblings take a page each, and a key must stay writable however many it has.
+                let earliest_ms = siblings.node.now_ms().saturating_add(timeout_ms / 2);
+                writing.until_ms = writing.until_ms.max(earliest_ms);
+                siblings.add_sibling(writing, key_read);
+            }
             Err(error) => (writing.done)(Err(error)),
         });
         let callback = self.writer.dated(callback);

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod contention;
+mod large_siblings;
 mod listing;
 mod minority;
 mod slow_owners;

@@ -5,7 +5,7 @@
 //! read.
 
 use bytes::Bytes;
-use rkv_kv::collections::{CausalContext, Sibling, Siblings};
+use rkv_kv::collections::{CausalContext, Sibling, SiblingSelection, Siblings};
 use rkv_kv::{KvError, ReplicaView, StringMode, Write};
 use rkv_quorum::outcome::{GetOutcome, PutOutcome, Replicas};
 use rkv_quorum::policy::{GetOptions, PutOptions};
@@ -97,7 +97,7 @@ fn seen_of(context: &[u8]) -> Result<CausalContext, Reply> {
 }
 
 /// RKV.GET. Replies with the values (possibly several under rule `siblings`), the context, and the
-/// result of each replica.
+/// result of each replica. The number of siblings that did not fit follows, if there are any.
 pub(super) fn get(scope: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     let options = Options::parse(args.name(), args.from(2))?;
     let quorum = GetOptions {
@@ -107,22 +107,24 @@ pub(super) fn get(scope: &Scope, args: &mut Arguments) -> CommandResult<Work> {
         notfound_ok: None,
         timeout_ms: options.timeout_ms,
     };
+    let except = options.except.clone().unwrap_or_default();
     let op = KeyOp::run(Access::Read, move |scope, key, handle| {
         if scope.keyspace.strings == StringMode::Siblings {
-            let done = Box::new(move |read: Result<Siblings, KvError>| {
-                handle.reply(match read {
-                    Ok(read) => Reply::Array(vec![
-                        Reply::bulks(read.values),
-                        Reply::bulk(read.seen.to_string()),
-                        replicas_reply(&read.replicas),
-                    ]),
-                    Err(error) => failed(&error),
-                });
-            });
             let node_core = &scope.node_core;
-            return node_core
-                .siblings()
-                .get(&scope.keyspace, &key, &quorum, done);
+            let max_bytes = node_core.bounds().sibling_reply_bytes();
+            let selection = match seen_of(&except) {
+                Ok(except) => SiblingSelection { except, max_bytes },
+                Err(error) => return handle.reply(error),
+            };
+            let done = Box::new(move |read: Result<(Siblings, usize), KvError>| {
+                handle.reply(read.map_or_else(|error| failed(&error), siblings_reply));
+            });
+            return node_core.siblings().get_selected(
+                &scope.keyspace,
+                &key,
+                (&quorum, selection),
+                done,
+            );
         }
         let own_scope = scope.clone();
         let done = Box::new(move |got: Result<GetOutcome, KvError>| {
@@ -135,6 +137,16 @@ pub(super) fn get(scope: &Scope, args: &mut Arguments) -> CommandResult<Work> {
         scope.node_core.keys().get(keyspace, &key, &quorum, done);
     });
     Ok(in_keyspace(scope, &options, args.take(1)?, op))
+}
+
+fn siblings_reply((read, omitted): (Siblings, usize)) -> Reply {
+    let mut items = vec![
+        Reply::bulks(read.values),
+        Reply::bulk(read.seen.to_string()),
+        replicas_reply(&read.replicas),
+    ];
+    items.extend((omitted > 0).then(|| Reply::count(omitted)));
+    Reply::Array(items)
 }
 
 fn got_reply(got: &GetOutcome, wall_ms: u64) -> Reply {

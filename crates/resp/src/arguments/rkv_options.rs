@@ -30,6 +30,8 @@ pub struct Options {
     pub timeout_ms: Option<u64>,
     /// CONTEXT: the causal context returned by an earlier RKV.GET.
     pub context: Option<Bytes>,
+    /// EXCEPT: the context of the siblings that an earlier RKV.GET has returned.
+    pub except: Option<Bytes>,
     /// KEYSPACE: the name of a keyspace to use instead of the connection's.
     pub keyspace: Option<Bytes>,
 }
@@ -73,10 +75,11 @@ enum OptionName {
     Pw,
     Timeout,
     Context,
+    Except,
     Keyspace,
 }
 
-const ALL: [OptionName; 8] = [
+const ALL: [OptionName; 9] = [
     OptionName::N,
     OptionName::R,
     OptionName::W,
@@ -84,6 +87,7 @@ const ALL: [OptionName; 8] = [
     OptionName::Pw,
     OptionName::Timeout,
     OptionName::Context,
+    OptionName::Except,
     OptionName::Keyspace,
 ];
 
@@ -97,13 +101,14 @@ impl OptionName {
             OptionName::Pw => "PW",
             OptionName::Timeout => "TIMEOUT",
             OptionName::Context => "CONTEXT",
+            OptionName::Except => "EXCEPT",
             OptionName::Keyspace => "KEYSPACE",
         }
     }
 
     fn is_for(self, name: Name) -> bool {
         match self {
-            OptionName::R | OptionName::Pr => name == GET,
+            OptionName::R | OptionName::Pr | OptionName::Except => name == GET,
             OptionName::W | OptionName::Pw | OptionName::Context => matches!(name, PUT | DELETE),
             OptionName::N | OptionName::Timeout => matches!(name, GET | PUT | DELETE),
             OptionName::Keyspace => true,
@@ -119,6 +124,7 @@ impl OptionName {
             OptionName::Pw => options.pw.is_some(),
             OptionName::Timeout => options.timeout_ms.is_some(),
             OptionName::Context => options.context.is_some(),
+            OptionName::Except => options.except.is_some(),
             OptionName::Keyspace => options.keyspace.is_some(),
         }
     }
@@ -141,6 +147,7 @@ impl OptionName {
                 into.timeout_ms = Some(ms.ok_or(CommandError::NotTimeout)?);
             }
             OptionName::Context => into.context = Some(value.clone()),
+            OptionName::Except => into.except = Some(value.clone()),
             OptionName::Keyspace => into.keyspace = Some(value.clone()),
         }
         Ok(())

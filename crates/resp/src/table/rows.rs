@@ -687,7 +687,7 @@ macro_rules! command_table { ($column:ident) => { $crate::select_command_column!
 "server" {
     "dbsize" 1 [readonly fast] [keyspace read fast] quorum(keys::dbsize) raft_group(Count)
         docs("1.0.0", "", "Counts the keys in the whole cluster; approximate during handoff.")
-        .differs("Every node reports the cluster-wide total, so a client that sums all nodes counts each key once per node. An expired key counts until it is swept, usually a few seconds later.");
+        .differs("Every node reports the cluster-wide total, so a client that sums all nodes counts each key once per node. An expired key counts until it is swept, usually a few seconds later. In a quorum keyspace, a collection or a key with siblings whose elements were all removed counts until its tombstones are reaped.");
     "flushdb" -1 [write] [keyspace write slow dangerous] quorum(keys::flush) raft_group(Flush)
         docs("1.0.0", "[ASYNC|SYNC]", "Deletes all keys of the connection's keyspace.")
         .differs("Any node empties the whole cluster once a majority has agreed. An error states whether the flush may have happened. ASYNC and SYNC are equivalent.");
@@ -893,7 +893,7 @@ macro_rules! command_table { ($column:ident) => { $crate::select_command_column!
     "rkv.put" -3 [write denyoom] [write string slow] keys(First(1), [OW update]) quorum(rkv::put)
         docs("0.1.0", "key value [N n] [W w] [PW pw] [TIMEOUT ms] [CONTEXT c] [KEYSPACE k]", "Writes with per-request quorum options; returns each replica's response.");
     "rkv.get" -2 [readonly] [read string slow] keys(First(1), [RO access]) quorum(rkv::get)
-        docs("0.1.0", "key [N n] [R r] [PR pr] [TIMEOUT ms] [KEYSPACE k]", "Reads with per-request quorum options; returns the values, context and each replica's response.");
+        docs("0.1.0", "key [N n] [R r] [PR pr] [TIMEOUT ms] [EXCEPT c] [KEYSPACE k]", "Reads with per-request quorum options; returns the values, context and each replica's response.");
     "rkv.delete" -2 [write] [keyspace write slow] keys(First(1), [RM delete]) quorum(rkv::delete)
         docs("0.1.0", "key [N n] [W w] [PW pw] [TIMEOUT ms] [CONTEXT c] [KEYSPACE k]", "Deletes with per-request quorum options; returns each replica's response.");
     "rkv.replicas" -2 [readonly] [read slow] keys(First(1), [RO]) quorum(rkv::replicas)

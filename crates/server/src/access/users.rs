@@ -339,6 +339,7 @@ mod tests {
             n: None,
             answers: None,
             owners: None,
+            except: None,
         };
         let command = rmp_serde::to_vec_named(&siblings).unwrap();
         custom(SIBLINGS_SERVICE, command, Vec::new())

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rkv_kv::collections::{CausalContext, Replaces, Sibling, Siblings, ending_of};
+use rkv_kv::collections::{
+    CausalContext, Replaces, SIBLING_REPLY_BYTES, Sibling, SiblingSelection, Siblings, ending_of,
+};
 use rkv_kv::{KvError, NodeCore, StringMode};
 use rkv_messages::request::Remedy;
 use rkv_messages::siblings::{SiblingsOp, SiblingsReply, SiblingsRequest};
@@ -35,24 +37,29 @@ pub(super) fn begin(
         );
         return done(reply::usage("no_siblings", text), Bytes::new());
     }
-    let Ok(seen) = request.context.parse::<CausalContext>() else {
-        let text = format!(
-            "invalid context {:?}; pass the context that a get returned",
-            request.context
-        );
+    let context = request.except.as_ref().unwrap_or(&request.context);
+    let Ok(seen) = context.parse::<CausalContext>() else {
+        let text = format!("invalid context {context:?}; pass the context that a get returned");
         return done(reply::usage("bad_context", text), Bytes::new());
     };
     let timeout_ms = Some(u64::from(within_ms));
     let partition = node_core.view().ring().partition_of(Slot::of(&key));
     let reply = reply::executed_by(node_core.me().clone(), partition);
-    let respond = move |result: Result<SiblingsReply, KvError>| match result
-        .map(|it| rmp_serde::to_vec_named(&it))
-    {
-        Ok(Ok(body)) => done(reply, body.into()),
-        Ok(Err(error)) => {
-            let failed = reply::error(Remedy::Unknown, "internal", "bad_answer", error.to_string());
-            done(failed, Bytes::new());
+    let accepts_pages = request.except.is_some();
+    let respond = move |result: Result<SiblingsReply, KvError>| match result {
+        Ok(page) if page.omitted > 0 && !accepts_pages => {
+            let text = "the siblings of this key do not fit in one reply; read them with a newer \
+                client or with RKV.GET, or replace them all with a plain put";
+            done(reply::usage("value_too_large", text), Bytes::new());
         }
+        Ok(page) => match rmp_serde::to_vec_named(&page) {
+            Ok(body) => done(reply, body.into()),
+            Err(error) => {
+                let text = error.to_string();
+                let failed = reply::error(Remedy::Unknown, "internal", "bad_answer", text);
+                done(failed, Bytes::new());
+            }
+        },
         Err(error) => done(reply::from_kv_error(&error), Bytes::new()),
     };
     if request.deed == SiblingsOp::Get {
@@ -66,13 +73,23 @@ pub(super) fn begin(
             notfound_ok: None,
             timeout_ms,
         };
-        let to_reply = |read: Siblings| SiblingsReply {
+        let selection = match accepts_pages {
+            true => SiblingSelection {
+                except: seen,
+                max_bytes: SIBLING_REPLY_BYTES,
+            },
+            false => SiblingSelection::up_to(node_core.bounds().sibling_reply_bytes()),
+        };
+        let to_reply = |(read, omitted): (Siblings, usize)| SiblingsReply {
             context: read.seen.to_string(),
             values: read.values,
+            omitted: u32::try_from(omitted).unwrap_or(u32::MAX),
             replicas: read.replicas,
         };
-        let done = Box::new(move |read: Result<Siblings, KvError>| respond(read.map(to_reply)));
-        return node_core.siblings().get(&keyspace, &key, &options, done);
+        let done = Box::new(move |read: Result<_, KvError>| respond(read.map(to_reply)));
+        return node_core
+            .siblings()
+            .get_selected(&keyspace, &key, (&options, selection), done);
     }
     let at_ms = request
         .ttl_ms
@@ -94,6 +111,7 @@ pub(super) fn begin(
             _ => put.stamp.to_string(),
         },
         values: Vec::new(),
+        omitted: 0,
         replicas: put.replicas,
     };
     let done = Box::new(move |put: Result<PutOutcome, KvError>| respond(put.map(to_reply)));

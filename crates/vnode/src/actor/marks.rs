@@ -113,13 +113,38 @@ impl LockedReplica<'_> {
                 self.collect(key, Some(mark), into)?;
                 continue;
             }
-            // The deletion of a sibling must not be visible before the one that replaces it.
             let (start, end) = StoreKey::parts_from(&head, kind, 0);
-            for (key, mark) in index.range(start..end) {
-                self.collect(key, Some(mark), into)?;
+            if !self.collect_siblings(index.range(start..end), max_bytes, into)? {
+                return Ok(true);
             }
         }
         Ok(false)
+    }
+
+    /// Adds the marked siblings of one key. Returns `false` if some values are left for a later
+    /// record. All removals then wait too: none may be visible before the value that replaces it.
+    fn collect_siblings<'m>(
+        &self,
+        marked: impl Iterator<Item = (&'m Bytes, &'m Mark)>,
+        max_bytes: usize,
+        into: &mut MarkedEntries,
+    ) -> Result<bool, Error> {
+        let (mut removals, mut has_value) = (Vec::new(), false);
+        for (key, mark) in marked {
+            let entry = self.get(key)?;
+            let is_value = |entry: &Bytes| self.actor.vnode.nature(entry).trace_ms.is_none();
+            if !entry.as_ref().is_some_and(is_value) {
+                removals.push((key, mark, entry));
+            } else if std::mem::replace(&mut has_value, true) && into.bytes >= max_bytes {
+                return Ok(false);
+            } else {
+                self.add(key, Some(mark), entry, into);
+            }
+        }
+        for (key, mark, entry) in removals {
+            self.add(key, Some(mark), entry, into);
+        }
+        Ok(true)
     }
 
     fn collect(
@@ -128,7 +153,17 @@ impl LockedReplica<'_> {
         mark: Option<&Mark>,
         into: &mut MarkedEntries,
     ) -> Result<(), Error> {
-        let entry = self.get(key)?;
+        self.add(key, mark, self.get(key)?, into);
+        Ok(())
+    }
+
+    fn add(
+        &self,
+        key: &Bytes,
+        mark: Option<&Mark>,
+        entry: Option<Bytes>,
+        into: &mut MarkedEntries,
+    ) {
         if let Some(mark) = mark {
             // The mark's digest may be that of a write which the store has just lost.
             let digest = entry.as_ref().map(|it| self.actor.vnode.digest(it));
@@ -136,7 +171,6 @@ impl LockedReplica<'_> {
         }
         into.bytes += key.len() + entry.as_ref().map_or(0, Bytes::len);
         into.entries.extend(entry.map(|entry| (key.clone(), entry)));
-        Ok(())
     }
 
     /// Returns the number of the last change of `key`, if it is marked and known to have `digest`.

@@ -10,6 +10,8 @@ use anyhow::{Context, Result, ensure};
 use rkv_ct::processes::{Node, Processes, Reply, eventually};
 use serde_json::json;
 
+use crate::large_siblings::{get_large, put_large};
+
 use super::sample::{interrupt_restore, last_entry};
 use super::{Site, await_backup, expect, expect_refusal, has_alarm, named, now_ms};
 
@@ -127,6 +129,26 @@ fn restore_to_a_second_before_flushdb_has_all_keys_written_five_seconds_before_i
     expect(&mut clients[0], "INCR log:count", "5")?;
     expect(&mut clients[1], "FLUSHDB", "OK")?;
     expect(&mut clients[1], "EXISTS key0 log:count", "0")
+}
+
+#[test]
+fn large_siblings_are_restored_from_the_base_and_the_log() -> Result<()> {
+    let site = Site::stopped(1, &[])?;
+    let node = &site.cluster.nodes[0];
+    node.cli(&["keyspace", "create", "carts", "rule=siblings"])?;
+    put_large(node, "ab")?;
+    node.cli(&["backup", "--continuous", "start"])?;
+    await_backup(node)?;
+    put_large(node, "cde")?;
+    let last = "e".repeat(100);
+    eventually("the last value's upload", || {
+        contains(Path::new(&site.url), &last)
+    })?;
+    await_backup(node)?;
+    let other = Processes::start(1, "memory", "batch")?;
+    other.nodes[0].cli(&["restore", &site.url, "--keyspace", "carts"])?;
+    ensure!(get_large(&other.nodes[0])? == "edcba");
+    Ok(())
 }
 
 fn verify_backup(url: &str) -> Result<()> {

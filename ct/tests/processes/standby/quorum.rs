@@ -9,6 +9,8 @@ use anyhow::{Result, ensure};
 use parking_lot::Mutex;
 use rkv_ct::processes::{Node, Processes, Redis, eventually, expect_all, run_alone};
 
+use crate::large_siblings::{get_large, put_large};
+
 use super::rollback::{await_error, restart_on};
 use super::second_copy::copy_dir;
 use super::{await_reply, expect, expect_failure, start};
@@ -63,6 +65,19 @@ fn copy_needs_consent_and_keeps_earlier_keys_and_flushes_from_the_primary() -> R
     expect_failure(standby, &follow[..3], "--discard-data")?;
     standby.cli(&["standby", "promote", "--accept-data-loss"])?;
     expect(standby, "1", &["DEL", "k"], "1")
+}
+
+#[test]
+fn large_siblings_are_copied_and_mirrored() -> Result<()> {
+    let sites = [start("a", "shared")?, start("b", "shared")?];
+    let [primary, standby] = sites.each_ref().map(|it| &it.nodes[0]);
+    primary.cli(&["keyspace", "create", "carts", "rule=siblings"])?;
+    put_large(primary, "ab")?;
+    standby.cli(&["standby", "follow", &primary.peer_address()])?;
+    let has = |letters| get_large(standby).is_ok_and(|it| it == letters);
+    eventually("the copy", || has("ba"))?;
+    put_large(primary, "cde")?;
+    eventually("the later values", || has("edcba"))
 }
 
 #[test]

@@ -38,6 +38,10 @@ fn feed_has_the_state_of_every_type_also_without_one_node() -> Result<()> {
         check_reply(call(carts, line)?)?;
         await_entry(carts, &mut after, entry)?;
     }
+    for _ in 0..2 {
+        carts.call(&["RKV.PUT", "user:large", &"v".repeat(5 << 20)])?;
+        await_entry(carts, &mut after, "put user:large;")?;
+    }
     after = latest(redis)?;
     for (line, entry) in [
         ("SET user:1 a", "put user:1 a;"),

@@ -80,6 +80,7 @@ impl CollectionReader {
             },
             has_values: folding.fold.needs_values(),
             probe: None,
+            only: None,
         };
         let (reader, keyspace, key) = (self.clone(), folding.keyspace.clone(), folding.key.clone());
         let callback = Box::new(move |page| match page {

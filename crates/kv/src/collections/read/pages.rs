@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rkv_messages::message::Command;
-use rkv_quorum::object::{Collection, Object};
+use rkv_quorum::object::{Collection, Kind, Object, Version};
 use rkv_quorum::outcome::GetOutcome;
 use rkv_quorum::policy::{GetOptions, GetPolicy};
 use rkv_ring::keyspace::Rule;
@@ -25,13 +25,17 @@ use crate::environment::Done;
 
 use crate::coordinate::KeyLocation;
 use crate::error::KvError;
-use crate::keyspace::{Keyspace, read_watermark};
+use crate::keyspace::{Keyspace, StringMode, read_watermark};
 use crate::range_read::{Pages, RangeRequest, ReplicaPage};
 
 /// Maximum number of elements per reply.
 pub(super) const MAX_PAGE_ELEMENTS: u32 = 4_096;
 /// Number of elements in the first reply when one live element is enough.
 const PROBE_ELEMENTS: u32 = 8;
+/// The size at which an [`ElementSelection::Page`] ends, even if more elements were requested.
+const MAX_PAGE_BYTES: usize = 4 << 20;
+/// Maximum number of times that the siblings of a key are read again because they have changed.
+pub(super) const MAX_REREADS: u8 = 4;
 
 /// The elements to read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,6 +64,8 @@ pub(crate) struct ElementQuery {
     pub(crate) has_values: bool,
     /// The store key of the element to report in [`KeyRead::probed`].
     pub(crate) probe: Option<Bytes>,
+    /// The store key of the only element to read.
+    pub(crate) only: Option<Bytes>,
 }
 
 impl From<ElementSelection> for ElementQuery {
@@ -69,8 +75,23 @@ impl From<ElementSelection> for ElementQuery {
             selection,
             has_values,
             probe: None,
+            only: None,
         }
     }
+}
+
+/// The passes of a read over all elements of a key.
+///
+/// Between two pages, a sibling may be replaced by one that sorts before them, and the pass misses
+/// both. The key is therefore absent only if a second pass finds no newer removal.
+#[derive(Default)]
+struct Passes {
+    /// The number of replies that this pass has merged from each replica.
+    pages: u32,
+    /// The HLC time of the newest removal in this pass, and in the one before.
+    newest_removal: u64,
+    earlier_removal: u64,
+    repeated: u8,
 }
 
 /// A collection read in progress.
@@ -90,6 +111,8 @@ struct CollectionRead {
     parts: BTreeMap<Bytes, Object>,
     /// The size of the live elements.
     bytes: usize,
+    /// `None` if the read covers only some elements.
+    passes: Option<Passes>,
     done: Done<Result<KeyRead, KvError>>,
 }
 
@@ -171,6 +194,7 @@ impl CollectionReader {
             selection,
             has_values,
             probe,
+            only,
         } = query.into();
         let view = self.node.view();
         let policy = match self.records.get_policy(&view, keyspace, key, options) {
@@ -178,11 +202,12 @@ impl CollectionReader {
             Err(error) => return done(Err(error)),
         };
         let location = key_location(keyspace, key);
-        let (from, to) = match selection {
-            ElementSelection::Page { of, from, .. } => {
-                StoreKey::parts_from(&location.key, of as u8, from)
+        let (passes, (from, to)) = match (only, selection) {
+            (Some(element), _) => (None, (element.clone(), after(&element))),
+            (None, ElementSelection::Page { of, from, .. }) => {
+                (None, StoreKey::parts_from(&location.key, of as u8, from))
             }
-            _ => StoreKey::parts_of(&location.key),
+            _ => (Some(Passes::default()), StoreKey::parts_of(&location.key)),
         };
         self.read_next_page(CollectionRead {
             keyspace: keyspace.clone(),
@@ -202,6 +227,7 @@ impl CollectionReader {
             head: None,
             parts: BTreeMap::new(),
             bytes: 0,
+            passes,
             done,
         });
     }
@@ -238,7 +264,16 @@ impl CollectionReader {
                 most: max_bytes,
             }));
         }
+        if is_complete && reading.may_have_missed_siblings(self.node.wall_ms()) {
+            return match reading.rewind() {
+                Ok(()) => self.read_next_page(reading),
+                Err(error) => (reading.done)(Err(error)),
+            };
+        }
         if is_complete || reading.has_enough(self.node.wall_ms()) {
+            if let Some(count) = reading.sibling_count(self.node.wall_ms()) {
+                self.observe_siblings(&reading.keyspace, &reading.location.key, count);
+            }
             let floor = match read_watermark(&self.node.view(), reading.keyspace.id) {
                 Ok(floor) => floor,
                 Err(error) => return (reading.done)(Err(error)),
@@ -255,6 +290,12 @@ impl CollectionReader {
         }
         self.read_next_page(reading);
     }
+}
+
+/// Returns the error of a read that has been repeated [`MAX_REREADS`] times.
+pub(super) fn replaced_repeatedly() -> KvError {
+    let why = "the values of the key were replaced repeatedly during the read".to_owned();
+    KvError::NotListed { why }
 }
 
 impl CollectionRead {
@@ -275,6 +316,7 @@ impl CollectionRead {
             .iter()
             .map(|list| list.next.as_ref().unwrap_or(&self.to));
         let end = ends.min().cloned().unwrap_or_else(|| self.to.clone());
+        let (mut removals, mut newest_removal) = (Vec::new(), 0);
         for (key, entry) in lists.into_iter().flat_map(|list| list.items) {
             // A replica may not know of a flush yet, and its element must not displace a live one.
             let Some(object) = Object::decode(entry).ok().and_then(|it| it.above(floor)) else {
@@ -285,11 +327,28 @@ impl CollectionRead {
                     Some(head) => head.merge(&object),
                     None => self.head = Some(object),
                 }
-            } else if key < end {
+            } else if key >= end {
+                continue;
+            } else if object.version().kind() == Some(Kind::Value)
+                || self.probe.as_ref() == Some(&key)
+            {
                 page.entry(key)
                     .and_modify(|part| part.merge(&object))
                     .or_insert(object);
+            } else {
+                newest_removal = object.version().newest().max(newest_removal);
+                removals.push((key, object));
             }
+        }
+        // A removal matters only if another replica has a value.
+        for (key, removal) in removals {
+            if let Some(part) = page.get_mut(&key) {
+                part.merge(&removal);
+            }
+        }
+        if let Some(passes) = &mut self.passes {
+            passes.pages += 1;
+            passes.newest_removal = passes.newest_removal.max(newest_removal);
         }
         // Always advance, even if a reply is faulty.
         self.from = end.max(after(&self.from));
@@ -309,18 +368,63 @@ impl CollectionRead {
         }
     }
 
+    fn live_elements(&self, wall_ms: u64) -> impl Iterator<Item = &Object> {
+        let head = self.head.as_ref().map(Object::version);
+        let is_live =
+            move |it: &&Object| head.is_some_and(|head| head.holds(it.version(), wall_ms));
+        self.parts.values().filter(is_live)
+    }
+
+    /// Returns whether a complete pass must be repeated; see [`Passes`].
+    fn may_have_missed_siblings(&self, wall_ms: u64) -> bool {
+        let is_unconfirmed = |it: &Passes| it.pages > 1 && it.newest_removal > it.earlier_removal;
+        let head = self.head.as_ref().map(Object::version);
+        self.passes.as_ref().is_some_and(is_unconfirmed)
+            && head.is_some_and(Version::is_text)
+            && self.live_elements(wall_ms).next().is_none()
+    }
+
+    /// Starts another pass. Fails after too many.
+    fn rewind(&mut self) -> Result<(), KvError> {
+        let passes = self.passes.get_or_insert_default();
+        if passes.repeated == MAX_REREADS {
+            return Err(replaced_repeatedly());
+        }
+        *passes = Passes {
+            earlier_removal: passes.newest_removal,
+            repeated: passes.repeated + 1,
+            ..Passes::default()
+        };
+        (self.from, self.bytes) = (StoreKey::parts_of(&self.location.key).0, 0);
+        self.parts.clear();
+        Ok(())
+    }
+
+    /// Returns the number of the key's siblings, if this finished read has seen them all.
+    fn sibling_count(&self, wall_ms: u64) -> Option<usize> {
+        let has_all = self.keyspace.strings == StringMode::Siblings
+            && self.passes.is_some()
+            && self.selection != ElementSelection::Any
+            && !self.is_partial;
+        has_all.then(|| match &self.head {
+            Some(head) if head.version().is_text() => self.live_elements(wall_ms).count(),
+            _ => 0,
+        })
+    }
+
     fn has_enough(&self, wall_ms: u64) -> bool {
         let Some(head) = &self.head else {
             return true;
         };
-        let lives = |part: &&Object| head.version().holds(part.version(), wall_ms);
         match self.selection {
             _ if head.version().collection_at(wall_ms).is_none() => true,
             ElementSelection::All | ElementSelection::Names => false,
             ElementSelection::Any if head.version().has_value_beneath() => true,
-            ElementSelection::Any => self.parts.values().any(|part| lives(&part)),
+            ElementSelection::Any => self.live_elements(wall_ms).next().is_some(),
+            // A reply may end at any key, but a cursor is the hash of an element.
+            ElementSelection::Page { .. } if StoreKey::split_part(&self.from).is_none() => false,
             ElementSelection::Page { most, .. } => {
-                self.parts.values().filter(lives).count() >= most as usize
+                self.bytes >= MAX_PAGE_BYTES || self.live_elements(wall_ms).count() >= most as usize
             }
         }
     }
@@ -434,6 +538,7 @@ mod tests {
             head: None,
             parts: BTreeMap::new(),
             bytes: 0,
+            passes: None,
             done: Box::new(drop),
         };
         reading.take(vec![page(1, 9, "flushed"), page(6, 7, "live")], 5, 0);
