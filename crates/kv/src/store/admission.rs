@@ -93,9 +93,14 @@ impl RecordStore {
 
     /// Counts and fails a request that was not started.
     pub(crate) fn reject<T>(&self, op: Op, error: KvError, done: Done<Result<T, KvError>>) {
-        let counters = self.coordinator.counters();
-        counters.completed(op, RequestResult::of_error(&error));
+        self.count_rejection(op, &error);
         done(Err(error));
+    }
+
+    /// Counts a request that was not started.
+    pub(crate) fn count_rejection(&self, op: Op, error: &KvError) {
+        let counters = self.coordinator.counters();
+        counters.completed(op, RequestResult::of_error(error));
     }
 
     /// Counts the first `n` positions of `key` that can be served, or all if `n` is `None`.

@@ -19,6 +19,7 @@ use crate::coordinate::KeyLocation;
 use crate::environment::Done;
 use crate::error::KvError;
 use crate::keyspace::Keyspace;
+use crate::metrics::Op;
 
 /// Maximum number of elements of a change that take the local fast path.
 const MAX_INLINE_ELEMENTS: usize = 1_024;
@@ -84,16 +85,22 @@ impl CollectionWriter {
             Ok(_) => writer.put_first_record(puts, done),
             Err(rejection) => {
                 let why = rejection.message();
-                done(puts.failed(&KvError::NoCollections { why }));
+                writer.reject(puts, &KvError::NoCollections { why }, done);
             }
         });
         self.ring_requests
             .submit(AdminRequest::Keyspace(change), then);
     }
 
+    /// Counts and fails puts that were not started.
+    fn reject(&self, puts: ElementPuts, error: &KvError, done: Done<ChangeOutcome>) {
+        self.records.count_rejection(Op::Put, error);
+        done(puts.failed(error));
+    }
+
     fn put_first_record(self: &Arc<Self>, mut puts: ElementPuts, done: Done<ChangeOutcome>) {
         if let Err(error) = self.clock.check_drift() {
-            return done(puts.failed(&error));
+            return self.reject(puts, &error, done);
         }
         let Some(write_op) = puts.plan.first.take() else {
             return self.put_elements(puts, ChangeOutcome::default(), done);
