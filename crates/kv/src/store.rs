@@ -33,6 +33,8 @@ pub(crate) use crate::coordinate::ReadMode;
 pub(crate) use admission::Reachable;
 pub use fast_path::{Located, PendingFlush};
 pub use inspect::ReplicaView;
+#[doc(hidden)]
+pub use inspect::{ElementRange, OwnerVersions};
 
 /// A write to a key.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -48,6 +48,7 @@ use crate::acl::isolation;
 use crate::quorum::collections::state::WRONG_TYPE;
 use crate::quorum::multi_key::Each;
 use crate::quorum::operation::KeyOp;
+use crate::quorum::write_check::Written;
 use crate::replication::wait::Wait;
 use crate::replies::failed;
 use crate::replies::inbox::Access;
@@ -121,9 +122,9 @@ pub(crate) enum Work {
     Key(Bytes, KeyOp),
     /// An operation on one key in a keyspace other than the connection's.
     KeyIn(Arc<Scope>, Bytes, KeyOp),
-    /// An operation on the key that the connection wrote last, and the reply to send if it has
-    /// written none.
-    LastWritten(KeyOp, Reply),
+    /// An operation on the key that the connection wrote last, which depends on those writes, and
+    /// the reply to send if it has written none.
+    LastWritten(Box<dyn FnOnce(Written) -> KeyOp>, Reply),
     /// The same operation on each of one or more keys.
     Each(Each, Args),
     /// A keyspace-wide operation, which runs while the connection has nothing else in flight.

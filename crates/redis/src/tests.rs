@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use bytes::BytesMut;
 use rkv_kv::{NodeCore, NodeLimits, test_node};
 use rkv_resp::{Reply, ReplyLimits, ReplyParser};
+use rkv_ring::Ring;
 use rkv_ring::keyspace::{self, KeyspaceChange};
 use rkv_storage::{BackendKind, Durability, Faults, Store};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -33,12 +34,19 @@ mod sentinel;
 mod settings;
 mod siblings;
 mod slow;
+mod three_nodes;
 mod tls;
 mod transactions;
 mod users;
+mod wait;
 
 /// Starts a cluster of one node, n1, with 8 partitions.
 pub(crate) fn node_core(store: Arc<dyn Store>, bounds: NodeLimits) -> Arc<NodeCore> {
+    test_node::start_as("n1".into(), ring(), store, bounds)
+}
+
+/// Returns the ring of that cluster.
+fn ring() -> Ring {
     let mut ring = test_node::single_node_ring("n1", 8);
     // Set up the keyspaces now, because no claimant runs that could change the ring later.
     let (settings, name) = (
@@ -63,7 +71,7 @@ pub(crate) fn node_core(store: Arc<dyn Store>, bounds: NodeLimits) -> Arc<NodeCo
     for change in changes {
         ring.keyspaces = ring.keyspaces.after(&change, 3).unwrap();
     }
-    test_node::start_as("n1".into(), ring, store, bounds)
+    ring
 }
 
 /// A running server and its resources.
@@ -96,6 +104,16 @@ async fn start_on(
         Faults::default(),
     )
     .unwrap();
+    listen(pipelines, node_core(store, bounds), config, dir).await
+}
+
+/// Starts a server on `node_core`, and keeps `dir` for as long as it runs.
+async fn listen(
+    pipelines: Vec<Handle>,
+    node_core: Arc<NodeCore>,
+    config: RedisConfig,
+    dir: tempfile::TempDir,
+) -> Running {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
     let (stop, stopped) = watch::channel(false);
@@ -103,7 +121,6 @@ async fn start_on(
         calls: Handle::current(),
         pipelines,
     };
-    let node_core = node_core(store, bounds);
     let served = tokio::spawn(serve(listener, node_core, config, threads, stopped));
     Running {
         addr,

@@ -1,4 +1,8 @@
 //! Reports the contents of each replica of a key, without read repair.
+//!
+//! - `versions`: reports only the versions, also of elements.
+
+mod versions;
 
 use std::sync::Arc;
 
@@ -6,14 +10,16 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rkv_messages::message::{Answer, Command, ReplicaState};
 use rkv_quorum::object::Version;
-use rkv_ring::{NodeName, Partition};
+use rkv_ring::{NodeName, Partition, Slot};
 
 use super::RecordStore;
-use crate::coordinate::{KeyLocation, Reply, VnodeCommand};
+use crate::coordinate::{Reply, VnodeCommand};
 use crate::environment::Done;
 use crate::error::KvError;
 use crate::keyspace::Keyspace;
 use crate::replica::KV;
+
+pub use versions::{ElementRange, OwnerVersions};
 
 /// The current contents of one replica of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,20 +39,32 @@ pub struct ReplicaView {
 }
 
 /// Decides whether the replies so far make those of slow and distant owners unnecessary.
-type AreEnough = Box<dyn Fn(&[ReplicaView]) -> bool + Send>;
+type AreEnough<T> = Box<dyn Fn(&[&T]) -> bool + Send>;
 
-/// An inspection in progress.
-struct Inspection {
-    location: KeyLocation,
+/// An inspection in progress, which reports a `T` for each owner.
+struct Inspection<T> {
+    keyspace: u32,
+    slot: Slot,
+    command: Command,
     until_ms: u64,
-    are_enough: AreEnough,
-    done: Done<Result<Vec<ReplicaView>, KvError>>,
+    parse: fn(Owner, Option<Reply>) -> T,
+    are_enough: AreEnough<T>,
+    done: Done<Result<Vec<T>, KvError>>,
+}
+
+/// An owner that was queried, and the context for interpreting its reply.
+struct Owner {
+    node: NodeName,
+    partition: Partition,
+    replica: u8,
+    wall_ms: u64,
+    flush_watermark: u64,
 }
 
 /// The replies of one round.
-struct Round {
-    inspection: Inspection,
-    views: Vec<Option<ReplicaView>>,
+struct Round<T> {
+    inspection: Inspection<T>,
+    views: Vec<Option<T>>,
     /// Whether the owner at each position is slow or distant.
     is_lagging: Vec<bool>,
     /// Set if a replica uses a different ring than this round did.
@@ -63,55 +81,54 @@ impl RecordStore {
         timeout_ms: u64,
         done: Done<Result<Vec<ReplicaView>, KvError>>,
     ) {
-        self.inspect_until(keyspace, key, timeout_ms, |_| false, done);
-    }
-
-    /// Like [`RecordStore::inspect`], but omits a minority of slow or distant owners if the other
-    /// replies satisfy `are_enough`.
-    #[doc(hidden)]
-    pub fn inspect_until(
-        self: &Arc<Self>,
-        keyspace: &Keyspace,
-        key: &[u8],
-        timeout_ms: u64,
-        are_enough: impl Fn(&[ReplicaView]) -> bool + Send + 'static,
-        done: Done<Result<Vec<ReplicaView>, KvError>>,
-    ) {
         if let Err(error) = self.may_read(&self.node.view(), keyspace, key) {
             return done(Err(error));
         }
         let (slot, key) = keyspace.locate(key);
         self.start_round(Inspection {
-            location: KeyLocation { slot, key },
+            keyspace: keyspace.id,
+            slot,
+            command: Command::Inspect { key },
             until_ms: self.node.now_ms().saturating_add(timeout_ms),
-            are_enough: Box::new(are_enough),
+            parse: replica_view,
+            are_enough: Box::new(|_| false),
             done,
         });
     }
 
-    fn start_round(self: &Arc<Self>, inspection: Inspection) {
+    fn start_round<T: Send + 'static>(self: &Arc<Self>, inspection: Inspection<T>) {
         let (view, wall_ms) = (self.node.view(), self.node.wall_ms());
-        let KeyLocation { slot, key } = inspection.location.clone();
+        let (slot, command, parse) = (
+            inspection.slot,
+            inspection.command.clone(),
+            inspection.parse,
+        );
+        let flush_watermark = view.floors().of(inspection.keyspace);
         let timeout_ms = inspection.until_ms.saturating_sub(self.node.now_ms());
         let preflist = view.preflist(view.ring().partition_of(slot));
         let (order, now_ms) = (self.coordinator.order().load(), self.node.now_ms());
         let places = preflist.places.iter();
         let round = Arc::new(Mutex::new(Some(Round {
             inspection,
-            views: vec![None; preflist.places.len()],
+            views: preflist.places.iter().map(|_| None).collect(),
             is_lagging: places
                 .map(|it| order.is_lagging(&it.node, now_ms))
                 .collect(),
             is_outdated: false,
         })));
         for (at, position) in preflist.places.iter().enumerate() {
-            let (node, partition, replica) =
-                (position.node.clone(), preflist.partition, position.replica);
+            let owner = Owner {
+                node: position.node.clone(),
+                partition: preflist.partition,
+                replica: position.replica,
+                wall_ms,
+                flush_watermark,
+            };
             let (round, records) = (round.clone(), Arc::downgrade(self));
             let on_reply = move |reply: Option<Reply>| {
                 let outcome = reply.as_ref().map(|reply| &reply.answer);
                 let is_outdated = matches!(outcome, Some(Answer::NotOwner(_) | Answer::Behind(_)));
-                let view = replica_view(node, partition, replica, wall_ms, reply);
+                let view = parse(owner, reply);
                 let completed = round.lock().take_if(|it| it.add(at, view, is_outdated));
                 if let Some(round) = completed {
                     round.end(records.upgrade());
@@ -125,7 +142,7 @@ impl RecordStore {
                 service: KV,
                 slot,
                 ring: preflist.ring,
-                command: Command::Inspect { key: key.clone() },
+                command: command.clone(),
                 body: Bytes::new(),
                 timeout_ms,
             };
@@ -139,16 +156,16 @@ impl RecordStore {
     }
 }
 
-impl Round {
+impl<T: Send + 'static> Round<T> {
     /// Records a reply. Returns whether it completes the round.
-    fn add(&mut self, at: usize, view: ReplicaView, is_outdated: bool) -> bool {
+    fn add(&mut self, at: usize, view: T, is_outdated: bool) -> bool {
         self.views[at] = Some(view);
         self.is_outdated |= is_outdated;
         let mut positions = self.views.iter().zip(&self.is_lagging);
         if positions.any(|(view, is_lagging)| view.is_none() && !is_lagging) {
             return false;
         }
-        let replies = Vec::from_iter(self.views.iter().flatten().cloned());
+        let replies = Vec::from_iter(self.views.iter().flatten());
         replies.len() == self.views.len()
             || replies.len() > self.views.len() / 2 && (self.inspection.are_enough)(&replies)
     }
@@ -176,17 +193,12 @@ impl Round {
     }
 }
 
-fn replica_view(
-    node: NodeName,
-    partition: Partition,
-    replica: u8,
-    wall_ms: u64,
-    reply: Option<Reply>,
-) -> ReplicaView {
+fn replica_view(owner: Owner, reply: Option<Reply>) -> ReplicaView {
+    let wall_ms = owner.wall_ms;
     let mut view = ReplicaView {
-        node,
-        partition,
-        replica,
+        node: owner.node,
+        partition: owner.partition,
+        replica: owner.replica,
         state: "unreachable",
         version: String::new(),
         digest: String::new(),

@@ -1,36 +1,26 @@
 //! WAIT and WAITAOF: count the nodes that store a connection's last write.
 //!
-//! On a quorum keyspace, the owners of the key are polled until enough of them have the newest
-//! version or the timeout expires. One owner is not counted, just as Redis does not count the
-//! master. Fallbacks are not counted, because their hints have yet to reach an owner.
+//! On a quorum keyspace, [`WriteCheck`] polls the owners of the last key written. One owner is not
+//! counted, just as Redis does not count the master. Fallbacks are not counted, because their hints
+//! have yet to reach an owner.
 //!
 //! For a Raft keyspace, standalone mode uses [`Wait`], and cluster mode reports a majority.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use rkv_kv::{KvError, ReplicaView};
 use rkv_resp::arguments::node;
 use rkv_resp::{Arguments, CommandError, Reply};
 use rkv_ring::Status;
 use rkv_server::task;
-use tokio::sync::oneshot;
-use tokio::time::Instant;
 
 use super::{CommandResult, Work};
 use crate::quorum::operation::KeyOp;
+use crate::quorum::write_check::{WriteCheck, Written};
 use crate::replication::wait::{MAX_TIMEOUT, Wait};
 use crate::replies::failed;
 use crate::replies::inbox::{Access, ReplyHandle};
 use crate::server::scope::Scope;
-
-/// The interval between polls of the owners.
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// An owner that does not reply within this time counts as lacking the write for that poll. The
-/// time doubles whenever a poll reaches it, so that a distant owner is counted eventually.
-const POLL_TIMEOUT: Duration = Duration::from_millis(200);
 
 pub(super) fn wait(scope: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     let (nodes, timeout_ms) = node::wait(&args.take(1)?, &args.take(2)?)?;
@@ -46,9 +36,7 @@ pub(super) fn wait(scope: &Scope, args: &mut Arguments) -> CommandResult<Work> {
             Reply::count(majority_size(scope) - 1)
         }));
     }
-    let op = KeyOp::run(Access::Read, move |scope, key, handle| {
-        begin(scope.clone(), key, nodes, timeout_ms, handle);
-    });
+    let op = Box::new(move |written| wait_for_owners(written, nodes, timeout_ms));
     Ok(Work::LastWritten(op, without_a_write(scope)))
 }
 
@@ -113,68 +101,27 @@ fn majority_size(scope: &Scope) -> usize {
     replicas.min(members.count()) / 2 + 1
 }
 
-/// Waits until `nodes` + 1 owners have the newest version of `key`. A `timeout_ms` of 0 selects the
-/// keyspace's request timeout.
-fn begin(scope: Arc<Scope>, key: Bytes, nodes: i64, timeout_ms: u64, handle: ReplyHandle) {
-    let timeout_ms = match timeout_ms {
-        0 => scope.keyspace.defaults.timeout_ms,
-        given => given,
-    };
-    let deadline = Instant::now() + Duration::from_millis(timeout_ms).min(MAX_TIMEOUT);
-    task::spawn(async move {
-        let mut poll_timeout = POLL_TIMEOUT;
-        loop {
-            let poll_deadline = deadline.min(Instant::now() + poll_timeout);
-            let up_to_date = match read_replicas(&scope, &key, nodes, poll_deadline).await {
-                Ok(views) => others_holding_the_newest(&views),
-                Err(error) => return handle.reply(failed(&error)),
-            };
-            if up_to_date >= nodes || Instant::now() + POLL_INTERVAL >= deadline {
-                return handle.reply(Reply::Integer(up_to_date));
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-            if Instant::now() >= poll_deadline {
-                poll_timeout *= 2;
-            }
-        }
-    });
-}
-
-async fn read_replicas(
-    scope: &Scope,
-    key: &[u8],
-    nodes: i64,
-    deadline: Instant,
-) -> Result<Vec<ReplicaView>, KvError> {
-    let (sender, receiver) = oneshot::channel();
-    let done = Box::new(move |views| {
-        // The receiver is dropped when the node shuts down.
-        let _ = sender.send(views);
-    });
-    let left = deadline.duration_since(Instant::now());
-    let timeout_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX).max(1);
-    let keyspace = &scope.keyspace;
-    // If a minority can acknowledge a write, a majority may agree on an older version.
-    let minority = scope.node_core.view().ring().replicas / 2;
-    let may_omit = keyspace.defaults.w.is_none_or(|w| w > minority);
-    let are_enough =
-        move |views: &[ReplicaView]| may_omit && others_holding_the_newest(views) >= nodes;
-    scope
-        .node_core
-        .records()
-        .inspect_until(keyspace, key, timeout_ms, are_enough, done);
-    receiver.await.unwrap_or(Ok(Vec::new()))
-}
-
-/// Returns the number of nodes that have the newest version, minus one.
-fn others_holding_the_newest(views: &[ReplicaView]) -> i64 {
-    let newest = views.iter().map(|view| view.version.as_str()).max();
-    let holders: BTreeSet<&str> = views
-        .iter()
-        .filter(|view| !view.version.is_empty() && Some(view.version.as_str()) == newest)
-        .map(|view| view.node.as_str())
-        .collect();
-    i64::try_from(holders.len().saturating_sub(1)).unwrap_or(i64::MAX)
+/// Waits until `others` + 1 owners have the writes. A `timeout_ms` of 0 selects the keyspace's
+/// request timeout.
+fn wait_for_owners(written: Written, others: i64, timeout_ms: u64) -> KeyOp {
+    KeyOp::run(Access::Read, move |scope, key, handle| {
+        let timeout_ms = match timeout_ms {
+            0 => scope.keyspace.defaults.timeout_ms,
+            given => given,
+        };
+        let timeout = Duration::from_millis(timeout_ms).min(MAX_TIMEOUT);
+        let nodes = match usize::try_from(others) {
+            Ok(others @ 1..) => others.saturating_add(1),
+            _ => 0,
+        };
+        let check = WriteCheck::new(scope.clone(), key, written, nodes, timeout);
+        task::spawn(async move {
+            handle.reply(match check.run().await {
+                Ok(nodes) => Reply::count(nodes.saturating_sub(1)),
+                Err(error) => failed(&error),
+            });
+        });
+    })
 }
 
 /// Returns the reply for a connection that has written nothing. Every live owner counts as up to
@@ -183,33 +130,4 @@ fn without_a_write(scope: &Scope) -> Reply {
     let view = scope.node_core.view();
     let max_others = usize::from(view.ring().replicas).saturating_sub(1);
     Reply::count(view.peers_up().count().min(max_others))
-}
-
-#[cfg(test)]
-mod tests {
-    use rkv_ring::Partition;
-
-    use super::*;
-
-    #[test]
-    fn replicas_on_one_node_count_once() {
-        let view = |node: &str, version: &str| ReplicaView {
-            node: node.into(),
-            partition: Partition(0),
-            replica: 0,
-            state: "value",
-            version: version.to_owned(),
-            digest: String::new(),
-        };
-        let alone = [view("a", "2"), view("a", "2"), view("a", "2")];
-        assert_eq!(others_holding_the_newest(&alone), 0);
-        let behind = [view("a", "2"), view("b", "1"), view("c", "")];
-        assert_eq!(others_holding_the_newest(&behind), 0);
-        let all = [view("a", "2"), view("b", "2"), view("c", "2")];
-        assert_eq!(others_holding_the_newest(&all), 2);
-        assert_eq!(
-            others_holding_the_newest(&[view("a", ""), view("b", "")]),
-            0
-        );
-    }
 }

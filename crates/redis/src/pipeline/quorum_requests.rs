@@ -16,6 +16,7 @@ use super::{Exclusive, Parked, Pipeline};
 use crate::quorum::collections::batch::WriteBatch;
 use crate::quorum::multi_key::{Each, MultiKeyRequest};
 use crate::quorum::operation::{KeyOp, Operation};
+use crate::quorum::write_check::Written;
 use crate::replies::inbox::{Access, ReplyHandle, Ticket};
 use crate::replies::output::Output;
 use crate::replies::queue::ReplyOptions;
@@ -27,13 +28,13 @@ impl Pipeline {
     pub(crate) fn submit_on_last_written(
         &mut self,
         reply_options: ReplyOptions,
-        op: KeyOp,
+        op: impl FnOnce(Written) -> KeyOp,
         otherwise: Reply,
     ) {
-        let Some((scope, key)) = self.last_written.get() else {
+        let Some((scope, key, written)) = self.last_written.for_wait() else {
             return self.answered(reply_options, otherwise);
         };
-        self.submit_in(scope, reply_options, key, op);
+        self.submit_in(scope, reply_options, key, op(written));
     }
 
     /// Submits a single-key request in a keyspace other than the connection's.
@@ -66,7 +67,7 @@ impl Pipeline {
             {
                 let awaits_flush = flush.is_some();
                 self.require_flush(flush);
-                self.last_written.set(&self.scope, &key);
+                self.last_written.replace(&self.scope, &key);
                 return self.reply_queue.ready(
                     ReplyOptions {
                         awaits_flush,
@@ -128,7 +129,7 @@ impl Pipeline {
                 }
                 awaits_flush = flush.is_some();
                 self.require_flush(flush);
-                self.last_written.set(&self.scope, key);
+                self.last_written.replace(&self.scope, key);
                 Reply::OK
             }
             _ => return false,
@@ -202,7 +203,7 @@ impl Pipeline {
             access: operation.access(),
         };
         if ticket.access == Access::Write {
-            self.last_written.set(&self.scope, &operation.key);
+            self.last_written.add(&self.scope, &operation);
         }
         self.next += 1;
         self.in_flight += 1;

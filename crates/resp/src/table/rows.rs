@@ -178,7 +178,7 @@ macro_rules! command_table { ($column:ident) => { $crate::select_command_column!
     "wait" 3 [noscript] [slow connection] quorum(wait::wait)
         docs("3.0.0", "numreplicas timeout", "Waits until numreplicas additional nodes have this connection's last write; returns how many do.")
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])
-        .differs("Checks only the last key written, on its owners and not on fallbacks; Redis covers all earlier writes. A timeout of 0 means the request timeout.")
+        .differs("Checks [only the last key written](../CONSISTENCY.md#wait), on its owners and not on fallbacks; Redis covers all earlier writes. A timeout of 0 means the request timeout.")
         .differs_on_raft("In standalone mode, [counts the replicas](SENTINEL.md#replicas). Otherwise replies immediately with the number of other members in a majority, which already has every acknowledged write.");
     "waitaof" 4 [noscript] [slow connection] quorum(wait::wait_aof)
         docs("7.2.0", "numlocal numreplicas timeout", "Returns how many nodes have this connection's writes on disk.")

@@ -172,7 +172,8 @@ impl CollectionReader {
 
     /// Returns whether the ring allows multi-record values in this keyspace, which implies that all
     /// members support them.
-    pub(crate) fn allows_collections(&self, keyspace: &Keyspace) -> bool {
+    #[doc(hidden)]
+    pub fn allows_collections(&self, keyspace: &Keyspace) -> bool {
         let view = self.node.view();
         let definition = view.ring().keyspaces.named(&keyspace.name);
         definition.is_some_and(|(_, definition)| {

@@ -94,7 +94,7 @@ fn no_read_waits_for_an_owner_whose_probes_take_longer() {
     }
     let inspect: Read = |core, space, done| {
         core.records()
-            .inspect_until(space, KEY, 200, |_| true, discarding(done));
+            .inspect_versions(space, KEY, None, 200, |_| true, discarding(done));
     };
     assert!(complete_within(&mut cluster, 1, inspect, 0));
 }

@@ -42,14 +42,23 @@ pub(crate) fn type_of(name: &str) -> Collection {
     }
 }
 
+/// Returns the element names in the arguments of a command that reads only the elements it names.
+pub(crate) fn element_names<'a>(name: &str, args: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> {
+    let (first, step) = match name {
+        "hset" | "hmset" => (2, 2),
+        "zadd" => (3, 2),
+        _ => (2, 1),
+    };
+    args.iter().skip(first).step_by(step)
+}
+
 /// Returns the elements that a command reads. `args` starts with the command name.
 pub(crate) fn read_set(name: &str, args: &[Bytes]) -> ReadSet {
-    let every = |from: usize, step| args.iter().skip(from).step_by(step).cloned().collect();
     match name {
         "hget" | "hexists" | "hstrlen" | "sismember" | "zscore" | "hmget" | "smismember"
-        | "zmscore" | "hdel" | "srem" | "zrem" | "sadd" => ReadSet::Named(every(2, 1)),
-        "hset" | "hmset" => ReadSet::Named(every(2, 2)),
-        "zadd" => ReadSet::Named(every(3, 2)),
+        | "zmscore" | "hdel" | "srem" | "zrem" | "sadd" | "hset" | "hmset" | "zadd" => {
+            ReadSet::Named(element_names(name, args).cloned().collect())
+        }
         "zrank" | "zrevrank" => ReadSet::Streamed(vec![args[2].clone()]),
         "hkeys" | "smembers" => ReadSet::Names,
         "hgetall" | "hvals" => ReadSet::All,

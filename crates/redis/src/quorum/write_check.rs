@@ -1,0 +1,223 @@
+//! Finds the owners that store a connection's writes to one key, for WAIT.
+//!
+//! A *sweep* compares the key's record and the written elements on all owners, a bounded number of
+//! ranges at a time. The first sweep only counts. Later ones poll a range for a while if too few
+//! owners have it. They keep requiring the versions that they first saw there, so that the writes of
+//! other clients cannot keep a lagging owner from being counted.
+//!
+//! - `written`: the elements to compare.
+//! - `required`: the comparison.
+
+mod required;
+mod written;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::try_join_all;
+use rkv_kv::KvError;
+use rkv_kv::store::{ElementRange, OwnerVersions};
+use rkv_ring::NodeName;
+use tokio::time::Instant;
+
+use self::required::Required;
+pub(crate) use self::written::Written;
+use super::request;
+use crate::server::scope::Scope;
+
+/// The interval between polls of the owners.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// An owner that does not reply within this time counts as lacking the write for that poll. The
+/// time doubles whenever a sweep reaches it, so that a distant owner is counted eventually.
+const POLL_TIMEOUT: Duration = Duration::from_millis(200);
+/// Maximum number of ranges that are compared concurrently.
+const MAX_CONCURRENT_RANGES: usize = 128;
+/// The number of elements that are compared at a time if their names are unknown.
+const PAGE_ELEMENTS: u32 = 1_024;
+
+/// A part of the key to compare.
+#[derive(Clone)]
+struct Target {
+    /// `None` for the record alone.
+    range: Option<ElementRange>,
+    /// The HLC time before which the connection has written nothing in the range.
+    since: u64,
+}
+
+/// The result of comparing the start of a [`Target`].
+struct Comparison {
+    holders: BTreeSet<NodeName>,
+    is_empty: bool,
+    rest: Option<Target>,
+}
+
+/// The state of a sweep.
+struct Sweep {
+    /// The nodes that have everything compared so far. `None` at the start.
+    holders: Option<BTreeSet<NodeName>>,
+    poll_timeout: Duration,
+    /// The time until which a range is polled again if too few owners have it.
+    polls_until: Instant,
+}
+
+/// One WAIT in progress.
+pub(crate) struct WriteCheck {
+    scope: Arc<Scope>,
+    key: Bytes,
+    written: Written,
+    /// The number of nodes to wait for.
+    nodes: usize,
+    deadline: Instant,
+}
+
+impl WriteCheck {
+    pub(crate) fn new(
+        scope: Arc<Scope>,
+        key: Bytes,
+        written: Written,
+        nodes: usize,
+        timeout: Duration,
+    ) -> WriteCheck {
+        WriteCheck {
+            scope,
+            key,
+            written,
+            nodes,
+            deadline: Instant::now() + timeout,
+        }
+    }
+
+    /// Returns the number of nodes that have the writes, once there are enough or time is up.
+    pub(crate) async fn run(self) -> Result<usize, KvError> {
+        let (mut count, mut poll_timeout, mut polls_for) = (0, POLL_TIMEOUT, Duration::ZERO);
+        loop {
+            let began = Instant::now();
+            let sweep = Sweep {
+                holders: None,
+                poll_timeout,
+                polls_until: began + polls_for,
+            };
+            // The deadline can cut the last sweep short.
+            count = self.sweep(sweep).await?.max(count);
+            if count >= self.nodes || Instant::now() + POLL_INTERVAL >= self.deadline {
+                return Ok(count);
+            }
+            if began.elapsed() >= poll_timeout {
+                poll_timeout *= 2;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+            // The rest of the sweep needs time too.
+            polls_for = poll_timeout.min(self.deadline.duration_since(Instant::now()) / 2);
+        }
+    }
+
+    /// Returns the number of nodes that were found to have all writes.
+    async fn sweep(&self, mut sweep: Sweep) -> Result<usize, KvError> {
+        let (mut targets, mut is_empty) = (self.targets(), true);
+        loop {
+            let batch = targets.split_off(targets.len().saturating_sub(MAX_CONCURRENT_RANGES));
+            let comparisons = batch.into_iter().map(|it| self.compare(it, &sweep));
+            for comparison in try_join_all(comparisons).await? {
+                sweep.holders = Some(common(comparison.holders, sweep.holders.as_ref()));
+                is_empty &= comparison.is_empty;
+                targets.extend(comparison.rest);
+            }
+            let count = sweep.holders.as_ref().map_or(0, BTreeSet::len);
+            if targets.is_empty() {
+                // A write that no owner has may be on fallbacks.
+                return Ok(if is_empty { 0 } else { count });
+            } else if count == 0 || Instant::now() >= self.deadline {
+                return Ok(0);
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Returns the targets that cover the writes. Each includes the record.
+    fn targets(&self) -> Vec<Target> {
+        let (keyspace, key) = (&self.scope.keyspace, &self.key);
+        let mut targets = Vec::new();
+        if (self.scope.node_core.collection_reader()).allows_collections(keyspace) {
+            let names = BTreeSet::from_iter(self.written.named());
+            targets.extend(names.into_iter().map(|(of, name)| Target {
+                range: Some(ElementRange::named(keyspace, key, of, name)),
+                since: 0,
+            }));
+            targets.extend(self.written.unnamed().iter().map(|&(of, since)| Target {
+                range: Some(ElementRange::all(keyspace, key, of, PAGE_ELEMENTS)),
+                since,
+            }));
+        }
+        if targets.is_empty() {
+            let (range, since) = (None, 0);
+            targets.push(Target { range, since });
+        }
+        targets
+    }
+
+    /// Compares as much of `target` as fits in one reply.
+    async fn compare(&self, target: Target, sweep: &Sweep) -> Result<Comparison, KvError> {
+        let (mut required, mut sources) = (Required::default(), BTreeSet::new());
+        let mut polled = target.clone();
+        loop {
+            let replies = self.poll(&polled, sweep).await?;
+            let replies = Vec::from_iter(&replies);
+            // An owner that has not replied before may be the only one that has the write.
+            if replies.iter().any(|it| !sources.contains(&it.node)) {
+                sources = replies.iter().map(|it| it.node.clone()).collect();
+                required = Required::of(&replies, target.since);
+            }
+            let holders = required.holders(&replies, self.scope.node_core.wall_ms());
+            let holders = common(holders, sweep.holders.as_ref());
+            let is_done = holders.len() >= self.nodes && !required.is_empty();
+            if is_done || Instant::now() + POLL_INTERVAL >= sweep.polls_until {
+                let rest = target.range.zip(required.next.clone());
+                return Ok(Comparison {
+                    holders,
+                    is_empty: required.is_empty(),
+                    rest: rest.map(|(range, from)| Target {
+                        range: Some(ElementRange { from, ..range }),
+                        since: target.since,
+                    }),
+                });
+            }
+            if let Some(range) = &mut polled.range {
+                // The required elements must still fit if others have been added among them.
+                range.limit = 2 * PAGE_ELEMENTS;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn poll(&self, target: &Target, sweep: &Sweep) -> Result<Vec<OwnerVersions>, KvError> {
+        let (node_core, keyspace) = (&self.scope.node_core, &self.scope.keyspace);
+        let left = self.deadline.duration_since(Instant::now());
+        let timeout_ms = u64::try_from(left.min(sweep.poll_timeout).as_millis());
+        let timeout_ms = timeout_ms.unwrap_or(u64::MAX).max(1);
+        // If a minority can acknowledge a write, a majority may agree on an older version.
+        let minority = node_core.view().ring().replicas / 2;
+        let may_omit = keyspace.defaults.w.is_none_or(|w| w > minority);
+        let (nodes, since, wall_ms) = (self.nodes, target.since, node_core.wall_ms());
+        let earlier = sweep.holders.clone();
+        let are_enough = move |replies: &[&OwnerVersions]| {
+            let holders = Required::of(replies, since).holders(replies, wall_ms);
+            may_omit && common(holders, earlier.as_ref()).len() >= nodes
+        };
+        let (records, range) = (node_core.records(), target.range.clone());
+        request(|done| {
+            records.inspect_versions(keyspace, &self.key, range, timeout_ms, are_enough, done);
+        })
+        .await
+    }
+}
+
+/// Returns the `holders` that are also among the `earlier` ones, if there are any results yet.
+fn common(
+    mut holders: BTreeSet<NodeName>,
+    earlier: Option<&BTreeSet<NodeName>>,
+) -> BTreeSet<NodeName> {
+    holders.retain(|node| earlier.is_none_or(|earlier| earlier.contains(node)));
+    holders
+}
