@@ -129,6 +129,8 @@ pub(crate) enum Work {
     Each(Each, Args),
     /// A keyspace-wide operation, which runs while the connection has nothing else in flight.
     Exclusive(KeyOp),
+    /// An operation without a key, which starts once the connection's earlier writes have completed.
+    AfterWrites(KeyOp),
     /// WAIT or WAITAOF on Raft keyspaces, which runs like [`Work::Exclusive`].
     Wait(Wait),
 }

@@ -2,7 +2,8 @@
 //!
 //! Operations start as requests are parsed, and run concurrently up to [`MAX_IN_FLIGHT`] and the
 //! memory limit for replies. Operations on the same key wait for each other ([`key_order`]).
-//! Replies are sent in request order ([`crate::replies::queue`]).
+//! PUBLISH waits for the earlier writes, and a switch between a quorum and a Raft keyspace for all
+//! earlier requests. Replies are sent in request order ([`crate::replies::queue`]).
 //!
 //! ```text
 //! request -> KeyOrder -> store -> Inbox -> ReplyQueue -> Output -> socket
@@ -70,6 +71,10 @@ pub(crate) struct Pipeline {
     pub(crate) buffers: BufferShare,
     key_order: KeyOrder<Parked>,
     in_flight: usize,
+    /// The number of those operations that write a quorum keyspace.
+    writes_in_flight: usize,
+    /// Set while the operations in flight are for another kind of keyspace than the next request.
+    is_draining: bool,
     next: u64,
     multi_key: Option<MultiKeyRequest>,
     /// Statistics record of the request being dispatched.
@@ -105,12 +110,17 @@ pub(crate) struct Pipeline {
 /// An operation that waits for earlier ones on its key.
 type Parked = (Ticket, Arc<Scope>, Operation);
 
-/// The state of a keyspace-wide request, which runs while the connection has nothing else in
-/// flight.
+/// The state of a request that holds back all later ones, such as a keyspace-wide request, which
+/// runs while the connection has nothing else in flight.
 enum Exclusive {
     None,
     /// It waits for the operations in flight.
     Waiting {
+        slot: u64,
+        op: KeyOp,
+    },
+    /// It waits only for the writes in flight, and releases the later requests when it starts.
+    AfterWrites {
         slot: u64,
         op: KeyOp,
     },
@@ -134,6 +144,8 @@ impl Pipeline {
             reply_queue: ReplyQueue::default(),
             key_order: KeyOrder::new(),
             in_flight: 0,
+            writes_in_flight: 0,
+            is_draining: false,
             next: 0,
             multi_key: None,
             exclusive: Exclusive::None,
@@ -196,6 +208,7 @@ impl Pipeline {
         }
         let expected_bytes = self.in_flight.saturating_mul(self.value_bytes);
         !matches!(self.exclusive, Exclusive::None)
+            || self.is_draining && self.in_flight > 0
             || self.is_flushing()
             || self.in_flight >= MAX_IN_FLIGHT
             || self.reply_queue.len() >= MAX_IN_FLIGHT
@@ -219,6 +232,8 @@ impl Pipeline {
 
     /// Sets the scope of the next request.
     pub(crate) fn switch_keyspace(&mut self, scope: Arc<Scope>) {
+        // The two kinds have separate queues, so a message could overtake the write that it reports.
+        self.is_draining |= self.scope.strong.is_some() != scope.strong.is_some();
         self.scope = scope;
     }
 

@@ -28,6 +28,7 @@ mod isolation;
 mod keyspaces;
 mod migration;
 mod nesting;
+mod ordering;
 mod prefetch;
 mod secrets;
 mod sentinel;

@@ -56,17 +56,21 @@ pub(super) fn bgsave(session: &mut Session, args: &mut Arguments) -> CommandResu
         [option] if option.eq_ignore_ascii_case(b"SCHEDULE") => {}
         _ => return Err(CommandError::Syntax),
     }
-    let server = &session.server;
+    let server = session.server.clone();
     if server.node_core.host().store().is_volatile() {
         return Ok(Reply::error(VOLATILE));
     }
-    if std::mem::replace(&mut server.saves.lock().is_in_background, true) {
-        return Ok(Reply::error("ERR Background save already in progress"));
-    }
-    sync(server, |server, _| {
-        server.saves.lock().is_in_background = false
+    // The save must include the connection's earlier writes.
+    session.defer_reply(move |handle| {
+        if std::mem::replace(&mut server.saves.lock().is_in_background, true) {
+            return handle.reply(Reply::error("ERR Background save already in progress"));
+        }
+        sync(&server, |server, _| {
+            server.saves.lock().is_in_background = false
+        });
+        handle.reply(Reply::simple("Background saving started"));
     });
-    Ok(Reply::simple("Background saving started"))
+    Ok(Reply::OK)
 }
 
 pub(super) fn lastsave(session: &mut Session, _: &mut Arguments) -> CommandResult {

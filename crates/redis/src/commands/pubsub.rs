@@ -71,7 +71,8 @@ fn publish(args: &Arguments, is_sharded: bool) -> Work {
             handle.reply(Reply::count(heard))
         });
     };
-    Work::Key(Bytes::new(), KeyOp::run(Access::Read, run))
+    // A subscriber may react by reading what the connection has written.
+    Work::AfterWrites(KeyOp::run(Access::Read, run))
 }
 
 /// Runs a PUBSUB query. On a Raft keyspace it covers all nodes, because such a client sees a

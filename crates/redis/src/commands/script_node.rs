@@ -71,6 +71,9 @@ impl ScriptNode for Node {
             Handler::Node(plan) => match plan(&scope, &mut args) {
                 Ok(Work::Reply(reply)) => Some(reply),
                 Ok(Work::Key(key, KeyOp::Run(_, run))) => Some(wait_for(run, &scope, key)),
+                Ok(Work::AfterWrites(KeyOp::Run(_, run))) => {
+                    Some(wait_for(run, &scope, Bytes::new()))
+                }
                 // INFO queries the leaders of a database with a limit, which is only a read.
                 Ok(Work::Exclusive(KeyOp::Run(_, run))) if spec.text == "info" => {
                     Some(wait_for(run, &scope, Bytes::new()))

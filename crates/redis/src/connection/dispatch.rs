@@ -359,6 +359,7 @@ impl Connection {
             Work::KeyIn(scope, key, op) => self.pipeline.submit_in(scope, reply_options, key, op),
             Work::Each(each, args) => self.pipeline.submit_multi_key(reply_options, each, args),
             Work::Exclusive(op) => self.pipeline.submit_exclusive(reply_options, op),
+            Work::AfterWrites(op) => self.pipeline.submit_after_writes(reply_options, op),
             Work::Wait(wait) => self.submit_wait(reply_options, wait),
             Work::LastWritten(op, otherwise) => {
                 self.pipeline

@@ -157,12 +157,24 @@ impl Pipeline {
         self.begin_exclusive();
     }
 
+    /// Submits a request without a key. It starts once the earlier writes have completed, and blocks
+    /// later requests until it has started.
+    pub(crate) fn submit_after_writes(&mut self, reply_options: ReplyOptions, op: KeyOp) {
+        self.open();
+        let slot = self.reply_queue.open(reply_options);
+        self.exclusive = Exclusive::AfterWrites { slot, op };
+        self.begin_exclusive();
+    }
+
     pub(super) fn begin_exclusive(&mut self) {
-        if self.in_flight > 0 || !matches!(self.exclusive, Exclusive::Waiting { .. }) {
-            return;
-        }
-        let in_flight = Exclusive::InFlight(self.next);
-        if let Exclusive::Waiting { slot, op } = std::mem::replace(&mut self.exclusive, in_flight) {
+        let next = match self.exclusive {
+            Exclusive::Waiting { .. } if self.in_flight == 0 => Exclusive::InFlight(self.next),
+            Exclusive::AfterWrites { .. } if self.writes_in_flight == 0 => Exclusive::None,
+            _ => return,
+        };
+        if let Exclusive::Waiting { slot, op } | Exclusive::AfterWrites { slot, op } =
+            std::mem::replace(&mut self.exclusive, next)
+        {
             let key = Bytes::new();
             self.begin(slot, 0, Operation { key, op });
         }
@@ -204,6 +216,7 @@ impl Pipeline {
         };
         if ticket.access == Access::Write {
             self.last_written.add(&self.scope, &operation);
+            self.writes_in_flight += 1;
         }
         self.next += 1;
         self.in_flight += 1;

@@ -31,6 +31,7 @@ impl Pipeline {
             }
             self.begin_exclusive();
         }
+        self.is_draining &= self.in_flight > 0;
         let mut now = None;
         between(self.written(), output);
         while let Some((reply_options, reply)) = self.reply_queue.pop_ready() {
@@ -97,9 +98,12 @@ impl Pipeline {
                     self.strong_queue.complete();
                     self.unblocking.complete(&mut result);
                     self.blocking.complete(&mut result);
-                } else if unordered != Some(ticket.operation) {
-                    self.key_order
-                        .complete(ticket.key, ticket.access, &mut self.begin);
+                } else {
+                    self.writes_in_flight -= usize::from(ticket.access == Access::Write);
+                    if unordered != Some(ticket.operation) {
+                        self.key_order
+                            .complete(ticket.key, ticket.access, &mut self.begin);
+                    }
                 }
                 let is_read = || {
                     let index = ticket.slot.checked_sub(self.reply_queue.removed());
