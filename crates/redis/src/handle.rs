@@ -19,7 +19,7 @@ pub struct RedisHandle {
 
 /// The databases and function libraries of a running front end. Fallible methods fail with the
 /// text of the error reply that FUNCTION would send.
-pub struct RedisData(Arc<Server>);
+pub struct RedisData(pub(crate) Arc<Server>);
 
 /// The relation of a valid library to those that are stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -5,6 +5,7 @@
 //! ```
 
 pub(crate) mod inbox;
+pub(crate) mod list;
 pub(crate) mod output;
 pub(crate) mod queue;
 

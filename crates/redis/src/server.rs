@@ -23,6 +23,7 @@ use rkv_kv::NodeCore;
 use rkv_resp::acl::hex;
 use rkv_resp::{Limits, Spec};
 use rkv_scripts::Flags;
+use tokio::sync::Semaphore;
 use xxhash_rust::xxh3::xxh3_64;
 
 use self::buffers::{BufferShare, FREE_BYTES, OUTPUT_BYTES};
@@ -65,6 +66,8 @@ pub(crate) struct Server {
     pub(crate) started: Instant,
     pub(crate) clients: Arc<Clients>,
     pub(crate) pause: Arc<Pause>,
+    /// Limits the number of large pages that the reads of collections have in memory.
+    pub(crate) page_permits: Semaphore,
 
     pub(crate) cluster: Arc<ClusterAccess>,
     /// The ring as reported to cluster clients.
@@ -129,6 +132,7 @@ impl Server {
         Server {
             started: Instant::now(),
             pause: Arc::new(pause),
+            page_permits: Semaphore::new(config.memory.collection_pages),
             snapshots: Snapshots::new(cluster.clone(), local),
             replicas: ReplicaTable::new(cluster.clone(), run_id.clone()),
             database_agreement: DatabaseAgreement::default(),

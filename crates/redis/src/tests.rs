@@ -26,6 +26,7 @@ mod collections;
 mod counters;
 mod isolation;
 mod keyspaces;
+mod large_reads;
 mod migration;
 mod nesting;
 mod ordering;

@@ -3,19 +3,17 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::FutureExt;
 use rkv_kv::KvError;
-use rkv_kv::collections::{ElementSelection, KeyRead, KeyType};
+use rkv_kv::collections::KeyRead;
 use rkv_quorum::object::Collection;
 use rkv_resp::arguments::scan::{Options, Scanned, cursor};
 use rkv_resp::{Arguments, CommandError, Reply};
-use rkv_server::task;
-use tokio::sync::oneshot;
 
 use super::{CommandResult, Work, reject_if_siblings};
-use crate::quorum::collections::Command;
 use crate::quorum::collections::batch::ElementWrite;
 use crate::quorum::collections::state::{ReadSet, evaluate, read_set, type_of};
-use crate::quorum::collections::summary::Summary;
+use crate::quorum::collections::{Command, listing, pages, set_operations, summary};
 use crate::quorum::operation::KeyOp;
 use crate::replies::failed;
 use crate::replies::inbox::{Access, ReplyHandle};
@@ -35,39 +33,29 @@ pub(super) fn run(scope: &Scope, args: &mut Arguments) -> CommandResult<Work> {
 
 /// Executes a command that reads one key.
 fn read(scope: &Arc<Scope>, key: Bytes, command: Command, handle: ReplyHandle) {
-    let (node, keyspace) = (&scope.node_core, &scope.keyspace);
-    let (reads, collection) = (read_set(command.name, &command.args), type_of(command.name));
-    let (is_streamed, seed) = (
-        matches!(reads, ReadSet::Streamed(_)),
-        node.clock().reading(),
-    );
-    let summary = move |command: &Command, named: &KeyRead| {
-        is_streamed.then(|| Summary::of(command, named, seed))?
-    };
-    // Most summaries need no element by name first.
-    if let Some(summary) = summary(&command, &KeyRead::default()) {
-        return summary.run(scope, key, command, handle);
-    }
-    let (own_scope, own_key) = (scope.clone(), key.clone());
-    let done = Box::new(move |read: Result<KeyRead, KvError>| match read {
-        Ok(read) => match summary(&command, &read) {
-            Some(summary) => summary.run(&own_scope, own_key, command, handle),
-            None => handle.reply(command.evaluate(&own_scope, &[(own_key, read)])),
-        },
-        Err(error) => handle.reply(failed(&error)),
-    });
-    match reads {
-        ReadSet::Named(names) | ReadSet::Streamed(names) => {
-            node.collection_reader()
-                .read_named(keyspace, &key, (collection, names), done);
+    let scope = scope.clone();
+    match read_set(command.name, &command.args) {
+        ReadSet::All => pages::start(scope, command, handle, |scope, command| {
+            listing::all(scope, command).boxed()
+        }),
+        ReadSet::Streamed(_) => pages::start(scope, command, handle, |scope, command| {
+            summary::summarize(scope, command).boxed()
+        }),
+        ReadSet::Named(_) if command.name == "hmget" => {
+            pages::start(scope, command, handle, |scope, command| {
+                listing::fields(scope, command).boxed()
+            });
         }
-        ReadSet::Names => {
-            node.collection_reader()
-                .read(keyspace, &key, ElementSelection::Names, done)
+        ReadSet::Named(names) => {
+            let (own_scope, own_key) = (scope.clone(), key.clone());
+            let named = (type_of(command.name), names);
+            let done = Box::new(move |read: Result<KeyRead, KvError>| match read {
+                Ok(read) => handle.reply(command.evaluate(&own_scope, &[(own_key, read)])),
+                Err(error) => handle.reply(failed(&error)),
+            });
+            let reader = scope.node_core.collection_reader();
+            reader.read_named(&scope.keyspace, &key, named, done);
         }
-        ReadSet::All => node
-            .collection_reader()
-            .read(keyspace, &key, ElementSelection::All, done),
     }
 }
 
@@ -103,34 +91,11 @@ pub(super) fn run_on_several(scope: &Scope, args: &mut Arguments) -> CommandResu
     reject_if_siblings(scope, args)?;
     let command = Command::of(args);
     let op = KeyOp::run(Access::Read, move |scope, _, handle| {
-        let scope = scope.clone();
-        // Reads may complete inline, so a chain of callbacks would recurse once for each key.
-        task::spawn(async move {
-            handle.reply(match read_each(&scope, &command.args[1..]).await {
-                Ok(reads) => command.evaluate(&scope, &reads),
-                Err(error) => failed(&error),
-            });
+        pages::start(scope.clone(), command, handle, |scope, command| {
+            set_operations::combine(scope, command).boxed()
         });
     });
     Ok(Work::Exclusive(op))
-}
-
-/// Reads the names of the elements of each key, one key at a time.
-async fn read_each(scope: &Scope, keys: &[Bytes]) -> Result<Vec<(Bytes, KeyRead)>, KvError> {
-    let mut reads = Vec::with_capacity(keys.len());
-    for key in keys {
-        let (sender, result) = oneshot::channel();
-        let done = Box::new(move |read| drop(sender.send(read)));
-        let (node_core, keyspace) = (&scope.node_core, &scope.keyspace);
-        node_core
-            .collection_reader()
-            .read(keyspace, key, ElementSelection::Names, done);
-        let read = result.await.map_err(|_| KvError::NotListed {
-            why: "the node is shutting down".to_owned(),
-        })?;
-        reads.push((key.clone(), read?));
-    }
-    Ok(reads)
 }
 
 /// HSCAN, SSCAN and ZSCAN. The cursor is the hash of the next element's name.
@@ -145,64 +110,12 @@ pub(super) fn scan(scope: &Scope, args: &mut Arguments) -> CommandResult<Work> {
         Collection::SortedSet => Scanned::SortedSet,
         _ => Scanned::Set,
     };
-    let limit = Options::parse_for(scanned, &command.args[3..])?.count;
-    let op = KeyOp::run(Access::Read, move |scope, key, handle| {
-        let (own_scope, name) = (scope.clone(), key.clone());
-        let type_of = type_of(command.name);
-        let done = Box::new(move |key_read: Result<KeyRead, KvError>| {
-            let selection = ElementSelection::Page {
-                of: type_of,
-                from,
-                most: u32::try_from(limit).unwrap_or(u32::MAX),
-            };
-            match key_read {
-                Ok(key_read) if key_read.what == KeyType::Collection(type_of) => {
-                    let scope = own_scope.clone();
-                    let key = name.clone();
-                    let done = Box::new(move |key_read| {
-                        handle.reply(page(&scope, key, command, key_read))
-                    });
-                    own_scope.node_core.collection_reader().read(
-                        &own_scope.keyspace,
-                        &name,
-                        selection,
-                        done,
-                    );
-                }
-                key_read => handle.reply(page(&own_scope, name, command, key_read)),
-            }
+    let count = Options::parse_for(scanned, &command.args[3..])?.count;
+    let count = u32::try_from(count).unwrap_or(u32::MAX);
+    let op = KeyOp::run(Access::Read, move |scope, _, handle| {
+        pages::start(scope.clone(), command, handle, move |scope, command| {
+            listing::scan(scope, command, from, count).boxed()
         });
-        let (node_core, keyspace) = (&scope.node_core, &scope.keyspace);
-        node_core
-            .collection_reader()
-            .read_named(keyspace, &key, (type_of, Vec::new()), done);
     });
     Ok(Work::Key(args.take(1)?, op))
-}
-
-/// Builds the reply for one page by running the command on a collection that holds only that page.
-fn page(
-    scope: &Scope,
-    key: Bytes,
-    mut command: Command,
-    key_read: Result<KeyRead, KvError>,
-) -> Reply {
-    let mut key_read = match key_read {
-        Ok(key_read) => key_read,
-        Err(error) => return failed(&error),
-    };
-    let next = key_read.next.take().unwrap_or(0);
-    // Scan the whole page, keeping the other options.
-    command.args[2] = Bytes::from_static(b"0");
-    command.args.push(Bytes::from_static(b"COUNT"));
-    command
-        .args
-        .push((key_read.parts.len() + 1).to_string().into());
-    match command.evaluate(scope, &[(key, key_read)]) {
-        Reply::Array(mut parts) if parts.len() == 2 => {
-            parts[0] = Reply::bulk(next.to_string());
-            Reply::Array(parts)
-        }
-        reply => reply,
-    }
 }

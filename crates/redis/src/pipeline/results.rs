@@ -132,6 +132,11 @@ impl Pipeline {
                         self.reply_queue.count_write(ticket.slot, counts);
                     }
                     OpResult::Counts(counts) => self.reply_queue.count(ticket.slot, counts),
+                    OpResult::List(list) => {
+                        let protocol = self.reply_queue.protocol(ticket.slot).unwrap_or_default();
+                        let reply = list.finish(protocol, &mut self.buffers);
+                        self.reply_queue.reply(ticket.slot, reply);
+                    }
                     // Handled above, by their tickets.
                     OpResult::Batch(_) | OpResult::Flushed(_) => {}
                     OpResult::Reply(reply) => self.reply_queue.reply(ticket.slot, reply),

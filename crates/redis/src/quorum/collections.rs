@@ -6,10 +6,16 @@
 //! - `state`: the replies of reads, and all errors.
 //! - `changes`: the replies and changes of writes.
 //! - `batch`: writes, several at a time.
-//! - `summary`: reads that stream a whole collection.
+//! - `pages`: reads in pages, within the memory budget. The remaining modules build on it.
+//! - `listing`: reads that return the elements.
+//! - `summary`: reads that stream a whole collection, but return little of it.
+//! - `set_operations`: SINTER, SDIFF and SUNION.
 
 pub(crate) mod batch;
 pub(crate) mod changes;
+pub(crate) mod listing;
+pub(crate) mod pages;
+pub(crate) mod set_operations;
 pub(crate) mod state;
 pub(crate) mod summary;
 

@@ -14,6 +14,8 @@ use rkv_groups::Failure;
 use rkv_kv::KvError;
 use rkv_resp::Reply;
 
+use super::list::ListReply;
+
 /// How an operation accesses its key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Access {
@@ -63,6 +65,8 @@ pub(crate) enum OpResult {
     Batch(Result<Bytes, Failure>),
     /// Whether the flush of the inline writes succeeded.
     Flushed(bool),
+    /// The elements of a collection, which already count against the memory budget.
+    List(Box<ListReply>),
     /// The reply to any other command.
     Reply(Reply),
 }

@@ -84,6 +84,12 @@ impl ReplyQueue {
         Some((self.first, *reply_options))
     }
 
+    /// Returns the protocol of the reply to request `number`.
+    pub(crate) fn protocol(&self, number: u64) -> Option<Protocol> {
+        let at = usize::try_from(number.checked_sub(self.first)?).ok()?;
+        Some(self.entries.get(at)?.0.protocol)
+    }
+
     /// Returns the number of entries that have been removed.
     pub(crate) fn removed(&self) -> u64 {
         self.first

@@ -1,6 +1,7 @@
 //! The memory budget that the buffers of all connections share.
 //!
-//! The size of a reply is known only once its command has run. The node therefore reacts in steps:
+//! A read of a collection in a quorum keyspace reserves room as its reply grows. The size of any
+//! other reply is known only once its command has run. The node therefore reacts in steps:
 //!
 //! | use of the budget | reaction |
 //! |---|---|
@@ -76,6 +77,32 @@ impl BufferShare {
         is_reserved
     }
 
+    /// Raises the share to `bytes`, for a reply that is still being built. Returns whether that fits.
+    pub(crate) fn try_grow(&mut self, bytes: usize) -> bool {
+        let more = bytes.saturating_sub(FREE_BYTES + self.counted_bytes);
+        if more == 0 {
+            return true;
+        }
+        let limit = self.budget_bytes - bytes.min(self.budget_bytes / 8);
+        let fits = |used: usize| Some(used + more).filter(|used| *used <= limit);
+        let buffered = &self.stats.buffered;
+        if bytes > self.max_bytes() || buffered.fetch_update(Relaxed, Relaxed, fits).is_err() {
+            return false;
+        }
+        self.counted_bytes += more;
+        true
+    }
+
+    /// Returns the size up to which a share can grow if there is no other.
+    pub(crate) fn max_bytes(&self) -> usize {
+        self.budget_bytes / 8 * 7
+    }
+
+    /// Takes over the reservation of `other`, until the next [`BufferShare::record`].
+    pub(crate) fn absorb(&mut self, mut other: BufferShare) {
+        self.counted_bytes += std::mem::take(&mut other.counted_bytes);
+    }
+
     /// Returns whether there is room for `bytes` of replies that could also be requested later.
     pub(crate) fn may_read_ahead(&self, bytes: usize) -> bool {
         bytes <= FREE_BYTES || self.stats.buffered.load(Relaxed) + bytes <= self.budget_bytes / 2
@@ -114,6 +141,21 @@ impl Drop for BufferShare {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn growing_replies_share_the_budget() {
+        let stats = Arc::<Stats>::default();
+        let [mut first, mut second, mut connection] =
+            [(); 3].map(|()| BufferShare::new(stats.clone(), 96 << 20));
+        assert!(first.try_grow(40 << 20) && second.try_grow(40 << 20));
+        assert!(!first.try_grow(50 << 20));
+        connection.absorb(second);
+        assert!(!first.try_grow(50 << 20), "an unread reply still counts");
+        connection.record(0);
+        assert!(first.try_grow(84 << 20) && !first.try_grow(85 << 20));
+        drop(first);
+        assert_eq!(stats.buffered.load(Relaxed), 0);
+    }
 
     #[test]
     fn large_replies_leave_room_for_smaller_ones() {

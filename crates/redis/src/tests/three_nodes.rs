@@ -28,6 +28,10 @@ pub(super) struct ThreeNodes {
 impl ThreeNodes {
     /// Starts the nodes, and a listener on the first. Requires a runtime with one thread.
     pub(super) async fn start() -> (Arc<ThreeNodes>, Running) {
+        ThreeNodes::start_with(RedisConfig::default()).await
+    }
+
+    pub(super) async fn start_with(config: RedisConfig) -> (Arc<ThreeNodes>, Running) {
         let mut ring = ring().with_current_features();
         for (id, name) in (2..).zip(&NAMES[1..]) {
             let member = Member::for_test(id, Status::Valid);
@@ -52,7 +56,7 @@ impl ThreeNodes {
                 node.suspect(&(*name).into(), true);
             }
         }
-        let (config, dir) = (RedisConfig::default(), tempfile::tempdir().unwrap());
+        let dir = tempfile::tempdir().unwrap();
         let running = listen(vec![Handle::current()], nodes[0].clone(), config, dir).await;
         let cluster = Arc::new(ThreeNodes {
             network,

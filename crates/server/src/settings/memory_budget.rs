@@ -38,6 +38,9 @@ pub struct MemoryBudget {
     pub workers: usize,
     /// The number of concurrent import requests, and separately of exports.
     pub bulk_requests: usize,
+    /// The number of large pages that the reads of collections in quorum keyspaces may have in
+    /// memory. Each takes a few megabytes.
+    pub collection_pages: usize,
 }
 
 impl MemoryBudget {
@@ -68,6 +71,7 @@ impl MemoryBudget {
             peer_queue_bytes: size(share(16, 128 * MIB)),
             // One thread is kept for keyspaces that have no running request.
             workers: size((1 + evaluations).clamp(2, 4)),
+            collection_pages: size((total_bytes / (64 * MIB)).clamp(4, 64)),
             bulk_requests: size((total_bytes / (256 * MIB)).clamp(2, 16)),
         }
     }

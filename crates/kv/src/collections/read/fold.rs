@@ -71,6 +71,24 @@ impl CollectionReader {
         self.fold_page(folding, 0);
     }
 
+    /// Reads the [`ElementSelection::Page`] with these fields, for a caller that paces its own pass
+    /// over a collection. Unless `has_values` is set, the values are empty.
+    #[doc(hidden)]
+    pub fn read_page(
+        self: &Arc<Self>,
+        keyspace: &Keyspace,
+        key: &[u8],
+        (of, from, most): (Collection, u64, u32),
+        has_values: bool,
+        done: Done<Result<KeyRead, KvError>>,
+    ) {
+        let query = ElementQuery {
+            has_values,
+            ..ElementSelection::Page { of, from, most }.into()
+        };
+        self.query(keyspace, key, query, done);
+    }
+
     fn fold_page<F: ElementFold>(self: &Arc<Self>, folding: Folding<F>, from: u64) {
         let query = ElementQuery {
             selection: ElementSelection::Page {

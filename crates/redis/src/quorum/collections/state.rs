@@ -17,9 +17,6 @@ use rkv_types::{Context, Evaluation};
 pub(crate) const WRONG_TYPE: &str =
     "WRONGTYPE Operation against a key holding the wrong kind of value";
 
-/// From this size on, a collection lists its elements in name hash order in every keyspace.
-const MIN_LARGE_ELEMENTS: usize = 1_024;
-
 /// The elements that a command reads.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum ReadSet {
@@ -27,9 +24,7 @@ pub(crate) enum ReadSet {
     Named(Vec<Bytes>),
     /// The elements with these names, and then all elements through a `Summary`.
     Streamed(Vec<Bytes>),
-    /// The names of all elements, without values.
-    Names,
-    /// All elements with their values.
+    /// All elements, for the reply.
     All,
 }
 
@@ -60,8 +55,7 @@ pub(crate) fn read_set(name: &str, args: &[Bytes]) -> ReadSet {
             ReadSet::Named(element_names(name, args).cloned().collect())
         }
         "zrank" | "zrevrank" => ReadSet::Streamed(vec![args[2].clone()]),
-        "hkeys" | "smembers" => ReadSet::Names,
-        "hgetall" | "hvals" => ReadSet::All,
+        "hkeys" | "smembers" | "hgetall" | "hvals" => ReadSet::All,
         _ => ReadSet::Streamed(Vec::new()),
     }
 }
@@ -69,9 +63,6 @@ pub(crate) fn read_set(name: &str, args: &[Bytes]) -> ReadSet {
 /// Returns the reply of a command, given the elements read from its keys. Its writes are discarded.
 /// `seed` is used for random selection.
 pub(crate) fn evaluate(name: &str, args: &[Bytes], keys: &[(Bytes, KeyRead)], seed: u64) -> Reply {
-    if let Some(reply) = list_large(name, keys) {
-        return reply;
-    }
     let table = BTreeMap::new();
     let context = Context {
         now_ms: 1,
@@ -90,23 +81,6 @@ pub(crate) fn evaluate(name: &str, args: &[Bytes], keys: &[(Bytes, KeyRead)], se
         }
     }
     run(args)
-}
-
-/// Answers a command that lists a large collection, without loading it into a keyspace first.
-fn list_large(name: &str, keys: &[(Bytes, KeyRead)]) -> Option<Reply> {
-    let [(_, read)] = keys else { return None };
-    if read.what != KeyType::Collection(type_of(name)) || read.parts.len() < MIN_LARGE_ELEMENTS {
-        return None;
-    }
-    let parts = read.parts.iter().cloned();
-    let parts = parts.map(|(name, value)| (Reply::Bulk(name), Reply::Bulk(value)));
-    match name {
-        "hgetall" => Some(Reply::Map(parts.collect())),
-        "hkeys" => Some(Reply::Array(parts.map(|(name, _)| name).collect())),
-        "hvals" => Some(Reply::Array(parts.map(|(_, value)| value).collect())),
-        "smembers" => Some(Reply::Set(parts.map(|(name, _)| name).collect())),
-        _ => None,
-    }
 }
 
 /// Returns the commands that recreate a key in an empty keyspace.

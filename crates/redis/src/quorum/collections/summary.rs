@@ -3,28 +3,50 @@
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use rkv_kv::KvError;
-use rkv_kv::collections::{ElementFold, Folded, KeyRead, KeyType, score_of};
+use rkv_kv::collections::{KeyRead, KeyType, score_of};
 use rkv_resp::{Reply, integer};
 use rkv_types::Shortlist;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Command;
-use super::state::type_of;
-use crate::replies::failed;
-use crate::replies::inbox::ReplyHandle;
+use super::pages::{Pages, ReadError, ReadResult, reserve};
+use super::state::{ReadSet, read_set, type_of};
+use crate::quorum::request;
+use crate::replies::inbox::OpResult;
 use crate::server::scope::Scope;
 
 /// Minimum size of the sample from which random elements are picked. A negative count picks with
 /// repetition, and a small sample would repeat elements too often.
 const MIN_SAMPLE: u64 = 1_024;
 
+/// The memory of a kept element and of its part of the reply, beyond its name and value.
+const KEPT_ELEMENT_BYTES: usize = 128;
+
+/// Executes one such command.
+pub(crate) async fn summarize(scope: &Scope, command: &Command) -> ReadResult {
+    let (key, seed) = (&command.args[1], scope.node_core.clock().reading());
+    // Most summaries need no element by name first.
+    let mut named = KeyRead::default();
+    let mut summary = Summary::of(command, &named, seed);
+    if let (None, ReadSet::Streamed(names)) = (&summary, read_set(command.name, &command.args)) {
+        let (reader, names) = (
+            scope.node_core.collection_reader(),
+            (type_of(command.name), names),
+        );
+        named = request(|done| reader.read_named(&scope.keyspace, key, names, done)).await?;
+        summary = Summary::of(command, &named, seed);
+    }
+    Ok(OpResult::Reply(match summary {
+        Some(summary) => summary.run(scope, command).await?,
+        None => command.evaluate(scope, &[(key.clone(), named)]),
+    }))
+}
+
 /// The state of one such command.
-#[derive(Clone)]
-pub(crate) enum Summary {
+enum Summary {
     /// The number of elements.
     Count(i64),
     /// The number of members on one `side` of a member, which is its rank.
@@ -50,7 +72,7 @@ pub(crate) enum Summary {
 impl Summary {
     /// Starts the summary that answers `command`, given the result of reading the elements that it
     /// names. Returns `None` if that result already determines the reply.
-    pub(crate) fn of(command: &Command, named: &KeyRead, seed: u64) -> Option<Summary> {
+    fn of(command: &Command, named: &KeyRead, seed: u64) -> Option<Summary> {
         let (name, args) = (command.name, &command.args);
         match name {
             "hlen" | "scard" | "zcard" => Some(Summary::Count(0)),
@@ -90,48 +112,60 @@ impl Summary {
         }
     }
 
-    /// Streams the collection `key` through this summary and replies.
-    pub(crate) fn run(self, scope: &Arc<Scope>, key: Bytes, command: Command, handle: ReplyHandle) {
-        let (own_scope, own_key, collection) = (scope.clone(), key.clone(), type_of(command.name));
-        let done = Box::new(move |folded: Result<Folded<Summary>, KvError>| {
-            let (key_type, summary) = match folded {
-                Ok(folded) => folded,
-                Err(error) => return handle.reply(failed(&error)),
-            };
-            let parts = match summary {
-                _ if key_type != KeyType::Collection(collection) => Vec::new(),
-                Summary::Rank {
-                    rank,
-                    score,
-                    with_score: true,
-                    ..
-                } => {
-                    let score = Reply::Double(score_of(&score));
-                    return handle.reply(Reply::Array(vec![Reply::Integer(rank), score]));
+    /// Streams the command's collection through this summary, and returns the reply.
+    async fn run(mut self, scope: &Scope, command: &Command) -> ReadResult<Reply> {
+        let (key, collection_type) = (&command.args[1], type_of(command.name));
+        let mut pages = Pages::new(scope, key, collection_type, self.needs_values());
+        let (mut key_type, mut share) = (KeyType::Nothing, scope.buffer_share());
+        loop {
+            let page = match pages.next().await {
+                Ok(Some(page)) => page,
+                Ok(None) => break,
+                // An invalid argument takes precedence over the wrong type.
+                Err(ReadError::WrongType(other)) => {
+                    key_type = other;
+                    break;
                 }
-                Summary::Count(count) | Summary::Rank { rank: count, .. } => {
-                    return handle.reply(Reply::Integer(count));
-                }
-                Summary::Range(shortlist) => return handle.reply(shortlist.reply()),
-                Summary::Sample { kept, .. } => {
-                    let kept = kept.into_iter();
-                    kept.map(|((_, name), value)| (name, value)).collect()
-                }
+                Err(error) => return Err(error),
             };
-            let read = KeyRead {
-                what: key_type,
-                parts,
-                ..KeyRead::default()
-            };
-            handle.reply(command.evaluate(&own_scope, &[(own_key, read)]));
-        });
-        let node = &scope.node_core;
-        node.collection_reader()
-            .fold(&scope.keyspace, &key, (collection, self), done);
+            for (name, value) in &page.elements {
+                key_type = KeyType::Collection(collection_type);
+                self.add(name, value);
+            }
+            let ((elements, length), most) = (self.kept(), scope.node_core.bounds().value_bytes);
+            if length > most {
+                return Err(KvError::Collection { length, most }.into());
+            }
+            reserve(&mut share, length + elements * KEPT_ELEMENT_BYTES)?;
+        }
+        let parts = match self {
+            _ if key_type != KeyType::Collection(collection_type) => Vec::new(),
+            Summary::Rank {
+                rank,
+                score,
+                with_score: true,
+                ..
+            } => {
+                let score = Reply::Double(score_of(&score));
+                return Ok(Reply::Array(vec![Reply::Integer(rank), score]));
+            }
+            Summary::Count(count) | Summary::Rank { rank: count, .. } => {
+                return Ok(Reply::Integer(count));
+            }
+            Summary::Range(shortlist) => return Ok(shortlist.reply()),
+            Summary::Sample { kept, .. } => {
+                let kept = kept.into_iter();
+                kept.map(|((_, name), value)| (name, value)).collect()
+            }
+        };
+        let read = KeyRead {
+            what: key_type,
+            parts,
+            ..KeyRead::default()
+        };
+        Ok(command.evaluate(scope, &[(key.clone(), read)]))
     }
-}
 
-impl ElementFold for Summary {
     fn needs_values(&self) -> bool {
         match self {
             Summary::Count(_) => false,
@@ -177,11 +211,12 @@ impl ElementFold for Summary {
         }
     }
 
-    fn bytes(&self) -> usize {
+    /// Returns the number of kept elements, and the size of their names and values.
+    fn kept(&self) -> (usize, usize) {
         match self {
-            Summary::Count(_) | Summary::Rank { .. } => 0,
-            Summary::Range(shortlist) => shortlist.bytes(),
-            Summary::Sample { bytes, .. } => *bytes,
+            Summary::Count(_) | Summary::Rank { .. } => (0, 0),
+            Summary::Range(shortlist) => (shortlist.kept(), shortlist.bytes()),
+            Summary::Sample { kept, bytes, .. } => (kept.len(), *bytes),
         }
     }
 }

@@ -102,6 +102,12 @@ impl Shortlist {
         self.bytes
     }
 
+    /// Returns the number of kept members.
+    #[doc(hidden)]
+    pub fn kept(&self) -> usize {
+        self.kept.len()
+    }
+
     /// Returns the reply, after all members have been added.
     pub fn reply(self) -> Reply {
         if self.is_count {
