@@ -259,6 +259,16 @@ fn writes_of_both_sites_survive_if_only_one_has_reaped_the_empty_key() -> Result
         keeper.start()?;
     }
 
+    // The cut must be too recent for a site to notice, so the link carries writes until then.
+    for number in 0..3 {
+        for value_type in [ValueType::Hash, ValueType::Siblings] {
+            run(reaper, value_type, value_type.write("recent", number))?;
+            eventually("a write of the other site", || {
+                (value_type.read_at(keeper, "recent")).is_ok_and(|it| it.contains(&number))
+            })?;
+        }
+        thread::sleep(Duration::from_millis(500));
+    }
     firewalls.iter().for_each(|it| it.cut_other_site(true));
     for (node, number) in [(&*keeper, 1), (&*reaper, 2)] {
         for value_type in TYPES {
