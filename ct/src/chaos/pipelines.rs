@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use parking_lot::Mutex;
-use rand::seq::{IndexedRandom, IteratorRandom};
+use rand::seq::IteratorRandom;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
@@ -78,7 +78,10 @@ impl<'a> Pipelines<'a> {
         let mut connections = BTreeMap::new();
         while !stop.load(Ordering::Relaxed) {
             std::thread::sleep(PAUSE);
-            let port = *ports().choose(&mut rng).context("no node is open")?;
+            // A client stays with one node, so that a node that hangs does not stop all clients.
+            let open = ports();
+            let port = open.get(client % open.len().max(1));
+            let port = *port.context("no node is open")?;
             let value_type = ValueType::ALL[rng.random_range(0..ValueType::ALL.len())];
             let keyspace = value_type.keyspace();
             if let Entry::Vacant(entry) = connections.entry((port, keyspace)) {

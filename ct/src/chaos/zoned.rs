@@ -29,7 +29,7 @@ use crate::transient::retry;
 
 const NODES: usize = 5;
 const ZONES: &[&str] = &["a", "b", "c"];
-const CLIENTS: usize = 8;
+const CLIENTS: usize = 15;
 /// How long faults are injected. The run continues until it has made all its changes and enough
 /// requests have succeeded, which takes longer on a slow host.
 const MIN_DURATION: Duration = Duration::from_secs(10);

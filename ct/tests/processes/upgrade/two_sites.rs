@@ -16,7 +16,7 @@ use rkv_ct::transient::{Pending, check_reply, retry};
 
 use super::{CURRENT_RING_VERSION, OLD, await_migration, restart};
 
-const CLIENTS_PER_SITE: usize = 2;
+const CLIENTS_PER_SITE: usize = 3;
 /// Writes to a string in different sites are ordered by clocks, which count milliseconds.
 const SKEW: Duration = Duration::from_millis(50);
 
