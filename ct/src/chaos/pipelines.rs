@@ -18,7 +18,6 @@ use super::history::{KeyHistory, Read, Write};
 use super::stats::Stats;
 use super::values::{MAX_WRITES, ValueType};
 use crate::processes::{Node, Redis, Reply};
-use crate::transient::{Pending, check_reply};
 
 /// How long a generation of keys is written.
 const GENERATION: Duration = Duration::from_millis(400);
@@ -198,9 +197,12 @@ impl<'a> Pipelines<'a> {
         let mut keys = self.keys.lock();
         let history = keys.get_mut(&request.key).context("the key is unknown")?;
         let value_type = history.value_type;
-        let result = match check_reply(reply) {
-            Ok(reply) => Ok(reply),
-            Err(error) => Err(first_word(&error.downcast::<Pending>()?.0)),
+        let result = match reply {
+            Reply::Error(text) if text.starts_with("ERR") || text.starts_with("WRONGTYPE") => {
+                bail!("{text}")
+            }
+            Reply::Error(text) => Err(first_word(&text)),
+            reply => Ok(reply),
         };
         if let Err(code) = &result {
             self.stats.count(&format!("errors: {code}"));
