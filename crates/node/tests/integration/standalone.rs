@@ -237,3 +237,21 @@ async fn unix_socket_needs_no_tcp_listener() {
     let mut redis = Redis(rkv_resp::client::Client::new(stream));
     assert_eq!(redis.say("SET k v; GET k"), "OK; v");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn switch_to_a_quorum_keyspace_waits_for_the_earlier_commands() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Node::default()
+        .start(config("a", dir.path()))
+        .await
+        .unwrap();
+    let (mut blocked, mut other) = (connect(&node), connect(&node));
+    let pipeline = std::thread::spawn(move || blocked.say("BLPOP q 0; RKV.USE default; GET k"));
+    while !other.say("CLIENT LIST").contains("flags=b") {
+        assert!(!pipeline.is_finished());
+    }
+    assert_eq!(other.say("RKV.USE default; SET k v"), "OK; OK");
+    assert_eq!(other.say("SELECT 0; RPUSH q job"), "OK; 1");
+    assert_eq!(pipeline.join().unwrap(), "[q job]; OK; v");
+    node.shutdown().await.unwrap();
+}
