@@ -75,6 +75,8 @@ pub struct KeyRead {
     pub as_of: Option<u64>,
     /// The highest HLC time of the elements that were read by name, including removed ones.
     pub newest: u64,
+    /// The highest version time of the elements that were read by name, except for removed ones.
+    pub newest_version: u64,
     /// Whether the read was served without a majority of the owners because some are unavailable.
     /// It may then lack any write that this side of a network partition has not seen.
     pub is_partial: bool,

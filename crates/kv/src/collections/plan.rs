@@ -136,7 +136,20 @@ pub(super) fn plan(read: &KeyRead, of: Collection, intent: Intent, writer: Write
         let replacement = expired.map(|_| replacement);
         older_nodes::adapt(&mut plan, read, intent, replacement, writer);
     }
+    // The elements may have been read long after the record. A value under an older version than
+    // theirs could be deleted already, and would take them with it.
+    plan.cap = plan.cap.map(|cap| cap.max(read.newest_version));
     Some(plan)
+}
+
+/// Returns [`KeyRead::newest`] and [`KeyRead::newest_version`] for the elements that were read.
+pub(super) fn newest_of(elements: impl Iterator<Item = Version>) -> (u64, u64) {
+    elements.fold((0, 0), |(newest, newest_version), element| {
+        let is_removed = element.kind() == Some(Kind::Tombstone);
+        let version = element.linked_collection().filter(|_| !is_removed);
+        let version = version.map_or(0, |it| it.time);
+        (newest.max(element.newest()), newest_version.max(version))
+    })
 }
 
 /// Returns whether an element of the type `of` joins what `head` describes, even if that has expired.
@@ -202,4 +215,46 @@ pub(crate) fn expiry_write(record: &Object, at_ms: Option<u64>, rules: Rules) ->
     };
     let value = record.clone();
     Some(WriteOp::Deadline { at_ms, of, value })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn value_does_not_take_an_older_version_than_the_element_that_it_replaces() {
+        let (of, at) = (Collection::Hash, |ms| Timestamp::last_of(clock::at(ms)));
+        let record = Object::birth(of, at(1), None);
+        let expiry = expiry_write(&record, Some(50), Rules::LastingTtls).unwrap();
+        let later = Object::part(
+            CollectionVersion::new(at(60).time, of),
+            at(60),
+            Some("v".into()),
+        );
+        for (record, rules) in [
+            (record, Rules::Original),
+            (expiry.whole(at(2)), Rules::LastingTtls),
+            (expiry.whole(at(2)), Rules::TimestampOrder),
+        ] {
+            let mut read = KeyRead {
+                head: Some(record),
+                what: KeyType::Collection(of),
+                ..KeyRead::default()
+            };
+            (read.newest, read.newest_version) = newest_of([*later.version()].into_iter());
+            let writer = Writer {
+                rules,
+                now: at(3).time,
+                wall_ms: 3,
+                flushed: 0,
+            };
+            let plan = plan(&read, of, Intent::Add, writer).unwrap();
+            let written = plan
+                .element(Some("w".into()))
+                .stamped(Timestamp::last_of(plan.time));
+            assert!(written.covers(&later));
+            let version = |it: &Object| it.version().linked_collection();
+            assert!(version(&written) >= version(&later), "{rules:?}");
+        }
+    }
 }

@@ -21,6 +21,7 @@ use rkv_quorum::outcome::GetOutcome;
 use rkv_quorum::policy::GetOptions;
 
 use super::fan_out::fan_out;
+use super::plan::newest_of;
 use super::sloppy::has_fallback;
 use super::text::assemble;
 use super::{KeyRead, KeyType, element_location, key_location, living};
@@ -88,7 +89,7 @@ impl CollectionReader {
                 .iter()
                 .any(|got| reader.is_partial(&space, &name, got));
             let elements = results.iter().skip(1).flat_map(|got| &got.object);
-            let newest = elements.map(|it| it.version().newest()).max().unwrap_or(0);
+            let (newest, newest_version) = newest_of(elements.map(|it| *it.version()));
             let mut objects = results.into_iter().map(|got| got.object);
             let head = objects.next().flatten();
             let wall_ms = reader.node.wall_ms();
@@ -106,6 +107,7 @@ impl CollectionReader {
                     what: KeyType::Collection(collection_type),
                     parts,
                     newest,
+                    newest_version,
                     is_partial,
                     ..KeyRead::default()
                 }));
@@ -116,6 +118,7 @@ impl CollectionReader {
                     head,
                     what: key_type,
                     newest,
+                    newest_version,
                     is_partial,
                     ..KeyRead::default()
                 }));

@@ -14,7 +14,7 @@ use rkv_storage::StoreKey;
 use super::replica::{Replica, decode, record_key};
 use super::{Command, Flaw, TEXT, View, expiry_ms};
 use crate::collections::counter::add_up;
-use crate::collections::plan::{Intent, Rules, Writer, expiry_write, plan};
+use crate::collections::plan::{Intent, Rules, Writer, expiry_write, newest_of, plan};
 use crate::collections::text::{assemble, counted, number_of};
 use crate::collections::{KeyRead, KeyType, living};
 use crate::keyspace::StringMode;
@@ -163,7 +163,7 @@ impl Client<'_> {
         }
         let named = elements.iter().map(|(name, _)| element_key(of, name));
         let stored = named.filter_map(|key| Some(decode(state.entries.get(&key)?)));
-        key_read.newest = stored.map(|it| it.version().newest()).max().unwrap_or(0);
+        (key_read.newest, key_read.newest_version) = newest_of(stored.map(|it| *it.version()));
         key_read.is_partial = self.is_partial;
 
         let adds = elements[0].1.is_some();

@@ -496,6 +496,7 @@ impl CollectionRead {
             next,
             as_of: None,
             newest: 0,
+            newest_version: 0,
             is_partial: self.is_partial,
             probed,
         }));
