@@ -147,6 +147,8 @@ pub(crate) struct Ledger {
     pub(crate) writes: Vec<Write>,
     /// The keys and values of the writes that were reported as not applied.
     pub(crate) rejected: Vec<(Bytes, Bytes)>,
+    /// The keys that have a write with an unknown result.
+    pub(crate) unanswered: Vec<Bytes>,
 }
 
 impl Ledger {

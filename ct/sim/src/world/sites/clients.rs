@@ -239,12 +239,16 @@ impl Sites {
         });
         let result = call.await;
         self.log(|| format!("{op:?} of {key:?} at site {site} since {began_ms}: {result:?}"));
-        match result.ok()?.1 {
-            Ok(()) => {
+        match result.map(|(_, result)| result) {
+            Ok(Ok(())) => {
                 self.note_acknowledged();
                 Some(true)
             }
-            Err(error) => (!error.was_maybe_applied()).then_some(false),
+            Ok(Err(error)) if !error.was_maybe_applied() => Some(false),
+            _ => {
+                self.ledger.borrow_mut().unanswered.push(key.clone());
+                None
+            }
         }
     }
 

@@ -9,7 +9,7 @@ use rkv_storage::{Space, StoreKey};
 
 use super::clients::{COUNTERS, EARLIER_KEY, SHORT_TTL_MS};
 use super::consumers::keys_of;
-use super::plan::Scenario;
+use super::plan::{Churn, Scenario};
 use super::{SITES, Sites};
 use crate::Outcome;
 use crate::check::converges;
@@ -111,13 +111,17 @@ impl Sites {
         verdict.violation.is_some()
     }
 
-    /// Invariant 47: only a rollback causes a fork, and only that or an overflow a second base.
+    /// Invariant 47: only a rollback causes a fork, and only that, an overflow or a purge by a
+    /// wrong clock a second base.
     fn check_reports(&self) {
         let (mut link, has_fork) = (self.link.state.lock(), self.verdict.borrow().fork.is_some());
         for source in link.scans.drain(..) {
             if self.verdict.borrow().based.contains(&source) && !has_fork {
                 self.count("base after a gap");
-                if self.plan.scenario != Scenario::Overflow {
+                if !matches!(
+                    self.plan.scenario,
+                    Scenario::Overflow | Scenario::SiteClocks
+                ) {
                     self.report("47 one base", Err(format!("{source:?} is scanned again")));
                 }
             }
@@ -235,6 +239,17 @@ impl Sites {
         );
     }
 
+    /// Returns whether a backup may have an unacknowledged write whose only replica was then lost.
+    /// Once the sites are paired, the other site returns such a write.
+    fn may_log_lost_write(&self) -> bool {
+        let loses_disk = self
+            .plan
+            .churn
+            .iter()
+            .any(|it| matches!(it, Churn::Fault(_)));
+        self.plan.scenario == Scenario::LatePairing && loses_disk
+    }
+
     /// Fails unless the keyspace `copy` of a site shows the merged references of the keyspace `name`.
     fn check_copy(&self, name: &str, site: usize, copy: &str) -> Result<Contents, String> {
         let mut reference = Entries::default();
@@ -253,6 +268,17 @@ impl Sites {
         let mut verdict = self.verdict.borrow_mut();
         let is_exempt = (verdict.purged.get(name))
             .is_some_and(|it| it.exempt(&reference, &[&a, &b, &contents], &mut expected));
+        if copy != name && self.may_log_lost_write() {
+            let (ledger, before) = (self.ledger.borrow(), expected.clone());
+            expected.retain(|item, _| !ledger.unanswered.contains(&item.0));
+            let restored = contents
+                .iter()
+                .filter(|it| ledger.unanswered.contains(&it.0.0));
+            expected.extend(restored.map(|(item, value)| (item.clone(), value.clone())));
+            if expected != before {
+                verdict.exemptions.insert(Exemption::SoleCopyLost);
+            }
+        }
         if let Some((key, _)) = difference(&contents, &expected) {
             let (found, expected) = (entries.describe(key), reference.describe(key));
             return Err(format!(
