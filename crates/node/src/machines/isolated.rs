@@ -168,6 +168,10 @@ impl Vnode for IsolatedVnode {
         self.or_default(|vnode| vnode.parts(key, entry))
     }
 
+    fn update_record(&self, cx: &Context<'_>, key: &Bytes, entry: &[u8]) -> Option<Decision> {
+        self.or_default(|vnode| vnode.update_record(cx, key, entry))
+    }
+
     fn holds(&self, collection: &[u8], part: &[u8], wall_ms: u64) -> bool {
         self.or_default(|vnode| vnode.holds(collection, part, wall_ms))
     }
@@ -190,6 +194,10 @@ impl Vnode for IsolatedVnode {
 
     fn shrunk(&self, entry: &Bytes, wall_ms: u64) -> Option<Bytes> {
         self.or_default(|vnode| vnode.shrunk(entry, wall_ms))
+    }
+
+    fn reopened(&self, entry: &Bytes, wall_ms: u64) -> Option<Bytes> {
+        self.or_default(|vnode| vnode.reopened(entry, wall_ms))
     }
 
     fn finalized(&self, entry: &Bytes, wall_ms: u64) -> Option<(Bytes, u64)> {
