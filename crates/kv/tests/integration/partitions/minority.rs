@@ -132,8 +132,10 @@ fn new_ttl_makes_an_expiry_final_but_spares_later_writes() {
 
 #[test]
 fn change_of_a_ttl_that_saw_the_later_write_wins() {
-    for (writer, expected) in [(0, &["a", "old"][..]), (4, &[])] {
+    for (writer, expected) in [(0, &["a", "b", "old"][..]), (4, &[])] {
         let mut cluster = divided_hash();
+        // Gives the key to the fallback, without which its side has no read quorum.
+        cluster.hset(4, "b");
         cluster.hset(writer, "a");
         assert_eq!(cluster.expire(4, Some(TTL_MS)), Ok(true));
         assert_eq!(cluster.expire(0, None), Ok(true));
