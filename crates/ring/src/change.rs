@@ -156,6 +156,11 @@ impl Change {
         }
     }
 
+    /// Returns whether the change takes a member out of the cluster without naming a replacement.
+    pub(crate) fn is_departure(&self) -> bool {
+        matches!(self, Change::Leave { .. } | Change::Remove { .. })
+    }
+
     pub(crate) fn kind(&self) -> Kind {
         match self {
             Change::Weight { .. } => Kind::Weight,

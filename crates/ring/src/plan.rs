@@ -155,10 +155,15 @@ pub fn plan(ring: &Ring) -> Option<Plan> {
 /// claimant is leaving, the first valid member takes its role. `wall_ms` is the current Unix time
 /// in milliseconds.
 ///
-/// Fails if nothing is staged, or if `plan_id` is given and no longer matches the plan.
+/// Fails if nothing is staged, if no member would be left to own partitions, or if `plan_id` is
+/// given and no longer matches the plan.
 pub fn commit(ring: &Ring, plan_id: Option<&str>, wall_ms: u64) -> Result<Ring, AdminError> {
     if ring.staged.is_empty() {
         return Err(AdminError::NothingPlanned);
+    }
+    // Staging checks this too, but the other members may have been marked down since.
+    if let Some(node) = departure_without_successor(ring) {
+        return Err(AdminError::OnlyMember { node: node.clone() });
     }
     let outcome = Outcome::of(ring);
     match plan_id {
@@ -173,6 +178,17 @@ pub fn commit(ring: &Ring, plan_id: Option<&str>, wall_ms: u64) -> Result<Ring, 
             Ok(proposed)
         }
     }
+}
+
+/// Returns the node whose departure was staged last, if no member would be left to own partitions
+/// after the staged changes.
+fn departure_without_successor(ring: &Ring) -> Option<&NodeName> {
+    let after = with_changes_made(ring);
+    if after.members.values().any(|member| member.status.claims()) {
+        return None;
+    }
+    let mut departures = ring.staged.iter().filter(|change| change.is_departure());
+    departures.next_back()?.node()
 }
 
 /// Returns `ring` as if only the removal of `lost` had been staged and committed, together with

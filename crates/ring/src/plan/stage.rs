@@ -7,7 +7,7 @@ use crate::claim::placement::Placement;
 use crate::error::AdminError;
 use crate::member::{Member, NodeName, Status};
 use crate::moves;
-use crate::plan::with_changes_made;
+use crate::plan::departure_without_successor;
 use crate::ring::Ring;
 use crate::slot::PartitionCount;
 
@@ -75,10 +75,8 @@ fn unstage_join(ring: &Ring, node: &NodeName) -> Option<Ring> {
         .staged
         .retain(|change| change.node() != Some(node) && change.replacement() != Some(node));
     // The departure of the last member may have relied on this node.
-    let has_owner = |ring: Ring| ring.members.values().any(|member| member.status.claims());
-    if !has_owner(with_changes_made(&proposed)) {
-        let is_departure = |it: &Change| matches!(it, Change::Leave { .. } | Change::Remove { .. });
-        proposed.staged.retain(|change| !is_departure(change));
+    if departure_without_successor(&proposed).is_some() {
+        proposed.staged.retain(|change| !change.is_departure());
     }
     Some(proposed)
 }
@@ -215,9 +213,7 @@ fn stage_departure(ring: &Ring, change: Change) -> Result<Ring, AdminError> {
     let mut proposed = ring.clone();
     let node = change.node().cloned();
     stage(&mut proposed, change);
-    let after = with_changes_made(&proposed);
-    let claims = after.members.values().any(|m| m.status.claims());
-    match node.filter(|_| !claims) {
+    match node.filter(|_| departure_without_successor(&proposed).is_some()) {
         Some(node) => Err(AdminError::OnlyMember { node }),
         None => Ok(proposed),
     }

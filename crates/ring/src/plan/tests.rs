@@ -319,6 +319,21 @@ fn invalid_changes_are_rejected_with_specific_errors() {
 }
 
 #[test]
+fn departure_is_not_committed_after_the_remaining_members_were_marked_down() {
+    for stage_departure in [stage_leave, stage_remove] {
+        let staged = stage_departure(&cluster(2), &node(1)).unwrap();
+        let mut ring = mark_down(&staged, &node(2), false).unwrap();
+        let warning = "no other member could take over the data of node1: a commit will fail";
+        assert!(plan(&ring).unwrap().warnings.iter().any(|it| it == warning));
+        let expected = AdminError::OnlyMember { node: node(1) };
+        assert_eq!(commit_now(&ring, None), Err(expected));
+
+        assert!(mark_back(&mut ring, &node(2)));
+        assert_eq!(commit_now(&ring, None).unwrap().claimant, node(2));
+    }
+}
+
+#[test]
 fn join_is_idempotent() {
     let once = joined(founded(), &[2]);
     assert_eq!(joined(once.clone(), &[2]), once);

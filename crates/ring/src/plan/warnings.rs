@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::change::Change;
 use crate::member::{NodeName, Status};
-use crate::plan::{Forced, Ownership};
+use crate::plan::{Forced, Ownership, departure_without_successor};
 use crate::ring::{ReplicaSet, Ring};
 use crate::slot::SLOTS;
 
@@ -28,6 +28,9 @@ impl Preview<'_> {
     pub(super) fn warnings(&self) -> Vec<String> {
         // The loss in Raft keyspaces depends on which nodes are up, so the caller reports it.
         let mut warnings = self.losses_of_copies();
+        warnings.extend(departure_without_successor(self.now).map(|node| {
+            format!("no other member could take over the data of {node}: a commit will fail")
+        }));
         warnings.extend(self.too_few_nodes());
         warnings.extend(self.shared_zones());
         warnings.extend(self.overloaded_nodes());
