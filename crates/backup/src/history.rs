@@ -393,14 +393,24 @@ impl<'a> History<'a> {
         }
     }
 
-    /// Returns the latest time up to `limit_ms` without known damage, and the run that reaches it.
+    /// Selects the latest restorable time that is not after `limit_ms`, and the objects for it.
+    /// Returns that Unix time, the index of the chain, the base, and the run of consecutive log
+    /// segments to replay on the base. `None` if no such time can be restored.
+    ///
+    /// Objects that are known to be damaged are avoided. This reads nothing, so the caller must
+    /// verify the selection, and select again if it finds more damage.
+    ///
+    /// **Invariant:** the run has no gap from the start of the base's scan, and reaches both the
+    /// end of that scan and the returned time. A base is copied while writes continue, so it is
+    /// consistent only with the records up to its end, and cannot restore an earlier time.
     fn latest_run(&self, limit_ms: u64) -> Option<(u64, usize, BaseId, Vec<SegmentId>)> {
         let candidates = self.runs().filter_map(|(index, base, run)| {
             let (first_ms, last_ms) = self.range(base, &run)?;
             (first_ms <= limit_ms).then(|| (last_ms.min(limit_ms), index, *base, run))
         });
-        // Among equals, this is the newest base of the newest chain.
+        // `max_by_key` returns the last maximum, which is the newest base of the newest chain.
         let (at_ms, index, base, mut run) = candidates.max_by_key(|it| it.0)?;
+        // Drop the segments that the restore does not need, so that damage there cannot affect it.
         let last = run
             .iter()
             .position(|it| it.unix_ms >= at_ms && it.through >= base.end);

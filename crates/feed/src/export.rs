@@ -71,7 +71,16 @@ impl Exporter {
         token
     }
 
-    /// Handles the commit of that append.
+    /// Clears this node's marks for the entries that another owner has appended to the log, so that
+    /// this node does not export them again. `by` is the log's number and that owner.
+    ///
+    /// `token` identifies the ticket, the list of marks that `issue_token` recorded before the
+    /// append. Only the owner's latest ticket is kept, and any other token clears nothing: a newer
+    /// ticket may cover changes that this append lacks. A mark also stays if its entry has changed
+    /// since the ticket was issued. A mark that stays costs at most a duplicate record.
+    ///
+    /// `has_more` means that the owner has a backlog. For the next `TAKEOVER_AGE_MS`, this node
+    /// then does not take over the partitions of which that node is the first live owner.
     pub(crate) fn clear(&self, by: &(u32, NodeName), token: Token, has_more: bool, now_ms: u64) {
         let ticket = self.others.lock().get_mut(by).and_then(|other| {
             other.busy_until_ms = if has_more {
@@ -137,7 +146,19 @@ impl Exporter {
     }
 }
 
-/// Returns the tickets of the other owners that reply promptly.
+/// Requests a ticket from every other owner of the entries that are about to be appended, and
+/// returns the token of each owner that issues one in time. `digests` has the key and the digest of
+/// each entry.
+///
+/// A ticket lists the owner's marks for the entries that it stores with the same digest. Sending
+/// the token back after the append has committed clears those marks.
+///
+/// **Invariant:** this must complete before the append starts. An owner that receives a write after
+/// that then keeps its mark, and causes another record. Otherwise a watcher could read the key
+/// after its last record, and still miss the write.
+///
+/// An owner that fails or is slow is left out, so that it cannot stall the export. It keeps its
+/// marks, which costs at most duplicate records.
 async fn collect_tickets(
     peers: &Peers,
     layout: &Layout,

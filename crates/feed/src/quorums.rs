@@ -179,8 +179,19 @@ pub(crate) async fn read(
     with_layout(peers, keyspace, |it| read_once(peers, it, &keys).boxed()).await
 }
 
+/// Makes one attempt to read `keys` from a majority of the owners of each. Returns the merged
+/// entries in key order, without missing keys and flushed data.
+///
+/// **Invariant:** a majority has synced every returned version, so a later read cannot return an
+/// older one. Owners reply only with synced entries. A merged version that fewer than a majority
+/// have returned is written back first, as in the ABD algorithm.
+///
+/// Fails if the read or the write-back does not reach a majority.
 async fn read_once(peers: &Peers, layout: Layout, keys: &[Bytes]) -> Result<Vec<Entry>, Error> {
     let timeout_ms = peers.node.catalog().default_keyspace().defaults.timeout_ms;
+    // Owners reject the write-back after this time. If it were delayed for longer than reaping
+    // waits for requests in flight, it could resurrect a key whose tombstone has been reaped. The
+    // time is fixed before the read, because it must limit the age of the versions read.
     let until_ms = peers.node.host().wall_ms() + timeout_ms.min(peers.void_ms());
     let mut round = Round::default();
     for (owner, keys) in layout.by_owner(keys, |key| key) {
@@ -189,6 +200,7 @@ async fn read_once(peers: &Peers, layout: Layout, keys: &[Bytes]) -> Result<Vec<
     let partitions = keys.iter().map(|it| layout.partition_of(it)).collect();
     round.await_majorities(&layout, partitions).await?;
 
+    // Replicas remove flushed data at different times, so only the rest is compared.
     let digest = |value: &Bytes| Some(Version::peek(value).ok()?.above(layout.floor)?.digest());
     let mut copies = BTreeSet::new();
     for (node, (page, _)) in &round.replies {

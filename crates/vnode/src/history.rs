@@ -207,8 +207,24 @@ impl History {
         is_news && !self.is_lossy
     }
 
-    /// Ends the survey if every peer that may be up has reported, or has had the time to.
+    /// Decides from the peers' reports so far whether the store is accepted or obsolete.
+    ///
+    /// The survey (the collection of reports after a start) waits without a timeout for the first
+    /// report, even if all peers seem to be down, because only a peer can reveal a rollback. It
+    /// then ends once every peer has reported or is down, or after `SURVEY_TIMEOUT_MS`. A node
+    /// without peers accepts its store immediately.
+    ///
+    /// The store becomes obsolete only if both of these hold:
+    ///
+    /// - It was rolled back so far that the cluster may have reaped tombstones that it lacks.
+    ///   Merging it with the other replicas could then resurrect deleted keys.
+    /// - No peer has reported a mark that the store contains. Such a peer may have been rolled back
+    ///   too, so this store may have the last copy of acknowledged writes.
+    ///
+    /// **Invariant:** an accepted store never becomes obsolete, because it may have acknowledged
+    /// new writes. A rollback that is detected later only causes a rebuild.
     pub(crate) fn review(&mut self, now_ms: u64, wall_ms: u64, view: &View) {
+        // The report of an equally old peer can arrive after the survey, and reverses its result.
         if self.stage == Stage::Obsolete && self.has_contemporary {
             self.accept(wall_ms);
         }

@@ -59,8 +59,24 @@ impl Replica {
         next
     }
 
+    /// Queues writes that restore, from memory, this replica's records in the key range of `loss`:
+    /// the Raft vote, log base and entries, the replica's identity, and its state's metadata.
+    ///
+    /// Returns:
+    ///
+    /// - `Waiting` if the replica has left its group. Its tombstone is restored instead, once the
+    ///   replica is gone.
+    /// - `Impossible` if the replica has stopped and has lost Raft records or metadata. It no
+    ///   longer executes Raft's effects, so its memory may differ from what the store had.
+    /// - `Checkpointing` if the state is kept in memory and its checkpoint is affected. The restore
+    ///   continues once a new checkpoint has replaced that one.
+    /// - `Syncing` otherwise. The restore is complete once the queued writes are durable.
+    ///
+    /// **Invariant:** a restored record has the value that the store would have after all queued
+    /// writes, so it cannot contradict the records that were not lost.
     fn start_restore(&mut self, loss: &Loss, env: &mut ReplicaContext<'_>) -> Restore {
-        // Afterwards, the memory matches the queued writes.
+        // Queue the writes of all pending effects first, so that memory is not ahead of the queue.
+        // This can also apply the replica's removal from its group.
         self.settle(env);
         if self.raft.has_left() {
             return Restore::Waiting;
@@ -83,17 +99,21 @@ impl Replica {
         }
         let mut batch = Batch::default();
         batch.ops.push(self.raft.record(prefix));
+        // The stored metadata of an in-memory state belongs to its last checkpoint. The current
+        // metadata would not match that, so such a state gets a new checkpoint below.
         if has_lost_metadata && !self.state.is_in_memory() {
             self.state.write_all_metadata(&mut batch);
             if self.state.shard == Shard::default() {
-                // The other replicas store none either.
+                // The other replicas store no record for a default shard, so this one must not
+                // either.
                 let shard = layout::meta(prefix, Note::Shard, &[]);
                 batch.ops.retain(|op| op.key()[..] != shard[..]);
             }
         }
         batch.ops.retain(|op| is_lost(op.key()));
         self.write_queue.write(batch.ops, false);
-        // A checkpoint in progress may have lost pages too.
+        // A checkpoint in progress may have lost pages too, so it starts again. The restore waits
+        // for the new one only if the last complete checkpoint is affected.
         if self.state.is_in_memory() && (has_lost_metadata || self.checkpointer.is_writing()) {
             self.checkpointer.discard(&mut self.write_queue);
             self.apply_queue.request_checkpoint();

@@ -51,7 +51,18 @@ struct Progress {
 }
 
 impl Coordinator {
-    /// Handles replies from one node.
+    /// Passes each reply from the replica node `from` to its operation, and calls back the
+    /// operations that reach their quorum.
+    ///
+    /// While an operation is part of a batch, its replies are only counted. A reply that needs more
+    /// than that, such as an error or an object that differs from earlier replies, first moves the
+    /// operation to a put or get state machine, which can retry, hint and repair. A reply to an
+    /// operation that already has a state machine goes there directly. Replies to finished
+    /// operations, hints and read repairs are dropped.
+    ///
+    /// **Invariant:** no reply is both counted and passed to a state machine. A new state machine
+    /// starts from the replies counted so far, and replaces the batch member under the same table
+    /// lock, so a concurrent reply always finds the operation.
     pub(crate) fn answered_all(
         &self,
         from: &NodeName,
@@ -61,8 +72,10 @@ impl Coordinator {
         let batch_of = |id| split_number(split_wire_id(id).0).0;
         let (mut progress, mut events) = (Progress::default(), SmallVec::<[_; 1]>::new());
         let mut next = replies.next();
+        // Consecutive replies to the same batch share one acquisition of its table's lock.
         while let Some(batch) = next.as_ref().map(|(id, ..)| batch_of(*id)) {
             let mut table = self.shard(batch).lock();
+            // `None` if there is no such batch, or `from` is not among its owners.
             let node = table.batch_mut(batch).and_then(|it| it.index_of(from));
             while let Some(reply) = next.take_if(|(id, ..)| batch_of(*id) == batch) {
                 let (number, sub_request) = split_wire_id(reply.0);
@@ -77,6 +90,8 @@ impl Coordinator {
         }
         self.in_flight
             .fetch_sub(progress.finished, Ordering::Relaxed);
+        // No table is locked from here on: a callback may start another request, and `handle` takes
+        // the lock itself.
         let mut view = None;
         for (caller, votes, began) in progress.decided {
             let view = view.get_or_insert_with(|| self.router.host().view_now());

@@ -19,6 +19,19 @@ pub(super) struct ZoneTotals<'a> {
 }
 
 impl<'a> ZoneTotals<'a> {
+    /// Computes the minimum and maximum number of replicas of each zone, over all partitions.
+    ///
+    /// `zone_of` and `current_counts` have the zone and the current number of replicas of each of
+    /// `nodes`. `partitions` is Q, and `distinct` is the number of distinct nodes in a replica set.
+    ///
+    /// The bounds are (k - 1)·Q and k·Q, for the lowest k with which the zones can hold all
+    /// `distinct`·Q replicas. The maximum lets the claim put at most k replicas of each partition
+    /// in a zone, which limits what the loss of that zone takes. The minimum keeps low weights from
+    /// leaving a zone underused.
+    ///
+    /// **Invariant:** a zone can reach both of its bounds. They are raised to the replicas of its
+    /// fixed nodes, which cannot move, and lowered to its capacity: those replicas, plus one per
+    /// partition on each other node.
     pub(super) fn new(
         nodes: &[&Claimable],
         zone_of: &'a [usize],
@@ -34,11 +47,13 @@ impl<'a> ZoneTotals<'a> {
                 false => room[zone] += partitions,
             }
         }
+        // The total of each zone if it gets `per_row` replicas of each partition, as far as it can.
         let totals = |per_row: usize| -> Vec<usize> {
             let total = |z: usize| (per_row * partitions).clamp(fixed[z], fixed[z] + room[z]);
             (0..zones).map(total).collect()
         };
         let suffices = |&k: &usize| totals(k).iter().sum::<usize>() >= distinct * partitions;
+        // This is k. It need not exceed `distinct`, which lets one zone hold a whole replica set.
         let per_row = (1..distinct).find(suffices).unwrap_or(distinct);
         let (min, max) = (totals(per_row.saturating_sub(1)), totals(per_row));
         ZoneTotals {

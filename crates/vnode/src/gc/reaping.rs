@@ -115,23 +115,39 @@ impl Reaping {
         }
     }
 
-    /// Returns the Unix time up to which tombstones may be reaped, once the proof is complete.
+    /// Starts or advances the proof that the module describes. Once it is complete, returns the
+    /// latest deletion time (Unix milliseconds) of a tombstone that may be reaped; until then,
+    /// `None`.
+    ///
+    /// `horizon_ms` is the current horizon: the Unix time up to which no source outside the
+    /// cluster, such as a second site, can still deliver a version that a tombstone must suppress.
+    /// It is `u64::MAX` if there is no such source.
+    ///
+    /// **Invariant:** the cutoff never rises during a proof, because the proof covers only the
+    /// writes that had reached the cluster by its time C. The grace period is therefore counted
+    /// back from C, and the horizon is the lowest one seen since a reading before C.
     fn proven_cutoff_ms(&mut self, cx: &Cx<'_>, vnode_id: VnodeId, horizon_ms: u64) -> Option<u64> {
         if cx.settings.fault.active() == Fault::ReapByAgeAlone {
             return Some(cx.reap_cutoff_ms(cx.wall_ms));
         }
+        // A new ring may have other owners, and a clock jump makes the Unix time of C unreliable.
+        // Either restarts the proof and the scans that depend on it.
         if self.proof.as_ref().is_some_and(|it| !it.holds(cx)) {
             *self = Reaping::new(self.watermark);
         }
         let ring = cx.view.id();
+        // The ring determines which logs limit the horizon, so a reading is valid for one ring.
         self.horizon.take_if(|it| it.ring != ring);
         let horizon = self.horizon.get_or_insert(KnownHorizon {
             ring,
             horizon_ms,
             read_ms: (horizon_ms < u64::MAX).then_some(cx.now_ms),
         });
+        // A lower horizon applies immediately. A higher one must wait for the next proof.
         horizon.horizon_ms = horizon.horizon_ms.min(horizon_ms);
         if self.proof.is_none() {
+            // C must follow the reading, so that the proof covers the entries that were applied
+            // before the horizon reached this value. An unlimited horizon permits any C.
             self.proof = Proof::begin(cx, horizon.read_ms);
         }
         let quiet = self.proof.as_mut()?.completed(cx, vnode_id)?;

@@ -111,7 +111,20 @@ impl Host {
         self.rollback.history.lock().report(peer)
     }
 
-    /// Handles the report in a [`Message::HintsAre`].
+    /// Handles the history report in a [`Message::HintsAre`] from the peer `from`, and ends the
+    /// survey of the peers if this was the last report that it awaited.
+    ///
+    /// The report has the peer's latest mark, and the last mark that this node announced to the
+    /// peer. If the store lacks the latter, it was rolled back and may lack acknowledged writes.
+    /// The first such report starts a rebuild of the replicas from the other nodes, unless they
+    /// were already opened for one.
+    ///
+    /// A non-member is ignored. `None`, as from an older release, counts as a report without marks,
+    /// so that the survey does not wait for that peer.
+    ///
+    /// **Invariant:** the rollback does not count as repaired before its rebuilds have been
+    /// requested. The node would otherwise announce a new mark, which replaces the peers' evidence
+    /// of the rollback.
     #[doc(hidden)]
     pub fn receive_history(&self, from: &NodeName, report: Option<HistoryReport>) {
         let (view, now_ms) = (self.view(), self.env.now_ms());
@@ -119,6 +132,8 @@ impl Host {
             return;
         }
         let report = report.filter(|_| self.fault() != Fault::DeadIdentityReused);
+        // Until the replicas have the event below, none is rebuilding. The lock keeps
+        // `watch_history` from concluding that the rebuilds are complete.
         let (marking, mut outbox) = (self.rollback.marking.lock(), Outbox::default());
         if self
             .rollback
