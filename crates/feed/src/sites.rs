@@ -14,7 +14,8 @@
 //! - `assignment`: the keyspaces that a node works on.
 //! - `copy`: links two keyspaces, by replacing one with a copy of the other.
 //! - `follower`: applies the other site's log.
-//! - `base_request`: has the follower restore what a wrong clock has purged.
+//! - `base_request`: requests a new base from the other site, to restore values that were purged
+//!   too early because of a wrong clock.
 //! - `markers`: tells the other site which tombstones it may reap.
 
 mod assignment;

@@ -1,8 +1,9 @@
 //! EXPIRE and PERSIST: changes a key's expiry time without rewriting its value.
 //!
 //! The coordinator reads the version with a quorum, then writes only an expiry time that is bound
-//! to the value it read. A value written in the meantime is therefore unaffected. The expiry of a
-//! collection is bound to the last write that was read, and covers the writes until it passes.
+//! to the value it read. A value written in the meantime is therefore unaffected. A collection's
+//! expiry is bound to the latest write that was read. With lasting TTLs, it also applies to all
+//! later writes up to the expiry time.
 
 use std::sync::Arc;
 
@@ -224,8 +225,9 @@ impl KeyExpiry {
         Rules::of(self.node.host().view_now().ring())
     }
 
-    /// Sets the expiry time of the key whose record was read as `record`. The result is `None` if
-    /// there is nothing to expire.
+    /// Sets the expiry time of `key` to `at_ms`, or removes its TTL if that is `None`. `record` is
+    /// the key's record from a preceding read. Calls `done` with `Ok(None)` if there is nothing to
+    /// expire.
     pub(crate) fn write(
         &self,
         keyspace: &Keyspace,

@@ -1,12 +1,12 @@
-//! The specification of collections, counters and siblings, checked on all short histories of a key.
+//! Model checks of collections, counters and siblings, on all short histories of one key.
 //!
-//! The histories run the production planner, put state machine and vnode, without a network. Some
-//! faults need one exact race, which random seeds miss and an enumeration does not.
+//! The histories run the production planner, put state machine and vnode, without a network. They
+//! are enumerated because some bugs need one exact interleaving, which random tests tend to miss.
 //!
 //! - `reference`: the rules of `CONSISTENCY.md`, computed from the commands alone.
 //! - `sides`: two sides of a partition, or two sites, compared with those rules.
 //! - `quorums`: sequential commands with every read and write quorum, compared with a Redis key.
-//! - `convergence`: long random histories of three sites, which must end equal to their backup.
+//! - `convergence`: long random histories of three sites, which must converge with their backup.
 //! - `client`, `replica`: execute the commands.
 //!
 //! Each [`Flaw`] is a plausible alternative to a rule, which the enumeration must reject.
@@ -24,7 +24,8 @@ const HASH: Collection = Collection::Hash;
 const SET: Collection = Collection::Set;
 const TEXT: Collection = Collection::Text;
 
-/// TTLs end at multiples of this. A history of commands takes less.
+/// The unit of TTLs: a key with a positive TTL expires at a multiple of this period. The commands
+/// of an enumerated history take less than one period.
 const PERIOD_MS: u64 = 100;
 
 /// A client's command on the key.
@@ -42,16 +43,16 @@ enum Command {
     AddSibling,
     /// A DEL of the siblings that are visible.
     RemoveSiblings,
-    /// EXPIRE at the end of this many periods. 0 expires the key at once.
+    /// EXPIRE with a TTL of this many periods. 0 expires the key immediately.
     Expire(u64),
     Persist,
 }
 
-/// A set of commands, by their position in the history. Each command writes its own bit as its
-/// value, so the value of a counter shows which increments it has.
+/// A bit set of commands, indexed by their position in the history. Each command writes its own bit
+/// as its value, so a counter's value shows which increments it includes.
 type Commands = u64;
 
-/// What a read returns.
+/// The state of the key that a client reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Hash)]
 struct View {
     /// The type, which is [`TEXT`] for any string. `None` if the key does not exist.
@@ -65,21 +66,22 @@ struct View {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Flaw {
     None,
-    /// As in release 0.6: an element takes the version that was read, and implies no record.
+    /// As in release 0.6: an element takes the collection version that its writer has read, and
+    /// replicas do not derive the metadata record from it.
     VersionFromRead,
     /// A replica adds its reap watermark to a record that it derives.
     ReapWatermarkOnDerivedRecord,
     /// An element at or below the reap watermark creates a record.
     RecordBelowReapWatermark,
-    /// A removal implies a record.
+    /// A replica also derives a metadata record from an element's tombstone.
     RemovalImpliesRecord,
     /// A TTL does not cap the version.
     NoTtlCap,
     /// A new TTL deletes an expired collection only up to the old expiry's timestamp.
     WatermarkAtExpiryTimestamp,
-    /// Each sum of a counter takes a fresh version.
+    /// Each increment gives the counter's element a new version, instead of keeping its version.
     FreshCounterVersion,
-    /// A merge turns an expiry that it replaces into a watermark.
+    /// A merge that replaces an expiry turns the old one into a delete watermark.
     MergeFinalizesExpiry,
 }
 

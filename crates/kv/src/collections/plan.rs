@@ -1,15 +1,21 @@
-//! Decides what a write to a collection, a counter or siblings stores, given a read of its key.
+//! Plans the puts of a write to a collection, a counter or siblings, from a read of the key.
 //!
-//! **Invariant:** an element depends on nothing that its writer has merely read. Its version is the
-//! time of its own write, and each replica derives the metadata record from it. The read may
-//! therefore have missed any write, or seen one that a single replica has.
+//! Each element has a *timestamp*, which orders the writes of that element, and a collection
+//! *version*, which determines whether a DEL or an expiry of the key removes it. Both are hybrid
+//! logical clock (HLC) times.
 //!
-//! A *cap* keeps the version below that time in two cases:
+//! **Invariant:** an element does not depend on a metadata record that its writer has only read.
+//! Its version is the time of its own write, and each replica derives the metadata record from the
+//! element. The plan is thus correct even if the read missed a write, or saw one that only a single
+//! replica has.
 //!
-//! - **The key has a TTL.** Hybrid time may be beyond the expiry time while the wall clock is not,
-//!   and a version from then would end the TTL.
-//! - **An increment continues its element.** A later version would carry the earlier increments in
-//!   its sum past a DEL.
+//! In two cases an upper bound, the *cap*, keeps the version below the time of the write:
+//!
+//! - **The key has a TTL.** The HLC may be past the expiry time while the wall clock is not. A
+//!   version after the expiry time would make the key count as expired and recreated.
+//! - **An increment updates an existing element of a counter.** The element stores the sum of a
+//!   node's increments. With a later version, the earlier increments in that sum would survive a
+//!   DEL that should remove them.
 //!
 //! `older_nodes` adapts a plan to replicas of earlier releases.
 
@@ -23,10 +29,10 @@ use rkv_ring::Ring;
 
 use super::{KeyRead, KeyType};
 
-/// What all nodes that may store a write support, in the order of their releases.
+/// The write rules that every node that may store the write supports, from oldest to newest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Rules {
-    /// A collection's TTL covers only the versions up to its own timestamp.
+    /// A collection's expiry applies only to the versions up to the timestamp of the EXPIRE.
     Original,
     /// See [`Ring::lasting_ttls`].
     LastingTtls,
@@ -51,7 +57,7 @@ pub(super) enum Intent {
     Add,
     /// Only removes elements.
     Remove,
-    /// Replaces the sum in a counter's element, which has this version.
+    /// Updates the sum in an existing element of a counter. Holds that element's version.
     Continue(CollectionVersion),
 }
 
@@ -59,7 +65,7 @@ pub(super) enum Intent {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Writer {
     pub(super) rules: Rules,
-    /// The hybrid time.
+    /// The current HLC time.
     pub(super) now: u64,
     /// The Unix time that decides expiry.
     pub(super) wall_ms: u64,
@@ -73,9 +79,9 @@ pub(super) struct Plan {
     pub(super) of: Collection,
     /// A put of the key's own record, which must succeed before the elements are sent.
     pub(super) first: Option<WriteOp>,
-    /// The time of all timestamps.
+    /// The HLC time for the timestamps of the puts.
     pub(super) time: u64,
-    /// The highest version that a value may take.
+    /// The highest version that an element may get. It does not apply to removals.
     pub(super) cap: Option<u64>,
     /// Whether the key has a TTL that the write keeps.
     pub(super) has_ttl: bool,
@@ -92,7 +98,8 @@ pub(super) fn plan(read: &KeyRead, of: Collection, intent: Intent, writer: Write
     }
     let head = read.head.as_ref().map(|it| *it.version());
     let head = head.unwrap_or_default();
-    // The reply is computed from the read, so a key that it saw alive has not expired.
+    // If the read found the key alive, treat it as alive even if its expiry time has passed since,
+    // because the reply to the client is computed from that read.
     let is_passed = |at_ms: &u64| read.what == KeyType::Nothing && *at_ms <= writer.wall_ms;
     let expired_ms = head.ends_ms().filter(is_passed);
     let expired = expired_ms.and(head.last_expiring_version());
@@ -101,8 +108,10 @@ pub(super) fn plan(read: &KeyRead, of: Collection, intent: Intent, writer: Write
     let ttl_ms = ttl_ms.filter(|_| is_continued && expired_ms.is_none());
     let adds = intent != Intent::Remove;
 
-    // A concurrent write may be above the cap, and must not be displaced by this one. The time is
-    // therefore that before the read, and before the expiry time.
+    // A concurrent write of the same element, for example after a DEL or the expiry, may have a
+    // version above the cap. This write must not replace it with a version that is already deleted.
+    // Its timestamp is therefore from before the read and, if it adds elements, before the expiry
+    // time. It is raised only as far as needed to supersede everything that was seen.
     let began = read.as_of.map_or(writer.now, |it| it.min(writer.now));
     let latest = ttl_ms.filter(|_| adds).map_or(u64::MAX, last_time_before);
     let seen = [
@@ -114,8 +123,9 @@ pub(super) fn plan(read: &KeyRead, of: Collection, intent: Intent, writer: Write
     ];
     let above_seen = seen.into_iter().fold(0, u64::max).saturating_add(1);
 
-    // The first record receives the replicas' reap watermark, which is safe only for a key that a
-    // quorum lacks. After a partial read, it is written only to delete another type.
+    // A replica that lacks the key merges its reap watermark into the first record, which deletes
+    // all older elements. That is safe only if a quorum has no such collection. A partial read does
+    // not prove that, so the record is then written only to delete a collection of another type.
     let needs_record = adds && !is_continued && (!read.is_partial || head.collection().is_some());
     let replacement = WriteOp::Birth {
         of,
@@ -136,8 +146,9 @@ pub(super) fn plan(read: &KeyRead, of: Collection, intent: Intent, writer: Write
         let replacement = expired.map(|_| replacement);
         older_nodes::adapt(&mut plan, read, intent, replacement, writer);
     }
-    // The elements may have been read long after the record. A value under an older version than
-    // theirs could be deleted already, and would take them with it.
+    // The record may have been read before a DEL, and the elements after it. A cap from that record
+    // is then a deleted version, and a value written with it would replace a live element with an
+    // invisible one. The cap is therefore at least the version of every element that was read.
     plan.cap = plan.cap.map(|cap| cap.max(read.newest_version));
     Some(plan)
 }
@@ -152,7 +163,9 @@ pub(super) fn newest_of(elements: impl Iterator<Item = Version>) -> (u64, u64) {
     })
 }
 
-/// Returns whether an element of the type `of` joins what `head` describes, even if that has expired.
+/// Returns whether an element of the type `of` extends the value in the record `head`, ignoring
+/// expiry. That value must be a collection of the same type or, for a counter or siblings, a plain
+/// string.
 fn continues(head: &Version, of: Collection) -> bool {
     match head.collection() {
         Some(collection) => collection.of == of,
@@ -160,14 +173,15 @@ fn continues(head: &Version, of: Collection) -> bool {
     }
 }
 
-/// Returns the delete watermark that removes what `head` describes, and the versions up to `expired`.
+/// Returns the delete watermark that deletes the string or collection in the record `head`, and all
+/// versions up to the HLC time `expired`.
 fn watermark_above(head: &Version, expired: Option<u64>) -> Option<Timestamp> {
     let version = head.collection().map(|it| it.time);
     head.stamp()
         .max(version.max(expired).map(Timestamp::last_of))
 }
 
-/// Returns the last hybrid time before the Unix time `at_ms`.
+/// Returns the last HLC time before the Unix time `at_ms`.
 fn last_time_before(at_ms: u64) -> u64 {
     clock::at(at_ms).saturating_sub(1)
 }
@@ -179,10 +193,11 @@ impl Plan {
         self.sends_record = false;
     }
 
-    /// Returns the put of an element. `None` removes it, and is written even if the read did not show
-    /// the element.
+    /// Returns the put of an element. A `body` of `None` writes a tombstone, even if the read did
+    /// not find the element.
     pub(super) fn element(&self, body: Option<Bytes>) -> WriteOp {
-        // The version must not rise above that of the record that is sent beside it.
+        // If the writer sends the metadata record, a restamp must not raise the element's version
+        // above the version in that record.
         let cap = match self.sends_record {
             true => Some(self.version()),
             false => self.cap,
@@ -194,7 +209,8 @@ impl Plan {
         }
     }
 
-    /// Returns the put of the metadata record that goes beside the elements, if there is one.
+    /// Returns the put of the metadata record to send concurrently with the elements. `None` if the
+    /// replicas derive the record, or have already stored it.
     pub(super) fn record(&self) -> Option<WriteOp> {
         let stamp = CollectionVersion::new(self.version(), self.of).as_stamp();
         let record = || WriteOp::Merge(Object::birth(self.of, stamp, None));
@@ -206,8 +222,9 @@ impl Plan {
     }
 }
 
-/// Returns the put that sets the expiry time of the key whose record was read as `record`. It refers
-/// to the last write that the record shows. `None` if there is nothing to expire.
+/// Returns the put that sets the expiry time of a key, or removes its TTL if `at_ms` is `None`.
+/// `record` is the key's record as it was read, and the expiry is bound to the latest write in it.
+/// Returns `None` if there is nothing to expire.
 pub(crate) fn expiry_write(record: &Object, at_ms: Option<u64>, rules: Rules) -> Option<WriteOp> {
     let of = match record.version().collection() {
         Some(collection) if rules >= Rules::LastingTtls => collection.as_lasting_stamp(),

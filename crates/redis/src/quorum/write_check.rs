@@ -1,9 +1,12 @@
 //! Finds the owners that store a connection's writes to one key, for WAIT.
 //!
-//! A *sweep* compares the key's record and the written elements on all owners, a bounded number of
-//! ranges at a time. The first sweep only counts. Later ones poll a range for a while if too few
-//! owners have it. They keep requiring the versions that they first saw there, so that the writes of
-//! other clients cannot keep a lagging owner from being counted.
+//! A *sweep* is one pass that compares the key's record and the written elements on all owners, a
+//! bounded number of element ranges at a time. The first sweep polls each range once. Later sweeps
+//! poll a range repeatedly, for a limited time, while too few owners have its writes.
+//!
+//! Repeated polls compare against the versions from the first poll, unless a further owner replies.
+//! Otherwise, continuous writes by other clients could keep a lagging owner from ever being
+//! counted.
 //!
 //! - `written`: the elements to compare.
 //! - `required`: the comparison.
@@ -29,8 +32,9 @@ use crate::server::scope::Scope;
 
 /// The interval between polls of the owners.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// An owner that does not reply within this time counts as lacking the write for that poll. The
-/// time doubles whenever a sweep reaches it, so that a distant owner is counted eventually.
+/// The initial timeout of a poll. An owner that does not reply in time counts as lacking the write
+/// for that poll. The timeout doubles after each sweep that takes at least that long, so that a
+/// distant owner is counted eventually.
 const POLL_TIMEOUT: Duration = Duration::from_millis(200);
 /// Maximum number of ranges that are compared concurrently.
 const MAX_CONCURRENT_RANGES: usize = 128;
@@ -42,11 +46,12 @@ const PAGE_ELEMENTS: u32 = 1_024;
 struct Target {
     /// `None` for the record alone.
     range: Option<ElementRange>,
-    /// The HLC time before which the connection has written nothing in the range.
+    /// A lower bound on the HLC time of the connection's writes in the range. Older elements are
+    /// not compared.
     since: u64,
 }
 
-/// The result of comparing the start of a [`Target`].
+/// The result of comparing the first page of a [`Target`].
 struct Comparison {
     holders: BTreeSet<NodeName>,
     is_empty: bool,
@@ -55,7 +60,7 @@ struct Comparison {
 
 /// The state of a sweep.
 struct Sweep {
-    /// The nodes that have everything compared so far. `None` at the start.
+    /// The nodes that have all writes compared so far. `None` before the first comparison.
     holders: Option<BTreeSet<NodeName>>,
     poll_timeout: Duration,
     /// The time until which a range is polled again if too few owners have it.
@@ -89,7 +94,8 @@ impl WriteCheck {
         }
     }
 
-    /// Returns the number of nodes that have the writes, once there are enough or time is up.
+    /// Returns the number of nodes that have the writes, as soon as it reaches the requested number
+    /// or the timeout expires.
     pub(crate) async fn run(self) -> Result<usize, KvError> {
         let (mut count, mut poll_timeout, mut polls_for) = (0, POLL_TIMEOUT, Duration::ZERO);
         loop {
@@ -99,7 +105,7 @@ impl WriteCheck {
                 poll_timeout,
                 polls_until: began + polls_for,
             };
-            // The deadline can cut the last sweep short.
+            // Keep the highest count, because a sweep that the deadline interrupts returns 0.
             count = self.sweep(sweep).await?.max(count);
             if count >= self.nodes || Instant::now() + POLL_INTERVAL >= self.deadline {
                 return Ok(count);
@@ -108,7 +114,8 @@ impl WriteCheck {
                 poll_timeout *= 2;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
-            // The rest of the sweep needs time too.
+            // Use at most half of the remaining time for repeated polls, so that the sweep can
+            // still compare the other ranges.
             polls_for = poll_timeout.min(self.deadline.duration_since(Instant::now()) / 2);
         }
     }
@@ -126,7 +133,8 @@ impl WriteCheck {
             }
             let count = sweep.holders.as_ref().map_or(0, BTreeSet::len);
             if targets.is_empty() {
-                // A write that no owner has may be on fallbacks.
+                // If no owner has reported anything, they all agree, but the write may be stored
+                // only on fallbacks.
                 return Ok(if is_empty { 0 } else { count });
             } else if count == 0 || Instant::now() >= self.deadline {
                 return Ok(0);
@@ -164,7 +172,8 @@ impl WriteCheck {
         loop {
             let replies = self.poll(&polled, sweep).await?;
             let replies = Vec::from_iter(&replies);
-            // An owner that has not replied before may be the only one that has the write.
+            // Recompute the required versions if a further owner has replied, because it may be the
+            // only one that has the write.
             if replies.iter().any(|it| !sources.contains(&it.node)) {
                 sources = replies.iter().map(|it| it.node.clone()).collect();
                 required = Required::of(&replies, target.since);
@@ -184,7 +193,8 @@ impl WriteCheck {
                 });
             }
             if let Some(range) = &mut polled.range {
-                // The required elements must still fit if others have been added among them.
+                // Other clients may insert elements into the range. Request a larger page, so that
+                // it still includes all required elements.
                 range.limit = 2 * PAGE_ELEMENTS;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -196,7 +206,8 @@ impl WriteCheck {
         let left = self.deadline.duration_since(Instant::now());
         let timeout_ms = u64::try_from(left.min(sweep.poll_timeout).as_millis());
         let timeout_ms = timeout_ms.unwrap_or(u64::MAX).max(1);
-        // If a minority can acknowledge a write, a majority may agree on an older version.
+        // Slow owners may be skipped only if w is a majority. Otherwise the owners that reply first
+        // may agree on an older version, while only the others have the write.
         let minority = node_core.view().ring().replicas / 2;
         let may_omit = keyspace.defaults.w.is_none_or(|w| w > minority);
         let (nodes, since, wall_ms) = (self.nodes, target.since, node_core.wall_ms());
@@ -213,7 +224,7 @@ impl WriteCheck {
     }
 }
 
-/// Returns the `holders` that are also among the `earlier` ones, if there are any results yet.
+/// Returns the intersection of `holders` and `earlier`, or all `holders` if `earlier` is `None`.
 fn common(
     mut holders: BTreeSet<NodeName>,
     earlier: Option<&BTreeSet<NodeName>>,

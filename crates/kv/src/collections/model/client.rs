@@ -23,7 +23,7 @@ fn element_key(of: Collection, name: &[u8]) -> Bytes {
     StoreKey::part(&record_key(), of as u8, name)
 }
 
-/// Merges what the replicas reply to a read.
+/// Merges the replicas' entries, as the coordinator of a read does.
 pub(super) fn merged<'a>(replicas: impl IntoIterator<Item = &'a Replica>) -> Replica {
     let mut replicas = replicas.into_iter();
     let mut all = replicas.next().cloned().unwrap_or_default();
@@ -56,7 +56,7 @@ fn read(replica: &Replica, wall_ms: u64) -> KeyRead {
     }
 }
 
-/// Returns what a client sees of the key.
+/// Returns the state of the key that a client reads from `replica`.
 pub(super) fn view(replica: &Replica, wall_ms: u64) -> View {
     let read = read(replica, wall_ms);
     let (of, values) = match read.what {
@@ -83,26 +83,27 @@ pub(super) struct Client<'a> {
     pub(super) writers: &'a [usize],
     /// The command's position in the history.
     pub(super) position: usize,
-    /// Names the coordinator's element of a counter.
+    /// The coordinator's ID, which is the name of its element in a counter.
     pub(super) node: u8,
     pub(super) wall_ms: u64,
-    /// The Unix time that its hybrid clock shows.
+    /// The reading of the coordinator's HLC, as a Unix time.
     pub(super) hybrid_ms: u64,
     pub(super) is_partial: bool,
     pub(super) rules: Rules,
     pub(super) flaw: Flaw,
 }
 
-/// The times of what a command has written.
+/// The HLC times of a command's writes.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Written {
     pub(super) time: u64,
-    /// Set if it has also removed the TTL, with the last element.
+    /// The time of the implicit PERSIST, if the command removed the last element of a key with a
+    /// TTL.
     pub(super) persisted: Option<u64>,
 }
 
 impl Client<'_> {
-    /// Executes `command`. Returns `None` if its reply is that it has changed nothing.
+    /// Executes `command`. Returns `None` if it is rejected or has nothing to write.
     pub(super) fn execute(&mut self, command: Command) -> Option<Written> {
         let (bit, wall_ms) = (1_i64 << self.position, self.wall_ms);
         let value = Some(Bytes::copy_from_slice(&i128::from(bit).to_be_bytes()));
@@ -215,7 +216,8 @@ impl Client<'_> {
         self.put(record_key(), write_op, record.version().newest())
     }
 
-    /// Puts with a timestamp from the hybrid clock, or above `seen`.
+    /// Runs a put with a timestamp from the HLC, raised above `seen` and the flush watermark if
+    /// necessary. Returns the time of its final timestamp.
     fn put(&mut self, key: Bytes, write_op: WriteOp, seen: u64) -> u64 {
         let flushed = self.replicas[self.writers[0]].flushed;
         let time = clock::at(self.hybrid_ms).max(seen.max(flushed) + 1);

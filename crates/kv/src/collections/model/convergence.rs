@@ -1,9 +1,10 @@
-//! Random histories of three copies that exchange only their changes, as sites do.
+//! Checks random histories of three sites that exchange only their changes.
 //!
-//! The copies write with skewed clocks, also without seeing the key. They flush, purge and reap at
-//! different times, and receive changes in any order. In the end each must show the same data as a
-//! backup, which merges all changes and never purges. Only a SET value that another type has replaced
-//! may be kept there and lost in the copies.
+//! The sites write with skewed clocks, sometimes without seeing the key's current state. They
+//! flush, purge and reap at different times, and receive changes in any order. In the end each must
+//! return the same data as a backup, which merges all changes and never purges. The one exception
+//! is a SET value that another type has replaced: the backup may keep it although the sites have
+//! lost it.
 
 use bytes::Bytes;
 use rkv_messages::message;
@@ -18,7 +19,7 @@ use crate::collections::Rules;
 use crate::collections::text::number_of;
 
 const SITES: usize = 3;
-/// No clock is behind by this much.
+/// The exclusive upper bound on how far a clock lags.
 const SKEW_MS: u64 = 40;
 
 const LONG_TTL: Command = Command::Expire(50);
@@ -39,13 +40,13 @@ const COMMANDS: [Command; 12] = [
 
 struct Model {
     rng: Rng,
-    /// If false, expired data is purged and reaped without a final deletion.
+    /// Whether an expiry is turned into a replicated deletion before its data is purged and reaped.
     finalizes: bool,
     sites: [Replica; SITES],
     backup: Replica,
     /// The SET values that a hash has replaced.
     replaced: Commands,
-    /// Each change has its recipient, and the flush watermark of its sender.
+    /// The undelivered changes: the recipient, the sender's flush watermark, the key and the entry.
     in_transit: Vec<(usize, u64, Bytes, Bytes)>,
     now_ms: u64,
     horizon_ms: u64,
@@ -118,7 +119,8 @@ impl Model {
         self.write(site, &commands, wall_ms, is_hinted);
     }
 
-    /// Executes commands, on fallbacks that have not seen the key if `is_hinted` is set.
+    /// Executes `commands` at `site`. If `is_hinted` is set, they run on a fallback that has no
+    /// entries for the key, and the result is merged into the site.
     fn write(&mut self, site: usize, commands: &[Command], wall_ms: u64, is_hinted: bool) {
         self.writes += 1;
         let mut replicas = [self.sites[site].clone()];
@@ -172,7 +174,7 @@ impl Model {
         }
     }
 
-    /// Fails unless all sites end equal to the backup.
+    /// Fails unless all sites converge to the state of the backup.
     fn check(mut self) -> Result<(), String> {
         self.settle();
         let shown = |it: &Replica| view(it, self.now_ms);

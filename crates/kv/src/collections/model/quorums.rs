@@ -1,6 +1,6 @@
 //! Enumerates sequential commands on three replicas, each with every read and every write quorum.
 //!
-//! After each command, every pair of replicas must show by itself what a Redis key would.
+//! After each step, a read from any two replicas must return the same result as Redis would.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -20,7 +20,7 @@ use Command::{Add, AddSibling, Delete, Expire, Increment, Persist, Remove, Remov
 const QUORUMS: [[usize; 2]; 3] = [[0, 1], [1, 2], [0, 2]];
 const DAY_MS: i64 = 86_400_000;
 
-/// A key of Redis.
+/// The reference model: the same key on a single Redis server.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 struct RedisKey {
     of: Option<Collection>,
@@ -71,7 +71,7 @@ impl RedisKey {
 enum Step {
     /// A command with its read and its write quorum.
     Run(Command, [usize; 2], [usize; 2]),
-    /// The current period ends.
+    /// The clock advances to the end of the current TTL period.
     Pass,
     /// Read repair copies the elements of one replica to another.
     RepairElements(usize, usize),
@@ -220,11 +220,11 @@ enum Start {
     HalfCreated,
     /// The key has a TTL, and one node's hybrid clock is far beyond it. The other's lags.
     ClockAhead,
-    /// The key has a TTL that one replica has seen and the others have removed.
+    /// One replica has missed a PERSIST, and the expiry time that it still stores has passed.
     MissedPersist,
     /// The key has a TTL from before ring version 13.
     OldTtl,
-    /// The key was written during its TTL, and again after that.
+    /// The key was written while it had a TTL, and again after it had expired.
     Recreated,
     /// One replica lacks the key, which is older than its reap watermark.
     NewOwner,

@@ -1,6 +1,7 @@
-//! The rules that `CONSISTENCY.md` states for a key in a partition. The quotes are from there.
+//! A reference model of the rules that `CONSISTENCY.md` states for a key during a network
+//! partition. The quotations are from that page.
 //!
-//! It knows nothing of records, versions or watermarks: it sorts the commands and executes them.
+//! The model has no records, versions or watermarks: it sorts the commands and executes them.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,7 @@ use super::{Commands, TEXT, View};
 /// The effect of a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Effect {
-    /// Sets the element with this name. An increment or a sibling has a name of its own.
+    /// Sets the element with this name. Each increment and each sibling has a unique name.
     Add(Collection, u8),
     Remove(Collection, u8),
     /// SET, with its expiry time.
@@ -22,14 +23,15 @@ pub(super) enum Effect {
     /// EXPIRE or PERSIST.
     Expire {
         at_ms: Option<u64>,
-        /// Its own time.
+        /// The HLC time of the command itself. Its event has the time of the last value that it
+        /// saw.
         written: u64,
-        /// Whether the last value that it saw was that of a SET.
+        /// Whether that value was written by SET.
         is_of_string: bool,
     },
 }
 
-/// A command with its place in the order.
+/// A command's effect, and the HLC time by which it is ordered.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Event {
     /// Its position in the history.
@@ -39,8 +41,9 @@ pub(super) struct Event {
 }
 
 impl Event {
-    /// "Writes to a key take effect in timestamp order." "EXPIRE and PERSIST are ordered directly
-    /// after the last value that they saw written", whose time they have.
+    /// Returns the sort key. "Writes to a key take effect in timestamp order." "EXPIRE and PERSIST
+    /// are ordered directly after the last value that they saw written", so their events have the
+    /// time of that value.
     fn order(&self) -> (u64, u64, usize) {
         match self.effect {
             Effect::Expire { written, .. } => (self.time, written, self.position),
@@ -53,7 +56,7 @@ impl Event {
 #[derive(Debug, Clone, Copy)]
 struct Ttl {
     at_ms: u64,
-    /// The last time that expires.
+    /// The HLC time up to which writes expire with this TTL.
     last: u64,
     is_of_string: bool,
 }
@@ -61,7 +64,7 @@ struct Ttl {
 /// The name of the value that SET has written.
 const BASE: u8 = u8::MAX;
 
-/// Resolves what the rules leave open.
+/// Selects the outcome where the rules allow data to be either kept or lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Bias {
     Keep,
@@ -76,13 +79,13 @@ pub(super) struct Key {
     ttl: Option<Ttl>,
     /// The last command that has written a value.
     pub(super) last_write: Option<Event>,
-    /// The last time that has expired.
+    /// The HLC time up to which writes have expired.
     pub(super) expired: u64,
 }
 
 impl Key {
-    /// Executes `events` up to `wall_ms`. `disputed` has the expiry times about which the sides
-    /// disagreed when they passed.
+    /// Returns the state of the key at `wall_ms`, after `events`. `disputed` lists the expiry times
+    /// that passed while the two sides disagreed about the TTL.
     pub(super) fn of(mut events: Vec<Event>, wall_ms: u64, disputed: &[u64], bias: Bias) -> Key {
         events.sort_by_key(Event::order);
         let mut key = Key::default();

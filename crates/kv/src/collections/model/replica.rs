@@ -34,7 +34,7 @@ pub(super) struct Replica {
     pub(super) entries: BTreeMap<Bytes, Bytes>,
     pub(super) flushed: u64,
     pub(super) reaped: u64,
-    /// Set for a release that does not derive records from elements.
+    /// Whether the replica runs an older release, which does not derive records from elements.
     pub(super) is_old: bool,
 }
 
@@ -140,10 +140,12 @@ impl Replica {
         })
     }
 
-    /// Takes one step of garbage collection for each entry, and returns the changes that a log gets.
+    /// Runs one step of garbage collection on each entry. Returns the changed entries that must be
+    /// logged for the other sites.
     ///
-    /// All clocks have passed `expired_ms`, and all replicas have the writes up to `horizon_ms`.
-    /// Unless `finalizes` is set, expired data is purged and reaped without a final deletion.
+    /// The caller guarantees that all clocks have passed `expired_ms`, and that all replicas have
+    /// the writes up to `horizon_ms`. If `finalizes` is set, an expiry is turned into a replicated
+    /// deletion before its data is purged and reaped.
     pub(super) fn collect(
         &mut self,
         expired_ms: u64,

@@ -1,7 +1,10 @@
-//! Enumerates the histories of two sides that write without seeing each other.
+//! Enumerates the histories of two sides of a network partition, or two sites, that write without
+//! seeing each other's writes.
 //!
-//! After each step, a side that has whole commands must show what the rules say of those. So must
-//! both sides, if the partition were to heal then.
+//! After each step, a side's state must be one that `reference` permits for the commands that it
+//! has received. A side is skipped while it has only the record or only the elements of a command.
+//! The partition is also healed in a copy of each state, after which both sides must agree and have
+//! a permitted state.
 
 use rkv_quorum::clock;
 use rkv_storage::StoreKey;
@@ -34,15 +37,15 @@ enum Step {
     Flush(usize),
     /// Entries of this side reach the other.
     Deliver(usize, Entries),
-    /// Both sides get everything, and know that.
+    /// Both sides receive all entries, and the horizon for reaping advances to the current time.
     Heal,
-    /// The current period ends.
+    /// The clock advances past the end of the current TTL period.
     Pass,
-    /// This side purges and reaps what it may.
+    /// This side runs garbage collection up to the horizon.
     Collect(usize),
 }
 
-/// The commands whose record, and whose elements, have reached a side.
+/// The commands that have reached a side, tracked separately for the record and the elements.
 #[derive(Debug, Clone, Copy, Default)]
 struct Knowledge {
     record: Commands,
@@ -68,7 +71,7 @@ impl World {
         match step {
             Run(side, command) => self.run(side, command),
             Flush(side) => {
-                // A flush is above every time that its side stores.
+                // A flush watermark covers every timestamp that its side stores.
                 let stored = self.replicas[side].entries.values();
                 let newest = stored.map(|it| super::replica::decode(it).version().newest());
                 let time = newest.fold(clock::at(self.hybrid_ms(side)), u64::max);
@@ -84,7 +87,8 @@ impl World {
             Pass => {
                 let at_ms = expiry_ms(self.wall_ms, 1);
                 let ends = [0, 1].map(|side| self.view(side).expiry_ms == Some(at_ms));
-                // A side may also have a TTL without any element that would show it.
+                // A read does not report the TTL of a key without elements, so use the reference
+                // model.
                 let has_ttl = |side| self.known(side).view().expiry_ms == Some(at_ms);
                 if ends != [true; 2] && (0..2).any(has_ttl) {
                     self.disputed.push(at_ms);
@@ -183,7 +187,7 @@ impl World {
             Expire(periods) => (last_time, expire(Some(expiry_ms(wall_ms, periods)), time)),
             Persist => (last_time, expire(None, time)),
         };
-        // A write of another type to an empty key starts with a DEL of what it has seen.
+        // A write that changes the type of an empty key first deletes all writes that it has seen.
         if matches!(effect, Effect::Add(of, _) if known.last_type().is_some_and(|it| it != of)) {
             self.record(side, last_time.max(known.expired), Effect::Delete);
         }
@@ -252,7 +256,8 @@ impl World {
     }
 }
 
-/// The commands that both sides may run, after each of some histories that both have.
+/// A set of histories. Each starts with one of `prefixes`, which both sides have received, and
+/// continues with `commands` on either side and the steps in `others`.
 struct Suite {
     prefixes: &'static [&'static [Command]],
     commands: &'static [Command],

@@ -1,7 +1,8 @@
 //! Adapts a write to a cluster, or a second site, that has not been upgraded to ring version 15.
 //!
-//! Such a replica does not derive the metadata record from an element, so the writer sends it. The
-//! node also treats expiries differently, and each rule here names the difference that it serves.
+//! An older node does not derive the metadata record from an element, so the writer sends the
+//! record too. It also handles expiry differently. The comment on each rule names the difference
+//! that the rule compensates for.
 
 use rkv_quorum::object::{Collection, Expiry, Object};
 use rkv_quorum::put::WriteOp;
@@ -9,12 +10,12 @@ use rkv_quorum::put::WriteOp;
 use super::{Intent, Plan, Rules, Writer};
 use crate::collections::KeyRead;
 
-/// How long other nodes rely on a counter's restated TTL instead of restating it again, which would
-/// undo an EXPIRE that its creator is about to write.
+/// How long after a renewal (see `renewal`) other writers skip their own. A second renewal could
+/// overwrite the EXPIRE that typically follows the creation of a counter.
 const RENEWAL_REUSE_MS: u64 = 2_000;
 
-/// Adapts the plan of a write that sets elements. `replacement` is the record that deletes the key,
-/// if the read showed that it has expired.
+/// Adapts the plan of a write that sets elements. If the read found the key expired, `replacement`
+/// is the put of a new metadata record that deletes the expired data.
 pub(super) fn adapt(
     plan: &mut Plan,
     read: &KeyRead,
@@ -27,12 +28,15 @@ pub(super) fn adapt(
     let head = head.unwrap_or_default();
     match plan.of {
         _ if intent != Intent::Add => {}
-        // They let the expiry of a counter or of siblings hide all later versions too.
+        // On older nodes, the expiry of a counter or of siblings also hides all later versions. The
+        // write must therefore replace an expiry that the read may have missed, or that has passed.
         Collection::Text if read.is_partial => plan.first = Some(renewal(read, writer.wall_ms)),
         Collection::Text => plan.first = plan.first.take().or(replacement),
-        // Their EXPIRE deletes an expired collection only up to the old expiry's timestamp.
+        // When an older node sets a new TTL on a recreated collection, it deletes the expired
+        // elements only up to the previous expiry's timestamp. Later versions would reappear.
         _ if plan.has_ttl => plan.cap = head.deadline().map(|it| it.stamp.time),
-        // A later version would escape a concurrent EXPIRE.
+        // Without lasting TTLs, an expiry applies only to the versions up to its own timestamp.
+        // Reuse the current version, so that a concurrent EXPIRE applies to this write.
         _ if writer.rules == Rules::Original && !read.is_partial && replacement.is_none() => {
             let current = head.collection().filter(|it| it.of == plan.of);
             plan.cap = current.map(|it| it.time);
@@ -41,13 +45,17 @@ pub(super) fn adapt(
     }
 }
 
-/// Returns a new version of a counter or of siblings that restates the TTL, and so replaces an expiry
-/// that `read` has missed. It keeps a live string's base value, and deletes anything else.
+/// Returns the put of a *renewal*: a new version of a counter or of siblings that also rewrites the
+/// TTL that was read, and so replaces any expiry that `read` has missed.
+///
+/// It keeps a live string, including the base value that SET wrote, and deletes anything else. In
+/// the two cases below, it writes only the new version and leaves the expiry unchanged.
 fn renewal(read: &KeyRead, wall_ms: u64) -> WriteOp {
     let head: Option<Object> = read.head.clone();
     let version = head.as_ref().map(|it| *it.version()).unwrap_or_default();
     let is_text = version.is_text() && version.collection_at(wall_ms).is_some();
-    // A renewal writes its expiry and the version that it applies to with one timestamp.
+    // A renewal is recognised by an expiry with the same time as the version that it refers to. `of
+    // == stamp` would be a SET with a TTL.
     let is_recent_renewal = |expiry: &Expiry| {
         let is_renewal = expiry.of != expiry.stamp && expiry.of.time == expiry.stamp.time;
         is_renewal && wall_ms < expiry.stamp.wall_ms() + RENEWAL_REUSE_MS
@@ -56,7 +64,8 @@ fn renewal(read: &KeyRead, wall_ms: u64) -> WriteOp {
         Some(above) if is_text && version.deadline().is_some_and(is_recent_renewal) => {
             WriteOp::Text { above }
         }
-        // The other site may have written this version after an expiry, which must keep its effect.
+        // The current version was written after an expiry had passed, for example by the other
+        // site. Replacing that expiry would make the expired elements visible again.
         Some(above) if is_text && version.buries(wall_ms) > version.delete_watermark() => {
             WriteOp::Text { above }
         }

@@ -1,8 +1,8 @@
 //! Decides whether an owner stores a write, by comparing its versions with those of the others.
 //!
-//! Invariant: only an element itself, a later write of it, or the deletion of its collection proves
-//! that an owner has the write of an element. The version in the metadata record proves nothing,
-//! because the write of any other element raises it.
+//! Invariant: an owner counts as having the write of an element only if it stores that write, a
+//! later write of the element, or the deletion or expiry of its collection. The version in the
+//! metadata record is no evidence, because a write of any other element also raises it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,8 @@ use rkv_ring::NodeName;
 pub(super) struct Required {
     record: Option<Version>,
     elements: BTreeMap<Bytes, Version>,
-    /// The store key up to which all replies have listed the elements, if before the range's end.
+    /// The store key at which the next page starts, which is where the shortest reply ended. `None`
+    /// if all replies reached the end of the range.
     pub(super) next: Option<Bytes>,
 }
 
@@ -25,7 +26,9 @@ impl Required {
     /// Merges the owners' replies. Ignores the elements written before the HLC time `since`.
     pub(super) fn of(replies: &[&OwnerVersions], since: u64) -> Required {
         let next = replies.iter().filter_map(|it| it.next.clone()).min();
-        // A write that keeps a TTL is timestamped just before the expiry time if the HLC is later.
+        // If the HLC is past the key's expiry time, a write that keeps the TTL gets a timestamp
+        // just before that time. Such an element may be the connection's even if it precedes
+        // `since`.
         let expiry_ms = replies.iter().filter_map(|it| it.record?.ends_ms()).min();
         let is_recent = |stamp: Timestamp| {
             stamp.time >= since || expiry_ms.is_some_and(|at_ms| stamp.wall_ms() + 1 >= at_ms)
@@ -51,7 +54,8 @@ impl Required {
         self.record.is_none() && self.elements.is_empty()
     }
 
-    /// Returns the nodes whose replies have everything that is required at `wall_ms`.
+    /// Returns the nodes that have all required versions. `wall_ms` is the Unix time that decides
+    /// expiry.
     pub(super) fn holders(&self, replies: &[&OwnerVersions], wall_ms: u64) -> BTreeSet<NodeName> {
         let holders = replies.iter().filter(|it| self.is_met_by(it, wall_ms));
         holders.map(|it| it.node.clone()).collect()
@@ -74,13 +78,17 @@ impl Required {
     }
 }
 
-/// Returns whether `stored` has all of `required`, apart from differences that no read can detect
-/// and that may never be repaired.
+/// Returns whether the record `stored` includes all writes in the record `required`.
+///
+/// Ignores two differences that no read can detect and that may never be repaired: an older
+/// collection version, provided that the key has the same live type, and a delete watermark that
+/// was derived instead of written by DEL.
 fn has_record(stored: &Version, required: &Version, wall_ms: u64) -> bool {
     let Some(version) = required.linked_collection() else {
         return stored.covers(required);
     };
-    // An owner derives such a watermark from what it has reaped. That of DEL is a real timestamp.
+    // A derived watermark, such as an owner's reap watermark, is the last timestamp of its HLC
+    // time. The watermark of a DEL is the timestamp of that write, and is required.
     let derived = required.stamp().filter(|stamp| {
         required.kind() == Some(Kind::Tombstone) && *stamp == Timestamp::last_of(stamp.time)
     });

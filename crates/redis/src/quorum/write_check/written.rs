@@ -17,8 +17,8 @@ pub(crate) struct Written {
     names: Vec<u8>,
     /// The collection type and the length of each name.
     entries: Vec<(Collection, u16)>,
-    /// The types that have written elements whose names are not remembered. None of those was
-    /// written before the accompanying HLC time.
+    /// The collection types with written elements whose names are not remembered, each with a lower
+    /// bound on the HLC time of those writes.
     unnamed: Vec<(Collection, u64)>,
 }
 
@@ -49,7 +49,7 @@ impl Written {
         }
     }
 
-    /// Records a write of any elements, which starts at the HLC time `now` or later.
+    /// Records a write of elements with unknown names, which starts at the HLC time `now` or later.
     pub(crate) fn add_unnamed(&mut self, collection_type: Collection, now: u64) {
         match self.unnamed.iter_mut().find(|it| it.0 == collection_type) {
             // The clock may have been set back.
@@ -68,7 +68,8 @@ impl Written {
         })
     }
 
-    /// Returns the types of the other elements, and the earliest HLC time of their writes.
+    /// Returns the collection types with written elements whose names are not remembered, each with
+    /// a lower bound on the HLC time of those writes.
     pub(super) fn unnamed(&self) -> &[(Collection, u64)] {
         &self.unnamed
     }
