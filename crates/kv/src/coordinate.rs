@@ -220,7 +220,7 @@ impl Coordinator {
     ) {
         get.await_suspects(|node| !self.closed.contains(node));
         let request = InFlight {
-            machine: Machine::Get(get, Some(done), Vec::new()),
+            machine: Machine::Get(Box::new(get), Some(done), Vec::new()),
             op: Op::Get,
             bytes: location.key.len(),
             location,

@@ -1,114 +1,98 @@
 //! The state machine of a quorum read.
 //!
-//! This is its interface; `get/full.rs` has the protocol. A get that meets nothing unusual completes
-//! in its batch (`batch.rs`) and needs no state machine.
+//! It queries all owners that are up, or initially only as many as r requires
+//! ([`Get::spare`]). Fallbacks are queried only if the available owners cannot reach r. A
+//! fallback's reply counts only if it contains an object. The reply of a replica that is catching
+//! up is merged but does not count. [`Get::allow_partial`] lifts both rules as a last
+//! resort, and [`Get::allow_lone_owner`] the first.
+//!
+//! After returning its result, the state machine waits for the remaining replies until the deadline
+//! and then repairs stale owners.
+//!
+//! As an optimisation, a get that meets nothing unusual completes in its batch (`batch.rs`), and
+//! gets a state machine only at its first unusual event.
 
-pub(crate) mod full;
+mod events;
 
 use std::sync::Arc;
 
 use rkv_ring::{NodeName, Preflist, RingId};
 use smallvec::SmallVec;
 
-use crate::object::Object;
-use crate::outcome::{GetOutcome, QuorumError};
-use crate::policy::GetPolicy;
+use crate::object::{Kind, Object, Version};
+use crate::outcome::{ErrorKind, FINISHED, GetOutcome, QuorumError, ReplicaStatus};
+use crate::policy::{GetPolicy, majority};
+use crate::repair::behind;
 use crate::tally::{Role, Tally};
 use crate::tracker::{
-    Liveness, PendingRequests, Rejection, ReplicaRequestId, Selection, Suspects, select_owners,
+    PendingRequests, Reach, ReplicaRequestId, ReplicaState, ReplicaTracker, Selection, Status,
+    Suspects, select_owners,
 };
 
-use full::FullGet;
+pub use events::{Answer, Effect, Effects, Event};
 
 /// Time to wait for the initially queried owners before querying the others as well. This is
 /// several times the normal reply latency.
 pub const HEDGE_MS: u64 = 25;
 
-/// A replica's reply to a get.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Answer {
-    /// The stored object, which may be a tombstone.
-    Found(Object),
-    /// The replica stores nothing for the key.
-    NotFound,
-    /// The replica may have lost data. Contains the object that it currently stores, if any.
-    CatchingUp(Option<Object>),
-    /// The replica rejected the request.
-    Refused(Rejection),
-}
-
-/// An input to the get state machine.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Event {
-    /// Starts the request.
-    Begin,
-    /// A replica replied.
-    Answer {
-        /// The replying node.
-        node: NodeName,
-        /// The ID of the request that this replies to.
-        ask: ReplicaRequestId,
-        /// The reply.
-        answer: Answer,
-    },
-    /// A request will receive no reply.
-    Unreachable {
-        /// The unreachable node.
-        node: NodeName,
-        /// The ID of the request.
-        ask: ReplicaRequestId,
-    },
-    /// A node's liveness changed.
-    Liveness {
-        /// The node.
-        node: NodeName,
-        /// Its new state.
-        liveness: Liveness,
-    },
-    /// A newer ring was adopted.
-    Preflist(Preflist),
-    /// The time returned by [`Get::next_tick_ms`] was reached.
-    Tick,
-}
-
-/// An action that the driver must perform for a get.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Effect {
-    /// Send a read request to a replica, fenced with [`Get::ring`].
-    Send {
-        /// The destination node.
-        to: NodeName,
-        /// An owner reads from its replica, a fallback from its hints.
-        role: Role,
-        /// The request ID, which the reply must carry.
-        ask: ReplicaRequestId,
-    },
-    /// Send a read repair to a stale owner. No reply is expected.
-    Repair {
-        /// The stale owner.
-        to: NodeName,
-        /// The merge of all replies.
-        object: Box<Object>,
-    },
-    /// No more effects will follow; the state machine can be dropped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    New,
+    /// Nothing has been sent, because the quorum needs owners that are suspected.
+    Waiting,
+    Collecting,
+    Lingering,
     Finished,
 }
 
-/// The effects of one step. Stored inline for up to three replicas.
-pub type Effects = SmallVec<[Effect; 4]>;
+/// A replica's reply, without the object's body.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct View {
+    version: Option<Version>,
+    catching_up: bool,
+}
 
 /// A quorum read.
 #[derive(Debug, Clone)]
 pub struct Get {
-    full: Box<FullGet>,
+    policy: GetPolicy,
+    tracker: ReplicaTracker<View>,
+    merged: Option<Object>,
+    deadline_ms: u64,
+    phase: Phase,
+    /// How long owners are deferred at most.
+    hedge_ms: u64,
+    /// The time at which the deferred owners are queried at the latest. `None` if there are none.
+    hedge_at_ms: Option<u64>,
+    /// See [`Get::allow_partial`].
+    allows_partial: bool,
+    /// See [`Get::allow_lone_owner`].
+    allows_lone_owner: bool,
+    /// See [`Get::set_flush_watermark`].
+    flush_watermark: u64,
+    /// Injected bugs, for testing the checkers.
+    absence_votes: bool,
+    never_hedges: bool,
 }
 
 impl Get {
     /// Creates a get over the first n positions of `preflist`. It does nothing until
     /// [`Event::Begin`].
     pub fn new(policy: GetPolicy, preflist: &Arc<Preflist>) -> Get {
-        let full = Box::new(FullGet::new(policy, preflist));
-        Get { full }
+        Get {
+            policy,
+            tracker: ReplicaTracker::new(preflist, policy.n),
+            merged: None,
+            deadline_ms: 0,
+            hedge_ms: HEDGE_MS,
+            phase: Phase::New,
+            hedge_at_ms: None,
+            allows_partial: false,
+            allows_lone_owner: false,
+            flush_watermark: 0,
+            absence_votes: false,
+            never_hedges: false,
+        }
     }
 
     /// Restricts the initial requests to as many owners as r requires. Call this at most once,
@@ -119,8 +103,8 @@ impl Get {
     /// as the chosen ones can no longer reach r, or after [`HEDGE_MS`]. Owners that are never
     /// queried get no read repair.
     pub fn spare(&mut self, first: &NodeName, turn: usize, is_slow: impl Fn(&NodeName) -> bool) {
-        let needed = self.full.policy.needed();
-        self.full
+        let needed = self.policy.needed();
+        self.tracker
             .restrict(|owners| select_owners(owners, &needed, first, turn, is_slow));
     }
 
@@ -132,8 +116,8 @@ impl Get {
         sort: impl FnOnce(&mut [&NodeName]),
         hedge_ms: impl Fn(&NodeName) -> u64,
     ) {
-        let (policy, mut delay_ms) = (self.full.policy, 0);
-        self.full.restrict(|owners| {
+        let (policy, mut delay_ms) = (self.policy, 0);
+        self.tracker.restrict(|owners| {
             let mut order: SmallVec<[_; 4]> = owners.iter().map(|(node, _)| *node).collect();
             sort(&mut order);
             let mut chosen = Selection::from_elem(false, owners.len());
@@ -150,45 +134,86 @@ impl Get {
             chosen
         });
         let delay_ms = delay_ms.min(policy.timeout_ms / 2);
-        self.full.hedge_ms = delay_ms;
+        self.hedge_ms = delay_ms;
     }
 
     /// Queries the owners that do not satisfy `is_queried` only after `hedge_ms`.
     pub(crate) fn defer_others(&mut self, is_queried: impl Fn(&NodeName) -> bool, hedge_ms: u64) {
-        self.full
+        self.tracker
             .restrict(|owners| owners.iter().map(|(node, _)| is_queried(node)).collect());
-        self.full.hedge_ms = hedge_ms;
+        self.hedge_ms = hedge_ms;
     }
 
     /// Lets a get that would fail for lack of owners succeed on any r replies, including those of
     /// fallbacks without an object. It first waits for every replica that it has queried. pr and
     /// `notfound_ok` still apply. Call this before [`Event::Begin`].
     pub fn allow_partial(&mut self) {
-        self.full.allows_partial = true;
+        self.allows_partial = true;
     }
 
     /// Like [`Get::allow_partial`], but only if fewer than r owners are reachable, at least one is,
     /// all of these are serving, and some reply has the key. It has no effect if pr exceeds 1.
     #[doc(hidden)]
     pub fn allow_lone_owner(&mut self) {
-        self.full.allows_lone_owner = true;
+        self.allows_lone_owner = true;
     }
 
     /// Omits the elements that are flushed up to `watermark` from the merge. Their replies still
     /// count towards r. Call this before [`Event::Begin`].
     #[doc(hidden)]
     pub fn set_flush_watermark(&mut self, watermark: u64) {
-        self.full.flush_watermark = watermark;
+        self.flush_watermark = watermark;
     }
 
     /// Injects a bug to test the checkers: a fallback's "not found" counts towards r.
     pub fn count_absence(&mut self) {
-        self.full.absence_votes = true;
+        self.absence_votes = true;
     }
 
     /// Injects a bug to test the checkers: owners skipped by [`Get::spare`] are never queried.
     pub fn never_hedge(&mut self) {
-        self.full.never_hedges = true;
+        self.never_hedges = true;
+    }
+
+    /// Returns whether the get has started and is still holding back requests to some owners.
+    pub fn is_sparing(&self) -> bool {
+        self.hedge_at_ms.is_some()
+    }
+
+    /// Lets the request wait, until its deadline, for owners that are down in its preference list
+    /// but satisfy `is_connected`, if the others do not suffice. Call this before [`Event::Begin`].
+    pub fn await_suspects(&mut self, is_connected: impl Fn(&NodeName) -> bool) {
+        self.tracker.await_suspects(is_connected);
+    }
+
+    /// Returns the nodes for which the request needs an [`Event::Liveness`] once they are no longer
+    /// merely suspected.
+    pub fn suspects(&self) -> Suspects<'_> {
+        self.tracker.suspects()
+    }
+
+    /// Returns the requests that are awaiting a reply.
+    pub fn awaited(&self) -> PendingRequests<'_> {
+        self.tracker.pending()
+    }
+
+    /// Returns the ID of the ring used to route requests.
+    pub fn ring(&self) -> RingId {
+        self.tracker.ring
+    }
+
+    /// Returns when the next [`Event::Tick`] is due, or `None` if no timer is needed. Any event can
+    /// change this time.
+    pub fn next_tick_ms(&self) -> Option<u64> {
+        let wake = match self.phase {
+            Phase::New | Phase::Finished => return None,
+            Phase::Collecting => {
+                let wake = self.tracker.next_wake_ms().into_iter();
+                wake.chain(self.hedge_at_ms).min()
+            }
+            Phase::Waiting | Phase::Lingering => None,
+        };
+        Some(wake.map_or(self.deadline_ms, |wake| wake.min(self.deadline_ms)))
     }
 
     /// Handles `event` and appends the resulting actions to `effects`.
@@ -201,39 +226,323 @@ impl Get {
         event: Event,
         effects: &mut Effects,
     ) -> Option<Result<GetOutcome, QuorumError>> {
-        self.full.step(now_ms, event, effects)
+        let mut decided = None;
+        match (self.phase, event) {
+            (Phase::New, Event::Begin) => self.begin(now_ms),
+            (Phase::New | Phase::Finished, _) => return None,
+            (_, event) => self.on_event(now_ms, event),
+        }
+        let late = now_ms >= self.deadline_ms;
+        if self.phase == Phase::Waiting {
+            decided = self.start(late, effects).map(Err);
+        }
+        if self.phase == Phase::Collecting {
+            self.hedge(now_ms);
+            decided = self.decide(late);
+        }
+        if self.phase == Phase::Collecting {
+            self.send(effects);
+        }
+        // After the result is returned, nothing is retried; only in-flight replies are awaited.
+        let awaits = |state: &ReplicaState<View>| state.counts() && state.is_pending();
+        if self.phase == Phase::Lingering && (late || !self.tracker.states.iter().any(awaits)) {
+            self.repair(effects);
+            self.finish(effects);
+        }
+        decided
     }
 
-    /// Returns whether the get has started and is still holding back requests to some owners.
-    pub fn is_sparing(&self) -> bool {
-        self.full.is_sparing()
+    fn begin(&mut self, now_ms: u64) {
+        self.deadline_ms = now_ms.saturating_add(self.policy.timeout_ms);
+        let is_sparing = self.tracker.states.iter().any(ReplicaState::is_deferred);
+        let hedges = is_sparing && !self.never_hedges;
+        self.hedge_at_ms = hedges.then(|| now_ms.saturating_add(self.hedge_ms));
+        self.phase = Phase::Waiting;
     }
 
-    /// Returns the ID of the ring used to route requests.
-    pub fn ring(&self) -> RingId {
-        self.full.ring()
+    /// Starts collecting if enough replicas are reachable for r and pr. Otherwise returns an error,
+    /// unless suspected owners may return in time.
+    fn start(&mut self, late: bool, effects: &mut Effects) -> Option<QuorumError> {
+        let needed = self.policy.needed();
+        match self
+            .tracker
+            .reach(self.policy.n, needed.places, needed.owners)
+        {
+            Reach::Enough => {
+                self.phase = Phase::Collecting;
+                None
+            }
+            Reach::TooFew { may_recover, .. } if may_recover && !late => None,
+            Reach::TooFew { kind, counted, .. } => {
+                let error = self.fail(kind, counted);
+                self.finish(effects);
+                Some(error)
+            }
+        }
     }
 
-    /// Lets the request wait, until its deadline, for owners that are down in its preference list
-    /// but satisfy `is_connected`, if the others do not suffice. Call this before [`Event::Begin`].
-    pub fn await_suspects(&mut self, is_connected: impl Fn(&NodeName) -> bool) {
-        self.full.await_suspects(is_connected);
+    /// Activates the deferred owners if the others cannot reach r or the hedge delay has elapsed.
+    fn hedge(&mut self, now_ms: u64) {
+        let Some(until_ms) = self.hedge_at_ms else {
+            return;
+        };
+        let counts = self.counting();
+        let may_count = |state: &ReplicaState<View>| {
+            state.is_due() || (state.counts() && state.is_pending()) || counts(state)
+        };
+        if now_ms >= until_ms || !self.tracker.tally(may_count).meets(&self.policy.needed()) {
+            self.tracker.activate_deferred();
+            self.hedge_at_ms = None;
+        }
     }
 
-    /// Returns the nodes for which the request needs an [`Event::Liveness`] once they are no longer
-    /// merely suspected.
-    pub fn suspects(&self) -> Suspects<'_> {
-        self.full.suspects()
+    fn on_event(&mut self, now_ms: u64, event: Event) {
+        match event {
+            Event::Begin => {}
+            Event::Answer {
+                node,
+                ask: request_id,
+                answer: reply,
+            } => match reply {
+                Answer::Found(object) => self.on_reply(&node, request_id, Some(object), false),
+                Answer::NotFound => self.on_reply(&node, request_id, None, false),
+                Answer::CatchingUp(object) => self.on_reply(&node, request_id, object, true),
+                Answer::Refused(rejection) => {
+                    self.tracker.refuse(now_ms, &node, request_id, rejection)
+                }
+            },
+            Event::Unreachable {
+                node,
+                ask: request_id,
+            } => self.tracker.lose(&node, request_id, true),
+            Event::Liveness { node, liveness } => self.tracker.set_liveness(&node, liveness),
+            Event::Preflist(preflist) => self.tracker.reroute(&preflist),
+            Event::Tick if now_ms < self.deadline_ms => self.tracker.wake(now_ms),
+            Event::Tick => {}
+        }
     }
 
-    /// Returns the requests that are awaiting a reply.
-    pub fn awaited(&self) -> PendingRequests<'_> {
-        self.full.awaited()
+    fn on_reply(
+        &mut self,
+        node: &NodeName,
+        request_id: ReplicaRequestId,
+        object: Option<Object>,
+        catching_up: bool,
+    ) {
+        let Some(state) = self.tracker.awaited(node, request_id) else {
+            return;
+        };
+        let version = object.as_ref().map(|object| *object.version());
+        state.status = Status::Answered(View {
+            version,
+            catching_up,
+        });
+        // Invariant: a flushed element never displaces a survivor, even with a later timestamp.
+        if version.is_some_and(|it| it.is_part() && it.above(self.flush_watermark).is_none()) {
+            return;
+        }
+        match (&mut self.merged, object) {
+            (Some(merged), Some(object)) => merged.merge(&object),
+            (merged @ None, object) => *merged = object,
+            (Some(_), None) => {}
+        }
     }
 
-    /// Returns when the next [`Event::Tick`] is due, or `None` if no timer is needed. Any event can
-    /// change this time.
-    pub fn next_tick_ms(&self) -> Option<u64> {
-        self.full.next_tick_ms()
+    fn decide(&mut self, late: bool) -> Option<Result<GetOutcome, QuorumError>> {
+        let needed = self.policy.needed();
+        let counts = self.counting();
+        let answered = self.tracker.tally(counts);
+        if answered.meets(&needed) || self.is_absent_everywhere(is_absent) {
+            return Some(Ok(self.succeed(counts)));
+        }
+        let kind = if late && self.tracker.is_busy() {
+            ErrorKind::Busy
+        } else if late {
+            ErrorKind::Timeout
+        } else {
+            let may_count = |state: &ReplicaState<View>| state.is_open() || counts(state);
+            if !self.tracker.tally(may_count).meets(&needed) {
+                self.add_fallback();
+            }
+            if self.may_succeed(ReplicaState::is_open) || self.tracker.is_misrouted() {
+                return None;
+            }
+            if self.may_be_partial() {
+                if self.tracker.states.iter().any(ReplicaState::is_open) {
+                    return None;
+                }
+                let has_replied = |state: &ReplicaState<View>| state.reply().is_some();
+                return Some(Ok(self.succeed(has_replied)));
+            }
+            if self.may_succeed(|state| state.is_open() || state.is_suspected()) {
+                return None;
+            }
+            ErrorKind::QuorumNotMet
+        };
+        Some(Err(self.fail(kind, answered.of(&needed))))
+    }
+
+    /// Returns whether the replies of the replicas that satisfy `may_reply` could complete the get.
+    fn may_succeed(&self, may_reply: impl Fn(&ReplicaState<View>) -> bool) -> bool {
+        let counts = self.counting();
+        let possible = self
+            .tracker
+            .tally(|state| may_reply(state) || counts(state));
+        possible.meets(&self.policy.needed())
+            || self.is_absent_everywhere(|state| may_reply(state) || is_absent(state))
+    }
+
+    fn succeed(&mut self, counts: impl Fn(&ReplicaState<View>) -> bool) -> GetOutcome {
+        self.phase = Phase::Lingering;
+        GetOutcome {
+            reason: FINISHED,
+            object: self.merged.clone(),
+            replicas: self.tracker.results(None, |view| self.word(view), counts),
+        }
+    }
+
+    /// Returns whether the received and outstanding replies suffice for a partial result. Without
+    /// a fallback, that requires most owners to be unavailable, so that an owner that is catching
+    /// up never completes a majority.
+    fn may_be_partial(&self) -> bool {
+        let (needed, counts) = (self.policy.needed(), self.counting());
+        let may_reply = |state: &ReplicaState<View>| state.is_open() || state.reply().is_some();
+        let replies = self.tracker.tally(may_reply);
+        let valid = self.tracker.tally(|state| state.is_open() || counts(state));
+        let has_fallback = replies.places > replies.owners;
+        (self.allows_partial || self.may_rely_on_lone_owner())
+            && self.policy.notfound_ok
+            && replies.places >= needed.places
+            && valid.owners >= needed.owners
+            && (has_fallback || replies.owners < usize::from(majority(self.policy.n)))
+    }
+
+    /// Returns whether the conditions of [`Get::allow_lone_owner`] hold or can still come to
+    /// hold.
+    ///
+    /// Invariant: fewer than r owners never prove that a key is missing, and an owner that has
+    /// failed or lost data never turns an error into an older value.
+    fn may_rely_on_lone_owner(&self) -> bool {
+        use Status::{Down, Lost, Suspected};
+        let (tracker, counts) = (&self.tracker, self.counting());
+        let reachable =
+            tracker.tally(|it| !matches!(it.status, Down | Lost { .. } | Suspected { .. }));
+        let serving = tracker.tally(|state| state.is_open() || counts(state));
+        let version = self.merged.as_ref().map(Object::version);
+        let has_key = version.is_some_and(|it| it.kind().is_some() || it.collection().is_some());
+        self.allows_lone_owner
+            && self.policy.pr <= 1
+            && (1..usize::from(self.policy.r)).contains(&reachable.owners)
+            && serving.owners == reachable.owners
+            && (has_key || tracker.states.iter().any(ReplicaState::is_open))
+    }
+
+    /// Returns whether no object was seen and all n owner positions satisfy `predicate`. With
+    /// `is_absent`, this is a valid "not found" result regardless of `notfound_ok`.
+    fn is_absent_everywhere(&self, predicate: impl Fn(&ReplicaState<View>) -> bool) -> bool {
+        let owners = self
+            .tracker
+            .tally(|state| state.role == Role::Owner && predicate(state))
+            .owners;
+        self.merged.is_none() && owners == usize::from(self.policy.n)
+    }
+
+    /// Adds a fallback for each position with an unavailable owner. At most n reachable fallbacks
+    /// are queried: hints are stored on the first ones in ring order, and an empty reply proves
+    /// nothing.
+    fn add_fallback(&mut self) {
+        for (_, position) in self.tracker.uncovered(|view| view.version.is_some()) {
+            let queried = self
+                .tracker
+                .states
+                .iter()
+                .filter(|state| state.role == Role::Fallback)
+                .filter(|state| {
+                    !matches!(state.status, Status::Lost { .. } | Status::Suspected { .. })
+                });
+            if queried.count() < usize::from(self.policy.n) {
+                self.tracker.add_fallback(position);
+            }
+        }
+    }
+
+    fn send(&mut self, effects: &mut Effects) {
+        for index in 0..self.tracker.states.len() {
+            let state = &self.tracker.states[index];
+            if state.is_due() {
+                let (to, role) = (state.node.clone(), state.role);
+                effects.push(Effect::Send {
+                    to,
+                    role,
+                    ask: self.tracker.start_request(index),
+                });
+            }
+        }
+    }
+
+    fn fail(&mut self, kind: ErrorKind, counted: (usize, usize)) -> QuorumError {
+        let counts = self.counting();
+        let replicas = self
+            .tracker
+            .results(Some(kind), |view| self.word(view), counts);
+        self.phase = Phase::Lingering;
+        let reasons = self.tracker.reasons();
+        QuorumError::new(kind, false, counted, false, replicas).because(reasons)
+    }
+
+    /// Returns a predicate that selects the replicas whose replies count towards r.
+    fn counting(&self) -> impl Fn(&ReplicaState<View>) -> bool + Copy + use<> {
+        let (notfound_ok, absence_votes) = (self.policy.notfound_ok, self.absence_votes);
+        move |state| counts_for_r(state, notfound_ok, absence_votes)
+    }
+
+    fn repair(&mut self, effects: &mut Effects) {
+        let Some(merged) = &self.merged else {
+            return;
+        };
+        let owners = self
+            .tracker
+            .states
+            .iter()
+            .filter(|state| state.role == Role::Owner);
+        let answers = owners.filter_map(|s| s.reply().map(|view| (&s.node, view.version.as_ref())));
+        for to in behind(answers, merged.version()).cloned() {
+            effects.push(Effect::Repair {
+                to,
+                object: Box::new(merged.clone()),
+            });
+        }
+    }
+
+    fn finish(&mut self, effects: &mut Effects) {
+        self.phase = Phase::Finished;
+        effects.push(Effect::Finished);
+    }
+
+    fn word(&self, view: &View) -> ReplicaStatus {
+        let covers = |v: &Version| self.merged.as_ref().is_none_or(|m| v.covers(m.version()));
+        match &view.version {
+            _ if view.catching_up => ReplicaStatus::Error("catching up".to_owned()),
+            None => ReplicaStatus::NotFound,
+            Some(version) if !covers(version) => ReplicaStatus::Stale,
+            Some(version) if version.kind() == Some(Kind::Value) => ReplicaStatus::Ok,
+            Some(_) => ReplicaStatus::NotFound,
+        }
     }
 }
+
+fn counts_for_r(state: &ReplicaState<View>, notfound_ok: bool, absence_votes: bool) -> bool {
+    state.reply().is_some_and(|view| match view.version {
+        Some(_) => !view.catching_up,
+        None => !view.catching_up && notfound_ok && (state.role == Role::Owner || absence_votes),
+    })
+}
+
+fn is_absent(state: &ReplicaState<View>) -> bool {
+    state
+        .reply()
+        .is_some_and(|view| !view.catching_up && view.version.is_none())
+}
+
+#[cfg(test)]
+mod tests;

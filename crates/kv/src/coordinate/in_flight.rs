@@ -22,10 +22,10 @@ pub(super) const ONLY_SUB_REQUEST: ReplicaRequestId = ReplicaRequestId(0);
 
 /// A request's state machine, and its callback until the caller has been answered.
 pub(super) enum Machine {
-    Put(Put, Option<Done<Result<PutOutcome, KvError>>>),
+    Put(Box<Put>, Option<Done<Result<PutOutcome, KvError>>>),
     /// Also has the owners whose replies were overdue when the get hedged.
     Get(
-        Get,
+        Box<Get>,
         Option<Done<Result<GetOutcome, KvError>>>,
         Vec<NodeName>,
     ),

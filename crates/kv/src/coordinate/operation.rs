@@ -207,7 +207,7 @@ impl Coordinator {
         let machine = match operation.kind {
             Kind::Put(policy, content, stamp, done) => {
                 let put = Put::new(policy, preflist, content.write_op(), stamp, self.me.clone());
-                Machine::Put(put, done)
+                Machine::Put(Box::new(put), done)
             }
             Kind::Get(policy, mode, done) => {
                 let (mut get, host) = (Get::new(policy, preflist), self.router.host().clone());
@@ -228,7 +228,7 @@ impl Coordinator {
                         done(result);
                     })
                 });
-                Machine::Get(get, done, Vec::new())
+                Machine::Get(Box::new(get), done, Vec::new())
             }
         };
         Box::new(InFlight {

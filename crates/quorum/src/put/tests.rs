@@ -27,7 +27,7 @@ fn stamp(time: u64) -> Timestamp {
 }
 
 struct Script {
-    put: FullPut,
+    put: Put,
     clock: Clock,
     now_ms: u64,
     asks: BTreeMap<NodeName, Vec<ReplicaRequestId>>,
@@ -51,9 +51,9 @@ impl Script {
             body: Bytes::from_static(b"x"),
             at_ms: None,
         };
-        let preflist = preflist(1, places, fallbacks);
+        let preflist = Arc::new(preflist(1, places, fallbacks));
         Script {
-            put: FullPut::new(policy, &preflist, draft, stamp(100), "a".into()),
+            put: Put::new(policy, &preflist, draft, stamp(100), "a".into()),
             clock: Clock::new(9, 500),
             now_ms: 5000,
             asks: BTreeMap::new(),
@@ -216,7 +216,7 @@ fn put_satisfies_the_quorums_of_both_values_of_n() {
     ] {
         for (order, acknowledged_by) in [("bca", 2), ("abc", 1)] {
             let mut t = Script::of(own, "abc", "");
-            t.put.require(other, &preflist(1, "abc", ""));
+            t.put.require(other, &preflist(1, "abc", ""), &t.clock);
             assert_eq!(t.begin(), "a@100, b@100, c@100");
             let mut outputs = order.chars().map(|node| t.stored(&node.to_string()));
             assert_eq!(
@@ -232,7 +232,7 @@ fn put_in_flight_takes_on_the_quorum_of_a_newer_ring() {
     let mut t = Script::of(policy(1, 1, 0), "abc", "");
     assert_eq!(t.begin(), "a@100");
     let newer = preflist(2, "abc", "");
-    t.put.require(policy(3, 2, 0), &newer);
+    t.put.require(policy(3, 2, 0), &newer, &t.clock);
     assert_eq!(t.step(Event::Preflist(newer)), "b@100, c@100");
     assert_eq!(t.stored("a"), "");
     assert_eq!(t.stored("c"), "ok@100 [a0:ok c2:ok]");
@@ -669,8 +669,8 @@ fn expiry_includes_value_only_for_replicas_that_lack_it() {
     };
     let deadline = |places: &str, fallbacks: &str| {
         let mut t = Script::of(policy(3, 2, 0), places, fallbacks);
-        let preflist = preflist(1, places, fallbacks);
-        t.put = FullPut::new(
+        let preflist = Arc::new(preflist(1, places, fallbacks));
+        t.put = Put::new(
             policy(3, 2, 0),
             &preflist,
             draft.clone(),
@@ -706,8 +706,11 @@ fn expiry_includes_value_only_for_replicas_that_lack_it() {
 fn element_put(cap: Option<u64>) -> Script {
     let (of, body) = (crate::object::Collection::Hash, Some(Bytes::new()));
     let mut script = Script::of(policy(3, 2, 0), "abc", "de");
-    let (preflist, element) = (preflist(1, "abc", "de"), WriteOp::Element { of, cap, body });
-    script.put = FullPut::new(policy(3, 2, 0), &preflist, element, stamp(100), "a".into());
+    let (preflist, element) = (
+        Arc::new(preflist(1, "abc", "de")),
+        WriteOp::Element { of, cap, body },
+    );
+    script.put = Put::new(policy(3, 2, 0), &preflist, element, stamp(100), "a".into());
     assert_eq!(script.begin(), "a@100, b@100, c@100");
     script
 }
@@ -754,7 +757,7 @@ struct World {
 }
 
 impl World {
-    fn step(&mut self, put: &mut FullPut, now_ms: u64, event: Event, clock: &Clock) {
+    fn step(&mut self, put: &mut Put, now_ms: u64, event: Event, clock: &Clock) {
         let mut effects = Effects::new();
         self.done
             .extend(put.step(now_ms, event, clock, &mut effects));
@@ -844,9 +847,9 @@ proptest! {
             let down = |c: char| text.contains(c.to_ascii_uppercase());
             text.chars().map(|c| if down(c) { c.to_ascii_uppercase() } else { c }).collect()
         };
-        let mut put = FullPut::new(
+        let mut put = Put::new(
             policy(3, w, pw),
-            &preflist(1, &alike(&places), &fallbacks),
+            &Arc::new(preflist(1, &alike(&places), &fallbacks)),
             WriteOp::Tombstone,
             stamp(100),
             "a".into(),

@@ -41,7 +41,7 @@ fn time_of(object: &Object) -> u64 {
 }
 
 struct Script {
-    get: FullGet,
+    get: Get,
     now_ms: u64,
     asks: BTreeMap<NodeName, ReplicaRequestId>,
 }
@@ -62,7 +62,7 @@ fn outcome(decided: Result<GetOutcome, QuorumError>) -> String {
 
 impl Script {
     fn of(policy: GetPolicy, places: &str, fallbacks: &str) -> Script {
-        let get = FullGet::new(policy, &preflist(1, places, fallbacks));
+        let get = Get::new(policy, &preflist(1, places, fallbacks).into());
         Script {
             get,
             now_ms: 5000,
@@ -427,7 +427,7 @@ proptest! {
             text.chars().map(|c| if down(c) { c.to_ascii_uppercase() } else { c }).collect()
         };
         let policy = GetPolicy { notfound_ok, ..policy(3, r, pr) };
-        let mut get = FullGet::new(policy, &preflist(1, &alike(&places), &fallbacks));
+        let mut get = Get::new(policy, &preflist(1, &alike(&places), &fallbacks).into());
         if let Some(turn) = spares {
             get.spare(&"b".into(), turn, |node| node.as_str() == "c");
         }
