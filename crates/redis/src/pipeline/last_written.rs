@@ -60,6 +60,7 @@ impl LastWritten {
             self.scope = scope.clone();
         }
         let now = || scope.node_core.clock().reading();
+        self.written.last_began = scope.keyspace.defaults.w.map(|_| now());
         match (op, scope.keyspace.strings) {
             (KeyOp::Elements(write), _) => {
                 let command = write.command();

@@ -169,6 +169,7 @@ impl WriteCheck {
     async fn compare(&self, target: Target, sweep: &Sweep) -> Result<Comparison, KvError> {
         let (mut required, mut sources) = (Required::default(), BTreeSet::new());
         let mut polled = target.clone();
+        let mut is_trusted = false;
         loop {
             let replies = self.poll(&polled, sweep).await?;
             let replies = Vec::from_iter(&replies);
@@ -177,9 +178,13 @@ impl WriteCheck {
             if replies.iter().any(|it| !sources.contains(&it.node)) {
                 sources = replies.iter().map(|it| it.node.clone()).collect();
                 required = Required::of(&replies, target.since);
+                is_trusted = self.includes_writes(&required, &target, replies.len());
             }
-            let holders = required.holders(&replies, self.scope.node_core.wall_ms());
-            let holders = common(holders, sweep.holders.as_ref());
+            let mut holders = BTreeSet::new();
+            if is_trusted {
+                let all = required.holders(&replies, self.scope.node_core.wall_ms());
+                holders = common(all, sweep.holders.as_ref());
+            }
             let is_done = holders.len() >= self.nodes && !required.is_empty();
             if is_done || Instant::now() + POLL_INTERVAL >= sweep.polls_until {
                 let rest = target.range.zip(required.next.clone());
@@ -198,6 +203,27 @@ impl WriteCheck {
                 range.limit = 2 * PAGE_ELEMENTS;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Returns whether `required`, which was merged from `replies` owners, includes the
+    /// connection's writes.
+    ///
+    /// It does if those owners overlap every write quorum. Otherwise they may all agree on an older
+    /// version, and only a version from the time of the last write or later is proof. For elements
+    /// with unknown names there is none, because they may be those of another client.
+    fn includes_writes(&self, required: &Required, target: &Target, replies: usize) -> bool {
+        let defaults = &self.scope.keyspace.defaults;
+        let (Some(w), Some(began)) = (defaults.w, self.written.last_began) else {
+            return true;
+        };
+        let n = (defaults.n).unwrap_or_else(|| self.scope.node_core.view().ring().replicas);
+        if replies + usize::from(w) > usize::from(n) {
+            return true;
+        }
+        match target.range {
+            None => required.has_value_since(began),
+            Some(_) => target.since == 0 && required.has_element_since(began),
         }
     }
 

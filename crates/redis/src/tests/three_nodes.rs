@@ -37,6 +37,11 @@ impl ThreeNodes {
             let member = Member::for_test(id, Status::Valid);
             ring.members.insert((*name).into(), member);
         }
+        let create = KeyspaceChange::Create {
+            name: "w1".to_owned(),
+            settings: keyspace::Settings::of(&[("collections", "true"), ("w", "1")]),
+        };
+        ring.keyspaces = ring.keyspaces.after(&create, 3).unwrap();
         ring.rows.fill(NAMES.map(NodeName::from).to_vec());
         let (ring, network) = (Arc::new(ring), TestNetwork::with_real_time());
         let disks = <[Faults; 3]>::default();
@@ -86,6 +91,11 @@ impl ThreeNodes {
             }
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
+    }
+
+    /// Tells the first node whether the last one is up.
+    pub(super) fn set_last_up(&self, is_up: bool) {
+        self.nodes[0].suspect(&NAMES[2].into(), is_up);
     }
 
     /// Returns whether the first node coordinates a quorum request.

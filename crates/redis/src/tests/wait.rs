@@ -91,3 +91,27 @@ async fn elements_beyond_the_remembered_names_are_compared() {
     write_to_two(&cluster, &mut client, "SADD s last").await;
     assert_on_two(&mut client, "the last of many members").await;
 }
+
+#[tokio::test]
+async fn owners_that_agree_on_an_older_version_are_not_counted_with_a_low_w() {
+    for (first, second, third) in [
+        ("SET k 1", "SET k 2", "SET k 3"),
+        ("HSET h f 1", "HSET h f 2", "HSET h f 3"),
+    ] {
+        let (cluster, running) = ThreeNodes::start().await;
+        let mut client = running.client().await;
+        write_everywhere(&mut client, &format!("RKV.USE w1\n{first}")).await;
+
+        // Only the last node stores the write, and is then unreachable.
+        let others = &cluster.disks[..2];
+        others.iter().for_each(|it| it.set(Some(DiskFault::Error)));
+        let reply = client.say(second).await;
+        assert!(!reply[0].starts_with('-'), "{reply:?}");
+        others.iter().for_each(|it| it.set(None));
+        cluster.set_last_up(false);
+        assert_eq!(client.say("WAIT 1 30").await, ["0"], "{second}");
+
+        client.say(third).await;
+        assert_eq!(client.say("WAIT 1 60000").await, ["1"], "{third}");
+    }
+}

@@ -54,6 +54,18 @@ impl Required {
         self.record.is_none() && self.elements.is_empty()
     }
 
+    /// Returns whether the key was set or deleted at the HLC time `time` or later.
+    pub(super) fn has_value_since(&self, time: u64) -> bool {
+        let stamp = self.record.and_then(|record| record.stamp());
+        stamp.is_some_and(|stamp| stamp.time >= time)
+    }
+
+    /// Returns whether an element was written or removed at the HLC time `time` or later.
+    pub(super) fn has_element_since(&self, time: u64) -> bool {
+        let mut stamps = self.elements.values().filter_map(Version::stamp);
+        stamps.any(|stamp| stamp.time >= time)
+    }
+
     /// Returns the nodes that have all required versions. `wall_ms` is the Unix time that decides
     /// expiry.
     pub(super) fn holders(&self, replies: &[&OwnerVersions], wall_ms: u64) -> BTreeSet<NodeName> {

@@ -20,6 +20,8 @@ pub(crate) struct Written {
     /// The collection types with written elements whose names are not remembered, each with a lower
     /// bound on the HLC time of those writes.
     unnamed: Vec<(Collection, u64)>,
+    /// A lower bound on the HLC time of the last write. Recorded only if the keyspace sets w.
+    pub(crate) last_began: Option<u64>,
 }
 
 impl Written {
@@ -31,6 +33,7 @@ impl Written {
         self.names.clear();
         self.entries.clear();
         self.unnamed.clear();
+        self.last_began = None;
     }
 
     /// Records writes of the elements `names`, which start at the HLC time `now` or later.
