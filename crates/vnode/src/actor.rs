@@ -21,7 +21,8 @@
 //! Ownership:
 //!
 //! - `ring_change`: adapts to a new ring.
-//! - `handoff_source`, `forwarding`, `handoff_target`: the two sides of a handoff.
+//! - `handoff`: performs what the source and the target of a handoff decide.
+//! - `forwarding`: holds replies and relays reads while the replica is handed off.
 //! - `drop_replica`: drops a replica that this node no longer owns.
 //! - `import`: imports data from another cluster.
 //! - `resize`: closes a replica and creates its successors when the partition count changes.
@@ -53,8 +54,7 @@ mod fast_path;
 mod forwarding;
 mod gates;
 mod gc;
-mod handoff_source;
-mod handoff_target;
+mod handoff;
 mod hints;
 mod import;
 mod listing;
@@ -80,7 +80,8 @@ use rkv_storage::{Error, Store};
 use crate::gc::Collector;
 use crate::gc::reaping::Reaping;
 use crate::handoff::hint_delivery::HintDelivery;
-use crate::handoff::target::HandoffIn;
+use crate::handoff::source::HandoffSource;
+use crate::handoff::target::HandoffTarget;
 use crate::phase::Phase;
 use crate::repair::backfill::Backfill;
 use crate::repair::catch_up::CatchUp;
@@ -108,7 +109,6 @@ pub(crate) use resize::Successor;
 use confirmation::Confirmation;
 use drop_replica::Leaving;
 use gates::Gates;
-use handoff_source::OutgoingHandoff;
 use pending_writes::PendingWrites;
 use replications::Replications;
 use ring_change::Assignment;
@@ -136,8 +136,8 @@ pub struct Actor {
     vnode: Box<dyn Vnode>,
     writes: PendingWrites<Continuation>,
     gates: Gates,
-    outgoing: OutgoingHandoff,
-    incoming: Option<HandoffIn>,
+    source: HandoffSource,
+    target: HandoffTarget,
     /// Writes being replicated to the other owners.
     replications: Replications,
     confirmation: Confirmation,
@@ -198,8 +198,8 @@ impl Actor {
             vnode,
             writes: PendingWrites::new(),
             gates: Gates::default(),
-            outgoing: OutgoingHandoff::new(seed),
-            incoming: None,
+            source: HandoffSource::new(id, seed),
+            target: HandoffTarget::new(id),
             replications: Replications::default(),
             confirmation: Confirmation::default(),
             hint_delivery: HintDelivery::default(),
@@ -306,7 +306,7 @@ impl Actor {
 
     /// Returns the state to report.
     pub fn state(&self) -> ReplicaState {
-        self.phase.state(self.outgoing.out.is_some())
+        self.phase.state(self.source.has_session())
     }
 
     /// Returns the highest HLC timestamp that the replica stores or may have lost.
@@ -320,13 +320,13 @@ impl Actor {
     pub fn serves_by_itself(&self, view: &View) -> bool {
         matches!(self.phase, Phase::Serving)
             && !self.importing
-            && self.outgoing.out.is_none()
+            && !self.source.has_session()
             && self.applied_ring == Some(view.id())
     }
 
     /// Returns whether a handoff session or an import is in progress.
     pub(crate) fn is_moving(&self) -> bool {
-        self.importing || self.outgoing.out.is_some() || self.incoming.is_some()
+        self.importing || self.source.has_session() || self.target.source().is_some()
     }
 
     /// Returns whether the replica has background work and therefore needs every tick.
@@ -338,8 +338,7 @@ impl Actor {
             || self.replica.is_masked()
             || self.replica.marks.has_unloaded()
             || self.replica.hints() > 0
-            || self.outgoing.out.is_some()
-            || self.outgoing.is_due()
+            || self.source.is_in_progress()
             || self.hint_delivery.drain().is_some()
             || self.repair.is_in_progress()
             || self.backfill.next_peer().is_some()
@@ -396,18 +395,12 @@ impl Actor {
             Message::HandoffOpen { .. }
             | Message::HandoffItems { .. }
             | Message::HandoffForward { .. }
-            | Message::HandoffMark { .. } => self.handle_source_message(cx, from, message, effects),
-            Message::HandoffOpened { .. }
+            | Message::HandoffMark { .. }
+            | Message::HandoffOpened { .. }
             | Message::HandoffTook { .. }
-            | Message::HandoffMarked { .. } => self.handle_target_message(cx, message, effects),
-            Message::HandoffBroken {
-                session, reason, ..
-            } => {
-                if self.outgoing.session(session).is_some() {
-                    self.abort_handoff(cx, reason, effects);
-                } else if self.incoming_session(&from, session).is_some() {
-                    self.incoming = None;
-                }
+            | Message::HandoffMarked { .. }
+            | Message::HandoffBroken { .. } => {
+                self.handle_handoff_message(cx, from, message, effects)
             }
             Message::AskSums { .. }
             | Message::SumsAre { .. }
@@ -437,10 +430,10 @@ impl Actor {
         self.release_gates(cx, effects);
         self.gates.expire_reads(cx.now_ms);
         self.run_sweep(cx, effects);
-        self.run_handoff(cx, effects);
-        if let Some(incoming) = &mut self.incoming {
-            incoming.watch_source(cx);
-        }
+        self.step_source(cx, effects, |source, replica, effects| {
+            source.tick(cx, replica, effects)
+        });
+        self.target.tick(cx);
         self.run_drain(cx, effects);
         self.run_catch_up(cx, effects);
         self.run_repair(cx, effects);

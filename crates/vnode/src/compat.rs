@@ -223,3 +223,30 @@ impl crate::transfer::throttle::Throttle {
 impl TransferPermits {
     rkv_ring::renamed!(fn take_in(limit: usize) -> Option<TransferPermit> => take_incoming);
 }
+
+/// Re-exported by `handoff::target`.
+pub(crate) mod handoff_target_names {
+    rkv_ring::renamed!(type Mark => HandoffBarrier in crate::handoff::target);
+}
+
+impl crate::handoff::source::HandoffOut {
+    #[doc(hidden)]
+    #[deprecated(note = "use `barrier_checked`")]
+    pub fn marked(&mut self, now_ms: u64, forwards: u64, equal: bool) -> Result<bool, String> {
+        self.barrier_checked(now_ms, forwards, equal)
+    }
+}
+
+impl crate::handoff::target::HandoffIn {
+    #[doc(hidden)]
+    #[deprecated(note = "use `set_barrier`")]
+    pub fn marked(&mut self, barrier: crate::handoff::target::HandoffBarrier) {
+        self.set_barrier(barrier);
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "use `at_barrier`")]
+    pub fn at_mark(&mut self, totals: rkv_messages::message::Totals) -> Option<(u64, bool)> {
+        self.at_barrier(totals)
+    }
+}

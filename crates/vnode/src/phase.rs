@@ -57,7 +57,7 @@ pub enum Phase {
         /// earlier session may be reused only if it belongs to the same handoff.
         #[serde(default)]
         since: u32,
-        /// Whether the replica equalled the source at a mark and was synced. It has also received
+        /// Whether the replica equalled the source at a barrier and was synced. It has also received
         /// every write since.
         complete: bool,
     },

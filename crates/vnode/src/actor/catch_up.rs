@@ -1,7 +1,6 @@
 //! Catches a replica up after a restart or data loss, before it counts towards read quorums again.
 
 use super::Actor;
-use super::reply::session_broken;
 use super::writes::Continuation;
 use crate::cx::Cx;
 use crate::effect::Effect;
@@ -78,14 +77,7 @@ impl Actor {
         )));
         let reason = "its replica has lost entries";
         self.abort_handoff(cx, reason.to_owned(), effects);
-        if let Some(incoming) = self.incoming.take() {
-            effects.push(session_broken(
-                self.id,
-                incoming.from,
-                incoming.session,
-                reason,
-            ));
-        }
+        self.target.abort(reason, effects);
         self.gc.requested_proof = Default::default();
         self.repair = RepairSchedule::default();
         self.catch_up = None;

@@ -12,7 +12,6 @@ use rkv_ring::NodeName;
 use rkv_storage::{Error, Store, StoreKey};
 
 use super::elements::element_of;
-use super::gates::Gate;
 use super::listing::KeyQuery;
 use super::reply::{PendingReply, bad_key, failed, rejected, send_reply};
 use super::writes::Continuation;
@@ -232,7 +231,7 @@ impl Actor {
                 // must wait for both. A forwarding replica may have entries that its target lacks,
                 // even after their session has ended.
                 let is_stored = !self.replica.is_leaving(&key) && !self.replica.is_committing();
-                let alone = self.outgoing.out.is_none() && self.gate_without_session().is_none();
+                let alone = !self.source.has_session() && !self.phase.relays_reads();
                 if is_stored && hint_for.is_empty() && alone {
                     return send_reply(to, Answer::Stored, effects);
                 }
@@ -340,9 +339,10 @@ impl Actor {
                 Err(error) => return send_reply(pending.to, failed(&error), effects),
             }
         }
-        let value = write.value.as_ref();
-        let gate = value.and_then(|value| self.outgoing.forward(&write.key, value, effects));
-        let gate = gate.or_else(|| self.gate_without_session());
+        let gate = match &write.value {
+            Some(value) => (self.source).forward(&self.phase, (&write.key, value), effects),
+            None => self.source.last_gate(&self.phase),
+        };
         let then = Continuation::Answer(pending, gate);
         match hint {
             Some(hint) => self.write(cx, [hint, write], false, then, effects),
@@ -366,13 +366,7 @@ impl Actor {
                 Err(error) => return send_reply(pending.to, failed(&error), effects),
             }
         }
-        let out = self.outgoing.out.as_ref().filter(|out| out.is_open());
-        let gate = out.map(|out| Gate {
-            session: out.session,
-            forward: out.forwards_sent(),
-        });
-        let gate = gate.or_else(|| self.gate_without_session());
-        let then = Continuation::Answer(pending, gate);
+        let then = Continuation::Answer(pending, self.source.last_gate(&self.phase));
         self.write_and_confirm(cx, hint, false, then, effects);
     }
 }

@@ -92,7 +92,10 @@ impl Actor {
             return send_reply(pending.to, failed(&error), effects);
         }
         let writes_both = writes.len() == 2;
-        let then = Continuation::Answer(pending, self.forward_batch(&writes, effects));
+        let then = Continuation::Answer(
+            pending,
+            self.source.forward_batch(&self.phase, &writes, effects),
+        );
         let batch = hints.into_iter().chain(writes);
         match writes_both {
             true => self.write(cx, batch, false, then, effects),

@@ -33,7 +33,7 @@ macro_rules! exchange_awaiting {
             .chain($actor.repair.exchange_mut())
             .chain($actor.confirmation.exchange_mut())
             .chain($actor.backfill.exchange_mut())
-            .chain($actor.outgoing.resumed_mut())
+            .chain($actor.source.exchange_mut())
             .find(|exchange| exchange.is_about($id))
     };
 }
@@ -121,8 +121,7 @@ impl Actor {
     /// the source of its incoming handoff.
     fn is_comparable(&self, cx: &Cx<'_>, from: &NodeName) -> bool {
         let answers = self.is_owner(cx);
-        let incoming = self.incoming.as_ref();
-        answers || incoming.is_some_and(|incoming| incoming.from == *from)
+        answers || self.target.source() == Some(from)
     }
 
     fn answer_sums(
@@ -222,19 +221,11 @@ impl Actor {
         refused: Option<&Answer>,
         effects: &mut Vec<Effect>,
     ) -> bool {
-        let is_for_session = self.outgoing.resumed_mut().is_some_and(|c| c.is_about(id));
-        let Some(out) = self.outgoing.out.as_mut().filter(|_| is_for_session) else {
+        let Some(reason) = self.source.exchange_replied(cx.now_ms, id, refused) else {
             return false;
         };
-        out.note_heard(cx.now_ms);
-        match refused {
-            None | Some(Answer::Busy) => false,
-            Some(_) => {
-                let reason = format!("{} rejected the comparison", out.to);
-                self.abort_handoff(cx, reason, effects);
-                true
-            }
-        }
+        self.abort_handoff(cx, reason, effects);
+        true
     }
 
     fn answer_compare(
@@ -310,7 +301,7 @@ impl Actor {
         };
         match merged {
             Ok(writes) => {
-                self.outgoing.forward_all(&writes, effects);
+                self.source.forward_merged(&writes, effects);
                 let changed = writes.len() as u32;
                 self.count_repairs(if mends { changed } else { 0 });
                 if cx.settings.fault.active() == Fault::HintAckedBeforeSync {
@@ -364,7 +355,7 @@ impl Actor {
             Ok(true) => {
                 if !writes.is_empty() {
                     self.count_repairs(writes.len() as u32);
-                    self.outgoing.forward_all(&writes, effects);
+                    self.source.forward_merged(&writes, effects);
                     self.write(cx, writes, false, Continuation::Nothing, effects);
                 }
                 self.exchange_advanced(cx, effects);

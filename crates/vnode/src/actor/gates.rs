@@ -2,18 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use rkv_messages::message::{Answer, RequestId, SessionId};
+use rkv_messages::message::{Answer, RequestId};
 use rkv_ring::RingId;
 
 use super::reply::{PendingReply, send_reply};
 use crate::effect::{Effect, ReplyTo};
-
-/// The forwarded write that a session's target must confirm before a reply is sent.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Gate {
-    pub(super) session: SessionId,
-    pub(super) forward: u64,
-}
+use crate::handoff::source::Gate;
 
 /// The writes that wait for the target's confirmation, and the reads that wait for its reply.
 #[derive(Default)]
@@ -112,6 +106,8 @@ impl Gates {
 
 #[cfg(test)]
 mod tests {
+    use rkv_messages::message::SessionId;
+
     use super::*;
     use crate::fixtures::{Fixture, replies};
 

@@ -39,7 +39,7 @@ impl Actor {
 
     /// Returns whether the replica is serving and no handoff compares its entries.
     fn is_settled(&self) -> bool {
-        self.phase == Phase::Serving && self.outgoing.out.is_none()
+        self.phase == Phase::Serving && !self.source.has_session()
     }
 
     /// Returns whether entries may be rewritten according to the clock in this step.

@@ -58,8 +58,8 @@ impl Actor {
     /// Starts the import after this node has joined another cluster.
     pub(super) fn begin_import(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
         self.importing = true;
-        self.outgoing.take();
-        self.incoming = None;
+        self.source.take_session();
+        self.target.end_session();
         self.gates.clear();
         self.absorb(cx, effects);
     }

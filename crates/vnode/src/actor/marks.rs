@@ -246,7 +246,7 @@ impl LockedReplica<'_> {
         {
             return Err(error);
         }
-        actor.outgoing.forward_all(&writes, self.effects);
+        actor.source.forward_merged(&writes, self.effects);
         writes.extend(hints.into_values());
         actor.write_in_background(cx, writes, self.effects);
         Ok(true)

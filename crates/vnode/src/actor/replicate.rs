@@ -70,7 +70,7 @@ impl Actor {
                 .send(cx, self.id, number, &mut self.ids, effects);
             pending.replication = Some(number);
         }
-        let gate = self.forward_batch(&writes, effects);
+        let gate = self.source.forward_batch(&self.phase, &writes, effects);
         writes.append(&mut hints);
         self.write_then_reply(cx, writes, pending, gate, effects);
     }
@@ -124,7 +124,7 @@ impl Actor {
             // Even without a change, the reply waits for the writes that are still in flight.
             Ok(writes) => {
                 self.confirmation.record_write(sender(cx, &pending.to));
-                let gate = self.forward_batch(&writes, effects);
+                let gate = self.source.forward_batch(&self.phase, &writes, effects);
                 let then = Continuation::Answer(pending, gate);
                 self.write_and_confirm(cx, writes, false, then, effects);
             }

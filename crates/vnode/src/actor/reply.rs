@@ -1,7 +1,7 @@
 //! Builds the replies to commands and to the messages of peers.
 
 use bytes::Bytes;
-use rkv_messages::message::{Answer, Message, RequestId, SessionId, Totals, VnodeId};
+use rkv_messages::message::{Answer, Message, RequestId};
 use rkv_ring::NodeName;
 use rkv_storage::Error;
 
@@ -46,67 +46,6 @@ pub(super) fn filled(to: NodeName, id: RequestId, changed: u32, answer: Answer) 
             id,
             changed,
             answer,
-        },
-    )
-}
-
-/// Returns the reply to a request to open a handoff session: the totals of the data that the target
-/// has kept, or its reason for rejecting the session. `full` marks that reason as a transfer limit.
-pub(super) fn session_opened(
-    vnode_id: VnodeId,
-    to: NodeName,
-    session: SessionId,
-    result: Result<Option<Totals>, String>,
-    full: bool,
-) -> Effect {
-    let (kept, refused) = match result {
-        Ok(kept) => (kept, None),
-        Err(reason) => (None, Some(reason)),
-    };
-    Effect::send(
-        to,
-        Message::HandoffOpened {
-            copy: vnode_id,
-            session,
-            kept,
-            refused,
-            full,
-        },
-    )
-}
-
-/// Returns the reply to the mark that follows `forwards` forwarded writes.
-pub(super) fn session_marked(
-    vnode_id: VnodeId,
-    to: NodeName,
-    session: SessionId,
-    forwards: u64,
-    equal: bool,
-) -> Effect {
-    Effect::send(
-        to,
-        Message::HandoffMarked {
-            copy: vnode_id,
-            session,
-            forwards,
-            equal,
-        },
-    )
-}
-
-/// Returns the message that aborts a handoff session.
-pub(super) fn session_broken(
-    vnode_id: VnodeId,
-    to: NodeName,
-    session: SessionId,
-    reason: impl Into<String>,
-) -> Effect {
-    Effect::send(
-        to,
-        Message::HandoffBroken {
-            copy: vnode_id,
-            session,
-            reason: reason.into(),
         },
     )
 }

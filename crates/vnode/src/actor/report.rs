@@ -136,30 +136,25 @@ impl Reporter<'_> {
         if !self.view.hands_off(handoff, self.actor.id.service) {
             return None;
         }
-        let outgoing = &self.actor.outgoing;
-        let waiting_for = match (&outgoing.out, &self.actor.phase) {
-            (Some(out), _) if out.stage == Stage::Ready => Some("the next epoch".to_owned()),
+        let (stage, backoff) = (self.actor.source.stage(), self.actor.source.backoff());
+        let waiting_for = match (stage, &self.actor.phase) {
+            (Some(Stage::Ready), _) => Some("the next epoch".to_owned()),
             _ if self.is_paused() => Some(PAUSED.to_owned()),
             (Some(_), _) => None,
             (None, Phase::CatchingUp { .. }) => Some("the source to catch up".to_owned()),
             (None, _) if !self.view.is_up(&handoff.to) => {
                 Some(format!("{}, which is not reachable", handoff.to))
             }
-            (None, _) if outgoing.full().is_some() => outgoing.full().cloned(),
-            (None, _) if outgoing.is_target_not_ready() => {
-                Some(format!("{} to be ready", handoff.to))
-            }
+            (None, _) if backoff.full().is_some() => backoff.full().cloned(),
+            (None, _) if backoff.is_refused() => Some(format!("{} to be ready", handoff.to)),
             (None, _) => Some("a transfer slot (transfers.limit)".to_owned()),
         };
         let totals = self.actor.replica.totals();
-        let out = outgoing.out.as_ref();
-        let (done, per_s) = out
-            .map(|out| out.progress(totals, self.now_ms))
-            .unwrap_or_default();
+        let (done, per_s) = self.actor.source.progress(totals, self.now_ms);
         Some(TransferReport {
-            active: out.is_some_and(|out| out.stage == Stage::Ready || !self.is_paused()),
+            active: stage.is_some_and(|stage| stage == Stage::Ready || !self.is_paused()),
             waiting_for,
-            last_error: outgoing.backoff.trouble().cloned(),
+            last_error: backoff.trouble().cloned(),
             ..with_progress(
                 self.transfer(TransferKind::Ownership, &handoff.to),
                 done,

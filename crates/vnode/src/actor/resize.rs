@@ -44,8 +44,8 @@ impl Actor {
         self.set_started(false);
         self.applied_ring = None;
         self.confirmation.reset(cx, self.applied_ring, effects);
-        self.outgoing.take();
-        self.incoming = None;
+        self.source.take_session();
+        self.target.end_session();
         self.catch_up = None;
         self.catch_up_permit = None;
         self.repair = RepairSchedule::default();

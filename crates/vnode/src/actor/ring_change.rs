@@ -64,7 +64,9 @@ impl Actor {
         self.hint_delivery.ring_changed();
         let handoff = cx.view.ring().moves.get(&self.id.partition);
         let mine = handoff.filter(|m| cx.view.hands_off(m, self.id.service));
-        self.align_session(cx, mine, effects);
+        self.step_source(cx, effects, |source, replica, _| {
+            source.ring_changed(cx, replica)
+        });
         self.set_started(cx.view.owns(self.id.partition));
         let before = std::mem::replace(
             &mut self.assignment,
@@ -128,7 +130,7 @@ impl Actor {
                     _ => *complete && completed == Some(*attempt),
                 };
                 let phase = if is_whole { Phase::Serving } else { cx.lossy() };
-                self.incoming = None;
+                self.target.end_session();
                 self.enter(cx, phase, Continuation::Nothing, effects);
             }
             Phase::Serving | Phase::CatchingUp { .. } => {
@@ -139,8 +141,9 @@ impl Actor {
                 // A session confirms no write after its attempt has ended: the source may have
                 // left the positions that the write's quorum uses.
                 let is_same_attempt = before.awaited == self.assignment.awaited;
-                self.incoming
-                    .take_if(|incoming| !is_same_attempt || !goes_on(&incoming.from));
+                if !is_same_attempt || !self.target.source().is_some_and(goes_on) {
+                    self.target.end_session();
+                }
                 if before.grew_by_force(&self.assignment, completed) {
                     self.catch_up = None;
                     self.enter(cx, cx.lossy(), Continuation::Nothing, effects);
@@ -165,7 +168,7 @@ impl Actor {
             }
             Phase::Receiving { .. } => {
                 if handoff.is_none_or(|m| m.to != *cx.view.me()) {
-                    self.incoming = None;
+                    self.target.end_session();
                     self.drop_replica(cx, effects);
                 }
             }

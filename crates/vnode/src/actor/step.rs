@@ -14,9 +14,9 @@ pub enum Step {
     Opening,
     /// Pages are being sent.
     Filling,
-    /// A mark was sent.
+    /// A barrier was sent.
     Marking,
-    /// The replicas were equal at the mark, and the `Forwarding` phase is being persisted.
+    /// The replicas were equal at the barrier, and the `Forwarding` phase is being persisted.
     Equal,
     /// The handoff was reported as ready, and its session is alive.
     Forwarding,
@@ -63,7 +63,7 @@ impl Step {
 impl Actor {
     /// Returns the steps that the replica is currently in.
     pub fn steps(&self) -> Vec<Step> {
-        let out = self.outgoing.out.as_ref().map(|out| match out.stage {
+        let out = self.source.stage().map(|stage| match stage {
             Stage::Opening => Step::Opening,
             Stage::Filling => Step::Filling,
             Stage::Marking => Step::Marking,
@@ -71,7 +71,7 @@ impl Actor {
             Stage::Ready => Step::Forwarding,
         });
         let phase = match &self.phase {
-            Phase::Forwarding { .. } if self.outgoing.out.is_none() => Some(Step::ForwardingAlone),
+            Phase::Forwarding { .. } if !self.source.has_session() => Some(Step::ForwardingAlone),
             Phase::Receiving { complete, .. } => Some(match complete {
                 true => Step::TakenIn,
                 false => Step::TakingIn,

@@ -3,18 +3,16 @@
 //! Reads see in-flight writes, which can still fail. A replica confirms only entries that its store
 //! has, so a reply that relies on such a read must go through [`Actor::write_and_confirm`].
 
-use rkv_messages::message::{Answer, Message, RequestId, SessionId, Totals};
+use rkv_messages::message::{Answer, Message, RequestId, SessionId};
 use rkv_ring::NodeName;
 use rkv_storage::{Batch, Error, Store};
 
 use super::Actor;
-use super::gates::Gate;
-use super::reply::{
-    PendingReply, failed, failed_here, filled, send_reply, session_broken, session_opened,
-};
+use super::reply::{PendingReply, failed, failed_here, filled, send_reply};
 use crate::cx::Cx;
 use crate::effect::Effect;
-use crate::handoff::target::Stream;
+use crate::handoff::source::Gate;
+use crate::handoff::target::PendingAck;
 use crate::phase::{Phase, Record, phase_key};
 use crate::replica_store::Write;
 
@@ -29,24 +27,8 @@ pub(super) enum Continuation {
     ProofSynced(u64),
     /// Send a reply. With a gate, wait until the handoff target has confirmed the forwarded write.
     Answer(PendingReply, Option<Gate>),
-    /// Accept a handoff session.
-    Opened {
-        from: NodeName,
-        session: SessionId,
-        /// The totals of the data kept from an earlier session.
-        kept: Option<Totals>,
-    },
-    /// Confirm a page or forwarded write to the handoff source.
-    Took {
-        session: SessionId,
-        stream: Stream,
-        seq: u64,
-    },
-    /// Tell the handoff source that the replicas are equal at its mark.
-    Marked {
-        session: SessionId,
-        forwards: u64,
-    },
+    /// Confirm the write to the source of a handoff.
+    Target(PendingAck),
     /// Tell the claimant that the handoff target is ready.
     Forwarding {
         session: SessionId,
@@ -212,21 +194,9 @@ impl Actor {
                 self.pass_gate(cx, (gate, pending), effects)
             }
             Continuation::Answer(pending, None) => self.replications.acknowledge(pending, effects),
-            Continuation::Opened {
-                from,
-                session,
-                kept,
-            } => effects.push(session_opened(self.id, from, session, Ok(kept), false)),
-            Continuation::Took {
-                session,
-                stream,
-                seq,
-            } => self.confirm_stored(session, stream, seq, effects),
-            Continuation::Marked { session, forwards } => {
-                self.equal_and_synced(session, forwards, effects)
-            }
+            Continuation::Target(ack) => self.target.written(ack, &mut self.phase, effects),
             Continuation::Forwarding { session } => {
-                self.outgoing.forwarding_written(cx, session, effects)
+                self.source.forwarding_written(cx, session, effects)
             }
             Continuation::Filled { to, id, changed } => {
                 effects.push(filled(to, id, changed, Answer::Stored));
@@ -263,18 +233,7 @@ impl Actor {
             Continuation::Filled { to, id, .. } => {
                 effects.push(filled(to, id, 0, failed(error)));
             }
-            Continuation::Took { session, .. }
-            | Continuation::Marked { session, .. }
-            | Continuation::Opened { session, .. } => {
-                if let Some(incoming) = self.incoming.take_if(|i| i.session == session) {
-                    effects.push(session_broken(
-                        self.id,
-                        incoming.from,
-                        session,
-                        error.to_string(),
-                    ));
-                }
-            }
+            Continuation::Target(ack) => self.target.write_failed(ack, error.to_string(), effects),
             // The phase may be on disk despite the error, and a restart would use it. As with any
             // session that was ready, only an epoch can end the handoff.
             Continuation::Forwarding { .. } => self.abort_handoff(cx, error.to_string(), effects),

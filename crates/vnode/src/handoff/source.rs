@@ -1,395 +1,568 @@
-//! The source's side of a handoff session.
+//! The source of an ownership handoff.
 //!
-//! A session starts with an empty replica at the target and ends when both replicas are equal at a
-//! mark in the source's write order. The source keeps serving throughout. It forwards each write in
-//! order and acknowledges it only once the target has it too. Pages are read from the live replica
-//! with a cursor. Writes made after the session began are forwarded anyway, and the target merges
-//! everything, so no write is missed or overwritten.
+//! The source opens a session once the ring lists the handoff, the target is up and a permit is
+//! free. It aborts the session if the target times out or rejects it, and opens another after a
+//! backoff. When the replicas are equal, it has the `Forwarding` phase persisted, and then reports
+//! readiness to the claimant until an epoch decides the handoff.
 //!
-//! ```text
-//! Opening -> Filling -> Marking -> Equal -> Ready
-//! ```
+//! **Invariant:** once the target has accepted a session, no write is acknowledged before the target
+//! has it. In the `Forwarding` phase that holds even without a session, because the target may
+//! become the owner at any moment. The replica then acknowledges nothing.
 //!
-//! If the target is silent for [`SILENCE_MS`], the session is aborted. The next session compares
-//! the replicas and sends only the difference. Resuming from a saved cursor would be wrong, because
-//! writes between the two sessions were acknowledged without the target.
+//! `HandoffSource` makes these decisions, and returns what the actor must persist or release.
+//! [`HandoffOut`] is one session.
+
+mod session;
 
 use bytes::Bytes;
-use rkv_messages::items::{ItemsWriter, one_item};
-use rkv_messages::message::{Message, SessionId, Totals, VnodeId};
-use rkv_ring::{NodeName, RingId};
-use rkv_storage::{Error, Space};
+use rkv_messages::items::ItemsWriter;
+use rkv_messages::message::{Answer, Message, RequestId, SessionId, Totals, VnodeId};
+use rkv_ring::Move;
 
+use super::session_broken;
 use crate::cx::Cx;
 use crate::effect::Effect;
-use crate::fault::Fault;
 use crate::ids::Ids;
-use crate::repair::anti_entropy::{Exchange, ExchangeMode};
-use crate::replica_store::{Contents, ReplicaStore};
-use crate::transfer::budget::Urgency;
-use crate::transfer::progress::{Amount, Progress};
+use crate::phase::Phase;
+use crate::repair::anti_entropy::Exchange;
+use crate::replica_store::{Contents, ReplicaStore, Write};
+use crate::service::Vnode;
+use crate::transfer::backoff::Backoff;
+use crate::transfer::permits::{MAX_SMALL_BYTES, TransferClass, TransferPermit};
+use crate::transfer::progress::Amount;
 
-/// How long to wait for an outstanding reply from the target before aborting the session.
-pub const SILENCE_MS: u64 = 2_000;
-/// The interval at which an unanswered open request or mark is resent.
-const REPEAT_MS: u64 = 300;
-/// Maximum number of pages in flight.
-const MAX_PAGES_IN_FLIGHT: u64 = 8;
-/// Maximum entries and approximate bytes per page. Bounds the delay of a request queued behind it.
-const PAGE_ENTRIES: usize = 128;
-const PAGE_BYTES: usize = 256 << 10;
+pub use session::{HandoffOut, SILENCE_MS, Stage};
 
-/// The stage of a session.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Stage {
-    /// The open request was sent to the target.
-    Opening,
-    /// Pages are being sent.
-    Filling,
-    /// The target has all pages, and a mark was sent.
-    Marking,
-    /// The replicas were equal at the mark. The source is persisting its `Forwarding` phase.
-    Equal,
-    /// The phase is persisted. The target may become the owner at any moment.
-    Ready,
+/// The interval at which readiness is reported until an epoch decides the handoff.
+const READY_REPEAT_MS: u64 = 500;
+/// The maximum retry delay of a failed handoff after a ring change.
+const NEW_RING_MS: u64 = 50;
+
+/// The forwarded write that a session's target must confirm before a reply is sent.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Gate {
+    pub(crate) session: SessionId,
+    pub(crate) forward: u64,
 }
 
-/// The source's side of one session.
+/// The replica that is handed off.
+pub(crate) struct SourceReplica<'a> {
+    pub(crate) phase: &'a Phase,
+    pub(crate) entries: &'a ReplicaStore,
+    /// Is told when a handoff starts and ends.
+    pub(crate) vnode: &'a mut dyn Vnode,
+    pub(crate) ids: &'a mut Ids,
+    /// The highest HLC timestamp of a tombstone that the replica has reaped.
+    pub(crate) reap_watermark: u64,
+}
+
+/// What the actor must do after a step of the source, in the order of the fields.
+#[derive(Debug, Default)]
+#[must_use]
+pub(crate) struct SourceActions {
+    /// Recount the replica, because its totals may be wrong.
+    pub(crate) recount: bool,
+    /// Enter and persist this `Forwarding` phase. Then call [`HandoffSource::forwarding_written`]
+    /// with the session, or [`HandoffSource::abort`] if the write fails.
+    pub(crate) persist: Option<(Phase, SessionId)>,
+    /// The target has become an owner, with the forwarded writes up to this one. Later writes must
+    /// be redirected to it.
+    pub(crate) completed: Option<Gate>,
+    /// Send the waiting replies whose gates have opened.
+    pub(crate) release_replies: bool,
+    /// Call [`HandoffSource::pump`], because the target has room for more pages.
+    pub(crate) pump: bool,
+}
+
+/// The source's side of a replica's ownership handoffs.
 #[derive(Debug)]
-pub struct HandoffOut {
+pub(crate) struct HandoffSource {
     vnode_id: VnodeId,
-    /// The target node.
-    pub to: NodeName,
-    /// The session's ID.
-    pub session: SessionId,
-    /// The attempt number of the handoff.
-    pub attempt: u32,
-    /// The current stage.
-    pub stage: Stage,
-    /// The start of the next page. `None` if all pages were sent or the session is a resumed one.
-    cursor: Option<Bytes>,
-    /// Whether the target may keep the data of earlier sessions.
-    resume: bool,
-    /// Finds the entries that the target is missing, if it kept such data.
-    resumed: Option<Exchange>,
-    items_sent: u64,
-    items_acked: u64,
-    forwards_sent: u64,
-    forwards_took: u64,
-    /// The number of forwarded writes before the last mark sent.
-    mark: u64,
-    last_received_ms: u64,
-    last_sent_ms: u64,
-    progress: Progress,
+    session: Option<HandoffOut>,
+    /// Whether the ring lists a handoff of this replica.
+    is_listed: bool,
+    /// Held while entries are being transferred.
+    permit: Option<TransferPermit>,
+    backoff: Backoff,
+    reported_ms: u64,
+    last_session_number: u64,
+    /// Set if the replicas differed at a barrier. The next session then starts with an empty target.
+    must_start_empty: bool,
 }
 
-impl HandoffOut {
-    /// Creates a session in the `Opening` stage. Writes do not wait for the target until it
-    /// accepts.
-    pub fn new(
-        vnode_id: VnodeId,
-        to: NodeName,
-        session: SessionId,
-        attempt: u32,
-        resume: bool,
-        now_ms: u64,
-    ) -> HandoffOut {
-        HandoffOut {
+/// Starting, running and ending sessions.
+impl HandoffSource {
+    /// `seed` must differ between boots.
+    pub(crate) fn new(vnode_id: VnodeId, seed: u64) -> HandoffSource {
+        HandoffSource {
             vnode_id,
-            to,
-            session,
-            attempt,
-            stage: Stage::Opening,
-            cursor: None,
-            resume,
-            resumed: None,
-            items_sent: 0,
-            items_acked: 0,
-            forwards_sent: 0,
-            forwards_took: 0,
-            mark: 0,
-            last_received_ms: now_ms,
-            last_sent_ms: 0,
-            progress: Progress::default(),
+            session: None,
+            is_listed: false,
+            permit: None,
+            backoff: Backoff::default(),
+            reported_ms: 0,
+            last_session_number: seed & 0xffff_ffff,
+            must_start_empty: false,
         }
     }
 
-    /// Returns whether the target has accepted the session. From then on every write is forwarded.
-    pub fn is_open(&self) -> bool {
-        self.stage != Stage::Opening
-    }
-
-    /// Forwards a write and returns its sequence number. The write must not be acknowledged until
-    /// the target has confirmed that number.
-    pub fn forward(&mut self, key: &Bytes, value: &Bytes, effects: &mut Vec<Effect>) -> u64 {
-        self.forward_items(one_item(key, value), effects)
-    }
-
-    /// Like [`forward`](Self::forward), for encoded items that the target stores atomically.
-    pub(crate) fn forward_items(&mut self, body: Bytes, effects: &mut Vec<Effect>) -> u64 {
-        self.forwards_sent += 1;
-        let message = Message::HandoffForward {
-            copy: self.vnode_id,
-            session: self.session,
-            seq: self.forwards_sent,
-            body,
-        };
-        effects.push(Effect::send(self.to.clone(), message));
-        self.forwards_sent
-    }
-
-    /// Returns the number of writes forwarded.
-    pub fn forwards_sent(&self) -> u64 {
-        self.forwards_sent
-    }
-
-    /// Returns the number of forwarded writes that the target has confirmed.
-    pub fn forwards_took(&self) -> u64 {
-        self.forwards_took
-    }
-
-    /// Handles the target's acceptance. `kept` describes the data that it kept, if any. In-flight
-    /// writes are forwarded immediately, because a page read before they complete could miss them.
-    pub fn opened(
+    /// Advances the handoff, if the ring lists one.
+    pub(crate) fn tick(
         &mut self,
         cx: &Cx<'_>,
-        kept: Option<Totals>,
-        replica: &ReplicaStore,
+        replica: SourceReplica<'_>,
         effects: &mut Vec<Effect>,
-    ) {
-        self.last_received_ms = cx.now_ms;
-        if self.stage != Stage::Opening {
+    ) -> SourceActions {
+        let Some(handoff) = self.listed(cx).filter(|_| cx.has_entries) else {
+            return SourceActions::default();
+        };
+        self.repeat_report(cx, replica.phase, effects);
+        let Some(session) = &mut self.session else {
+            self.begin_session(cx, handoff, replica, effects);
+            return SourceActions::default();
+        };
+        if session.was_quiet() {
+            session.note_quiet(cx.now_ms);
+        }
+        if session.is_silent(cx.now_ms) {
+            let reason = format!("{} timed out", session.to);
+            return self.abort(cx, replica, reason, effects);
+        }
+        session.ask(cx.now_ms, (cx.view.id(), replica.reap_watermark), effects);
+        self.pump(cx, replica, effects)
+    }
+
+    /// Returns the handoff of this replica that the ring lists.
+    fn listed<'a>(&self, cx: &Cx<'a>) -> Option<&'a Move> {
+        let handoff = cx.view.ring().moves.get(&self.vnode_id.partition);
+        handoff.filter(|handoff| cx.view.hands_off(handoff, self.vnode_id.service))
+    }
+
+    /// In the `Forwarding` phase, tells the claimant again whether the target is still ready. The
+    /// claimant may have changed, and only an epoch ends the phase.
+    fn repeat_report(&mut self, cx: &Cx<'_>, phase: &Phase, effects: &mut Vec<Effect>) {
+        let Phase::Forwarding { attempt, .. } = *phase else {
+            return;
+        };
+        if cx.now_ms.saturating_sub(self.reported_ms) < READY_REPEAT_MS {
             return;
         }
-        self.stage = Stage::Filling;
-        self.progress.begin(cx.now_ms);
-        match kept {
-            Some(kept) => {
-                self.progress.begin_behind(cx.now_ms, kept.into());
-                if cx.settings.fault.active() != Fault::ResumeByCursorAlone {
-                    let to = self.to.clone();
-                    self.resumed = Some(Exchange::new(
-                        self.vnode_id,
-                        to,
-                        ExchangeMode::Resume,
-                        replica,
-                    ));
+        self.reported_ms = cx.now_ms;
+        match self.session {
+            Some(_) => self.report_ready(cx.now_ms, effects),
+            None => effects.push(Effect::MoveBroken { attempt }),
+        }
+    }
+
+    fn report_ready(&mut self, now_ms: u64, effects: &mut Vec<Effect>) {
+        if let Some(session) = self.session.as_ref().filter(|it| it.stage == Stage::Ready) {
+            self.reported_ms = now_ms;
+            effects.push(Effect::MoveReady {
+                attempt: session.attempt,
+                to: session.to.clone(),
+            });
+        }
+    }
+
+    fn begin_session(
+        &mut self,
+        cx: &Cx<'_>,
+        handoff: &Move,
+        replica: SourceReplica<'_>,
+        effects: &mut Vec<Effect>,
+    ) {
+        // A replica that is catching up may lack writes, and one that is not counted has no totals
+        // with which to prove the target's copy complete.
+        let may_start = *replica.phase == Phase::Serving
+            && replica.entries.is_counted()
+            && self.backoff.is_over(cx.now_ms)
+            && cx.view.is_up(&handoff.to)
+            && !cx.is_paused();
+        if !may_start {
+            return;
+        }
+        let permit = match replica.entries.totals().bytes <= MAX_SMALL_BYTES {
+            true => cx.take_small(self.vnode_id, &handoff.to),
+            false => cx.take_out(TransferClass::Move, self.vnode_id),
+        };
+        let Some(permit) = permit else {
+            return;
+        };
+        if let Err(reason) = replica.vnode.handoff_starting(&handoff.to) {
+            return self.backoff.failed(cx.now_ms, reason);
+        }
+        let id = self.next_session_id(cx.settings.boot);
+        let (to, may_resume) = (handoff.to.clone(), !self.must_start_empty);
+        let mut session = HandoffOut::new(
+            self.vnode_id,
+            to,
+            id,
+            handoff.attempt,
+            may_resume,
+            cx.now_ms,
+        );
+        // The first request is due even if the clock has only just started.
+        let now_ms = cx.now_ms.max(1_000);
+        session.ask(now_ms, (cx.view.id(), replica.reap_watermark), effects);
+        self.session = Some(session);
+        self.permit = Some(permit);
+    }
+
+    fn next_session_id(&mut self, boot: u64) -> SessionId {
+        self.last_session_number += 1;
+        let VnodeId { service, partition } = self.vnode_id;
+        let replica = (u64::from(service.0) << 16) | u64::from(partition.0);
+        SessionId {
+            boot,
+            number: (self.last_session_number << 24) | replica,
+        }
+    }
+
+    /// Sends the pages and barriers that are due. Aborts the session if the store cannot be read.
+    pub(crate) fn pump(
+        &mut self,
+        cx: &Cx<'_>,
+        replica: SourceReplica<'_>,
+        effects: &mut Vec<Effect>,
+    ) -> SourceActions {
+        let Some(session) = &mut self.session else {
+            return SourceActions::default();
+        };
+        let contents = Contents::new(replica.entries, &*replica.vnode);
+        match session.pump(cx, contents, replica.ids, effects) {
+            Ok(()) => SourceActions::default(),
+            Err(error) => self.abort(cx, replica, error.to_string(), effects),
+        }
+    }
+
+    /// Handles a message from the target. Ignores those of earlier sessions.
+    pub(crate) fn handle_message(
+        &mut self,
+        cx: &Cx<'_>,
+        replica: SourceReplica<'_>,
+        message: Message,
+        effects: &mut Vec<Effect>,
+    ) -> SourceActions {
+        let Some(current) = &mut self.session else {
+            return SourceActions::default();
+        };
+        match message {
+            Message::HandoffOpened {
+                session,
+                kept,
+                refused,
+                full,
+                ..
+            } if session == current.session => match refused {
+                None => self.accepted(cx, replica, kept, effects),
+                // A rejection of an earlier copy of the request has been overtaken.
+                Some(_) if current.is_open() => SourceActions::default(),
+                Some(reason) => {
+                    if full {
+                        self.backoff.peer_at_limit(cx.now_ms, reason.clone());
+                    } else {
+                        // The target may have an older ring, or still be dropping an old replica.
+                        let status = format!("{} is not ready: {reason}", current.to);
+                        self.backoff.put_off(cx.now_ms, status);
+                    }
+                    self.close_session(cx, replica, reason, effects)
+                }
+            },
+            Message::HandoffTook {
+                session,
+                items,
+                forwards,
+                ..
+            } if session == current.session => {
+                current.took(cx.now_ms, items, forwards);
+                SourceActions {
+                    release_replies: true,
+                    pump: true,
+                    ..SourceActions::default()
                 }
             }
-            None => self.cursor = Some(replica.range(Space::Data).0),
+            Message::HandoffMarked {
+                session,
+                forwards,
+                equal,
+                ..
+            } if session == current.session => {
+                match current.barrier_checked(cx.now_ms, forwards, equal) {
+                    Ok(false) => SourceActions::default(),
+                    Ok(true) => SourceActions {
+                        persist: Some((forwarding_phase(current), session)),
+                        ..SourceActions::default()
+                    },
+                    Err(reason) => {
+                        // The replicas should be equal. Either an earlier session left stale data
+                        // at the target, or the local totals are wrong.
+                        self.must_start_empty = true;
+                        SourceActions {
+                            recount: true,
+                            ..self.abort(cx, replica, reason, effects)
+                        }
+                    }
+                }
+            }
+            Message::HandoffBroken {
+                session, reason, ..
+            } if session == current.session => self.abort(cx, replica, reason, effects),
+            _ => SourceActions::default(),
         }
-        for (key, value) in replica.leaving(Space::Data) {
-            self.forward(&key, &value, effects);
+    }
+
+    /// Starts the transfer. `kept` describes the data that the target has kept from an earlier
+    /// session.
+    fn accepted(
+        &mut self,
+        cx: &Cx<'_>,
+        replica: SourceReplica<'_>,
+        kept: Option<Totals>,
+        effects: &mut Vec<Effect>,
+    ) -> SourceActions {
+        self.backoff.began();
+        let starts_empty = std::mem::take(&mut self.must_start_empty);
+        if let Some(session) = &mut self.session {
+            session.opened(cx, kept.filter(|_| !starts_empty), replica.entries, effects);
         }
+        self.pump(cx, replica, effects)
     }
 
     /// Returns the exchange that compares with the data of an earlier session, if any.
-    pub fn resumed_mut(&mut self) -> Option<&mut Exchange> {
-        self.resumed.as_mut()
+    pub(crate) fn exchange_mut(&mut self) -> Option<&mut Exchange> {
+        self.session.as_mut().and_then(HandoffOut::resumed_mut)
     }
 
-    /// Records that a message from the target arrived.
-    pub fn note_heard(&mut self, now_ms: u64) {
-        self.last_received_ms = now_ms;
+    /// Records the target's reply to the request `id`, if it belongs to that exchange. Returns the
+    /// reason to abort the session if `rejection` shows that the target no longer knows it.
+    pub(crate) fn exchange_replied(
+        &mut self,
+        now_ms: u64,
+        id: RequestId,
+        rejection: Option<&Answer>,
+    ) -> Option<String> {
+        self.exchange_mut().filter(|it| it.is_about(id))?;
+        let session = self.session.as_mut()?;
+        session.note_heard(now_ms);
+        rejection.filter(|it| **it != Answer::Busy)?;
+        Some(format!("{} rejected the comparison", session.to))
     }
 
-    /// Records that the target has stored all pages and forwarded writes up to these numbers.
-    pub fn took(&mut self, now_ms: u64, items: u64, forwards: u64) {
-        self.last_received_ms = now_ms;
-        self.items_acked = self.items_acked.max(items.min(self.items_sent));
-        self.forwards_took = self.forwards_took.max(forwards.min(self.forwards_sent));
-    }
-
-    /// Handles the target's reply to a mark. Returns `true` the first time that the replicas are
-    /// equal. Fails if they differ.
-    pub fn marked(&mut self, now_ms: u64, forwards: u64, equal: bool) -> Result<bool, String> {
-        self.last_received_ms = now_ms;
-        if self.stage != Stage::Marking || forwards > self.mark {
-            return Ok(false);
-        }
-        if !equal {
-            return Err("the replicas differ after the transfer".to_owned());
-        }
-        self.stage = Stage::Equal;
-        Ok(true)
-    }
-
-    /// Sends all pages and marks that are due. Fails if the store cannot be read.
-    pub fn pump(
+    /// Reports readiness, now that the `Forwarding` phase of the session `id` is on disk.
+    pub(crate) fn forwarding_written(
         &mut self,
         cx: &Cx<'_>,
-        contents: Contents<'_>,
-        ids: &mut Ids,
+        id: SessionId,
         effects: &mut Vec<Effect>,
-    ) -> Result<(), Error> {
-        let replica = contents.holding;
-        match self.stage {
-            Stage::Opening => {}
-            Stage::Filling => {
-                while self.may_send_page(cx) {
-                    let Some(cursor) = self.cursor.take() else {
-                        break;
-                    };
-                    self.send_next_range(cx, cursor, replica, effects)?;
-                }
-                while self.may_send_page(cx) {
-                    if !self.send_missing(cx, contents, ids, effects)? {
-                        break;
-                    }
-                }
-                if self.has_sent_all() && self.items_acked == self.items_sent {
-                    self.stage = Stage::Marking;
-                    self.send_mark(cx.now_ms, replica, effects);
-                }
-            }
-            Stage::Marking => {
-                if cx.now_ms.saturating_sub(self.last_sent_ms) >= REPEAT_MS {
-                    self.send_mark(cx.now_ms, replica, effects);
-                }
-            }
-            Stage::Equal | Stage::Ready => {}
+    ) {
+        if let Some(session) = self.session.as_mut().filter(|it| it.session == id) {
+            session.stage = Stage::Ready;
+            session.note_quiet(cx.now_ms);
+            self.permit = None;
+            self.report_ready(cx.now_ms, effects);
         }
-        Ok(())
     }
 
-    fn may_send_page(&self, cx: &Cx<'_>) -> bool {
-        self.items_sent - self.items_acked < MAX_PAGES_IN_FLIGHT
-            && !cx.is_paused()
-            && cx.budget.allows(Urgency::Move, cx.now_ms)
-    }
-
-    fn has_sent_all(&self) -> bool {
-        let resumed = self.resumed.as_ref();
-        self.cursor.is_none() && resumed.is_none_or(|c| c.is_done() && !c.has_lacking())
-    }
-
-    /// Sends a page of the entries that the target is missing, or continues searching for them.
-    /// Returns whether another page may be ready immediately.
-    fn send_missing(
+    /// Aborts the session, if there is one. If it was not ready yet, the replica continues to serve
+    /// alone. Otherwise the claimant is told that the attempt failed, and an epoch must decide.
+    pub(crate) fn abort(
         &mut self,
         cx: &Cx<'_>,
-        contents: Contents<'_>,
-        ids: &mut Ids,
+        replica: SourceReplica<'_>,
+        reason: String,
         effects: &mut Vec<Effect>,
-    ) -> Result<bool, Error> {
-        let Some(resumed) = self.resumed.as_mut() else {
-            return Ok(false);
-        };
-        if !resumed.has_lacking() {
-            resumed.pump(cx, contents, ids, effects)?;
+    ) -> SourceActions {
+        if self.session.is_none() {
+            return SourceActions::default();
         }
-        let max_bytes = cx.budget.message_bytes(PAGE_BYTES);
-        let (mut entries, mut bytes) = (Vec::new(), 0);
-        let max_entries = cx.budget.courtesy.page_entries(cx.now_ms, PAGE_ENTRIES);
-        while entries.len() < max_entries && bytes < max_bytes {
-            let Some(key) = resumed.next_lacking() else {
-                break;
-            };
-            if let Some(value) = contents.holding.get(cx.store, &key)? {
-                bytes += key.len() + value.len();
-                entries.push((key, value));
-            }
-        }
-        let is_some = !entries.is_empty();
-        if is_some {
-            self.send_page(cx, &entries, effects);
-        }
-        Ok(is_some)
+        self.backoff.failed(cx.now_ms, reason.clone());
+        let partition = self.vnode_id.partition.0;
+        effects.push(Effect::Warn(format!(
+            "handoff of partition {partition} aborted: {reason}"
+        )));
+        self.close_session(cx, replica, reason, effects)
     }
 
-    fn send_next_range(
+    fn close_session(
         &mut self,
         cx: &Cx<'_>,
-        cursor: Bytes,
-        replica: &ReplicaStore,
+        replica: SourceReplica<'_>,
+        reason: String,
         effects: &mut Vec<Effect>,
-    ) -> Result<(), Error> {
-        let end = replica.range(Space::Data).1;
-        let bytes = cx.budget.message_bytes(PAGE_BYTES);
-        let entries = cx.budget.courtesy.page_entries(cx.now_ms, PAGE_ENTRIES);
-        let page = replica.page(cx.store, &cursor, &end, entries, bytes)?;
-        self.cursor = page.next;
-        if !page.entries.is_empty() {
-            self.send_page(cx, &page.entries, effects);
-        }
-        Ok(())
-    }
-
-    fn send_page(&mut self, cx: &Cx<'_>, entries: &[(Bytes, Bytes)], effects: &mut Vec<Effect>) {
-        let mut items = ItemsWriter::new();
-        let mut sent = Amount::default();
-        for (key, value) in entries {
-            items.push(key, value);
-            sent += Amount::one(key, value);
-        }
-        cx.spend(Urgency::Move, items.bytes());
-        self.items_sent += 1;
-        self.progress.add(cx.now_ms, sent);
-        let message = Message::HandoffItems {
-            copy: self.vnode_id,
-            session: self.session,
-            seq: self.items_sent,
-            body: items.finish(),
+    ) -> SourceActions {
+        let Some(HandoffOut { to, session, .. }) = self.take_session() else {
+            return SourceActions::default();
         };
-        effects.push(Effect::send(self.to.clone(), message));
-    }
-
-    fn send_mark(&mut self, now_ms: u64, replica: &ReplicaStore, effects: &mut Vec<Effect>) {
-        self.last_sent_ms = now_ms;
-        self.mark = self.forwards_sent;
-        let message = Message::HandoffMark {
-            copy: self.vnode_id,
-            session: self.session,
-            items: self.items_sent,
-            forwards: self.forwards_sent,
-            totals: replica.totals(),
-        };
-        effects.push(Effect::send(self.to.clone(), message));
-    }
-
-    /// Sends or resends the open request, if it is due. `reaped` is the highest timestamp of a
-    /// tombstone that the source has reaped.
-    pub fn ask(&mut self, now_ms: u64, (ring, reaped): (RingId, u64), effects: &mut Vec<Effect>) {
-        if self.stage == Stage::Opening && now_ms.saturating_sub(self.last_sent_ms) >= REPEAT_MS {
-            self.last_sent_ms = now_ms;
-            let message = Message::HandoffOpen {
-                copy: self.vnode_id,
-                session: self.session,
-                ring,
-                attempt: self.attempt,
-                resume: self.resume,
-                reaped,
-            };
-            effects.push(Effect::send(self.to.clone(), message));
+        effects.push(session_broken(self.vnode_id, to, session, reason));
+        match *replica.phase {
+            Phase::Forwarding { attempt, .. } => {
+                self.reported_ms = cx.now_ms;
+                effects.push(Effect::MoveBroken { attempt });
+            }
+            _ => replica.vnode.handoff_cancelled(),
+        }
+        SourceActions {
+            release_replies: true,
+            ..SourceActions::default()
         }
     }
 
-    /// Returns the amount sent and the rate in entries per second, for status reports. Once all
-    /// pages are sent, the amount equals `totals`, which includes forwarded writes.
-    pub fn progress(&self, totals: Totals, now_ms: u64) -> (Amount, u64) {
-        let done = match self.stage {
-            Stage::Opening | Stage::Filling => self.progress.done(),
-            Stage::Marking | Stage::Equal | Stage::Ready => totals.into(),
+    /// Applies a new ring: ends a session that it no longer lists, and retries a failed one soon.
+    pub(crate) fn ring_changed(
+        &mut self,
+        cx: &Cx<'_>,
+        replica: SourceReplica<'_>,
+    ) -> SourceActions {
+        let handoff = self.listed(cx);
+        self.is_listed = handoff.is_some();
+        self.backoff.shorten(cx.now_ms, NEW_RING_MS);
+        let is_owner = |node| cx.view.ring().owns(node, self.vnode_id.partition);
+        let mut actions = SourceActions::default();
+        match (&self.session, replica.phase) {
+            (Some(session), _) => {
+                if handoff.is_some_and(|it| it.to == session.to && it.attempt == session.attempt) {
+                    return actions;
+                }
+                if is_owner(&session.to) {
+                    replica.vnode.handoff_finished(&session.to);
+                    actions.completed = Some(Gate {
+                        session: session.session,
+                        forward: session.forwards_took(),
+                    });
+                } else {
+                    replica.vnode.handoff_cancelled();
+                }
+                actions.release_replies = true;
+                self.backoff = Backoff::default();
+                self.take_session();
+            }
+            // The handoff completed after its session had ended, so no write that is still waiting
+            // has reached the target.
+            (None, Phase::Forwarding { to, session, .. }) if is_owner(to) => {
+                let (session, forward) = (*session, 0);
+                actions.completed = Some(Gate { session, forward });
+            }
+            (None, _) => {}
+        }
+        actions
+    }
+
+    /// Removes and returns the session without telling anyone, and releases its permit.
+    pub(crate) fn take_session(&mut self) -> Option<HandoffOut> {
+        self.permit = None;
+        self.session.take()
+    }
+}
+
+/// Forwarding writes. Each method returns the gate behind which the write's reply must wait, or
+/// `None` if the reply does not depend on a target.
+impl HandoffSource {
+    /// Forwards one entry.
+    pub(crate) fn forward(
+        &mut self,
+        phase: &Phase,
+        (key, value): (&Bytes, &Bytes),
+        effects: &mut Vec<Effect>,
+    ) -> Option<Gate> {
+        if let Some(session) = self.session.as_mut().filter(|it| it.is_open()) {
+            session.forward(key, value, effects);
+        }
+        self.last_gate(phase)
+    }
+
+    /// Forwards the puts among `writes` in one message, which the target stores atomically.
+    pub(crate) fn forward_batch(
+        &mut self,
+        phase: &Phase,
+        writes: &[Write],
+        effects: &mut Vec<Effect>,
+    ) -> Option<Gate> {
+        if let Some(session) = self.session.as_mut().filter(|it| it.is_open()) {
+            let mut items = ItemsWriter::new();
+            puts(writes).for_each(|(key, value)| items.push(key, value));
+            if !items.is_empty() {
+                session.forward_items(items.finish(), effects);
+            }
+        }
+        self.last_gate(phase)
+    }
+
+    /// Forwards entries that were merged from a peer, and for which no client waits.
+    pub(crate) fn forward_merged(&mut self, writes: &[Write], effects: &mut Vec<Effect>) {
+        if let Some(session) = self.session.as_mut().filter(|it| it.is_open()) {
+            for (key, value) in puts(writes) {
+                session.forward(key, value, effects);
+            }
+        }
+    }
+
+    /// Returns the gate that opens once the target has every write so far. In the `Forwarding` phase
+    /// without a session, for example after a restart, it does not open until an epoch decides.
+    pub(crate) fn last_gate(&self, phase: &Phase) -> Option<Gate> {
+        let (session, forward) = match (&self.session, phase) {
+            (Some(session), _) if session.is_open() => (session.session, session.forwards_sent()),
+            (_, Phase::Forwarding { session, .. }) => (*session, u64::MAX),
+            _ => return None,
         };
-        (done, self.progress.entries_per_s(now_ms))
+        Some(Gate { session, forward })
     }
 
-    /// Returns whether an outstanding reply from the target has timed out.
-    pub fn is_silent(&self, now_ms: u64) -> bool {
-        !self.was_quiet() && now_ms.saturating_sub(self.last_received_ms) >= SILENCE_MS
+    /// Returns whether a reply behind `gate` must keep waiting.
+    pub(crate) fn is_closed(&self, phase: &Phase, gate: Gate) -> bool {
+        match (&self.session, phase) {
+            (Some(session), _) => {
+                session.session == gate.session && session.forwards_took() < gate.forward
+            }
+            (None, Phase::Forwarding { session, .. }) => *session == gate.session,
+            (None, _) => false,
+        }
+    }
+}
+
+/// Status.
+impl HandoffSource {
+    pub(crate) fn has_session(&self) -> bool {
+        self.session.is_some()
     }
 
-    /// Returns whether no reply is outstanding, so that the timeout should restart.
-    pub fn was_quiet(&self) -> bool {
-        self.stage != Stage::Opening
-            && self.stage != Stage::Marking
-            && !self.resumed.as_ref().is_some_and(Exchange::waits)
-            && self.items_acked == self.items_sent
-            && self.forwards_took == self.forwards_sent
+    /// Returns whether the session `id` is the current one.
+    pub(crate) fn is_session(&self, id: SessionId) -> bool {
+        self.session.as_ref().is_some_and(|it| it.session == id)
     }
 
-    /// Restarts the timeout.
-    pub fn note_quiet(&mut self, now_ms: u64) {
-        self.last_received_ms = now_ms;
+    /// Returns whether a handoff is listed or has a session, and therefore needs every tick.
+    pub(crate) fn is_in_progress(&self) -> bool {
+        self.is_listed || self.has_session()
     }
+
+    /// Returns the stage of the session, if there is one.
+    pub(crate) fn stage(&self) -> Option<Stage> {
+        self.session.as_ref().map(|session| session.stage)
+    }
+
+    /// Returns the amount that the session has sent, and its rate in entries per second.
+    pub(crate) fn progress(&self, totals: Totals, now_ms: u64) -> (Amount, u64) {
+        let session = self.session.as_ref();
+        session.map_or_else(Default::default, |it| it.progress(totals, now_ms))
+    }
+
+    /// Returns the state of the retries, which has the reason why the last session ended.
+    pub(crate) fn backoff(&self) -> &Backoff {
+        &self.backoff
+    }
+}
+
+/// Returns the phase of a source whose target has proved equal in `session`.
+fn forwarding_phase(session: &HandoffOut) -> Phase {
+    Phase::Forwarding {
+        to: session.to.clone(),
+        session: session.session,
+        attempt: session.attempt,
+        lost: false,
+    }
+}
+
+fn puts(writes: &[Write]) -> impl Iterator<Item = (&Bytes, &Bytes)> {
+    let writes = writes.iter();
+    writes.filter_map(|write| Some((&write.key, write.value.as_ref()?)))
 }

@@ -1,218 +1,505 @@
-//! The target's side of a handoff session.
+//! The target of an ownership handoff.
 //!
-//! Pages and forwarded writes are numbered and merged in order; messages that arrive early are
-//! buffered. Entries are always merged, never overwritten, because a page read before a write may
-//! arrive after that write. A mark names a point in the source's write order, and the totals of
-//! both replicas are compared at exactly that point.
+//! A handoff starts with an empty replica. Later sessions of the same handoff keep the data of
+//! earlier ones, and the source sends only the difference. Data from another handoff or from
+//! earlier ownership is dropped first, because tombstones that superseded it may have been reaped
+//! since. Incoming entries are merged in order. When the replica equals the source's at a barrier,
+//! the target persists that fact, syncs and replies.
+//!
+//! If a replica set has fewer nodes than positions, an existing owner may take over another
+//! position. It keeps the replica that it serves, which need not equal the source's: it is enough
+//! that all of the source's entries were merged.
+//!
+//! **Invariant:** the target confirms nothing to the source before it is stored.
+//!
+//! `HandoffTarget` makes these decisions, and returns what the actor must write. [`HandoffIn`] is
+//! one session.
 
-use std::collections::BTreeMap;
+mod session;
 
 use bytes::Bytes;
-use rkv_messages::message::{SessionId, Totals};
-use rkv_ring::NodeName;
+use rkv_messages::message::{Message, SessionId, Totals, VnodeId};
+use rkv_ring::{Move, NodeName};
 
+use super::session_broken;
 use crate::cx::Cx;
+use crate::effect::Effect;
 use crate::fault::Fault;
-use crate::transfer::permits::TransferPermit;
+use crate::phase::Phase;
+use crate::replica_store::{Contents, Write};
 
-/// Maximum number of out-of-order messages buffered per stream. A correct source's window is
-/// smaller.
-const MAX_BUFFERED: usize = 8192;
-/// How long a silent source keeps its permit. Longer than the source's own timeout.
-const IDLE_MS: u64 = 5_000;
+#[doc(hidden)]
+pub use crate::compat::handoff_target_names::*;
+pub use session::{HandoffBarrier, HandoffIn, Stream};
 
-/// One of the two message streams of a session.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Stream {
-    /// Pages of entries.
-    Items,
-    /// Writes forwarded since the session began.
-    Forwards,
+const UNKNOWN_SESSION: &str = "the target does not know this session";
+
+/// The replica that receives the handoff.
+#[derive(Clone, Copy)]
+pub(crate) struct TargetReplica<'a> {
+    pub(crate) phase: &'a Phase,
+    pub(crate) contents: Contents<'a>,
+    /// Whether an earlier replica of the partition is being deleted.
+    pub(crate) is_dropping: bool,
 }
 
-/// A point in the source's write order at which the replicas are compared.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Mark {
-    /// The total number of pages sent.
-    pub items: u64,
-    /// The number of forwarded writes before the mark.
-    pub forwards: u64,
-    /// The source's totals at the mark.
-    pub totals: Totals,
+/// What the actor must do after a message from the source.
+#[must_use]
+pub(crate) enum TargetAction {
+    Nothing,
+    /// Adopt the source's reap watermark, and prepare the replica for a new session.
+    Open {
+        reap_watermark: u64,
+        preparation: Preparation,
+        then: PendingAck,
+    },
+    /// Submit all [`HandoffTarget::next_writes`], and check the barrier after each.
+    Merge(Stream),
+    /// Call [`HandoffTarget::check_barrier`].
+    CheckBarrier,
+    /// Submit these writes. Nobody waits for them.
+    MergeLate(Vec<Write>),
 }
 
-/// The target's side of one session.
-#[derive(Debug)]
-pub struct HandoffIn {
-    /// The source node.
-    pub from: NodeName,
-    /// The session's ID.
-    pub session: SessionId,
-    /// The totals of the data kept from an earlier session, if this session resumes it.
-    pub kept: Option<Totals>,
-    /// The last sequence number merged, per stream.
-    merged: [u64; 2],
-    /// The last sequence number stored, per stream.
-    stored: [u64; 2],
-    early: [BTreeMap<u64, Bytes>; 2],
-    mark: Option<Mark>,
-    /// Held while entries are being transferred.
-    permit: Option<TransferPermit>,
-    heard_ms: u64,
+/// The state from which a session starts.
+pub(crate) enum Preparation {
+    /// The replica serves as an owner, and continues to do so.
+    KeepServing,
+    /// Keep the entries of an earlier session, and persist this phase.
+    Resume(Phase),
+    /// Delete all entries, and persist this phase.
+    StartEmpty(Phase),
 }
 
-impl HandoffIn {
-    /// Creates a session that has received nothing yet.
-    pub fn new(
+/// A message to the source that waits for a write. The actor passes it to
+/// [`HandoffTarget::written`] or [`HandoffTarget::write_failed`].
+pub(crate) struct PendingAck {
+    session: SessionId,
+    subject: Subject,
+}
+
+enum Subject {
+    /// The session is accepted. `kept` are the totals of the data from an earlier session.
+    Open {
+        from: NodeName,
+        kept: Option<Totals>,
+    },
+    /// A page or forwarded write is stored.
+    Entries { stream: Stream, seq: u64 },
+    /// The replicas are equal at the barrier that follows this many forwarded writes.
+    Barrier { forwards: u64 },
+}
+
+/// The fields of a [`Message::HandoffOpen`].
+struct OpenRequest {
+    from: NodeName,
+    session: SessionId,
+    attempt: u32,
+    may_resume: bool,
+    reap_watermark: u64,
+}
+
+/// The reply to a request to open a session.
+enum OpenReply {
+    Accepted { kept: Option<Totals> },
+    NotReady(String),
+    AtTransferLimit(String),
+}
+
+/// The target's side of a replica's ownership handoffs.
+pub(crate) struct HandoffTarget {
+    vnode_id: VnodeId,
+    session: Option<HandoffIn>,
+    /// The number of acceptances that wait for their write.
+    pending_acceptances: usize,
+}
+
+impl HandoffTarget {
+    pub(crate) fn new(vnode_id: VnodeId) -> HandoffTarget {
+        HandoffTarget {
+            vnode_id,
+            session: None,
+            pending_acceptances: 0,
+        }
+    }
+
+    /// Returns the source of the current session, if there is one.
+    pub(crate) fn source(&self) -> Option<&NodeName> {
+        self.session.as_ref().map(|session| &session.from)
+    }
+
+    /// Releases the session's permit if the source is down or silent.
+    pub(crate) fn tick(&mut self, cx: &Cx<'_>) {
+        if let Some(session) = &mut self.session {
+            session.watch_source(cx);
+        }
+    }
+
+    /// Ends the session without telling the source.
+    pub(crate) fn end_session(&mut self) {
+        self.session = None;
+    }
+
+    /// Ends the session, if there is one, and tells the source.
+    pub(crate) fn abort(&mut self, reason: impl Into<String>, effects: &mut Vec<Effect>) {
+        if let Some(HandoffIn { from, session, .. }) = self.session.take() {
+            effects.push(session_broken(self.vnode_id, from, session, reason));
+        }
+    }
+
+    fn session_of(&mut self, from: &NodeName, id: SessionId) -> Option<&mut HandoffIn> {
+        let session = self.session.as_mut();
+        session.filter(|session| session.session == id && session.from == *from)
+    }
+
+    /// Handles a message from the source `from`.
+    pub(crate) fn handle_message(
+        &mut self,
+        cx: &Cx<'_>,
+        replica: TargetReplica<'_>,
+        (from, message): (NodeName, Message),
+        effects: &mut Vec<Effect>,
+    ) -> TargetAction {
+        match message {
+            Message::HandoffOpen {
+                session,
+                attempt,
+                resume,
+                reaped,
+                ..
+            } => {
+                let request = OpenRequest {
+                    from,
+                    session,
+                    attempt,
+                    may_resume: resume,
+                    reap_watermark: reaped,
+                };
+                self.open(cx, replica, request, effects)
+            }
+            Message::HandoffItems {
+                session, seq, body, ..
+            } => {
+                let entries = (Stream::Items, seq, body);
+                self.receive_entries(cx, replica, (from, session), entries, effects)
+            }
+            Message::HandoffForward {
+                session, seq, body, ..
+            } => {
+                let entries = (Stream::Forwards, seq, body);
+                self.receive_entries(cx, replica, (from, session), entries, effects)
+            }
+            Message::HandoffMark {
+                session,
+                items,
+                forwards,
+                totals,
+                ..
+            } => {
+                let Some(current) = self.session_of(&from, session) else {
+                    return self.reject_unknown(from, session, effects);
+                };
+                current.note_heard(cx.now_ms);
+                current.set_barrier(HandoffBarrier {
+                    items,
+                    forwards,
+                    totals,
+                });
+                TargetAction::CheckBarrier
+            }
+            Message::HandoffBroken { session, .. } => {
+                if self.session_of(&from, session).is_some() {
+                    self.end_session();
+                }
+                TargetAction::Nothing
+            }
+            _ => TargetAction::Nothing,
+        }
+    }
+
+    fn reject_unknown(
+        &self,
         from: NodeName,
         session: SessionId,
-        kept: Option<Totals>,
-        permit: TransferPermit,
-        now_ms: u64,
-    ) -> HandoffIn {
-        HandoffIn {
+        effects: &mut Vec<Effect>,
+    ) -> TargetAction {
+        effects.push(session_broken(
+            self.vnode_id,
             from,
             session,
-            kept,
-            merged: [0; 2],
-            stored: [0; 2],
-            early: Default::default(),
-            mark: None,
-            permit: Some(permit),
-            heard_ms: now_ms,
-        }
+            UNKNOWN_SESSION,
+        ));
+        TargetAction::Nothing
     }
 
-    /// Resets the idle timer, because the source sent a message or is not expected to send one.
-    pub fn note_heard(&mut self, now_ms: u64) {
-        self.heard_ms = now_ms;
-    }
-
-    /// Releases the permit so that another incoming handoff can start.
-    pub fn give_place_back(&mut self) {
-        self.permit = None;
-    }
-
-    /// Releases the permit if the source has been silent for too long, so that a dead source does
-    /// not block other handoffs. The session continues if the source resumes.
-    pub fn give_idle_place_back(&mut self, now_ms: u64) {
-        if now_ms.saturating_sub(self.heard_ms) >= IDLE_MS {
-            self.permit = None;
-        }
-    }
-
-    /// Returns whether [`Fault::ResumeByCursorAlone`] applies, which skips the comparison of totals
-    /// for a resumed session.
-    pub(crate) fn goes_by_cursor(&self, cx: &Cx<'_>) -> bool {
-        cx.settings.fault.active() == Fault::ResumeByCursorAlone && self.kept.is_some()
-    }
-
-    /// Buffers a received message. [`HandoffIn::next`] returns buffered messages in order.
-    pub fn came(&mut self, stream: Stream, seq: u64, body: Bytes) {
-        let early = &mut self.early[stream as usize];
-        if seq > self.merged[stream as usize] && early.len() < MAX_BUFFERED {
-            early.insert(seq, body);
-        }
-    }
-
-    /// Returns the sequence number and body to merge next, or `None` if it has not arrived.
-    pub fn next(&mut self, stream: Stream) -> Option<(u64, Bytes)> {
-        let s = stream as usize;
-        let seq = self.merged[s] + 1;
-        let body = self.early[s].remove(&seq)?;
-        self.merged[s] = seq;
-        Some((seq, body))
-    }
-
-    /// Records that all messages up to `seq` are stored.
-    pub fn stored(&mut self, stream: Stream, seq: u64) {
-        let s = stream as usize;
-        self.stored[s] = self.stored[s].max(seq);
-    }
-
-    /// Returns the numbers of pages and forwarded writes that can be acknowledged.
-    pub fn took(&self) -> (u64, u64) {
-        (self.stored[0], self.stored[1])
-    }
-
-    /// Records a received mark. Only the latest one is kept.
-    pub fn marked(&mut self, mark: Mark) {
-        if self.mark.is_none_or(|m| m.forwards <= mark.forwards) {
-            self.mark = Some(mark);
-        }
-    }
-
-    /// If the replica is exactly at the mark, returns the mark's number of forwarded writes and
-    /// whether the totals are equal. A mark that was passed is discarded; the source sends another.
-    pub fn at_mark(&mut self, totals: Totals) -> Option<(u64, bool)> {
-        let mark = self.mark?;
-        if self.merged[1] > mark.forwards {
-            self.mark = None;
-            return None;
-        }
-        if self.merged == [mark.items, mark.forwards] {
-            self.mark = None;
-            return Some((mark.forwards, totals.is_equal_copy(&mark.totals)));
-        }
-        None
-    }
-
-    /// Releases the permit if the source is down or silent.
-    pub(crate) fn watch_source(&mut self, cx: &Cx<'_>) {
-        if !cx.view.is_up(&self.from) {
-            self.give_place_back();
-        } else if cx.is_paused() {
-            self.note_heard(cx.now_ms);
-        } else {
-            self.give_idle_place_back(cx.now_ms);
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::transfer::permits::TransferPermits;
-
-    fn totals(entries: u64) -> Totals {
-        Totals {
-            entries,
-            ..Totals::default()
-        }
-    }
-
-    #[test]
-    fn mark_is_checked_exactly_at_its_position() {
-        let session = SessionId { boot: 1, number: 1 };
-        let permit = TransferPermits::default()
-            .take_incoming(1)
-            .expect("a permit is free");
-        let mut handoff = HandoffIn::new("a".into(), session, None, permit, 0);
-        let mark = Mark {
-            items: 1,
-            forwards: 2,
-            totals: totals(7),
+    fn open(
+        &mut self,
+        cx: &Cx<'_>,
+        replica: TargetReplica<'_>,
+        request: OpenRequest,
+        effects: &mut Vec<Effect>,
+    ) -> TargetAction {
+        let (from, session) = (request.from.clone(), request.session);
+        let reply = match self.session_of(&from, session).map(|current| current.kept) {
+            // The request is a repetition. It must not be answered before the phase is on disk.
+            Some(_) if self.pending_acceptances > 0 => return TargetAction::Nothing,
+            Some(kept) => OpenReply::Accepted { kept },
+            None => match self.begin_session(cx, replica, request) {
+                Ok(action) => return action,
+                Err(rejection) => rejection,
+            },
         };
-        handoff.came(Stream::Forwards, 2, Bytes::from("second"));
-        handoff.marked(mark);
-        assert_eq!(handoff.next(Stream::Forwards), None, "the first is missing");
-        assert_eq!(handoff.at_mark(totals(7)), None);
-        handoff.came(Stream::Forwards, 1, Bytes::from("first"));
-        assert_eq!(handoff.next(Stream::Forwards).map(|(seq, _)| seq), Some(1));
-        assert_eq!(handoff.next(Stream::Forwards).map(|(seq, _)| seq), Some(2));
-        assert_eq!(handoff.at_mark(totals(7)), None, "an item is missing");
-        handoff.came(Stream::Items, 1, Bytes::from("page"));
-        assert_eq!(handoff.next(Stream::Items).map(|(seq, _)| seq), Some(1));
-        assert_eq!(handoff.at_mark(totals(7)), Some((2, true)));
-        handoff.marked(mark);
-        handoff.came(Stream::Forwards, 3, Bytes::from("third"));
-        assert!(handoff.next(Stream::Forwards).is_some());
-        assert_eq!(handoff.at_mark(totals(7)), None, "the mark was passed");
-        handoff.came(Stream::Forwards, 3, Bytes::from("again"));
-        assert_eq!(
-            handoff.next(Stream::Forwards),
-            None,
-            "duplicates are dropped"
-        );
+        effects.push(self.open_reply(from, session, reply));
+        TargetAction::Nothing
+    }
+
+    fn begin_session(
+        &mut self,
+        cx: &Cx<'_>,
+        replica: TargetReplica<'_>,
+        request: OpenRequest,
+    ) -> Result<TargetAction, OpenReply> {
+        let listed_since = self.check_ready(cx, replica, &request);
+        let listed_since = listed_since.map_err(OpenReply::NotReady)?;
+        // A new session replaces any earlier one, and can reuse its permit.
+        self.end_session();
+        let limit = cx.max_transfers();
+        let permit = cx.places.take_incoming(limit).ok_or_else(|| {
+            let me = cx.view.me();
+            let status = format!("{me} to finish a transfer (transfers.limit is {limit})");
+            OpenReply::AtTransferLimit(status)
+        })?;
+        let OpenRequest { from, session, .. } = request;
+        let resumes = cx.settings.fault.active() == Fault::MergeIntoLeftover
+            || (request.may_resume && replica.phase.is_left_by(&from, listed_since));
+        let phase = Phase::Receiving {
+            from: from.clone(),
+            session,
+            attempt: request.attempt,
+            since: listed_since,
+            complete: false,
+        };
+        let (preparation, kept) = if *replica.phase == Phase::Serving {
+            (Preparation::KeepServing, None)
+        } else if resumes {
+            let kept = replica.contents.holding.totals();
+            (Preparation::Resume(phase), Some(kept))
+        } else {
+            (Preparation::StartEmpty(phase), None)
+        };
+        self.session = Some(HandoffIn::new(
+            from.clone(),
+            session,
+            kept,
+            permit,
+            cx.now_ms,
+        ));
+        self.pending_acceptances += 1;
+        let subject = Subject::Open { from, kept };
+        Ok(TargetAction::Open {
+            reap_watermark: request.reap_watermark,
+            preparation,
+            then: PendingAck { session, subject },
+        })
+    }
+
+    /// Returns the epoch since which the handoff is listed, or the reason for rejecting the
+    /// session.
+    fn check_ready(
+        &self,
+        cx: &Cx<'_>,
+        replica: TargetReplica<'_>,
+        request: &OpenRequest,
+    ) -> Result<u32, String> {
+        let handoff = cx.view.ring().moves.get(&self.vnode_id.partition);
+        let is_requested = |it: &&Move| {
+            it.to == *cx.view.me() && it.from == request.from && it.attempt == request.attempt
+        };
+        let Some(handoff) = handoff.filter(is_requested) else {
+            return Err("it has not adopted the ring that lists this handoff".to_owned());
+        };
+        let entries = replica.contents.holding;
+        if !entries.is_counted() {
+            Err("it is still counting the entries of its replica".to_owned())
+        } else if *replica.phase == Phase::Serving {
+            Ok(handoff.since)
+        } else if replica.is_dropping || entries.in_flight() > 0 {
+            Err("it is still deleting an old replica of the partition".to_owned())
+        } else if !matches!(replica.phase, Phase::Absent | Phase::Receiving { .. }) {
+            let state = replica.phase.state(false);
+            Err(format!("its replica is in state {state:?}"))
+        } else {
+            Ok(handoff.since)
+        }
+    }
+
+    fn open_reply(&self, to: NodeName, session: SessionId, reply: OpenReply) -> Effect {
+        let (kept, refused, full) = match reply {
+            OpenReply::Accepted { kept } => (kept, None, false),
+            OpenReply::NotReady(reason) => (None, Some(reason), false),
+            OpenReply::AtTransferLimit(reason) => (None, Some(reason), true),
+        };
+        let message = Message::HandoffOpened {
+            copy: self.vnode_id,
+            session,
+            kept,
+            refused,
+            full,
+        };
+        Effect::send(to, message)
+    }
+
+    /// Buffers a page or a forwarded write.
+    fn receive_entries(
+        &mut self,
+        cx: &Cx<'_>,
+        replica: TargetReplica<'_>,
+        (from, session): (NodeName, SessionId),
+        (stream, seq, body): (Stream, u64, Bytes),
+        effects: &mut Vec<Effect>,
+    ) -> TargetAction {
+        if let Some(current) = self.session_of(&from, session) {
+            current.note_heard(cx.now_ms);
+            current.came(stream, seq, body);
+            TargetAction::Merge(stream)
+        } else if replica.phase.answers() && cx.view.owns(self.vnode_id.partition) {
+            // The new owner still merges the writes that the old one forwarded before it learned of
+            // the epoch. They are not confirmed, so the source redirects their requests.
+            TargetAction::MergeLate(replica.contents.merge_items(cx, body).unwrap_or_default())
+        } else {
+            self.reject_unknown(from, session, effects)
+        }
+    }
+
+    /// Returns the writes that merge the next message of `stream`, or `None` if it has not arrived.
+    /// Aborts the session if the message cannot be merged.
+    pub(crate) fn next_writes(
+        &mut self,
+        cx: &Cx<'_>,
+        contents: Contents<'_>,
+        stream: Stream,
+        effects: &mut Vec<Effect>,
+    ) -> Option<(Vec<Write>, PendingAck)> {
+        let current = self.session.as_mut()?;
+        let (seq, body) = current.next(stream)?;
+        let (session, subject) = (current.session, Subject::Entries { stream, seq });
+        match contents.merge_items(cx, body) {
+            Ok(writes) => Some((writes, PendingAck { session, subject })),
+            Err(reason) => {
+                self.abort(reason, effects);
+                None
+            }
+        }
+    }
+
+    /// Compares the replica's `totals` with the source's, if it is exactly at the barrier. Returns
+    /// the phase that must be written and synced before the barrier is confirmed. Ends the session
+    /// if the totals differ.
+    ///
+    /// The actor must not enter that phase: it takes effect in [`HandoffTarget::written`].
+    pub(crate) fn check_barrier(
+        &mut self,
+        cx: &Cx<'_>,
+        phase: &Phase,
+        totals: Totals,
+        effects: &mut Vec<Effect>,
+    ) -> Option<(Phase, PendingAck)> {
+        let current = self.session.as_mut()?;
+        let (forwards, is_equal) = current.at_barrier(totals)?;
+        let (from, session) = (current.from.clone(), current.session);
+        let complete_phase = match *phase {
+            Phase::Serving => Phase::Serving,
+            Phase::Receiving { attempt, since, .. } if is_equal || current.goes_by_cursor(cx) => {
+                Phase::Receiving {
+                    from,
+                    session,
+                    attempt,
+                    since,
+                    complete: true,
+                }
+            }
+            _ => {
+                self.end_session();
+                effects.push(self.barrier_reply(from, session, forwards, false));
+                return None;
+            }
+        };
+        let subject = Subject::Barrier { forwards };
+        Some((complete_phase, PendingAck { session, subject }))
+    }
+
+    fn barrier_reply(
+        &self,
+        to: NodeName,
+        session: SessionId,
+        forwards: u64,
+        equal: bool,
+    ) -> Effect {
+        let message = Message::HandoffMarked {
+            copy: self.vnode_id,
+            session,
+            forwards,
+            equal,
+        };
+        Effect::send(to, message)
+    }
+
+    /// Sends a confirmation whose write has completed. That of a barrier marks `phase` as complete.
+    pub(crate) fn written(
+        &mut self,
+        PendingAck { session, subject }: PendingAck,
+        phase: &mut Phase,
+        effects: &mut Vec<Effect>,
+    ) {
+        let current = self.session.as_mut().filter(|it| it.session == session);
+        match (subject, current) {
+            (Subject::Open { from, kept }, _) => {
+                self.pending_acceptances -= 1;
+                effects.push(self.open_reply(from, session, OpenReply::Accepted { kept }));
+            }
+            (Subject::Entries { stream, seq }, Some(current)) => {
+                current.stored(stream, seq);
+                let (items, forwards) = current.took();
+                let message = Message::HandoffTook {
+                    copy: self.vnode_id,
+                    session,
+                    items,
+                    forwards,
+                };
+                effects.push(Effect::send(current.from.clone(), message));
+            }
+            (Subject::Barrier { forwards }, Some(current)) => {
+                current.give_place_back();
+                let from = current.from.clone();
+                match phase {
+                    Phase::Receiving {
+                        session: receiving,
+                        complete,
+                        ..
+                    } if *receiving == session => *complete = true,
+                    Phase::Serving => {}
+                    _ => return,
+                }
+                effects.push(self.barrier_reply(from, session, forwards, true));
+            }
+            (_, None) => {}
+        }
+    }
+
+    /// Aborts the session of a confirmation whose write has failed.
+    pub(crate) fn write_failed(
+        &mut self,
+        PendingAck { session, subject }: PendingAck,
+        reason: String,
+        effects: &mut Vec<Effect>,
+    ) {
+        self.pending_acceptances -= usize::from(matches!(subject, Subject::Open { .. }));
+        if self
+            .session
+            .as_ref()
+            .is_some_and(|it| it.session == session)
+        {
+            self.abort(reason, effects);
+        }
     }
 }
