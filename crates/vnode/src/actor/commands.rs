@@ -21,8 +21,7 @@ use crate::effect::Effect;
 use crate::fault::Fault;
 use crate::phase::Phase;
 use crate::replica_store::{ReplicaStore, Write};
-use crate::service::partition_reader::PartitionReader;
-use crate::service::{Call, CallDecision, Context, Decision, Vnode};
+use crate::service::{Context, Decision, Vnode};
 use crate::view::View;
 
 /// The inputs from which a service's [`Context`] is built.
@@ -34,7 +33,7 @@ pub(crate) struct CommandEnv<'a> {
 }
 
 impl<'a> CommandEnv<'a> {
-    fn of(cx: &Cx<'a>) -> CommandEnv<'a> {
+    pub(super) fn of(cx: &Cx<'a>) -> CommandEnv<'a> {
         CommandEnv {
             view: cx.view,
             store: cx.store,
@@ -129,6 +128,9 @@ impl Actor {
     }
 
     /// Passes the command to the service and executes its decision.
+    ///
+    /// The key-value service has a coordinator, which sends each command to all replicas. For a
+    /// user-defined service, one owner executes the command and replicates its writes.
     pub(super) fn decide(
         &mut self,
         cx: &Cx<'_>,
@@ -137,70 +139,71 @@ impl Actor {
         effects: &mut Vec<Effect>,
     ) {
         let until_ms = request.until_ms(cx);
-        let Request {
-            to,
-            role,
-            command,
-            body,
-            ..
-        } = request;
-        let (key, hint_for) = match &command {
-            Command::Put { key, hint_for } => (Some(key), hint_for.clone()),
-            Command::Get { key } | Command::Repair { key } => (Some(key), Vec::new()),
-            _ => (None, Vec::new()),
-        };
-        if key.is_some_and(|key| !self.replica.is_place_of(key)) {
-            return send_reply(to, bad_key(), effects);
-        }
-        if let Command::Put { key, .. } = &command {
-            self.replica.expect(key);
-        }
-        let body = match &command {
-            Command::Repair { key } => match self.contents().above(cx, key, body) {
-                Some(body) => body,
-                None => return send_reply(to, Answer::Stored, effects),
-            },
-            _ => body,
-        };
-        if !cx.is_coordinated
-            && let Command::Repair { key } = command
-        {
-            // Copy the entry, because it shares its buffer with other messages.
-            let entries = [(key, Bytes::copy_from_slice(&body))].into();
-            return self.merge_replicated(cx, entries, PendingReply::stored(to, until_ms), effects);
-        }
-        let replications =
-            !cx.is_coordinated && cx.has_entries && matches!(command, Command::Custom(_));
-        if replications && matches!(self.phase, Phase::CatchingUp { .. }) {
-            // The replica may be missing writes that other owners acknowledged.
-            return send_reply(to, Answer::Busy, effects);
-        }
-        let counts = !matches!(self.phase, Phase::CatchingUp { .. })
-            || role != Role::Owner
-            || cx.settings.fault.active() == Fault::EmptiedCopyVotes;
-        let element = element_of(&command, &body);
-        let decision = match command {
-            Command::Custom(command) if replications => {
-                match self.call_with_reader(cx, (body, command), scope) {
-                    CallDecision::Single(decision) => decision,
-                    CallDecision::Batch { entries, reply } if entries.is_empty() => {
-                        return send_reply(to, Answer::Custom(reply), effects);
-                    }
-                    CallDecision::Batch { entries, reply } => {
-                        let pending = PendingReply {
-                            reply: Answer::Custom(reply),
-                            ..PendingReply::stored(to, until_ms)
-                        };
-                        return self.write_everywhere(cx, entries, scope, pending, effects);
-                    }
-                }
+        match request.command {
+            Command::Put { ref key, .. }
+            | Command::Get { ref key }
+            | Command::Repair { ref key }
+                if !self.replica.is_place_of(key) =>
+            {
+                send_reply(request.to, bad_key(), effects);
             }
-            command => self.call_service(CommandEnv::of(cx), command, body),
-        };
+            Command::Custom(command) if !cx.is_coordinated && cx.has_entries => {
+                let pending = PendingReply::stored(request.to, until_ms);
+                self.execute_and_replicate(cx, (request.body, command), scope, pending, effects);
+            }
+            Command::Repair { key } if !cx.is_coordinated => {
+                let pending = PendingReply::stored(request.to, until_ms);
+                self.merge_replicated_entry(cx, (key, request.body), pending, effects);
+            }
+            _ => self.execute_locally(cx, request, effects),
+        }
+    }
+
+    /// Executes a command that affects only this replica.
+    fn execute_locally(&mut self, cx: &Cx<'_>, request: Request, effects: &mut Vec<Effect>) {
+        let until_ms = request.until_ms(cx);
+        let pending = PendingReply::stored(request.to, until_ms);
+        let (command, mut body) = (request.command, request.body);
+        let mut hint_for = Vec::new();
+        match &command {
+            Command::Put {
+                key,
+                hint_for: owners,
+            } => {
+                self.replica.expect(key);
+                hint_for.clone_from(owners);
+            }
+            Command::Repair { key } => match self.contents().above(cx, key, body) {
+                Some(unflushed) => body = unflushed,
+                None => return send_reply(pending.to, Answer::Stored, effects),
+            },
+            _ => {}
+        }
+        let element = element_of(&command, &body);
+        let mut decision = self.call_service(CommandEnv::of(cx), command, body);
         if let Some(record) = self.record_decision(CommandEnv::of(cx), element, &decision) {
-            let pending = PendingReply::stored(to, until_ms);
             return self.store_with_record(cx, [record, decision], &hint_for, pending, effects);
         }
+        // A replica that may be missing writes must not count towards a read quorum.
+        if let Decision::Answer(answer @ (Answer::Found | Answer::NotFound), _) = &mut decision
+            && matches!(self.phase, Phase::CatchingUp { .. })
+            && request.role == Role::Owner
+            && cx.settings.fault.active() != Fault::EmptiedCopyVotes
+        {
+            *answer = Answer::CatchingUp;
+        }
+        self.apply_decision(cx, decision, &hint_for, pending, effects);
+    }
+
+    /// Performs a decision on this replica, with hints for the owners in `hint_for`.
+    pub(super) fn apply_decision(
+        &mut self,
+        cx: &Cx<'_>,
+        decision: Decision,
+        hint_for: &[NodeName],
+        mut pending: PendingReply,
+        effects: &mut Vec<Effect>,
+    ) {
         match decision {
             Decision::Write {
                 key,
@@ -208,41 +211,26 @@ impl Actor {
                 answer,
                 known,
             } => {
-                let pending = PendingReply {
-                    to,
-                    reply: answer,
-                    until_ms,
-                    replication: None,
-                };
-                if replications {
-                    return self.write_everywhere(
-                        cx,
-                        [(key, value)].into(),
-                        scope,
-                        pending,
-                        effects,
-                    );
-                }
+                pending.reply = answer;
                 let write = Write::put(key, value).knowing(known);
-                self.write_and_answer(cx, write, &hint_for, pending, effects);
+                self.write_and_answer(cx, write, hint_for, pending, effects);
             }
             Decision::Held { key } => {
                 // The entry may still be in flight to the disk or the handoff target, and the reply
                 // must wait for both. A forwarding replica may have entries that its target lacks,
                 // even after their session has ended.
                 let is_stored = !self.replica.is_leaving(&key) && !self.replica.is_committing();
-                let alone = !self.source.has_session() && !self.phase.relays_reads();
-                if is_stored && hint_for.is_empty() && alone {
-                    return send_reply(to, Answer::Stored, effects);
+                let has_target =
+                    self.source.has_session() || self.source.last_gate(&self.phase).is_some();
+                if is_stored && hint_for.is_empty() && !has_target {
+                    return send_reply(pending.to, Answer::Stored, effects);
                 }
-                let pending = PendingReply::stored(to, until_ms);
-                self.answer_when_held(cx, &key, &hint_for, pending, effects);
+                self.answer_when_held(cx, &key, hint_for, pending, effects);
             }
-            Decision::Answer(Answer::Found | Answer::NotFound, body) if !counts => {
-                let answer = Answer::CatchingUp;
+            Decision::Answer(answer, body) => {
+                let to = pending.to;
                 effects.push(Effect::Answer { to, answer, body });
             }
-            Decision::Answer(answer, body) => effects.push(Effect::Answer { to, answer, body }),
         }
     }
 
@@ -255,31 +243,6 @@ impl Actor {
         self.counters.commands_handled += 1;
         self.with_context(env, |vnode, context, _| {
             vnode.handle_command(context, command, body)
-        })
-    }
-
-    fn call_with_reader(
-        &mut self,
-        cx: &Cx<'_>,
-        (key, command): (Bytes, Bytes),
-        scope: CallScope,
-    ) -> CallDecision {
-        self.counters.commands_handled += 1;
-        let service = self.id.service;
-        self.with_context(CommandEnv::of(cx), |vnode, context, replica| {
-            let reader = PartitionReader {
-                service,
-                replica,
-                store: cx.store,
-                is_sorted: vnode.has_sorted_keys(),
-            };
-            let call = Call {
-                key,
-                command,
-                reader,
-                timestamp: scope.each,
-            };
-            vnode.handle_call(context, call)
         })
     }
 

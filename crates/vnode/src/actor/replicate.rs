@@ -1,4 +1,4 @@
-//! Replicates a command's writes to the other owners, for services that have no coordinator.
+//! Executes the commands of services that have no coordinator, and replicates their writes.
 //!
 //! The entries of a command travel in one message, and each owner stores them in one batch. By
 //! default the command is acknowledged once every reachable owner, and at least a majority, has
@@ -13,20 +13,81 @@ use rkv_messages::service::CallScope;
 use rkv_ring::NodeName;
 
 use super::Actor;
+use super::commands::CommandEnv;
 use super::confirmation::sender;
 use super::replications::{Missing, Replication};
 use super::reply::{PendingReply, failed, rejected, send_reply};
 use super::writes::Continuation;
 use crate::cx::Cx;
 use crate::effect::{Effect, is_writing};
+use crate::phase::Phase;
 use crate::replica_store::Write;
-use crate::service::Merged;
+use crate::service::partition_reader::PartitionReader;
+use crate::service::{Call, CallDecision, Decision, Merged};
 
 const FOREIGN_WRITE: &str = "the service wrote a key that does not belong to this partition";
 
 impl Actor {
+    /// Executes a service's command for a key, and replicates its writes.
+    pub(super) fn execute_and_replicate(
+        &mut self,
+        cx: &Cx<'_>,
+        (key, command): (Bytes, Bytes),
+        scope: CallScope,
+        mut pending: PendingReply,
+        effects: &mut Vec<Effect>,
+    ) {
+        if matches!(self.phase, Phase::CatchingUp { .. }) {
+            // The replica may be missing writes that other owners acknowledged.
+            return send_reply(pending.to, Answer::Busy, effects);
+        }
+        match self.call_with_reader(cx, (key, command), scope) {
+            CallDecision::Batch { entries, reply } if entries.is_empty() => {
+                send_reply(pending.to, Answer::Custom(reply), effects);
+            }
+            CallDecision::Batch { entries, reply } => {
+                pending.reply = Answer::Custom(reply);
+                self.write_everywhere(cx, entries, scope, pending, effects);
+            }
+            CallDecision::Single(Decision::Write {
+                key, value, answer, ..
+            }) => {
+                pending.reply = answer;
+                self.write_everywhere(cx, [(key, value)].into(), scope, pending, effects);
+            }
+            CallDecision::Single(decision) => {
+                self.apply_decision(cx, decision, &[], pending, effects);
+            }
+        }
+    }
+
+    fn call_with_reader(
+        &mut self,
+        cx: &Cx<'_>,
+        (key, command): (Bytes, Bytes),
+        scope: CallScope,
+    ) -> CallDecision {
+        self.counters.commands_handled += 1;
+        let service = self.id.service;
+        self.with_context(CommandEnv::of(cx), |vnode, context, replica| {
+            let reader = PartitionReader {
+                service,
+                replica,
+                store: cx.store,
+                is_sorted: vnode.has_sorted_keys(),
+            };
+            let call = Call {
+                key,
+                command,
+                reader,
+                timestamp: scope.each,
+            };
+            vnode.handle_call(context, call)
+        })
+    }
+
     /// Writes entries locally and to the other owners in `scope`, and replies once they have them.
-    pub(super) fn write_everywhere(
+    fn write_everywhere(
         &mut self,
         cx: &Cx<'_>,
         entries: BTreeMap<Bytes, Bytes>,
@@ -110,6 +171,22 @@ impl Actor {
             hints.filter_map(|(key, nodes)| self.contents().hint_of_key(cx, key, nodes, None).ok());
         let hints: Vec<Write> = hints.collect();
         self.write(cx, hints, false, Continuation::Nothing, effects);
+    }
+
+    /// Merges the only entry of a command that another owner has executed.
+    pub(super) fn merge_replicated_entry(
+        &mut self,
+        cx: &Cx<'_>,
+        (key, entry): (Bytes, Bytes),
+        pending: PendingReply,
+        effects: &mut Vec<Effect>,
+    ) {
+        let Some(unflushed) = self.contents().above(cx, &key, entry) else {
+            return send_reply(pending.to, Answer::Stored, effects);
+        };
+        // Copy the entry, because it shares its buffer with other messages.
+        let entries = [(key, Bytes::copy_from_slice(&unflushed))].into();
+        self.merge_replicated(cx, entries, pending, effects);
     }
 
     /// Merges the entries that another owner replicates: all of them, or none.
