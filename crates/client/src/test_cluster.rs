@@ -183,7 +183,7 @@ impl TestCluster {
         let Some(running) = &entry.running else {
             return Err(error(format!("{} is not running", entry.name)));
         };
-        let alarms = running.node.node_core().host().troubles();
+        let alarms = running.node.node_core().host().alarms().active();
         Ok(alarms.into_iter().map(|alarm| alarm.what).collect())
     }
 

@@ -78,7 +78,7 @@ async fn admin(node_core: &NodeCore, request: AdminRequest) -> Result<AdminReply
 
 /// Describes the known damage of this node, whose replicas the ring takes to be complete.
 fn local_damage(node_core: &NodeCore) -> Option<String> {
-    let mut alarms = node_core.host().troubles().into_iter();
+    let mut alarms = node_core.host().alarms().active().into_iter();
     let alarm = alarms.find(|it| it.cause == AlarmKind::DataCorrupt)?;
     Some(format!(
         "{} is itself damaged and may lack ANY OR ALL of its keys, which would then read as \

@@ -510,7 +510,8 @@ impl RingIo for NodeCore {
              automatically";
         if self
             .host()
-            .troubled(AlarmKind::RingNotSaved, description, remedy)
+            .alarms()
+            .raise(AlarmKind::RingNotSaved, description, remedy)
         {
             let text = format!(
                 "the ring cannot be saved, so this node does not take part in cluster changes: \
@@ -521,7 +522,7 @@ impl RingIo for NodeCore {
     }
 
     fn saved_again(&self) {
-        if self.host().recovered(AlarmKind::RingNotSaved) {
+        if self.host().alarms().clear(AlarmKind::RingNotSaved) {
             let text = "saved the ring; this node takes part in cluster changes again";
             self.node.env().warn(text.to_owned());
         }

@@ -86,14 +86,17 @@ impl Launch {
         let node = node.map_err(NodeError::from_server)?;
         node.strong().set_cores(config.node.effective_cores());
         if let Some(commit) = crate::COMMIT {
-            node.node_core().host().set_commit(commit);
+            node.node_core().host().status().set_commit(commit);
         }
         let dir = settings.data_dir.clone();
         let space = move || process::disk_space(&dir);
-        node.node_core().host().knows_disk(Box::new(space));
+        node.node_core()
+            .host()
+            .status()
+            .set_disk_source(Box::new(space));
         for warning in config.security_warnings() {
             tracing::warn!("{warning}");
-            node.node_core().host().add_warning(warning);
+            node.node_core().host().status().add_warning(warning);
         }
         settings_report::publish(config, &settings, node.node_core());
         node.serve_local(&self.local);

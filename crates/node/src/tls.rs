@@ -65,6 +65,7 @@ pub(crate) async fn renew(certificates: Arc<Certificates>, node_core: Weak<NodeC
         };
         node_core
             .host()
+            .status()
             .set_certificate_expiry(certificates.expiry_s());
         let trouble = match look {
             Reload::Refused(error) => Some((
@@ -86,12 +87,13 @@ pub(crate) async fn renew(certificates: Arc<Certificates>, node_core: Weak<NodeC
             Some((problem, remedy)) => {
                 if node_core
                     .host()
-                    .troubled(AlarmKind::Certificate, problem.clone(), remedy)
+                    .alarms()
+                    .raise(AlarmKind::Certificate, problem.clone(), remedy)
                 {
                     tracing::warn!("{problem}: {remedy}");
                 }
             }
-            None => drop(node_core.host().recovered(AlarmKind::Certificate)),
+            None => drop(node_core.host().alarms().clear(AlarmKind::Certificate)),
         }
     }
 }

@@ -50,7 +50,7 @@ impl FrontEnd {
         local: Option<SocketAddr>,
     ) -> FrontEnd {
         if local.is_some() {
-            node_core.host().set_redis_report(RedisReport {
+            node_core.host().status().set_redis_report(RedisReport {
                 mode: config.mode().to_owned(),
                 databases: config.databases.clone(),
             });

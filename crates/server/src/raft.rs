@@ -136,7 +136,7 @@ impl Strong {
             Arc::downgrade(node_core),
         ));
         let kept = diverged_export::all(data_dir).into_iter();
-        kept.for_each(|text| node_core.host().add_warning(text));
+        kept.for_each(|text| node_core.host().status().add_warning(text));
         let myself = Arc::new(OnceLock::new());
         let environment = GroupsEnvironment {
             env,
@@ -165,7 +165,10 @@ impl Strong {
         let _ = myself.set(Arc::downgrade(&strong));
         let weak = Arc::downgrade(&strong);
         let reports = move || weak.upgrade().map_or(Vec::new(), |strong| strong.reports());
-        node_core.host().knows_groups(Box::new(reports));
+        node_core
+            .host()
+            .status()
+            .set_groups_source(Box::new(reports));
         // This must happen before the node can report ready.
         alarms::report_stopped(node_core.host(), &strong.driver.told().stopped);
         strong.refresh(node_core);

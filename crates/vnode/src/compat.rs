@@ -213,7 +213,6 @@ mod time_bounds {
 
 impl crate::Host {
     rkv_ring::renamed!(fn go_on() -> bool => resume_transfers);
-    rkv_ring::renamed!(fn note(text: String) => add_warning);
 }
 
 impl crate::transfer::throttle::Throttle {
@@ -248,5 +247,57 @@ impl crate::handoff::target::HandoffIn {
     #[deprecated(note = "use `at_barrier`")]
     pub fn at_mark(&mut self, totals: rkv_messages::message::Totals) -> Option<(u64, bool)> {
         self.at_barrier(totals)
+    }
+}
+
+/// The methods by which the host kept the node's alarms and health data.
+mod host_status {
+    use std::collections::BTreeMap;
+
+    use rkv_messages::alarm::{Alarm, AlarmKind};
+    use rkv_messages::message::{NodeHealth, StoreReport};
+    use rkv_messages::redis::RedisReport;
+
+    use crate::Host;
+    use crate::status::{DiskSource, GroupsSource, HotKeysSource};
+
+    macro_rules! moved {
+        ($(fn $old:ident($($arg:ident: $type:ty),*) $(-> $output:ty)? => $part:ident::$new:ident;)+) => {
+            impl Host {$(
+                #[doc(hidden)]
+                #[deprecated = concat!("use `", stringify!($part), "().", stringify!($new), "`")]
+                pub fn $old(&self, $($arg: $type),*) $(-> $output)? {
+                    self.$part().$new($($arg),*)
+                }
+            )+}
+        };
+    }
+
+    moved! {
+        fn troubled(cause: AlarmKind, description: String, remedy: &str) -> bool => alarms::raise;
+        fn recovered(cause: AlarmKind) -> bool => alarms::clear;
+        fn troubles() -> Vec<Alarm> => alarms::active;
+        fn finds_itself(health: NodeHealth) => status::set_health;
+        fn vitals() -> Option<NodeHealth> => status::health;
+        fn knows_disk(source: DiskSource) => status::set_disk_source;
+        fn knows_groups(source: GroupsSource) => status::set_groups_source;
+        fn set_hot_keys_source(source: HotKeysSource) => status::set_hot_keys_source;
+        fn set_certificate_expiry(unix_s: Option<u64>) => status::set_certificate_expiry;
+        fn store_report() -> Option<StoreReport> => status::store_report;
+        fn set_commit(commit: &'static str) => status::set_commit;
+        fn commit() -> Option<&'static str> => status::commit;
+        fn set_settings_report(settings: BTreeMap<String, String>) => status::set_settings_report;
+        fn settings_report() -> BTreeMap<String, String> => status::settings_report;
+        fn set_redis_report(report: RedisReport) => status::set_redis_report;
+        fn add_warning(text: String) => status::add_warning;
+        fn note(text: String) => status::add_warning;
+    }
+
+    impl Host {
+        #[doc(hidden)]
+        #[deprecated(note = "use `status().update_store_report`")]
+        pub fn update_store_report<T>(&self, update: impl FnOnce(&mut StoreReport) -> T) -> T {
+            self.status().update_store_report(update)
+        }
     }
 }

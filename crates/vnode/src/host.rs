@@ -22,14 +22,12 @@
 //! - `gc_barrier`: whether tombstones may be reaped.
 //! - `marks`: access for the change logs of quorum keyspaces.
 //! - `report`: the data for `rkv status`.
-//! - `alarms`: this node's active alarms.
 //! - `store_watch`: raises alarms for storage problems.
 //! - `repair`: anti-entropy on request.
 //! - `losses`: entries that the store has lost.
 //! - `rollback`: a store that is an older copy of itself.
 //! - `resize`: changes of the partition count.
 
-mod alarms;
 mod batch;
 mod counting;
 mod fence;
@@ -66,6 +64,7 @@ use crate::metrics::{Counters, Metrics};
 use crate::phase::Phase;
 use crate::service::Service;
 use crate::settings::{Limits, Settings};
+use crate::status::{Alarms, NodeStatus};
 use crate::transfer::budget::Budget;
 use crate::transfer::permits::TransferPermits;
 use crate::view::{ServiceNames, View};
@@ -115,12 +114,9 @@ pub struct Host {
     correction_ms: AtomicI64,
     loss_watch: losses::LossWatch,
     rollback: rollback::RollbackWatch,
-    /// Storage warnings for the operator.
-    notes: Mutex<Vec<String>>,
     /// The change of the partition count in progress, if any.
     resize_state: ResizeState,
-    /// This node's active alarms.
-    alarms: alarms::Alarms,
+    status: NodeStatus,
     store_watch: store_watch::StoreWatch,
     count_retries: counting::CountRetries,
     next_id: Mutex<u64>,
@@ -199,6 +195,7 @@ impl Host {
         Ok(Arc::new_cyclic(|this| Host {
             this: this.clone(),
             logs: NodeLogs::new(env.clone()),
+            status: NodeStatus::new(env.clone()),
             env,
             store,
             next_id: Mutex::new(settings.boot),
@@ -220,9 +217,7 @@ impl Host {
             correction_ms: AtomicI64::new(0),
             loss_watch: losses::LossWatch::default(),
             rollback,
-            notes: Mutex::default(),
             resize_state: ResizeState::default(),
-            alarms: alarms::Alarms::default(),
             store_watch: store_watch::StoreWatch::default(),
             count_retries: counting::CountRetries::default(),
         }))
@@ -650,6 +645,18 @@ impl Host {
     pub fn transfers_at_once(&self) -> usize {
         let overrides = self.view.load().ring().handoff;
         overrides.limit_or(self.settings.transfers)
+    }
+
+    /// Returns the parts of this node's report that do not concern its vnodes.
+    #[doc(hidden)]
+    pub fn status(&self) -> &NodeStatus {
+        &self.status
+    }
+
+    /// Returns this node's alarms.
+    #[doc(hidden)]
+    pub fn alarms(&self) -> &Alarms {
+        self.status.alarms()
     }
 
     /// Returns the store that holds all replicas.

@@ -27,7 +27,7 @@
 //! - [`actor`]: the state machine of one replica, which sequences all of the above.
 //! - [`host`]: runs the actors of this node.
 //! - [`router`]: sends a command to a local or remote vnode.
-//! - [`metrics`]: the node's metrics.
+//! - [`metrics`], `status`: the node's metrics, alarms and health data.
 //! - [`test_ring`]: an in-process cluster for testing a service.
 //!
 //! # Terms used in API names
@@ -66,6 +66,8 @@ pub(crate) mod resize;
 pub mod router;
 pub mod service;
 pub mod settings;
+#[doc(hidden)]
+pub mod status;
 pub mod test_ring;
 pub mod transfer;
 pub mod view;

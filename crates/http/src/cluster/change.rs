@@ -223,7 +223,7 @@ pub(crate) async fn recover(
     State(http): State<Arc<Http>>,
     Body(body): Body<RecoverRequest>,
 ) -> Result<Json<Recovered>, ApiError> {
-    let alarms = http.node_core.host().troubles();
+    let alarms = http.node_core.host().alarms().active();
     if let Some(alarm) = alarms.iter().find(|it| it.what == AWAITS_REJOIN) {
         let message = format!("{}: {}", alarm.what, alarm.remedy);
         return Err(ApiError::refused("not_member", message));

@@ -117,12 +117,12 @@ fn check_keyspace(http: &Http, name: &str, failing: &[NodeName]) -> Option<NotRe
 /// that no other node could do better.
 fn is_healthy(http: &Http) -> bool {
     let (view, host) = (http.node_core.view(), http.node_core.host());
-    let missing = host.vitals().unwrap_or_default().missing_ms;
+    let missing = host.status().health().unwrap_or_default().missing_ms;
     let enough = usize::from(majority(view.ring().replicas));
     let is_reached = |node: &&NodeName| view.is_up(node) && !missing.contains_key(*node);
     let mut rows = view.ring().rows.iter();
     view.serves()
-        && host.troubles().is_empty()
+        && host.alarms().active().is_empty()
         && rows.all(|row| row.iter().filter(is_reached).count() >= enough)
 }
 

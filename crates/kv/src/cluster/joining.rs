@@ -153,7 +153,7 @@ impl JoinGate {
         self.update(|state| state.has_conflict = has_conflict);
         let host = self.node.host();
         let Some(conflict) = conflict else {
-            host.recovered(AlarmKind::OtherCluster);
+            host.alarms().clear(AlarmKind::OtherCluster);
             return;
         };
         let members = conflict.members.iter().take(MAX_NAMED_MEMBERS);
@@ -177,7 +177,10 @@ impl JoinGate {
             ),
         };
         let warning = format!("{description}; {remedy}");
-        if host.troubled(AlarmKind::OtherCluster, description, remedy) {
+        if host
+            .alarms()
+            .raise(AlarmKind::OtherCluster, description, remedy)
+        {
             self.node.env().warn(warning);
         }
     }
@@ -193,7 +196,7 @@ impl JoinGate {
     pub fn set_name_taken(&self, is_taken: bool) {
         let host = self.node.host();
         if !is_taken {
-            host.recovered(AlarmKind::NameTaken);
+            host.alarms().clear(AlarmKind::NameTaken);
             return;
         }
         let description = format!(
@@ -203,7 +206,8 @@ impl JoinGate {
         let remedy =
             "restart this node with a unique node.name and an empty node.data_dir, then join again";
         self.node.env().warn(format!("{description}; {remedy}"));
-        host.troubled(AlarmKind::NameTaken, description, remedy);
+        host.alarms()
+            .raise(AlarmKind::NameTaken, description, remedy);
     }
 
     /// Records the member through which the join is staged; `None` if no join is staged.

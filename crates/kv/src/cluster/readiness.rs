@@ -69,8 +69,12 @@ impl Readiness {
             .catalog
             .table()
             .write_quorums(keyspace.id, ring.replicas);
-        let missing = host.vitals().unwrap_or_default().missing_ms;
-        let refuses_writes = host.troubles().iter().any(|it| it.cause.refuses_writes());
+        let missing = host.status().health().unwrap_or_default().missing_ms;
+        let refuses_writes = host
+            .alarms()
+            .active()
+            .iter()
+            .any(|it| it.cause.refuses_writes());
         // Every write of an element starts with a read, and increments need a majority.
         let read = GetPolicy::new(&GetOptions::default(), &keyspace.defaults, ring.replicas)?;
         let has_counters = keyspace.strings == StringMode::Counted;

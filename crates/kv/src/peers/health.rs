@@ -104,7 +104,7 @@ impl HealthMonitor {
         now_ms: u64,
     ) -> Vec<String> {
         let (health, findings) = self.check(&host.view(), clocks, now_ms);
-        host.finds_itself(health);
+        host.status().set_health(health);
         let mut lines = Vec::new();
         for (cause, alarm) in findings {
             let should_log = self.should_log(cause, alarm.is_some(), now_ms);
@@ -113,10 +113,10 @@ impl HealthMonitor {
                     if should_log {
                         lines.push(format!("{description}; {remedy}"));
                     }
-                    host.troubled(cause, description, remedy);
+                    host.alarms().raise(cause, description, remedy);
                 }
                 None => {
-                    host.recovered(cause);
+                    host.alarms().clear(cause);
                     if should_log {
                         lines.push(cleared_message(cause).to_owned());
                     }

@@ -75,9 +75,9 @@ impl NodeStatus {
                 leader => Role::Follower { leader },
             },
         });
-        let alarms = node_core.host().troubles().into_iter();
+        let alarms = node_core.host().alarms().active().into_iter();
         let alarms = alarms.map(|alarm| format!("{}; {}", alarm.what, alarm.remedy));
-        let store = node_core.host().store_report();
+        let store = node_core.host().status().store_report();
         Ok(NodeStatus {
             is_ready: view.serves()
                 && !node_core.join_gate().awaits_join()

@@ -73,7 +73,7 @@ pub(crate) fn serve(
     redis_config.custom_commands = commands.clone();
     for warning in rule_warnings(&redis_config) {
         tracing::warn!("{warning}");
-        node.node_core().host().add_warning(warning);
+        node.node_core().host().status().add_warning(warning);
     }
     let handles = (redis_config.figures.clone(), redis_config.handle.clone());
     if listener.is_none() && socket.is_none() {

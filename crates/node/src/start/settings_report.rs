@@ -36,5 +36,5 @@ pub(crate) fn publish(config: &Config, settings: &Settings, node_core: &NodeCore
     for warning in drift::ignored_values(view.ring(), view.me(), &values) {
         tracing::warn!("{warning}");
     }
-    node_core.host().set_settings_report(values);
+    node_core.host().status().set_settings_report(values);
 }

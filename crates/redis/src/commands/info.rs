@@ -110,7 +110,12 @@ fn server_fields(server: &Server) -> Fields {
         field("rkv_version", env!("CARGO_PKG_VERSION")),
         field(
             "rkv_commit",
-            server.node_core.host().commit().unwrap_or("unknown"),
+            server
+                .node_core
+                .host()
+                .status()
+                .commit()
+                .unwrap_or("unknown"),
         ),
         field("rkv_node", server.node_core.me()),
         field("os", std::env::consts::OS),

@@ -30,6 +30,7 @@ pub(crate) fn attach(server: &Arc<Server>) {
     server
         .node_core
         .host()
+        .status()
         .set_hot_keys_source(Box::new(source));
 }
 

@@ -153,7 +153,13 @@ impl Monitor<'_> {
         let (broken, check_at) = &mut self.broken_links;
         if now >= *check_at {
             *check_at = now + LINK_CHECK_INTERVAL_MS;
-            let health = self.server.node_core.host().vitals().unwrap_or_default();
+            let health = self
+                .server
+                .node_core
+                .host()
+                .status()
+                .health()
+                .unwrap_or_default();
             let missing = health.missing_ms.into_keys();
             *broken = missing.filter(|node| view.is_up(node)).collect();
         }

@@ -67,7 +67,7 @@ impl Server {
         (self.database_agreement.is_outvoted).store(is_outvoted, Ordering::Relaxed);
         let (host, cause) = (self.node_core.host(), AlarmKind::DatabaseConflict);
         let Some((number, theirs)) = conflicts.into_iter().flatten().find(|_| is_outvoted) else {
-            host.recovered(cause);
+            host.alarms().clear(cause);
             return;
         };
         let description = format!(
@@ -77,7 +77,7 @@ impl Server {
             String::from_utf8_lossy(&theirs)
         );
         let remedy = "set redis.mode and redis.databases as on the other members, and restart it";
-        if host.troubled(cause, description.clone(), remedy) {
+        if host.alarms().raise(cause, description.clone(), remedy) {
             tracing::error!("{description}; {remedy}");
             self.clients.kill_sockets();
         }

@@ -86,7 +86,8 @@ pub(crate) async fn watch(server: Weak<Server>) {
         let missing_ms = server
             .node_core
             .host()
-            .vitals()
+            .status()
+            .health()
             .unwrap_or_default()
             .missing_ms;
         let voters = view.ring().electorate();

@@ -117,7 +117,9 @@ async fn measure_all(
     // Only a node with reports is sure to run again, and so to clear the alarm.
     let is_deposed = !reports.is_empty() && role_of(ring) == Some(Role::Deposed);
     alarms::update(node_core.host(), &reports, is_deposed);
-    (node_core.host()).update_store_report(|it| it.change_logs = reports);
+    (node_core.host())
+        .status()
+        .update_store_report(|it| it.change_logs = reports);
 }
 
 async fn read_status(strong: &Arc<Strong>, keyspace: &str) -> Result<Status, String> {

@@ -22,7 +22,7 @@ pub struct Compactor {
 impl Compactor {
     pub(crate) fn new(node_core: &Arc<NodeCore>, env: &Arc<NodeEnv>) -> Compactor {
         // Peers send requests only to a node that reports on its store.
-        node_core.host().update_store_report(|_| ());
+        node_core.host().status().update_store_report(|_| ());
         Compactor {
             node_core: Arc::downgrade(node_core),
             env: Arc::downgrade(env),
@@ -44,7 +44,10 @@ impl Compactor {
             return;
         };
         let host = node_core.host();
-        if !host.update_store_report(|report| begin(report, number)) {
+        if !host
+            .status()
+            .update_store_report(|report| begin(report, number))
+        {
             return;
         }
         let (store, weak) = (host.store().clone(), self.node_core.clone());
@@ -53,13 +56,15 @@ impl Compactor {
             drop(store);
             if let Some(node_core) = weak.upgrade() {
                 let host = node_core.host();
-                host.update_store_report(|report| finish(report, result));
+                host.status()
+                    .update_store_report(|report| finish(report, result));
             }
         };
         let thread = std::thread::Builder::new().name("compaction".to_owned());
         if let Err(error) = thread.spawn(run) {
             let error = format!("failed to start a thread: {error}");
-            host.update_store_report(|report| finish(report, Err(error)));
+            host.status()
+                .update_store_report(|report| finish(report, Err(error)));
         }
     }
 }

@@ -32,7 +32,8 @@ impl LayoutUpgrade {
         let store = host.store();
         let is_due = store.layout() == Layout::Released && is_committed_to_format_2(node_core);
         if is_due {
-            host.update_store_report(|report| report.migrated_percent = Some(0));
+            host.status()
+                .update_store_report(|report| report.migrated_percent = Some(0));
             if let Err(error) = store.upgrade_layout() {
                 tracing::warn!(
                     target: "rkv_server::layout_upgrade",
@@ -46,7 +47,8 @@ impl LayoutUpgrade {
             Layout::Migrating { percent } => Some(percent),
             Layout::Current => None,
         };
-        host.update_store_report(|report| report.migrated_percent = percent);
+        host.status()
+            .update_store_report(|report| report.migrated_percent = percent);
     }
 }
 

@@ -226,12 +226,15 @@ impl RepairWatch {
         });
         match verdict.alarm {
             Some((problem, remedy)) => {
-                if host.troubled(AlarmKind::DataCorrupt, problem.clone(), remedy) {
+                if host
+                    .alarms()
+                    .raise(AlarmKind::DataCorrupt, problem.clone(), remedy)
+                {
                     tracing::error!("{problem}; {remedy}");
                 }
             }
             None => {
-                host.recovered(AlarmKind::DataCorrupt);
+                host.alarms().clear(AlarmKind::DataCorrupt);
                 tracing::info!("the corrupt data has been rebuilt from the other nodes");
             }
         }

@@ -182,7 +182,9 @@ impl Worker {
 
     fn publish(&self, node_core: &NodeCore) {
         let scrub = Some(self.schedule.report(now(node_core)));
-        (node_core.host()).update_store_report(|report| report.scrub = scrub);
+        (node_core.host())
+            .status()
+            .update_store_report(|report| report.scrub = scrub);
     }
 
     fn save(&self, checkpoint: &Checkpoint) {

@@ -161,7 +161,8 @@ impl CloneDetector {
         let remedy = "stop that process; the cluster ignores it while this node runs";
         if node_core
             .host()
-            .troubled(AlarmKind::Cloned, problem.clone(), remedy)
+            .alarms()
+            .raise(AlarmKind::Cloned, problem.clone(), remedy)
         {
             tracing::warn!(target: LOG_TARGET, "{problem}; rejecting it");
             env.spawn(forget(
@@ -203,7 +204,7 @@ async fn forget(clone_heard_at: Arc<Mutex<Option<Instant>>>, node_core: Weak<Nod
         tokio::time::sleep(CLONE_SILENCE_TIMEOUT - silent).await;
     }
     if let Some(node_core) = node_core.upgrade()
-        && node_core.host().recovered(AlarmKind::Cloned)
+        && node_core.host().alarms().clear(AlarmKind::Cloned)
     {
         tracing::info!(target: LOG_TARGET, "the process on a copy of this node's data directory is gone");
     }

@@ -47,7 +47,7 @@ pub(crate) async fn confirm_membership(
                 target: "rkv_server::membership",
                 "this node has reclaimed its identity"
             );
-            node_core.host().recovered(AlarmKind::Cloned);
+            node_core.host().alarms().clear(AlarmKind::Cloned);
         }
         if !up.is_empty() {
             node_core.looks_for_ring(up[checks as usize % up.len()]);

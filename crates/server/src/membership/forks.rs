@@ -132,7 +132,7 @@ fn report<'a>(node_core: &NodeCore, forked: impl Iterator<Item = &'a NodeName>, 
     let (host, me) = (node_core.host(), node_core.me());
     let others = Vec::from_iter(forked.map(NodeName::as_str)).join(", ");
     if others.is_empty() {
-        host.recovered(AlarmKind::RingForked);
+        host.alarms().clear(AlarmKind::RingForked);
         return;
     }
     let (consequence, obsolete) = match must_yield {
@@ -147,7 +147,10 @@ fn report<'a>(node_core: &NodeCore, forked: impl Iterator<Item = &'a NodeName>, 
         "keep one side; to give up that of {obsolete}: stop its nodes, save their keys with `rkv \
          salvage`, and join them again with empty data directories"
     );
-    if host.troubled(AlarmKind::RingForked, problem.clone(), &remedy) {
+    if host
+        .alarms()
+        .raise(AlarmKind::RingForked, problem.clone(), &remedy)
+    {
         tracing::warn!("{problem}; {remedy}");
     }
 }

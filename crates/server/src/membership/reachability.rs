@@ -64,13 +64,16 @@ pub(crate) async fn probe_members(node_core: Weak<NodeCore>, env: Weak<NodeEnv>)
         match &last {
             Some(fault) if probes >= PROBES_TO_CONFIRM => {
                 let (problem, remedy) = fault.describe();
-                if host.troubled(AlarmKind::Address, problem.clone(), remedy) {
+                if host
+                    .alarms()
+                    .raise(AlarmKind::Address, problem.clone(), remedy)
+                {
                     tracing::warn!(target: LOG_TARGET, "{problem}: {remedy}");
                 }
             }
             Some(_) => {}
             None => {
-                if host.recovered(AlarmKind::Address) {
+                if host.alarms().clear(AlarmKind::Address) {
                     tracing::info!(target: LOG_TARGET, "gossip arrives from all reachable members again");
                 }
             }

@@ -155,9 +155,10 @@ impl SeedDriver {
             Some((description, remedy)) => {
                 tracing::warn!(target: "rkv_server::seeds", "{description}: {remedy}");
                 let host = node_core.host();
-                host.troubled(AlarmKind::NotJoined, description.clone(), remedy)
+                host.alarms()
+                    .raise(AlarmKind::NotJoined, description.clone(), remedy)
             }
-            None => node_core.host().recovered(AlarmKind::NotJoined),
+            None => node_core.host().alarms().clear(AlarmKind::NotJoined),
         };
         Some(())
     }

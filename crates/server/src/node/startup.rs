@@ -328,7 +328,8 @@ pub(crate) async fn open(
         beginning,
     )?;
     let backend = settings.backend_name().to_owned();
-    host.update_store_report(|report| report.backend = Some(backend));
+    host.status()
+        .update_store_report(|report| report.backend = Some(backend));
     // The replica phases record what may be missing. They must be durable before the identity file
     // stops recording it.
     sync_store(&*store)?;
@@ -337,7 +338,7 @@ pub(crate) async fn open(
         identity.record_store()?;
     }
     for aside in rkv_storage::folders_set_aside(&storage_dir) {
-        host.add_warning(format!(
+        host.status().add_warning(format!(
             "damaged or outdated files were set aside in {}; inspect it, then remove it",
             aside.display()
         ));
@@ -346,7 +347,8 @@ pub(crate) async fn open(
         let remedy = "stop any process that runs on a copy; if half of the members or more wait to \
             rejoin, run `rkv cluster recover --without` with their names on a member that does \
             not; if a member runs an older version, run `rkv cluster commit`";
-        host.troubled(AlarmKind::Cloned, AWAITS_REJOIN.to_owned(), remedy);
+        host.alarms()
+            .raise(AlarmKind::Cloned, AWAITS_REJOIN.to_owned(), remedy);
     }
     let node_core = NodeCore::start(
         host,

@@ -18,7 +18,7 @@ const LOG_TARGET: &str = "rkv_server::log_time";
 /// metrics.
 pub(super) fn report_leaderless(host: &Host, all: &[Leaderless]) {
     let Some(first) = all.first() else {
-        host.recovered(AlarmKind::NoLeader);
+        host.alarms().clear(AlarmKind::NoLeader);
         return;
     };
     let nodes: Vec<&str> = first.missing.iter().map(NodeName::as_str).collect();
@@ -48,7 +48,7 @@ pub(super) fn report_leaderless(host: &Host, all: &[Leaderless]) {
             ),
         )
     };
-    host.troubled(AlarmKind::NoLeader, problem, &remedy);
+    host.alarms().raise(AlarmKind::NoLeader, problem, &remedy);
 }
 
 const STOPPED_REMEDY: &str = "the data is unchanged: restart this node with the previous program, \
@@ -67,7 +67,7 @@ pub(super) fn report_stopped(host: &Host, stopped: &[(Option<String>, Stop)]) {
             .iter()
             .filter(|(_, stop)| stop.is_machine_missing == is_missing);
         let Some((keyspace, Stop { reason, .. })) = matching.next() else {
-            host.recovered(cause);
+            host.alarms().clear(cause);
             continue;
         };
         let keyspace = keyspace.as_deref().unwrap_or("a Raft keyspace");
@@ -76,7 +76,7 @@ pub(super) fn report_stopped(host: &Host, stopped: &[(Option<String>, Stop)]) {
             count => format!(" (and {count} more replicas)"),
         };
         let problem = format!("a replica of {keyspace} has stopped{others}: {reason}");
-        host.troubled(cause, problem, remedy);
+        host.alarms().raise(cause, problem, remedy);
     }
 }
 
@@ -97,9 +97,17 @@ pub(super) fn report_stalled(node_core: &NodeCore, reports: &[GroupReport]) {
         cause.refuses_writes() || matches!(cause, AlarmKind::DiskSlow | AlarmKind::DataCorrupt)
     };
     let remedy = "check the disks and links of the members that `rkv raft status` shows behind";
-    match problem.filter(|_| !host.troubles().iter().any(|it| is_of_store(it.cause))) {
-        Some(problem) => host.troubled(AlarmKind::ReplicaStalled, problem, remedy),
-        None => host.recovered(AlarmKind::ReplicaStalled),
+    match problem.filter(|_| {
+        !host
+            .alarms()
+            .active()
+            .iter()
+            .any(|it| is_of_store(it.cause))
+    }) {
+        Some(problem) => host
+            .alarms()
+            .raise(AlarmKind::ReplicaStalled, problem, remedy),
+        None => host.alarms().clear(AlarmKind::ReplicaStalled),
     };
 }
 
@@ -116,7 +124,7 @@ pub(super) fn report_diverged(host: &Host, comparisons: &[Comparison]) {
         .iter()
         .filter_map(|it| Some((it.divergence.as_ref()?, it.is_machine)));
     let Some((first, is_machine)) = diverged.next() else {
-        host.recovered(AlarmKind::StateDiverged);
+        host.alarms().clear(AlarmKind::StateDiverged);
         return;
     };
     let problem = match diverged.count() {
@@ -127,7 +135,8 @@ pub(super) fn report_diverged(host: &Host, comparisons: &[Comparison]) {
         true => DIVERGED_MACHINE_REMEDY,
         false => DIVERGED_KEYSPACE_REMEDY,
     };
-    host.troubled(AlarmKind::StateDiverged, problem, remedy);
+    host.alarms()
+        .raise(AlarmKind::StateDiverged, problem, remedy);
 }
 
 /// Raises or clears the alarm for an unfinished restore, given the reports of all local replicas.
@@ -143,7 +152,7 @@ pub(super) fn report_restoring(node_core: &NodeCore, reports: &[GroupReport]) {
     let mut staged = view.ring().keyspaces.staged().map(|it| it.1);
     let quorum = staged.find(|it| is_reporter && it.rule.is_eventual());
     let Some(name) = keyspace.or_else(|| Some(quorum?.name.clone())) else {
-        node_core.host().recovered(AlarmKind::Restoring);
+        node_core.host().alarms().clear(AlarmKind::Restoring);
         return;
     };
     let (name, effect) = match rkv_ring::keyspace::staging::target_of(&name) {
@@ -152,7 +161,9 @@ pub(super) fn report_restoring(node_core: &NodeCore, reports: &[GroupReport]) {
     };
     let problem = format!("keyspace {name} is being restored and {effect}");
     let remedy = restoring_remedy(name, view.ring().is_read_only());
-    (node_core.host()).troubled(AlarmKind::Restoring, problem, &remedy);
+    (node_core.host())
+        .alarms()
+        .raise(AlarmKind::Restoring, problem, &remedy);
 }
 
 fn restoring_remedy(name: &str, is_read_only: bool) -> String {
@@ -176,7 +187,7 @@ pub(super) fn report_log_time(node_core: &NodeCore, reports: &[GroupReport]) {
         Some((group.keyspace, ahead_ms))
     });
     let Some((name, ahead_ms)) = first_ahead else {
-        node_core.host().recovered(AlarmKind::LogTimeAhead);
+        node_core.host().alarms().clear(AlarmKind::LogTimeAhead);
         return;
     };
     let ahead = apart(ahead_ms.cast_signed());
@@ -193,7 +204,8 @@ pub(super) fn report_log_time(node_core: &NodeCore, reports: &[GroupReport]) {
     };
     if node_core
         .host()
-        .troubled(AlarmKind::LogTimeAhead, problem.clone(), &remedy)
+        .alarms()
+        .raise(AlarmKind::LogTimeAhead, problem.clone(), &remedy)
     {
         tracing::warn!(target: LOG_TARGET, "{problem}; {remedy}");
     }

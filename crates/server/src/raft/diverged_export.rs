@@ -35,7 +35,7 @@ pub(crate) fn exporter(data_dir: &Path, node_core: Weak<NodeCore>) -> ExportSink
                 let text = status_note(&path);
                 tracing::warn!(target: LOG_TARGET, "{text}");
                 if let Some(node_core) = node_core.upgrade() {
-                    node_core.host().add_warning(text);
+                    node_core.host().status().add_warning(text);
                 }
             }
             Err(error) => {

@@ -94,8 +94,10 @@ impl ServiceRegistry {
         let view = host.view();
         let mut running = self.running.iter();
         match running.find_map(|(name, id)| conflict(&view, name, *id, view.peers())) {
-            Some(problem) => host.troubled(AlarmKind::ServiceConflict, problem, REMEDY),
-            None => host.recovered(AlarmKind::ServiceConflict),
+            Some(problem) => host
+                .alarms()
+                .raise(AlarmKind::ServiceConflict, problem, REMEDY),
+            None => host.alarms().clear(AlarmKind::ServiceConflict),
         };
 
         let mut saved = self.saved.lock();

@@ -23,7 +23,7 @@ const REPORT_TIMEOUT_MS: u64 = 2_000;
 
 /// Returns this node's values of the settings that both sites must share.
 pub(super) fn shared_settings(node_core: &NodeCore) -> Values {
-    let mut values = node_core.host().settings_report();
+    let mut values = node_core.host().status().settings_report();
     values.retain(|key, _| SHARED_KEYS.contains(&key.as_str()));
     values
 }

@@ -40,16 +40,6 @@ impl Host {
         vnode_ids.len() as u32
     }
 
-    /// Adds a storage warning to this node's reports until the process exits.
-    pub fn add_warning(&self, text: String) {
-        self.notes.lock().push(text);
-    }
-
-    /// Returns the storage warnings.
-    pub(super) fn notes(&self) -> Vec<String> {
-        self.notes.lock().clone()
-    }
-
     /// Returns the anti-entropy state of the local replicas of `partition`, or of all partitions.
     pub fn repair_reports(&self, partition: Option<Partition>) -> Vec<RepairReport> {
         let view = self.view();

@@ -10,26 +10,14 @@ impl Host {
     pub fn report(&self) -> Report {
         let view = self.view();
         let now_ms = self.env.now_ms();
-        let version = env!("CARGO_PKG_VERSION");
         let mut report = Report {
             ring: Some(view.id()),
             digest: view.ring().digest().to_string(),
-            version: self
-                .commit()
-                .map_or(version.to_owned(), |it| format!("{version}+{it}")),
-            warnings: self.notes(),
-            troubles: self.troubles(),
-            vitals: self.vitals(),
             reaping_waits_for: self
                 .reaping_waits_for()
                 .or_else(|| self.horizon_waits_for()),
-            groups: self.groups(),
-            hot_keys: self.hot_keys(),
-            store: self.store_report(),
-            redis: self.redis_report(),
-            settings: self.settings_report(),
             is_backfilled: view.ring().keyspaces.is_copying(),
-            ..Report::default()
+            ..self.status.report()
         };
         for running in &self.services {
             for mailbox in running.mailboxes(view.ring().partitions) {

@@ -97,13 +97,14 @@ impl Host {
             let should_log = watched.should_log(kind, problem.is_some(), now_ms);
             match problem {
                 Some(problem) => {
-                    self.troubled(cause_of(kind), problem.what.clone(), kind.remedy());
+                    self.alarms()
+                        .raise(cause_of(kind), problem.what.clone(), kind.remedy());
                     if should_log {
                         lines.push(format!("{}; {}", problem.what, kind.remedy()));
                     }
                 }
                 None => {
-                    self.recovered(cause_of(kind));
+                    self.alarms().clear(cause_of(kind));
                     if should_log {
                         lines.push(kind.over().to_owned());
                     }

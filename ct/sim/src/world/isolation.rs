@@ -17,7 +17,7 @@ impl World {
     fn isolation_of(&self, node: usize) -> Option<(bool, bool)> {
         let running = self.nodes[node].running.as_ref();
         let engine = &running.filter(|_| self.is_reachable(node))?.engine;
-        let (view, missing) = (engine.view(), engine.host().vitals()?.missing_ms);
+        let (view, missing) = (engine.view(), engine.host().status().health()?.missing_ms);
         let voters = Vec::from_iter(view.ring().electorate());
         let is_linked = |at: usize| self.is_reachable(at) && self.links.connect(node, at);
         let linked = voters.iter().filter_map(|name| self.index(name));

@@ -74,7 +74,7 @@ pub(crate) fn observation(http: &Http) -> Observation {
         let existing = shards.iter().filter(|shard| !shard.is_expected);
         (keyspace.name.clone(), existing.count())
     });
-    let alarms = http.node_core.host().troubles().into_iter();
+    let alarms = http.node_core.host().alarms().active().into_iter();
     Observation {
         cluster: ring.cluster,
         members: members

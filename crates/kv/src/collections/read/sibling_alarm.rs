@@ -56,7 +56,7 @@ impl CollectionReader {
             self.recount_at(self.node.now_ms() + RECOUNT_INTERVAL_MS);
         }
         if siblings.is_none() {
-            self.node.host().recovered(AlarmKind::ManySiblings);
+            self.node.host().alarms().clear(AlarmKind::ManySiblings);
             return;
         }
         let key = &store_key[HEADER_BYTES..store_key.len().min(HEADER_BYTES + MAX_SHOWN_BYTES)];
@@ -66,7 +66,10 @@ impl CollectionReader {
             key.escape_ascii(),
             keyspace.name
         );
-        if (self.node.host()).troubled(AlarmKind::ManySiblings, text.clone(), REMEDY) {
+        if (self.node.host())
+            .alarms()
+            .raise(AlarmKind::ManySiblings, text.clone(), REMEDY)
+        {
             self.node.env().warn(format!("{text}; {REMEDY}"));
         }
     }

@@ -112,7 +112,7 @@ fn key_is_resolved_even_if_listing_its_siblings_outlasts_the_timeout() {
 fn alarm_names_a_key_with_many_siblings_until_they_are_resolved() {
     let mut cluster = Cluster::start(SIBLINGS);
     let alarm = |cluster: &Cluster| {
-        let mut alarms = cluster.node(0).host().troubles().into_iter();
+        let mut alarms = cluster.node(0).host().alarms().active().into_iter();
         let alarm = alarms.find(|it| it.cause.as_str() == "many_siblings");
         alarm.map(|it| it.what)
     };

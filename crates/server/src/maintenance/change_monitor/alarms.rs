@@ -49,10 +49,10 @@ pub(super) fn update(host: &Host, logs: &[ChangeLogReport], is_deposed: bool) {
         ),
     ] {
         let Some(problem) = problem else {
-            host.recovered(kind);
+            host.alarms().clear(kind);
             continue;
         };
-        if host.troubled(kind, problem.clone(), remedy) {
+        if host.alarms().raise(kind, problem.clone(), remedy) {
             tracing::warn!("{problem}; {remedy}");
         }
     }
