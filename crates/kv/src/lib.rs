@@ -10,7 +10,7 @@
 //! - `local_node`: the vnode host, the time and the next tick, which all components use.
 //! - [`keyspace`]: keyspace settings and the mapping of keys to store keys.
 //! - `key_store`: GET, SET and DEL.
-//! - [`store`]: quorum reads and writes of single records, and the inline fast path.
+//! - [`store`]: quorum reads and writes of single records, and the sole-owner path.
 //! - `range_read`: quorum reads of pages of keys or elements.
 //! - `trampoline`: bounds the stack of requests that complete inline.
 //! - [`coordinate`]: drives the state machines of in-flight requests.

@@ -219,7 +219,7 @@ impl NodeCore {
         &self.flusher
     }
 
-    /// Returns the store of single records, which has the inline fast path.
+    /// Returns the store of single records, which has the sole-owner path.
     pub fn records(&self) -> &Arc<RecordStore> {
         &self.records
     }

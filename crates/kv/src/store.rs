@@ -5,12 +5,12 @@
 //! returns.
 //!
 //! - `admission`: the checks that precede a request.
-//! - `fast_path`: inline execution when this node holds all replicas of a key.
+//! - `sole_owner`: inline execution when this node holds all replicas of a key.
 //! - `inspect`: reports the contents of each replica of a key.
 
 mod admission;
-mod fast_path;
 mod inspect;
+mod sole_owner;
 
 use std::sync::Arc;
 
@@ -31,10 +31,10 @@ use crate::metrics::Op;
 
 pub(crate) use crate::coordinate::ReadMode;
 pub(crate) use admission::Reachable;
-pub use fast_path::{Located, PendingFlush};
 pub use inspect::ReplicaView;
 #[doc(hidden)]
 pub use inspect::{ElementRange, OwnerVersions};
+pub use sole_owner::{Located, PendingFlush};
 
 /// A write to a key.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -73,3 +73,13 @@ pub(crate) mod siblings_names {
 
     rkv_ring::renamed!(type Told => SiblingsReply in crate::siblings);
 }
+
+/// Re-exported by `service`.
+pub(crate) mod service_names {
+    rkv_ring::renamed!(type WriteMark => WriteSequence in crate::service);
+}
+
+/// Re-exported by `message::history`.
+pub(crate) mod history_names {
+    rkv_ring::renamed!(type HistoryMark => StoreCheckpoint in crate::message::history);
+}

@@ -17,6 +17,9 @@ use serde::{Deserialize, Serialize};
 use crate::coverage::{EntryPage, PageRange};
 use crate::message::{Answer, Command, Totals};
 
+#[doc(hidden)]
+pub use crate::compat::service_names::*;
+
 /// The service name in a [`Request::Custom`](crate::request::Request::Custom) whose command is a
 /// [`ServiceRequest`]. The body is the service's own command or query.
 pub const VNODES_SERVICE: &str = "rkv.vnodes";
@@ -99,13 +102,13 @@ pub enum VnodeRequest {
         /// The same page as other replicas have read it.
         others: Vec<EntryPage>,
     },
-    /// Asks for the replica's [`WriteMark`], which [`Answer::Custom`] carries.
+    /// Asks for the replica's [`WriteSequence`], which [`Answer::Custom`] carries.
     Mark,
 }
 
 /// Tells an owner whether another replica has stored writes that it may have missed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WriteMark {
+pub struct WriteSequence {
     /// The boot ID of the replica's node.
     pub boot: u64,
     /// The number of commands whose writes it has stored in this boot and under the current ring,

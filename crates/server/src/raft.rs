@@ -206,7 +206,8 @@ impl Strong {
         }
     }
 
-    /// Starts or stops rejecting the writes to all keyspaces because another cluster has taken over.
+    /// Starts or stops rejecting the writes to all keyspaces because another cluster has taken
+    /// over.
     pub(crate) fn set_deposed(&self, is_deposed: bool) {
         let mut feed = self.view_feed.lock();
         self.role_gate.set_deposed(is_deposed);

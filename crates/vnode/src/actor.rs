@@ -12,7 +12,7 @@
 //! Commands:
 //!
 //! - `event`, `reply`: the inputs, and the replies to commands.
-//! - `commands`, `fast_path`: reads and writes, and those that need no waiting.
+//! - `commands`, `inline`: reads and writes, and those that need no waiting.
 //! - `writes`: continuations of completed writes.
 //! - `hints`: writes that owners missed.
 //! - `listing`: lists keys and collection elements.
@@ -50,13 +50,13 @@ mod drop_replica;
 mod elements;
 mod event;
 mod exchange;
-mod fast_path;
 mod forwarding;
 mod gates;
 mod gc;
 mod handoff;
 mod hints;
 mod import;
+mod inline;
 mod listing;
 mod marks;
 mod pending_writes;
@@ -97,8 +97,8 @@ pub use crate::ids::{Ids, asking_copy};
 pub use crate::phase::phase_key;
 pub(crate) use commands::CommandEnv;
 pub use event::{Event, Request};
-pub(crate) use fast_path::PendingCommit;
 pub use import::ImportOptions;
+pub(crate) use inline::PendingCommit;
 #[doc(hidden)]
 pub use marks::{LockedReplica, MarkedEntries};
 pub use step::Step;
@@ -330,7 +330,7 @@ impl Actor {
     }
 
     /// Returns whether the replica has background work and therefore needs every tick.
-    pub fn is_restless(&self) -> bool {
+    pub fn has_background_work(&self) -> bool {
         !matches!(self.phase, Phase::Serving | Phase::Absent)
             || self.importing
             || !self.replica.is_counted()
@@ -410,7 +410,7 @@ impl Actor {
             | Message::Filled { .. } => self.handle_exchange_message(cx, from, message, effects),
             Message::Answer { id, answer, body }
                 if !self.handle_replication_reply(cx, id, &answer, effects)
-                    && !self.handle_mark_reply(cx, id, &answer, effects) =>
+                    && !self.handle_sequence_reply(cx, id, &answer, effects) =>
             {
                 // A rejection is passed on too, because this node may not answer the read itself.
                 if let Some(to) = self.gates.take_read(id) {

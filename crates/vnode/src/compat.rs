@@ -301,3 +301,20 @@ mod host_status {
         }
     }
 }
+
+impl crate::actor::Actor {
+    rkv_ring::renamed!(fn is_restless() -> bool => has_background_work);
+}
+
+impl crate::replica_store::ReplicaStore {
+    rkv_ring::renamed!(fn expect(key: &[u8]) => prefetch);
+    rkv_ring::renamed!(
+        fn leaving(space: rkv_storage::Space) -> Vec<(bytes::Bytes, bytes::Bytes)> => in_flight_puts
+    );
+
+    #[doc(hidden)]
+    #[deprecated(note = "use `invalidate_totals`")]
+    pub fn doubt(&mut self, store: &dyn rkv_storage::Store, vnode: &dyn crate::Vnode) {
+        self.invalidate_totals(store, vnode);
+    }
+}

@@ -1,69 +1,73 @@
 //! Recognises a store that is an older copy of itself.
 //!
-//! While its replicas are written, a node adds a *mark* to its store several times a second, and
-//! then announces it. Its peers store the latest mark and report it back. A store that lacks a mark
-//! that it has announced was rolled back, and may lack acknowledged writes.
+//! While its replicas are written, a node adds a *checkpoint* to its store several times a second,
+//! and then announces it. Its peers store the latest checkpoint and report it back. A store that
+//! lacks a checkpoint that it has announced was rolled back, and may lack acknowledged writes.
 //!
 //! **Invariants:**
 //!
-//! - A peer keeps the evidence of a rollback until the replicas are rebuilt, because no new mark is
-//!   announced before then. A crash during the rebuild therefore cannot hide the rollback.
+//! - A peer keeps the evidence of a rollback until the replicas are rebuilt, because no new
+//!   checkpoint is announced before then. A crash during the rebuild therefore cannot hide the
+//!   rollback.
 //! - A store so old that tombstones for its values may have been reaped reveals no entry before the
 //!   peers have reported.
 //! - A store becomes obsolete only by the first reports after a start, and stays so only while no
-//!   report comes from an equally old store. Otherwise it may have the last copy of acknowledged writes.
-//! - A mark that follows a long pause is synced before it is announced. Losing it in a power failure
-//!   would make the store seem as old as the previous mark.
+//!   report comes from an equally old store. Otherwise it may have the last copy of acknowledged
+//!   writes.
+//! - A checkpoint that follows a long pause is synced before it is announced. Losing it in a power
+//!   failure would make the store seem as old as the previous checkpoint.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rkv_messages::message::history::{HistoryMark, HistoryReport};
+use rkv_messages::message::history::{HistoryReport, StoreCheckpoint};
 use rkv_ring::NodeName;
 use serde::{Deserialize, Serialize};
 
 use crate::settings::Settings;
 use crate::view::View;
 
-/// Minimum interval between two marks. A shorter rollback can go unnoticed.
-const MARK_INTERVAL_MS: u64 = 200;
-/// The number of marks that an idle store gets per delete grace period.
-const IDLE_MARKS: u64 = 16;
+/// Minimum interval between two checkpoints. A shorter rollback can go unnoticed.
+const CHECKPOINT_INTERVAL_MS: u64 = 200;
+/// The number of checkpoints that an idle store gets per delete grace period.
+const IDLE_CHECKPOINTS: u64 = 16;
 /// How long the survey waits for further peers after the first report.
 const SURVEY_TIMEOUT_MS: u64 = 1_000;
-/// Maximum number of boots whose marks are kept.
+/// Maximum number of boots whose checkpoints are kept.
 const MAX_BOOTS: usize = 8;
 
 /// The stored part of a [`History`].
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct HistoryRecord {
-    /// The last mark of each recent boot, oldest first.
-    marks: Vec<HistoryMark>,
-    /// Marks up to this time are not missed: they were pruned, or a rebuild has followed.
+    /// The last checkpoint of each recent boot, oldest first.
+    #[serde(rename = "marks")]
+    checkpoints: Vec<StoreCheckpoint>,
+    /// Checkpoints up to this time are not missed: they were pruned, or a rebuild has followed.
     settled_ms: u64,
-    /// The latest mark of each peer.
-    peers: BTreeMap<NodeName, HistoryMark>,
+    /// The latest checkpoint of each peer.
+    peers: BTreeMap<NodeName, StoreCheckpoint>,
     /// See [`HistoryReport::reaping_ms`].
     reaping_ms: u64,
 }
 
 impl HistoryRecord {
-    pub(crate) fn last_mark(&self) -> Option<HistoryMark> {
-        self.marks.last().copied()
+    pub(crate) fn last_checkpoint(&self) -> Option<StoreCheckpoint> {
+        self.checkpoints.last().copied()
     }
 
-    fn contains(&self, mark: HistoryMark) -> bool {
-        let covers = |it: &HistoryMark| it.boot == mark.boot && it.time_ms >= mark.time_ms;
-        mark.time_ms <= self.settled_ms || self.marks.iter().any(covers)
+    fn contains(&self, checkpoint: StoreCheckpoint) -> bool {
+        let covers =
+            |it: &StoreCheckpoint| it.boot == checkpoint.boot && it.time_ms >= checkpoint.time_ms;
+        checkpoint.time_ms <= self.settled_ms || self.checkpoints.iter().any(covers)
     }
 
-    fn add_mark(&mut self, boot: u64, wall_ms: u64) {
-        let last_ms = self.last_mark().map_or(0, |it| it.time_ms);
+    fn add_checkpoint(&mut self, boot: u64, wall_ms: u64) {
+        let last_ms = self.last_checkpoint().map_or(0, |it| it.time_ms);
         let time_ms = wall_ms.max(last_ms.max(self.settled_ms).saturating_add(1));
-        self.marks.pop_if(|it| it.boot == boot);
-        self.marks.push(HistoryMark { boot, time_ms });
-        if self.marks.len() > MAX_BOOTS {
-            self.settled_ms = self.settled_ms.max(self.marks.remove(0).time_ms);
+        self.checkpoints.pop_if(|it| it.boot == boot);
+        self.checkpoints.push(StoreCheckpoint { boot, time_ms });
+        if self.checkpoints.len() > MAX_BOOTS {
+            self.settled_ms = self.settled_ms.max(self.checkpoints.remove(0).time_ms);
         }
     }
 }
@@ -82,7 +86,7 @@ pub(crate) enum Stage {
 /// The evidence of a rollback, until the replicas are rebuilt.
 #[derive(Debug, Clone, Copy, Default)]
 struct Gap {
-    /// The time of the latest missing mark.
+    /// The time of the latest missing checkpoint.
     until_ms: u64,
     /// Whether tombstones that the store lacks may have been reaped.
     has_reaping: bool,
@@ -97,18 +101,18 @@ pub(crate) struct History {
     stage: Stage,
     /// Whether the replicas were opened for a rebuild.
     is_lossy: bool,
-    /// Whether tombstones may have been written and reaped since the last mark.
+    /// Whether tombstones may have been written and reaped since the last checkpoint.
     is_old: bool,
     /// The time from which on a reaping may have removed tombstones that the opened store lacks.
     merges_until_ms: u64,
     reported: BTreeSet<NodeName>,
     first_report_ms: Option<u64>,
-    /// Whether a peer remembers a mark that the store has.
-    has_contemporary: bool,
+    /// Whether a peer remembers a checkpoint that the store has.
+    has_peer_of_same_age: bool,
     gap: Option<Gap>,
-    /// The latest mark of this boot that is in the store.
-    stored: Option<HistoryMark>,
-    marked_ms: Option<u64>,
+    /// The latest checkpoint of this boot that is in the store.
+    stored: Option<StoreCheckpoint>,
+    checkpoint_ms: Option<u64>,
     saved_ms: u64,
     is_dirty: bool,
     is_saving: bool,
@@ -124,7 +128,7 @@ impl History {
         wall_ms: u64,
     ) -> History {
         let grace_ms = settings.delete_grace_ms;
-        let last_ms = record.last_mark().map_or(u64::MAX, |it| it.time_ms);
+        let last_ms = record.last_checkpoint().map_or(u64::MAX, |it| it.time_ms);
         let merges_until_ms = last_ms.saturating_add(grace_ms / 2);
         History {
             record,
@@ -136,10 +140,10 @@ impl History {
             merges_until_ms,
             reported: BTreeSet::new(),
             first_report_ms: None,
-            has_contemporary: false,
+            has_peer_of_same_age: false,
             gap: None,
             stored: None,
-            marked_ms: None,
+            checkpoint_ms: None,
             saved_ms: 0,
             is_dirty: false,
             is_saving: false,
@@ -164,7 +168,7 @@ impl History {
     /// Returns whether the store is obsolete by the reports of all peers.
     pub(crate) fn is_obsolete_for_all(&self, view: &View) -> bool {
         self.stage == Stage::Obsolete
-            && !self.has_contemporary
+            && !self.has_peer_of_same_age
             && view.peers().all(|peer| self.reported.contains(peer))
     }
 
@@ -186,24 +190,26 @@ impl History {
     pub(crate) fn receive(&mut self, now_ms: u64, from: &NodeName, report: HistoryReport) -> bool {
         self.reported.insert(from.clone());
         self.first_report_ms.get_or_insert(now_ms);
-        if let Some(mark) = report.sender {
+        if let Some(checkpoint) = report.sender {
             let previous = self.record.peers.get(from);
-            if previous.is_none_or(|it| it.boot != mark.boot || it.time_ms < mark.time_ms) {
-                self.record.peers.insert(from.clone(), mark);
+            if previous
+                .is_none_or(|it| it.boot != checkpoint.boot || it.time_ms < checkpoint.time_ms)
+            {
+                self.record.peers.insert(from.clone(), checkpoint);
                 self.is_dirty = true;
             }
         }
-        let Some(mark) = report.receiver else {
+        let Some(checkpoint) = report.receiver else {
             return false;
         };
-        if self.record.contains(mark) {
-            self.has_contemporary = true;
+        if self.record.contains(checkpoint) {
+            self.has_peer_of_same_age = true;
             return false;
         }
         let is_news = self.gap.is_none();
         let gap = self.gap.get_or_insert_default();
-        gap.until_ms = gap.until_ms.max(mark.time_ms);
-        gap.has_reaping |= mark.time_ms.min(report.reaping_ms) >= self.merges_until_ms;
+        gap.until_ms = gap.until_ms.max(checkpoint.time_ms);
+        gap.has_reaping |= checkpoint.time_ms.min(report.reaping_ms) >= self.merges_until_ms;
         is_news && !self.is_lossy
     }
 
@@ -218,14 +224,14 @@ impl History {
     ///
     /// - It was rolled back so far that the cluster may have reaped tombstones that it lacks.
     ///   Merging it with the other replicas could then resurrect deleted keys.
-    /// - No peer has reported a mark that the store contains. Such a peer may have been rolled back
-    ///   too, so this store may have the last copy of acknowledged writes.
+    /// - No peer has reported a checkpoint that the store contains. Such a peer may have been
+    ///   rolled back too, so this store may have the last copy of acknowledged writes.
     ///
     /// **Invariant:** an accepted store never becomes obsolete, because it may have acknowledged
     /// new writes. A rollback that is detected later only causes a rebuild.
     pub(crate) fn review(&mut self, now_ms: u64, wall_ms: u64, view: &View) {
         // The report of an equally old peer can arrive after the survey, and reverses its result.
-        if self.stage == Stage::Obsolete && self.has_contemporary {
+        if self.stage == Stage::Obsolete && self.has_peer_of_same_age {
             self.accept(wall_ms);
         }
         if self.stage != Stage::Surveying {
@@ -239,7 +245,7 @@ impl History {
         if view.peers().any(is_awaited) {
             return;
         }
-        match self.has_reaping_in_gap() && !self.has_contemporary {
+        match self.has_reaping_in_gap() && !self.has_peer_of_same_age {
             true => self.stage = Stage::Obsolete,
             false => self.accept(wall_ms),
         }
@@ -262,7 +268,7 @@ impl History {
     pub(crate) fn rebuilt(&mut self, wall_ms: u64) -> bool {
         let gap = self.gap.take().unwrap_or_default();
         self.record.settled_ms = self.record.settled_ms.max(gap.until_ms).max(wall_ms);
-        self.marked_ms = None;
+        self.checkpoint_ms = None;
         gap.has_reaping
     }
 
@@ -271,8 +277,8 @@ impl History {
         (self.record.reaping_ms, self.is_dirty) = (wall_ms, true);
     }
 
-    /// Returns the record if it is due for storing, and whether it has a new mark. `has_writes`
-    /// says that a replica was written since the last one.
+    /// Returns the record if it is due for storing, and whether it has a new checkpoint.
+    /// `has_writes` says that a replica was written since the last one.
     pub(crate) fn next_save(
         &mut self,
         (now_ms, wall_ms): (u64, u64),
@@ -283,16 +289,21 @@ impl History {
             return None;
         }
         let interval_ms = match has_writes {
-            true => MARK_INTERVAL_MS,
-            false => MARK_INTERVAL_MS.max(self.grace_ms / IDLE_MARKS),
+            true => CHECKPOINT_INTERVAL_MS,
+            false => CHECKPOINT_INTERVAL_MS.max(self.grace_ms / IDLE_CHECKPOINTS),
         };
-        let has_mark = self.marked_ms.is_none_or(|at| now_ms >= at + interval_ms);
-        if has_mark {
-            let last_ms = self.record.last_mark().map_or(wall_ms, |it| it.time_ms);
+        let has_checkpoint = self
+            .checkpoint_ms
+            .is_none_or(|at| now_ms >= at + interval_ms);
+        if has_checkpoint {
+            let last_ms = self
+                .record
+                .last_checkpoint()
+                .map_or(wall_ms, |it| it.time_ms);
             self.needs_sync |= wall_ms.saturating_sub(last_ms) >= self.grace_ms / 4;
-            self.record.add_mark(self.boot, wall_ms);
-            self.marked_ms = Some(now_ms);
-        } else if !self.is_dirty || now_ms < self.saved_ms + MARK_INTERVAL_MS {
+            self.record.add_checkpoint(self.boot, wall_ms);
+            self.checkpoint_ms = Some(now_ms);
+        } else if !self.is_dirty || now_ms < self.saved_ms + CHECKPOINT_INTERVAL_MS {
             return None;
         }
         let members = &view.ring().members;
@@ -300,7 +311,7 @@ impl History {
             .peers
             .retain(|node, _| members.contains_key(node));
         (self.saved_ms, self.is_dirty, self.is_saving) = (now_ms, false, true);
-        Some((self.record.clone(), has_mark))
+        Some((self.record.clone(), has_checkpoint))
     }
 
     /// Returns whether the record from [`History::next_save`] must be synced.
@@ -308,13 +319,14 @@ impl History {
         self.needs_sync
     }
 
-    /// Handles the result of storing the record. Returns whether there is a new mark to announce.
+    /// Handles the result of storing the record. Returns whether there is a new checkpoint to
+    /// announce.
     pub(crate) fn saved(&mut self, is_stored: bool) -> bool {
         self.is_saving = false;
         self.is_dirty |= !is_stored;
         self.needs_sync &= !is_stored;
-        let mark = self.record.last_mark();
-        is_stored && std::mem::replace(&mut self.stored, mark) != mark
+        let checkpoint = self.record.last_checkpoint();
+        is_stored && std::mem::replace(&mut self.stored, checkpoint) != checkpoint
     }
 }
 
@@ -352,7 +364,7 @@ mod tests {
         fn hear(&mut self, peer: &str, record: &HistoryRecord, reaping_ms: u64) -> bool {
             let report = HistoryReport {
                 sender: None,
-                receiver: record.last_mark(),
+                receiver: record.last_checkpoint(),
                 reaping_ms,
             };
             let must_rebuild = self.history.receive(self.now_ms, &peer.into(), report);
@@ -393,7 +405,7 @@ mod tests {
 
     #[test]
     fn rollback_is_recognised_at_every_start_until_the_rebuild_is_complete() {
-        let (mut copy, latest) = copies(MARK_INTERVAL_MS);
+        let (mut copy, latest) = copies(CHECKPOINT_INTERVAL_MS);
         for (now_ms, is_rebuilt) in [(2_000, false), (3_000, true)] {
             let mut node = Node::boot(&copy, now_ms);
             assert!(node.hear_all(&latest));
@@ -449,12 +461,12 @@ mod tests {
     }
 
     #[test]
-    fn mark_after_a_long_outage_is_synced_before_it_is_announced() {
+    fn checkpoint_after_a_long_outage_is_synced_before_it_is_announced() {
         let (_, latest) = copies(1_000);
         let mut node = Node::boot(&latest, GRACE_MS);
         node.hear_all(&latest);
         for (needs_sync, is_stored) in [(true, false), (true, true), (false, true)] {
-            node.now_ms += MARK_INTERVAL_MS;
+            node.now_ms += CHECKPOINT_INTERVAL_MS;
             let clocks = (node.now_ms, node.now_ms);
             node.history.next_save(clocks, true, &node.view).unwrap();
             assert_eq!(node.history.needs_sync(), needs_sync);

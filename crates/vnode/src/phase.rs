@@ -41,7 +41,8 @@ pub enum Phase {
         session: SessionId,
         /// The attempt number of the handoff.
         attempt: u32,
-        /// Whether it may have lost writes that it acknowledged, which matters if the handoff fails.
+        /// Whether it may have lost writes that it acknowledged, which matters if the handoff
+        /// fails.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         lost: bool,
     },
@@ -57,8 +58,8 @@ pub enum Phase {
         /// earlier session may be reused only if it belongs to the same handoff.
         #[serde(default)]
         since: u32,
-        /// Whether the replica equalled the source at a barrier and was synced. It has also received
-        /// every write since.
+        /// Whether the replica equalled the source at a barrier and was synced. It has also
+        /// received every write since.
         complete: bool,
     },
     /// No longer an owner. The replica is kept until the owners have all of its entries.

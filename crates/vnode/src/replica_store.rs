@@ -281,8 +281,8 @@ impl ReplicaStore {
     }
 
     /// Prefetches the Merkle leaf of `key`, which is about to be written.
-    pub fn expect(&self, key: &[u8]) {
-        self.tally.tree.expect(key);
+    pub fn prefetch(&self, key: &[u8]) {
+        self.tally.tree.prefetch(key);
     }
 
     /// Returns the half-open range of data keys in `span`.
@@ -348,7 +348,7 @@ impl ReplicaStore {
     }
 
     /// Returns the keys and entries of the in-flight puts in `space`.
-    pub fn leaving(&self, space: Space) -> Vec<(Bytes, Bytes)> {
+    pub fn in_flight_puts(&self, space: Space) -> Vec<(Bytes, Bytes)> {
         let (from, to) = self.range(space);
         let range = self.leaving.range(from..to);
         range
@@ -744,7 +744,7 @@ impl ReplicaStore {
     }
 
     /// Marks the totals as unreliable. The replica is recounted as soon as no write is in flight.
-    pub fn doubt(&mut self, store: &dyn Store, vnode: &dyn Vnode) {
+    pub fn invalidate_totals(&mut self, store: &dyn Store, vnode: &dyn Vnode) {
         self.miscounted = true;
         self.recount_if_needed(store, vnode);
     }

@@ -85,7 +85,7 @@ fn votes(outcome: &GetOutcome) -> usize {
     outcome.replicas.iter().filter(votes).count()
 }
 
-/// Returns whether fewer than R replicas voted. The local fast path reports no replicas.
+/// Returns whether fewer than R replicas voted. The sole-owner path reports no replicas.
 fn has_too_few(outcome: &GetOutcome) -> bool {
     !outcome.replicas.is_empty() && votes(outcome) < R && !is_of_lone_owner(outcome)
 }

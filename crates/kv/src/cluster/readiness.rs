@@ -54,8 +54,8 @@ impl Readiness {
         *self.started_in.lock() == Some(self.node.view().id().cluster)
     }
 
-    /// Counts the partitions for which this node cannot reach the w, pw and pr of `keyspace`, if the
-    /// `failing` peers store nothing. Fails if it may not coordinate writes at all.
+    /// Counts the partitions for which this node cannot reach the w, pw and pr of `keyspace`, if
+    /// the `failing` peers store nothing. Fails if it may not coordinate writes at all.
     pub fn unwritable_partitions(
         &self,
         keyspace: &Keyspace,

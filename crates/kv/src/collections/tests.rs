@@ -282,14 +282,14 @@ fn key_type_is_read_without_element_query_when_collections_are_disabled() {
 }
 
 #[test]
-fn change_is_complete_whether_or_not_the_fast_path_takes_all_of_it() {
+fn change_is_complete_whether_or_not_the_sole_owner_path_takes_all_of_it() {
     for durability in Durability::ALL {
         let dir = tempfile::tempdir().unwrap();
         let opened = rkv_storage::open(BackendKind::Fjall, dir.path()).unwrap();
         let (interval, faults) = (Duration::from_secs(1), Faults::default());
         let store = rkv_storage::start(opened.backend, durability, interval, faults).unwrap();
         let node_core = test_node::node_core_with_store(&ring(), store);
-        // The fast path declines the large value after it has written the first element.
+        // The sole-owner path declines the large value after it has written the first element.
         let large = "v".repeat(100_000);
         for value in ["2", &large] {
             let parts = [("a", Some("1")), ("b", Some(value)), ("c", None)];

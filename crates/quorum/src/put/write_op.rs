@@ -116,9 +116,9 @@ impl WriteOp {
         }
     }
 
-    /// Returns whether a restamp can order this write after the stored write `newer`. It cannot if an
-    /// element's version would stay below that: a version that has expired or was deleted must not
-    /// displace a later value.
+    /// Returns whether a restamp can order this write after the stored write `newer`. It cannot if
+    /// an element's version would stay below that: a version that has expired or was deleted must
+    /// not displace a later value.
     pub(crate) fn can_follow(&self, newer: Timestamp) -> bool {
         match self {
             WriteOp::Element { cap: Some(cap), .. } => newer.time < *cap,

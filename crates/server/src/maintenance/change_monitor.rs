@@ -137,7 +137,8 @@ async fn read_state(strong: &Arc<Strong>, keyspace: &str) -> LogState {
     state.ok().and_then(Result::ok).unwrap_or_default()
 }
 
-/// Returns how far a standby's keyspace is behind its source. `None` without a readable, complete copy.
+/// Returns how far a standby's keyspace is behind its source. `None` without a readable, complete
+/// copy.
 async fn mirror_lag_ms(node_core: &NodeCore, strong: &Arc<Strong>, keyspace: &str) -> Option<u64> {
     // The follower's time is 0 if the lag exceeds the node's uptime.
     if let Some(at_ms @ 1..) = strong
@@ -182,7 +183,8 @@ struct MonitoredLog {
 }
 
 impl MonitoredLog {
-    /// Records a measurement. A consumer in `names` that it lacks counts as having made no progress.
+    /// Records a measurement. A consumer in `names` that it lacks counts as having made no
+    /// progress.
     fn report(
         &mut self,
         status: Result<Status, String>,

@@ -195,7 +195,8 @@ impl RepairWatch {
         let (groups, has_all_leaders) = strong.rebuild_status();
         let is_store_obsolete = node_core.host().is_store_obsolete();
         let is_quiet = repair.problem.is_none() && !awaits_rebuild && !is_store_obsolete;
-        // Vnodes lose writes only at startup or through damage, so a healthy node need not visit them.
+        // Vnodes lose writes only at startup or through damage, so a healthy node need not visit
+        // them.
         let may_rebuild = !is_quiet || unresolved.is_some() || losses.is_rebuilding();
         let rebuilding_vnodes = if may_rebuild {
             node_core.host().rebuilding()

@@ -1,8 +1,9 @@
 //! Isolates the peers whose ring is on another [branch](rkv_ring::ring::ancestry) of the
 //! history.
 //!
-//! A node announces its branch in the first message of every connection, and to one peer per second.
-//! A member on a conflicting branch counts as down, and an operator chooses the branch to keep.
+//! A node announces its branch in the first message of every connection, and to one peer per
+//! second. A member on a conflicting branch counts as down, and an operator chooses the branch to
+//! keep.
 //!
 //! **Invariant:** after a conflicting announcement, only a peer's messages about the ring are
 //! accepted. In all others, the number of a keyspace or a group may mean something else.

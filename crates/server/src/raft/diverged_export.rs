@@ -46,7 +46,8 @@ pub(crate) fn exporter(data_dir: &Path, node_core: Weak<NodeCore>) -> ExportSink
 }
 
 /// Returns whether a replica may have the only copy of a client's write. The change log of a quorum
-/// keyspace does not: it is derived from the vnodes. A staged keyspace may have replaced its target.
+/// keyspace does not: it is derived from the vnodes. A staged keyspace may have replaced its
+/// target.
 fn needs_export(keyspace: &str) -> bool {
     rkv_ring::quorum_log::source_of(keyspace).is_none()
 }

@@ -170,7 +170,7 @@ impl Actor {
                 key,
                 hint_for: owners,
             } => {
-                self.replica.expect(key);
+                self.replica.prefetch(key);
                 hint_for.clone_from(owners);
             }
             Command::Repair { key } => match self.contents().above(cx, key, body) {

@@ -1,8 +1,8 @@
 //! Holds back the commands of user-defined services until the [`ReadBarrier`] confirms them, and
-//! reports this replica's write mark to the other owners.
+//! reports this replica's write sequence to the other owners.
 
 use rkv_messages::message::{Answer, Message, RequestId, Role, Totals, VnodeId};
-use rkv_messages::service::{CallScope, VnodeRequest, WriteMark, unpack};
+use rkv_messages::service::{CallScope, VnodeRequest, WriteSequence, unpack};
 use rkv_ring::{NodeName, RingId, Slot};
 
 use super::event::Request;
@@ -16,7 +16,7 @@ use crate::replica_store::{MAX_QUEUED_WRITES, ReplicaStore};
 
 /// How long a command waits for an exchange before it is left to another owner.
 const MAX_EXCHANGE_WAIT_MS: u64 = 250;
-/// The timeout of a request for a mark.
+/// The timeout of a request for a write sequence.
 const PROBE_TIMEOUT_MS: u32 = 1_000;
 
 struct WaitingCall {
@@ -37,8 +37,8 @@ pub(crate) struct Confirmation {
     ring: Option<RingId>,
     barrier: ReadBarrier<WaitingCall>,
     writes: WriteCounts,
-    /// The exchange with a peer that may have other writes, and the mark that it had reported.
-    sync: Option<(Exchange, WriteMark)>,
+    /// The exchange with a peer that may have other writes, and the sequence that it had reported.
+    sync: Option<(Exchange, WriteSequence)>,
     /// The replica's number of failed writes when the barrier last advanced.
     failures: u64,
 }
@@ -57,9 +57,14 @@ impl Confirmation {
         self.writes.record(executor);
     }
 
-    /// Returns this replica's mark for `peer`.
-    pub(super) fn mark_for(&self, peer: &NodeName, boot: u64, replica: &ReplicaStore) -> WriteMark {
-        WriteMark {
+    /// Returns this replica's write sequence for `peer`.
+    pub(super) fn sequence_for(
+        &self,
+        peer: &NodeName,
+        boot: u64,
+        replica: &ReplicaStore,
+    ) -> WriteSequence {
+        WriteSequence {
             boot,
             writes: self.writes.of_others(peer),
             totals: exact_totals(replica),
@@ -125,8 +130,8 @@ impl Confirmation {
             barrier.forget_peers();
             *sync = None;
         }
-        if let Some((exchange, mark)) = sync.take_if(|(it, _)| it.is_done()) {
-            barrier.exchanged(exchange.with, mark);
+        if let Some((exchange, sequence)) = sync.take_if(|(it, _)| it.is_done()) {
+            barrier.exchanged(exchange.with, sequence);
         }
         sync.take_if(|(it, _)| it.is_refused() || !peers.contains(&it.with));
         let is_overdue = |call: &WaitingCall| {
@@ -152,8 +157,8 @@ impl Confirmation {
         }
     }
 
-    /// Handles a peer's reply to a request for its mark. Returns whether that has started an
-    /// exchange, or `None` if `id` is not such a request.
+    /// Handles a peer's reply to a request for its write sequence. Returns whether that has started
+    /// an exchange, or `None` if `id` is not such a request.
     pub(super) fn handle_reply(
         &mut self,
         id: RequestId,
@@ -162,22 +167,24 @@ impl Confirmation {
         replica: &ReplicaStore,
     ) -> Option<bool> {
         let peer = self.barrier.peer_of(id)?;
-        let mark = match reply {
-            Answer::Custom(mark) => unpack(mark),
+        let sequence = match reply {
+            Answer::Custom(sequence) => unpack(sequence),
             Answer::Failed { .. } => None,
             // The peer is busy or has another ring, and is asked again.
             _ => return Some(false),
         };
-        let Some(mark) = mark else {
+        let Some(sequence) = sequence else {
             self.barrier.unsupported(peer);
             return Some(false);
         };
-        let is_confirmed = self.barrier.marked(&peer, mark, exact_totals(replica));
+        let is_confirmed = self
+            .barrier
+            .sequence_reported(&peer, sequence, exact_totals(replica));
         let must_sync = !is_confirmed && self.sync.is_none() && replica.is_counted();
         if must_sync {
             self.sync = Some((
                 Exchange::new(vnode_id, peer, ExchangeMode::Fill, replica),
-                mark,
+                sequence,
             ));
         }
         Some(must_sync)
@@ -228,12 +235,13 @@ mod tests {
             } else {
                 Totals::default()
             });
-            let mark = Answer::Custom(rkv_messages::service::pack(&WriteMark {
+            let sequence = Answer::Custom(rkv_messages::service::pack(&WriteSequence {
                 boot: 2,
                 writes: 1,
                 totals,
             }));
-            let must_sync = confirmation.handle_reply(Ids::new(ID, 0).fresh(), &mark, ID, &replica);
+            let must_sync =
+                confirmation.handle_reply(Ids::new(ID, 0).fresh(), &sequence, ID, &replica);
             assert_eq!(must_sync, Some(!is_equal));
             confirmation.advance(&node.cx(), ID, &replica, 0, &mut ids, &mut effects);
             let confirmed = confirmation.pop_confirmed(node.now_ms + 30);

@@ -55,8 +55,8 @@ impl Actor {
         })
     }
 
-    /// Executes the decisions for a metadata record and its element as one write, with hints for the
-    /// owners in `hint_for`. Replies once that has completed and any handoff target has both.
+    /// Executes the decisions for a metadata record and its element as one write, with hints for
+    /// the owners in `hint_for`. Replies once that has completed and any handoff target has both.
     pub(super) fn store_with_record(
         &mut self,
         cx: &Cx<'_>,

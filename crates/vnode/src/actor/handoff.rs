@@ -1,6 +1,7 @@
 //! Performs the writes and sends the replies that the two sides of an ownership handoff request.
 //!
-//! [`HandoffSource`] and [`HandoffTarget`](crate::handoff::target::HandoffTarget) make all decisions.
+//! [`HandoffSource`] and [`HandoffTarget`](crate::handoff::target::HandoffTarget) make all
+//! decisions.
 
 use rkv_messages::message::Message;
 use rkv_ring::NodeName;
@@ -40,7 +41,7 @@ impl Actor {
         effects: &mut Vec<Effect>,
     ) {
         if actions.recount {
-            self.replica.doubt(cx.store, &*self.vnode);
+            self.replica.invalidate_totals(cx.store, &*self.vnode);
         }
         if let Some((phase, session)) = actions.persist {
             self.enter(cx, phase, Continuation::Forwarding { session }, effects);

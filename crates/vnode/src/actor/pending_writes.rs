@@ -40,7 +40,7 @@ impl<C> PendingWrites<C> {
         self.failures
     }
 
-    /// Counts the failure of a write on the fast path, which was never added.
+    /// Counts the failure of an inline write, which was never added.
     pub(super) fn count_inline_failure(&mut self) {
         self.failures += 1;
     }

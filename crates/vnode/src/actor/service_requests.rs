@@ -36,7 +36,7 @@ impl Actor {
                 let pending = PendingReply::stored(request.to.clone(), request.until_ms(cx));
                 return self.merge_replicated(cx, entries, pending, effects);
             }
-            VnodeRequest::Mark => return self.report_mark(cx, request.to, effects),
+            VnodeRequest::Mark => return self.report_sequence(cx, request.to, effects),
             // The handoff target may already be the owner and have later writes.
             _ if self.phase.relays_reads() => Err(Answer::Busy),
             VnodeRequest::Call {
@@ -136,8 +136,9 @@ impl Actor {
             .advance(cx, self.id, replica, self.writes.failures(), ids, effects);
     }
 
-    /// Replies with this replica's mark, unless it may have lost writes that it acknowledged.
-    fn report_mark(&self, cx: &Cx<'_>, to: ReplyTo, effects: &mut Vec<Effect>) {
+    /// Replies with this replica's write sequence, unless it may have lost writes that it
+    /// acknowledged.
+    fn report_sequence(&self, cx: &Cx<'_>, to: ReplyTo, effects: &mut Vec<Effect>) {
         let is_lost = matches!(
             self.phase,
             Phase::CatchingUp { lost: true, .. } | Phase::Forwarding { lost: true, .. }
@@ -145,15 +146,15 @@ impl Actor {
         if is_lost {
             return send_reply(to, Answer::Busy, effects);
         }
-        let mark = self
-            .confirmation
-            .mark_for(sender(cx, &to), cx.settings.boot, &self.replica);
-        send_reply(to, Answer::Custom(pack(&mark)), effects);
+        let sequence =
+            self.confirmation
+                .sequence_for(sender(cx, &to), cx.settings.boot, &self.replica);
+        send_reply(to, Answer::Custom(pack(&sequence)), effects);
     }
 
-    /// Handles a peer's reply to a request for its mark. Returns `false` if `id` is not such a
-    /// request.
-    pub(super) fn handle_mark_reply(
+    /// Handles a peer's reply to a request for its write sequence. Returns `false` if `id` is not
+    /// such a request.
+    pub(super) fn handle_sequence_reply(
         &mut self,
         cx: &Cx<'_>,
         id: RequestId,

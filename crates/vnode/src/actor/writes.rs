@@ -71,8 +71,8 @@ impl Actor {
         self.writes.push(token, then);
     }
 
-    /// Like [`Actor::write`], for a continuation that also confirms entries which the replica seemed
-    /// to have already. It fails if any write that is now in flight does.
+    /// Like [`Actor::write`], for a continuation that also confirms entries which the replica
+    /// seemed to have already. It fails if any write that is now in flight does.
     pub(super) fn write_and_confirm(
         &mut self,
         cx: &Cx<'_>,

@@ -5,9 +5,9 @@
 //! backoff. When the replicas are equal, it has the `Forwarding` phase persisted, and then reports
 //! readiness to the claimant until an epoch decides the handoff.
 //!
-//! **Invariant:** once the target has accepted a session, no write is acknowledged before the target
-//! has it. In the `Forwarding` phase that holds even without a session, because the target may
-//! become the owner at any moment. The replica then acknowledges nothing.
+//! **Invariant:** once the target has accepted a session, no write is acknowledged before the
+//! target has it. In the `Forwarding` phase that holds even without a session, because the target
+//! may become the owner at any moment. The replica then acknowledges nothing.
 //!
 //! `HandoffSource` makes these decisions, and returns what the actor must persist or release.
 //! [`HandoffOut`] is one session.
@@ -86,7 +86,8 @@ pub(crate) struct HandoffSource {
     backoff: Backoff,
     reported_ms: u64,
     last_session_number: u64,
-    /// Set if the replicas differed at a barrier. The next session then starts with an empty target.
+    /// Set if the replicas differed at a barrier. The next session then starts with an empty
+    /// target.
     must_start_empty: bool,
 }
 
@@ -496,8 +497,9 @@ impl HandoffSource {
         }
     }
 
-    /// Returns the gate that opens once the target has every write so far. In the `Forwarding` phase
-    /// without a session, for example after a restart, it does not open until an epoch decides.
+    /// Returns the gate that opens once the target has every write so far. In the `Forwarding`
+    /// phase without a session, for example after a restart, it does not open until an epoch
+    /// decides.
     pub(crate) fn last_gate(&self, phase: &Phase) -> Option<Gate> {
         let (session, forward) = match (&self.session, phase) {
             (Some(session), _) if session.is_open() => (session.session, session.forwards_sent()),

@@ -395,7 +395,7 @@ impl Host {
         self.execute_inline(mailbox, fence, command, Persistence::None, wall_ms)
     }
 
-    /// Executes a command on the fast path, which requires an idle actor and a matching ring.
+    /// Executes a command inline, which requires an idle actor and a matching ring.
     /// Otherwise returns the command without any effect.
     pub(super) fn execute_inline(
         &self,
@@ -442,7 +442,7 @@ impl Host {
     }
 
     pub(super) fn update_active(&self, mailbox: &Mailbox, actor: &Actor) {
-        let active = actor.is_restless();
+        let active = actor.has_background_work();
         // Only the thread that holds the actor changes this flag.
         if mailbox.active.load(Ordering::Relaxed) != active {
             mailbox.active.store(active, Ordering::Relaxed);

@@ -209,7 +209,7 @@ impl Host {
             let successors: Vec<Actor> = to.partitions().map(successor).collect();
             let with_work = successors
                 .iter()
-                .filter(|successor| successor.is_restless());
+                .filter(|successor| successor.has_background_work());
             active.extend(with_work.map(|successor| successor.id()));
             for mailbox in olds {
                 mailbox.active.store(false, Ordering::Relaxed);
@@ -217,8 +217,8 @@ impl Host {
             running.put(successors);
             for (partition, mailbox) in to.partitions().zip(running.mailboxes(to)) {
                 let service = running.service.id();
-                let is_restless = active.contains(&VnodeId { service, partition });
-                mailbox.active.store(is_restless, Ordering::Relaxed);
+                let has_background_work = active.contains(&VnodeId { service, partition });
+                mailbox.active.store(has_background_work, Ordering::Relaxed);
             }
         }
         *self.active.lock() = active;

@@ -1,4 +1,4 @@
-//! Drives the store's [`History`]: writes and announces its marks, and acts on a rollback.
+//! Drives the store's [`History`]: writes and announces its checkpoints, and acts on a rollback.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -18,7 +18,7 @@ use crate::fault::Fault;
 use crate::history::{History, Stage};
 use crate::view::View;
 
-/// The number of peers that get each mark at once. The others get it with their next probe.
+/// The number of peers that get each checkpoint at once. The others get it with their next probe.
 const PROMPT_WITNESSES: usize = 2;
 
 const MERGED_NOTE: &str = "this node started on a copy of its data directory that was older than \
@@ -34,14 +34,15 @@ pub(super) struct RollbackWatch {
     history: Mutex<History>,
     /// See [`History::is_quarantined`].
     is_quarantined: AtomicBool,
-    /// Whether a replica was written since the last mark.
+    /// Whether a replica was written since the last checkpoint.
     has_writes: AtomicBool,
     /// Locked while the rebuilds are being requested, so that they do not appear complete.
-    marking: Mutex<()>,
+    checkpointing: Mutex<()>,
 }
 
 impl RollbackWatch {
-    /// Reads the record. Without a readable one, any mark that a peer reports causes a rebuild.
+    /// Reads the record. Without a readable one, any checkpoint that a peer reports causes a
+    /// rebuild.
     pub(super) fn open(opening: &Opening<'_>) -> Result<RollbackWatch, Error> {
         let stored = match opening.store.get(&record_key()) {
             Err(Error::Corrupt(_)) => None,
@@ -59,7 +60,7 @@ impl RollbackWatch {
             is_quarantined: history.is_quarantined().into(),
             history: Mutex::new(history),
             has_writes: AtomicBool::new(false),
-            marking: Mutex::new(()),
+            checkpointing: Mutex::new(()),
         })
     }
 
@@ -114,17 +115,17 @@ impl Host {
     /// Handles the history report in a [`Message::HintsAre`] from the peer `from`, and ends the
     /// survey of the peers if this was the last report that it awaited.
     ///
-    /// The report has the peer's latest mark, and the last mark that this node announced to the
-    /// peer. If the store lacks the latter, it was rolled back and may lack acknowledged writes.
-    /// The first such report starts a rebuild of the replicas from the other nodes, unless they
-    /// were already opened for one.
+    /// The report has the peer's latest checkpoint, and the last checkpoint that this node
+    /// announced to the peer. If the store lacks the latter, it was rolled back and may lack
+    /// acknowledged writes. The first such report starts a rebuild of the replicas from the other
+    /// nodes, unless they were already opened for one.
     ///
-    /// A non-member is ignored. `None`, as from an older release, counts as a report without marks,
-    /// so that the survey does not wait for that peer.
+    /// A non-member is ignored. `None`, as from an older release, counts as a report without
+    /// checkpoints, so that the survey does not wait for that peer.
     ///
     /// **Invariant:** the rollback does not count as repaired before its rebuilds have been
-    /// requested. The node would otherwise announce a new mark, which replaces the peers' evidence
-    /// of the rollback.
+    /// requested. The node would otherwise announce a new checkpoint, which replaces the peers'
+    /// evidence of the rollback.
     #[doc(hidden)]
     pub fn receive_history(&self, from: &NodeName, report: Option<HistoryReport>) {
         let (view, now_ms) = (self.view(), self.env.now_ms());
@@ -134,7 +135,7 @@ impl Host {
         let report = report.filter(|_| self.fault() != Fault::DeadIdentityReused);
         // Until the replicas have the event below, none is rebuilding. The lock keeps
         // `watch_history` from concluding that the rebuilds are complete.
-        let (marking, mut outbox) = (self.rollback.marking.lock(), Outbox::default());
+        let (checkpointing, mut outbox) = (self.rollback.checkpointing.lock(), Outbox::default());
         if self
             .rollback
             .update(|it| it.receive(now_ms, from, report.unwrap_or_default()))
@@ -147,7 +148,7 @@ impl Host {
                 self.deliver(mailbox, Event::Damaged, &mut outbox);
             }
         }
-        drop(marking);
+        drop(checkpointing);
         self.dispatch(outbox);
         self.rollback
             .update(|it| it.review(now_ms, self.wall_ms(), &view));
@@ -189,7 +190,7 @@ impl Host {
             history.awaits_rebuild()
         });
         let is_rebuilt =
-            awaits_rebuild && !self.rollback.marking.is_locked() && self.rebuilding() == 0;
+            awaits_rebuild && !self.rollback.checkpointing.is_locked() && self.rebuilding() == 0;
         if is_rebuilt && self.rollback.update(|it| it.rebuilt(wall_ms)) {
             self.events().warn(MERGED_NOTE.to_owned());
             self.add_warning(MERGED_NOTE.to_owned());
@@ -197,8 +198,9 @@ impl Host {
         self.save_history();
     }
 
-    /// Stores the record if it is due. Most marks need no sync of their own: they are as durable as
-    /// acknowledged writes, and a node that may have lost those rebuilds its replicas anyway.
+    /// Stores the record if it is due. Most checkpoints need no sync of their own: they are as
+    /// durable as acknowledged writes, and a node that may have lost those rebuilds its replicas
+    /// anyway.
     fn save_history(&self) {
         if self.store.is_volatile() {
             return;
@@ -206,10 +208,10 @@ impl Host {
         let clocks = (self.env.now_ms(), self.wall_ms());
         let has_writes = self.rollback.has_writes.load(Ordering::Relaxed);
         let save = (self.rollback.history.lock()).next_save(clocks, has_writes, &self.view.load());
-        let Some((record, has_mark)) = save else {
+        let Some((record, has_checkpoint)) = save else {
             return;
         };
-        if has_mark {
+        if has_checkpoint {
             self.rollback.has_writes.store(false, Ordering::Relaxed);
         }
         let bytes = rmp_serde::to_vec_named(&record).expect("a record is encodable as MessagePack");
@@ -221,15 +223,15 @@ impl Host {
             if let Some(host) = host.upgrade()
                 && host.rollback.update(|it| it.saved(result.is_ok()))
             {
-                host.announce_mark();
+                host.announce_checkpoint();
             }
         });
         let sync = self.rollback.history.lock().needs_sync();
         self.store.submit(Job { batch, sync, done });
     }
 
-    /// Sends the latest mark to the live peers that follow this node by name.
-    fn announce_mark(&self) {
+    /// Sends the latest checkpoint to the live peers that follow this node by name.
+    fn announce_checkpoint(&self) {
         let view = self.view();
         let later = view.peers_up().filter(|peer| *peer > view.me());
         let earlier = view.peers_up().filter(|peer| *peer < view.me());

@@ -5,15 +5,15 @@
 //! Raft leader does for ReadIndex. An acknowledged write is on w of the n owners, so any n - w of
 //! the others include one that has it.
 //!
-//! Each peer replies with a [`WriteMark`]. The peer *confirms* the commands that were waiting when
-//! it was asked if its replica equals the local one, or if it has stored no other owner's write
-//! since the local replica last had all of its entries. Otherwise an exchange with it comes first.
-//! Commands that arrive during a round share the next one.
+//! Each peer replies with a [`WriteSequence`]. The peer *confirms* the commands that were waiting
+//! when it was asked if its replica equals the local one, or if it has stored no other owner's
+//! write since the local replica last had all of its entries. Otherwise an exchange with it comes
+//! first. Commands that arrive during a round share the next one.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use rkv_messages::message::{RequestId, Totals};
-use rkv_messages::service::WriteMark;
+use rkv_messages::service::WriteSequence;
 use rkv_ring::NodeName;
 
 /// The interval at which a peer that has not confirmed is asked again.
@@ -47,7 +47,7 @@ enum Probe {
         due_ms: u64,
     },
     Confirmed,
-    /// It runs a release without write marks.
+    /// It runs a release without write sequences.
     Unsupported,
 }
 
@@ -133,17 +133,18 @@ impl<C> ReadBarrier<C> {
         matching.map(|(peer, _)| peer.clone())
     }
 
-    /// Handles a peer's mark. `local` are the local totals, if they are exact. Returns whether the
-    /// peer has confirmed the round; if not, it may have writes that the local replica lacks.
-    pub(crate) fn marked(
+    /// Handles a peer's write sequence. `local` are the local totals, if they are exact. Returns
+    /// whether the peer has confirmed the round; if not, it may have writes that the local replica
+    /// lacks.
+    pub(crate) fn sequence_reported(
         &mut self,
         peer: &NodeName,
-        mark: WriteMark,
+        sequence: WriteSequence,
         local: Option<Totals>,
     ) -> bool {
-        let position = (mark.boot, mark.writes);
+        let position = (sequence.boot, sequence.writes);
         let is_equal = local
-            .zip(mark.totals)
+            .zip(sequence.totals)
             .is_some_and(|(local, theirs)| local.is_equal_copy(&theirs));
         let is_confirmed = is_equal || self.synced.get(peer) == Some(&position);
         if is_confirmed {
@@ -153,18 +154,18 @@ impl<C> ReadBarrier<C> {
         is_confirmed
     }
 
-    /// Records that `peer` cannot report a mark.
+    /// Records that `peer` cannot report a write sequence.
     pub(crate) fn unsupported(&mut self, peer: NodeName) {
         self.probes.insert(peer, Probe::Unsupported);
     }
 
-    /// Records a complete exchange with `peer` that began after it had reported `mark`. The peer is
-    /// asked again at once, because another owner may still be executing commands.
-    pub(crate) fn exchanged(&mut self, peer: NodeName, mark: WriteMark) {
+    /// Records a complete exchange with `peer` that began after it had reported `sequence`. The
+    /// peer is asked again at once, because another owner may still be executing commands.
+    pub(crate) fn exchanged(&mut self, peer: NodeName, sequence: WriteSequence) {
         if let Some(Probe::Open { due_ms, .. }) = self.probes.get_mut(&peer) {
             *due_ms = 0;
         }
-        self.synced.insert(peer, (mark.boot, mark.writes));
+        self.synced.insert(peer, (sequence.boot, sequence.writes));
     }
 
     /// Forgets which peers' entries the local replica has, because it may have lost some.
@@ -201,12 +202,12 @@ impl<C> ReadBarrier<C> {
 mod tests {
     use super::*;
 
-    fn mark(writes: u64, hash: u64) -> WriteMark {
+    fn sequence(writes: u64, hash: u64) -> WriteSequence {
         let totals = Some(Totals {
             hash,
             ..Totals::default()
         });
-        WriteMark {
+        WriteSequence {
             boot: 1,
             writes,
             totals,
@@ -222,12 +223,12 @@ mod tests {
 
     #[test]
     fn command_that_arrives_during_a_round_waits_for_the_next() {
-        let (mut barrier, local) = (ReadBarrier::default(), mark(0, 7).totals);
+        let (mut barrier, local) = (ReadBarrier::default(), sequence(0, 7).totals);
         barrier.push(1);
         assert_eq!(advance(&mut barrier, 1), "bc");
         barrier.push(2);
         assert_eq!(advance(&mut barrier, 2), "");
-        assert!(barrier.marked(&"b".into(), mark(0, 7), local));
+        assert!(barrier.sequence_reported(&"b".into(), sequence(0, 7), local));
         assert_eq!(advance(&mut barrier, 3), "bc");
         assert_eq!(
             [barrier.pop_confirmed(), barrier.pop_confirmed()],
@@ -243,22 +244,22 @@ mod tests {
 
     #[test]
     fn different_replica_confirms_only_while_no_other_owner_writes() {
-        let (mut barrier, local, b) = (ReadBarrier::default(), mark(0, 7).totals, "b".into());
+        let (mut barrier, local, b) = (ReadBarrier::default(), sequence(0, 7).totals, "b".into());
         barrier.push(1);
         advance(&mut barrier, 1);
-        assert!(!barrier.marked(&b, mark(5, 8), local));
-        barrier.exchanged(b.clone(), mark(5, 8));
+        assert!(!barrier.sequence_reported(&b, sequence(5, 8), local));
+        barrier.exchanged(b.clone(), sequence(5, 8));
         assert_eq!(advance(&mut barrier, 2), "b");
-        assert!(!barrier.marked(&b, mark(6, 9), local));
-        assert!(!barrier.marked(
+        assert!(!barrier.sequence_reported(&b, sequence(6, 9), local));
+        assert!(!barrier.sequence_reported(
             &b,
-            WriteMark {
+            WriteSequence {
                 boot: 2,
-                ..mark(5, 9)
+                ..sequence(5, 9)
             },
             local
         ));
-        assert!(barrier.marked(&b, mark(5, 9), local));
+        assert!(barrier.sequence_reported(&b, sequence(5, 9), local));
     }
 
     #[test]

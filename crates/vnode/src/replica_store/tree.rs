@@ -47,7 +47,7 @@ impl Tree {
     }
 
     /// Prefetches the leaf of `key`, which is about to be written.
-    pub(super) fn expect(&self, key: &[u8]) {
+    pub(super) fn prefetch(&self, key: &[u8]) {
         if let Some(leaf) = self.at(key).and_then(|at| self.leaves.get(at)) {
             prefetch::fetch(leaf);
         }

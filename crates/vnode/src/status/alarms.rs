@@ -27,9 +27,9 @@ impl Alarms {
         Alarms { clocks, active }
     }
 
-    /// Raises an alarm until [`clear`](Alarms::clear) is called for the same cause. Raising it again
-    /// keeps the original start time. Returns whether it is new, so that the caller logs it only
-    /// once.
+    /// Raises an alarm until [`clear`](Alarms::clear) is called for the same cause. Raising it
+    /// again keeps the original start time. Returns whether it is new, so that the caller logs it
+    /// only once.
     pub fn raise(&self, cause: AlarmKind, description: String, remedy: &str) -> bool {
         let mut active = self.active.lock();
         let began = active.get(&cause).map(|earlier| earlier.at_ms);

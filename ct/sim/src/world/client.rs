@@ -225,7 +225,7 @@ impl World {
             ..GetOptions::default()
         };
         let keyspace = keyspace_with(key);
-        // Try the fast path first, as a Redis connection does.
+        // Try the sole-owner path first, as a Redis connection does.
         self.with(node, |engine| {
             match engine.records().get_inline(&keyspace, key.as_bytes(), None) {
                 Some(object) => done(Ok(GetOutcome {

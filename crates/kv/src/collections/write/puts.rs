@@ -21,7 +21,7 @@ use crate::error::KvError;
 use crate::keyspace::Keyspace;
 use crate::metrics::Op;
 
-/// Maximum number of elements of a change that take the local fast path.
+/// Maximum number of elements of a change that take the sole-owner path.
 const MAX_INLINE_ELEMENTS: usize = 1_024;
 
 /// The puts of one change.
@@ -178,7 +178,7 @@ impl CollectionWriter {
         fan_out(all, Box::new(put), Box::new(callback));
     }
 
-    /// Writes the leading elements on the local fast path, if it applies. Returns how many are
+    /// Writes the leading elements on the sole-owner path, if it applies. Returns how many are
     /// stored, and how many may be.
     fn put_inline(
         &self,

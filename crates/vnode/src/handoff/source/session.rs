@@ -1,10 +1,10 @@
 //! The source's side of a handoff session.
 //!
 //! A session starts with an empty replica at the target and ends when both replicas are equal at a
-//! barrier in the source's write order. The source keeps serving throughout. It forwards each write in
-//! order and acknowledges it only once the target has it too. Pages are read from the live replica
-//! with a cursor. Writes made after the session began are forwarded anyway, and the target merges
-//! everything, so no write is missed or overwritten.
+//! barrier in the source's write order. The source keeps serving throughout. It forwards each write
+//! in order and acknowledges it only once the target has it too. Pages are read from the live
+//! replica with a cursor. Writes made after the session began are forwarded anyway, and the target
+//! merges everything, so no write is missed or overwritten.
 //!
 //! ```text
 //! Opening -> Filling -> Marking -> Equal -> Ready
@@ -178,7 +178,7 @@ impl HandoffOut {
             }
             None => self.cursor = Some(replica.range(Space::Data).0),
         }
-        for (key, value) in replica.leaving(Space::Data) {
+        for (key, value) in replica.in_flight_puts(Space::Data) {
             self.forward(&key, &value, effects);
         }
     }

@@ -142,8 +142,9 @@ impl HandoffIn {
         }
     }
 
-    /// If the replica is exactly at the barrier, returns the barrier's number of forwarded writes and
-    /// whether the totals are equal. A barrier that was passed is discarded; the source sends another.
+    /// If the replica is exactly at the barrier, returns the barrier's number of forwarded writes
+    /// and whether the totals are equal. A barrier that was passed is discarded; the source sends
+    /// another.
     pub fn at_barrier(&mut self, totals: Totals) -> Option<(u64, bool)> {
         let barrier = self.barrier?;
         if self.merged[1] > barrier.forwards {

@@ -1,11 +1,11 @@
-//! The fast path for commands, without effects or waiting.
+//! Executes commands inline, without effects or waiting.
 //!
 //! A serving replica with no outgoing handoff executes a get inline. It also executes a put inline
 //! if the store accepts it without waiting for the disk and the caller persists it afterwards. All
 //! other commands take the normal path through `commands`.
 //!
 //! An inline put overtakes queued puts of other keys. If it queued behind them, a busy replica
-//! would never return to the fast path.
+//! would never run inline again.
 
 use std::sync::atomic::AtomicBool;
 
@@ -30,7 +30,7 @@ pub(crate) struct PendingCommit {
 }
 
 impl Actor {
-    /// Returns whether this command, addressed to an owner, can take the fast path.
+    /// Returns whether this command, addressed to an owner, can run inline.
     pub(crate) fn can_execute_inline(
         &self,
         view: &View,
@@ -83,7 +83,7 @@ impl Actor {
         body: Bytes,
     ) -> (Answer, Bytes) {
         if let Command::Put { key, .. } = &command {
-            self.replica.expect(key);
+            self.replica.prefetch(key);
         }
         let element = element_of(&command, &body);
         let decision = self.call_service(env, command, body);

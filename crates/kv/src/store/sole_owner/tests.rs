@@ -1,4 +1,4 @@
-//! Tests which requests take the local fast path.
+//! Tests which requests take the sole-owner path.
 
 use std::sync::Arc;
 use std::sync::mpsc;
@@ -39,7 +39,7 @@ fn put_at_once(node_core: &Arc<NodeCore>, key: &[u8], value: &'static str) -> bo
 }
 
 #[test]
-fn fast_path_and_quorum_path_see_each_others_writes() {
+fn sole_owner_path_and_quorum_path_see_each_others_writes() {
     let node_core = node_core(&ring());
     assert_eq!(get_at_once(&node_core, b"k"), Some(None));
     assert!(put_at_once(&node_core, b"k", "1"));
@@ -63,8 +63,8 @@ fn fast_path_and_quorum_path_see_each_others_writes() {
 
 #[test]
 fn inline_put_overtakes_only_queued_puts_of_other_keys() {
-    // One queued put must not disable the fast path for a busy replica, nor overwrite a newer value
-    // of its own key.
+    // One queued put must not disable the sole-owner path for a busy replica, nor overwrite a newer
+    // value of its own key.
     let dir = tempfile::tempdir().unwrap();
     let backend = rkv_storage::open(BackendKind::Fjall, dir.path())
         .unwrap()
@@ -128,7 +128,7 @@ fn inline_get_does_not_return_expired_value() {
 }
 
 #[test]
-fn fast_path_declines_oversized_keys_and_keys_with_remote_replicas() {
+fn sole_owner_path_declines_oversized_keys_and_keys_with_remote_replicas() {
     let node_core_alone = node_core(&ring());
     let long = vec![b'k'; 1 << 20];
     assert!(

@@ -1,8 +1,8 @@
 //! Executes requests inline when this node holds all replicas of the key.
 //!
-//! The fast path applies to a single node, or to n = 1 with this node first in the preference list,
-//! provided that the vnode is idle. The vnode runs the same step under the same lock as usual; only
-//! the quorum state machine is skipped. The caller must persist inline writes with
+//! The sole-owner path applies to a single node, or to n = 1 with this node first in the preference
+//! list, provided that the vnode is idle. The vnode runs the same step under the same lock as
+//! usual; only the quorum state machine is skipped. The caller must persist inline writes with
 //! [`RecordStore::try_persist`] before it acknowledges them.
 //!
 //! All other requests go through the [`KeyStore`](crate::KeyStore).
@@ -63,7 +63,7 @@ impl RecordStore {
         Located { slot, entry }
     }
 
-    /// Returns whether the fast path can apply to any key of `keyspace`.
+    /// Returns whether the sole-owner path can apply to any key of `keyspace`.
     #[doc(hidden)]
     pub fn may_be_inline(&self, keyspace: &Keyspace) -> bool {
         let view = self.node.host().view_now();
@@ -125,7 +125,7 @@ impl RecordStore {
     /// Reads `key` inline, with the keyspace's default n and r. `located` may supply the result of
     /// [`RecordStore::locate`].
     ///
-    /// Returns `Some(None)` if the key is absent, and `None` if the fast path does not apply.
+    /// Returns `Some(None)` if the key is absent, and `None` if the sole-owner path does not apply.
     pub fn get_inline(
         &self,
         keyspace: &Keyspace,
@@ -205,7 +205,8 @@ impl RecordStore {
     }
 
     /// Writes as many of `objects` to one slot inline as possible, and persists them. `None` if the
-    /// fast path does not apply. The caller must write the rest with a quorum, under new timestamps.
+    /// sole-owner path does not apply. The caller must write the rest with a quorum, under new
+    /// timestamps.
     pub(crate) fn put_all_inline(
         &self,
         (keyspace, slot): (u32, Slot),
