@@ -193,7 +193,7 @@ impl Host {
             awaits_rebuild && !self.rollback.checkpointing.is_locked() && self.rebuilding() == 0;
         if is_rebuilt && self.rollback.update(|it| it.rebuilt(wall_ms)) {
             self.events().warn(MERGED_NOTE.to_owned());
-            self.add_warning(MERGED_NOTE.to_owned());
+            self.status.add_warning(MERGED_NOTE.to_owned());
         }
         self.save_history();
     }

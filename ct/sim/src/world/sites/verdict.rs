@@ -111,17 +111,15 @@ impl Sites {
         verdict.violation.is_some()
     }
 
-    /// Invariant 47: only a rollback causes a fork, and only that, an overflow or a purge by a
-    /// wrong clock a second base.
+    /// Invariant 47: only a rollback causes a fork, and only that, an overflow or a wrong clock
+    /// a second base. A site whose clock is behind cannot tell that it has purged nothing early.
     fn check_reports(&self) {
         let (mut link, has_fork) = (self.link.state.lock(), self.verdict.borrow().fork.is_some());
         for source in link.scans.drain(..) {
             if self.verdict.borrow().based.contains(&source) && !has_fork {
                 self.count("base after a gap");
-                if !matches!(
-                    self.plan.scenario,
-                    Scenario::Overflow | Scenario::SiteClocks
-                ) {
+                let had_wrong_clock = self.verdict.borrow().skew_ms >= MAX_HYBRID_LEAD_MS;
+                if self.plan.scenario != Scenario::Overflow && !had_wrong_clock {
                     self.report("47 one base", Err(format!("{source:?} is scanned again")));
                 }
             }
