@@ -145,7 +145,10 @@ impl Fleet {
             *named += 1;
             *named
         };
-        let member = Member::new(start_node(&self.processes, number, self.zones)?);
+        let node = start_node(&self.processes, number, self.zones)?;
+        // Gossip spreads the suspicions of a node that has a fault, so any node may be suspected.
+        node.plan_fault();
+        let member = Member::new(node);
         member.open(false);
         self.members.write().push(member.clone());
         Ok(member)
