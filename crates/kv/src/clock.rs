@@ -6,6 +6,7 @@
 
 mod majority;
 mod pause;
+mod step;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,6 +22,7 @@ use crate::local_node::LocalNode;
 
 use majority::MajorityClock;
 use pause::PauseDetector;
+use step::StepDetector;
 
 /// A reading of both clocks that takes longer is repeated.
 const MAX_CLOCK_READ_MS: u64 = 2;
@@ -34,6 +36,7 @@ pub struct ClockGuard {
     may_stamp: AtomicBool,
     majority: Mutex<MajorityClock>,
     pauses: Mutex<PauseDetector>,
+    steps: StepDetector,
 }
 
 impl ClockGuard {
@@ -43,6 +46,7 @@ impl ClockGuard {
             hlc,
             may_stamp: AtomicBool::new(drift.may_stamp()),
             majority: Mutex::new(MajorityClock::new(drift.max_drift_ms())),
+            steps: StepDetector::new(drift.max_drift_ms()),
             drift: Mutex::new(drift),
             pauses: Mutex::default(),
         })
@@ -101,6 +105,11 @@ impl ClockGuard {
     /// Fails if this node's clock is not accurate enough to timestamp a write. Call it immediately
     /// before timestamping, because drift may have been detected since the request arrived.
     pub(crate) fn check_drift(&self) -> Result<(), KvError> {
+        // This comes first, because a tick updates `may_stamp` before it accounts for the step.
+        if let Some(step_ms) = self.steps.forward_step_ms(|| self.read_clocks()) {
+            let median_ms = -step_ms;
+            return Err(KvError::Drift { median_ms });
+        }
         match self.may_stamp.load(Ordering::Acquire) {
             true => Ok(()),
             false => Err(KvError::Drift {
@@ -166,6 +175,8 @@ impl ClockGuard {
         if self.update_drift(Drift::is_left_ahead) {
             self.hlc.set_back(wall_ms);
         }
+        let has_peers = self.drift.lock().has_peers();
+        self.steps.tick(now_ms, wall_ms, has_peers);
         has_stepped
     }
 
@@ -220,6 +231,25 @@ mod tests {
         assert!(node.wall_ms() > wall_ms, "expiry must follow the peers");
         observe(wall_ms);
         assert_eq!((clock.check_drift(), node.wall_ms()), (Ok(()), wall_ms));
+    }
+
+    #[test]
+    fn writes_are_rejected_from_the_moment_of_a_forward_step() {
+        for peers in [&["b", "c"][..], &[]] {
+            let base = Foundation::new(&ring_of_three());
+            for peer in peers {
+                let reading = base.node.wall_ms() << 16;
+                base.clock.observe(&NodeName::from(*peer), reading);
+            }
+            base.clock.detect_step(base.node.now_ms());
+            base.network.advance(HOUR_MS);
+            assert_eq!(base.clock.check_drift(), Ok(()), "a pause is not a step");
+
+            base.network.step_wall_clock(HOUR_MS);
+            assert_eq!(base.clock.check_drift().is_ok(), peers.is_empty());
+            assert!(base.clock.detect_step(base.node.now_ms()));
+            assert_eq!(base.clock.check_drift().is_ok(), peers.is_empty());
+        }
     }
 
     #[test]

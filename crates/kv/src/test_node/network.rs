@@ -30,6 +30,8 @@ pub struct TestNetwork {
     started: Option<Instant>,
     /// The virtual time.
     now_ms: AtomicU64,
+    /// The sum of the steps of the virtual wall clock.
+    stepped_ms: AtomicU64,
     nodes: Mutex<BTreeSet<NodeName>>,
     in_transit: Mutex<VecDeque<InTransit>>,
     cut_links: Mutex<BTreeSet<(NodeName, NodeName)>>,
@@ -65,6 +67,12 @@ impl TestNetwork {
     /// Returns the monotonic time in milliseconds.
     pub fn now_ms(&self) -> u64 {
         self.now_us() / 1_000
+    }
+
+    /// Steps the virtual wall clock forward, but not the monotonic clock.
+    #[cfg(test)]
+    pub(crate) fn step_wall_clock(&self, ms: u64) {
+        self.stepped_ms.fetch_add(ms, Ordering::Relaxed);
     }
 
     fn now_us(&self) -> u64 {
@@ -156,7 +164,8 @@ impl World for TestEnvironment {
 
     fn wall_ms(&self) -> u64 {
         if self.network.started.is_none() {
-            return VIRTUAL_EPOCH_MS + self.now_ms();
+            let stepped_ms = self.network.stepped_ms.load(Ordering::Relaxed);
+            return VIRTUAL_EPOCH_MS + self.now_ms() + stepped_ms;
         }
         let since = SystemTime::now().duration_since(UNIX_EPOCH);
         since.map_or(0, |since| since.as_millis() as u64)

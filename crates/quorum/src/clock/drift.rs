@@ -58,6 +58,12 @@ impl Drift {
         self.max_drift_ms
     }
 
+    /// Returns whether the clock of any peer is known.
+    #[doc(hidden)]
+    pub fn has_peers(&self) -> bool {
+        !self.offsets_ms.is_empty()
+    }
+
     /// Records the [reading](super::Clock::reading) in a message from `peer`, received at local
     /// hybrid time `own_time` and wall-clock time `wall_ms`. Transit time is indistinguishable from
     /// drift and makes the peer appear to lag.
