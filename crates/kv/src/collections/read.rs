@@ -20,7 +20,7 @@ use rkv_quorum::object::{Collection, Object};
 use rkv_quorum::outcome::GetOutcome;
 use rkv_quorum::policy::GetOptions;
 
-use super::fan_out::fan_out;
+use super::fan_out::{ReplySize, fan_out};
 use super::plan::newest_of;
 use super::sloppy::has_fallback;
 use super::text::assemble;
@@ -125,7 +125,12 @@ impl CollectionReader {
             });
             reader.key_type(&space, &name, record.as_ref(), callback);
         };
-        self.get_records(keyspace, key, locations, Box::new(callback));
+        self.get_records(
+            keyspace,
+            key,
+            (collection_type, locations),
+            Box::new(callback),
+        );
     }
 
     /// Reads a string that may be stored as elements, and presents it as a single value.
@@ -223,7 +228,7 @@ impl CollectionReader {
         &self,
         keyspace: &Keyspace,
         key: &[u8],
-        locations: Vec<KeyLocation>,
+        (collection_type, locations): (Collection, Vec<KeyLocation>),
         done: Done<Vec<Result<GetOutcome, KvError>>>,
     ) {
         let (space, key) = (keyspace.clone(), Bytes::copy_from_slice(key));
@@ -237,6 +242,12 @@ impl CollectionReader {
                 done,
             );
         };
-        fan_out(locations, Box::new(get), done);
+        let value_bytes: ReplySize<Result<GetOutcome, KvError>> = |got| {
+            let object = got.as_ref().ok().and_then(|got| got.object.as_ref());
+            object.map_or(0, |object| object.body().len())
+        };
+        let has_large_values = matches!(collection_type, Collection::Hash | Collection::Text);
+        let reply_size = has_large_values.then_some(value_bytes);
+        fan_out(locations, Box::new(get), reply_size, done);
     }
 }

@@ -196,3 +196,19 @@ async fn collection_that_is_replaced_between_pages_is_read_again() {
     drop(all);
     assert_eq!(shown(&reader.reply().await.unwrap()), "['new']");
 }
+
+#[tokio::test]
+async fn field_that_is_named_repeatedly_is_read_once() {
+    let (cluster, running) = super::three_nodes::ThreeNodes::start().await;
+    let mut client = running.client().await;
+    client.say("HSET h f v\nWAIT 2 60000").await;
+    let mut traffic = Vec::new();
+    for count in [1, 200] {
+        let read = async {
+            let reply = call(&mut client, &format!("HMGET h{}", " f".repeat(count))).await;
+            assert_eq!(reply, Reply::Array(vec![Reply::bulk("v"); count]));
+        };
+        traffic.push(cluster.traffic_of(read).await);
+    }
+    assert!(traffic[1] < 5 * traffic[0], "{traffic:?}");
+}

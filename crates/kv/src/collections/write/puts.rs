@@ -175,7 +175,7 @@ impl CollectionWriter {
             }
             done(outcome);
         };
-        fan_out(all, Box::new(put), Box::new(callback));
+        fan_out(all, Box::new(put), None, Box::new(callback));
     }
 
     /// Writes the leading elements on the sole-owner path, if it applies. Returns how many are

@@ -1,6 +1,6 @@
 //! Commands that return the elements of one collection: all, a page, or many named ones.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use rkv_kv::KvError;
@@ -52,7 +52,8 @@ pub(crate) async fn fields(scope: &Scope, command: &Command) -> ReadResult {
     let mut pages = Pages::new(scope, &command.args[1], Collection::Hash, true);
     let (mut values, mut bytes, mut share) = (Vec::new(), 0, scope.buffer_share());
     for names in command.args[2..].chunks(FIELDS_PER_READ) {
-        let found = BTreeMap::from_iter(pages.look_up(names.to_vec()).await?);
+        let distinct = BTreeSet::from_iter(names).into_iter().cloned().collect();
+        let found = BTreeMap::from_iter(pages.look_up(distinct).await?);
         for name in names {
             let value = found.get(name).cloned().map_or(Reply::Null, Reply::Bulk);
             bytes += weight(&value);
