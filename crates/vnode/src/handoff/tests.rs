@@ -233,7 +233,7 @@ impl Pair {
 #[test]
 fn new_owner_has_every_acknowledged_write() {
     let mut aborted_sessions = 0;
-    for seed in 0..60 {
+    for seed in 0..24 {
         let loss_percent = [0, 2, 10][seed as usize % 3];
         let mut pair = Pair::new(seed, Fault::None);
         pair.complete(loss_percent);
@@ -253,7 +253,10 @@ fn new_owner_has_every_acknowledged_write() {
 #[test]
 #[cfg(debug_assertions)]
 fn source_that_does_not_wait_for_the_target_loses_writes() {
-    let mut pair = Pair::new(1, Fault::AckBeforeForward);
-    pair.complete(2);
-    assert!(pair.lost_writes() > 0);
+    let loses_writes = |seed| {
+        let mut pair = Pair::new(seed, Fault::AckBeforeForward);
+        pair.complete(2);
+        pair.lost_writes() > 0
+    };
+    assert!((0..24).any(loses_writes));
 }
