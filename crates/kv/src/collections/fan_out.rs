@@ -8,8 +8,8 @@ use crate::environment::Done;
 
 /// Maximum number of in-flight requests per caller.
 const MAX_IN_FLIGHT: usize = 256;
-/// The number of in-flight requests whose replies may be large, until half as many have shown their
-/// size. That many values of the default maximum size fit in the default send queue of a peer.
+/// The initial limit on in-flight requests if replies may be large. It can rise once half that many
+/// replies have arrived. This many values of the default maximum size fit in a default send queue.
 const FIRST_IN_FLIGHT: usize = 15;
 /// The total size of the replies in flight that the limit aims at. A replica drops the replies that
 /// overflow its send queue.

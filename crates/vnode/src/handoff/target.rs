@@ -57,7 +57,7 @@ pub(crate) enum TargetAction {
     Merge(Stream),
     /// Call [`HandoffTarget::check_barrier`].
     CheckBarrier,
-    /// Submit these writes. Nobody waits for them.
+    /// Submit these writes without acknowledging them to the source.
     MergeLate(Vec<Write>),
 }
 
@@ -444,7 +444,7 @@ impl HandoffTarget {
         Effect::send(to, message)
     }
 
-    /// Sends a confirmation whose write has completed. That of a barrier marks `phase` as complete.
+    /// Sends an acknowledgement after its write. For a barrier, also sets `phase` to complete.
     pub(crate) fn written(
         &mut self,
         PendingAck { session, subject }: PendingAck,
@@ -486,7 +486,7 @@ impl HandoffTarget {
         }
     }
 
-    /// Aborts the session of a confirmation whose write has failed.
+    /// Aborts the session, because the write that this acknowledgement waited for has failed.
     pub(crate) fn write_failed(
         &mut self,
         PendingAck { session, subject }: PendingAck,
