@@ -6,6 +6,8 @@
 //! has its own runtime, so a test that blocks its runtime does not make the nodes appear down.
 
 mod digests;
+mod links;
+mod membership;
 
 use std::net::UdpSocket;
 use std::ops::Range;
@@ -20,6 +22,7 @@ use rkv_server::membership::convergence::is_replacing_a_voter;
 use rkv_server::membership::retry_while_unreachable;
 use rkv_server::{FaultSwitches, Node, Services, Settings, seen_by_groups};
 use rkv_storage::{BackendKind, stall_factor};
+use rkv_wire::FaultSwitch;
 use rkv_wire::local::LocalListener;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
@@ -113,6 +116,8 @@ pub struct TestCluster {
     /// Where the nodes keep their data.
     backend: BackendKind,
     dir: TempDir,
+    /// The one-way latency of the links between nodes.
+    link_delay: Duration,
 }
 
 /// A node of the cluster, running or not.
@@ -120,6 +125,12 @@ struct TestNode {
     name: NodeName,
     address: String,
     running: Option<Running>,
+    /// The faults of the node's links, which outlast its restarts.
+    links: Arc<FaultSwitch>,
+    /// The node's side of a network partition. It reaches only the nodes of that side.
+    side: usize,
+    /// Whether the node has left the cluster. It keeps its index.
+    has_left: bool,
 }
 
 struct Running {
@@ -160,6 +171,7 @@ impl TestCluster {
             program,
             backend,
             dir: tempfile::tempdir().map_err(error)?,
+            link_delay: Duration::ZERO,
         };
         for _ in 0..nodes {
             cluster.start_standalone().await?;
@@ -211,7 +223,11 @@ impl TestCluster {
             name: format!("node{}", i + 1).into(),
             address: free_address()?,
             running: None,
+            links: Arc::new(FaultSwitch::rejecting()),
+            side: 0,
+            has_left: false,
         });
+        self.apply_link_faults();
         self.run(i).await?;
         Ok(i)
     }
@@ -222,9 +238,7 @@ impl TestCluster {
             let peer = self.nodes[member].address.clone();
             self.admin(node, AdminRequest::Join { peer }).await?;
         }
-        let (plan, wall_ms) = (None, 0);
-        self.admin(member, AdminRequest::Commit { plan, wall_ms })
-            .await
+        self.commit(member).await
     }
 
     /// Creates a keyspace as `rkv keyspace create` does, with these properties.
@@ -233,8 +247,7 @@ impl TestCluster {
             name: name.to_owned(),
             settings: keyspace::Settings::of(properties),
         };
-        let running = self.nodes.iter().position(|entry| entry.running.is_some());
-        let running = running.ok_or_else(|| error("no node is running"))?;
+        let running = self.first_running()?;
         self.admin(running, AdminRequest::Keyspace(change)).await?;
         self.settled().await
     }
@@ -300,16 +313,25 @@ impl TestCluster {
     /// [`settled`](TestCluster::settled) to wait until it has caught up.
     pub async fn restart(&mut self, node: impl NodeSelector) -> Result<()> {
         let i = self.number(node)?;
+        if self.nodes[i].has_left {
+            let name = &self.nodes[i].name;
+            return Err(error(format!("{name} has left the cluster")));
+        }
         self.kill(i).await?;
         self.run(i).await
     }
 
     /// Waits until all running nodes agree on the ring and on liveness, and all replicas have
-    /// caught up. Fails after 60 s.
+    /// caught up. Fails after 60 s. A partitioned cluster does not settle until it is healed.
     pub async fn settled(&self) -> Result<()> {
+        self.wait_until_resolved(TestCluster::unsettled).await
+    }
+
+    /// Polls until `obstacle` returns `None`. Fails with the last obstacle after [`TIMEOUT`].
+    async fn wait_until_resolved(&self, obstacle: fn(&Self) -> Option<String>) -> Result<()> {
         let until = Instant::now() + TIMEOUT;
         loop {
-            let Some(unsettled) = self.unsettled() else {
+            let Some(unsettled) = obstacle(self) else {
                 return Ok(());
             };
             if Instant::now() > until {
@@ -348,7 +370,7 @@ impl TestCluster {
                 let member = ring.members.get(member);
                 member.is_some_and(|member| member.status == Status::Valid)
             };
-            if !self.nodes.iter().all(|entry| is_member(&entry.name)) {
+            if !self.members().all(|entry| is_member(&entry.name)) {
                 return Some(format!("{name} does not list all nodes as members"));
             }
             if !ring.moves.is_empty() || !ring.next.is_empty() || !ring.staged.is_empty() {
@@ -356,7 +378,10 @@ impl TestCluster {
                     "the ring of {name} has pending handoffs or changes"
                 ));
             }
-            for other in &self.nodes {
+            if ring.shrinks_to.is_some() {
+                return Some(format!("the ring of {name} is shrinking"));
+            }
+            for other in self.members() {
                 if view.is_up(&other.name) != other.running.is_some() {
                     return Some(format!(
                         "{name} has an outdated liveness state for {}",
@@ -411,7 +436,7 @@ impl TestCluster {
         // The statistics are up to 250 ms old, so only the ring lists a group that was just
         // created.
         let is_complete = replicas >= expected_replicas && Some(leaders) >= group_counts.max();
-        let all_run = figures.len() == self.nodes.len();
+        let all_run = figures.len() == self.members().count();
         all_run && (!is_complete || is_replacing)
             || replicas > 0 && (leaders == 0 || voters < replicas)
     }
@@ -434,12 +459,16 @@ impl TestCluster {
             .build()
             .map_err(error)?;
         let address = entry.address.clone();
+        let switches = FaultSwitches {
+            links: entry.links.clone(),
+            ..FaultSwitches::default()
+        };
         let local = LocalListener::new(entry.name.clone(), runtime.handle().clone());
         let started = runtime.spawn(async move {
             let commands = commands.map(|bind| bind(&local)).transpose();
             let commands = commands.map_err(error)?.unwrap_or_default();
             let listener = TcpListener::bind(address).await.map_err(error)?;
-            let started = Node::start(&settings, listener, FaultSwitches::default());
+            let started = Node::start(&settings, listener, switches);
             let node = started.await.map_err(error)?;
             node.serve_local(&local);
             Ok((start_redis(&node, commands), node))

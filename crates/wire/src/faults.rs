@@ -29,12 +29,23 @@ pub struct Faults {
 pub struct FaultSwitch {
     any: AtomicBool,
     faults: ArcSwap<Faults>,
+    /// See [`FaultSwitch::rejecting`].
+    is_rejecting: bool,
 }
 
 impl FaultSwitch {
     /// Creates a switch with no faults.
     pub fn new() -> FaultSwitch {
         FaultSwitch::default()
+    }
+
+    /// Creates a switch whose cut links close their connections and refuse new ones, like a
+    /// firewall that rejects packets. Nodes then detect a cut without waiting for a timeout.
+    pub fn rejecting() -> FaultSwitch {
+        FaultSwitch {
+            is_rejecting: true,
+            ..FaultSwitch::default()
+        }
     }
 
     /// Replaces the active faults. An empty set restores all links.
@@ -47,6 +58,16 @@ impl FaultSwitch {
     /// Returns whether traffic to `name` is dropped.
     pub fn drops(&self, name: &NodeName) -> bool {
         self.any.load(Ordering::Relaxed) && self.faults.load().dropped.contains(name)
+    }
+
+    /// Returns whether connections with `name` are closed and refused.
+    pub(crate) fn rejects(&self, name: &NodeName) -> bool {
+        self.is_rejecting && self.drops(name)
+    }
+
+    /// Returns whether a handshake with `name` is left to time out.
+    pub(crate) fn stalls_handshake(&self, name: &NodeName) -> bool {
+        !self.is_rejecting && self.is_deaf_to(name)
     }
 
     /// Returns whether traffic from `name` is dropped.

@@ -8,4 +8,5 @@ mod redis;
 mod sessions;
 mod strong;
 mod support;
+mod test_cluster;
 mod wire;

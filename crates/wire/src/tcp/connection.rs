@@ -49,6 +49,8 @@ pub(super) enum CloseReason {
     Frame(#[from] FrameError),
     #[error("replaced: {0}")]
     Replaced(&'static str),
+    #[error("cut by an injected fault")]
+    Cut,
 }
 
 /// The context of a connection's task.
@@ -172,6 +174,7 @@ impl Connection<'_> {
             };
             match read {
                 Ok(0) => return CloseReason::Eof,
+                Ok(_) if self.config.faults.rejects(&peer.name) => return CloseReason::Cut,
                 Ok(_) if self.config.faults.is_deaf_to(&peer.name) => {}
                 Ok(_) => activity.has_read.store(true, Ordering::Relaxed),
                 Err(error) => return error.into(),
@@ -258,6 +261,9 @@ impl Connection<'_> {
             outgoing.clear();
             let taken = self.queue.take(&mut outgoing.envelopes);
             if self.config.faults.drops(&peer.name) {
+                if self.config.faults.rejects(&peer.name) {
+                    return CloseReason::Cut;
+                }
                 outgoing.clear();
                 if taken != Taken::Some {
                     self.queue.woken().await;

@@ -57,7 +57,7 @@ pub(super) async fn dial(
     timeout(within, async {
         driver.send_frame(&hello).await?;
         driver
-            .run(|peer| !config.faults.is_deaf_to(&peer.name))
+            .run(|peer| !config.faults.stalls_handshake(&peer.name))
             .await
     })
     .await
@@ -115,7 +115,7 @@ pub(super) async fn accept(
     let mut driver = HandshakeDriver::new(stream, handshake);
     // Link faults never apply to clients, whose names are arbitrary.
     let is_link_up =
-        |peer: &PeerInfo| peer.role == Role::Client || !config.faults.is_deaf_to(&peer.name);
+        |peer: &PeerInfo| peer.role == Role::Client || !config.faults.stalls_handshake(&peer.name);
     let outcome = timeout(within, driver.run(is_link_up))
         .await
         .map_err(|_| ConnectError::Timeout(within))??;

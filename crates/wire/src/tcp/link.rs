@@ -9,6 +9,7 @@
 //! Messages that are queued when a connection is lost are returned as undelivered, so those meant
 //! for one boot of a node never reach the next.
 
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::time::Duration;
@@ -126,6 +127,9 @@ impl Link {
     }
 
     async fn dial(&self, config: &TcpConfig, address: &str) -> Result<Established, ConnectError> {
+        if config.faults.rejects(&self.name) {
+            return Err(io::Error::from(io::ErrorKind::ConnectionRefused).into());
+        }
         if config.faults.drops(&self.name) {
             sleep(config.timings.connect).await;
             return Err(ConnectError::Timeout(config.timings.connect));
