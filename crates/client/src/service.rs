@@ -34,6 +34,10 @@ pub struct CallOptions {
     pub w: Option<u32>,
     /// The timeout of the call. `None` uses the client's timeout.
     pub timeout: Option<Duration>,
+    /// See [`request_id`](CallOptions::request_id()).
+    pub request_id: Option<u128>,
+    /// See [`sloppy`](CallOptions::sloppy).
+    pub is_sloppy: bool,
 }
 
 impl CallOptions {
@@ -53,6 +57,30 @@ impl CallOptions {
     pub fn timeout(mut self, timeout: Duration) -> CallOptions {
         self.timeout = Some(timeout);
         self
+    }
+
+    /// Makes a call of a `Handler` safe to repeat after any error. For `delete.grace_s` after it has
+    /// succeeded, a call with the same key and ID executes nothing and returns the same reply.
+    ///
+    /// If that reply was deferred or exceeds 4 KiB, the repetition fails with the reason
+    /// `already_applied` instead. The call needs a majority quorum, and cannot be sloppy.
+    pub fn request_id(mut self, id: u128) -> CallOptions {
+        self.request_id = Some(id);
+        self
+    }
+
+    /// Lets fallbacks store the call's writes for the owners that are down, and count towards `w`.
+    ///
+    /// The call runs on the first live owner, whose entries may lack recent writes, so concurrent
+    /// updates can be lost. It cannot use timers or messages. With no owner up, it runs on a
+    /// fallback if [`Handler::runs_on_fallbacks`](crate::Handler::runs_on_fallbacks) allows that.
+    pub fn sloppy(mut self) -> CallOptions {
+        self.is_sloppy = true;
+        self
+    }
+
+    fn has_extras(&self) -> bool {
+        self.request_id.is_some() || self.is_sloppy
     }
 }
 
@@ -114,12 +142,27 @@ impl ServiceClient {
     ) -> Result<Located<Bytes>> {
         let key = Bytes::copy_from_slice(key.as_ref());
         let command = Bytes::copy_from_slice(command.as_ref());
-        let CallOptions { n, w, timeout } = *options;
-        if (n, w) == (None, None) {
+        let CallOptions {
+            n,
+            w,
+            timeout,
+            request_id,
+            is_sloppy,
+        } = *options;
+        if (n, w) == (None, None) && !options.has_extras() {
             let call = (service.to_owned(), key, command);
             return self.client.command("call", call, false, timeout).await;
         }
-        let (op, call) = (ServiceOp::Call { n, w }, (key, command));
+        let op = match options.has_extras() {
+            true => ServiceOp::CallWith {
+                n,
+                w,
+                request_id,
+                is_sloppy,
+            },
+            false => ServiceOp::Call { n, w },
+        };
+        let call = (key, command);
         self.client.service_op(service, op, call, timeout).await
     }
 
@@ -137,7 +180,11 @@ impl ServiceClient {
     ) -> Result<Vec<Located<Bytes>>> {
         let key = Bytes::copy_from_slice(key.as_ref());
         let command = Bytes::copy_from_slice(command.as_ref());
-        let CallOptions { n, w, timeout } = *options;
+        if options.has_extras() {
+            let message = "`call_each` takes no request ID, and cannot be sloppy";
+            return Err(Error::invalid("unsupported", message));
+        }
+        let CallOptions { n, w, timeout, .. } = *options;
         let (op, call) = (ServiceOp::CallEach { n, w }, (key, command));
         let (replies, _, partition) = self.client.service_op(service, op, call, timeout).await?;
         let replies: Option<Vec<(NodeName, Bytes)>> = unpack(&replies);

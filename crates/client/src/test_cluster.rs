@@ -64,17 +64,24 @@ type BindCommands =
     dyn Fn(&LocalListener) -> std::result::Result<CustomCommands, String> + Send + Sync;
 
 /// The parts that an application adds to its nodes.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 #[doc(hidden)]
 pub struct Program {
-    pub services: Services,
+    /// Creates the services of a node, on its runtime.
+    pub services: Arc<dyn Fn(&LocalListener) -> Services + Send + Sync>,
     pub commands: Option<Arc<BindCommands>>,
+}
+
+impl Default for Program {
+    fn default() -> Program {
+        Services::default().into()
+    }
 }
 
 impl From<Services> for Program {
     fn from(services: Services) -> Program {
         Program {
-            services,
+            services: Arc::new(move |_| services.clone()),
             commands: None,
         }
     }
@@ -301,6 +308,7 @@ impl TestCluster {
         };
         let finish = |node: Node, redis: FrontEnd| async move {
             redis.drain_commands().await;
+            node.resign().await;
             node.say_goodbye();
             let _ = tokio::time::timeout(TIMEOUT, node.finished()).await;
             drop(redis);
@@ -446,9 +454,8 @@ impl TestCluster {
         let (Program { services, commands }, backend) = (self.program.clone(), self.backend);
         let entry = self.member_mut(i)?;
         let data_dir = dir.join(entry.name.as_str());
-        let settings = Settings {
+        let mut settings = Settings {
             client_secret: secret,
-            services,
             backend,
             ..Settings::in_memory(entry.name.clone(), data_dir, entry.address.clone())
         };
@@ -465,6 +472,7 @@ impl TestCluster {
         };
         let local = LocalListener::new(entry.name.clone(), runtime.handle().clone());
         let started = runtime.spawn(async move {
+            settings.services = services(&local);
             let commands = commands.map(|bind| bind(&local)).transpose();
             let commands = commands.map_err(error)?.unwrap_or_default();
             let listener = TcpListener::bind(address).await.map_err(error)?;

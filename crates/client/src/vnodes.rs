@@ -31,8 +31,9 @@ use crate::typed::{decode, encode};
 ///
 /// # Errors
 ///
-/// An error of the handler arrives as [`Error::Refused`]. A command is never repeated if it may
-/// have been executed; see [`Error::was_maybe_applied`].
+/// An error of the handler arrives as [`Error::Refused`], or as [`Error::Again`] if it is busy. A
+/// command is never repeated if it may have been applied; see [`Error::was_maybe_applied`]. To
+/// repeat it yourself, give it a [request ID](CallOptions::request_id()).
 pub struct Vnodes<H> {
     client: Client,
     name: Arc<str>,

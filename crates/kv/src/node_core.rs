@@ -20,14 +20,15 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use rkv_messages::alarm::AlarmKind;
-use rkv_messages::message::{Answer, Envelope, Message, RequestId};
+use rkv_messages::message::{Answer, Envelope, Message, RequestId, ServiceId};
 use rkv_messages::packed::Answers;
 use rkv_quorum::clock::{Clock, Drift};
 use rkv_ring::cluster::{AdminReply, AdminRequest, ClusterMessage, Event, GossipState, Target};
 use rkv_ring::driver::RingIo;
 use rkv_ring::plan::AdminError;
 use rkv_ring::{NodeName, Partition, Preflist, Ring, RingId, Slot};
-use rkv_vnode::{Host, HostEvents, Router, View};
+use rkv_vnode::host::Delivered;
+use rkv_vnode::{Delivery, Host, HostEvents, Router, View};
 
 use crate::clock::ClockGuard;
 use crate::cluster::repair::RepairStatus;
@@ -152,6 +153,7 @@ impl NodeCore {
         node_core.host().start(Arc::new(HostEventForwarder {
             node: Arc::downgrade(&node_core.node),
             coordinator: Arc::downgrade(&node_core.coordinator),
+            services: Arc::downgrade(&node_core.services),
         }));
         node_core
     }
@@ -529,10 +531,11 @@ impl RingIo for NodeCore {
     }
 }
 
-/// Forwards the vnode host's events. Its references are weak because both targets own the host.
+/// Forwards the vnode host's events. Its references are weak because its targets own the host.
 struct HostEventForwarder {
     node: Weak<LocalNode>,
     coordinator: Weak<Coordinator>,
+    services: Weak<ServiceRouter>,
 }
 
 impl HostEventForwarder {
@@ -584,6 +587,12 @@ impl HostEvents for HostEventForwarder {
     fn warn(&self, text: String) {
         if let Some(node) = self.node.upgrade() {
             node.env().warn(text);
+        }
+    }
+
+    fn deliver(&self, service: ServiceId, delivery: Delivery, done: Delivered) {
+        if let Some(services) = self.services.upgrade() {
+            services.deliver(service, delivery, done);
         }
     }
 

@@ -77,6 +77,8 @@ pub enum AlarmKind {
     TombstonesRetained,
     /// A key has nearly as many siblings as puts accept.
     ManySiblings,
+    /// A user-defined service fails where no caller sees it, for example in a timer or a merge.
+    ServiceFailing,
     /// A cause that was added in a newer version.
     #[serde(other)]
     Other,
@@ -84,7 +86,7 @@ pub enum AlarmKind {
 
 impl AlarmKind {
     /// All causes known to this version, most urgent first.
-    pub const ALL: [AlarmKind; 32] = [
+    pub const ALL: [AlarmKind; 33] = [
         AlarmKind::RingForked,
         AlarmKind::NoLeader,
         AlarmKind::NoMajority,
@@ -107,6 +109,7 @@ impl AlarmKind {
         AlarmKind::CutLinks,
         AlarmKind::DiskSlow,
         AlarmKind::ReplicaStalled,
+        AlarmKind::ServiceFailing,
         AlarmKind::Restoring,
         AlarmKind::ChangesDropped,
         AlarmKind::BackupLag,
@@ -149,6 +152,7 @@ impl AlarmKind {
             AlarmKind::ExportLag => "export_lag",
             AlarmKind::TombstonesRetained => "tombstones_retained",
             AlarmKind::ManySiblings => "many_siblings",
+            AlarmKind::ServiceFailing => "service_failing",
             AlarmKind::Restoring => "restoring",
             AlarmKind::CutLinks => "cut_links",
             AlarmKind::Address => "address",

@@ -3,6 +3,8 @@
 //! It is defined here because both sides need it: `rkv-vnode` hosts a [`Handler`], and `rkv-client`
 //! takes the types of its calls from it.
 
+mod actions;
+
 use std::fmt;
 use std::marker::PhantomData;
 
@@ -12,15 +14,22 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::coverage::Cursor;
+use crate::service::HANDLER_BUSY;
+
+#[doc(hidden)]
+pub use actions::{Action, BoxFuture};
 
 /// The logic of a service on the ring. Each partition that a node owns has one handler.
 ///
 /// rkv stores the service's entries, replicates and repairs them, and moves them when the
-/// membership changes. If two owners write a key concurrently, the later write wins.
+/// membership changes. One owner of each partition, its *executor*, runs the commands one at a time.
+/// During a failure there can be two, and the later write of a key then wins.
 ///
-/// Calls of one handler are serialised and must not block. Its fields are lost when the node
-/// restarts, the partition moves or the ring is resized, so keep durable state in the entries. An
-/// error or a panic fails only the call, which then writes nothing.
+/// A handler runs on a thread of its own, in the context of the node's tokio runtime. It may block,
+/// which delays only its partition. Its fields are lost when the node restarts, the partition moves
+/// or the ring is resized, so keep durable state in the entries, and load caches in
+/// [`activate`](Handler::activate). An error or a panic fails only the call, which then writes
+/// nothing. Through [`Entries`], a command can also set timers, send messages and start futures.
 ///
 /// ```
 /// # use bytes::Bytes;
@@ -67,6 +76,9 @@ pub trait Handler: Send + 'static {
     type Item: Serialize + DeserializeOwned + Send + 'static;
 
     /// Executes a command. Its writes are stored atomically if it returns `Ok`.
+    ///
+    /// If the executor changes meanwhile, the writes are discarded and the command runs again. Start
+    /// side effects with [`Entries::spawn`], which waits until the writes are stored.
     fn handle_command(
         &mut self,
         entries: &mut Entries<'_, Self::Value>,
@@ -84,6 +96,35 @@ pub trait Handler: Send + 'static {
     ) -> Result<Vec<Self::Item>, HandlerError> {
         let _ = (query, page);
         Err(NO_COVERAGE.into())
+    }
+
+    /// Called when this node becomes the executor, and before any command on an inactive handler.
+    /// Until [`deactivate`](Handler::deactivate), only this handler's commands change the entries,
+    /// so it can load a cache here. [`Entries::key`] is empty.
+    ///
+    /// After an error, commands fail as busy, and the activation is retried with a backoff. An
+    /// activation is no lock: handlers on several nodes can be active at once.
+    fn activate(&mut self, entries: &Entries<'_, Self::Value>) -> Result<(), HandlerError> {
+        let _ = entries;
+        Ok(())
+    }
+
+    /// Called after [`activate`](Handler::activate), even a failed one, once a cache may be wrong:
+    /// when the executor changes, another node changes the entries, a command panics, or its writes
+    /// are not stored.
+    fn deactivate(&mut self) {}
+
+    /// Returns whether a sloppy call may run on a fallback while no owner is up.
+    ///
+    /// A fallback has only the entries that were written during the outage, and its writes later
+    /// replace those of the owners. That suits commands that overwrite a value or add a unique key;
+    /// reject the others if [`Entries::is_fallback`] holds. [`start`](Handler::start) is not called
+    /// on a fallback.
+    fn runs_on_fallbacks() -> bool
+    where
+        Self: Sized,
+    {
+        false
     }
 
     /// Called when this node starts to own the partition: at boot, or after a ring change.
@@ -134,6 +175,16 @@ pub enum HandlerError {
     /// The store cannot be read.
     #[error("failed to read the store: {0}")]
     Storage(String),
+    /// The command cannot run now, for this reason. The caller gets a retryable error, and a timer
+    /// or message runs again later.
+    #[error("{HANDLER_BUSY}{0}")]
+    Busy(String),
+    /// The call or the cluster does not allow this timer, message or future.
+    #[error("{0}")]
+    Unsupported(String),
+    /// The result of [`Entries::defer`], which is no failure: the command's writes are stored.
+    #[error("the command has deferred its reply without a future")]
+    Deferred,
 }
 
 impl From<String> for HandlerError {
@@ -172,6 +223,15 @@ pub trait RawEntries {
         from: Cursor,
         limit: usize,
     ) -> Result<ScanPage<Bytes>, HandlerError>;
+    fn is_fallback(&self) -> bool {
+        false
+    }
+    /// Buffers an action of the command on `call_key`.
+    fn perform(&mut self, call_key: &[u8], action: Action<'_>) -> Result<(), HandlerError> {
+        let _ = (call_key, action);
+        let text = "these entries support only reads and writes";
+        Err(HandlerError::Unsupported(text.to_owned()))
+    }
 }
 
 /// The entries of a partition, as one command sees them. Reads include the command's own writes.
@@ -211,6 +271,12 @@ impl<'a, V: Serialize + DeserializeOwned> Entries<'a, V> {
     /// Returns this node's Unix time in milliseconds.
     pub fn unix_ms(&self) -> u64 {
         self.raw.unix_ms()
+    }
+
+    /// Returns whether the command runs on a fallback, which lacks most entries. See
+    /// [`Handler::runs_on_fallbacks`].
+    pub fn is_fallback(&self) -> bool {
+        self.raw.is_fallback()
     }
 
     /// Returns the value of `key`, or `None` if it does not exist.

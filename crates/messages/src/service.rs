@@ -27,6 +27,29 @@ pub const VNODES_SERVICE: &str = "rkv.vnodes";
 /// The error text with which releases that lack [`VnodeRequest`] reject its empty store key.
 const UNSUPPORTED: &str = "the key is none of this partition";
 
+/// The error text with which a node rejects a [`VnodeRequest`] of a later release.
+#[doc(hidden)]
+pub const UNKNOWN_REQUEST: &str = "failed to decode the request; upgrade this node";
+
+/// The start of the error text of a handler that is busy. It cannot reply [`Answer::Busy`], which
+/// coordinators retry themselves.
+#[doc(hidden)]
+pub const HANDLER_BUSY: &str = "the handler is busy: ";
+
+/// The error text for a repeated request whose receipt has no reply.
+#[doc(hidden)]
+pub const ALREADY_APPLIED: &str =
+    "the request was already applied; its reply was deferred or too large to be kept";
+
+/// Returns the reply of a handler that is busy.
+#[doc(hidden)]
+pub fn handler_busy(reason: &str) -> Answer {
+    Answer::Failed {
+        text: format!("{HANDLER_BUSY}{reason}"),
+        maybe_applied: false,
+    }
+}
+
 /// A client's request to a user-defined service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceRequest {
@@ -61,6 +84,34 @@ pub enum ServiceOp {
         /// Number of replicas whose entries are merged.
         r: Option<u32>,
     },
+    /// Like [`ServiceOp::Call`]. It is a variant of its own, because older nodes would ignore
+    /// further fields.
+    #[doc(hidden)]
+    CallWith {
+        n: Option<u32>,
+        w: Option<u32>,
+        request_id: Option<u128>,
+        is_sloppy: bool,
+    },
+}
+
+/// Identifies a call whose repetitions must not be applied.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(hidden)]
+pub enum CallId {
+    /// A client's call. The ID is unique for its key.
+    Request(u128),
+    /// The delivery of a message.
+    Message(Bytes),
+}
+
+/// The options of a call that need ring version 15.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[doc(hidden)]
+pub struct CallExtras {
+    pub id: Option<CallId>,
+    /// Whether fallbacks stand in for the owners that are down.
+    pub is_sloppy: bool,
 }
 
 /// Where the writes of a call are stored, and when it is acknowledged.
@@ -74,6 +125,25 @@ pub struct CallScope {
     /// Set if each owner executes the command itself and replicates nothing. It is the timestamp
     /// of the writes, so that a delayed execution cannot overwrite a later call.
     pub each: Option<Timestamp>,
+}
+
+impl CallScope {
+    /// Returns the scope that waits for a majority of `replicas`, and for no other owner.
+    #[doc(hidden)]
+    pub fn majority_of(replicas: u8) -> CallScope {
+        CallScope {
+            w: Some(replicas / 2 + 1),
+            ..CallScope::default()
+        }
+    }
+
+    /// Returns whether one owner executes the call, and a majority of `replicas` stores its writes.
+    #[doc(hidden)]
+    pub fn has_majority(&self, replicas: u8) -> bool {
+        self.each.is_none()
+            && self.n.is_none_or(|n| n >= replicas)
+            && self.w.is_none_or(|w| w > replicas / 2)
+    }
 }
 
 /// A request to one replica of a user-defined service.
@@ -104,6 +174,54 @@ pub enum VnodeRequest {
     },
     /// Asks for the replica's [`WriteSequence`], which [`Answer::Custom`] carries.
     Mark,
+    /// Like [`VnodeRequest::Call`], with options that older nodes must not ignore.
+    #[doc(hidden)]
+    CallWith {
+        key: Bytes,
+        command: Bytes,
+        scope: CallScope,
+        extras: CallExtras,
+    },
+    /// Asks for the role of executor. [`Answer::Custom`] carries a [`ClaimReply`].
+    #[doc(hidden)]
+    Claim {
+        /// Whether the sender is an executor that holds hints for the receiver.
+        is_ahead: bool,
+    },
+    /// Asks the receiver to claim the role of executor, which the sender cannot fill. Has no reply.
+    #[doc(hidden)]
+    Nominate,
+    /// Asks for the replica's [`StoredTotals`], which [`Answer::Custom`] carries.
+    #[doc(hidden)]
+    Totals,
+    /// Has a fallback store entries, by store key, as hints for the owners.
+    #[doc(hidden)]
+    Hint(BTreeMap<Bytes, Bytes>),
+}
+
+/// An owner's reply to [`VnodeRequest::Claim`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(hidden)]
+pub enum ClaimReply {
+    Granted,
+    /// It will grant the claim once its batches have ended.
+    Resigning,
+    /// It has or claims the role itself, and has priority.
+    Denied,
+    /// It considers the sender down.
+    Suspected,
+}
+
+/// The totals of a replica, sent once all writes that they include are stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(hidden)]
+pub struct StoredTotals {
+    /// The boot ID of the replica's node.
+    pub boot: u64,
+    /// The number of its writes that have failed in this boot.
+    pub failed_writes: u64,
+    /// `None` if they are not exact.
+    pub totals: Option<Totals>,
 }
 
 /// Tells an owner whether another replica has stored writes that it may have missed.
@@ -133,6 +251,12 @@ impl VnodeRequest {
     /// Returns whether `reply` comes from a node that does not support these requests.
     pub fn is_unsupported(reply: &Answer) -> bool {
         matches!(reply, Answer::Failed { text, .. } if text == UNSUPPORTED)
+    }
+
+    /// Returns whether `reply` comes from a node that does not know this kind of request.
+    #[doc(hidden)]
+    pub fn is_unknown(reply: &Answer) -> bool {
+        matches!(reply, Answer::Failed { text, .. } if text == UNSUPPORTED || text == UNKNOWN_REQUEST)
     }
 }
 

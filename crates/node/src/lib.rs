@@ -88,8 +88,8 @@ pub use rkv_vnode::test_ring;
 pub use rkv_vnode::{Context, Decision, EntryMeta, Merged, Service, Vnode};
 pub use supervisor::StopReason;
 
+use machines::binding::{HandlerRegistration, bind};
 use machines::hooks::InitArg;
-use machines::isolated::Isolated;
 use machines::merging::MergingMachine;
 use machines::raft::{Advertisement, RaftMachine};
 
@@ -106,6 +106,7 @@ const COMMIT: Option<&str> = option_env!("RKV_BUILD_COMMIT");
 #[derive(Debug, Default)]
 pub struct Node {
     services: Services,
+    handlers: Vec<HandlerRegistration>,
     #[cfg(feature = "redis")]
     commands: commands::Registry,
 }
@@ -117,7 +118,7 @@ impl Node {
     /// cluster. A member whose program lacks the service gets no replicas of its data. A panic in
     /// [`Vnode::handle_command`] fails only that command.
     pub fn service(mut self, service: impl Service) -> Node {
-        self.services.on_ring.push(Arc::new(Isolated(service)));
+        self.services.on_ring.push(Arc::new(service));
         self
     }
 
@@ -132,16 +133,22 @@ impl Node {
         name: &'static str,
         factory: impl Fn(Partition) -> H + Send + Sync + 'static,
     ) -> Node {
-        let factory = Arc::new(factory);
-        self.services.unnumbered.push(Unnumbered {
-            name,
-            has_entries: true,
-            build: Arc::new(move |id| {
-                let factory = factory.clone();
-                let service = rkv_vnode::HandlerService::new(id, name, move |it| factory(it));
-                Arc::new(Isolated(service))
-            }),
+        let registration = HandlerRegistration::new(name, move |partition, _| factory(partition));
+        self.handlers.push(registration);
+        self
+    }
+
+    /// Like [`vnodes`](Node::vnodes). `factory` also gets an in-process client of this node, for the
+    /// futures of [`Entries::spawn`] and [`Entries::defer`].
+    pub fn vnodes_with<H: Handler>(
+        mut self,
+        name: &'static str,
+        factory: impl Fn(Partition, Client) -> H + Send + Sync + 'static,
+    ) -> Node {
+        let registration = HandlerRegistration::new(name, move |partition, client| {
+            factory(partition, client.get())
         });
+        self.handlers.push(registration);
         self
     }
 
@@ -212,9 +219,7 @@ impl Node {
         self.services.unnumbered.push(Unnumbered {
             name,
             has_entries: true,
-            build: Arc::new(move |id| {
-                Arc::new(Isolated(MergingMachine::new(name, id, init.clone())))
-            }),
+            build: Arc::new(move |id| Arc::new(MergingMachine::new(name, id, init.clone()))),
         });
         self
     }
@@ -250,7 +255,7 @@ impl Node {
     #[cfg(feature = "test-cluster")]
     fn into_test_program(self) -> rkv_client::test_cluster::Program {
         rkv_client::test_cluster::Program {
-            services: self.services,
+            services: Arc::new(move |local| bind(&self.services, &self.handlers, Some(local))),
             #[cfg(not(feature = "redis"))]
             commands: None,
             #[cfg(feature = "redis")]

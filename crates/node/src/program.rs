@@ -18,6 +18,7 @@ use rkv_server::process;
 use tokio::runtime::Runtime;
 
 use crate::Node;
+use crate::machines::binding::bind;
 use crate::program::signals::{Signals, ignore_sighup};
 use crate::start::Launch;
 use crate::supervisor::{LOG_TARGET, supervise};
@@ -45,7 +46,7 @@ impl Node {
     fn run(self, args: Vec<OsString>, before_start: fn()) -> ExitCode {
         rkv_cli::execute(
             rkv_cli::Program {
-                services: &self.services.clone(),
+                services: &bind(&self.services, &self.handlers, None),
                 commit: crate::COMMIT,
             },
             args,

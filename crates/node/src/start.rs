@@ -22,6 +22,7 @@ use tokio::runtime::Handle;
 
 use crate::error::NodeError;
 use crate::listeners::{Embedding, Listeners, Serving};
+use crate::machines::binding::bind;
 use crate::{Node, tls};
 
 /// Maximum wait for the threads of a killed node.
@@ -75,7 +76,11 @@ impl Launch {
         let switches = FaultSwitches::default();
         // The parts of the program replace their defaults here.
         let settings = Settings {
-            services: self.program.services.clone(),
+            services: bind(
+                &self.program.services,
+                &self.program.handlers,
+                Some(&self.local),
+            ),
             tls: tls::peer_tls(
                 certificates.as_ref(),
                 config.tls.peer.unwrap_or(TlsMode::Off),
@@ -155,6 +160,7 @@ impl Running {
                 Phase::Drain(_) => {
                     // Handlers are clients of this node, which the goodbye turns away.
                     self.serving.commands.drain().await;
+                    node.resign().await;
                     node.say_goodbye();
                     node.run_phase(phase, std::future::pending::<()>()).await;
                 }

@@ -51,7 +51,8 @@ pub use crate::compat::ring_names::*;
 /// 13. Placement by zones ([`WITH_ZONE_PLACEMENT`]); TTLs of collections that last through a
 ///     network partition ([`WITH_LASTING_TTLS`]).
 /// 14. Quorum keyspaces that are logged, staged or written in two sites ([`WITH_QUORUM_LOG`]).
-/// 15. Writes of collections, counters and siblings in timestamp order ([`WITH_TIMESTAMP_ORDER`]).
+/// 15. Writes of collections, counters and siblings in timestamp order ([`WITH_TIMESTAMP_ORDER`]);
+///     timers, messages, request IDs and fallbacks of services.
 pub const RING_VERSION: u16 = WITH_TIMESTAMP_ORDER;
 /// The first version that supports [`Ring::timestamp_order`].
 pub const WITH_TIMESTAMP_ORDER: u16 = 15;
@@ -371,6 +372,13 @@ impl Ring {
             timestamp_order: true,
             ..self
         }
+    }
+
+    /// Returns whether services may use timers, messages, request IDs and fallbacks. They came with
+    /// the same version as [`Ring::timestamp_order`]. Older nodes would pass timers to scans.
+    #[doc(hidden)]
+    pub fn has_actors(&self) -> bool {
+        self.timestamp_order
     }
 
     /// Returns the ID that fences requests routed by this ring.

@@ -313,7 +313,8 @@ impl Clients {
             VNODES_SERVICE => service_call::begin(node_core, (key, command, body), within_ms, done),
             name => {
                 let call = (call_in(command, body), CallScope::default());
-                service_call::call(node_core, name, &key, call, within_ms, done);
+                let extras = Default::default();
+                service_call::call(node_core, name, &key, call, extras, within_ms, done);
             }
         }
     }

@@ -5,14 +5,16 @@
 //! and `liveness` tracks which of them are up.
 
 mod address_book;
+mod handler_pool;
 pub(crate) mod liveness;
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use arc_swap::ArcSwap;
+use futures::future::BoxFuture;
 use rkv_kv::{Done, Environment};
 use rkv_messages::message::{Envelope, Message};
 use rkv_quorum::clock::Clock;
@@ -29,6 +31,7 @@ use tokio::sync::watch;
 
 use crate::clock::MonotonicClock;
 use crate::env::address_book::AddressBook;
+use crate::env::handler_pool::HandlerPool;
 use crate::env::liveness::Liveness;
 use crate::gossip::Gossip;
 use crate::membership::forks::ForkGuard;
@@ -63,6 +66,7 @@ pub(crate) struct NodeEnv {
     pub(crate) liveness: Liveness,
     pub(crate) forks: ForkGuard,
     runtime: Handle,
+    handlers: HandlerPool,
 }
 
 impl NodeEnv {
@@ -93,6 +97,7 @@ impl NodeEnv {
             liveness: Liveness::default(),
             forks,
             runtime: Handle::current(),
+            handlers: HandlerPool::new(Handle::current()),
         }
     }
 
@@ -325,6 +330,15 @@ impl World for NodeEnv {
         } else {
             work();
         }
+    }
+
+    fn spawn(&self, task: rkv_vnode::Task) {
+        self.handlers.spawn(task);
+    }
+
+    fn spawn_future(&self, future: BoxFuture<'static, ()>, timeout_ms: Option<u64>) {
+        let timeout = timeout_ms.map_or(Duration::MAX, Duration::from_millis);
+        self.handlers.spawn_future(future, timeout);
     }
 
     fn wake_writer_soon(&self, wakeup: DeferredWakeup) {

@@ -54,6 +54,8 @@ const REDIRECT_PERIOD: Duration = Duration::from_millis(300);
 const HEALTH_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// How long startup waits for the result of probing the seeds.
 const FIRST_SEED_CHOICE: Duration = Duration::from_secs(1);
+/// Maximum wait for the batches and futures of services at shutdown.
+const RESIGN_TIMEOUT: Duration = Duration::from_secs(6);
 /// Timeout for sending queued messages at shutdown.
 const SEND_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -372,6 +374,28 @@ impl Node {
             ..Observation::default()
         };
         phase.run(observe, work).await;
+    }
+
+    /// Passes the partitions of user-defined services to other executors, and waits for this node's
+    /// batches and futures. Call it before [`say_goodbye`](Node::say_goodbye), after which the peers
+    /// no longer ask this node, and its futures have no client.
+    #[doc(hidden)]
+    pub async fn resign(&self) {
+        let host = self.components.node_core.host();
+        host.resign();
+        let resigned = async {
+            while !host.has_resigned() {
+                tokio::time::sleep(TICK).await;
+            }
+        };
+        if tokio::time::timeout(RESIGN_TIMEOUT, resigned)
+            .await
+            .is_err()
+        {
+            tracing::warn!(
+                "commands or futures of services were still running after {RESIGN_TIMEOUT:?}"
+            );
+        }
     }
 
     /// Announces the shutdown to the other nodes, and redirects further client requests.

@@ -16,7 +16,14 @@
 //! - `writes`: continuations of completed writes.
 //! - `hints`: writes that owners missed.
 //! - `listing`: lists keys and collection elements.
-//! - `service_requests`, `replicate`: calls of user-defined services, and their replication.
+//!
+//! User-defined services, whose components are in `execution`:
+//!
+//! - `service_requests`: the requests that only they receive.
+//! - `calls`: admits commands, and decides when each runs.
+//! - `jobs`: runs a handler outside the lock.
+//! - `replicate`: stores and replicates a command's writes, and releases its output.
+//! - `scheduled`: timers and messages.
 //!
 //! Ownership:
 //!
@@ -40,12 +47,10 @@
 //!
 //! - `pending_writes`: writes that the store has yet to complete.
 //! - `gates`: replies that depend on the target of a handoff.
-//! - `replications`: writes that the other owners have yet to store.
-//! - `confirmation`: commands that wait until the replica has the writes of other owners.
 
+mod calls;
 mod catch_up;
 mod commands;
-mod confirmation;
 mod drop_replica;
 mod elements;
 mod event;
@@ -57,16 +62,17 @@ mod handoff;
 mod hints;
 mod import;
 mod inline;
+mod jobs;
 mod listing;
 mod marks;
 mod pending_writes;
 mod repair;
 mod replicate;
-mod replications;
 mod reply;
 mod report;
 mod resize;
 mod ring_change;
+mod scheduled;
 mod service_requests;
 mod step;
 mod writes;
@@ -77,6 +83,8 @@ use rkv_messages::message::{Message, ReplicaState, Totals, VnodeId};
 use rkv_ring::{ClusterId, NodeName, PartitionCount, RingId};
 use rkv_storage::{Error, Store};
 
+use crate::execution::runner::Runner;
+use crate::execution::{Completion, Execution};
 use crate::gc::Collector;
 use crate::gc::reaping::Reaping;
 use crate::handoff::hint_delivery::HintDelivery;
@@ -106,11 +114,9 @@ pub use step::Step;
 pub(crate) use report::{Reporter, repair_report};
 pub(crate) use resize::Successor;
 
-use confirmation::Confirmation;
 use drop_replica::Leaving;
 use gates::Gates;
 use pending_writes::PendingWrites;
-use replications::Replications;
 use ring_change::Assignment;
 use writes::Continuation;
 
@@ -138,9 +144,7 @@ pub struct Actor {
     gates: Gates,
     source: HandoffSource,
     target: HandoffTarget,
-    /// Writes being replicated to the other owners.
-    replications: Replications,
-    confirmation: Confirmation,
+    execution: Box<Execution>,
     hint_delivery: HintDelivery,
     leaving: Leaving,
     catch_up: Option<CatchUp>,
@@ -185,6 +189,10 @@ impl Actor {
         vnode: Box<dyn Vnode>,
         seed: u64,
     ) -> Actor {
+        let mut execution = Box::<Execution>::default();
+        execution.runner = vnode.detach().map(Runner::new);
+        let mut replica = ReplicaStore::new(id, partitions, vnode.cut());
+        replica.schedule.is_enabled = execution.runner.is_some();
         Actor {
             id,
             cluster,
@@ -194,14 +202,13 @@ impl Actor {
             is_started: false,
             phase,
             assignment: Assignment::default(),
-            replica: ReplicaStore::new(id, partitions, vnode.cut()),
+            replica,
             vnode,
             writes: PendingWrites::new(),
             gates: Gates::default(),
             source: HandoffSource::new(id, seed),
             target: HandoffTarget::new(id),
-            replications: Replications::default(),
-            confirmation: Confirmation::default(),
+            execution,
             hint_delivery: HintDelivery::default(),
             leaving: Leaving::default(),
             catch_up: None,
@@ -245,9 +252,8 @@ impl Actor {
         &mut self.host_state
     }
 
-    /// Returns whether a call waits for [`Event::Confirmed`].
-    pub(crate) fn has_confirmed_call(&self) -> bool {
-        self.confirmation.has_confirmed()
+    pub(crate) fn execution(&self) -> &Execution {
+        &self.execution
     }
 
     /// Loads the totals from the store. Call once, before the first event.
@@ -345,8 +351,7 @@ impl Actor {
             || self.gc.is_in_progress()
             || self.replica.next_buried().is_some()
             || !self.gates.is_empty()
-            || !self.replications.is_empty()
-            || self.confirmation.is_in_progress()
+            || self.execution.needs_ticks
     }
 
     /// Returns whether the ring of `view` has not been applied yet. If so, [`Event::View`] must be
@@ -361,6 +366,9 @@ impl Actor {
             !self.is_behind(cx.view) || matches!(event, Event::View | Event::Landed { .. }),
             "the current ring must be applied first"
         );
+        if cx.has_executor() {
+            self.execution.needs_step = !matches!(event, Event::Confirmed);
+        }
         if self.is_closed {
             return self.closed_step(cx, event, effects);
         }
@@ -369,7 +377,11 @@ impl Actor {
             Event::Command(request) => self.command(cx, request, effects),
             Event::Message { from, message } => self.message(cx, from, *message, effects),
             Event::Landed { token, result } => self.landed(cx, token, result, effects),
-            Event::Confirmed => self.execute_confirmed_call(cx, effects),
+            Event::Confirmed => self.advance_calls(cx, effects),
+            Event::Completed(Completion::Job(job)) => self.finish_job(cx, *job, effects),
+            Event::Completed(Completion::Delivery(key, result)) => {
+                self.delivery_ended(cx, key, result)
+            }
             Event::View => self.view_changed(cx, effects),
             Event::Tick => self.tick(cx, effects),
             Event::Repair | Event::MoveOn | Event::CompareOn if self.importing => {}
@@ -409,8 +421,7 @@ impl Actor {
             | Message::Fill { .. }
             | Message::Filled { .. } => self.handle_exchange_message(cx, from, message, effects),
             Message::Answer { id, answer, body }
-                if !self.handle_replication_reply(cx, id, &answer, effects)
-                    && !self.handle_sequence_reply(cx, id, &answer, effects) =>
+                if !self.handle_peer_reply(cx, id, &answer, effects) =>
             {
                 // A rejection is passed on too, because this node may not answer the read itself.
                 if let Some(to) = self.gates.take_read(id) {
@@ -445,8 +456,12 @@ impl Actor {
         self.run_backfill(cx, effects);
         self.pump_hints(cx, effects);
         self.run_purges(cx, effects);
-        self.run_replications(cx, effects);
-        self.run_confirmation(cx, effects);
+        if cx.has_executor() {
+            self.execution.is_tick_due = true;
+        }
+        if let Some(text) = self.vnode.take_failure() {
+            cx.report_failure(self.id, &text);
+        }
     }
 
     /// Returns whether the ring and the phase let the replica answer as an owner.

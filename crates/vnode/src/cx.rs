@@ -62,9 +62,25 @@ pub struct Cx<'a> {
     pub has_entries: bool,
     /// See [`Service::is_coordinated`](crate::Service::is_coordinated).
     pub is_coordinated: bool,
+    /// Whether the node is shutting down.
+    #[doc(hidden)]
+    pub is_stopping: bool,
 }
 
 impl Cx<'_> {
+    /// Returns whether one owner executes the service's commands and replicates their writes.
+    pub(crate) fn has_executor(&self) -> bool {
+        self.has_entries && !self.is_coordinated
+    }
+
+    /// Raises the alarm for a failure of a user-defined service that no caller sees.
+    pub(crate) fn report_failure(&self, vnode_id: VnodeId, description: &str) {
+        if let Some(counters) = self.figures.service(vnode_id.service) {
+            let description = format!("partition {}: {description}", vnode_id.partition);
+            counters.record_failure(self.now_ms, description);
+        }
+    }
+
     /// Returns whether an operator has paused transfers.
     pub(crate) fn is_paused(&self) -> bool {
         self.view.ring().handoff.paused

@@ -5,6 +5,9 @@ use rkv_messages::message::{Answer, Message, RequestId};
 use rkv_ring::NodeName;
 use rkv_storage::Batch;
 
+use crate::execution::Work;
+use crate::view::View;
+
 /// The destination of a reply.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ReplyTo {
@@ -12,6 +15,16 @@ pub enum ReplyTo {
     Local(RequestId),
     /// A request from another node.
     Remote(NodeName, RequestId),
+}
+
+impl ReplyTo {
+    /// Returns the node that expects the reply.
+    pub(crate) fn node<'a>(&'a self, view: &'a View) -> &'a NodeName {
+        match self {
+            ReplyTo::Remote(node, _) => node,
+            ReplyTo::Local(_) => view.me(),
+        }
+    }
 }
 
 /// An action for the host to execute. Effects are executed in order.
@@ -67,9 +80,16 @@ pub enum Effect {
     Pull(NodeName),
     /// Log a warning.
     Warn(String),
+    /// Start work of a user-defined service.
+    #[doc(hidden)]
+    Start(Box<Work>),
 }
 
 impl Effect {
+    pub(crate) fn start(work: Work) -> Effect {
+        Effect::Start(Box::new(work))
+    }
+
     /// Creates an [`Effect::Send`]. The message is boxed because the common effects are much
     /// smaller.
     pub(crate) fn send(to: NodeName, message: Message) -> Effect {
@@ -83,4 +103,17 @@ impl Effect {
 pub(crate) fn is_writing(effects: &[Effect]) -> bool {
     let is_write = |effect: &Effect| matches!(effect, Effect::Write { .. });
     effects.iter().any(is_write)
+}
+
+pub(crate) fn send_reply(to: ReplyTo, answer: Answer, effects: &mut Vec<Effect>) {
+    let body = Bytes::new();
+    effects.push(Effect::Answer { to, answer, body });
+}
+
+/// Returns the error reply for a command of which nothing was applied.
+pub(crate) fn rejected(text: impl Into<String>) -> Answer {
+    Answer::Failed {
+        text: text.into(),
+        maybe_applied: false,
+    }
 }

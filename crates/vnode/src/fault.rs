@@ -82,6 +82,26 @@ pub enum Fault {
     SessionForgotten,
     /// A node acknowledges all puts of a batch, but stores only the first.
     BatchStoresFirstPutOnly,
+    /// A service's reply does not wait for the batches of earlier commands.
+    ReplyBeforeMajority,
+    /// An owner executes commands on entries that no majority may have.
+    ExecuteUnsettled,
+    /// An owner becomes the executor without waiting for the other owners.
+    ClaimWithoutGrants,
+    /// An executor gives up its role while its batches are in flight.
+    GrantBeforeBatchesFinish,
+    /// An executor never asks the owners that were down during its claim.
+    SkippedOwnerNotAsked,
+    /// A handler executes a repeated message or request again.
+    ReceiptIgnored,
+    /// A message is deleted although its delivery has failed.
+    MessageDeletedUndelivered,
+    /// A handler stays active although its cache may be wrong.
+    StaleActivation,
+    /// A handler runs under its actor's lock.
+    HandlerUnderLock,
+    /// A fallback acknowledges a service's batch without storing it.
+    FallbackStoresNothing,
 }
 
 rkv_ring::gate_injected_bugs!(Fault);

@@ -169,6 +169,7 @@ impl Fixture {
             clock_fits: true,
             has_entries: true,
             is_coordinated: true,
+            is_stopping: false,
         }
     }
 

@@ -16,6 +16,8 @@
 //! - `mailbox`: an actor's mailbox, and the execution of its effects.
 //! - `batch`: the puts and gets of a coordinator's batch.
 //! - `fence`: commands routed by a different ring.
+//! - `work`, `runner`: start the work of user-defined services, and run their handlers.
+//! - `services`: their metrics, alarm and shutdown.
 //! - `opening`: the phase in which a replica starts.
 //! - `counting`: counts the replicas' entries in the background.
 //! - `peer_hints`: which peers hold hints for a replica that is catching up.
@@ -41,7 +43,10 @@ mod repair;
 mod report;
 mod resize;
 mod rollback;
+pub(crate) mod runner;
+mod services;
 mod store_watch;
+mod work;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
@@ -63,6 +68,7 @@ use crate::logs::NodeLogs;
 use crate::metrics::{Counters, Metrics};
 use crate::phase::Phase;
 use crate::service::Service;
+use crate::service::scheduled::Delivery;
 use crate::settings::{Limits, Settings};
 use crate::status::{Alarms, NodeStatus};
 use crate::transfer::budget::Budget;
@@ -121,7 +127,13 @@ pub struct Host {
     count_retries: counting::CountRetries,
     next_id: Mutex<u64>,
     is_broken: AtomicBool,
+    /// Set by [`Host::resign`].
+    is_stopping: AtomicBool,
 }
+
+/// The callback of [`HostEvents::deliver`].
+#[doc(hidden)]
+pub type Delivered = Box<dyn FnOnce(Option<Answer>) + Send>;
 
 /// Callbacks through which the host notifies the layer above it.
 pub trait HostEvents: Send + Sync {
@@ -144,6 +156,13 @@ pub trait HostEvents: Send + Sync {
     fn warn(&self, text: String);
     /// Called when the node starts routing by a ring whose adoption was delayed by a resize.
     fn routes_anew(&self) {}
+    /// Called to send a handler's message to `service`. `done` must be called with the reply, or
+    /// with `None` if there is none.
+    #[doc(hidden)]
+    fn deliver(&self, service: ServiceId, delivery: Delivery, done: Delivered) {
+        let _ = (service, delivery);
+        done(None);
+    }
 }
 
 /// The state of this node's data at startup.
@@ -186,6 +205,7 @@ impl Host {
             wall_ms: env.wall_ms(),
         };
         opening.resize_records(&services)?;
+        let counters = Counters::new(&services);
         let running: Result<Vec<Running>, Error> = services
             .into_iter()
             .map(|service| opening.service(service))
@@ -200,10 +220,11 @@ impl Host {
             store,
             next_id: Mutex::new(settings.boot),
             is_broken: AtomicBool::new(false),
+            is_stopping: AtomicBool::new(false),
             permits: TransferPermits::default(),
             sweeps: Limits::new(MAX_CONCURRENT_SWEEPS),
             budget: Budget::new(settings.bytes_per_s),
-            counters: Counters::default(),
+            counters,
             settings,
             view: ArcSwap::from_pointee(view),
             services,
@@ -520,6 +541,7 @@ impl Host {
         self.recount_next_estimate();
         self.watch_store();
         self.watch_losses();
+        self.watch_services();
         self.watch_history();
         self.poll_hints();
         self.poll_gc_barrier();

@@ -24,6 +24,7 @@
 //! - [`handoff`]: ownership handoff and hinted handoff.
 //! - `gc`: frees expired, deleted and flushed data.
 //! - `history`: recognises an older copy of the store.
+//! - `execution`: executes and replicates the commands of user-defined services.
 //! - [`actor`]: the state machine of one replica, which sequences all of the above.
 //! - [`host`]: runs the actors of this node.
 //! - [`router`]: sends a command to a local or remote vnode.
@@ -49,6 +50,7 @@ pub mod actor;
 mod compat;
 mod cx;
 mod effect;
+mod execution;
 pub mod fault;
 #[cfg(test)]
 mod fixtures;
@@ -75,7 +77,11 @@ pub mod world;
 
 #[doc(hidden)]
 pub use compat::*;
+#[doc(hidden)]
+pub use execution::job::DetachedVnode;
 pub use fault::Fault;
+#[doc(hidden)]
+pub use host::runner::Task;
 pub use host::{BootKind, Host, HostEvents, is_replicated};
 #[doc(hidden)]
 pub use logs::LogLimits;
@@ -83,6 +89,8 @@ pub use phase::Phase;
 pub use rkv_messages::handler::{Entries, Handler, HandlerError};
 pub use router::Router;
 pub use service::handler::HandlerService;
+#[doc(hidden)]
+pub use service::scheduled::Delivery;
 pub use service::{
     Context, Decision, ElementAction, EntryMeta, FlushFilter, Merged, Service, SizedMeta, Vnode,
     WriteMeta,

@@ -1,10 +1,19 @@
 //! Metrics of this node's replicas and transfers.
 
+pub(crate) mod services;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use rkv_messages::message::Message;
+use rkv_messages::message::{Message, ServiceId};
 
+use crate::service::Service;
 use crate::transfer::budget::Urgency;
+
+use services::ServiceCounters;
+#[doc(hidden)]
+pub use services::ServiceMetrics;
 
 #[doc(hidden)]
 pub use crate::compat::metrics_names::*;
@@ -21,6 +30,7 @@ pub struct Counters {
     ownership_in: AtomicU64,
     fill_in: AtomicU64,
     compare_in: AtomicU64,
+    services: BTreeMap<ServiceId, Arc<ServiceCounters>>,
 }
 
 /// A snapshot of the metrics, returned by [`crate::Host::figures`].
@@ -51,6 +61,28 @@ pub struct Metrics {
 }
 
 impl Counters {
+    /// Creates the counters of a node that runs `services`.
+    pub(crate) fn new(services: &[Arc<dyn Service>]) -> Counters {
+        let services = services.iter();
+        let services =
+            services.filter(|service| service.has_entries() && !service.is_coordinated());
+        let services =
+            services.map(|service| (service.id(), ServiceCounters::new(service.name()).into()));
+        Counters {
+            services: services.collect(),
+            ..Counters::default()
+        }
+    }
+
+    /// Returns the counters of the services that have an executor.
+    pub(crate) fn services(&self) -> &BTreeMap<ServiceId, Arc<ServiceCounters>> {
+        &self.services
+    }
+
+    pub(crate) fn service(&self, service: ServiceId) -> Option<&Arc<ServiceCounters>> {
+        self.services.get(&service)
+    }
+
     /// Counts a command rejected by a full mailbox.
     pub(crate) fn count_rejection(&self) {
         add(&self.busy, 1);

@@ -12,6 +12,7 @@
 //! - `initial_count`: the first count, which proceeds in steps.
 //! - `tree`: the Merkle tree, which gives the totals of any slot range.
 //! - `due`: the slots that have entries to expire or reap.
+//! - `schedule`: the timers and messages of a handler.
 //! - [`hint`]: the stored form of a hint, and the hint counts.
 //! - `hint_writes`, `merge`: the writes that store hints, and entries from other replicas.
 //! - `watermarks`, [`mask`]: entries deleted by a flush, and the filter that hides them.
@@ -29,6 +30,7 @@ mod initial_count;
 pub(crate) mod marks;
 pub mod mask;
 mod merge;
+mod schedule;
 mod tree;
 mod watermarks;
 
@@ -52,10 +54,12 @@ use count::{Tally, newest_of_hint, note_newest};
 use due::{Due, DueIndex};
 use initial_count::InitialCount;
 use marks::{MARK_SPACE, Marks, mark_key};
+use schedule::Schedule;
 
 pub(crate) use collections::read_cost;
 pub(crate) use count::entry_hash;
 pub(crate) use initial_count::CountLimit;
+pub(crate) use merge::OnFailure;
 
 #[doc(hidden)]
 pub use crate::compat::replica_store_names::*;
@@ -163,6 +167,7 @@ pub struct ReplicaStore {
     tally: Tally,
     hints: HintCounts,
     pub(crate) due: DueIndex,
+    pub(crate) schedule: Schedule,
     /// The highest HLC timestamp per keyspace since the last recount, including hints.
     newest: BTreeMap<u32, u64>,
     /// Whether an entry without a timestamp was stored since the last recount.
@@ -199,6 +204,7 @@ impl ReplicaStore {
             tally: Tally::new(partitions.slots(id.partition)),
             hints: HintCounts::default(),
             due: DueIndex::new(id.service.0, partitions.slots(id.partition)),
+            schedule: Schedule::default(),
             newest: BTreeMap::new(),
             has_unstamped: false,
             purge_queue: BTreeSet::new(),
@@ -259,6 +265,16 @@ impl ReplicaStore {
     /// Returns the replica's totals, including in-flight writes.
     pub fn totals(&self) -> Totals {
         self.tally.totals
+    }
+
+    /// Returns the totals if they are [exact](ReplicaStore::is_exact).
+    pub(crate) fn exact_totals(&self) -> Option<Totals> {
+        self.is_exact().then(|| self.totals())
+    }
+
+    /// Returns the partition count that the replica's ID refers to.
+    pub(crate) fn partitions(&self) -> PartitionCount {
+        self.partitions
     }
 
     /// Returns an empty tally for this replica's slots.
@@ -627,6 +643,7 @@ impl ReplicaStore {
     /// Returns whether the write must store a mark.
     fn recount_entry(&mut self, store: &dyn Store, vnode: &dyn Vnode, write: &Write) -> bool {
         let key = &write.key;
+        self.schedule.observe(key, write.value.as_ref());
         let weighed = |entry: Bytes| SizedMeta {
             bytes: entry.len(),
             nature: vnode.nature(&entry),
@@ -776,6 +793,7 @@ impl ReplicaStore {
         match space {
             Space::Data => {
                 self.tally = self.empty_tally();
+                self.schedule = self.schedule.emptied();
                 self.purge_queue.clear();
                 self.deferred_purges.clear();
                 self.skip_count();

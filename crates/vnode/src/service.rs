@@ -14,26 +14,43 @@
 //!
 //! - [`handler`]: hosts a [`Handler`](crate::Handler) on these traits.
 //! - `transaction`: buffers a handler's writes.
+//! - `scheduled`: the stored form of its timers, messages and receipts.
 //! - [`partition_reader`]: reads a service's entries by prefix.
 //! - [`ping`]: a minimal service.
 
 pub mod handler;
 pub mod partition_reader;
 pub mod ping;
+pub(crate) mod scheduled;
 pub(crate) mod transaction;
 
 use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
-use rkv_messages::handler::NO_COVERAGE;
+use rkv_messages::handler::{BoxFuture, NO_COVERAGE};
 use rkv_messages::message::{Answer, Command, ServiceId};
 use rkv_quorum::clock::Timestamp;
 use rkv_ring::{FlushWatermarks, NodeName, Partition};
 
+use crate::execution::job::DetachedVnode;
 use crate::service::partition_reader::PartitionReader;
 
 #[doc(hidden)]
 pub use crate::compat::vnode_names::*;
+
+/// The start of the error that [`catch_panic`] returns.
+pub(crate) const PANICKED: &str = "the service's own code panicked";
+
+/// Runs user code, and returns a description of its panic as an error.
+#[doc(hidden)]
+pub fn catch_panic<T>(run: impl FnOnce() -> T) -> Result<T, String> {
+    catch_unwind(AssertUnwindSafe(run)).map_err(|panic| {
+        let formatted = panic.downcast_ref::<String>().map(String::as_str);
+        let message = formatted.or_else(|| panic.downcast_ref::<&str>().copied());
+        format!("{PANICKED}: {}", message.unwrap_or("see the node's log"))
+    })
+}
 
 /// Returns the entry under a store key, or `None` if there is none.
 pub type EntryLookup<'a> = &'a dyn Fn(&Bytes) -> Result<Option<Bytes>, rkv_storage::Error>;
@@ -102,6 +119,13 @@ pub struct Call<'a> {
     pub reader: PartitionReader<'a>,
     /// The coordinator's timestamp, if every owner executes this call itself.
     pub timestamp: Option<Timestamp>,
+}
+
+impl Call<'_> {
+    /// Returns whether the call runs on a fallback: see [`Vnode::runs_on_fallbacks`].
+    pub fn is_fallback(&self) -> bool {
+        self.reader.is_fallback
+    }
 }
 
 /// The outcome of [`Vnode::handle_call`].
@@ -225,6 +249,38 @@ pub trait Vnode: Send {
     /// instead of their hash, which makes prefix scans cheap. Must not change once data is stored.
     fn has_sorted_keys(&self) -> bool {
         false
+    }
+
+    /// Returns whether a sloppy call may run on a fallback while no owner is up. It then sees only
+    /// the entries that were written during the outage, and the owners merge its writes later.
+    fn runs_on_fallbacks(&self) -> bool {
+        false
+    }
+
+    /// Returns the instance that gets the commands and callbacks instead, outside the actor's lock.
+    #[doc(hidden)]
+    fn detach(&self) -> Option<Box<dyn DetachedVnode>> {
+        None
+    }
+
+    /// Returns whether a command is declared as a read, which may see unreplicated writes while
+    /// there is no majority.
+    #[doc(hidden)]
+    fn is_query(&self, command: &Bytes) -> bool {
+        let _ = command;
+        false
+    }
+
+    /// Removes the futures of the last call, which start once its writes are stored.
+    #[doc(hidden)]
+    fn take_futures(&mut self) -> Vec<BoxFuture> {
+        Vec::new()
+    }
+
+    /// Removes the description of a panic in a method that cannot return an error.
+    #[doc(hidden)]
+    fn take_failure(&mut self) -> Option<String> {
+        None
     }
 
     /// Merges an entry from another replica into the stored one, `stored`.

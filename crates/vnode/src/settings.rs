@@ -53,6 +53,11 @@ impl Limits {
         }
     }
 
+    /// Returns the number of permits in use.
+    pub(crate) fn in_use(&self) -> usize {
+        self.running.load(Ordering::Acquire)
+    }
+
     /// Acquires a permit. `None` if all are in use.
     pub fn take(&self) -> Option<Permit> {
         let limit = self.limit;

@@ -2,7 +2,10 @@
 //!
 //! The hosts use in-memory stores, messages arrive in the order in which they were sent, and the
 //! caller advances the clock. No node crashes and no message is lost unless the test arranges it;
-//! random faults are the simulator's job.
+//! random faults are the simulator's job. Handlers run on the caller's thread. Their futures are
+//! polled once per tick, without a runtime.
+
+mod background;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -10,6 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use rkv_messages::handler::BoxFuture;
 use rkv_messages::message::{Answer, Command, Message, RequestId, Role, ServiceId};
 use rkv_ring::plan::{commit, stage_join};
 use rkv_ring::{ClusterId, Member, NodeName, Partition, PartitionCount, Ring, Slot, Status, moves};
@@ -18,8 +22,9 @@ use rkv_storage::store::direct::Direct;
 use rkv_storage::{Backend, Faults, Store};
 
 use crate::fault::Fault;
-use crate::host::{BootKind, Host, HostEvents, Route};
+use crate::host::{BootKind, Delivered, Host, HostEvents, Route};
 use crate::service::Service;
+use crate::service::scheduled::Delivery;
 use crate::settings::Settings;
 use crate::world::World;
 
@@ -62,6 +67,7 @@ struct Net {
     queue: Mutex<VecDeque<InFlightMessage>>,
     answers: Mutex<BTreeMap<RequestId, (Answer, Bytes)>>,
     ready: Mutex<Vec<(Partition, u32)>>,
+    background: Mutex<background::Background>,
 }
 
 /// One node's [`World`] and [`HostEvents`] implementation.
@@ -89,6 +95,11 @@ impl World for NodeWorld {
         let mut queue = self.net.queue.lock();
         queue.push_back((self.me.clone(), to.clone(), message));
     }
+
+    fn spawn_future(&self, future: BoxFuture, timeout_ms: Option<u64>) {
+        let until_ms = timeout_ms.map_or(u64::MAX, |timeout_ms| self.now_ms() + timeout_ms);
+        self.net.background.lock().futures.push((future, until_ms));
+    }
 }
 
 impl HostEvents for NodeWorld {
@@ -105,6 +116,14 @@ impl HostEvents for NodeWorld {
     fn pull(&self, _: &NodeName) {}
 
     fn warn(&self, _: String) {}
+
+    fn deliver(&self, service: ServiceId, delivery: Delivery, done: Delivered) {
+        self.net
+            .background
+            .lock()
+            .unsent
+            .push((service, delivery, done));
+    }
 }
 
 /// An in-process test cluster.
@@ -130,7 +149,9 @@ impl TestRing {
     ) -> TestRing {
         let q = PartitionCount::new(8).expect("8 is a power of two");
         let member = Member::for_test(1, Status::Valid);
-        let ring = Ring::found(ClusterId(1), "trial", q, replicas, founder.into(), member);
+        let mut ring = Ring::found(ClusterId(1), "trial", q, replicas, founder.into(), member);
+        // Enables timers and messages.
+        ring.timestamp_order = true;
         let net = Arc::new(Net::default());
         net.now_ms.store(10_000, Ordering::Relaxed);
         let mut trial = TestRing {
@@ -297,7 +318,8 @@ impl TestRing {
     }
 
     /// Sends a command to node `name` as an owner of the given service and slot, and advances time
-    /// until it replies. Panics on timeout.
+    /// until it replies. If it names another owner as the executor, that one is asked instead.
+    /// Panics on timeout.
     pub fn ask(
         &mut self,
         name: &str,
@@ -305,7 +327,27 @@ impl TestRing {
         command: Command,
         body: Bytes,
     ) -> (Answer, Bytes) {
-        self.ask_as(Role::Owner, name, destination, command, body)
+        let mut reply = self.ask_as(
+            Role::Owner,
+            name,
+            destination,
+            command.clone(),
+            body.clone(),
+        );
+        let end_ms = self.now_ms() + TIMEOUT_MS;
+        while reply.0 == Answer::Busy && !reply.1.is_empty() {
+            assert!(self.now_ms() < end_ms, "the request timed out");
+            self.pass(TICK_MS);
+            let executor = String::from_utf8_lossy(&reply.1).into_owned();
+            reply = self.ask_as(
+                Role::Owner,
+                &executor,
+                destination,
+                command.clone(),
+                body.clone(),
+            );
+        }
+        reply
     }
 
     /// Like [`TestRing::ask`], with the given role.
@@ -369,6 +411,7 @@ impl TestRing {
             host.tick();
             host.resume_transfers();
         }
+        self.run_background();
     }
 
     /// Advances time by `ms` and delivers all messages.

@@ -3,9 +3,12 @@
 //! A real node implements it with sockets and the system clocks, and the simulator with its own, so
 //! both run the same code. No method blocks.
 
+use rkv_messages::handler::BoxFuture;
 use rkv_messages::message::Message;
 use rkv_ring::NodeName;
 use rkv_storage::DeferredWakeup;
+
+use crate::Task;
 
 /// The clocks and network of one node.
 pub trait World: Send + Sync + 'static {
@@ -31,6 +34,19 @@ pub trait World: Send + Sync + 'static {
     #[doc(hidden)]
     fn defer(&self, task: Box<dyn FnOnce() + Send>) {
         task();
+    }
+
+    /// Runs a handler's `task`, which may block. No lock is held. The default runs it immediately.
+    #[doc(hidden)]
+    fn spawn(&self, task: Task) {
+        task.run();
+    }
+
+    /// Runs a command's future, and drops it after `timeout_ms`. The default has no runtime, and
+    /// drops it immediately.
+    #[doc(hidden)]
+    fn spawn_future(&self, future: BoxFuture, timeout_ms: Option<u64>) {
+        drop((future, timeout_ms));
     }
 
     /// Drops `wakeup` once this thread has handled its other ready requests, so that their writes

@@ -4,13 +4,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rkv_messages::message::{Answer, Command, Role, ServiceId};
-use rkv_messages::service::{CallScope, VnodeRequest};
+use rkv_messages::service::{CallExtras, CallScope, VnodeRequest};
 use rkv_ring::{NodeName, Partition};
-use rkv_vnode::View;
+use rkv_vnode::host::Delivered;
+use rkv_vnode::{Delivery, View};
 
 use super::ServiceRouter;
 use crate::coordinate::{OnSuspicion, Reply, VnodeCommand};
 use crate::environment::Done;
+
+/// The timeout of one attempt to deliver a handler's message.
+const DELIVERY_TIMEOUT_MS: u64 = 5_000;
 
 /// The reason why a call on several owners of a partition failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -52,6 +56,7 @@ pub(super) struct ServiceCall {
     pub(super) key: Bytes,
     pub(super) command: Bytes,
     pub(super) scope: CallScope,
+    pub(super) extras: CallExtras,
     /// The only owner that may execute the command, if the choice is not free.
     pub(super) only: Option<NodeName>,
     pub(super) until_ms: u64,
@@ -66,6 +71,16 @@ impl ServiceCall {
     /// Returns the command and its body. A call without options is one that every version accepts.
     fn to_command(&self) -> (Command, Bytes) {
         let (key, command, scope) = (self.key.clone(), self.command.clone(), self.scope);
+        if self.extras != CallExtras::default() {
+            let extras = self.extras.clone();
+            return VnodeRequest::CallWith {
+                key,
+                command,
+                scope,
+                extras,
+            }
+            .to_command();
+        }
         if scope == CallScope::default() {
             return (Command::Custom(command), key);
         }
@@ -101,13 +116,50 @@ impl ServiceRouter {
     /// another service under the same number are skipped. `scope` sets the replicas and the quorum
     /// of the command's writes.
     ///
-    /// If an owner does not execute the command because it is busy or no longer an owner, the call
-    /// is retried, on the next owner where possible, until the timeout expires.
+    /// If an owner does not execute the command because it is busy, is not the executor or is no
+    /// longer an owner, the call is retried until the timeout, on the next owner where possible.
     pub fn call(
+        self: &Arc<Self>,
+        service: (ServiceId, Option<String>),
+        key: &[u8],
+        call: (Bytes, CallScope),
+        timeout_ms: u64,
+        done: Done<Option<(Partition, Reply)>>,
+    ) {
+        self.call_with(service, key, call, CallExtras::default(), timeout_ms, done);
+    }
+
+    /// Sends a handler's message to the executor of its key.
+    pub(crate) fn deliver(
+        self: &Arc<Self>,
+        service: ServiceId,
+        delivery: Delivery,
+        done: Delivered,
+    ) {
+        let extras = CallExtras {
+            id: Some(delivery.id()),
+            is_sloppy: false,
+        };
+        let message = delivery.message;
+        let scope = CallScope::majority_of(self.node.view().ring().replicas);
+        self.call_with(
+            (service, Some(message.service)),
+            &message.key,
+            (message.command, scope),
+            extras,
+            DELIVERY_TIMEOUT_MS,
+            Box::new(|reply| done(reply.map(|(_, reply)| reply.answer))),
+        );
+    }
+
+    /// Like [`ServiceRouter::call`]. A sloppy call goes to the first fallback if no owner is up.
+    #[doc(hidden)]
+    pub fn call_with(
         self: &Arc<Self>,
         (service, name): (ServiceId, Option<String>),
         key: &[u8],
         (command, scope): (Bytes, CallScope),
+        extras: CallExtras,
         timeout_ms: u64,
         done: Done<Option<(Partition, Reply)>>,
     ) {
@@ -117,6 +169,7 @@ impl ServiceRouter {
             key: Bytes::copy_from_slice(key),
             command,
             scope,
+            extras,
             only: None,
             until_ms: self.node.now_ms() + timeout_ms,
             busy_owners: Vec::new(),
@@ -133,17 +186,25 @@ impl ServiceRouter {
         }
         let view = self.node.view();
         let n = call.scope.n.map_or(usize::MAX, usize::from);
-        let mut places = preflist.places.iter().take(n);
-        let owner = places.find(|owner| {
-            let is_busy = call.busy_owners.contains(&owner.node);
-            let runs_it = match &call.name {
-                Some(name) => view.offers_named(&owner.node, call.service, name),
-                None => view.offers(&owner.node, call.service),
-            };
-            let is_eligible = call.only.as_ref().is_none_or(|only| *only == owner.node);
-            owner.up && !is_busy && runs_it && is_eligible
-        });
-        let Some(owner) = owner else {
+        let runs_service = |node: &&NodeName| match &call.name {
+            Some(name) => view.offers_named(node, call.service, name),
+            None => view.offers(node, call.service),
+        };
+        let is_eligible = |node: &&NodeName| {
+            !call.busy_owners.contains(node) && call.only.as_ref().is_none_or(|only| only == *node)
+        };
+        let live = preflist.places.iter().take(n).filter(|owner| owner.up);
+        let mut live = live
+            .map(|owner| &owner.node)
+            .filter(runs_service)
+            .peekable();
+        let to = if live.peek().is_none() && call.extras.is_sloppy && view.ring().has_actors() {
+            let first = preflist.fallbacks.iter().find(runs_service);
+            first.filter(is_eligible).zip(Some(Role::Fallback))
+        } else {
+            live.find(is_eligible).zip(Some(Role::Owner))
+        };
+        let Some(to) = to else {
             if call.busy_owners.is_empty() && !self.coordinator.has_suspect(&preflist, call.scope.n)
             {
                 return (call.done)(None);
@@ -180,7 +241,6 @@ impl ServiceRouter {
             }
             reply => (call.done)(reply.map(|reply| (partition, reply))),
         });
-        let to = (&owner.node, Role::Owner);
         self.coordinator
             .call_as(to, OnSuspicion::Wait, request, self.node.now(), on_reply);
     }

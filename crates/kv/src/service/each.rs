@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rkv_messages::message::{Answer, ServiceId};
-use rkv_messages::service::{CallScope, VnodeRequest};
+use rkv_messages::service::{CallScope, HANDLER_BUSY, VnodeRequest};
 use rkv_ring::{NodeName, Partition, Slot};
 
 use super::ServiceRouter;
@@ -38,6 +38,13 @@ impl Tally {
             Some((node, outcome)) if VnodeRequest::is_unsupported(&outcome) => {
                 self.rejection = Some(ServiceError::Unsupported(node));
             }
+            Some((
+                _,
+                Answer::Failed {
+                    text,
+                    maybe_applied: false,
+                },
+            )) if text.starts_with(HANDLER_BUSY) => {}
             Some((
                 _,
                 Answer::Failed {
@@ -118,6 +125,7 @@ impl ServiceRouter {
                 key: key.clone(),
                 command: command.clone(),
                 scope: CallScope { n, w, each },
+                extras: Default::default(),
                 only: Some(node),
                 until_ms: self.node.now_ms() + timeout_ms,
                 busy_owners: Vec::new(),

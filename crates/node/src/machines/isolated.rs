@@ -4,11 +4,16 @@
 //! may be half updated. User code only returns decisions and changes none of that state, so its
 //! panics are caught here, where the call can still fail cleanly.
 
-use rkv_groups::machine::guarded;
+use std::cell::Cell;
+use std::sync::Arc;
+
 use rkv_messages::MAX_BODY;
+use rkv_messages::handler::BoxFuture;
 use rkv_messages::machine::{MAX_INLINE_BYTES, check_size};
 use rkv_quorum::clock::Timestamp;
-use rkv_vnode::service::{Call, CallDecision, ElementAction, FlushFilter};
+use rkv_vnode::DetachedVnode;
+use rkv_vnode::service::{Call, CallDecision, ElementAction, FlushFilter, catch_panic};
+use tokio::runtime::Handle;
 
 use crate::{
     Answer, Bytes, Command, Context, Decision, EntryMeta, Merged, NodeName, Partition, Service,
@@ -16,27 +21,38 @@ use crate::{
 };
 
 /// A service whose vnodes are [`IsolatedVnode`]s.
-pub(crate) struct Isolated<S>(pub(crate) S);
+pub(crate) struct Isolated {
+    pub(crate) service: Arc<dyn Service>,
+    /// `None` in a command that starts no node.
+    pub(crate) runtime: Option<Handle>,
+}
 
-impl<S: Service> Service for Isolated<S> {
+impl Service for Isolated {
     fn id(&self) -> ServiceId {
-        self.0.id()
+        self.service.id()
     }
 
     fn name(&self) -> &'static str {
-        self.0.name()
+        self.service.name()
     }
 
     fn vnode(&self, partition: Partition) -> Box<dyn Vnode> {
-        Box::new(IsolatedVnode(self.0.vnode(partition)))
+        let _context = self.runtime.as_ref().map(Handle::enter);
+        Box::new(IsolatedVnode {
+            vnode: self.service.vnode(partition),
+            guard: Guard {
+                runtime: self.runtime.clone(),
+                failure: Cell::default(),
+            },
+        })
     }
 
     fn has_entries(&self) -> bool {
-        self.0.has_entries()
+        self.service.has_entries()
     }
 
     fn is_coordinated(&self) -> bool {
-        self.0.is_coordinated()
+        self.service.is_coordinated()
     }
 }
 
@@ -82,9 +98,25 @@ fn check_call_sizes(decision: &CallDecision) -> Result<(), String> {
     }
 }
 
-/// Returns `None` if `run` panics. The panic hook has printed the message by then.
-fn caught<T>(run: impl FnOnce() -> T) -> Option<T> {
-    guarded(|| Ok(run())).ok()
+/// Calls a vnode's code in the context of the node's runtime, on whichever thread.
+struct Guard {
+    runtime: Option<Handle>,
+    /// The last panic that no caller has seen.
+    failure: Cell<Option<String>>,
+}
+
+impl Guard {
+    /// Returns a panic of `run` as an error.
+    fn fallible<T>(&self, run: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
+        let _context = self.runtime.as_ref().map(Handle::enter);
+        catch_panic(run).flatten()
+    }
+
+    /// Returns `None` if `run` panics, which raises an alarm.
+    fn infallible<T>(&self, run: impl FnOnce() -> T) -> Option<T> {
+        let result = self.fallible(|| Ok(run()));
+        result.map_err(|text| self.failure.set(Some(text))).ok()
+    }
 }
 
 /// Supplies the trait's default results, none of which discards an entry.
@@ -104,11 +136,22 @@ impl Vnode for Defaults {
 }
 
 /// A user's vnode. A callback that panics fails, or returns its default if it cannot fail.
-struct IsolatedVnode(Box<dyn Vnode>);
+struct IsolatedVnode {
+    vnode: Box<dyn Vnode>,
+    guard: Guard,
+}
+
+impl Drop for IsolatedVnode {
+    fn drop(&mut self) {
+        self.guard.infallible(|| self.vnode = Box::new(Defaults));
+    }
+}
 
 impl IsolatedVnode {
     fn or_default<T>(&self, call: impl Fn(&dyn Vnode) -> T) -> T {
-        caught(|| call(&*self.0)).unwrap_or_else(|| call(&Defaults))
+        self.guard
+            .infallible(|| call(&*self.vnode))
+            .unwrap_or_else(|| call(&Defaults))
     }
 }
 
@@ -118,16 +161,16 @@ impl IsolatedVnode {
 )]
 impl Vnode for IsolatedVnode {
     fn handle_command(&mut self, cx: &Context<'_>, command: Command, body: Bytes) -> Decision {
-        let decision = guarded(|| {
-            let decision = self.0.handle_command(cx, command, body);
+        let decision = self.guard.fallible(|| {
+            let decision = self.vnode.handle_command(cx, command, body);
             check_sizes(&decision).map(|()| decision)
         });
         decision.unwrap_or_else(reject)
     }
 
     fn handle_call(&mut self, cx: &Context<'_>, call: Call<'_>) -> CallDecision {
-        let decision = guarded(|| {
-            let decision = self.0.handle_call(cx, call);
+        let decision = self.guard.fallible(|| {
+            let decision = self.vnode.handle_call(cx, call);
             check_call_sizes(&decision).map(|()| decision)
         });
         decision.unwrap_or_else(|text| CallDecision::Single(reject(text)))
@@ -138,11 +181,32 @@ impl Vnode for IsolatedVnode {
         query: &Bytes,
         entries: Vec<(Bytes, Bytes)>,
     ) -> Result<Vec<Bytes>, String> {
-        guarded(|| self.0.handle_coverage(query, entries))
+        self.guard
+            .fallible(|| self.vnode.handle_coverage(query, entries))
     }
 
     fn has_sorted_keys(&self) -> bool {
         self.or_default(|vnode| vnode.has_sorted_keys())
+    }
+
+    fn runs_on_fallbacks(&self) -> bool {
+        self.or_default(|vnode| vnode.runs_on_fallbacks())
+    }
+
+    fn detach(&self) -> Option<Box<dyn DetachedVnode>> {
+        self.vnode.detach()
+    }
+
+    fn is_query(&self, command: &Bytes) -> bool {
+        self.vnode.is_query(command)
+    }
+
+    fn take_futures(&mut self) -> Vec<BoxFuture> {
+        self.vnode.take_futures()
+    }
+
+    fn take_failure(&mut self) -> Option<String> {
+        self.guard.failure.take()
     }
 
     fn merge(&self, stored: Option<&Bytes>, incoming: &Bytes) -> Merged {
@@ -150,7 +214,8 @@ impl Vnode for IsolatedVnode {
     }
 
     fn try_merge(&self, stored: Option<&Bytes>, incoming: &Bytes) -> Result<Merged, String> {
-        guarded(|| self.0.try_merge(stored, incoming))
+        self.guard
+            .fallible(|| self.vnode.try_merge(stored, incoming))
     }
 
     fn digest(&self, entry: &[u8]) -> u64 {
@@ -158,10 +223,12 @@ impl Vnode for IsolatedVnode {
     }
 
     fn nature(&self, entry: &[u8]) -> EntryMeta {
-        caught(|| self.0.nature(entry)).unwrap_or_else(|| EntryMeta {
-            digest: self.digest(entry),
-            ..Defaults.nature(entry)
-        })
+        self.guard
+            .infallible(|| self.vnode.nature(entry))
+            .unwrap_or_else(|| EntryMeta {
+                digest: self.digest(entry),
+                ..Defaults.nature(entry)
+            })
     }
 
     fn parts(&self, key: &Bytes, entry: &[u8]) -> Option<(Bytes, Bytes)> {
@@ -205,22 +272,22 @@ impl Vnode for IsolatedVnode {
     }
 
     fn handoff_starting(&mut self, to: &NodeName) -> Result<(), String> {
-        guarded(|| self.0.handoff_starting(to))
+        self.guard.fallible(|| self.vnode.handoff_starting(to))
     }
 
     fn handoff_finished(&mut self, to: &NodeName) {
-        caught(|| self.0.handoff_finished(to));
+        self.guard.infallible(|| self.vnode.handoff_finished(to));
     }
 
     fn handoff_cancelled(&mut self) {
-        caught(|| self.0.handoff_cancelled());
+        self.guard.infallible(|| self.vnode.handoff_cancelled());
     }
 
     fn start(&mut self) {
-        caught(|| self.0.start());
+        self.guard.infallible(|| self.vnode.start());
     }
 
     fn stop(&mut self) {
-        caught(|| self.0.stop());
+        self.guard.infallible(|| self.vnode.stop());
     }
 }

@@ -3,9 +3,9 @@
 use rkv_client::machine::{Cx, MachineRequest};
 use rkv_client::{Data, Machine, Merging};
 use rkv_groups::machine::QueryContext;
+use rkv_messages::handler::BoxFuture;
 use rkv_messages::machine::opaque;
 use rkv_messages::machine_keys::KeysRequest;
-use tokio::runtime::Handle;
 
 use crate::machines::codec::{decode, encode};
 use crate::machines::hooks::InitArg;
@@ -17,23 +17,16 @@ use crate::{
 
 const STATE: &str = "the state";
 
-/// The service of a merging state machine; also serves as its vnode.
+/// The service of a merging state machine.
 pub(crate) struct MergingMachine<M> {
     name: &'static str,
     id: ServiceId,
-    /// Runs the side effects of commands. `None` outside a runtime.
-    runtime: Option<Handle>,
     init: InitArg<M>,
 }
 
 impl<M> MergingMachine<M> {
     pub(crate) fn new(name: &'static str, id: ServiceId, init: InitArg<M>) -> MergingMachine<M> {
-        MergingMachine {
-            name,
-            id,
-            runtime: Handle::try_current().ok(),
-            init,
-        }
+        MergingMachine { name, id, init }
     }
 }
 
@@ -47,12 +40,21 @@ impl<M: Merging> Service for MergingMachine<M> {
     }
 
     fn vnode(&self, _: Partition) -> Box<dyn Vnode> {
-        Box::new(MergingMachine::<M>::new(
-            self.name,
-            self.id,
-            self.init.clone(),
-        ))
+        Box::new(MergingVnode {
+            name: self.name,
+            id: self.id,
+            init: self.init.clone(),
+            effects: Vec::new(),
+        })
     }
+}
+
+struct MergingVnode<M> {
+    name: &'static str,
+    id: ServiceId,
+    init: InitArg<M>,
+    /// The side effects of the last command.
+    effects: Vec<BoxFuture>,
 }
 
 /// Marks a deletable state, which is stored as the state, this marker and the time at which it
@@ -81,8 +83,13 @@ fn stored<M: Machine>(state: &M, gone_ms: Option<u64>) -> Result<Bytes, String> 
     })
 }
 
-impl<M: Merging> MergingMachine<M> {
-    fn execute(&self, cx: &Context<'_>, encoded: &Bytes, key: &Bytes) -> Result<Decision, String> {
+impl<M: Merging> MergingVnode<M> {
+    fn execute(
+        &mut self,
+        cx: &Context<'_>,
+        encoded: &Bytes,
+        key: &Bytes,
+    ) -> Result<Decision, String> {
         let (request, needs_state) = match opaque(encoded) {
             Some(request) => (request, false),
             None => match KeysRequest::decode(encoded) {
@@ -146,23 +153,26 @@ impl<M: Merging> MergingMachine<M> {
         };
         // A command that is rejected must not start its effects.
         check_sizes(&decision)?;
-        if let Some(runtime) = &self.runtime {
-            machine_cx
-                .into_later()
-                .into_iter()
-                .for_each(|later| drop(runtime.spawn(later)));
-        }
+        self.effects = machine_cx.into_later();
         Ok(decision)
     }
 }
 
-impl<M: Merging> Vnode for MergingMachine<M> {
+impl<M: Merging> Vnode for MergingVnode<M> {
     fn handle_command(&mut self, cx: &Context<'_>, command: Command, key: Bytes) -> Decision {
         let decided = match command {
             Command::Custom(request) => self.execute(cx, &request, &key),
             _ => Err("a state machine accepts only its own commands and queries".to_owned()),
         };
         decided.unwrap_or_else(reject)
+    }
+
+    fn is_query(&self, command: &Bytes) -> bool {
+        !matches!(opaque(command), Some(MachineRequest::Write(_)))
+    }
+
+    fn take_futures(&mut self) -> Vec<BoxFuture> {
+        std::mem::take(&mut self.effects)
     }
 
     fn handle_coverage(
@@ -251,7 +261,8 @@ mod tests {
 
     #[test]
     fn deletable_state_records_its_deletion_time() {
-        let vnode = MergingMachine::<Highest>::new("highest", ServiceId(200), InitArg::none());
+        let service = MergingMachine::<Highest>::new("highest", ServiceId(200), InitArg::none());
+        let vnode = service.vnode(Partition(0));
         let entry = |number, ms| stored(&Highest(number, "a".into()), Some(ms)).unwrap();
         let trace = |entry: &Bytes| vnode.nature(entry).trace_ms;
         assert_eq!((trace(&entry(0, 7)), trace(&entry(3, 7))), (Some(7), None));

@@ -8,7 +8,10 @@ use rkv_kv::service::coverage::{PageQuery, PageResult};
 use rkv_kv::{EachResult, NodeCore, ServiceError, coordinate};
 use rkv_messages::message::Answer;
 use rkv_messages::request::{Remedy, Reply};
-use rkv_messages::service::{CallScope, ServiceOp, ServiceRequest, VnodeRequest, pack, unpack};
+use rkv_messages::service::{
+    ALREADY_APPLIED, CallExtras, CallId, CallScope, HANDLER_BUSY, ServiceOp, ServiceRequest,
+    VnodeRequest, pack, unpack,
+};
 use rkv_ring::Partition;
 
 use crate::clients::machine_call::is_raft_machine;
@@ -27,10 +30,18 @@ pub(super) fn begin(
         Err(rejection) => return done(*rejection, Bytes::new()),
     };
     let checked = match &op {
-        ServiceOp::Call { .. } => {
+        ServiceOp::Call { .. } | ServiceOp::CallWith { .. } => {
             let ((n, w), each) = (quorum, None);
             let scoped = (command, CallScope { n, w, each });
-            return call(node_core, &service, &key, scoped, within_ms, done);
+            return call(
+                node_core,
+                &service,
+                &key,
+                scoped,
+                extras_of(&op),
+                within_ms,
+                done,
+            );
         }
         ServiceOp::CallEach { .. } => check(node_core, &service, &key, &command),
         ServiceOp::Cover { range, .. } => check_coverage(node_core, &service, range, &command),
@@ -67,12 +78,27 @@ pub(super) fn begin(
         .call_each(service, call, quorum, timeout_ms, on_replies);
 }
 
+fn extras_of(op: &ServiceOp) -> CallExtras {
+    match *op {
+        ServiceOp::CallWith {
+            request_id,
+            is_sloppy,
+            ..
+        } => CallExtras {
+            id: request_id.map(CallId::Request),
+            is_sloppy,
+        },
+        _ => CallExtras::default(),
+    }
+}
+
 /// Starts a call that one owner of `key` executes. `done` is called exactly once.
 pub(super) fn call(
     node_core: &Arc<NodeCore>,
     service: &str,
     key: &[u8],
     (command, scope): (Bytes, CallScope),
+    extras: CallExtras,
     within_ms: u32,
     done: Done,
 ) {
@@ -84,11 +110,12 @@ pub(super) fn call(
     let view = node_core.view();
     let n = scope.n.map_or(usize::MAX, usize::from);
     let mut places = preflist.places.iter().take(n);
-    let is_anyone_up = places.any(|owner| owner.up && view.offers_named(&owner.node, id, service));
-    let has_options = scope != CallScope::default();
+    let is_anyone_up = places.any(|owner| owner.up && view.offers_named(&owner.node, id, service))
+        || (extras.is_sloppy && !preflist.fallbacks.is_empty());
+    let has_options = scope != CallScope::default() || extras != CallExtras::default();
     let callback = Box::new(move |result: Option<(Partition, coordinate::Reply)>| {
         let reply = match result {
-            Some((_, reply)) if VnodeRequest::is_unsupported(&reply.answer) && has_options => {
+            Some((_, reply)) if VnodeRequest::is_unknown(&reply.answer) && has_options => {
                 failure(&ServiceError::Unsupported(reply.node))
             }
             Some((partition, reply)) => to_reply(partition, reply),
@@ -107,7 +134,7 @@ pub(super) fn call(
     let call = (command, scope);
     node_core
         .services()
-        .call(service, key, call, u64::from(within_ms), callback);
+        .call_with(service, key, call, extras, u64::from(within_ms), callback);
 }
 
 fn to_reply(partition: Partition, reply: coordinate::Reply) -> Reply {
@@ -118,10 +145,16 @@ fn to_reply(partition: Partition, reply: coordinate::Reply) -> Reply {
             partition,
             answer: encoded,
         },
+        Answer::Failed { text, .. } if text == ALREADY_APPLIED => {
+            reply::error(Remedy::Unknown, "internal", "already_applied", text)
+        }
         Answer::Failed {
             text,
             maybe_applied: true,
         } => reply::error(Remedy::Unknown, "internal", "failed", text),
+        Answer::Failed { text, .. } if text.starts_with(HANDLER_BUSY) => {
+            reply::error(Remedy::Again, "busy", "handler_busy", text)
+        }
         Answer::Failed { text, .. } => reply::usage("refused_command", text),
         Answer::Busy => {
             let text = "the owners of this key are down, catching up or overloaded";
@@ -161,7 +194,9 @@ fn parse(node_core: &NodeCore, request: &[u8]) -> Result<(String, ServiceOp, Quo
         valid.map(Some).ok_or_else(|| usage("bad_quorum", text()))
     };
     let (n, name, quorum) = match op {
-        ServiceOp::Call { n, w } | ServiceOp::CallEach { n, w } => (n, "w", w),
+        ServiceOp::Call { n, w }
+        | ServiceOp::CallWith { n, w, .. }
+        | ServiceOp::CallEach { n, w } => (n, "w", w),
         ServiceOp::Cover { r, .. } => (None, "r", r),
     };
     let replicas = node_core.view().ring().replicas;

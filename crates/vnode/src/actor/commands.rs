@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use rkv_messages::listing::WITH_EVIDENCE;
 use rkv_messages::message::{Answer, Command, Role};
-use rkv_messages::service::{CallScope, VnodeRequest};
+use rkv_messages::service::{CallExtras, CallScope, VnodeRequest};
 use rkv_ring::NodeName;
 use rkv_storage::{Error, Store, StoreKey};
 
@@ -44,6 +44,9 @@ impl<'a> CommandEnv<'a> {
 
 impl Actor {
     pub(super) fn command(&mut self, cx: &Cx<'_>, request: Request, effects: &mut Vec<Effect>) {
+        if VnodeRequest::is_carried_by(&request.command) {
+            return self.service_request(cx, request, effects);
+        }
         if self.importing {
             return send_reply(request.to, Answer::Busy, effects);
         }
@@ -96,11 +99,14 @@ impl Actor {
         if !self.may_answer(cx, request.role) {
             return send_reply(request.to, Answer::NotOwner(cx.view.id()), effects);
         }
-        if VnodeRequest::is_carried_by(&request.command) {
-            return self.service_request(cx, request, effects);
-        }
-        if !cx.is_coordinated && cx.has_entries && matches!(request.command, Command::Custom(_)) {
-            return self.confirm_call(cx, request, CallScope::default(), effects);
+        if cx.has_executor() && matches!(request.command, Command::Custom(_)) {
+            return self.call(
+                cx,
+                request,
+                CallScope::default(),
+                CallExtras::default(),
+                effects,
+            );
         }
         let writes = matches!(
             request.command,
@@ -109,11 +115,11 @@ impl Actor {
         if self.phase.relays_reads() && !writes {
             return self.relay(cx, request, effects);
         }
-        self.decide(cx, request, CallScope::default(), effects);
+        self.decide(cx, request, effects);
     }
 
     /// Returns whether the replica may answer in `role`.
-    fn may_answer(&self, cx: &Cx<'_>, role: Role) -> bool {
+    pub(super) fn may_answer(&self, cx: &Cx<'_>, role: Role) -> bool {
         let owns = cx.view.owns(self.id.partition);
         match role {
             Role::Owner => self.phase.answers() && owns,
@@ -128,16 +134,7 @@ impl Actor {
     }
 
     /// Passes the command to the service and executes its decision.
-    ///
-    /// The key-value service has a coordinator, which sends each command to all replicas. For a
-    /// user-defined service, one owner executes the command and replicates its writes.
-    pub(super) fn decide(
-        &mut self,
-        cx: &Cx<'_>,
-        request: Request,
-        scope: CallScope,
-        effects: &mut Vec<Effect>,
-    ) {
+    pub(super) fn decide(&mut self, cx: &Cx<'_>, request: Request, effects: &mut Vec<Effect>) {
         let until_ms = request.until_ms(cx);
         match request.command {
             Command::Put { ref key, .. }
@@ -146,10 +143,6 @@ impl Actor {
                 if !self.replica.is_place_of(key) =>
             {
                 send_reply(request.to, bad_key(), effects);
-            }
-            Command::Custom(command) if !cx.is_coordinated && cx.has_entries => {
-                let pending = PendingReply::stored(request.to, until_ms);
-                self.execute_and_replicate(cx, (request.body, command), scope, pending, effects);
             }
             Command::Repair { key } if !cx.is_coordinated => {
                 let pending = PendingReply::stored(request.to, until_ms);

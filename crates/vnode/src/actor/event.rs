@@ -7,6 +7,7 @@ use rkv_storage::Error;
 
 use crate::cx::Cx;
 use crate::effect::ReplyTo;
+use crate::execution::Completion;
 
 /// A command for a replica, with its reply address.
 pub struct Request {
@@ -47,8 +48,11 @@ pub enum Event {
         /// The result.
         result: Result<(), Error>,
     },
-    /// A command that has waited for the other owners may run.
+    /// The commands of a user-defined service may be able to make progress.
     Confirmed,
+    /// Work of a user-defined service has ended.
+    #[doc(hidden)]
+    Completed(Completion),
     /// The view changed.
     View,
     /// Time passed.

@@ -19,8 +19,8 @@ use crate::repair::anti_entropy::{Compared, with_permit};
 use crate::repair::catch_up::CatchUp;
 use crate::repair::range_diff::{self, FILL_BYTES, RangeDiff, RangeRequest};
 use crate::repair::{chunk_diff, merkle_diff};
-use crate::replica_store::Contents;
 use crate::replica_store::due::Due;
+use crate::replica_store::{Contents, OnFailure};
 use crate::transfer::budget::Urgency;
 use crate::transfer::permits::TransferClass;
 
@@ -31,7 +31,7 @@ macro_rules! exchange_awaiting {
         ($actor.leaving.proofs.iter_mut())
             .chain($actor.catch_up.as_mut().and_then(CatchUp::comparison_mut))
             .chain($actor.repair.exchange_mut())
-            .chain($actor.confirmation.exchange_mut())
+            .chain($actor.execution.exchanges_mut())
             .chain($actor.backfill.exchange_mut())
             .chain($actor.source.exchange_mut())
             .find(|exchange| exchange.is_about($id))
@@ -297,11 +297,20 @@ impl Actor {
             // epoch.
             Err(Answer::Busy)
         } else {
-            self.contents().merge_items(cx, body).map_err(rejected)
+            // The sender of hints or of a dropped replica deletes its entries next.
+            let on_failure = if mends {
+                OnFailure::KeepOwn
+            } else {
+                OnFailure::Reject
+            };
+            self.contents()
+                .merge_items(cx, body, on_failure)
+                .map_err(rejected)
         };
         match merged {
             Ok(writes) => {
                 self.source.forward_merged(&writes, effects);
+                self.execution.merged(&writes, None);
                 let changed = writes.len() as u32;
                 self.count_repairs(if mends { changed } else { 0 });
                 if cx.settings.fault.active() == Fault::HintAckedBeforeSync {
@@ -332,7 +341,7 @@ impl Actor {
         if self.is_session_refused(cx, compared.id, refused.as_ref(), effects) {
             return;
         }
-        let merged = self.contents().merge_items(cx, body);
+        let merged = self.contents().merge_items(cx, body, OnFailure::KeepOwn);
         let fits = |write| self.capacity_error(cx.store, write).is_none();
         let is_storable = merged.as_ref().is_ok_and(|it| it.iter().all(fits));
         if !is_storable
@@ -341,6 +350,9 @@ impl Actor {
                 .is_some_and(|it| it.is_about(compared.id))
         {
             self.repeat_rebuild(cx);
+        }
+        if !is_storable {
+            self.execution.store_failed(cx.now_ms);
         }
         let writes = merged.unwrap_or_default();
         let compared = Compared {
@@ -354,6 +366,8 @@ impl Actor {
         match exchange.compared(cx, contents, compared, &mut self.ids, effects) {
             Ok(true) => {
                 if !writes.is_empty() {
+                    let peer = exchange.with.clone();
+                    self.execution.merged(&writes, Some(&peer));
                     self.count_repairs(writes.len() as u32);
                     self.source.forward_merged(&writes, effects);
                     self.write(cx, writes, false, Continuation::Nothing, effects);
@@ -396,7 +410,6 @@ impl Actor {
 
     fn exchange_advanced(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
         self.end_repair(cx);
-        self.run_confirmation(cx, effects);
         self.run_backfill(cx, effects);
         self.pump_exchanges(cx, effects);
         self.pump_handoff(cx, effects);
@@ -415,8 +428,8 @@ impl Actor {
             TransferClass::CatchUp,
         );
         let (repair, backfill) = (self.repair.runnable(cx), self.backfill.runnable(cx));
-        // Commands wait for this exchange, so it needs no permit and is never paused.
-        let urgent = self.confirmation.exchange_mut().into_iter();
+        // Commands wait for these exchanges, so they need no permit and are never paused.
+        let urgent = self.execution.exchanges_mut();
         for exchange in urgent
             .chain(proofs)
             .chain(catch_up)

@@ -28,7 +28,7 @@ impl Actor {
         let is_closed = self.source.is_closed(&self.phase, write.0)
             && cx.settings.fault.active() != Fault::AckBeforeForward;
         if let Some(pending) = self.gates.pass(write, is_closed, cx.view.id(), effects) {
-            self.replications.acknowledge(pending, effects);
+            send_reply(pending.to, pending.reply, effects);
         }
     }
 

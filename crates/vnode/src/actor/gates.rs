@@ -65,14 +65,7 @@ impl Gates {
     /// Fails the waiting writes after a resize, because no target can confirm them.
     pub(super) fn fail_writes(&mut self, ring: RingId, effects: &mut Vec<Effect>) {
         for (_, pending) in std::mem::take(&mut self.writes) {
-            let reply = match pending.replication {
-                None => Answer::Moved(ring),
-                Some(_) => Answer::Failed {
-                    text: "the partition count changed during the request".to_owned(),
-                    maybe_applied: true,
-                },
-            };
-            send_reply(pending.to, reply, effects);
+            send_reply(pending.to, Answer::Moved(ring), effects);
         }
     }
 

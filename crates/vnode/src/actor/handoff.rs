@@ -11,6 +11,7 @@ use super::Actor;
 use super::writes::Continuation;
 use crate::cx::Cx;
 use crate::effect::Effect;
+use crate::execution::runner::Lifecycle;
 use crate::handoff::source::{HandoffSource, SourceActions, SourceReplica};
 use crate::handoff::target::{Preparation, TargetAction, TargetReplica};
 use crate::replica_store::Contents;
@@ -26,7 +27,10 @@ impl Actor {
         let replica = SourceReplica {
             phase: &self.phase,
             entries: &self.replica,
-            vnode: &mut *self.vnode,
+            lifecycle: Lifecycle {
+                vnode: &mut *self.vnode,
+                runner: self.execution.runner.as_mut(),
+            },
             ids: &mut self.ids,
             reap_watermark: self.gc.reaping.watermark(),
         };
@@ -131,11 +135,15 @@ impl Actor {
                 let Some((writes, then)) = next else {
                     break;
                 };
+                self.execution.merged(&writes, None);
                 self.write(cx, writes, false, Continuation::Target(then), effects);
                 self.check_barrier(cx, effects);
             },
             TargetAction::CheckBarrier => self.check_barrier(cx, effects),
-            TargetAction::MergeLate(writes) => self.write_in_background(cx, writes, effects),
+            TargetAction::MergeLate(writes) => {
+                self.execution.merged(&writes, None);
+                self.write_in_background(cx, writes, effects);
+            }
         }
     }
 

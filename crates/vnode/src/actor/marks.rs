@@ -12,6 +12,7 @@ use super::writes::Continuation;
 use crate::cx::Cx;
 use crate::effect::{Effect, is_writing};
 use crate::phase::Phase;
+use crate::replica_store::OnFailure;
 use crate::replica_store::Page;
 use crate::replica_store::marks::{Mark, Since};
 
@@ -237,7 +238,10 @@ impl LockedReplica<'_> {
                 .map(|it| (key.clone(), it))
         });
         let hints: Result<BTreeMap<_, _>, _> = hints.collect();
-        let (Ok(hints), Ok(mut writes)) = (hints, contents.merge_entries(cx, entries)) else {
+        let (Ok(hints), Ok(mut writes)) = (
+            hints,
+            contents.merge_entries(cx, entries, OnFailure::Reject),
+        ) else {
             return Ok(false);
         };
         if let Some(error) = writes

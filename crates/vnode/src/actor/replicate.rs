@@ -1,168 +1,196 @@
-//! Executes the commands of services that have no coordinator, and replicates their writes.
+//! Stores and replicates the writes of a user-defined service, and releases its outputs.
 //!
-//! The entries of a command travel in one message, and each owner stores them in one batch. By
-//! default the command is acknowledged once every reachable owner, and at least a majority, has
-//! them. An owner that is down or times out gets a hint for each key, and finds out that it is
-//! behind before it handles a command (`confirmation`).
+//! The entries of a command travel in one message, and each owner stores them in one batch.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use rkv_messages::message::{Answer, RequestId};
-use rkv_messages::service::CallScope;
-use rkv_ring::NodeName;
+use rkv_messages::message::Answer;
+use rkv_storage::Error;
 
 use super::Actor;
-use super::commands::CommandEnv;
-use super::confirmation::sender;
-use super::replications::{Missing, Replication};
 use super::reply::{PendingReply, failed, rejected, send_reply};
 use super::writes::Continuation;
 use crate::cx::Cx;
-use crate::effect::{Effect, is_writing};
-use crate::phase::Phase;
+use crate::effect::Effect;
+use crate::execution::Work;
+use crate::execution::call::{Caller, CommandReply, Mode, Outcome, Output, PendingCall};
+use crate::execution::output_gate::BatchProgress;
+use crate::execution::replications::{BatchOptions, Missing, Replication};
+use crate::fault::Fault;
 use crate::replica_store::Write;
-use crate::service::partition_reader::PartitionReader;
-use crate::service::{Call, CallDecision, Decision, Merged};
+use crate::service::Merged;
 
 const FOREIGN_WRITE: &str = "the service wrote a key that does not belong to this partition";
 
 impl Actor {
-    /// Executes a service's command for a key, and replicates its writes.
-    pub(super) fn execute_and_replicate(
+    /// Starts to store a command's writes, and holds its output until that may leave.
+    pub(super) fn commit(
         &mut self,
         cx: &Cx<'_>,
-        (key, command): (Bytes, Bytes),
-        scope: CallScope,
-        mut pending: PendingReply,
+        call: PendingCall,
+        outcome: Outcome,
         effects: &mut Vec<Effect>,
     ) {
-        if matches!(self.phase, Phase::CatchingUp { .. }) {
-            // The replica may be missing writes that other owners acknowledged.
-            return send_reply(pending.to, Answer::Busy, effects);
-        }
-        match self.call_with_reader(cx, (key, command), scope) {
-            CallDecision::Batch { entries, reply } if entries.is_empty() => {
-                send_reply(pending.to, Answer::Custom(reply), effects);
-            }
-            CallDecision::Batch { entries, reply } => {
-                pending.reply = Answer::Custom(reply);
-                self.write_everywhere(cx, entries, scope, pending, effects);
-            }
-            CallDecision::Single(Decision::Write {
-                key, value, answer, ..
-            }) => {
-                pending.reply = answer;
-                self.write_everywhere(cx, [(key, value)].into(), scope, pending, effects);
-            }
-            CallDecision::Single(decision) => {
-                self.apply_decision(cx, decision, &[], pending, effects);
-            }
-        }
-    }
-
-    fn call_with_reader(
-        &mut self,
-        cx: &Cx<'_>,
-        (key, command): (Bytes, Bytes),
-        scope: CallScope,
-    ) -> CallDecision {
         self.counters.commands_handled += 1;
-        let service = self.id.service;
-        self.with_context(CommandEnv::of(cx), |vnode, context, replica| {
-            let reader = PartitionReader {
-                service,
-                replica,
-                store: cx.store,
-                is_sorted: vnode.has_sorted_keys(),
+        if let (Caller::Timer(key), Some(error)) = (&call.caller, outcome.error()) {
+            return self.retry_scheduled(cx, key, error);
+        }
+        let mut batch = None;
+        if !outcome.entries.is_empty() {
+            let options = BatchOptions {
+                scope: call.scope,
+                mode: call.mode,
+                is_sloppy: call.extras.is_sloppy,
+                until_ms: call.until_ms,
             };
-            let call = Call {
-                key,
-                command,
-                reader,
-                timestamp: scope.each,
-            };
-            vnode.handle_call(context, call)
-        })
+            match self.write_batch(cx, outcome.entries, options, effects) {
+                Ok(progress) => batch = Some(progress),
+                Err(reply) => return self.reject_executed(cx, call.caller, reply, effects),
+            }
+        }
+        if let Some((error, counters)) = outcome
+            .final_rejection
+            .zip(cx.figures.service(self.id.service))
+        {
+            effects.push(Effect::Warn(format!(
+                "service '{}' rejected a timer or message for the key '{}'; dropping it: {error}",
+                counters.name(),
+                call.key.escape_ascii()
+            )));
+        }
+        let output = Output::Command {
+            to: match call.caller {
+                Caller::Request(to) => Some(to),
+                Caller::Timer(_) => None,
+            },
+            reply: outcome.reply,
+            futures: outcome.futures,
+            until_ms: call.until_ms,
+        };
+        let is_gated =
+            call.mode.is_gated() && cx.settings.fault.active() != Fault::ReplyBeforeMajority;
+        match batch {
+            batch if is_gated => self.execution.gate.hold(output, batch),
+            Some(batch) => self.execution.gate.bypass(output, batch),
+            None => emit(output, effects),
+        }
     }
 
-    /// Writes entries locally and to the other owners in `scope`, and replies once they have them.
-    fn write_everywhere(
+    /// Writes entries locally, and sends them to the other nodes. After an error, none has them.
+    pub(super) fn write_batch(
         &mut self,
         cx: &Cx<'_>,
         entries: BTreeMap<Bytes, Bytes>,
-        scope: CallScope,
-        mut pending: PendingReply,
+        options: BatchOptions,
         effects: &mut Vec<Effect>,
-    ) {
+    ) -> Result<Arc<BatchProgress>, Answer> {
         if !entries.keys().all(|key| self.replica.is_place_of(key)) {
-            return send_reply(pending.to, rejected(FOREIGN_WRITE), effects);
+            return Err(rejected(FOREIGN_WRITE));
         }
-        let put = |(key, entry): (&Bytes, &Bytes)| Write::put(key.clone(), entry.clone());
-        let mut writes: Vec<Write> = entries.iter().map(put).collect();
-        if let Some(error) = writes
-            .iter()
-            .find_map(|it| self.capacity_error(cx.store, it))
-        {
-            return send_reply(pending.to, failed(&error), effects);
+        let is_full = self.replica.is_full() || self.execution.replications.is_full();
+        if is_full || options.mode == Mode::ReadOnly {
+            return Err(Answer::Busy);
         }
-        let mut others = cx.view.first_owners_of(self.id, scope.n);
-        others.retain(|node| node != cx.view.me());
-        let replicas = scope.n.unwrap_or(cx.view.ring().replicas);
-        let needed = usize::from(scope.w.unwrap_or(replicas / 2 + 1)).min(others.len() + 1);
-        let is_down = |node: &NodeName| cx.view.is_down(node);
-        let (down, up): (Vec<_>, Vec<_>) = others.into_iter().partition(is_down);
-        let mut hints = Vec::new();
-        for (key, entry) in entries.iter().filter(|_| !down.is_empty()) {
-            match self.contents().hint_of_key(cx, key, &down, Some(entry)) {
-                Ok(hint) => hints.push(hint),
-                Err(error) => return send_reply(pending.to, failed(&error), effects),
-            }
-        }
-        if scope.each.is_none() {
-            if up.len() + 1 < needed || self.replications.is_full() {
-                return send_reply(pending.to, Answer::Busy, effects);
-            }
-            self.confirmation.record_write(cx.view.me());
-            let (ring, until_ms) = (cx.view.id(), pending.until_ms);
-            let replication = Replication::new(entries, scope, ring, up, needed, until_ms);
-            let number = self.replications.insert(replication);
-            self.replications
-                .send(cx, self.id, number, &mut self.ids, effects);
-            pending.replication = Some(number);
-        }
-        let gate = self.source.forward_batch(&self.phase, &writes, effects);
-        writes.append(&mut hints);
-        self.write_then_reply(cx, writes, pending, gate, effects);
-    }
-
-    /// Handles an owner's reply. Returns `false` if `id` belongs to no replication.
-    pub(super) fn handle_replication_reply(
-        &mut self,
-        cx: &Cx<'_>,
-        id: RequestId,
-        reply: &Answer,
-        effects: &mut Vec<Effect>,
-    ) -> bool {
-        let Some((number, missing)) = self.replications.handle_reply(id, reply) else {
-            return false;
+        let replication = Replication::plan(cx, self.id, entries, options).ok_or(Answer::Busy)?;
+        let (writes, gate) = if options.mode == Mode::Fallback {
+            (self.fallback_writes(cx, &replication.entries)?, None)
+        } else {
+            let entries = replication.entries.iter();
+            let put = |(key, entry): (&Bytes, &Bytes)| Write::put(key.clone(), entry.clone());
+            let mut writes = self.check_capacity(cx, entries.clone().map(put).collect())?;
+            let absent = replication.absent_owners(cx.view);
+            let hints = entries.filter(|_| !absent.is_empty());
+            let hints = hints
+                .map(|(key, entry)| self.contents().hint_of_key(cx, key, &absent, Some(entry)));
+            let hints: Result<Vec<Write>, Error> = hints.collect();
+            let mut hints = hints.map_err(|error| failed(&error))?;
+            let gate = self.source.forward_batch(&self.phase, &writes, effects);
+            writes.append(&mut hints);
+            (writes, gate)
         };
-        self.store_hints(cx, missing, effects);
-        self.replications.finish(number, effects);
-        true
+        if options.scope.each.is_none() {
+            self.execution.confirmation.record_write(cx.view.me());
+        }
+        let progress = replication.progress();
+        let replications = &mut self.execution.replications;
+        let number = replications.start(cx, self.id, replication, &mut self.ids, effects);
+        self.write(
+            cx,
+            writes,
+            false,
+            Continuation::Batch(number, gate),
+            effects,
+        );
+        Ok(progress)
     }
 
-    /// Adapts the replications to the current ring and liveness, then retries or expires them.
-    pub(super) fn run_replications(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
-        if !self.replications.is_empty() && !is_writing(effects) {
-            let missing = self.replications.give_up_on_silent(cx, self.id);
-            self.store_hints(cx, missing, effects);
-            self.replications.retry(cx, self.id, &mut self.ids, effects);
+    /// Returns the writes with which a fallback stores a batch. The hints go to all owners, because
+    /// one that is up may fail to store the batch.
+    pub(super) fn fallback_writes(
+        &self,
+        cx: &Cx<'_>,
+        entries: &BTreeMap<Bytes, Bytes>,
+    ) -> Result<Vec<Write>, Answer> {
+        let owners = cx.view.owners_of(self.id);
+        let reader = self.reader(cx.store, true);
+        let mut writes = Vec::new();
+        for (key, entry) in entries {
+            if !self.replica.is_place_of(key) {
+                return Err(rejected(FOREIGN_WRITE));
+            }
+            let hinted = reader.get(key).map_err(|error| failed(&error))?;
+            self.contents()
+                .try_merge(cx, hinted.as_ref(), entry)
+                .map_err(rejected)?;
+            let hint = self
+                .contents()
+                .hint_of_entry(cx, key, (&owners, true), entry);
+            writes.push(hint.map_err(|error| failed(&error))?);
+        }
+        if cx.settings.fault.active() == Fault::FallbackStoresNothing {
+            writes.clear();
+        }
+        self.check_capacity(cx, writes)
+    }
+
+    fn check_capacity(&self, cx: &Cx<'_>, writes: Vec<Write>) -> Result<Vec<Write>, Answer> {
+        match writes
+            .iter()
+            .find_map(|write| self.capacity_error(cx.store, write))
+        {
+            Some(error) => Err(failed(&error)),
+            None => Ok(writes),
+        }
+    }
+
+    /// Sends the outputs whose batches are complete, and the errors of those that have failed.
+    pub(super) fn release_outputs(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
+        let is_closed = |gate| self.source.is_closed(&self.phase, gate);
+        self.execution
+            .replications
+            .count_local_writes(cx.view, is_closed);
+        let released = self.execution.gate.advance();
+        if released.has_failure {
+            self.execution.invalidate();
+        }
+        for (output, result) in released.outputs {
+            match (output, result) {
+                (output, Ok(())) => emit(output, effects),
+                (Output::Command { to: Some(to), .. }, Err(reply)) => {
+                    send_reply(to, reply, effects)
+                }
+                (Output::Command { to: None, .. }, Err(_)) => {}
+                (Output::Message(delivery), Err(_)) => {
+                    self.retry_scheduled(cx, &delivery.store_key, "no majority has stored it");
+                }
+            }
         }
     }
 
     /// Stores hints for the owners that failed to store these keys.
-    fn store_hints(&mut self, cx: &Cx<'_>, missing: Missing, effects: &mut Vec<Effect>) {
+    pub(super) fn store_hints(&mut self, cx: &Cx<'_>, missing: Missing, effects: &mut Vec<Effect>) {
         if !cx.view.owns(self.id.partition) || missing.is_empty() {
             return;
         }
@@ -200,7 +228,10 @@ impl Actor {
         match self.merged_writes(cx, entries) {
             // Even without a change, the reply waits for the writes that are still in flight.
             Ok(writes) => {
-                self.confirmation.record_write(sender(cx, &pending.to));
+                self.execution
+                    .confirmation
+                    .record_write(pending.to.node(cx.view));
+                self.execution.merged(&writes, None);
                 let gate = self.source.forward_batch(&self.phase, &writes, effects);
                 let then = Continuation::Answer(pending, gate);
                 self.write_and_confirm(cx, writes, false, then, effects);
@@ -224,17 +255,33 @@ impl Actor {
             };
             let stored = self.replica.get(cx.store, &key);
             let stored = stored.map_err(|error| failed(&error))?;
-            let merged = self.vnode.try_merge(stored.as_ref(), &entry);
+            let merged = self.contents().try_merge(cx, stored.as_ref(), &entry);
             if let Merged::Changed(merged) = merged.map_err(rejected)? {
                 writes.push(Write::put(key, merged));
             }
         }
-        match writes
-            .iter()
-            .find_map(|it| self.capacity_error(cx.store, it))
-        {
-            Some(error) => Err(failed(&error)),
-            None => Ok(writes),
+        self.check_capacity(cx, writes)
+    }
+}
+
+fn emit(output: Output, effects: &mut Vec<Effect>) {
+    match output {
+        Output::Message(delivery) => effects.push(Effect::start(Work::Delivery(delivery))),
+        Output::Command {
+            to,
+            reply,
+            futures,
+            until_ms,
+        } => {
+            effects.extend(futures.into_iter().map(Work::Future).map(Effect::start));
+            effects.extend(to.map(|to| match reply {
+                CommandReply::Ready(answer, body) => Effect::Answer { to, answer, body },
+                CommandReply::Deferred(future) => Effect::start(Work::DeferredReply {
+                    to,
+                    future,
+                    until_ms,
+                }),
+            }));
         }
     }
 }

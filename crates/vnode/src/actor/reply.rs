@@ -1,11 +1,11 @@
 //! Builds the replies to commands and to the messages of peers.
 
-use bytes::Bytes;
 use rkv_messages::message::{Answer, Message, RequestId};
 use rkv_ring::NodeName;
 use rkv_storage::Error;
 
 use crate::effect::{Effect, ReplyTo};
+pub(super) use crate::effect::{rejected, send_reply};
 
 /// A reply to send once its write has completed.
 pub(super) struct PendingReply {
@@ -13,8 +13,6 @@ pub(super) struct PendingReply {
     pub(super) reply: Answer,
     /// The request's deadline.
     pub(super) until_ms: u64,
-    /// The number of the replication that must also complete, if any.
-    pub(super) replication: Option<u64>,
 }
 
 impl PendingReply {
@@ -24,18 +22,8 @@ impl PendingReply {
             to,
             reply,
             until_ms,
-            replication: None,
         }
     }
-}
-
-pub(super) fn send_reply(to: ReplyTo, reply: Answer, effects: &mut Vec<Effect>) {
-    let body = Bytes::new();
-    effects.push(Effect::Answer {
-        to,
-        answer: reply,
-        body,
-    });
 }
 
 /// Returns the reply to a peer's entries, of which `changed` have changed this replica.
@@ -52,14 +40,6 @@ pub(super) fn filled(to: NodeName, id: RequestId, changed: u32, answer: Answer) 
 
 pub(super) fn bad_key() -> Answer {
     rejected("the key does not belong to this partition")
-}
-
-/// Returns the error reply for a command of which nothing was applied.
-pub(super) fn rejected(text: impl Into<String>) -> Answer {
-    Answer::Failed {
-        text: text.into(),
-        maybe_applied: false,
-    }
 }
 
 pub(super) fn failed(error: &Error) -> Answer {

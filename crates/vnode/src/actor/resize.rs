@@ -13,6 +13,7 @@ use super::reply::send_reply;
 use super::{Actor, Event};
 use crate::cx::Cx;
 use crate::effect::Effect;
+use crate::execution::Completion;
 use crate::gc::sweep::Sweep;
 use crate::handoff::hint_delivery::HintDelivery;
 use crate::phase::{Phase, Record};
@@ -43,7 +44,10 @@ impl Actor {
         self.is_closed = true;
         self.set_started(false);
         self.applied_ring = None;
-        self.confirmation.reset(cx, self.applied_ring, effects);
+        self.reroute_calls(cx, effects);
+        self.execution.election.resign();
+        self.execution.invalidate();
+        self.execution.needs_ticks = false;
         self.source.take_session();
         self.target.end_session();
         self.catch_up = None;
@@ -72,6 +76,8 @@ impl Actor {
                 self.landed(cx, token, result, effects);
                 self.gates.fail_writes(cx.view.id(), effects);
             }
+            Event::Confirmed => self.advance_calls(cx, effects),
+            Event::Completed(Completion::Job(job)) => self.finish_job(cx, *job, effects),
             _ => {}
         }
     }
@@ -113,9 +119,10 @@ impl Actor {
         for predecessor in predecessors {
             let replica = &successor.replica;
             let is_mine = |key: &bytes::Bytes| replica.is_place_of(key);
-            successor
-                .replications
-                .take_over(&mut predecessor.replications, is_mine);
+            let execution = &mut successor.execution;
+            (execution.replications).take_over(&mut predecessor.execution.replications, is_mine);
+            // An output may depend on the batches of any successor, so the first takes them all.
+            execution.gate.append(&mut predecessor.execution.gate);
             successor.counters.repairs += std::mem::take(&mut predecessor.counters.repairs);
         }
         successor

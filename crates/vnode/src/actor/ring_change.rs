@@ -6,6 +6,8 @@ use super::Actor;
 use super::writes::Continuation;
 use crate::cx::Cx;
 use crate::effect::Effect;
+use crate::execution::job::Callback;
+use crate::execution::runner::Lifecycle;
 use crate::fault::Fault;
 use crate::phase::Phase;
 use crate::view::View;
@@ -44,7 +46,7 @@ impl Actor {
     /// Applies the current ring to the replica.
     pub(super) fn view_changed(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
         self.applied_ring = Some(cx.view.id());
-        self.confirmation.reset(cx, self.applied_ring, effects);
+        self.reroute_calls(cx, effects);
         let cluster = cx.view.id().cluster;
         if !cx.has_entries {
             // Without entries there is nothing to hand off or lose, so ownership applies
@@ -82,14 +84,19 @@ impl Actor {
 
     /// Starts or stops the vnode, unless it is in that state already.
     pub(super) fn set_started(&mut self, is_started: bool) {
-        match (
-            std::mem::replace(&mut self.is_started, is_started),
-            is_started,
-        ) {
-            (false, true) => self.vnode.start(),
-            (true, false) => self.vnode.stop(),
-            _ => {}
+        if std::mem::replace(&mut self.is_started, is_started) == is_started {
+            return;
         }
+        self.execution.invalidate();
+        let lifecycle = Lifecycle {
+            vnode: &mut *self.vnode,
+            runner: self.execution.runner.as_mut(),
+        };
+        lifecycle.notify(if is_started {
+            Callback::Start
+        } else {
+            Callback::Stop
+        });
     }
 
     fn apply_as_owner(

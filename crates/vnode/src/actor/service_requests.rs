@@ -1,23 +1,48 @@
-//! Handles the requests that only user-defined services receive: calls with a quorum, batches of
-//! replicated entries, and the pages of coverage calls.
+//! Handles the requests that only user-defined services receive: calls, the requests of other
+//! owners, and the pages of coverage calls.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use rkv_messages::MAX_BODY;
-use rkv_messages::coverage::{EntryPage, PageRange, ResultPage};
+use rkv_messages::coverage::{EntryPage, PageRange};
 use rkv_messages::machine::check_size;
-use rkv_messages::message::{Answer, Command, RequestId, Role};
-use rkv_messages::service::{CallScope, VnodeRequest, pack, unpack};
+use rkv_messages::message::{Answer, Command, Role};
+use rkv_messages::service::{
+    CallExtras, CallScope, StoredTotals, UNKNOWN_REQUEST, VnodeRequest, pack, unpack,
+};
+use rkv_storage::Store;
+use serde::Serialize;
 
-use super::confirmation::{confirmations_needed, sender};
+use super::calls::NOT_A_HANDLER;
 use super::reply::{PendingReply, rejected, send_reply};
+use super::writes::Continuation;
 use super::{Actor, ReplyTo, Request};
 use crate::cx::Cx;
 use crate::effect::Effect;
+use crate::execution::call::{Caller, Mode, PendingCall};
+use crate::execution::job::{CoveragePage, JobKind};
+use crate::execution::owners::Owners;
 use crate::phase::Phase;
 use crate::service::Merged;
-use crate::service::partition_reader::{PartitionReader, user_key};
+use crate::service::partition_reader::{PartitionReader, position, user_key};
+
+/// Replies with a page of a coverage call.
+pub(super) fn send_page(
+    to: ReplyTo,
+    page: Result<impl Serialize, Answer>,
+    effects: &mut Vec<Effect>,
+) {
+    let checked = |body: Bytes| check_size("the page", body.len(), MAX_BODY).map(|()| body);
+    match page.and_then(|page| checked(pack(&page)).map_err(rejected)) {
+        Ok(body) => effects.push(Effect::Answer {
+            to,
+            answer: Answer::Custom(Bytes::new()),
+            body,
+        }),
+        Err(rejection) => send_reply(to, rejection, effects),
+    }
+}
 
 impl Actor {
     /// Handles a command that carries a [`VnodeRequest`].
@@ -28,158 +53,172 @@ impl Actor {
         effects: &mut Vec<Effect>,
     ) {
         let Some(decoded) = unpack(&request.body) else {
-            let text = "failed to decode the request; upgrade this node";
-            return send_reply(request.to, rejected(text), effects);
+            return send_reply(request.to, rejected(UNKNOWN_REQUEST), effects);
         };
-        let page = match decoded {
-            VnodeRequest::Merge(entries) => {
-                let pending = PendingReply::stored(request.to.clone(), request.until_ms(cx));
-                return self.merge_replicated(cx, entries, pending, effects);
-            }
-            VnodeRequest::Mark => return self.report_sequence(cx, request.to, effects),
-            // The handoff target may already be the owner and have later writes.
-            _ if self.phase.relays_reads() => Err(Answer::Busy),
+        if let Err(rejection) = self.check_request(cx, &decoded, request.role) {
+            return send_reply(request.to, rejection, effects);
+        }
+        let pending = PendingReply::stored(request.to.clone(), request.until_ms(cx));
+        let as_call = |key, command| Request {
+            command: Command::Custom(command),
+            body: key,
+            ..request
+        };
+        match decoded {
             VnodeRequest::Call {
                 key,
                 command,
                 scope,
             } => {
-                let call = Request {
-                    command: Command::Custom(command),
-                    body: key,
-                    ..request
-                };
-                return match !cx.is_coordinated && cx.has_entries {
-                    true => self.confirm_call(cx, call, scope, effects),
-                    false => self.decide(cx, call, scope, effects),
-                };
+                self.call(
+                    cx,
+                    as_call(key, command),
+                    scope,
+                    CallExtras::default(),
+                    effects,
+                );
             }
-            VnodeRequest::Read(range) => self.read_page(cx, &range).map(|page| pack(&page)),
+            VnodeRequest::CallWith {
+                key,
+                command,
+                scope,
+                extras,
+            } => {
+                self.call(cx, as_call(key, command), scope, extras, effects);
+            }
+            VnodeRequest::Merge(entries) => self.merge_replicated(cx, entries, pending, effects),
+            VnodeRequest::Hint(entries) => match self.fallback_writes(cx, &entries) {
+                Ok(writes) => {
+                    self.execution.merged(&writes, None);
+                    self.write_then_reply(cx, writes, pending, None, effects);
+                }
+                Err(rejection) => send_reply(pending.to, rejection, effects),
+            },
+            VnodeRequest::Claim { is_ahead } => {
+                let owners = Owners::of(cx.view, self.id);
+                self.with_election(cx, &owners, |election, candidate, _| {
+                    election.handle_claim(cx, candidate, pending.to, is_ahead, effects);
+                });
+            }
+            VnodeRequest::Nominate => self.execution.election.nominated(),
+            VnodeRequest::Mark => {
+                let peer = pending.to.node(cx.view);
+                let confirmation = &self.execution.confirmation;
+                let sequence = confirmation.sequence_for(peer, cx.settings.boot, &self.replica);
+                send_reply(pending.to, Answer::Custom(pack(&sequence)), effects);
+            }
+            VnodeRequest::Totals => self.report_totals(cx, pending, effects),
+            VnodeRequest::Read(range) => send_page(pending.to, self.read_page(cx, &range), effects),
             VnodeRequest::Cover {
                 range,
                 query,
                 others,
-            } => self
-                .cover_page(cx, &range, &query, others)
-                .map(|page| pack(&page)),
-        };
-        let page = page.and_then(|page| match check_size("the page", page.len(), MAX_BODY) {
-            Ok(()) => Ok(page),
-            Err(text) => Err(rejected(text)),
-        });
-        match page {
-            Ok(body) => effects.push(Effect::Answer {
-                to: request.to,
-                answer: Answer::Custom(Bytes::new()),
-                body,
-            }),
-            Err(rejection) => send_reply(request.to, rejection, effects),
+            } => match self.merged_page(cx, &range, others) {
+                Ok(EntryPage { entries, next }) => {
+                    let PendingReply { to, until_ms, .. } = pending;
+                    self.cover(
+                        CoveragePage {
+                            to,
+                            query,
+                            entries,
+                            next,
+                            until_ms,
+                        },
+                        effects,
+                    );
+                }
+                Err(rejection) => send_reply(pending.to, rejection, effects),
+            },
         }
     }
 
-    /// Executes a service's command once this replica has all acknowledged writes. A call that has
-    /// opted out of majority quorums does not wait.
-    pub(super) fn confirm_call(
-        &mut self,
-        cx: &Cx<'_>,
-        request: Request,
-        scope: CallScope,
-        effects: &mut Vec<Effect>,
-    ) {
-        let replicas = cx.view.ring().replicas;
-        let has_majority = scope.each.is_none()
-            && scope.n.is_none_or(|n| n >= replicas)
-            && scope.w.is_none_or(|w| w > replicas / 2);
-        let is_catching_up = matches!(self.phase, Phase::CatchingUp { .. });
-        // The source of a handoff has already confirmed the commands that it relays.
-        let is_exempt = !has_majority || is_catching_up || request.role != Role::Owner;
-        if is_exempt || confirmations_needed(cx, self.id) == 0 {
-            return self.execute_call(cx, request, scope, effects);
-        }
-        if self.confirmation.is_full() {
-            return send_reply(request.to, Answer::Busy, effects);
-        }
-        self.confirmation.push(request, scope, cx.now_ms);
-        self.run_confirmation(cx, effects);
-    }
-
-    fn execute_call(
-        &mut self,
-        cx: &Cx<'_>,
-        request: Request,
-        scope: CallScope,
-        effects: &mut Vec<Effect>,
-    ) {
-        if !self.phase.relays_reads() {
-            self.decide(cx, request, scope, effects);
-        } else if scope == CallScope::default() {
-            self.relay(cx, request, effects);
-        } else {
-            send_reply(request.to, Answer::Busy, effects);
-        }
-    }
-
-    /// Executes one confirmed command. The next needs a step of its own to see these writes.
-    pub(super) fn execute_confirmed_call(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
-        let Some((request, scope)) = self.confirmation.pop_confirmed(cx.now_ms) else {
-            return;
-        };
-        if request.within_ms == 0 || self.replica.is_full() {
-            return send_reply(request.to, Answer::Busy, effects);
-        }
-        self.execute_call(cx, request, scope, effects);
-    }
-
-    pub(super) fn run_confirmation(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
-        let (replica, ids) = (&self.replica, &mut self.ids);
-        self.confirmation
-            .advance(cx, self.id, replica, self.writes.failures(), ids, effects);
-    }
-
-    /// Replies with this replica's write sequence, unless it may have lost writes that it
-    /// acknowledged.
-    fn report_sequence(&self, cx: &Cx<'_>, to: ReplyTo, effects: &mut Vec<Effect>) {
-        let is_lost = matches!(
+    /// Fails with the reply if the replica may not handle `request` in `role` now.
+    fn check_request(&self, cx: &Cx<'_>, request: &VnodeRequest, role: Role) -> Result<(), Answer> {
+        let has_lost_writes = matches!(
             self.phase,
             Phase::CatchingUp { lost: true, .. } | Phase::Forwarding { lost: true, .. }
         );
-        if is_lost {
-            return send_reply(to, Answer::Busy, effects);
+        match request {
+            // An election waits for every owner, whatever its state.
+            VnodeRequest::Claim { .. } | VnodeRequest::Nominate => Ok(()),
+            _ if self.importing || self.replica.is_full() => Err(Answer::Busy),
+            VnodeRequest::Hint(_) | VnodeRequest::CallWith { .. }
+                if role == Role::Fallback && cx.has_executor() =>
+            {
+                Ok(())
+            }
+            _ if !self.may_answer(cx, role) => Err(Answer::NotOwner(cx.view.id())),
+            VnodeRequest::Mark | VnodeRequest::Totals if has_lost_writes => Err(Answer::Busy),
+            VnodeRequest::Mark | VnodeRequest::Totals | VnodeRequest::Merge(_) => Ok(()),
+            // The handoff target may already be the owner and have later writes.
+            _ if self.phase.relays_reads() => Err(Answer::Busy),
+            _ => Ok(()),
         }
-        let sequence =
-            self.confirmation
-                .sequence_for(sender(cx, &to), cx.settings.boot, &self.replica);
-        send_reply(to, Answer::Custom(pack(&sequence)), effects);
     }
 
-    /// Handles a peer's reply to a request for its write sequence. Returns `false` if `id` is not
-    /// such a request.
-    pub(super) fn handle_sequence_reply(
+    /// Handles a [`Command::Custom`], whose body is its key.
+    pub(super) fn call(
         &mut self,
         cx: &Cx<'_>,
-        id: RequestId,
-        reply: &Answer,
+        request: Request,
+        scope: CallScope,
+        extras: CallExtras,
         effects: &mut Vec<Effect>,
-    ) -> bool {
-        let Some(must_sync) = self
-            .confirmation
-            .handle_reply(id, reply, self.id, &self.replica)
-        else {
-            return false;
+    ) {
+        let until_ms = request.until_ms(cx);
+        let command = match request.command {
+            Command::Custom(command) if cx.has_executor() => command,
+            _ if extras.id.is_some() => {
+                return send_reply(request.to, rejected(NOT_A_HANDLER), effects);
+            }
+            _ => return self.decide(cx, request, effects),
         };
-        if must_sync {
-            self.pump_exchanges(cx, effects);
-        }
-        self.run_confirmation(cx, effects);
-        true
+        let mode = if request.role == Role::Fallback {
+            Mode::Fallback
+        } else if scope.has_majority(cx.view.ring().replicas) && !extras.is_sloppy {
+            Mode::Executor
+        } else {
+            Mode::AnyOwner
+        };
+        let call = PendingCall {
+            caller: Caller::Request(request.to),
+            key: request.body,
+            command,
+            scope,
+            extras,
+            mode,
+            since_ms: cx.now_ms,
+            until_ms,
+        };
+        self.admit(cx, call, effects);
     }
 
-    fn reader<'a>(&'a self, cx: &Cx<'a>) -> PartitionReader<'a> {
+    /// Replies with the current totals, once the store and any handoff target have those entries.
+    fn report_totals(&mut self, cx: &Cx<'_>, mut pending: PendingReply, effects: &mut Vec<Effect>) {
+        pending.reply = Answer::Custom(pack(&StoredTotals {
+            boot: cx.settings.boot,
+            failed_writes: self.writes.failures(),
+            totals: self.replica.exact_totals(),
+        }));
+        let gate = self.source.last_gate(&self.phase);
+        if self.replica.in_flight() == 0 && gate.is_none() {
+            return send_reply(pending.to, pending.reply, effects);
+        }
+        self.write_and_confirm(cx, [], false, Continuation::Answer(pending, gate), effects);
+    }
+
+    /// Returns read access to the entries, or to the hints of a fallback.
+    pub(crate) fn reader<'a>(
+        &'a self,
+        store: &'a dyn Store,
+        is_fallback: bool,
+    ) -> PartitionReader<'a> {
         PartitionReader {
             service: self.id.service,
             replica: &self.replica,
-            store: cx.store,
+            store,
             is_sorted: self.vnode.has_sorted_keys(),
+            is_fallback,
         }
     }
 
@@ -188,21 +227,23 @@ impl Actor {
         if matches!(self.phase, Phase::CatchingUp { .. }) {
             return Err(Answer::Busy);
         }
-        self.reader(cx).page(range).map_err(|_| Answer::Busy)
+        self.reader(cx.store, false)
+            .page(range)
+            .map_err(|_| Answer::Busy)
     }
 
-    /// Runs a query on the live entries of the range that this page and all `others` cover.
-    fn cover_page(
-        &mut self,
+    /// Returns the live entries of the range that this replica's page and all `others` cover, by
+    /// their user keys.
+    fn merged_page(
+        &self,
         cx: &Cx<'_>,
         range: &PageRange,
-        query: &Bytes,
         others: Vec<EntryPage>,
-    ) -> Result<ResultPage, Answer> {
+    ) -> Result<EntryPage, Answer> {
         let local = self.read_page(cx, range)?;
         let ends = others.iter().map(|page| &page.next);
         let next = ends.fold(&local.next, Ord::min).clone();
-        let end = self.reader(cx).position(&next);
+        let end = position(self.id.service, &next);
         let mut merged: BTreeMap<Bytes, Bytes> = local.entries.into_iter().collect();
         for (key, entry) in others.into_iter().flat_map(|page| page.entries) {
             if let Merged::Changed(entry) = self.vnode.merge(merged.get(&key), &entry) {
@@ -213,9 +254,19 @@ impl Actor {
         let live = covered.filter(|(_, entry)| self.vnode.nature(entry).is_live(cx.wall_ms));
         let entries = live.filter_map(|(key, entry)| Some((user_key(&key)?, entry)));
         let entries = entries.collect();
+        Ok(EntryPage { entries, next })
+    }
+
+    /// Runs a query on a page, or queues it for the handler.
+    fn cover(&mut self, page: CoveragePage, effects: &mut Vec<Effect>) {
         self.counters.commands_handled += 1;
-        let items = self.vnode.handle_coverage(query, entries);
-        let items = items.map_err(rejected)?;
-        Ok(ResultPage { items, next })
+        match &mut self.execution.runner {
+            Some(runner) if runner.is_full() => send_reply(page.to, Answer::Busy, effects),
+            Some(runner) => runner.push(JobKind::Coverage(page)),
+            None => {
+                let (to, page) = page.evaluate(&mut *self.vnode);
+                send_page(to, page, effects);
+            }
+        }
     }
 }

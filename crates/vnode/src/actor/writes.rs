@@ -27,6 +27,8 @@ pub(super) enum Continuation {
     ProofSynced(u64),
     /// Send a reply. With a gate, wait until the handoff target has confirmed the forwarded write.
     Answer(PendingReply, Option<Gate>),
+    /// Count the write towards the replication with this number, once the gate is open.
+    Batch(u64, Option<Gate>),
     /// Confirm the write to the source of a handoff.
     Target(PendingAck),
     /// Tell the claimant that the handoff target is ready.
@@ -141,6 +143,9 @@ impl Actor {
         effects: &mut Vec<Effect>,
     ) {
         let record = self.record(&phase);
+        if self.phase != phase {
+            self.execution.invalidate();
+        }
         self.phase = phase;
         self.write(cx, [record], true, then, effects);
     }
@@ -175,6 +180,7 @@ impl Actor {
             Err(error) => {
                 self.gc.requested_proof = Default::default();
                 self.repeat_rebuild(cx);
+                self.execution.store_failed(cx.now_ms);
                 self.write_failed(cx, then, error, effects);
             }
         }
@@ -193,7 +199,8 @@ impl Actor {
             Continuation::Answer(pending, Some(gate)) => {
                 self.pass_gate(cx, (gate, pending), effects)
             }
-            Continuation::Answer(pending, None) => self.replications.acknowledge(pending, effects),
+            Continuation::Answer(pending, None) => send_reply(pending.to, pending.reply, effects),
+            Continuation::Batch(number, gate) => self.execution.replications.written(number, gate),
             Continuation::Target(ack) => self.target.written(ack, &mut self.phase, effects),
             Continuation::Forwarding { session } => {
                 self.source.forwarding_written(cx, session, effects)
@@ -220,15 +227,13 @@ impl Actor {
         effects: &mut Vec<Effect>,
     ) {
         match then {
-            Continuation::Answer(
-                pending @ PendingReply {
-                    replication: None, ..
-                },
-                None,
-            ) => {
-                send_reply(pending.to, failed(error), effects);
+            Continuation::Answer(pending, None) => send_reply(pending.to, failed(error), effects),
+            Continuation::Batch(number, _) => {
+                self.execution
+                    .replications
+                    .write_failed(number, error.to_string());
             }
-            // The handoff target or other owners received the write and may have stored it.
+            // The handoff target received the write and may have stored it.
             Continuation::Answer(pending, _) => send_reply(pending.to, failed_here(error), effects),
             Continuation::Filled { to, id, .. } => {
                 effects.push(filled(to, id, 0, failed(error)));

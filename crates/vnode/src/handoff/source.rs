@@ -14,6 +14,8 @@
 
 mod session;
 
+use std::task::Poll;
+
 use bytes::Bytes;
 use rkv_messages::items::ItemsWriter;
 use rkv_messages::message::{Answer, Message, RequestId, SessionId, Totals, VnodeId};
@@ -22,11 +24,12 @@ use rkv_ring::Move;
 use super::session_broken;
 use crate::cx::Cx;
 use crate::effect::Effect;
+use crate::execution::job::Callback;
+use crate::execution::runner::Lifecycle;
 use crate::ids::Ids;
 use crate::phase::Phase;
 use crate::repair::anti_entropy::Exchange;
 use crate::replica_store::{Contents, ReplicaStore, Write};
-use crate::service::Vnode;
 use crate::transfer::backoff::Backoff;
 use crate::transfer::permits::{MAX_SMALL_BYTES, TransferClass, TransferPermit};
 use crate::transfer::progress::Amount;
@@ -50,7 +53,7 @@ pub(crate) struct SourceReplica<'a> {
     pub(crate) phase: &'a Phase,
     pub(crate) entries: &'a ReplicaStore,
     /// Is told when a handoff starts and ends.
-    pub(crate) vnode: &'a mut dyn Vnode,
+    pub(crate) lifecycle: Lifecycle<'a>,
     pub(crate) ids: &'a mut Ids,
     /// The highest HLC timestamp of a tombstone that the replica has reaped.
     pub(crate) reap_watermark: u64,
@@ -155,7 +158,8 @@ impl HandoffSource {
         }
     }
 
-    fn report_ready(&mut self, now_ms: u64, effects: &mut Vec<Effect>) {
+    /// Tells the claimant that the target is ready, if it is.
+    pub(crate) fn report_ready(&mut self, now_ms: u64, effects: &mut Vec<Effect>) {
         if let Some(session) = self.session.as_ref().filter(|it| it.stage == Stage::Ready) {
             self.reported_ms = now_ms;
             effects.push(Effect::MoveReady {
@@ -178,7 +182,8 @@ impl HandoffSource {
             && replica.entries.is_counted()
             && self.backoff.is_over(cx.now_ms)
             && cx.view.is_up(&handoff.to)
-            && !cx.is_paused();
+            && !cx.is_paused()
+            && !replica.lifecycle.awaits_consent();
         if !may_start {
             return;
         }
@@ -189,8 +194,11 @@ impl HandoffSource {
         let Some(permit) = permit else {
             return;
         };
-        if let Err(reason) = replica.vnode.handoff_starting(&handoff.to) {
-            return self.backoff.failed(cx.now_ms, reason);
+        match replica.lifecycle.handoff_starting(&handoff.to) {
+            Poll::Ready(Ok(())) => {}
+            Poll::Ready(Err(reason)) => return self.backoff.failed(cx.now_ms, reason),
+            // The permit is released, so that a blocked handler delays no other handoff.
+            Poll::Pending => return,
         }
         let id = self.next_session_id(cx.settings.boot);
         let (to, may_resume) = (handoff.to.clone(), !self.must_start_empty);
@@ -229,7 +237,7 @@ impl HandoffSource {
         let Some(session) = &mut self.session else {
             return SourceActions::default();
         };
-        let contents = Contents::new(replica.entries, &*replica.vnode);
+        let contents = Contents::new(replica.entries, &*replica.lifecycle.vnode);
         match session.pump(cx, contents, replica.ids, effects) {
             Ok(()) => SourceActions::default(),
             Err(error) => self.abort(cx, replica, error.to_string(), effects),
@@ -400,7 +408,7 @@ impl HandoffSource {
                 self.reported_ms = cx.now_ms;
                 effects.push(Effect::MoveBroken { attempt });
             }
-            _ => replica.vnode.handoff_cancelled(),
+            _ => replica.lifecycle.notify(Callback::HandoffCancelled),
         }
         SourceActions {
             release_replies: true,
@@ -425,13 +433,15 @@ impl HandoffSource {
                     return actions;
                 }
                 if is_owner(&session.to) {
-                    replica.vnode.handoff_finished(&session.to);
+                    replica
+                        .lifecycle
+                        .notify(Callback::HandoffFinished(session.to.clone()));
                     actions.completed = Some(Gate {
                         session: session.session,
                         forward: session.forwards_took(),
                     });
                 } else {
-                    replica.vnode.handoff_cancelled();
+                    replica.lifecycle.notify(Callback::HandoffCancelled);
                 }
                 actions.release_replies = true;
                 self.backoff = Backoff::default();

@@ -26,7 +26,7 @@ use crate::cx::Cx;
 use crate::effect::Effect;
 use crate::fault::Fault;
 use crate::phase::Phase;
-use crate::replica_store::{Contents, Write};
+use crate::replica_store::{Contents, OnFailure, Write};
 
 #[doc(hidden)]
 pub use crate::compat::handoff_target_names::*;
@@ -365,7 +365,8 @@ impl HandoffTarget {
         } else if replica.phase.answers() && cx.view.owns(self.vnode_id.partition) {
             // The new owner still merges the writes that the old one forwarded before it learned of
             // the epoch. They are not confirmed, so the source redirects their requests.
-            TargetAction::MergeLate(replica.contents.merge_items(cx, body).unwrap_or_default())
+            let writes = replica.contents.merge_items(cx, body, OnFailure::KeepOwn);
+            TargetAction::MergeLate(writes.unwrap_or_default())
         } else {
             self.reject_unknown(from, session, effects)
         }
@@ -383,7 +384,7 @@ impl HandoffTarget {
         let current = self.session.as_mut()?;
         let (seq, body) = current.next(stream)?;
         let (session, subject) = (current.session, Subject::Entries { stream, seq });
-        match contents.merge_items(cx, body) {
+        match contents.merge_items(cx, body, OnFailure::Reject) {
             Ok(writes) => Some((writes, PendingAck { session, subject })),
             Err(reason) => {
                 self.abort(reason, effects);

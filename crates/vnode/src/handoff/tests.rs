@@ -160,7 +160,7 @@ impl Pair {
             Effect::MoveReady { attempt, .. } => self.ready = Some(attempt),
             Effect::MoveBroken { attempt } => self.broken = Some(attempt),
             Effect::Warn(_) => self.aborted_sessions += 1,
-            Effect::Answer { .. } | Effect::Pull(_) => {}
+            Effect::Answer { .. } | Effect::Pull(_) | Effect::Start(_) => {}
         }
         None
     }

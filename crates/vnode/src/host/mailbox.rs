@@ -19,6 +19,7 @@ use super::{Host, HostEvents};
 use crate::actor::{Actor, CommandEnv, Event, PendingCommit, Request};
 use crate::cx::Cx;
 use crate::effect::{Effect, ReplyTo};
+use crate::execution::Work;
 use crate::gc::reaping::has_old_tombstones;
 use crate::phase::Phase;
 use crate::replica_store::MAX_QUEUED_WRITES;
@@ -148,6 +149,8 @@ impl Drop for PanicGuard<'_> {
 /// A service and its actors, one per partition.
 pub(super) struct Running {
     pub(super) service: Arc<dyn Service>,
+    /// Whether the service is a [`Handler`](crate::Handler).
+    pub(super) is_handler: bool,
     /// One actor table per partition count, allocated on first use. The actors in all tables but
     /// the current one are closed.
     tables: [OnceLock<Box<[Mailbox]>>; PARTITION_COUNTS],
@@ -161,6 +164,9 @@ impl Running {
     pub(super) fn new(service: Arc<dyn Service>, actors: Vec<Actor>) -> Running {
         let running = Running {
             service,
+            is_handler: actors
+                .iter()
+                .any(|actor| actor.execution().runner.is_some()),
             tables: Default::default(),
         };
         running.put(actors);
@@ -199,12 +205,13 @@ pub(super) struct Outbox {
     broken: Vec<(Partition, u32)>,
     pulls: Vec<NodeName>,
     warnings: Vec<String>,
+    pub(super) work: Vec<(VnodeId, Work)>,
     /// The number of transfer permits that were released.
     freed: usize,
 }
 
 impl Outbox {
-    fn push_reply(&mut self, to: ReplyTo, reply: Answer, body: Bytes) {
+    pub(super) fn push_reply(&mut self, to: ReplyTo, reply: Answer, body: Bytes) {
         self.answers.push((to, reply, body));
     }
 
@@ -214,6 +221,7 @@ impl Outbox {
             && self.broken.is_empty()
             && self.pulls.is_empty()
             && self.warnings.is_empty()
+            && self.work.is_empty()
             && self.freed == 0
     }
 
@@ -226,14 +234,19 @@ impl Outbox {
 }
 
 impl Host {
+    pub(super) fn running(&self, service: ServiceId) -> Option<&Running> {
+        self.services
+            .iter()
+            .find(|running| running.service.id() == service)
+    }
+
     pub(super) fn mailbox(&self, vnode_id: VnodeId) -> Option<&Mailbox> {
         self.mailbox_in(&self.view.load(), vnode_id)
     }
 
     /// Returns the mailbox of `vnode_id` under the partition count of `view`.
     pub(super) fn mailbox_in(&self, view: &View, vnode_id: VnodeId) -> Option<&Mailbox> {
-        let mut running = self.services.iter();
-        let running = running.find(|r| r.service.id() == vnode_id.service)?;
+        let running = self.running(vnode_id.service)?;
         let mailboxes = running.mailboxes(view.ring().partitions);
         mailboxes.get(vnode_id.partition.index())
     }
@@ -338,7 +351,7 @@ impl Host {
     }
 
     /// Handles an actor's queued events, unless another thread holds the lock and will do so.
-    fn drain_mailbox(&self, mailbox: &Mailbox, outbox: &mut Outbox) {
+    pub(super) fn drain_mailbox(&self, mailbox: &Mailbox, outbox: &mut Outbox) {
         while !mailbox.queue.lock().is_empty() {
             let Some(actor) = mailbox.actor.try_lock() else {
                 return;
@@ -358,7 +371,7 @@ impl Host {
     }
 
     /// Handles the queued events, then `event`. Events are large, so they are passed by reference.
-    fn serve(
+    pub(super) fn serve(
         &self,
         mailbox: &Mailbox,
         mut actor: MutexGuard<'_, Actor>,
@@ -479,7 +492,9 @@ impl Host {
         }
         let now_ms = self.env.now_ms();
         let hints_clear_since = match actor.phase() {
-            Phase::CatchingUp { .. } => self.hints_clear_since(view, actor.id(), now_ms),
+            Phase::CatchingUp { .. } if !actor.is_closed() => {
+                self.hints_clear_since(view, actor.id(), now_ms)
+            }
             _ => None,
         };
         let quiet_at = match event {
@@ -491,8 +506,7 @@ impl Host {
             }
             _ => None,
         };
-        let mut running = self.services.iter();
-        let running = running.find(|r| r.service.id() == actor.id().service);
+        let running = self.running(actor.id().service);
         let cx = Cx {
             now_ms,
             wall_ms: self.wall_ms(),
@@ -508,6 +522,7 @@ impl Host {
             clock_fits: self.clock_fits.load(Ordering::Relaxed),
             has_entries: running.is_some_and(|running| running.service.has_entries()),
             is_coordinated: running.is_some_and(|running| running.service.is_coordinated()),
+            is_stopping: self.is_stopping.load(Ordering::Acquire),
         };
         if matches!(event, Event::Tick) && has_old_tombstones(&cx, actor.replica()) {
             self.request_gc_barrier();
@@ -519,7 +534,11 @@ impl Host {
                 self.budget.courtesy.record_request();
                 None
             }
-            Event::Landed { .. } | Event::Confirmed | Event::View | Event::Close => None,
+            Event::Landed { .. }
+            | Event::Confirmed
+            | Event::Completed(_)
+            | Event::View
+            | Event::Close => None,
             Event::Message { .. }
             | Event::Tick
             | Event::Repair
@@ -537,7 +556,7 @@ impl Host {
             } else if waiting.is_some() && actor.is_behind(view) {
                 waiting.take_if(|event| matches!(event, Event::View));
                 Some(Event::View)
-            } else if actor.has_confirmed_call() {
+            } else if cx.has_executor() && actor.execution().needs_step {
                 Some(Event::Confirmed)
             } else {
                 waiting.take()
@@ -618,6 +637,7 @@ impl Host {
             }
             Effect::MoveBroken { attempt } => outbox.broken.push((vnode_id.partition, attempt)),
             Effect::Pull(from) => outbox.pulls.push(from),
+            Effect::Start(work) => outbox.work.push((vnode_id, *work)),
             Effect::Warn(text) => outbox.warnings.push(text),
         }
         None
@@ -680,10 +700,14 @@ impl Host {
         for text in outbox.warnings {
             self.warn(text);
         }
+        for (vnode_id, work) in outbox.work {
+            self.start_work(vnode_id.service, work);
+        }
     }
 
     /// Returns whether the handoff is ready for every service that stores entries. One epoch moves
-    /// all of them together.
+    /// all of them together. The batches of a former executor must have ended, because the next one
+    /// does not ask a node that is no longer an owner.
     fn all_ready(&self, partition: Partition, attempt: u32) -> bool {
         let view = self.view.load();
         let handoff = view.ring().moves.get(&partition);
@@ -699,7 +723,7 @@ impl Host {
             self.look(mailbox, |actor| match actor.phase() {
                 Phase::Forwarding {
                     attempt: current, ..
-                } => *current == attempt,
+                } => *current == attempt && actor.execution().is_drained(),
                 _ => false,
             })
         })

@@ -63,6 +63,7 @@ impl Host {
             clock_fits: self.clock_fits.load(Ordering::Relaxed),
             has_entries: true,
             is_coordinated: true,
+            is_stopping: false,
         };
         let is_open =
             actor.answers() && !actor.is_closed() && !self.is_quarantined() && !self.is_broken();

@@ -177,6 +177,10 @@ impl<C> ReadBarrier<C> {
         self.confirmed > 0
     }
 
+    pub(crate) fn next_confirmed(&self) -> Option<&C> {
+        self.commands.front().filter(|_| self.has_confirmed())
+    }
+
     /// Removes and returns the next command that may run.
     pub(crate) fn pop_confirmed(&mut self) -> Option<C> {
         self.confirmed = self.confirmed.checked_sub(1)?;

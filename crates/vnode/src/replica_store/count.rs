@@ -25,6 +25,7 @@ impl ReplicaStore {
         let (mut tally, mut has_dead) = (self.empty_tally(), false);
         let mut due = DueIndex::new(self.id.service.0, self.partitions.slots(self.id.partition));
         let (mut newest, mut has_unstamped) = (BTreeMap::new(), false);
+        let mut schedule = self.schedule.emptied();
         self.purge_queue.clear();
         let (mut from, to) = self.range(Space::Data);
         loop {
@@ -35,6 +36,7 @@ impl ReplicaStore {
                 if let Some(entry) = seen {
                     let (bytes, nature) = (entry.len(), vnode.nature(&entry));
                     tally.add(&key, &SizedMeta { bytes, nature });
+                    schedule.observe(&key, Some(&entry));
                     due.note_entry(&key, &nature, true);
                     has_unstamped |= nature.newest == 0;
                     note_newest(&mut newest, &key, nature.newest);
@@ -48,6 +50,7 @@ impl ReplicaStore {
         }
         self.tally = tally;
         self.due = due;
+        self.schedule = schedule;
         self.newest = newest;
         self.has_unstamped = has_unstamped;
         has_dead |= self.count_hints(store, vnode)?;

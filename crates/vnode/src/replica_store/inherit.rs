@@ -4,7 +4,7 @@
 //! other totals are divided in proportion to the entry counts, so that the shares add up to the
 //! original. These estimates are recounted later, one replica at a time.
 
-use rkv_storage::Store;
+use rkv_storage::{Space, Store};
 
 use super::count::Tally;
 use super::{ReplicaStore, Vnode};
@@ -24,6 +24,8 @@ impl ReplicaStore {
             self.is_estimate |= self.tally.inherit(&part.tally) || part.is_estimate;
             self.miscounted |= part.miscounted;
             self.due.inherit(&part.due);
+            self.schedule
+                .inherit(&part.schedule, self.range(Space::Data));
             self.has_unstamped |= part.has_unstamped;
             for (keyspace, newest) in &part.newest {
                 let existing = self.newest.entry(*keyspace).or_default();

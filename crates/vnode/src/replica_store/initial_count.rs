@@ -94,6 +94,7 @@ impl ReplicaStore {
                 if let Some(entry) = visible {
                     let (bytes, nature) = (entry.len(), vnode.nature(&entry));
                     self.tally.add(&key, &SizedMeta { bytes, nature });
+                    self.schedule.observe(&key, Some(&entry));
                     self.note_entry(&key, &nature, true);
                     self.queue_purge_if_changed(&key, None, &nature);
                 }

@@ -10,6 +10,15 @@ use crate::cx::Cx;
 use crate::fault::Fault;
 use crate::service::Merged;
 
+/// What happens if the service cannot merge an entry. Either way, an alarm is raised.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OnFailure {
+    /// Fail, because the sender is about to delete its version.
+    Reject,
+    /// Keep the stored version, and merge the other entries.
+    KeepOwn,
+}
+
 impl Contents<'_> {
     /// Returns the part of an incoming entry that is above the watermark. `None` if it is entirely
     /// flushed and need not be merged.
@@ -28,9 +37,28 @@ impl Contents<'_> {
 
     /// Returns the writes that merge the encoded entries into this replica. Fails if they are
     /// malformed or belong to another partition, or if the store cannot be read.
-    pub(crate) fn merge_items(&self, cx: &Cx<'_>, body: Bytes) -> Result<Vec<Write>, String> {
+    pub(crate) fn merge_items(
+        &self,
+        cx: &Cx<'_>,
+        body: Bytes,
+        on_failure: OnFailure,
+    ) -> Result<Vec<Write>, String> {
         let items = read_items(body).map_err(|e| e.to_string())?;
-        self.merge_entries(cx, items)
+        self.merge_entries(cx, items, on_failure)
+    }
+
+    /// Merges two versions of an entry, and raises an alarm if the service cannot.
+    pub(crate) fn try_merge(
+        &self,
+        cx: &Cx<'_>,
+        stored: Option<&Bytes>,
+        incoming: &Bytes,
+    ) -> Result<Merged, String> {
+        self.vnode.try_merge(stored, incoming).map_err(|error| {
+            let text = format!("failed to merge an entry: {error}");
+            cx.report_failure(self.holding.id, &text);
+            text
+        })
     }
 
     /// Like [`Contents::merge_items`], for decoded entries.
@@ -38,6 +66,7 @@ impl Contents<'_> {
         &self,
         cx: &Cx<'_>,
         items: Vec<(Bytes, Bytes)>,
+        on_failure: OnFailure,
     ) -> Result<Vec<Write>, String> {
         let mut writes: BTreeMap<Bytes, Bytes> = BTreeMap::new();
         for (key, entry) in items {
@@ -57,6 +86,14 @@ impl Contents<'_> {
             let merged = match cx.settings.fault.active() {
                 Fault::OverwriteInsteadOfMerge if stored.as_ref() != Some(&entry) => {
                     Merged::Changed(entry)
+                }
+                _ if cx.has_executor()
+                    && stored.as_ref().is_some_and(|stored| *stored != entry) =>
+                {
+                    match self.try_merge(cx, stored.as_ref(), &entry) {
+                        Err(text) if on_failure == OnFailure::Reject => return Err(text),
+                        merged => merged.unwrap_or(Merged::Unchanged),
+                    }
                 }
                 _ => self.vnode.merge(stored.as_ref(), &entry),
             };

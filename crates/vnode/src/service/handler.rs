@@ -1,14 +1,28 @@
 //! Hosts a [`Handler`] as a [`Service`] whose entries are last-writer-wins registers.
 
+mod command;
+
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rkv_messages::coverage::{EntryPage, PageRange};
 use rkv_messages::handler::{Entries, Handler, HandlerError, decode, encode};
-use rkv_messages::message::{Answer, Command, ServiceId};
+use rkv_messages::message::{Command, ServiceId, VnodeId};
 use rkv_ring::{NodeName, Partition};
 
-use crate::service::transaction::{Transaction, deleted_ms, time_of, value_of};
-use crate::service::{Call, CallDecision, Context, Decision, EntryMeta, Merged, Service, Vnode};
+use crate::effect::rejected;
+use crate::execution::call::{Outcome, PendingCall};
+use crate::execution::job::DetachedVnode;
+use crate::service::partition_reader::PartitionReader;
+use crate::service::transaction::{
+    EntrySource, Invocation, Transaction, deleted_ms, time_of, value_of,
+};
+use crate::service::{
+    Call, CallDecision, Context, Decision, EntryMeta, Merged, Service, Vnode, catch_panic,
+};
+
+const WRAPPED: &str = "the handler is called by another vnode";
 
 type Factory<H> = Arc<dyn Fn(Partition) -> H + Send + Sync>;
 
@@ -63,13 +77,30 @@ impl<H: Handler> HandlerVnode<H> {
         self.handler.get_or_insert_with(create)
     }
 
-    fn execute(&mut self, cx: &Context<'_>, call: Call<'_>) -> Result<CallDecision, HandlerError> {
-        let command = decode(&call.command, "the command")?;
-        let mut transaction = Transaction::new(cx, call.reader);
-        let mut entries = Entries::new(&call.key, &mut transaction);
-        let reply = self.handler().handle_command(&mut entries, command)?;
+    /// Executes a command under the actor's lock, which happens only if a user's own vnode wraps
+    /// this one.
+    fn execute_inline(
+        &mut self,
+        cx: &Context<'_>,
+        call: &Call<'_>,
+    ) -> Result<CallDecision, HandlerError> {
+        let invocation = Invocation {
+            node: cx.node.clone(),
+            vnode_id: VnodeId {
+                service: call.reader.service,
+                partition: cx.partition,
+            },
+            slots: call.reader.replica.span(),
+            wall_ms: cx.wall_ms,
+            is_fallback: call.is_fallback(),
+            unique_id: [0; 2],
+            schedule_capacity: Err(WRAPPED),
+            futures: Err(WRAPPED),
+            ignores_receipts: false,
+        };
+        let mut transaction = Transaction::new(&invocation, &call.reader);
         Ok(CallDecision::Batch {
-            reply: encode(&reply, "the reply")?,
+            reply: command::call(self.handler(), &mut transaction, &call.key, &call.command)?,
             entries: transaction.commit(call.timestamp)?,
         })
     }
@@ -91,12 +122,58 @@ impl<H: Handler> HandlerVnode<H> {
     }
 }
 
+impl<H> Drop for HandlerVnode<H> {
+    fn drop(&mut self) {
+        // The panic hook has reported a panic, which must not fail the node's shutdown.
+        let _ = catch_panic(|| self.handler = None);
+    }
+}
+
+impl EntrySource for PartitionReader<'_> {
+    fn get(&self, key: &Bytes) -> Result<Option<Bytes>, HandlerError> {
+        PartitionReader::get(self, key).map_err(|error| HandlerError::Storage(error.to_string()))
+    }
+
+    fn page(&self, range: &PageRange) -> Result<EntryPage, HandlerError> {
+        PartitionReader::page(self, range).map_err(|error| HandlerError::Storage(error.to_string()))
+    }
+
+    fn check_receiver(&self, _: &str) -> Result<(), HandlerError> {
+        Err(HandlerError::Unsupported(WRAPPED.to_owned()))
+    }
+}
+
+impl<H: Handler> DetachedVnode for HandlerVnode<H> {
+    fn activate(
+        &mut self,
+        invocation: &Invocation,
+        source: &dyn EntrySource,
+    ) -> Result<(), HandlerError> {
+        let mut transaction = Transaction::new(invocation, source);
+        self.handler()
+            .activate(&Entries::new(&[], &mut transaction))
+    }
+
+    fn deactivate(&mut self) {
+        if let Some(handler) = &mut self.handler {
+            handler.deactivate();
+        }
+    }
+
+    fn execute(
+        &mut self,
+        invocation: &Invocation,
+        source: &dyn EntrySource,
+        call: &PendingCall,
+    ) -> Outcome {
+        command::execute(invocation, source, call, &mut |transaction| {
+            command::call(self.handler(), transaction, &call.key, &call.command)
+        })
+    }
+}
+
 fn reject(text: String) -> Decision {
-    let rejection = Answer::Failed {
-        text,
-        maybe_applied: false,
-    };
-    Decision::Answer(rejection, Bytes::new())
+    Decision::Answer(rejected(text), Bytes::new())
 }
 
 impl<H: Handler> Vnode for HandlerVnode<H> {
@@ -105,7 +182,7 @@ impl<H: Handler> Vnode for HandlerVnode<H> {
     }
 
     fn handle_call(&mut self, cx: &Context<'_>, call: Call<'_>) -> CallDecision {
-        let decision = self.execute(cx, call);
+        let decision = self.execute_inline(cx, &call);
         decision.unwrap_or_else(|error| CallDecision::Single(reject(error.to_string())))
     }
 
@@ -120,6 +197,18 @@ impl<H: Handler> Vnode for HandlerVnode<H> {
 
     fn has_sorted_keys(&self) -> bool {
         true
+    }
+
+    fn runs_on_fallbacks(&self) -> bool {
+        H::runs_on_fallbacks()
+    }
+
+    fn detach(&self) -> Option<Box<dyn DetachedVnode>> {
+        Some(Box::new(HandlerVnode {
+            partition: self.partition,
+            factory: self.factory.clone(),
+            handler: None,
+        }))
     }
 
     fn merge(&self, stored: Option<&Bytes>, incoming: &Bytes) -> Merged {
@@ -166,7 +255,10 @@ impl<H: Handler> Vnode for HandlerVnode<H> {
 
     fn stop(&mut self) {
         if let Some(mut handler) = self.handler.take() {
-            handler.stop();
+            // Dropping the handler during a panic of `stop` could abort the process.
+            let stopped = catch_unwind(AssertUnwindSafe(|| handler.stop()));
+            drop(handler);
+            stopped.unwrap_or_else(|panic| resume_unwind(panic));
         }
     }
 }

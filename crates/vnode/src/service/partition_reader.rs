@@ -11,7 +11,9 @@ use rkv_ring::Slot;
 use rkv_storage::key_encoding::HEADER_BYTES;
 use rkv_storage::{Error, Space, Store, StoreKey};
 
-use crate::replica_store::ReplicaStore;
+use crate::replica_store::hint::Hint;
+use crate::replica_store::{Page, ReplicaStore};
+use crate::service::scheduled::Kind;
 
 /// The size at which a page ends.
 const PAGE_BYTES: usize = 256 << 10;
@@ -32,6 +34,8 @@ pub struct PartitionReader<'a> {
     pub(crate) store: &'a dyn Store,
     /// See [`Vnode::has_sorted_keys`](crate::Vnode::has_sorted_keys).
     pub(crate) is_sorted: bool,
+    /// Whether the entries are those of the hints.
+    pub(crate) is_fallback: bool,
 }
 
 impl PartitionReader<'_> {
@@ -39,7 +43,7 @@ impl PartitionReader<'_> {
     pub fn store_key(&self, key: &[u8]) -> Option<Bytes> {
         let Slot(slot) = Slot::of(key);
         let store_key = match self.is_sorted {
-            true => self.sorted_key(slot, key),
+            true => sorted_key(self.service, slot, key),
             false => StoreKey::entry(Space::Data, self.service.0, slot, 0, key),
         };
         self.replica.is_place_of(&store_key).then_some(store_key)
@@ -57,7 +61,7 @@ impl PartitionReader<'_> {
         let prefix = &range.prefix[..];
         let limit = range.limit.clamp(1, MAX_PAGE_ENTRIES) as usize;
         let (start, mut end) = self.replica.range(Space::Data);
-        let mut from = self.position(&range.from).max(start);
+        let mut from = position(self.service, &range.from).max(start);
         if let Some(Slot(slot)) = slot_of_prefix(prefix).filter(|_| self.is_sorted) {
             let (first, behind) = StoreKey::range(Space::Data, self.service.0, slot..=slot);
             (from, end) = (from.max(first), end.min(behind));
@@ -76,14 +80,14 @@ impl PartitionReader<'_> {
             if scanned >= MAX_SCANNED_ENTRIES || scanned_bytes >= MAX_SCANNED_BYTES {
                 break cursor_of(&sought);
             }
-            let read = self
-                .replica
-                .page(self.store, &sought, &end, count, PAGE_BYTES)?;
+            let read = self.read(&sought, &end, count)?;
             scanned += count;
             for (key, entry) in read.entries {
                 let size = key.len() + entry.len();
                 scanned_bytes += size;
-                if !user_key(&key).is_some_and(|key| key.starts_with(prefix)) {
+                if self.is_hidden(&key)
+                    || !user_key(&key).is_some_and(|key| key.starts_with(prefix))
+                {
                     continue;
                 }
                 if entries.len() >= limit || (bytes > 0 && bytes + size > PAGE_BYTES) {
@@ -100,37 +104,73 @@ impl PartitionReader<'_> {
         Ok(EntryPage { entries, next })
     }
 
-    /// Returns the first store key at `cursor`.
-    pub(crate) fn position(&self, cursor: &Cursor) -> Bytes {
-        let space_and_service = [Space::Data as u8, self.service.0];
-        let slot = cursor.slot.to_be_bytes();
-        [&space_and_service, &slot, &cursor.offset[..]]
-            .concat()
-            .into()
+    /// Returns the entry under a store key.
+    pub(crate) fn get(&self, key: &Bytes) -> Result<Option<Bytes>, Error> {
+        if !self.is_fallback {
+            return self.replica.get(self.store, key);
+        }
+        let hint = self
+            .replica
+            .get(self.store, &StoreKey::respace(key, Space::Hint))?;
+        Ok(hint.and_then(|hint| Hint::decode(hint)?.entry))
     }
 
-    fn sorted_key(&self, slot: u16, key: &[u8]) -> Bytes {
-        let mut store_key = Vec::from(self.position(&Cursor::start_of(slot)));
-        store_key.resize(HEADER_BYTES, 0);
-        store_key.extend_from_slice(key);
-        store_key.into()
+    /// Returns about `count` entries of `from..to`.
+    fn read(&self, from: &Bytes, to: &Bytes, count: usize) -> Result<Page, Error> {
+        if !self.is_fallback {
+            return self.replica.page(self.store, from, to, count, PAGE_BYTES);
+        }
+        let [from, to] = [from, to].map(|key| StoreKey::respace(key, Space::Hint));
+        let page = self
+            .replica
+            .page(self.store, &from, &to, count, PAGE_BYTES)?;
+        let data_key = |key: Bytes| StoreKey::respace(&key, Space::Data);
+        let entry = |(key, hint)| Some((data_key(key), Hint::decode(hint)?.entry?));
+        Ok(Page {
+            entries: page.entries.into_iter().filter_map(entry).collect(),
+            next: page.next.map(data_key),
+        })
+    }
+
+    /// Returns whether a store key is that of a handler's timer, message or receipt.
+    fn is_hidden(&self, key: &[u8]) -> bool {
+        self.replica.schedule.is_enabled && Kind::of(key).is_some()
     }
 
     /// Returns the first position from `from` on at which a key may start with `prefix`.
     fn seek(&self, from: &Bytes, prefix: &[u8]) -> Bytes {
-        if !self.is_sorted || prefix.is_empty() {
+        if !self.is_sorted || (prefix.is_empty() && !self.is_hidden(from)) {
             return from.clone();
         }
         let slot = cursor_of(from).slot;
-        let first = self.sorted_key(slot, prefix);
+        let first = sorted_key(self.service, slot, prefix);
         if *from <= first {
             first
         } else if from.starts_with(&first) {
             from.clone()
         } else {
-            self.sorted_key(slot.saturating_add(1), prefix)
+            sorted_key(self.service, slot.saturating_add(1), prefix)
         }
     }
+}
+
+/// Returns the first store key at `cursor`.
+pub(crate) fn position(service: ServiceId, cursor: &Cursor) -> Bytes {
+    let space_and_service = [Space::Data as u8, service.0];
+    let slot = cursor.slot.to_be_bytes();
+    [&space_and_service, &slot, &cursor.offset[..]]
+        .concat()
+        .into()
+}
+
+/// Returns the store key of `key` in a service with sorted keys.
+pub(crate) fn sorted_key(service: ServiceId, slot: u16, key: &[u8]) -> Bytes {
+    let mut store_key = Vec::with_capacity(HEADER_BYTES + key.len());
+    store_key.extend([Space::Data as u8, service.0]);
+    store_key.extend(slot.to_be_bytes());
+    store_key.resize(HEADER_BYTES, 0);
+    store_key.extend_from_slice(key);
+    store_key.into()
 }
 
 /// Returns the key inside a store key. `None` for an element of a collection.

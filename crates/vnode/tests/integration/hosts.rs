@@ -1,5 +1,6 @@
 //! Tests of complete hosts, one topic per module. They share one binary to save build time.
 
+mod actors;
 mod counting;
 mod disk_errors;
 mod drop_replica;

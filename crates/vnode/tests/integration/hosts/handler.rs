@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rkv_messages::coverage::{Cursor, EntryPage, PageRange, ResultPage};
 use rkv_messages::message::{Answer, Command, Message, RequestId, Role, ServiceId, VnodeId};
-use rkv_messages::service::{CallScope, VnodeRequest, pack, unpack};
+use rkv_messages::service::{CallExtras, CallScope, VnodeRequest, pack, unpack};
 use rkv_quorum::clock::Timestamp;
 use rkv_ring::plan::cancel;
 use rkv_ring::{NodeName, Partition, Slot};
@@ -155,7 +155,11 @@ fn call(ring: &mut TestRing, node: &str, ops: &[Op]) -> Result<Pages, String> {
 
 /// Starts a call at `node` whose reply will appear among the messages in flight.
 fn begin(ring: &TestRing, node: &NodeName, key: &str, ops: &[Op], scope: CallScope) {
-    let (command, body) = request(key, ops, scope).to_command();
+    send(ring, node, key, &request(key, ops, scope));
+}
+
+fn send(ring: &TestRing, node: &NodeName, key: &str, request: &VnodeRequest) {
+    let (command, body) = request.to_command();
     let message = Message::Command {
         id: CALL,
         service: NOTES,
@@ -223,10 +227,10 @@ fn owners_and_handoff_target_store_a_batch_whole() {
             is_no_mark(message)
         });
     }
-    let source = ring.ring.moves[&open.unwrap()].from.clone();
+    let executor = ring.ring.row(open.unwrap())[0].clone();
     let tag = tags(&ring, open.unwrap()).next().unwrap();
     let ops = ["x", "y", "z"].map(|name| put(&format!("{name}{tag}"), 1));
-    begin(&ring, &source, &tag, &ops, CallScope::default());
+    begin(&ring, &executor, &tag, &ops, CallScope::default());
     let counts = || ["a", "b", "c", "d"].map(|node| stored(&ring, node, &tag));
     let reply = deliver(&ring, |_, message| {
         assert!(counts().iter().all(|it| [0, 3].contains(it)), "{message:?}");
@@ -353,7 +357,17 @@ fn source_and_target_of_a_handoff_count_as_one_replica() {
         w: Some(2),
         ..CallScope::default()
     };
-    begin(&ring, &source, &tag, &[put(&tag, 1)], scope);
+    // The batch of an executor would delay the handoff instead.
+    let call = VnodeRequest::CallWith {
+        key: tag.clone().into(),
+        command: pack(&[put(&tag, 1)]),
+        scope,
+        extras: CallExtras {
+            id: None,
+            is_sloppy: true,
+        },
+    };
+    send(&ring, &source, &tag, &call);
     // The write is replicated to no node but the target.
     let passes = |to: &str, message: &Message| match message {
         Message::Command { body, .. } => to == "d" || *body == pack(&VnodeRequest::Mark),

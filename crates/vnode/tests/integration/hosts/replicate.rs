@@ -83,9 +83,16 @@ fn three() -> TestRing {
     trial
 }
 
+/// Returns a key whose first owner, and thus its usual executor, is `a`.
+fn key_of_a(trial: &TestRing) -> Bytes {
+    let first_owner = |key: &Bytes| &trial.ring.row(trial.ring.partition_of(Slot::of(key)))[0];
+    let mut keys = (0..1_000).map(|number| Bytes::from(number.to_string()));
+    keys.find(|key| first_owner(key).as_str() == "a").unwrap()
+}
+
 /// Adds `letter`, which may be empty, at `node` and returns the resulting set.
 fn add(trial: &mut TestRing, node: &str, letter: &'static str) -> Result<String, Answer> {
-    let (name, command) = (Bytes::from("k"), Command::Custom(letter.into()));
+    let (name, command) = (key_of_a(trial), Command::Custom(letter.into()));
     match trial.ask(node, (SETS, Slot::of(&name)), command, name).0 {
         Answer::Custom(all) => Ok(String::from_utf8(all.to_vec()).expect("letters")),
         other => Err(other),
@@ -94,7 +101,7 @@ fn add(trial: &mut TestRing, node: &str, letter: &'static str) -> Result<String,
 
 /// Starts to add `letter` at node `a`, and returns the ID of the request.
 fn start_add(trial: &TestRing, number: u64, letter: &'static str) -> RequestId {
-    let (name, id) = (Bytes::from("k"), RequestId((1 << 20) + number));
+    let (name, id) = (key_of_a(trial), RequestId((1 << 20) + number));
     let route = Route {
         id,
         service: SETS,

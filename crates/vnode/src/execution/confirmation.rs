@@ -1,0 +1,237 @@
+//! Holds back the commands of user-defined services until the [`ReadBarrier`] confirms them, and
+//! reports this replica's write sequence to the other owners.
+
+use std::collections::VecDeque;
+
+use rkv_messages::message::{Answer, RequestId, VnodeId};
+use rkv_messages::service::{VnodeRequest, WriteSequence, unpack};
+use rkv_ring::{NodeName, RingId};
+
+use super::call::PendingCall;
+use super::owners::Owners;
+use crate::effect::Effect;
+use crate::ids::Ids;
+use crate::repair::anti_entropy::{Exchange, ExchangeMode};
+use crate::repair::read_barrier::{ReadBarrier, WriteCounts};
+use crate::replica_store::{MAX_QUEUED_WRITES, ReplicaStore};
+
+/// How long a command waits for an exchange before it is left to another owner.
+const MAX_EXCHANGE_WAIT_MS: u64 = 250;
+
+/// A replica's read barrier and write counts, which are valid under one ring.
+#[derive(Default)]
+pub(crate) struct Confirmation {
+    ring: Option<RingId>,
+    barrier: ReadBarrier<PendingCall>,
+    writes: WriteCounts,
+    /// The exchange with a peer that may have other writes, and the sequence that it had reported.
+    sync: Option<(Exchange, WriteSequence)>,
+    /// The replica's number of failed writes when the barrier last advanced.
+    failures: u64,
+}
+
+impl Confirmation {
+    pub(crate) fn is_in_progress(&self) -> bool {
+        self.barrier.len() > 0 || self.sync.is_some()
+    }
+
+    pub(crate) fn exchange_mut(&mut self) -> Option<&mut Exchange> {
+        self.sync.as_mut().map(|(exchange, _)| exchange)
+    }
+
+    /// Counts a write that the owner `executor` has executed.
+    pub(crate) fn record_write(&mut self, executor: &NodeName) {
+        self.writes.record(executor);
+    }
+
+    /// Returns this replica's write sequence for `peer`.
+    pub(crate) fn sequence_for(
+        &self,
+        peer: &NodeName,
+        boot: u64,
+        replica: &ReplicaStore,
+    ) -> WriteSequence {
+        WriteSequence {
+            boot,
+            writes: self.writes.of_others(peer),
+            totals: replica.exact_totals(),
+        }
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.barrier.len() >= MAX_QUEUED_WRITES
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.barrier.len()
+    }
+
+    /// Holds a command back until a later round confirms it.
+    pub(crate) fn push(&mut self, call: PendingCall) {
+        self.barrier.push(call);
+    }
+
+    pub(crate) fn has_confirmed(&self) -> bool {
+        self.barrier.has_confirmed()
+    }
+
+    /// Removes the next confirmed command.
+    pub(crate) fn pop_confirmed(&mut self) -> Option<PendingCall> {
+        self.barrier.pop_confirmed()
+    }
+
+    /// Removes a command that is past its deadline, or has waited for `max_wait_ms` or for a long
+    /// exchange.
+    pub(crate) fn pop_overdue(&mut self, now_ms: u64, max_wait_ms: u64) -> Option<PendingCall> {
+        let is_overdue = |call: &PendingCall, max_wait_ms| {
+            now_ms >= call.until_ms || now_ms.saturating_sub(call.since_ms) >= max_wait_ms
+        };
+        if self
+            .barrier
+            .next_confirmed()
+            .is_some_and(|call| is_overdue(call, max_wait_ms))
+        {
+            return self.barrier.pop_confirmed();
+        }
+        let max_wait_ms = match self.sync {
+            Some(_) => max_wait_ms.min(MAX_EXCHANGE_WAIT_MS),
+            None => max_wait_ms,
+        };
+        self.barrier
+            .pop_unconfirmed_if(|call| is_overdue(call, max_wait_ms))
+    }
+
+    /// Ends the exchange, because this replica runs no commands now.
+    pub(crate) fn suspend(&mut self) {
+        self.sync = None;
+    }
+
+    /// Starts afresh under a new ring, or under none if the replica is closed. Returns the waiting
+    /// commands, which must be routed again.
+    pub(crate) fn reset(&mut self, ring: Option<RingId>) -> VecDeque<PendingCall> {
+        if self.ring == ring {
+            return VecDeque::new();
+        }
+        let calls = std::mem::take(self).barrier.into_commands();
+        self.ring = ring;
+        calls
+    }
+
+    /// Advances the exchange and the round. `failures` is the replica's number of failed writes.
+    pub(crate) fn advance(
+        &mut self,
+        now_ms: u64,
+        owners: &Owners<'_>,
+        failures: u64,
+        ids: &mut Ids,
+        effects: &mut Vec<Effect>,
+    ) {
+        if !self.is_in_progress() {
+            return;
+        }
+        // This number of the other owners includes one that has any given acknowledged write.
+        let needed = owners.all.len() - owners.majority();
+        let peers: Vec<NodeName> = owners.live_peers().cloned().collect();
+        let Confirmation { barrier, sync, .. } = self;
+        if std::mem::replace(&mut self.failures, failures) != failures {
+            barrier.forget_peers();
+            *sync = None;
+        }
+        if let Some((exchange, sequence)) = sync.take_if(|(it, _)| it.is_done()) {
+            barrier.exchanged(exchange.with, sequence);
+        }
+        sync.take_if(|(it, _)| it.is_refused() || !peers.contains(&it.with));
+        for (peer, id) in barrier.advance(now_ms, (&peers, needed), || ids.fresh()) {
+            effects.push(owners.request(&peer, id, &VnodeRequest::Mark));
+        }
+    }
+
+    /// Handles a peer's reply to a request for its write sequence. Returns whether that has started
+    /// an exchange, or `None` if `id` is not such a request.
+    pub(crate) fn handle_reply(
+        &mut self,
+        id: RequestId,
+        reply: &Answer,
+        vnode_id: VnodeId,
+        replica: &ReplicaStore,
+    ) -> Option<bool> {
+        let peer = self.barrier.peer_of(id)?;
+        let sequence = match reply {
+            Answer::Custom(sequence) => unpack(sequence),
+            Answer::Failed { .. } => None,
+            // The peer is busy or has another ring, and is asked again.
+            _ => return Some(false),
+        };
+        let Some(sequence) = sequence else {
+            self.barrier.unsupported(peer);
+            return Some(false);
+        };
+        let is_confirmed = self
+            .barrier
+            .sequence_reported(&peer, sequence, replica.exact_totals());
+        let must_sync = !is_confirmed && self.sync.is_none() && replica.is_counted();
+        if must_sync {
+            self.sync = Some((
+                Exchange::new(vnode_id, peer, ExchangeMode::Fill, replica),
+                sequence,
+            ));
+        }
+        Some(must_sync)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rkv_messages::message::Totals;
+
+    use super::*;
+    use crate::execution::call::{Caller, Mode};
+    use crate::fixtures::{Fixture, ID, VALUE};
+
+    #[test]
+    fn command_is_confirmed_by_a_peer_with_equal_totals_and_otherwise_waits_for_an_exchange() {
+        for is_equal in [true, false] {
+            let node = Fixture::new(&["a", "b", "c"]);
+            let replica = node.replica_with(&[(1, VALUE)]);
+            let mut confirmation = Confirmation::default();
+            let owners = Owners::of(&node.view, ID);
+            confirmation.push(PendingCall {
+                caller: Caller::Timer(VALUE),
+                key: VALUE,
+                command: VALUE,
+                scope: Default::default(),
+                extras: Default::default(),
+                mode: Mode::Executor,
+                since_ms: node.now_ms,
+                until_ms: node.now_ms + 100,
+            });
+            let (mut ids, mut effects) = (Ids::new(ID, 0), Vec::new());
+            confirmation.advance(node.now_ms, &owners, 0, &mut ids, &mut effects);
+            let totals = Some(if is_equal {
+                replica.totals()
+            } else {
+                Totals::default()
+            });
+            let sequence = Answer::Custom(rkv_messages::service::pack(&WriteSequence {
+                boot: 2,
+                writes: 1,
+                totals,
+            }));
+            let must_sync =
+                confirmation.handle_reply(Ids::new(ID, 0).fresh(), &sequence, ID, &replica);
+            assert_eq!(must_sync, Some(!is_equal));
+            confirmation.advance(node.now_ms, &owners, 0, &mut ids, &mut effects);
+            assert_eq!(confirmation.has_confirmed(), is_equal);
+            assert!(
+                confirmation
+                    .pop_overdue(node.now_ms + 99, u64::MAX)
+                    .is_none()
+            );
+            assert!(
+                confirmation
+                    .pop_overdue(node.now_ms + 100, u64::MAX)
+                    .is_some()
+            );
+        }
+    }
+}

@@ -1,0 +1,337 @@
+//! Chooses the executor: the one owner that runs a partition's commands.
+//!
+//! An owner *claims* the role by asking every other owner that is not down. An owner grants a claim
+//! only while it neither executes nor claims, and once its batches have ended. Of two owners that
+//! want the role, each therefore needs a grant for which the other has to give up.
+//!
+//! **Invariant:** two owners execute at once only if one has skipped the other as down or silent.
+//! It keeps asking the skipped owner, so one of them resigns once they are in contact again.
+//!
+//! Nothing is persisted, and no write is fenced. That would take a consensus protocol.
+
+use std::collections::BTreeMap;
+
+use rkv_messages::message::{Answer, RequestId};
+use rkv_messages::service::{ClaimReply, VnodeRequest, pack, unpack};
+use rkv_ring::NodeName;
+use rkv_storage::stall_factor;
+
+use super::owners::Owners;
+use crate::cx::Cx;
+use crate::effect::{Effect, ReplyTo, send_reply};
+use crate::fault::Fault;
+use crate::ids::Ids;
+
+/// The interval at which an owner that has not granted the claim is asked again.
+const RESEND_MS: u64 = 100;
+/// How long a claim that a majority has granted waits for an owner that does not reply.
+const MAX_SILENCE_MS: u64 = 3_000;
+/// How long an owner that has given way to another makes no claim.
+const DEFER_MS: u64 = 250;
+/// The interval at which an owner that cannot execute asks the next one to do so.
+const NOMINATE_MS: u64 = 500;
+/// How long an owner whose store has failed leaves the role to the others.
+const STEP_ASIDE_MS: u64 = 2_000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+enum Role {
+    #[default]
+    Idle,
+    Claiming,
+    Executor,
+}
+
+/// Another owner's part in this owner's claim.
+#[derive(Debug, PartialEq, Eq)]
+enum Vote {
+    Awaited {
+        id: RequestId,
+        due_ms: u64,
+        /// Grows with each request, so that a pause of this node does not count.
+        silent_ms: u64,
+    },
+    Granted,
+}
+
+/// The owner to which this one has given way.
+#[derive(Debug)]
+struct Deferral {
+    to: NodeName,
+    until_ms: u64,
+    /// Whether it considers this node down, instead of wanting the role.
+    is_suspected: bool,
+}
+
+/// The state of the replica that the election depends on.
+#[derive(Clone, Copy)]
+pub(crate) struct Candidate<'a> {
+    pub(crate) owners: &'a Owners<'a>,
+    /// Whether the replica is a serving owner.
+    pub(crate) is_serving: bool,
+    /// Whether commands wait.
+    pub(crate) has_calls: bool,
+    /// Whether its batches have ended.
+    pub(crate) is_drained: bool,
+    /// Returns whether the replica holds hints for an owner.
+    pub(crate) has_hints_for: &'a dyn Fn(&NodeName) -> bool,
+}
+
+/// One owner's side of the election.
+#[derive(Debug, Default)]
+pub(crate) struct Election {
+    role: Role,
+    /// Whether the role has been gained or lost since [`Election::advance`] last returned.
+    has_changed: bool,
+    votes: BTreeMap<NodeName, Vote>,
+    /// The claims to grant once this owner's batches have ended.
+    claims: BTreeMap<NodeName, ReplyTo>,
+    deferral: Option<Deferral>,
+    is_nominated: bool,
+    nominate_at_ms: u64,
+    unfit_until_ms: u64,
+}
+
+impl Election {
+    pub(crate) fn is_executor(&self) -> bool {
+        self.role == Role::Executor
+    }
+
+    pub(crate) fn is_claiming(&self) -> bool {
+        self.role == Role::Claiming
+    }
+
+    /// Returns the owner that probably has the role instead.
+    pub(crate) fn other_executor(&self, now_ms: u64) -> Option<&NodeName> {
+        let deferral = self.deferral.as_ref()?;
+        (now_ms < deferral.until_ms && !deferral.is_suspected).then_some(&deferral.to)
+    }
+
+    /// Returns whether a request or a claim is due soon.
+    pub(crate) fn needs_ticks(&self, now_ms: u64) -> bool {
+        let deferral = self.deferral.as_ref();
+        self.is_claiming() || deferral.is_some_and(|deferral| now_ms < deferral.until_ms)
+    }
+
+    /// Leaves the role to the other owners for a while, if there are any.
+    pub(crate) fn step_aside(&mut self, now_ms: u64) {
+        self.unfit_until_ms = now_ms + STEP_ASIDE_MS;
+    }
+
+    /// Records that an earlier owner cannot execute.
+    pub(crate) fn nominated(&mut self) {
+        self.is_nominated = true;
+        self.deferral.take_if(|deferral| !deferral.is_suspected);
+    }
+
+    /// Gives up the role or the claim.
+    pub(crate) fn resign(&mut self) {
+        self.has_changed |= self.is_executor();
+        self.role = Role::Idle;
+        self.votes.clear();
+    }
+
+    fn defer_to(&mut self, to: NodeName, is_suspected: bool, now_ms: u64) {
+        self.resign();
+        self.deferral = Some(Deferral {
+            to,
+            until_ms: now_ms + DEFER_MS,
+            is_suspected,
+        });
+    }
+
+    /// Resigns, grants, claims and nominates as due. Returns whether the role was gained or lost.
+    pub(crate) fn advance(
+        &mut self,
+        cx: &Cx<'_>,
+        candidate: Candidate<'_>,
+        ids: &mut Ids,
+        effects: &mut Vec<Effect>,
+    ) -> bool {
+        let owners = candidate.owners;
+        let is_willing = !cx.is_stopping && cx.now_ms >= self.unfit_until_ms;
+        let can_execute = candidate.is_serving
+            && owners.has_live_majority()
+            && (is_willing || owners.all.len() == 1);
+        let is_responsible = std::mem::take(&mut self.is_nominated)
+            || self.is_executor()
+            || owners.live().next() == Some(cx.view.me());
+        if !can_execute {
+            self.resign();
+        }
+        if candidate.is_drained || cx.settings.fault.active() == Fault::GrantBeforeBatchesFinish {
+            self.grant_claims(cx, effects);
+        }
+
+        self.deferral
+            .take_if(|deferral| !owners.is_live(&deferral.to));
+        let deferral = self.deferral.as_ref();
+        let is_deferring = deferral.is_some_and(|deferral| cx.now_ms < deferral.until_ms);
+        let is_suspected = deferral.is_some_and(|deferral| deferral.is_suspected);
+        if is_responsible && (!can_execute || (is_suspected && is_deferring)) {
+            self.nominate_next(cx, owners, ids, effects);
+        }
+        let may_claim = can_execute && !is_deferring && self.claims.is_empty();
+        if self.role == Role::Idle && may_claim && (is_responsible || candidate.has_calls) {
+            self.role = Role::Claiming;
+        }
+        if self.role != Role::Idle {
+            self.request_grants(cx, candidate, ids, effects);
+        }
+        let ignores_grants = cx.settings.fault.active() == Fault::ClaimWithoutGrants;
+        if self.is_claiming() && (self.is_elected(owners) || ignores_grants) {
+            self.role = Role::Executor;
+            self.has_changed = true;
+            self.deferral = None;
+            self.nominate_at_ms = 0;
+        }
+        std::mem::take(&mut self.has_changed)
+    }
+
+    fn grant_claims(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
+        while let Some((claimant, to)) = self.claims.pop_first() {
+            let reply = match cx.view.is_down(&claimant) {
+                true => ClaimReply::Suspected,
+                false => ClaimReply::Granted,
+            };
+            send_reply(to, Answer::Custom(pack(&reply)), effects);
+        }
+    }
+
+    /// Asks the next live owner to claim, so that timers and messages continue without a command.
+    fn nominate_next(
+        &mut self,
+        cx: &Cx<'_>,
+        owners: &Owners<'_>,
+        ids: &mut Ids,
+        effects: &mut Vec<Effect>,
+    ) {
+        let next = owners.live_peers().find(|peer| owners.precedes(peer));
+        if let Some(next) = next.filter(|_| cx.now_ms >= self.nominate_at_ms) {
+            self.nominate_at_ms = cx.now_ms + NOMINATE_MS;
+            effects.push(owners.request(next, ids.fresh(), &VnodeRequest::Nominate));
+        }
+    }
+
+    fn request_grants(
+        &mut self,
+        cx: &Cx<'_>,
+        candidate: Candidate<'_>,
+        ids: &mut Ids,
+        effects: &mut Vec<Effect>,
+    ) {
+        let is_executor = self.is_executor();
+        if is_executor && cx.settings.fault.active() == Fault::SkippedOwnerNotAsked {
+            return;
+        }
+        let owners = candidate.owners;
+        let has_majority = self.has_majority(owners);
+        // The others are asked later, so that a claim that fails again deposes no executor.
+        let sceptic = self.deferral.as_ref().filter(|deferral| {
+            deferral.is_suspected && cx.now_ms < deferral.until_ms + MAX_SILENCE_MS
+        });
+        let is_next = |peer: &&NodeName| sceptic.is_none_or(|sceptic| sceptic.to == **peer);
+        for peer in owners.live_peers().filter(is_next) {
+            let vote = self.votes.entry(peer.clone());
+            let vote = vote.or_insert_with(|| Vote::Awaited {
+                id: ids.fresh(),
+                due_ms: 0,
+                silent_ms: 0,
+            });
+            if let Vote::Awaited {
+                id,
+                due_ms,
+                silent_ms,
+            } = vote
+                && cx.now_ms >= *due_ms
+            {
+                *due_ms = cx.now_ms + RESEND_MS;
+                *silent_ms += if has_majority { RESEND_MS } else { 0 };
+                let is_ahead = is_executor && (candidate.has_hints_for)(peer);
+                effects.push(owners.request(peer, *id, &VnodeRequest::Claim { is_ahead }));
+            }
+        }
+    }
+
+    fn has_majority(&self, owners: &Owners<'_>) -> bool {
+        let has_granted = |node: &&NodeName| self.votes.get(*node) == Some(&Vote::Granted);
+        1 + owners.all.iter().filter(has_granted).count() >= owners.majority()
+    }
+
+    fn is_elected(&self, owners: &Owners<'_>) -> bool {
+        let max_silence_ms = stall_factor::scale_ms(MAX_SILENCE_MS);
+        let is_resolved = |peer| match self.votes.get(peer) {
+            Some(Vote::Granted) => true,
+            Some(Vote::Awaited { silent_ms, .. }) => *silent_ms > max_silence_ms,
+            None => false,
+        };
+        self.has_majority(owners) && owners.live_peers().all(is_resolved)
+    }
+
+    /// Handles another owner's claim. The next [`Election::advance`] grants it, if it is accepted.
+    ///
+    /// The earlier owner in the preference list wins, unless only the other is an executor with
+    /// hints for it. The partition would otherwise pause while the winner catches up.
+    pub(crate) fn handle_claim(
+        &mut self,
+        cx: &Cx<'_>,
+        candidate: Candidate<'_>,
+        to: ReplyTo,
+        is_claimant_ahead: bool,
+        effects: &mut Vec<Effect>,
+    ) {
+        let claimant = to.node(cx.view).clone();
+        let is_ahead = self.is_executor() && (candidate.has_hints_for)(&claimant);
+        let has_priority = match is_ahead == is_claimant_ahead {
+            true => candidate.owners.precedes(&claimant),
+            false => is_ahead,
+        };
+        let reply = if cx.view.is_down(&claimant) {
+            // This owner's own next claim would skip the claimant.
+            ClaimReply::Suspected
+        } else if self.role != Role::Idle && has_priority {
+            ClaimReply::Denied
+        } else {
+            self.defer_to(claimant.clone(), false, cx.now_ms);
+            self.claims.insert(claimant, to.clone());
+            if candidate.is_drained {
+                return;
+            }
+            ClaimReply::Resigning
+        };
+        send_reply(to, Answer::Custom(pack(&reply)), effects);
+    }
+
+    /// Handles the reply to a claim. Returns `false` if `id` is not such a request.
+    pub(crate) fn handle_reply(&mut self, now_ms: u64, id: RequestId, reply: &Answer) -> bool {
+        let awaited = self.votes.iter_mut().find_map(|(peer, vote)| match vote {
+            Vote::Awaited {
+                id: awaited,
+                silent_ms,
+                ..
+            } if *awaited == id => Some((peer.clone(), silent_ms)),
+            _ => None,
+        });
+        let Some((peer, silent_ms)) = awaited else {
+            return false;
+        };
+        let reply = match reply {
+            Answer::Custom(reply) => unpack(reply),
+            // It runs a release without executors, or lacks the service.
+            Answer::Failed { .. } => Some(ClaimReply::Granted),
+            // It has another ring, and is asked again.
+            Answer::NotOwner(_) | Answer::Behind(_) => Some(ClaimReply::Resigning),
+            _ => None,
+        };
+        match reply {
+            Some(ClaimReply::Granted) => {
+                self.deferral.take_if(|deferral| deferral.to == peer);
+                self.votes.insert(peer, Vote::Granted);
+            }
+            Some(ClaimReply::Resigning) => *silent_ms = 0,
+            Some(ClaimReply::Denied) => self.defer_to(peer, false, now_ms),
+            Some(ClaimReply::Suspected) => self.defer_to(peer, true, now_ms),
+            None => {}
+        }
+        true
+    }
+}

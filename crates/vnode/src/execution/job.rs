@@ -1,0 +1,180 @@
+//! One turn of a handler, which runs without the actor's lock.
+
+use std::time::Instant;
+
+use bytes::Bytes;
+use rkv_messages::coverage::{Cursor, ResultPage};
+use rkv_messages::handler::HandlerError;
+use rkv_messages::message::{Answer, RequestId, VnodeId};
+use rkv_ring::{NodeName, PartitionCount};
+
+use super::call::{Outcome, PendingCall};
+use crate::effect::{ReplyTo, rejected};
+use crate::metrics::services::ServiceCounters;
+use crate::service::transaction::{EntrySource, Invocation};
+use crate::service::{Vnode, catch_panic};
+
+/// The instance of a vnode that has the user's handler. It may block.
+pub trait DetachedVnode: Vnode {
+    /// Calls [`Handler::activate`](crate::Handler::activate).
+    fn activate(
+        &mut self,
+        invocation: &Invocation,
+        source: &dyn EntrySource,
+    ) -> Result<(), HandlerError>;
+
+    /// Calls [`Handler::deactivate`](crate::Handler::deactivate).
+    fn deactivate(&mut self);
+
+    /// Executes a command.
+    fn execute(
+        &mut self,
+        invocation: &Invocation,
+        source: &dyn EntrySource,
+        call: &PendingCall,
+    ) -> Outcome;
+}
+
+/// A call of the method of [`Vnode`] with the same name.
+#[derive(Debug, Clone)]
+pub(crate) enum Callback {
+    Start,
+    Stop,
+    HandoffFinished(NodeName),
+    HandoffCancelled,
+}
+
+impl Callback {
+    pub(crate) fn call(&self, vnode: &mut dyn Vnode) {
+        match self {
+            Callback::Start => vnode.start(),
+            Callback::Stop => vnode.stop(),
+            Callback::HandoffFinished(to) => vnode.handoff_finished(to),
+            Callback::HandoffCancelled => vnode.handoff_cancelled(),
+        }
+    }
+}
+
+/// A page of a coverage call that has been read, and has yet to be evaluated.
+pub(crate) struct CoveragePage {
+    pub(crate) to: ReplyTo,
+    pub(crate) query: Bytes,
+    pub(crate) entries: Vec<(Bytes, Bytes)>,
+    pub(crate) next: Cursor,
+    pub(crate) until_ms: u64,
+}
+
+impl CoveragePage {
+    /// Runs the query. Returns the destination of the reply, and its content.
+    pub(crate) fn evaluate(self, vnode: &mut dyn Vnode) -> (ReplyTo, Result<ResultPage, Answer>) {
+        let items = catch_panic(|| vnode.handle_coverage(&self.query, self.entries)).flatten();
+        let next = self.next;
+        (
+            self.to,
+            items
+                .map(|items| ResultPage { items, next })
+                .map_err(rejected),
+        )
+    }
+}
+
+/// What a job does after it has brought the activation up to date.
+pub(crate) enum JobKind {
+    Nothing,
+    Callback(Callback),
+    HandoffStarting(NodeName),
+    Coverage(CoveragePage),
+    Command(PendingCall),
+}
+
+/// The result of a [`JobKind`].
+pub(crate) enum JobResult {
+    Nothing,
+    /// A callback has panicked.
+    Panicked(String),
+    ActivationFailed(String),
+    HandoffStarting(Result<(), String>),
+    Coverage(ReplyTo, Result<ResultPage, Answer>),
+    Command(Outcome),
+}
+
+/// Identifies a job and its actor, which a resize may close meanwhile.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct JobId {
+    pub(crate) vnode_id: VnodeId,
+    pub(crate) partitions: PartitionCount,
+    pub(crate) number: RequestId,
+}
+
+/// A turn of a handler. It owns the handler, so no two can overlap.
+pub struct Job {
+    pub(crate) id: JobId,
+    pub(crate) vnode: Box<dyn DetachedVnode>,
+    pub(crate) invocation: Invocation,
+    pub(crate) must_deactivate: bool,
+    pub(crate) must_activate: bool,
+    pub(crate) kind: JobKind,
+}
+
+/// A [`Job`] that has run.
+pub struct FinishedJob {
+    pub(crate) id: JobId,
+    pub(crate) vnode: Box<dyn DetachedVnode>,
+    pub(crate) result: JobResult,
+    /// The message of a panic in `deactivate`.
+    pub(crate) deactivation_panic: Option<String>,
+}
+
+impl Job {
+    /// Calls the handler, and catches its panics.
+    pub(crate) fn run(
+        mut self,
+        source: &dyn EntrySource,
+        counters: &ServiceCounters,
+    ) -> FinishedJob {
+        let vnode = &mut *self.vnode;
+        let mut deactivation_panic = None;
+        if self.must_deactivate {
+            deactivation_panic = catch_panic(|| vnode.deactivate()).err();
+        }
+        let mut activated = Ok(());
+        if self.must_activate {
+            counters.count_activation();
+            let result = catch_panic(|| vnode.activate(&self.invocation, source));
+            activated = result.and_then(|result| result.map_err(|error| error.to_string()));
+        }
+        let result = match (activated, self.kind) {
+            (Err(error), _) => {
+                JobResult::ActivationFailed(format!("failed to activate the handler: {error}"))
+            }
+            (_, JobKind::Nothing) => JobResult::Nothing,
+            (_, JobKind::Callback(callback)) => match catch_panic(|| callback.call(vnode)) {
+                Ok(()) => JobResult::Nothing,
+                Err(text) => JobResult::Panicked(text),
+            },
+            (_, JobKind::HandoffStarting(to)) => {
+                JobResult::HandoffStarting(catch_panic(|| vnode.handoff_starting(&to)).flatten())
+            }
+            (_, JobKind::Coverage(page)) => {
+                let (to, page) = page.evaluate(vnode);
+                JobResult::Coverage(to, page)
+            }
+            (_, JobKind::Command(call)) => {
+                let started = Instant::now();
+                let outcome = catch_panic(|| vnode.execute(&self.invocation, source, &call));
+                let outcome = outcome.unwrap_or_else(|text| Outcome {
+                    has_lost_writes: true,
+                    ..Outcome::reply(rejected(text))
+                });
+                counters.count_command(&outcome, started.elapsed());
+                JobResult::Command(outcome)
+            }
+        };
+        FinishedJob {
+            id: self.id,
+            vnode: self.vnode,
+            result,
+            deactivation_panic,
+        }
+    }
+}

@@ -1,0 +1,331 @@
+//! Queues the work of a handler, and lends the handler to one [`Job`] at a time.
+//!
+//! The actor goes on while a job runs, so the entries can change beneath it. The job is then
+//! *aborted*: its further reads fail, and its writes are discarded.
+//!
+//! **Invariant:** a command starts only on a handler that was activated after the last change of
+//! the entries that it did not make itself.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::task::Poll;
+
+use bytes::Bytes;
+use rkv_ring::NodeName;
+
+use super::call::{Mode, PendingCall};
+use super::job::{Callback, DetachedVnode, FinishedJob, Job, JobId, JobKind, JobResult};
+use crate::cx::Cx;
+use crate::fault::Fault;
+use crate::replica_store::{MAX_QUEUED_WRITES, Write};
+use crate::service::Vnode;
+use crate::service::transaction::Invocation;
+use crate::settings::Limits;
+use crate::transfer::backoff::Backoff;
+
+/// Maximum number of a partition's unfinished futures.
+const MAX_FUTURES: usize = 1_024;
+/// The number of keys after which a job counts as having read all entries.
+const MAX_TRACKED_READS: usize = 1_024;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Activation {
+    Inactive,
+    Active,
+    /// Active, but its cache may differ from the entries.
+    Stale,
+}
+
+/// The handler's consent to a handoff to a node.
+struct Consent {
+    to: NodeName,
+    result: Poll<Result<(), String>>,
+}
+
+/// The job that has the handler.
+pub(crate) struct RunningJob {
+    id: JobId,
+    since_ms: u64,
+    /// `None` if it is no command, or the command has been rejected meanwhile.
+    pub(crate) call: Option<PendingCall>,
+    /// The store keys that it has read. `None` if any change aborts it.
+    reads: Option<BTreeSet<Bytes>>,
+    /// Whether one of `reads` has changed. It may still reply, if it neither reads nor writes.
+    has_conflict: bool,
+    pub(crate) is_aborted: bool,
+}
+
+/// The queue and the state of one partition's handler.
+pub(crate) struct Runner {
+    /// `None` while a job has it.
+    vnode: Option<Box<dyn DetachedVnode>>,
+    running: Option<RunningJob>,
+    /// The lifecycle callbacks, which go first.
+    callbacks: VecDeque<JobKind>,
+    /// The coverage pages, and the commands that need no executor.
+    requests: VecDeque<JobKind>,
+    /// Whether the last job was the executor's command. Those take turns with `requests`.
+    was_gated: bool,
+    activation: Activation,
+    activation_backoff: Backoff,
+    consent: Option<Consent>,
+    pub(crate) futures: Limits,
+}
+
+impl Runner {
+    pub(crate) fn new(vnode: Box<dyn DetachedVnode>) -> Runner {
+        Runner {
+            vnode: Some(vnode),
+            running: None,
+            callbacks: VecDeque::new(),
+            requests: VecDeque::new(),
+            was_gated: false,
+            activation: Activation::Inactive,
+            activation_backoff: Backoff::default(),
+            consent: None,
+            futures: Limits::new(MAX_FUTURES),
+        }
+    }
+
+    /// Returns the time at which the running job started, if there is one.
+    pub(crate) fn busy_since_ms(&self) -> Option<u64> {
+        self.running.as_ref().map(|job| job.since_ms)
+    }
+
+    pub(crate) fn is_running(&self, id: JobId) -> bool {
+        self.running.as_ref().is_some_and(|job| job.id == id)
+    }
+
+    pub(crate) fn queued(&self) -> usize {
+        self.requests.len()
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.requests.len() >= MAX_QUEUED_WRITES
+    }
+
+    pub(crate) fn push(&mut self, request: JobKind) {
+        self.requests.push_back(request);
+    }
+
+    /// Removes the oldest request if its deadline is before `now_ms`.
+    pub(crate) fn pop_overdue(&mut self, now_ms: u64) -> Option<JobKind> {
+        let until_ms = match self.requests.front()? {
+            JobKind::Command(call) => call.until_ms,
+            JobKind::Coverage(page) => page.until_ms,
+            _ => return None,
+        };
+        (until_ms < now_ms).then(|| self.requests.pop_front())?
+    }
+
+    /// Removes the next queued work, unless it is the turn of a waiting command of the executor.
+    pub(crate) fn pop(&mut self, has_gated_call: bool) -> Option<JobKind> {
+        let is_requests_turn = self.was_gated || !has_gated_call;
+        let callback = self.callbacks.pop_front();
+        callback.or_else(|| is_requests_turn.then(|| self.requests.pop_front())?)
+    }
+
+    /// Returns the error of the last activation, until the next attempt is due.
+    pub(crate) fn activation_error(&self, now_ms: u64) -> Option<&String> {
+        let backoff = &self.activation_backoff;
+        backoff.trouble().filter(|_| !backoff.is_over(now_ms))
+    }
+
+    /// Returns whether the activation is outdated, or missing although it `is_wanted`.
+    pub(crate) fn needs_activation_job(&self, is_wanted: bool) -> bool {
+        self.activation == Activation::Stale
+            || (is_wanted && self.activation == Activation::Inactive)
+    }
+
+    /// Lends the handler to a new job, which first activates it if `needs_activation` is set.
+    /// Returns `None` if another job has the handler.
+    pub(crate) fn start(
+        &mut self,
+        cx: &Cx<'_>,
+        id: JobId,
+        kind: JobKind,
+        invocation: Invocation,
+        needs_activation: bool,
+    ) -> Option<Job> {
+        let vnode = self.vnode.take()?;
+        let call = match &kind {
+            JobKind::Command(call) => Some(call.clone()),
+            _ => None,
+        };
+        let mode = call.as_ref().map(|call| call.mode);
+        let is_fallback = mode == Some(Mode::Fallback);
+        if self.activation == Activation::Stale
+            && cx.settings.fault.active() == Fault::StaleActivation
+        {
+            self.activation = Activation::Active;
+        }
+        if is_fallback || matches!(kind, JobKind::Callback(Callback::Stop)) {
+            self.expire_activation();
+        }
+        let must_deactivate = self.activation == Activation::Stale;
+        let must_activate = needs_activation && self.activation != Activation::Active;
+        self.activation = match self.activation {
+            // Hints disappear as they are delivered, so no cache of them stays valid.
+            _ if is_fallback => Activation::Stale,
+            _ if must_activate => Activation::Active,
+            Activation::Stale => Activation::Inactive,
+            activation => activation,
+        };
+        self.was_gated = mode.is_some_and(Mode::is_gated);
+        self.running = Some(RunningJob {
+            id,
+            since_ms: cx.now_ms,
+            call,
+            reads: (mode == Some(Mode::AnyOwner)).then(BTreeSet::new),
+            has_conflict: false,
+            is_aborted: false,
+        });
+        Some(Job {
+            id,
+            vnode,
+            invocation,
+            must_deactivate,
+            must_activate,
+            kind,
+        })
+    }
+
+    /// Records that a job reads `key`, or a range for `None`. Returns whether it may.
+    pub(crate) fn record_read(&mut self, id: JobId, key: Option<&Bytes>) -> bool {
+        let Some(job) = self.running.as_mut().filter(|job| job.id == id) else {
+            return false;
+        };
+        job.is_aborted |= job.has_conflict;
+        match (&mut job.reads, key) {
+            (Some(reads), Some(key)) if reads.len() < MAX_TRACKED_READS => {
+                reads.insert(key.clone());
+            }
+            _ => job.reads = None,
+        }
+        !job.is_aborted
+    }
+
+    /// Takes the handler back. Returns `None` if the job is not this runner's.
+    pub(crate) fn finish(
+        &mut self,
+        now_ms: u64,
+        finished: FinishedJob,
+    ) -> Option<(RunningJob, JobResult)> {
+        let mut job = self.running.take_if(|job| job.id == finished.id)?;
+        self.vnode = Some(finished.vnode);
+        match &finished.result {
+            JobResult::ActivationFailed(text) if !job.is_aborted => {
+                self.activation_backoff.failed(now_ms, text.clone());
+                self.expire_activation();
+            }
+            JobResult::Command(outcome) => {
+                self.activation_backoff.reset();
+                job.is_aborted |= job.has_conflict && !outcome.entries.is_empty();
+                if outcome.has_lost_writes {
+                    self.expire_activation();
+                }
+            }
+            JobResult::Panicked(_) => self.expire_activation(),
+            JobResult::HandoffStarting(result) => {
+                if let Some(consent) = &mut self.consent {
+                    consent.result = Poll::Ready(result.clone());
+                }
+            }
+            _ => {}
+        }
+        Some((job, finished.result))
+    }
+
+    /// Has the handler deactivated before its next job, because its cache may be wrong.
+    pub(crate) fn expire_activation(&mut self) {
+        if self.activation == Activation::Active {
+            self.activation = Activation::Stale;
+        }
+    }
+
+    /// Records that another node's writes change the entries.
+    pub(crate) fn entries_changed(&mut self, writes: &[Write]) {
+        self.expire_activation();
+        if let Some(job) = &mut self.running {
+            match &job.reads {
+                Some(reads) => {
+                    job.has_conflict |= writes.iter().any(|write| reads.contains(&write.key))
+                }
+                None => job.is_aborted = true,
+            }
+        }
+    }
+
+    /// Aborts the running job, and expires the activation.
+    pub(crate) fn invalidate(&mut self) {
+        self.expire_activation();
+        if let Some(job) = &mut self.running {
+            job.is_aborted = true;
+        }
+    }
+
+    /// Removes the command of an aborted job, so that its caller need not wait for the handler.
+    pub(crate) fn take_aborted_call(&mut self) -> Option<PendingCall> {
+        self.running
+            .as_mut()
+            .filter(|job| job.is_aborted)?
+            .call
+            .take()
+    }
+
+    /// Cancels a handoff to which the handler has consented, unless its target is still `listed`.
+    pub(crate) fn review_consent(&mut self, listed: Option<&NodeName>) {
+        let is_obsolete =
+            |consent: &mut Consent| consent.result.is_ready() && Some(&consent.to) != listed;
+        if self
+            .consent
+            .take_if(is_obsolete)
+            .is_some_and(|consent| consent.result == Poll::Ready(Ok(())))
+        {
+            self.callbacks
+                .push_back(JobKind::Callback(Callback::HandoffCancelled));
+        }
+    }
+}
+
+/// Calls the lifecycle methods of a vnode: at once, or through its runner if it has one.
+pub(crate) struct Lifecycle<'a> {
+    pub(crate) vnode: &'a mut dyn Vnode,
+    pub(crate) runner: Option<&'a mut Runner>,
+}
+
+impl Lifecycle<'_> {
+    pub(crate) fn notify(self, callback: Callback) {
+        match self.runner {
+            Some(runner) => runner.callbacks.push_back(JobKind::Callback(callback)),
+            None => callback.call(self.vnode),
+        }
+    }
+
+    /// Returns whether a call of `handoff_starting` has yet to return.
+    pub(crate) fn awaits_consent(&self) -> bool {
+        let consent = self
+            .runner
+            .as_ref()
+            .and_then(|runner| runner.consent.as_ref());
+        consent.is_some_and(|consent| consent.result.is_pending())
+    }
+
+    /// Returns the result of [`Vnode::handoff_starting`], or requests it.
+    pub(crate) fn handoff_starting(self, to: &NodeName) -> Poll<Result<(), String>> {
+        let Some(runner) = self.runner else {
+            return Poll::Ready(self.vnode.handoff_starting(to));
+        };
+        runner.review_consent(Some(to));
+        if runner.consent.is_none() {
+            runner
+                .callbacks
+                .push_back(JobKind::HandoffStarting(to.clone()));
+            runner.consent = Some(Consent {
+                to: to.clone(),
+                result: Poll::Pending,
+            });
+        }
+        let consent = runner.consent.take_if(|consent| consent.result.is_ready());
+        consent.map_or(Poll::Pending, |consent| consent.result)
+    }
+}

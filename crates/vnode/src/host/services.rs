@@ -1,0 +1,94 @@
+//! The state of this node's user-defined services as a whole: metrics, alarm and shutdown.
+
+use std::sync::atomic::Ordering;
+
+use rkv_messages::alarm::AlarmKind;
+use rkv_messages::message::ServiceId;
+
+use super::Host;
+use super::mailbox::Mailbox;
+use crate::actor::Event;
+use crate::metrics::ServiceMetrics;
+
+const REMEDY: &str = "fix the service's code and restart the nodes one at a time; timers, messages \
+    and handoffs are retried until then";
+
+impl Host {
+    fn mailboxes_of(&self, service: ServiceId) -> &[Mailbox] {
+        let partitions = self.view.load().ring().partitions;
+        self.running(service)
+            .map_or(&[], |running| running.mailboxes(partitions))
+    }
+
+    /// Returns the metrics of each user-defined service that stores entries.
+    #[doc(hidden)]
+    pub fn service_metrics(&self) -> Vec<ServiceMetrics> {
+        let mut all = Vec::new();
+        for (service, counters) in self.counters.services() {
+            let mut metrics = counters.read();
+            for mailbox in self.mailboxes_of(*service) {
+                self.look(mailbox, |actor| {
+                    let execution = actor.execution();
+                    let for_runner = execution
+                        .runner
+                        .as_ref()
+                        .map_or(0, |runner| runner.queued());
+                    metrics.queued += (execution.confirmation.len() + for_runner) as u64;
+                    if actor.is_executor() {
+                        metrics.executors += 1;
+                        metrics.scheduled += actor.replica().schedule.len() as u64;
+                    }
+                });
+            }
+            all.push(metrics);
+        }
+        all
+    }
+
+    /// Raises or clears the alarm for the failures that no caller sees.
+    pub(super) fn watch_services(&self) {
+        let now_ms = self.env.now_ms();
+        let services = self.counters.services().values();
+        let failures: Vec<String> = services
+            .filter_map(|counters| counters.recent_failure(now_ms))
+            .collect();
+        let description = failures.join("; ");
+        if failures.is_empty() {
+            self.alarms().clear(AlarmKind::ServiceFailing);
+        } else if self
+            .alarms()
+            .raise(AlarmKind::ServiceFailing, description.clone(), REMEDY)
+        {
+            self.warn(description);
+        }
+    }
+
+    /// Passes the role of executor to other owners, permanently. A stopping node must wait for
+    /// [`Host::has_resigned`] before its peers may consider it down.
+    #[doc(hidden)]
+    pub fn resign(&self) {
+        self.is_stopping.store(true, Ordering::Release);
+        self.notify_all(|| Event::Confirmed);
+    }
+
+    /// Returns whether the batches and the futures of this node's commands have ended.
+    #[doc(hidden)]
+    pub fn has_resigned(&self) -> bool {
+        let view = self.view();
+        let has_resigned = |mailbox| {
+            self.look(mailbox, |actor| match actor.is_executor() {
+                // A sole owner has no successor, and executes until it stops.
+                true => view.others_of(actor.id()).is_empty(),
+                false => actor.execution().is_drained() && actor.execution().gate.is_empty(),
+            })
+        };
+        let mut services = self.counters.services().iter();
+        !self.renumbers()
+            && services.all(|(service, counters)| {
+                let running = self.running(*service).into_iter();
+                let mut mailboxes =
+                    running.flat_map(|running| running.mailboxes(view.ring().partitions));
+                mailboxes.all(has_resigned) && counters.futures.in_use() == 0
+            })
+    }
+}

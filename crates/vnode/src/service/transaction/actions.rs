@@ -1,0 +1,119 @@
+//! Buffers the timers, messages and futures of one command.
+
+use bytes::Bytes;
+use rkv_messages::handler::{Action, BoxFuture, HandlerError};
+use rkv_messages::machine::check_size;
+
+use super::{Buffer, MAX_KEY_BYTES, Transaction};
+use crate::service::scheduled::{ScheduledCommand, message_key, timer_key};
+
+impl Transaction<'_> {
+    pub(super) fn buffer_action(
+        &mut self,
+        call_key: &[u8],
+        action: Action<'_>,
+    ) -> Result<(), HandlerError> {
+        match action {
+            Action::Schedule {
+                name,
+                delay,
+                command,
+            } => {
+                let store_key = self.timer_key(call_key, name)?;
+                if self.value(&store_key)?.is_none() {
+                    self.reserve_scheduled()?;
+                }
+                let timer = ScheduledCommand {
+                    service: String::new(),
+                    key: Bytes::copy_from_slice(call_key),
+                    command,
+                };
+                // The clock is rounded down, and a timer must not run early.
+                let delay_ms = u64::try_from(delay.as_millis() + 1).unwrap_or(u64::MAX);
+                let due_ms = self.invocation.wall_ms.saturating_add(delay_ms);
+                self.buffer.write(store_key, Some(timer.to_value(due_ms)))?;
+            }
+            Action::Cancel { name } => {
+                let store_key = self.timer_key(call_key, name)?;
+                if self.value(&store_key)?.is_some() {
+                    self.buffer.write(store_key, None)?;
+                }
+            }
+            Action::Send {
+                service,
+                key,
+                command,
+            } => {
+                let message = ScheduledCommand {
+                    service: service.to_owned(),
+                    key: Bytes::copy_from_slice(key),
+                    command,
+                };
+                self.send(call_key, &message)?;
+            }
+            Action::Spawn(future) => {
+                let future = self.with_permit(future)?;
+                self.buffer.futures.push(future);
+            }
+            Action::Defer(future) => self.buffer.deferred = Some(self.with_permit(future)?),
+            Action::Discard => self.buffer = Buffer::default(),
+        }
+        Ok(())
+    }
+
+    fn timer_key(&self, call_key: &[u8], name: &[u8]) -> Result<Bytes, HandlerError> {
+        self.schedule_capacity()?;
+        check_size("the key", call_key.len(), MAX_KEY_BYTES)
+            .and_then(|()| check_size("the timer's name", name.len(), MAX_KEY_BYTES))
+            .map_err(HandlerError::TooLarge)?;
+        Ok(timer_key(self.invocation.vnode_id.service, call_key, name))
+    }
+
+    fn send(&mut self, call_key: &[u8], message: &ScheduledCommand) -> Result<(), HandlerError> {
+        self.reserve_scheduled()?;
+        check_size("the message's key", message.key.len(), MAX_KEY_BYTES)
+            .map_err(HandlerError::TooLarge)?;
+        if message.key.is_empty() {
+            return Err("a message needs a key".into());
+        }
+        self.source.check_receiver(&message.service)?;
+        let [boot, job] = self.invocation.unique_id.map(u64::to_be_bytes);
+        let id = [
+            &boot[..],
+            &job,
+            &(self.buffer.scheduled as u32).to_be_bytes(),
+        ]
+        .concat();
+        let store_key = message_key(self.invocation.vnode_id.service, call_key, &id);
+        self.buffer.write(store_key, Some(message.to_value(0)))
+    }
+
+    fn schedule_capacity(&self) -> Result<usize, HandlerError> {
+        self.invocation.schedule_capacity.map_err(|reason| {
+            HandlerError::Unsupported(format!("cannot use timers or messages: {reason}"))
+        })
+    }
+
+    fn reserve_scheduled(&mut self) -> Result<(), HandlerError> {
+        if self.buffer.scheduled >= self.schedule_capacity()? {
+            let reason = "the partition has too many timers and messages";
+            return Err(HandlerError::Busy(reason.to_owned()));
+        }
+        self.buffer.scheduled += 1;
+        Ok(())
+    }
+
+    fn with_permit<T: 'static>(&self, future: BoxFuture<T>) -> Result<BoxFuture<T>, HandlerError> {
+        let limits = self.invocation.futures.as_ref().map_err(|reason| {
+            HandlerError::Unsupported(format!("cannot start a future: {reason}"))
+        })?;
+        let reason = "the partition has too many unfinished futures";
+        let permit = limits
+            .take()
+            .ok_or_else(|| HandlerError::Busy(reason.to_owned()))?;
+        Ok(Box::pin(async move {
+            let _permit = permit;
+            future.await
+        }))
+    }
+}
