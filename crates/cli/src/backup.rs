@@ -55,6 +55,7 @@ use crate::api::retry::retry;
 use crate::api::snapshot::is_too_old;
 use crate::api::{Node, RESPONSE_TIMEOUT, libraries};
 use crate::failure::{Failure, Kind};
+use crate::import::held_lines::HeldLines;
 use crate::import::sender::{ImportTotals, Sender};
 use crate::output::progress::Progress;
 use crate::output::{table, time_format};
@@ -574,12 +575,15 @@ fn restore_layers(
     }
     let (mut rate, mut results, mut text) = (RateLimiter::of(args.rate), Vec::new(), String::new());
     let mut changes = Vec::new();
+    let mut scheduled = Vec::new();
     for (name, stored) in &keyspaces {
         let (to, taken_at_ms) = (to(name), stored.taken_at_ms().unwrap_or(0));
         let before = (to == FUNCTIONS_KEYSPACE)
             .then(|| ServerState::read(&node))
             .transpose()?;
-        let sent = restore_keyspace(global, &node, &dir, stored, &to, &mut rate)?;
+        let (mut sent, held) = restore_keyspace(global, &node, &dir, stored, &to, &mut rate)?;
+        sent.keys += held.count;
+        scheduled.push((to.clone(), held));
         if let Some(before) = before {
             changes.extend(ServerState::read(&node)?.changes_since(&before));
         }
@@ -596,6 +600,12 @@ fn restore_layers(
         results.push(
             json!({"name": to, "keys": sent.keys, "ended": sent.expired, "evicted": sent.evicted, "taken_at_ms": taken_at_ms}),
         );
+    }
+    // A message may be addressed to any service.
+    for (to, held) in scheduled.into_iter().filter(|(_, held)| held.count > 0) {
+        let mut sender = Sender::to(&node, &to);
+        held.release(&mut sender)?;
+        sender.finish()?;
     }
     let omitted = dir.omitted(args.keyspace.as_ref());
     text += &server_state::describe(&changes);
@@ -696,6 +706,7 @@ fn restore_properties(
     Ok(changes)
 }
 
+/// Writes the keys of a keyspace, except for timers and messages, which it returns.
 fn restore_keyspace(
     global: &Global,
     node: &Node,
@@ -703,10 +714,11 @@ fn restore_keyspace(
     stored: &KeyspaceBackup,
     to: &str,
     rate: &mut RateLimiter,
-) -> Result<ImportTotals, Failure> {
+) -> Result<(ImportTotals, HeldLines), Failure> {
     let mut progress = Progress::of(global, format!("restored {to}"));
     let mut layers = Layers::open(dir, &stored.layers, 0, KeyOrder::of(&stored.rule))?;
     let mut sender = Sender::to(node, to);
+    sender.held = (stored.rule == directory::SERVICE_RULE).then(HeldLines::default);
     while layers.next_sort_key().is_some() {
         layers.take(&mut |line| {
             rate.spend(line.len());
@@ -714,7 +726,8 @@ fn restore_keyspace(
         })?;
         progress.at(sender.sent().keys, sender.sent().bytes);
     }
-    sender.finish()
+    let held = sender.held.take().unwrap_or_default();
+    Ok((sender.finish()?, held))
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 //!
 //! - [`sender`]: sends records to a node in batches
 //! - [`chunked_key`]: notices that a key was lost between two of its chunks
+//! - [`held_lines`]: imports the timers and messages of a service last
 //! - [`compression`]: decompresses an input file
 //! - [`file_type`]: recognises the type of an input file
 //! - [`follow`]: replicates from a running Redis server, and cuts over
@@ -13,6 +14,7 @@ mod chunked_key;
 mod compression;
 mod file_type;
 mod follow;
+pub(crate) mod held_lines;
 pub(crate) mod rdb;
 mod redis;
 mod scan;
@@ -209,14 +211,16 @@ fn import_lines(global: &Global, target: Target<'_>, file: &Path) -> Result<Outc
     }
     node.check_reachable()?;
     let keyspace = &*retry(|| target.resolve(&node, global.output()))?;
+    let is_user_state = is_user_state(&node, keyspace);
     // A pipe cannot be read twice, so only each of its batches is checked as a whole.
-    if file != Path::new("-") && file.is_file() && is_user_state(&node, keyspace) {
+    if file != Path::new("-") && file.is_file() && is_user_state {
         let mut checker = Sender::checking(&node, keyspace);
         let mut progress = Progress::of(global, format!("checked for {keyspace}"));
         read_file(file, open(file)?, &mut checker, &mut progress)?;
         checker.finish()?;
     }
     let mut sender = Sender::to(&node, keyspace);
+    sender.held = (is_user_state || keyspace.starts_with(NAME_PREFIX)).then(Default::default);
     let mut progress = Progress::of(global, format!("imported into {keyspace}"));
     read_file(file, input, &mut sender, &mut progress)?;
     let sent = sender.finish()?;

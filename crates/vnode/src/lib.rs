@@ -90,7 +90,7 @@ pub use rkv_messages::handler::{Entries, Handler, HandlerError};
 pub use router::Router;
 pub use service::handler::HandlerService;
 #[doc(hidden)]
-pub use service::scheduled::Delivery;
+pub use service::scheduled::{Delivery, is_scheduled};
 pub use service::{
     Context, Decision, ElementAction, EntryMeta, FlushFilter, Merged, Service, SizedMeta, Vnode,
     WriteMeta,

@@ -14,6 +14,7 @@ use rkv_records::{Content, Record, WITH_STREAM_DETAILS, json};
 use serde::Deserialize;
 
 use super::chunked_key::{ChunkedKey, Loss};
+use super::held_lines::HeldLines;
 use crate::api::Node;
 use crate::api::retry::{RETRY_DELAY, RETRY_TIMEOUT, is_transient};
 use crate::failure::{Failure, Kind};
@@ -54,6 +55,8 @@ pub(crate) struct Sender<'a> {
     is_check: bool,
     /// The machine that the keyspace must belong to.
     pub(crate) machine: Option<&'a str>,
+    /// If set, timers and messages wait here until all other lines are written.
+    pub(crate) held: Option<HeldLines>,
     max_batch_bytes: usize,
     body: Vec<u8>,
     /// The line number in the input file, if any, of each line in `body`.
@@ -83,6 +86,7 @@ impl<'a> Sender<'a> {
             keyspace,
             is_check: false,
             machine: None,
+            held: None,
             max_batch_bytes: MAX_BATCH_BYTES,
             body: Vec::new(),
             numbers: Vec::new(),
@@ -128,6 +132,11 @@ impl<'a> Sender<'a> {
     /// Adds a line to the batch, flushing as needed. `number` is its line number in the input file.
     pub(crate) fn push(&mut self, number: Option<u64>, line: &[u8]) -> Result<(), Failure> {
         let line = line.trim_ascii_end();
+        if let Some(held) = &mut self.held
+            && held.hold(line)?
+        {
+            return Ok(());
+        }
         if let Some(chunk) = continuation(line) {
             return self.push_continuation(number, line, &chunk);
         }
@@ -211,6 +220,10 @@ impl<'a> Sender<'a> {
     /// Sends the last batch and returns the totals.
     pub(crate) fn finish(mut self) -> Result<ImportTotals, Failure> {
         self.flush()?;
+        if let Some(held) = self.held.take() {
+            held.release(&mut self)?;
+            self.flush()?;
+        }
         Ok(self.sent)
     }
 

@@ -46,6 +46,11 @@ impl Kind {
     }
 }
 
+/// Returns whether a handler's store key is that of a timer or a message.
+pub fn is_scheduled(store_key: &[u8]) -> bool {
+    matches!(Kind::of(store_key), Some(Kind::Timer | Kind::Message))
+}
+
 /// Returns the store key of a timer. `key` must be shorter than 64 KiB.
 pub(crate) fn timer_key(service: ServiceId, key: &[u8], name: &[u8]) -> Bytes {
     Kind::Timer.store_key(

@@ -134,6 +134,10 @@ impl RingService {
         self.with_vnode(slot_of(&sort_key(key)), |vnode| {
             check_size("the key", key.len(), MAX_INLINE_BYTES)?;
             check_size("the entry", entry.len(), rkv_messages::MAX_BODY)?;
+            let is_scheduled = rkv_vnode::is_scheduled(&sort_key(key)) && vnode.detach().is_some();
+            if is_scheduled && !self.node_core.view().ring().has_actors() {
+                return Err("timers and messages need `rkv cluster upgrade`".to_owned());
+            }
             vnode.try_merge(Some(entry), entry).map(drop)
         })
     }
