@@ -102,6 +102,8 @@ impl Actor {
             }
             VnodeRequest::Nominate => self.execution.election.nominated(),
             VnodeRequest::Mark => {
+                // This frequent request changes nothing.
+                self.execution.needs_step = false;
                 let peer = pending.to.node(cx.view);
                 let confirmation = &self.execution.confirmation;
                 let sequence = confirmation.sequence_for(peer, cx.settings.boot, &self.replica);

@@ -9,6 +9,9 @@
 //! when it was asked if its replica equals the local one, or if it has stored no other owner's
 //! write since the local replica last had all of its entries. Otherwise an exchange with it comes
 //! first. Commands that arrive during a round share the next one.
+//!
+//! A round starts with the peers that confirmed the previous one, and asks the others only if those
+//! are slow. Once a second, all are asked, which finds the fastest.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -18,6 +21,10 @@ use rkv_ring::NodeName;
 
 /// The interval at which a peer that has not confirmed is asked again.
 const RESEND_MS: u64 = 100;
+/// The time after which a round also asks the peers that it has not started with.
+const HEDGE_MS: u64 = 10;
+/// The interval at which a round starts with all peers.
+const FULL_ROUND_MS: u64 = 1_000;
 
 /// Counts the writes that a replica has stored, by the owner that executed them.
 #[derive(Debug, Default)]
@@ -61,6 +68,8 @@ pub(crate) struct ReadBarrier<C> {
     /// The number of commands after those that belong to the current round.
     in_round: usize,
     probes: BTreeMap<NodeName, Probe>,
+    /// The time from which a round starts with all peers.
+    full_round_due_ms: u64,
     /// The boot ID and write count at which the local replica had all entries of each peer.
     synced: BTreeMap<NodeName, (u64, u64)>,
 }
@@ -72,6 +81,7 @@ impl<C> Default for ReadBarrier<C> {
             confirmed: 0,
             in_round: 0,
             probes: BTreeMap::new(),
+            full_round_due_ms: 0,
             synced: BTreeMap::new(),
         }
     }
@@ -97,10 +107,10 @@ impl<C> ReadBarrier<C> {
         loop {
             if self.in_round == 0 {
                 self.in_round = self.commands.len() - self.confirmed;
-                self.probes.clear();
                 if self.in_round == 0 {
                     return Vec::new();
                 }
+                self.begin_round(now_ms, (peers, needed), &mut fresh_id);
             }
             let confirmations = self.probes.values().filter(|it| **it == Probe::Confirmed);
             let is_open =
@@ -126,11 +136,34 @@ impl<C> ReadBarrier<C> {
         requests
     }
 
+    fn begin_round(
+        &mut self,
+        now_ms: u64,
+        (peers, needed): (&[NodeName], usize),
+        fresh_id: &mut impl FnMut() -> RequestId,
+    ) {
+        let previous = std::mem::take(&mut self.probes);
+        let has_confirmed = |peer: &&NodeName| previous.get(*peer) == Some(&Probe::Confirmed);
+        if now_ms >= self.full_round_due_ms || peers.iter().filter(has_confirmed).count() < needed {
+            self.full_round_due_ms = now_ms + FULL_ROUND_MS;
+            return;
+        }
+        for peer in peers.iter().filter(|peer| !has_confirmed(peer)) {
+            let probe = Probe::Open {
+                id: fresh_id(),
+                due_ms: now_ms + HEDGE_MS,
+            };
+            self.probes.insert(peer.clone(), probe);
+        }
+    }
+
     /// Returns the peer that was asked with `id`, if its reply is awaited.
     pub(crate) fn peer_of(&self, id: RequestId) -> Option<NodeName> {
         let is_it = |probe: &Probe| matches!(probe, Probe::Open { id: open, .. } if *open == id);
         let matching = self.probes.iter().find(|(_, probe)| is_it(probe));
-        matching.map(|(peer, _)| peer.clone())
+        matching
+            .filter(|_| self.in_round > 0)
+            .map(|(peer, _)| peer.clone())
     }
 
     /// Handles a peer's write sequence. `local` are the local totals, if they are exact. Returns
@@ -233,7 +266,7 @@ mod tests {
         barrier.push(2);
         assert_eq!(advance(&mut barrier, 2), "");
         assert!(barrier.sequence_reported(&"b".into(), sequence(0, 7), local));
-        assert_eq!(advance(&mut barrier, 3), "bc");
+        assert_eq!(advance(&mut barrier, 3), "b", "the peer that was fastest");
         assert_eq!(
             [barrier.pop_confirmed(), barrier.pop_confirmed()],
             [Some(1), None]
@@ -243,7 +276,8 @@ mod tests {
             None,
             "a reply to the first round"
         );
-        assert_eq!(advance(&mut barrier, 3 + RESEND_MS), "bc");
+        assert_eq!(advance(&mut barrier, 3 + HEDGE_MS), "c");
+        assert_eq!(advance(&mut barrier, 3 + HEDGE_MS + RESEND_MS), "bc");
     }
 
     #[test]
