@@ -456,8 +456,9 @@ impl Host {
 
     pub(super) fn update_active(&self, mailbox: &Mailbox, actor: &Actor) {
         let active = actor.has_background_work();
-        // Only the thread that holds the actor changes this flag.
-        if mailbox.active.load(Ordering::Relaxed) != active {
+        // Only the thread that holds the actor changes this flag. The ID of a closed actor may
+        // belong to a successor by now.
+        if mailbox.active.load(Ordering::Relaxed) != active && !actor.is_closed() {
             mailbox.active.store(active, Ordering::Relaxed);
             let mut all = self.active.lock();
             if active {
