@@ -5,7 +5,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use rkv_messages::machine::MAX_HEADER_COMMAND_BYTES;
 use rkv_messages::request::{Reply, Request};
-use rkv_messages::service::{ServiceOp, ServiceRequest, VNODES_SERVICE, pack, unpack};
+use rkv_messages::service::{
+    ALREADY_APPLIED, ServiceOp, ServiceRequest, VNODES_SERVICE, pack, unpack,
+};
 use rkv_quorum::outcome::{ReplicaResult, ReplicaStatus};
 use rkv_ring::{NodeName, Partition};
 
@@ -62,8 +64,9 @@ impl CallOptions {
     /// Makes a call of a `Handler` safe to repeat after any error. For `delete.grace_s` after it has
     /// succeeded, a call with the same key and ID executes nothing and returns the same reply.
     ///
-    /// If that reply was deferred or exceeds 4 KiB, the repetition fails with the reason
-    /// `already_applied` instead. The call needs a majority quorum, and cannot be sloppy.
+    /// If that reply was deferred or exceeds 4 KiB, the repetition fails instead, with an error for
+    /// which [`Error::is_already_applied`] holds. The call needs a majority quorum, and cannot be
+    /// sloppy.
     pub fn request_id(mut self, id: u128) -> CallOptions {
         self.request_id = Some(id);
         self
@@ -81,6 +84,14 @@ impl CallOptions {
 
     fn has_extras(&self) -> bool {
         self.request_id.is_some() || self.is_sloppy
+    }
+}
+
+impl Error {
+    /// Returns whether an earlier call with this [request ID](CallOptions::request_id()) was applied,
+    /// but its reply was not kept. Repeating the call would fail in the same way.
+    pub fn is_already_applied(&self) -> bool {
+        matches!(self, Error::Unknown(text) if text == ALREADY_APPLIED)
     }
 }
 

@@ -8,11 +8,12 @@ use super::Actor;
 use super::calls::NEEDS_UPGRADE;
 use super::service_requests::send_page;
 use crate::cx::Cx;
-use crate::effect::{Effect, send_reply};
+use crate::effect::{Effect, rejected, send_reply};
 use crate::execution::Work;
 use crate::execution::call::{Caller, Mode, PendingCall};
 use crate::execution::job::{FinishedJob, JobId, JobKind, JobResult};
 use crate::fault::Fault;
+use crate::service::PANICKED;
 use crate::service::transaction::Invocation;
 
 /// The number of a partition's timers and messages at which a client's command cannot add more.
@@ -20,6 +21,15 @@ use crate::service::transaction::Invocation;
 const MAX_SCHEDULED: usize = 100_000;
 /// The time after which a handler that has not returned raises an alarm.
 const BLOCKED_ALARM_MS: u64 = 30_000;
+
+/// Returns the reply to a command whose handler could not be created or activated. An error may be
+/// temporary, whereas a panic fails a call in the same way wherever it occurs.
+fn activation_failure(text: String) -> Answer {
+    match text.contains(PANICKED) {
+        true => rejected(text),
+        false => handler_busy(&text),
+    }
+}
 
 impl Actor {
     /// Starts the next job if the handler is idle. `mode` is that of confirmed commands.
@@ -60,7 +70,7 @@ impl Actor {
             Some(JobKind::Command(call))
                 if activation_error.is_some() || !self.may_run(cx, &call) =>
             {
-                let reply = activation_error.map_or(Answer::Busy, |text| handler_busy(&text));
+                let reply = activation_error.map_or(Answer::Busy, activation_failure);
                 self.reject(cx, call.caller, reply, effects);
                 self.execution.needs_step = true;
             }
@@ -162,7 +172,7 @@ impl Actor {
             (JobResult::ActivationFailed(text), call) if !job.is_aborted => {
                 cx.report_failure(self.id, &text);
                 if let Some(call) = call {
-                    self.reject(cx, call.caller, handler_busy(&text), effects);
+                    self.reject(cx, call.caller, activation_failure(text), effects);
                 }
             }
             (JobResult::Panicked(text), _) => cx.report_failure(self.id, &text),
