@@ -314,8 +314,8 @@ impl<'a> Cx<'a> {
     ///
     /// The effect runs at most once, on the leader that accepted the command. It does not run if
     /// that leader fails or is deposed before it applies the command. Other replicas drop the
-    /// future without polling it. In a merging state machine, the effect starts while the new state
-    /// is being replicated to the other owners.
+    /// future without polling it. In a merging state machine, the effect starts once a majority of
+    /// the owners has the new state.
     pub fn on_leader(&mut self, effect: impl Future<Output = ()> + Send + 'static) {
         self.effects.push(Box::pin(effect));
     }
