@@ -153,6 +153,13 @@ impl Actor {
         let writes = self
             .hint_delivery
             .pump(cx, self.id, contents, &mut self.ids, effects);
+        // A fallback that has become an owner merges its hints into its own entries.
+        if writes
+            .iter()
+            .any(|write| self.replica.is_place_of(&write.key))
+        {
+            self.execution.merged(&writes, None);
+        }
         self.write_in_background(cx, writes, effects);
     }
 }
