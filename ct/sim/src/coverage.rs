@@ -125,6 +125,23 @@ const SERVICE: [&str; 31] = [
     "xread $ woken",
 ];
 
+/// The events that a long run with `--services` must cover.
+pub const SERVICES: [&str; 13] = [
+    "graceful restart",
+    "late join",
+    "left",
+    "partitions split",
+    "partitions joined",
+    "network partition",
+    "crash PowerCut",
+    "handler stalled",
+    "executed Defer",
+    "executed Fire",
+    "executed IncrementOnce",
+    "executed Receive",
+    "executed SloppyInsert",
+];
+
 /// The events that a sweep with `--sites` must cover, in place of all others.
 pub const SITES: [&str; 18] = [
     "base after a gap",

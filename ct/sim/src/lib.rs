@@ -13,6 +13,7 @@
 //! - [`disk`]: what survives a crash; [`batching`]: which writes are persisted together
 //! - [`history`], [`collections`], [`commands`]: client operations on strings, on hashes and on the
 //!   Raft keyspace
+//! - `services`: user-defined services and their history
 //! - [`check`]: the invariants, one per file
 //! - [`coverage`]: the events that a long run must cover
 //! - [`exemptions`]: how often checks did not apply
@@ -30,11 +31,14 @@ pub mod history;
 pub mod links;
 pub mod node;
 pub mod options;
+mod services;
 pub mod strong;
 pub mod sweep;
 pub mod world;
 
-pub use options::{ConsensusOptions, CursorFault, FormatPlan, KeyspaceN, Options, StorageBug};
+pub use options::{
+    ConsensusOptions, CursorFault, FormatPlan, KeyspaceN, Options, ServiceScenario, StorageBug,
+};
 pub use world::{Outcome, World};
 
 use rkv_vnode::Fault;
@@ -105,6 +109,21 @@ pub const FEED_FAULTS: [rkv_feed::Fault; 6] = [
     rkv_feed::Fault::ForkMerged,
 ];
 
+/// Faults of user-defined services, each with the invariant that must catch it in runs with
+/// `--services`.
+pub const SERVICE_FAULTS: [(Fault, &str); 10] = [
+    (Fault::ReplyBeforeMajority, "50 output gate"),
+    (Fault::ExecuteUnsettled, "50 output gate"),
+    (Fault::FallbackStoresNothing, "50 output gate"),
+    (Fault::ClaimWithoutGrants, "51 one executor"),
+    (Fault::SkippedOwnerNotAsked, "51 one executor"),
+    (Fault::GrantBeforeBatchesFinish, "52 exactly once"),
+    (Fault::ReceiptIgnored, "52 exactly once"),
+    (Fault::MessageDeletedUndelivered, "53 at least once"),
+    (Fault::StaleActivation, "54 cache"),
+    (Fault::HandlerUnderLock, "55 isolation"),
+];
+
 /// Faults that show in few runs, or only in a directed scenario.
 pub const RARE_FAULTS: [Fault; 7] = [
     Fault::VoteNotSynced,
@@ -118,6 +137,10 @@ pub const RARE_FAULTS: [Fault; 7] = [
 
 /// Returns the fault with this name, or `None` if it is unknown or one of [`OUTAGE_FAULTS`].
 pub fn fault_named(name: &str) -> Option<Fault> {
-    let mut all = FAULTS.into_iter().chain(STRONG_FAULTS).chain(RARE_FAULTS);
+    let mut all = FAULTS
+        .into_iter()
+        .chain(STRONG_FAULTS)
+        .chain(RARE_FAULTS)
+        .chain(SERVICE_FAULTS.map(|(fault, _)| fault));
     all.find(|fault| format!("{fault:?}") == name)
 }

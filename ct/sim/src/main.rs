@@ -17,7 +17,8 @@ use rkv_sim::coverage::{self, ENOUGH_SEEDS};
 use rkv_sim::exemptions::ExemptionCounts;
 use rkv_sim::sweep::in_parallel;
 use rkv_sim::{
-    CHANGE_FAULTS, FEED_FAULTS, KeyspaceN, OUTAGE_FAULTS, Options, StorageBug, World, fault_named,
+    CHANGE_FAULTS, FEED_FAULTS, KeyspaceN, OUTAGE_FAULTS, Options, SERVICE_FAULTS, StorageBug,
+    World, fault_named,
 };
 use rkv_vnode::Fault;
 
@@ -65,8 +66,10 @@ fn main() -> ExitCode {
     }
     let count: u64 = args.first().and_then(|n| n.parse().ok()).unwrap_or(200);
     let from: u64 = value("--from").and_then(|n| n.parse().ok()).unwrap_or(0);
-    let has_sites = options(from, faults, &args).sites;
-    let mut occurred = match has_sites {
+    let first_run = options(from, faults, &args);
+    let has_services = first_run.services.is_some();
+    let mut occurred = match first_run.sites {
+        _ if has_services => coverage::SERVICES.map(|event| (event.to_owned(), 0)).into(),
         true => coverage::SITES.map(|event| (event.to_owned(), 0)).into(),
         false => coverage::none_yet(),
     };
@@ -125,7 +128,9 @@ fn main() -> ExitCode {
         || args
             .iter()
             .any(|arg| ["--splits", "--zones", "--rollbacks", "--changes"].contains(&arg.as_str()));
-    let is_enough = is_exempt || check_coverage(&occurred, amid_fault * 3 >= acknowledged);
+    // The overlap with faults is not measured for the calls of services.
+    let is_third = has_services || amid_fault * 3 >= acknowledged;
+    let is_enough = is_exempt || check_coverage(&occurred, is_third);
     ExitCode::from(u8::from(broken > 0 || !is_enough || waives_too_often))
 }
 
@@ -174,6 +179,13 @@ fn options(seed: u64, faults: Faults, args: &[String]) -> Options {
     let has = |flag: &str| args.iter().any(|arg| arg == flag);
     let mut options = Options::of_seed(seed);
     (options.fault, options.group_fault, options.storage_bug) = faults;
+    if has("--services")
+        || SERVICE_FAULTS
+            .iter()
+            .any(|(fault, _)| *fault == options.fault)
+    {
+        return options.with_services();
+    }
     if has("--outages") {
         options = options.with_outages();
     }

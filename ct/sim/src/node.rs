@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rkv_groups::{Groups, Writer};
 use rkv_kv::{Environment, NodeCore};
@@ -47,6 +48,8 @@ pub enum NodeEffect {
     Warn(String),
     /// Work for the end of its turn.
     Defer(Deferred),
+    /// Work that runs concurrently with the node's other events.
+    Spawn(Spawned),
 }
 
 /// A task that was passed to [`World::defer`].
@@ -55,6 +58,28 @@ pub struct Deferred(pub Box<dyn FnOnce() + Send>);
 impl std::fmt::Debug for Deferred {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Deferred")
+    }
+}
+
+/// Work that was passed to [`World::spawn`] or [`World::spawn_future`].
+pub enum Spawned {
+    /// The remaining steps of a handler.
+    Task(rkv_vnode::Task),
+    /// A handler's future.
+    Future {
+        /// The future.
+        future: BoxFuture<'static, ()>,
+        /// The virtual time after which it is dropped.
+        until_ms: u64,
+    },
+}
+
+impl std::fmt::Debug for Spawned {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Spawned::Task(task) => write!(f, "Task({:?})", task.vnode_id()),
+            Spawned::Future { .. } => f.write_str("Future"),
+        }
     }
 }
 
@@ -85,6 +110,19 @@ impl World for NodeWorld {
 
     fn defer(&self, task: Box<dyn FnOnce() + Send>) {
         self.wishes.lock().push(NodeEffect::Defer(Deferred(task)));
+    }
+
+    fn spawn(&self, task: rkv_vnode::Task) {
+        self.wishes
+            .lock()
+            .push(NodeEffect::Spawn(Spawned::Task(task)));
+    }
+
+    fn spawn_future(&self, future: BoxFuture<'static, ()>, timeout_ms: Option<u64>) {
+        let until_ms = self.now_ms().saturating_add(timeout_ms.unwrap_or(u64::MAX));
+        self.wishes
+            .lock()
+            .push(NodeEffect::Spawn(Spawned::Future { future, until_ms }));
     }
 
     fn send(&self, to: &NodeName, message: Message) {

@@ -10,6 +10,8 @@ use crate::batching::Batching;
 const DELETE_GRACE_MS: u64 = 3_000;
 /// The same in runs with long outages, where a paused node receives a message ten seconds late.
 const OUTAGE_DELETE_GRACE_MS: u64 = 12_000;
+/// The same in runs that check that calls apply once. Their receipts must outlast all retries.
+const RECEIPT_DELETE_GRACE_MS: u64 = 120_000;
 
 /// The configuration of one run.
 #[derive(Debug, Clone)]
@@ -74,6 +76,8 @@ pub struct Options {
     pub coverage_calls: bool,
     /// A deliberately injected bug in that client's cursor.
     pub cursor_fault: Option<CursorFault>,
+    /// Set if the clients of user-defined services replace all others.
+    pub services: Option<ServiceScenario>,
     /// Whether faults are long and come one at a time, on a network that is otherwise reliable.
     pub outages: bool,
     /// Whether every outage is a slow node.
@@ -137,6 +141,15 @@ pub enum KeyspaceN {
     Fixed(u8),
     /// An operator keeps changing it.
     Changing,
+}
+
+/// The conditions of a run with user-defined services.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ServiceScenario {
+    /// Graceful restarts, joins, leaves, resizes and delays, without crashes or false suspicion.
+    Planned,
+    /// The same, with the usual faults and with network partitions.
+    Faults,
 }
 
 /// A known bug in the cursor of a coverage call.
@@ -351,6 +364,7 @@ impl Options {
             feed_fault: rkv_feed::Fault::None,
             coverage_calls: false,
             cursor_fault: None,
+            services: None,
             slow_nodes: false,
             outages: false,
             splits: false,
@@ -628,6 +642,43 @@ impl Options {
             trouble_ms: self.trouble_ms.max(20_000),
             ..self
         }
+    }
+
+    /// Returns the run of the same seed with user-defined services. Even seeds have only planned
+    /// changes. Of the other options, it keeps `fault` and `trace`.
+    pub fn with_services(self) -> Options {
+        let seed = self.seed;
+        let with_faults = Options {
+            services: Some(ServiceScenario::Faults),
+            fault: self.fault,
+            trace: self.trace,
+            nodes: 3 + (seed / 6 % 3) as usize,
+            partitions: if seed % 11 < 3 { 16 } else { 8 },
+            trouble_ms: 14_000,
+            late_one_in: if seed % 13 < 3 { 20 } else { 200 },
+            delete_grace_ms: DELETE_GRACE_MS,
+            own_keys: 0,
+            zones: 0,
+            upheaval: None,
+            lone_clock: false,
+            long_absence: false,
+            ..Options::crowd(seed, self.nodes, self.partitions)
+        };
+        if seed % 2 == 1 {
+            return with_faults;
+        }
+        Options {
+            services: Some(ServiceScenario::Planned),
+            nodes: [3, 4, 5, 2, 3, 4, 1][(seed / 2 % 7) as usize],
+            delete_grace_ms: RECEIPT_DELETE_GRACE_MS,
+            disks_fail: false,
+            ..with_faults
+        }
+    }
+
+    /// Returns whether the run has services, and neither crashes nor false suspicion.
+    pub fn is_planned_only(&self) -> bool {
+        self.services == Some(ServiceScenario::Planned)
     }
 
     /// Returns the run of the same seed with two sites.

@@ -33,6 +33,7 @@
 //! - `exemptions`: the checks that a run skipped
 //! - `discovery`: nodes that find each other through seeds; restarts on an empty disk
 //! - `sites`: two clusters that replicate their quorum keyspaces
+//! - `services`: user-defined services under planned changes and faults
 //! - `mass_join`: many nodes that join concurrently
 
 mod blocking;
@@ -67,6 +68,7 @@ mod retries;
 mod rollbacks;
 mod scans;
 mod service;
+mod services;
 mod shards;
 mod siblings;
 mod sites;
@@ -107,7 +109,7 @@ use crate::disk::SimDisk;
 use crate::exemptions::Exemption;
 use crate::history::History;
 use crate::links::Links;
-use crate::node::{Deferred, SimNode};
+use crate::node::{Deferred, SimNode, Spawned};
 use crate::options::{ConsensusOptions, Options};
 
 /// The result of a run.
@@ -257,6 +259,13 @@ enum SimEvent {
     Jobs {
         node: usize,
     },
+    /// A handler takes its next step, or its future is polled.
+    Spawned {
+        node: usize,
+        boot: u64,
+        work: Spawned,
+    },
+    Service(services::ServiceEvent),
     Nemesis,
     Storm,
     Operator,
@@ -275,6 +284,7 @@ impl SimEvent {
             | SimEvent::Groups { node, .. }
             | SimEvent::GroupsDue { node, .. }
             | SimEvent::LocalRead { node, .. }
+            | SimEvent::Spawned { node, .. }
             | SimEvent::Discover { node, .. }
             | SimEvent::GossipArrives { at: node, .. } => Some(*node),
             _ => None,
@@ -365,6 +375,7 @@ pub struct World {
     changes: changes::ChangeClients,
     scans: scans::Scans,
     coverage: coverage_calls::CoverageClient,
+    services: services::ServiceRun,
     deposed: deposed::Deposed,
     traffic: outages::Traffic,
     availability: Availability,
@@ -448,6 +459,7 @@ impl World {
             changes: changes::ChangeClients::new(&options),
             scans: scans::Scans::default(),
             coverage: coverage_calls::CoverageClient::default(),
+            services: services::ServiceRun::default(),
             deposed: deposed::Deposed::default(),
             traffic: outages::Traffic::default(),
             availability: Availability::default(),
@@ -504,6 +516,10 @@ impl World {
             }
         }
         world.push(300, SimEvent::Gossip);
+        if world.options.services.is_some() {
+            world.begin_service_run();
+            return world;
+        }
         world.push(500, SimEvent::Client);
         if world.options.changes {
             world.push(100, SimEvent::Changes);
@@ -538,14 +554,19 @@ impl World {
         } else if world.options.paused_purging {
             world.set_all_clocks_behind();
         } else {
-            world.loss_percent = world.rng.random_range(0..4);
-            world.push(FAULTS_FROM_MS - 1_000, SimEvent::Nemesis);
-            world.push(FAULTS_FROM_MS - 1_000, SimEvent::Storm);
+            world.begin_usual_faults();
         }
         if world.options.disks_fail {
             world.push(FAULTS_FROM_MS, SimEvent::DiskFails);
         }
         world
+    }
+
+    /// Makes the network lossy, and schedules the nemesis.
+    fn begin_usual_faults(&mut self) {
+        self.loss_percent = self.rng.random_range(0..4);
+        self.push(FAULTS_FROM_MS - 1_000, SimEvent::Nemesis);
+        self.push(FAULTS_FROM_MS - 1_000, SimEvent::Storm);
     }
 
     /// Runs until the cluster has converged and all keys have been read back, an invariant is
@@ -574,6 +595,7 @@ impl World {
                 self.retry_failed_writes();
             }
             violation = match is_of_groups {
+                _ if self.options.services.is_some() => self.check_service_step().err(),
                 true => self.observer.broken(),
                 false => {
                     let acted = std::mem::take(&mut self.acted);
@@ -609,7 +631,8 @@ impl World {
             digest: self.trace.digest(),
             violation,
             steps: self.steps,
-            acknowledged: history.acknowledged(),
+            acknowledged: history.acknowledged()
+                + self.services.journal.lock().acknowledged_writes(),
             amid_fault: history.amid_fault(),
             epochs: self.epochs,
             excused: self.observer.is_excused(),
@@ -629,6 +652,9 @@ impl World {
     /// After the last fault, returns whether the cluster has converged and all keys have been read
     /// back. Fails if it does not converge in time or a final read is wrong.
     fn has_ended(&mut self) -> Result<bool, String> {
+        if self.options.services.is_some() {
+            return self.service_run_has_ended();
+        }
         if let Some(before) = self.reading_back {
             let (nodes, last) = (&self.nodes, self.read_once);
             let read = self
@@ -759,7 +785,7 @@ impl World {
 
     /// Returns whether faults may be injected now.
     fn faults_are_active(&self) -> bool {
-        !self.healed && self.now() >= FAULTS_FROM_MS
+        !self.healed && self.now() >= FAULTS_FROM_MS && !self.options.is_planned_only()
     }
 
     /// Returns the current conditions of ring consensus.
@@ -871,6 +897,12 @@ impl World {
             SimEvent::Jobs { node } => self.push_jobs(node),
             SimEvent::OutageEnds => self.end_outage(),
             SimEvent::KillInSplit => self.kill_in_split(),
+            SimEvent::Spawned { node, boot, work } => {
+                if self.runs(node, boot) {
+                    self.step_spawned(node, boot, work);
+                }
+            }
+            SimEvent::Service(event) => self.service_event(event),
             SimEvent::Nemesis => self.nemesis(),
             SimEvent::Storm => self.storm(),
             SimEvent::Operator => self.operate(),

@@ -14,6 +14,11 @@ fn sample_of_seeds_satisfies_the_invariants() {
 }
 
 #[test]
+fn sample_of_runs_with_services_satisfies_the_invariants() {
+    assert_invariants_hold((0..4).map(|seed| Options::of_seed(seed).with_services()));
+}
+
+#[test]
 fn injected_bug_is_caught_and_its_seed_reproduces_it() {
     let run = Options {
         fault: Fault::BatchStoresFirstPutOnly,

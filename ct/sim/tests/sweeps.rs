@@ -10,7 +10,7 @@ use rkv_sim::exemptions::Exemption;
 use rkv_sim::sweep::assert_invariants_hold;
 use rkv_sim::{
     CHANGE_FAULTS, CursorFault, FAULTS, FEED_FAULTS, KeyspaceN, OUTAGE_FAULTS, Options, Outcome,
-    RARE_FAULTS, STRONG_FAULTS, StorageBug, World,
+    RARE_FAULTS, SERVICE_FAULTS, STRONG_FAULTS, StorageBug, World,
 };
 use rkv_vnode::Fault;
 
@@ -158,6 +158,27 @@ fn every_known_bug_of_storage_faults_is_caught() {
         });
         println!("{bug:?}: {caught:?}");
         assert!(caught.is_some(), "{bug:?} goes unnoticed");
+    }
+}
+
+#[test]
+fn runs_with_services_satisfy_the_invariants() {
+    assert_invariants_hold((0..SEEDS).map(|seed| Options::of_seed(seed).with_services()));
+}
+
+#[test]
+fn every_known_fault_of_services_is_caught() {
+    for (fault, check) in SERVICE_FAULTS {
+        let caught = (0..CAUGHT_WITHIN).find(|seed| {
+            let run = Options {
+                fault,
+                ..Options::of_seed(*seed).with_services()
+            };
+            let violation = World::new(run).live().violation;
+            violation.is_some_and(|why| why.starts_with(check))
+        });
+        println!("{fault:?}: {caught:?}");
+        assert!(caught.is_some(), "{fault:?} goes unnoticed");
     }
 }
 

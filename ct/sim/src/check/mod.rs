@@ -37,6 +37,7 @@
 //! | [`one_cluster`] | nodes that list each other as seeds never serve as two clusters |
 //! | `change_log` | 30 to 34: readers and mirrors get exactly the committed changes |
 //! | `sites` | 40 to 47: two sites, a watcher and a restore converge, and no deleted key returns |
+//! | `services` | 50 to 55: the replies, executors, timers and messages of user-defined services |
 //!
 //! In runs with only clock faults, `world/clocks.rs` also checks that no log time is more than 5 s
 //! ahead of true time.
@@ -87,6 +88,7 @@ pub mod reaped;
 pub mod replica_changes;
 pub mod round_trips;
 pub mod scans;
+pub(crate) mod services;
 pub mod siblings;
 pub mod single_owner;
 pub(crate) mod sites;

@@ -28,6 +28,8 @@ use crate::node::{
     CrashPoint, Crashing, NodeEffect, NodeWorld, Running, SimRingFile, WALL_START_MS,
 };
 use crate::options::FormatPlan;
+use crate::services::counters::{self, NodeHandle};
+use crate::services::sets::Sets;
 
 pub(super) const MAX_DRIFT_MS: u64 = 500;
 /// The delay before restarting a node that could not open its data directory.
@@ -126,7 +128,7 @@ impl World {
             weight: 1.0,
         };
         let q = PartitionCount::new(self.options.partitions).expect("a power of two");
-        let id = ClusterId(me.incarnation.0 | 1 << 120);
+        let id = cluster_of(me);
         let mut ring = Ring::found(id, "sim", q, 3, me.name.clone(), member);
         if self.options.format == FormatPlan::V2 {
             ring = ring.with_current_features();
@@ -167,11 +169,17 @@ impl World {
             fault: self.options.fault,
         };
         let mut services: Vec<Arc<dyn Service>> = vec![Arc::new(Ping), Arc::new(KvService)];
-        if self.site.is_some() {
+        if self.site.is_some() || self.options.services.is_some() {
             services = vec![Arc::new(KvService)];
         }
         if self.options.coverage_calls {
             services.push(super::coverage_calls::service());
+        }
+        let node_handle = NodeHandle::default();
+        if self.options.services.is_some() {
+            let journal = &self.services.journal;
+            services.push(counters::service(journal.clone(), node_handle.clone()));
+            services.push(Arc::new(Sets(journal.clone())));
         }
         let host = Host::open(
             sim.name.clone(),
@@ -187,7 +195,7 @@ impl World {
         if let entries @ 1.. = (self.options.seed % 3 + node as u64) % 3 {
             host.use_small_chunks(entries as usize);
         }
-        NodeCore::start(
+        let node_core = NodeCore::start(
             host,
             world,
             Arc::new(Clock::new(boot_id, MAX_DRIFT_MS)),
@@ -195,7 +203,9 @@ impl World {
             Keyspace::default_with(Defaults::default()),
             self.options.bounds(),
             boot_id,
-        )
+        );
+        node_handle.get_or_init(|| Arc::downgrade(&node_core));
+        node_core
     }
 
     fn config(&self, node: usize, boot: u64) -> Config {
@@ -267,6 +277,7 @@ impl World {
                 Some(deferred) => deferred.push(task),
                 None => self.with(node, |_| task.0()),
             },
+            NodeEffect::Spawn(work) => self.schedule_spawned(node, boot, work),
             NodeEffect::DiskJob => self.queued(node, boot),
             NodeEffect::Written(by, result) => {
                 self.step_groups(node, rkv_groups::Event::Written { by, result });
@@ -380,6 +391,11 @@ impl World {
         if disk.is_untold() {
             self.count("crashed before reporting a batch");
         }
+        if how == Crash::PowerCut && self.options.services.is_some() {
+            self.services
+                .output_gate
+                .record_power_cut(&self.nodes[node]);
+        }
         let entries_before = disk.entries();
         let rng = &mut self.rng;
         disk.crash(how, |n| rng.random_range(0..=n));
@@ -388,6 +404,11 @@ impl World {
         self.disturb();
         // A power cut that lost nothing excuses nothing.
         let how = match how {
+            Crash::PowerCut
+                if self.options.services.is_some() && disk.entries() != entries_before =>
+            {
+                how
+            }
             Crash::PowerCut if has_kept_quorum_data(&disk, &entries_before) => Crash::Kill,
             how => how,
         };
@@ -427,6 +448,11 @@ impl World {
     pub(super) fn index(&self, name: &NodeName) -> Option<usize> {
         self.nodes.iter().position(|node| node.name == *name)
     }
+}
+
+/// Returns the ID of the cluster that a node bootstraps.
+pub(super) fn cluster_of(founder: &Identity) -> ClusterId {
+    ClusterId(founder.incarnation.0 | 1 << 120)
 }
 
 /// Returns an ID that is unique among all boots of all nodes.

@@ -46,6 +46,11 @@ impl World {
             }
         }
         self.count_flow(from, &message);
+        if let Message::Answer { answer, .. } = &message
+            && self.options.services.is_some()
+        {
+            self.services.journal.lock().record_answer(answer);
+        }
         if self.site.is_none() {
             self.observer.sends(&self.nodes, from, &message);
         }
@@ -72,15 +77,17 @@ impl World {
                 **message,
                 GroupMessage::Ask { .. } | GroupMessage::Relayed { .. }
             ),
-            _ => false,
+            // The same holds for the calls of services.
+            message => self.options.services.is_some() && super::services::is_call(message),
         };
         let is_unreliable = !self.healed && !self.options.outages;
         let twice = is_unreliable && self.rng.random_range(0..TWICE_ONE_IN) == 0 && !is_ask;
         if twice {
             self.count("message twice");
         }
-        let delay_ms =
-            self.links.delay_ms((from, to)) + self.site.as_ref().map_or(0, |it| it.delay_ms);
+        let delay_ms = self.links.delay_ms((from, to))
+            + self.site.as_ref().map_or(0, |it| it.delay_ms)
+            + self.batch_delay_ms(&envelope.message);
         if delay_ms > 0 {
             self.observer.hindered(from, to);
             self.disturb();
@@ -219,6 +226,7 @@ impl World {
         let suspected_until = self.false_suspicions.get(&(at, of));
         self.nodes[of].running.is_some()
             && !self.paused.contains_key(&of)
+            && !self.has_said_goodbye(of)
             && !self.links.is_cut((of, at), Port::Gossip)
             && suspected_until.is_none_or(|until| *until <= self.now())
     }

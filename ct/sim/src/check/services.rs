@@ -1,0 +1,17 @@
+//! The invariants of user-defined services.
+//!
+//! | file | invariant |
+//! |---|---|
+//! | [`output_gate`] | 50: a majority has the versions that a reply, message or future reveals |
+//! | [`executors`] | 51: a partition has one executor |
+//! | [`exactly_once`] | 52: with only planned changes, increments, timers and messages apply once |
+//! | [`at_least_once`] | 53: acknowledged inserts, timers and messages are never lost |
+//!
+//! The handler in `services/counters.rs` checks its cache (54) and the actor's lock (55).
+//! [`replicas`] reads the rings and disks for these checks.
+
+pub(crate) mod at_least_once;
+pub(crate) mod exactly_once;
+pub(crate) mod executors;
+pub(crate) mod output_gate;
+pub(crate) mod replicas;

@@ -1,0 +1,163 @@
+//! Applies the checks of services after each step, and ends the run.
+//!
+//! Once the final state is correct, one partition's handler stalls on all nodes. Calls of the other
+//! partitions and of the other service must still succeed (invariant 55).
+
+use rkv_messages::message::VnodeId;
+use rkv_ring::Slot;
+
+use super::clients::{KEYS, MAX_TIMER_MS};
+use crate::check::converges;
+use crate::check::services::{at_least_once, exactly_once, executors, replicas};
+use crate::node::WALL_START_MS;
+use crate::services::counters;
+use crate::services::journal::{CallNumber, ExecutionId, Journal, Observation, Operation};
+use crate::world::World;
+
+/// The time within which a call must succeed beside a stalled handler.
+const PROBE_TIMEOUT_MS: u64 = 1_000;
+
+/// A stalled handler, and the calls that must not wait for it.
+pub(super) struct StallProbe {
+    pub(super) stalled: VnodeId,
+    calls: Vec<CallNumber>,
+    until_ms: u64,
+}
+
+impl World {
+    /// Checks the executions and outputs of the last step.
+    pub(in crate::world) fn check_service_step(&mut self) -> Result<(), String> {
+        self.observer.track_disks(&self.nodes, self.now());
+        let journal = self.services.journal.clone();
+        let mut journal = journal.lock();
+        for observation in std::mem::take(&mut journal.unchecked) {
+            match observation {
+                Observation::Violation(why) => return Err(why),
+                Observation::Executed(id) => self.check_execution(&journal, id)?,
+                Observation::Output(_) if self.observer.is_excused() => {}
+                Observation::Output(id) => {
+                    self.log(|| format!("output of {}", journal.describe(id)));
+                    let rings = Vec::from_iter(self.member_rings());
+                    self.services
+                        .output_gate
+                        .check(&self.nodes, &rings, &journal, id)?;
+                }
+            }
+        }
+        self.observer.broken().map_or(Ok(()), Err)
+    }
+
+    fn check_execution(&mut self, journal: &Journal, id: ExecutionId) -> Result<(), String> {
+        let execution = &journal.executions[id.0];
+        let operation = &execution.command.operation;
+        self.log(|| format!("{}: {:?}", journal.describe(id), execution.access));
+        self.count(format!("executed {}", operation.name()));
+        if !self.options.is_planned_only() {
+            return Ok(());
+        }
+        executors::at_most_one(
+            &self.nodes,
+            self.cluster_id(),
+            operation.service(),
+            &execution.key,
+        )
+    }
+
+    /// After the last fault, returns whether all final checks have passed. Timers and messages may
+    /// still be pending, so a wrong state fails the run only at its time limit.
+    pub(in crate::world) fn service_run_has_ended(&mut self) -> Result<bool, String> {
+        if let Some(probe) = &self.services.stall_probe {
+            return self.check_stall_probe(probe);
+        }
+        if self.now()
+            < self
+                .services
+                .stalled_until_ms
+                .max(self.options.trouble_ms + MAX_TIMER_MS)
+        {
+            return Ok(false);
+        }
+        let is_overdue = self.now() >= self.options.trouble_ms + self.options.settle_within_ms;
+        match self.check_final_state() {
+            Ok(()) => self.begin_stall_probe(),
+            Err(why) if is_overdue => return Err(why),
+            Err(_) => {}
+        }
+        Ok(false)
+    }
+
+    fn check_final_state(&self) -> Result<(), String> {
+        let ring = self.newest_member_ring();
+        let entries = self
+            .check_idle()
+            .and_then(|()| replicas::converged(&self.nodes, &ring));
+        let entries = entries.map_err(|why| format!("10 converges: {why}"))?;
+        executors::exactly_one(&self.nodes, &ring)?;
+        let journal = self.services.journal.lock();
+        if !self.observer.is_excused() {
+            let due_by_ms = match self.had_several_wrong_clocks {
+                true => WALL_START_MS + self.options.trouble_ms + self.options.settle_within_ms / 2,
+                false => u64::MAX,
+            };
+            at_least_once::check(&journal, &entries, due_by_ms)?;
+        }
+        if self.options.is_planned_only() {
+            exactly_once::check(&journal, &entries)?;
+        }
+        Ok(())
+    }
+
+    /// Fails while a planned change, a transfer or a retried call is incomplete.
+    fn check_idle(&self) -> Result<(), String> {
+        if let Some(change) = &self.services.change {
+            return Err(format!("{change:?} never ended"));
+        }
+        if self.services.restart.is_some() {
+            return Err("a restart never ended".to_owned());
+        }
+        converges::settled(&self.nodes)?;
+        let journal = self.services.journal.lock();
+        let mut retried = journal
+            .calls
+            .iter()
+            .filter(|call| call.operation.is_retried());
+        match retried.find(|call| !call.is_acknowledged()) {
+            Some(call) => Err(format!("{call:?} never succeeded")),
+            None => Ok(()),
+        }
+    }
+
+    fn begin_stall_probe(&mut self) {
+        let ring = self.newest_member_ring();
+        let partition_of = |key: &str| ring.partition_of(Slot::of(key.as_bytes()));
+        let stalled = VnodeId {
+            service: counters::ID,
+            partition: partition_of(KEYS[0]),
+        };
+        self.log(|| format!("{stalled:?} stalls on all nodes"));
+        self.begin_call(KEYS[0], Operation::Increment);
+        let mut calls = vec![self.begin_call(KEYS[0], Operation::AddMember)];
+        for key in KEYS {
+            if partition_of(key) != stalled.partition {
+                calls.push(self.begin_call(key, Operation::Increment));
+            }
+        }
+        let until_ms = self.now() + PROBE_TIMEOUT_MS;
+        self.services.stall_probe = Some(StallProbe {
+            stalled,
+            calls,
+            until_ms,
+        });
+    }
+
+    fn check_stall_probe(&self, probe: &StallProbe) -> Result<bool, String> {
+        let journal = self.services.journal.lock();
+        let mut calls = probe.calls.iter().map(|number| &journal.calls[number.0]);
+        match calls.find(|call| !call.is_acknowledged()) {
+            Some(call) if self.now() > probe.until_ms => Err(format!(
+                "55 isolation: {call:?} does not succeed beside a stalled handler"
+            )),
+            pending => Ok(pending.is_none()),
+        }
+    }
+}
