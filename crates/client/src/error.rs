@@ -14,12 +14,11 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 /// Use [`is_retryable`](Error::is_retryable) and [`was_maybe_applied`](Error::was_maybe_applied) to
 /// decide how to react. They are never both true: after a write that may have been applied, read
 /// the key before writing again.
-#[derive(Debug, Clone, PartialEq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub enum Error {
     /// The request must be corrected: for example, an impossible quorum, an oversized key or value,
     /// or an unknown keyspace.
-    #[error("{message}")]
     Invalid {
         /// A machine-readable reason, such as `bad_quorum`.
         reason: String,
@@ -27,42 +26,32 @@ pub enum Error {
         message: String,
     },
     /// No node was reachable. Nothing was applied.
-    #[error("no node is reachable: {0}")]
     Unreachable(String),
     /// The nodes reject this client, for example because of a wrong secret or an incompatible
     /// version. Retrying does not help.
-    #[error("connection rejected: {0}")]
     TurnedAway(String),
     /// The service or Raft keyspace rejected the request with this message. Nothing was applied.
-    #[error("{0}")]
     Refused(String),
     /// No majority of a Raft keyspace's replicas was reached in time. Nothing was applied.
-    #[error("no leader: a majority cannot be reached; nothing was applied")]
     NoLeader,
     /// A node rejected the request temporarily: it is overloaded or shutting down, or its ring is
     /// changing. Nothing was applied.
-    #[error("{message}")]
     Again {
         /// A machine-readable reason.
         reason: String,
         /// A human-readable description.
         message: String,
     },
-    /// Fewer replicas replied than the quorum requires.
-    #[error("{}", .0.message)]
-    QuorumNotMet(#[source] Box<QuorumNotMet>),
+    /// Fewer replicas replied than the quorum requires. `source()` downcasts to [`QuorumNotMet`].
+    QuorumNotMet(Box<QuorumNotMet>),
     /// A write was sent, but its outcome is unknown: the connection was lost, the request timed
     /// out, or the reply could not be decoded.
-    #[error("{0}; the write may have been applied")]
     Unknown(String),
     /// The operation timed out. Nothing was applied.
-    #[error("no reply within {} ms", .0.as_millis())]
     Timeout(Duration),
     /// A value is not of the requested type, or cannot be encoded.
-    #[error("value: {0}")]
     Value(String),
     /// A Redis command replied with an error.
-    #[error("{message}")]
     #[non_exhaustive]
     Redis {
         /// The first word of the reply, such as `ERR` or `WRONGTYPE`.
@@ -74,15 +63,45 @@ pub enum Error {
         maybe_applied: bool,
     },
     /// The lease of a [`Lock`](crate::Lock) has ended, so another caller may hold the lock.
-    #[error("the lease of the lock has ended")]
     LockLost,
     /// The changes after a watch's token are no longer retained. Take a new token, reload the keys,
     /// and watch from that token. A token of another keyspace can also cause this error.
-    #[error("{0}")]
     Compacted(String),
     /// A node sent a reply that this client cannot interpret. Their versions may be too far apart.
-    #[error("unexpected reply: {0}")]
     Protocol(String),
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Error::Invalid { message, .. }
+            | Error::Again { message, .. }
+            | Error::Redis { message, .. }
+            | Error::Refused(message)
+            | Error::Compacted(message) => f.write_str(message),
+            Error::Unreachable(cause) => write!(f, "no node is reachable: {cause}"),
+            Error::TurnedAway(cause) => write!(f, "connection rejected: {cause}"),
+            Error::NoLeader => {
+                f.write_str("no leader: a majority cannot be reached; nothing was applied")
+            }
+            Error::QuorumNotMet(details) => f.write_str(&details.message),
+            Error::Unknown(cause) => write!(f, "{cause}; the write may have been applied"),
+            Error::Timeout(timeout) => write!(f, "no reply within {} ms", timeout.as_millis()),
+            Error::Value(cause) => write!(f, "value: {cause}"),
+            Error::LockLost => f.write_str("the lease of the lock has ended"),
+            Error::Protocol(cause) => write!(f, "unexpected reply: {cause}"),
+        }
+    }
+}
+
+// A derived implementation would return the `Box`, which does not downcast to its content.
+impl std::error::Error for Error {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        match self {
+            Error::QuorumNotMet(details) => Some(details.as_ref()),
+            _ => None,
+        }
+    }
 }
 
 /// Details of a request that did not reach its quorum.
@@ -227,15 +246,26 @@ mod tests {
 
     use super::*;
 
-    fn classify(remedy: Remedy, kind: &str) -> (bool, bool) {
-        let error = Error::from(RequestError {
+    fn request_error(remedy: Remedy, kind: &str) -> Error {
+        Error::from(RequestError {
             remedy,
             kind: kind.to_owned(),
             reason: "why".to_owned(),
             text: "words".to_owned(),
             replicas: Replicas::new(),
-        });
+        })
+    }
+
+    fn classify(remedy: Remedy, kind: &str) -> (bool, bool) {
+        let error = request_error(remedy, kind);
         (error.is_retryable(), error.was_maybe_applied())
+    }
+
+    #[test]
+    fn source_of_a_quorum_failure_downcasts_to_its_details() {
+        let error = request_error(Remedy::Again, "quorum_not_met");
+        let source = std::error::Error::source(&error).unwrap();
+        assert_eq!(source.downcast_ref::<QuorumNotMet>().unwrap().reason, "why");
     }
 
     #[test]
