@@ -82,6 +82,10 @@ pub fn pending_joins(node_core: &NodeCore) -> Vec<String> {
             node_core.me()
         ));
     }
+    // During the switch, the view and the reports still show the ring from before the commit.
+    if node_core.host().renumbers() {
+        waits.push(format!("{} is resizing its replicas", node_core.me()));
+    }
     waits
 }
 
