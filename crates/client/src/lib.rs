@@ -17,6 +17,7 @@
 //! - [`machine`] calls user-defined state machines
 //! - [`registry`] registers and lists keyspaces, and changes their policies
 //! - [`vnodes`], [`coverage`] call a typed service on one partition, or on all
+//! - [`ring`] lists the members and the owners of each partition
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
@@ -44,6 +45,7 @@ pub mod vnodes;
 pub mod service;
 
 pub mod raft;
+pub mod ring;
 
 pub mod blocking;
 mod compat;
@@ -88,6 +90,8 @@ pub use redis::{Redis, changes};
 pub use registry::{KeyspaceError, KeyspaceInfo};
 #[doc(inline)]
 pub use retry::{Backoff, Never, RetryPolicy};
+#[doc(inline)]
+pub use ring::{RingMember, RingSnapshot};
 #[doc(inline)]
 pub use rkv_messages::handler::{Entries, Handler, HandlerError};
 #[doc(inline)]

@@ -55,7 +55,7 @@ pub use error::NodeError;
 pub use handle::NodeHandle;
 pub use handle::events::{NodeEvent, NodeEvents};
 pub use handle::plan::{Change, Plan};
-pub use handle::status::{LocalReplica, MemberStatus, NodeStatus};
+pub use handle::status::{LocalReplica, MemberStatus, NodeStatus, Ownership};
 #[doc(inline)]
 pub use machines::hooks::{Hooks, QueryEvent};
 #[doc(no_inline)]

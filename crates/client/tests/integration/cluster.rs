@@ -256,3 +256,21 @@ async fn connecting_requires_the_client_secret() {
         "{failure}"
     );
 }
+
+#[tokio::test]
+async fn ring_snapshot_names_the_vnode_that_replies() {
+    let mut cluster = TestCluster::start(2).await.unwrap();
+    let client = cluster.client().await.unwrap();
+    let ring = client.ring().await.unwrap();
+    assert_eq!((ring.partitions().len(), ring.replicas()), (16, 3));
+    for partition in ring.partitions() {
+        let key = ring.key_in(partition).unwrap();
+        let (_, node, replied) = client.service().call("ping", &key, "1").await.unwrap();
+        assert_eq!((&node, replied), (&ring.preference_list(key)[0], partition));
+    }
+    cluster.kill(0).await.unwrap();
+    cluster.settled().await.unwrap();
+    let ring = client.ring().await.unwrap();
+    let liveness = ring.members().iter().map(|member| member.is_up);
+    assert_eq!(Vec::from_iter(liveness), [false, true]);
+}

@@ -1,4 +1,4 @@
-//! The stream of membership and role changes.
+//! The stream of membership, ownership and role changes.
 //!
 //! Each stream compares the node's status with the last one that it has reported. The node keeps no
 //! queue, so a slow consumer costs no memory and never ends up with an outdated state.
@@ -13,7 +13,7 @@ use futures::stream::{self, BoxStream, Stream, StreamExt as _};
 use rkv_ring::NodeName;
 use tokio::sync::watch;
 
-use crate::handle::status::{LocalReplica, MemberStatus, NodeStatus};
+use crate::handle::status::{LocalReplica, MemberStatus, NodeStatus, Ownership};
 use crate::supervisor::State;
 
 /// Interval at which a stream reads the status while its consumer waits.
@@ -32,6 +32,9 @@ pub enum NodeEvent {
     /// A Raft replica is no longer on this node, or its shard was split or merged. The event has
     /// its last role.
     ReplicaRemoved(LocalReplica),
+    /// This node has gained or lost partitions, or the ring was resized. The event lists all
+    /// partitions that the node now owns. A node that stops remains their owner.
+    OwnershipChanged(Ownership),
 }
 
 /// A [`Stream`] of [`NodeEvent`]s. Created by [`NodeHandle::events`](crate::NodeHandle::events).
@@ -115,6 +118,9 @@ fn changes(old: &NodeStatus, new: &NodeStatus) -> Vec<NodeEvent> {
     let names = removed.into_iter().map(|member| member.name);
     events.extend(names.map(NodeEvent::MemberRemoved));
     events.extend(changed.into_iter().map(NodeEvent::MemberChanged));
+    if old.ownership != new.ownership {
+        events.push(NodeEvent::OwnershipChanged(new.ownership.clone()));
+    }
     let (removed, changed) = diff(&old.replicas, &new.replicas, |it| {
         (&it.keyspace, it.slots.start, it.slots.end)
     });

@@ -53,8 +53,8 @@ impl NodeHandle {
         NodeStatus::read(&self.supervisor.state.borrow())
     }
 
-    /// Returns a stream of changes to the membership and to the roles of this node's Raft replicas.
-    /// Its first events describe the current state.
+    /// Returns a stream of changes to the membership, to the partitions that this node owns, and to
+    /// the roles of its Raft replicas. Its first events describe the current state.
     pub fn events(&self) -> NodeEvents {
         NodeEvents::new(self.supervisor.state.clone())
     }

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use rkv_client::machine::Role;
-use rkv_ring::{NodeName, Status as MemberState};
+use rkv_ring::{NodeName, Partition, Status as MemberState};
 
 use crate::error::NodeError;
 use crate::supervisor::State;
@@ -25,6 +25,18 @@ pub struct NodeStatus {
     pub alarms: Vec<String>,
     /// The name of the node's storage backend.
     pub backend: String,
+    /// The partitions that this node owns.
+    pub ownership: Ownership,
+}
+
+/// The partitions of which a node is an owner, at any position of their preference lists.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct Ownership {
+    /// The number of partitions in the ring. When it changes, all partitions are renumbered.
+    pub ring_size: u16,
+    /// The owned partitions, in order.
+    pub partitions: Vec<Partition>,
 }
 
 /// A member of the cluster.
@@ -78,6 +90,14 @@ impl NodeStatus {
         let alarms = node_core.host().alarms().active().into_iter();
         let alarms = alarms.map(|alarm| format!("{}; {}", alarm.what, alarm.remedy));
         let store = node_core.host().status().store_report();
+        let ring_size = view.ring().partitions;
+        let partitions = ring_size.partitions();
+        let ownership = Ownership {
+            ring_size: ring_size.get(),
+            partitions: partitions
+                .filter(|partition| view.owns(*partition))
+                .collect(),
+        };
         Ok(NodeStatus {
             is_ready: view.serves()
                 && !node_core.join_gate().awaits_join()
@@ -87,6 +107,7 @@ impl NodeStatus {
             replicas: replicas.collect(),
             alarms: alarms.collect(),
             backend: store.and_then(|it| it.backend).unwrap_or_default(),
+            ownership,
         })
     }
 }

@@ -145,6 +145,40 @@ async fn nodes_join_serve_report_changes_and_leave() {
     assert_eq!(events.recv().await, None);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "system tier: waits for a join and a resize"]
+async fn ownership_events_and_ring_snapshots_agree_through_a_join_and_a_resize() {
+    let dir = tempfile::tempdir().unwrap();
+    let start = async |name| {
+        let config = config(name, dir.path()).set("ring.replicas", 1);
+        Node::default().start(config).await.unwrap()
+    };
+    let a = start("a").await;
+    let b = start("b").await;
+    let mut events = a.events();
+    let mut expect_ownership = async |count: usize, ring_size: u16| {
+        if let Some(plan) = a.plan().await.unwrap() {
+            a.commit(&plan).await.unwrap();
+        }
+        a.wait_settled(TIMEOUT).await.unwrap();
+        let ring = patient_client(&a).await.ring().await.unwrap();
+        let mut owned = Vec::from_iter(ring.partitions());
+        owned.retain(|partition| ring.owners(*partition).contains(a.name()));
+        assert_eq!(owned.len(), count);
+        expect_event(&mut events, |event| {
+            matches!(event, NodeEvent::OwnershipChanged(ownership)
+                if ownership.partitions == owned && ownership.ring_size == ring_size)
+        })
+        .await;
+    };
+    expect_ownership(8, 8).await;
+    b.join(a.peer_address()).await.unwrap();
+    expect_ownership(4, 8).await;
+    a.resize(16).await.unwrap();
+    expect_ownership(8, 16).await;
+    tokio::try_join!(a.shutdown(), b.shutdown()).unwrap();
+}
+
 /// A node restarts within the process when it adopts the service numbers of its new cluster.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "system tier: waits for real timers"]
