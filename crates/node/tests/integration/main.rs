@@ -1,5 +1,6 @@
 //! Tests user-defined state machines and services on in-process clusters.
 
+mod actors;
 mod administration;
 mod custom_commands;
 mod custom_services;

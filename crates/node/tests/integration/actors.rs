@@ -1,0 +1,5 @@
+//! Tests the guarantees of custom services under faults, planned changes and failing user code.
+
+mod durability;
+mod isolation;
+mod services;
