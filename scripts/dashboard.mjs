@@ -144,7 +144,7 @@ async function killedNodeKeepsItsHistory() {
 async function frozenNodeDelaysNothing() {
   second.signal('SIGSTOP')
   // The page's timeout is 5 s.
-  const paths = ['status', 'keyspaces', 'history', 'slowlog']
+  const paths = ['status', 'keyspaces', 'history', 'services', 'slowlog']
   await Promise.all(paths.map(async path => {
     const startedAt = Date.now()
     const response = await fetch(`${first.url}/v1/${path}`, { headers: { authorization: `Bearer ${TOKEN}` }, signal: AbortSignal.timeout(4000) })

@@ -12,7 +12,7 @@ use super::error::ApiError;
 const PAGE: &str = include_str!("dashboard/index.html");
 
 /// The files under `/dashboard/`, by name.
-const ASSETS: [(&str, &str); 12] = [
+const ASSETS: [(&str, &str); 13] = [
     ("style.css", include_str!("dashboard/style.css")),
     ("activity.js", include_str!("dashboard/activity.js")),
     ("api.js", include_str!("dashboard/api.js")),
@@ -25,6 +25,7 @@ const ASSETS: [(&str, &str); 12] = [
     ("nodes.js", include_str!("dashboard/nodes.js")),
     ("overview.js", include_str!("dashboard/overview.js")),
     ("ring.js", include_str!("dashboard/ring.js")),
+    ("services.js", include_str!("dashboard/services.js")),
 ];
 
 /// Forbids external resources, inline scripts and styles, and framing.

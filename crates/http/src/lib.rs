@@ -72,7 +72,7 @@ use health::readiness::ReadinessCache;
 use listener::{auth, hosts};
 use records::admission::Admission;
 use report::busiest::Busiest;
-use telemetry::{history, slow_log};
+use telemetry::{history, services, slow_log};
 
 /// Maximum number of cluster reports collected concurrently. Each one queries every member.
 const MAX_CONCURRENT_REPORTS: usize = 4;
@@ -135,6 +135,7 @@ pub fn router(http: Arc<Http>, hosts: AllowedHosts) -> Router {
         .route("/status", get(status::show))
         .route("/history", get(history::show))
         .route("/slowlog", get(slow_log::show))
+        .route("/services", get(services::show))
         .route("/cluster/members", get(members::show))
         .route("/cluster/status", get(settled::show))
         .route("/cluster/plan", get(plan::show))

@@ -1,9 +1,9 @@
 //! Prometheus metrics.
 //!
 //! A scrape reads existing local counters and never waits for other nodes. Labels contain fixed
-//! words and the names of members and keyspaces, never keys. `requests`, `cluster`, `memory`,
-//! `raft`, `integrity`, `change_logs` and `node` each write one group of metrics with the encoder
-//! in `text`.
+//! words and the names of members, keyspaces and services, never keys. `requests`, `services`,
+//! `cluster`, `memory`, `raft`, `integrity`, `change_logs` and `node` each write one group of
+//! metrics with the encoder in `text`.
 
 mod change_logs;
 mod cluster;
@@ -12,6 +12,7 @@ mod memory;
 mod node;
 mod raft;
 mod requests;
+mod services;
 #[cfg(test)]
 pub(crate) mod strict;
 mod text;
@@ -66,6 +67,7 @@ fn render(http: &Http, resident: Option<ResidentMemory>) -> String {
     let (view, report) = (node_core.view(), node_core.host().report());
     let mut text = Text::default();
     requests::write(node_core, &mut text);
+    services::write(&node_core.host().service_metrics(), &mut text);
     cluster::write(&view, &report, &mut text);
     cluster::write_transfers(node_core, &report, &mut text);
     node::write_redis(&http.parts.redis, &mut text);

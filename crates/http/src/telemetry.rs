@@ -1,18 +1,18 @@
 //! The background task that records this node's history, copies its peers', and answers their
-//! requests for history and slow logs.
+//! requests for history, slow logs and the activity of services.
 //!
 //! Messages are JSON in the body of `Message::Telemetry`. Any of them may be lost: the next round
 //! requests the same records again.
 //!
-//! `history` and `slow_log` serve the results.
+//! `history`, `slow_log` and `services` serve the results. `peer_requests` queries all peers.
 
 pub(crate) mod history;
+mod peer_requests;
+pub(crate) mod services;
 pub(crate) mod slow_log;
 
-use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -20,16 +20,17 @@ use parking_lot::Mutex;
 use rkv_ring::NodeName;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep_until};
 
 use self::history::archive::{Archive, Coverage, Records};
 use self::history::events::Detector;
 use self::history::fetch_plan::plan;
 use self::history::observe::{Meter, cluster_time_ms, observation};
 use self::history::sample::{INTERVAL_MS, Reading, Sample};
+use self::peer_requests::PeerRequests;
+use self::services::ServiceActivity;
 use self::slow_log::Entry;
 use super::Http;
-use super::error::ApiError;
 
 /// The time between observations.
 const TICK_MS: u64 = 1_000;
@@ -40,8 +41,6 @@ const TICK_OFFSET_MS: u64 = 20;
 const FAST_ROUNDS: usize = 10;
 /// Maximum number of received messages that wait for the task.
 const MAX_QUEUED_MESSAGES: usize = 256;
-/// Timeout for the peers' slow logs.
-const SLOW_LOG_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -63,17 +62,21 @@ enum PeerMessage {
         id: u64,
         entries: Vec<Entry>,
     },
+    GetServices {
+        id: u64,
+    },
+    Services {
+        id: u64,
+        services: Vec<ServiceActivity>,
+    },
 }
-
-type SlowLogReplies = mpsc::Sender<(NodeName, Vec<Entry>)>;
 
 /// The state that the task shares with the handlers.
 #[derive(Default)]
 pub(crate) struct Telemetry {
     pub(crate) archive: Mutex<Archive>,
-    next_request_id: AtomicU64,
-    /// The pending requests for slow logs, by ID.
-    slow_log_requests: Mutex<BTreeMap<u64, SlowLogReplies>>,
+    slow_logs: PeerRequests<Vec<Entry>>,
+    services: PeerRequests<Vec<ServiceActivity>>,
 }
 
 /// Records the node's history and serves its peers until `stopped` is true.
@@ -198,10 +201,13 @@ impl Recorder<'_> {
                 let entries = slow_log::local_entries(http);
                 send(http, from, &PeerMessage::SlowLog { id, entries });
             }
-            PeerMessage::SlowLog { id, entries } => {
-                if let Some(replies) = telemetry.slow_log_requests.lock().get(&id) {
-                    let _ = replies.try_send((from.clone(), entries));
-                }
+            PeerMessage::SlowLog { id, entries } => telemetry.slow_logs.receive(id, from, entries),
+            PeerMessage::GetServices { id } => {
+                let services = services::local_activity(http);
+                send(http, from, &PeerMessage::Services { id, services });
+            }
+            PeerMessage::Services { id, services } => {
+                telemetry.services.receive(id, from, services);
             }
         }
     }
@@ -226,35 +232,4 @@ fn send(http: &Http, to: &NodeName, message: &PeerMessage) {
     {
         peers.send(to, body.into());
     }
-}
-
-/// Returns the slow logs of the peers that reply in time.
-pub(crate) async fn collect_slow_logs(
-    http: &Http,
-) -> Result<BTreeMap<NodeName, Vec<Entry>>, ApiError> {
-    let stopping = |_| ApiError::internal("stopping", "the node is stopping");
-    let _permit = http.report_permits.acquire().await.map_err(stopping)?;
-    let peers = reachable_peers(http);
-    let id = http
-        .telemetry
-        .next_request_id
-        .fetch_add(1, Ordering::Relaxed);
-    let (sender, mut replies) = mpsc::channel(peers.len().max(1));
-    {
-        // Earlier requests are removed here, because a cancelled handler cannot remove its own.
-        let mut requests = http.telemetry.slow_log_requests.lock();
-        requests.retain(|_, replies| !replies.is_closed());
-        requests.insert(id, sender);
-    }
-    for peer in &peers {
-        send(http, peer, &PeerMessage::GetSlowLog { id });
-    }
-    let deadline = Instant::now() + SLOW_LOG_TIMEOUT;
-    let mut logs = BTreeMap::new();
-    while logs.len() < peers.len()
-        && let Ok(Some((node, entries))) = timeout_at(deadline, replies.recv()).await
-    {
-        logs.insert(node, entries);
-    }
-    Ok(logs)
 }

@@ -125,6 +125,12 @@
  * @typedef {{partition: number, slot: number, preflist: {node: string, role: string}[]}} KeyLocation
  */
 
+/**
+ * @typedef {Record<'ok' | 'rejected' | 'busy' | 'panicked' | 'duration_us' | 'activations' | 'executors'
+ *   | 'queued' | 'scheduled' | 'futures', number> & {name: string}} ServiceActivity
+ * @typedef {{nodes: Record<string, ServiceActivity[]>, missing: string[]}} Services
+ */
+
 /** Well above the second for which the node waits for a silent member. */
 const TIMEOUT_MS = 5000
 const TOKEN_KEY = 'rkv-token'
@@ -167,6 +173,9 @@ export const getHistory = seconds => get(`/v1/history?seconds=${seconds}`)
 
 /** @returns {Promise<SlowLog>} */
 export const getSlowLog = () => get('/v1/slowlog')
+
+/** @returns {Promise<Services>} */
+export const getServices = () => get('/v1/services')
 
 /** @returns {Promise<Ring>} */
 export const getRing = () => get('/v1/cluster/ring')

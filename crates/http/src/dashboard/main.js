@@ -2,9 +2,11 @@
 // handles input.
 //
 // `api` sends the requests, and `history` keeps the samples current. `overview`, `charts`, `nodes`,
-// `ring`, `keyspaces` and `activity` each render a part of the state, with `dom` and `format`.
+// `ring`, `services`, `keyspaces` and `activity` each render a part of the state, with `dom` and
+// `format`.
 
 /** @import { History, KeyLocation, Keyspace, Ring, SlowLog, Status } from './api.js' */
+/** @import { ServiceReadings } from './services.js' */
 import { renderEvents, renderSlowLog, renderTransfers } from './activity.js'
 import * as api from './api.js'
 import { renderCharts } from './charts.js'
@@ -14,6 +16,7 @@ import { renderKeyspaces } from './keyspaces.js'
 import { renderNodes } from './nodes.js'
 import { renderOverview } from './overview.js'
 import { renderRing } from './ring.js'
+import { refreshServices, renderServices } from './services.js'
 
 /**
  * A document is null until it has been loaded, and while it is unknown.
@@ -23,6 +26,7 @@ import { renderRing } from './ring.js'
  * @property {Ring | null} ring
  * @property {History | null} history
  * @property {Keyspace[] | null} keyspaces
+ * @property {ServiceReadings | null} services
  * @property {SlowLog | null} slowLog
  * @property {KeyLocation | null} keyLocation
  * @property {Record<string, string | undefined>} errors Why the last request for a document failed.
@@ -31,7 +35,7 @@ import { renderRing } from './ring.js'
  * @property {string} eventFilter
  */
 
-/** @typedef {'status' | 'history' | 'keyspaces' | 'slowLog'} Source */
+/** @typedef {'status' | 'history' | 'keyspaces' | 'services' | 'slowLog'} Source */
 
 const RANGE_KEY = 'rkv-minutes'
 const byName = new Intl.Collator('en', { numeric: true })
@@ -43,6 +47,7 @@ const state = {
   ring: null,
   history: null,
   keyspaces: null,
+  services: null,
   slowLog: null,
   keyLocation: null,
   errors: {},
@@ -51,7 +56,7 @@ const state = {
   eventFilter: 'all',
 }
 
-const PARTS = [renderOverview, renderNodes, renderRing, renderCharts, renderKeyspaces, renderEvents, renderSlowLog, renderTransfers]
+const PARTS = [renderOverview, renderNodes, renderRing, renderCharts, renderServices, renderKeyspaces, renderEvents, renderSlowLog, renderTransfers]
 
 /** @param {((state: State) => void)[]} parts */
 function render(parts = PARTS) {
@@ -123,6 +128,7 @@ const polls = [
   poll('history', 2500, async () => void (state.history = await refreshHistory(state.history)),
     [renderOverview, renderNodes, renderCharts, renderEvents]),
   poll('keyspaces', 2500, async () => void (state.keyspaces = (await api.getKeyspaces()).keyspaces), [renderNodes, renderKeyspaces]),
+  poll('services', 5000, async () => void (state.services = await refreshServices(state.services)), [renderServices]),
   poll('slowLog', 5000, async () => void (state.slowLog = await api.getSlowLog()), [renderSlowLog]),
 ]
 const loadAll = () => polls.forEach(run => run())

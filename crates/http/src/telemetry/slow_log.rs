@@ -13,7 +13,7 @@ use rkv_redis::SlowCommand;
 use rkv_ring::NodeName;
 use serde::{Deserialize, Serialize};
 
-use super::collect_slow_logs;
+use super::PeerMessage;
 use super::history::observe::clock_correction_ms;
 use crate::Http;
 use crate::error::ApiError;
@@ -103,7 +103,8 @@ fn document<'a>(
 
 /// `GET /v1/slowlog`
 pub(crate) async fn show(State(http): State<Arc<Http>>) -> Result<Json<SlowLog>, ApiError> {
-    let mut logs = collect_slow_logs(&http).await?;
+    let request = |id| PeerMessage::GetSlowLog { id };
+    let mut logs = http.telemetry.slow_logs.ask_peers(&http, request).await?;
     let view = http.node_core.view();
     logs.insert(view.me().clone(), local_entries(&http));
     Ok(Json(document(view.ring().members.keys(), logs)))

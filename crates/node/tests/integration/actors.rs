@@ -2,4 +2,5 @@
 
 mod durability;
 mod isolation;
+mod metrics;
 mod services;

@@ -353,6 +353,7 @@ fn every_rule_is_loaded_and_every_panel_has_data() -> Result<()> {
             .iter()
             .any(|name| it.expr.contains(name))
     });
+    panels.retain(|panel| !panel.expr.contains(queries::SERVICE_METRICS));
     for query in panels {
         // The panel of alarms hides the inactive ones.
         scenario.await_series(query.expr.trim_end_matches(" > 0"))?;

@@ -21,6 +21,9 @@ pub(super) const LAG_METRICS: [&str; 4] = [
     "rkv_standby_lag_seconds",
 ];
 
+/// The prefix of the metrics that have samples only in a program with custom services.
+pub(super) const SERVICE_METRICS: &str = "rkv_service_";
+
 /// An alert rule, or one query of a panel.
 #[derive(Debug, Default)]
 pub(super) struct Query {
@@ -174,6 +177,20 @@ pub(super) fn check_all(text: &str) -> Result<()> {
             "no metric {name}"
         );
         metrics.insert(name, [("keyspace", BTreeSet::new())].into());
+    }
+    for (name, labels) in [
+        ("rkv_service_commands_total", "service result"),
+        ("rkv_service_command_duration_seconds_bucket", "service le"),
+        ("rkv_service_queued_commands", "service"),
+        ("rkv_service_executors", "service"),
+        ("rkv_service_activations_total", "service"),
+        ("rkv_service_scheduled_commands", "service"),
+        ("rkv_service_futures", "service"),
+    ] {
+        let declaration = format!("# TYPE {} ", name.trim_end_matches("_bucket"));
+        ensure!(text.contains(&declaration), "no metric {name}");
+        let labels = labels.split(' ').map(|label| (label, BTreeSet::new()));
+        metrics.insert(name, labels.collect());
     }
     for query in rules()?.iter().chain(&panels()?) {
         check(query, &metrics).with_context(|| query.name.clone())?;
