@@ -14,6 +14,7 @@
 //! - `own_puts`: remembers a worker's writes, to verify its reads.
 //! - `schedule`: when an operation is due, in a closed or an open loop.
 //! - `alarm`: the high-resolution timer for open loops.
+//! - [`template`]: the commands of a custom service.
 //! - `driver`: sends operations to the target.
 //! - `worker`: the loop of one worker.
 //! - `load`: preloads keys.
@@ -42,11 +43,12 @@ mod schedule;
 mod script;
 pub mod seed;
 pub mod summary;
+pub mod template;
 pub mod values;
 mod worker;
 
 #[doc(hidden)]
 pub use compat::*;
-pub use plan::{BenchError, Driver, Mode, Plan, Quorum, RunLength};
+pub use plan::{BenchError, Driver, Mode, Plan, Quorum, RunLength, ServiceCommands};
 pub use run::{Finished, run};
 pub use summary::Summary;

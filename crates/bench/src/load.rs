@@ -57,7 +57,7 @@ impl Loader {
         let count = self.plan.keys.count();
         let batch_size = match self.plan.driver {
             Driver::Redis => REDIS_BATCH,
-            Driver::Native | Driver::Quorum | Driver::Strong => 1,
+            Driver::Native | Driver::Quorum | Driver::Strong | Driver::Service => 1,
         };
         loop {
             let first = self.next.fetch_add(batch_size, Ordering::Relaxed);

@@ -8,6 +8,7 @@ use std::time::Duration;
 use crate::keys::Keys;
 use crate::mix::{Mix, Operation};
 use crate::seed::Seed;
+use crate::template::Template;
 use crate::values::Values;
 
 #[doc(hidden)]
@@ -49,15 +50,18 @@ pub enum Driver {
     Strong,
     /// SET and GET over the Redis protocol.
     Redis,
+    /// The Rust client's calls of a custom service.
+    Service,
 }
 
 impl Driver {
     /// All drivers.
-    pub const ALL: [Driver; 4] = [
+    pub const ALL: [Driver; 5] = [
         Driver::Native,
         Driver::Redis,
         Driver::Quorum,
         Driver::Strong,
+        Driver::Service,
     ];
 
     /// Returns the name used on the command line.
@@ -67,13 +71,14 @@ impl Driver {
             Driver::Redis => "redis",
             Driver::Quorum => "quorum",
             Driver::Strong => "strong",
+            Driver::Service => "service",
         }
     }
 
     /// Returns the default address of the listener that this driver connects to.
     pub fn usual_target(self) -> &'static str {
         match self {
-            Driver::Native | Driver::Quorum | Driver::Strong => "127.0.0.1:7379",
+            Driver::Native | Driver::Quorum | Driver::Strong | Driver::Service => "127.0.0.1:7379",
             Driver::Redis => "127.0.0.1:6379",
         }
     }
@@ -91,7 +96,7 @@ impl FromStr for Driver {
     fn from_str(text: &str) -> Result<Driver, String> {
         let mut all = Driver::ALL.into_iter();
         all.find(|driver| driver.name() == text).ok_or_else(|| {
-            format!("the driver must be native, redis, quorum or strong, not {text:?}")
+            format!("the driver must be native, redis, quorum, strong or service, not {text:?}")
         })
     }
 }
@@ -153,12 +158,25 @@ pub struct Quorum {
     pub w: u32,
 }
 
+/// The service that the `service` driver calls, and its commands.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ServiceCommands {
+    /// The name under which the nodes register the service.
+    pub name: String,
+    /// The command of operations that read.
+    pub get: Template,
+    /// The command of operations that write.
+    pub put: Template,
+    /// Whether the reply to `get` is verified as an `Option<Bytes>` that holds the key's value.
+    pub verifies_replies: bool,
+}
+
 /// The settings of a run.
 #[derive(Debug, Clone)]
 pub struct Plan {
     /// The protocol and API to use.
     pub driver: Driver,
-    /// `host:port` of the peer listeners (native, quorum, strong) or Redis listeners. Workers are
+    /// `host:port` of the Redis listeners for `redis`, or else of the peer listeners. Workers are
     /// spread across them.
     pub targets: Vec<String>,
     /// A second target of the same kind, measured in alternating rounds.
@@ -187,6 +205,8 @@ pub struct Plan {
     pub seed: Seed,
     /// The parameters for [`Driver::Quorum`].
     pub quorum: Quorum,
+    /// The parameters for [`Driver::Service`].
+    pub service: Option<ServiceCommands>,
     /// The timeout per operation.
     pub timeout: Duration,
     /// The target's `cluster.client_secret`, or the Redis password.
@@ -224,6 +244,7 @@ impl Default for Plan {
             pipeline: 1,
             seed: "1,4,3".parse().expect("the default seed"),
             quorum: Quorum { n: 3, r: 2, w: 2 },
+            service: None,
             timeout: Duration::from_secs(5),
             secret: None,
             shutdown_on_error: false,
@@ -311,6 +332,9 @@ impl Plan {
                 "--pipeline requires --driver redis; the {} driver batches requests across workers, so raise --workers instead",
                 self.driver
             ));
+        }
+        if (self.driver == Driver::Service) != self.service.is_some() {
+            return Some("--driver service and --service NAME require each other".to_owned());
         }
         if !(1..=n).contains(&r) || !(1..=n).contains(&w) {
             return Some(format!(

@@ -352,7 +352,14 @@ fn settings(plan: &Plan) -> BTreeMap<&'static str, String> {
         ("seed", plan.seed.to_string()),
         ("timeout", format!("{:?}", plan.timeout)),
     ];
-    all.into_iter().chain(quorum).collect()
+    let service = plan.service.iter().flat_map(|service| {
+        [
+            ("service", service.name.clone()),
+            ("get_command", service.get.to_string()),
+            ("put_command", service.put.to_string()),
+        ]
+    });
+    all.into_iter().chain(quorum).chain(service).collect()
 }
 
 /// Returns a channel that becomes true on SIGINT or SIGTERM.

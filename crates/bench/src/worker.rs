@@ -199,7 +199,9 @@ impl Worker {
         }
         let outcome = match (action.operation, result) {
             (_, Err(failed)) => Err(failed),
-            (Operation::ReadModifyWrite, Ok(Response::Got(Some(_)))) if step == Step::First => {
+            (Operation::ReadModifyWrite, Ok(Response::Got(Some(_)) | Response::Unverified))
+                if step == Step::First =>
+            {
                 return;
             }
             (Operation::Read | Operation::ReadModifyWrite, Ok(Response::Got(None))) => {

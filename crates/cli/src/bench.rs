@@ -9,8 +9,9 @@ use rkv_bench::keys::Keys;
 use rkv_bench::mix::{Mix, Workload};
 use rkv_bench::seed::Seed;
 use rkv_bench::summary::Results;
+use rkv_bench::template::Template;
 use rkv_bench::values::Values;
-use rkv_bench::{BenchError, Driver, Mode, Plan, Quorum, RunLength, Summary};
+use rkv_bench::{BenchError, Driver, Mode, Plan, Quorum, RunLength, ServiceCommands, Summary};
 use rkv_config::duration::{parse_millis, parse_seconds};
 
 use crate::failure::{Failure, Kind};
@@ -28,6 +29,8 @@ Examples:
       Spread 50 Redis connections over two nodes
   rkv bench --driver quorum --n 3 --r 2 --w 2 --workers 64
       Measure put_quorum and get_quorum
+  rkv bench --driver service --service visits --get-command 0 --put-command 1
+      Call a custom service whose command is a number
   rkv bench --driver redis --pipeline 16 --operations put
       Send SETs in pipelines of 16
   rkv bench --workload b --keys zipfian:1000000
@@ -57,10 +60,10 @@ Exit codes: 0 success, 1 every operation failed or one did with --shutdown-on-er
 #[derive(Debug, Args)]
 pub(crate) struct BenchArgs {
     /// Client to use: native (Rust client), quorum (its quorum calls), strong (its calls on the
-    /// keyspace `strong`) or redis (SET and GET)
+    /// keyspace `strong`), service (its calls of a custom service) or redis (SET and GET)
     #[arg(long, value_name = "D", default_value = "native")]
     driver: Driver,
-    /// Peer addresses (native, quorum, strong) or Redis addresses; workers are spread over them
+    /// Peer addresses, or Redis addresses with driver redis; workers are spread over them
     /// [default: 127.0.0.1, port 7379 or 6379]
     #[arg(long, value_name = "ADDR", num_args = 1..)]
     target: Vec<String>,
@@ -120,6 +123,29 @@ pub(crate) struct BenchArgs {
     /// Write quorum (driver quorum) [default: 2]
     #[arg(long, value_name = "W")]
     w: Option<u32>,
+    /// Name of the custom service to call (driver service)
+    #[arg(long, value_name = "NAME")]
+    service: Option<String>,
+    /// Service command for writes: JSON, which is sent as MessagePack, or raw:TEXT; the
+    /// placeholders are $key, $value (bytes), $text (letters) and $number
+    #[arg(
+        long,
+        value_name = "C",
+        default_value = r#"{"Put":"$value"}"#,
+        requires = "service"
+    )]
+    put_command: Template,
+    /// Service command for reads, in the format of --put-command
+    #[arg(
+        long,
+        value_name = "C",
+        default_value = r#""Get""#,
+        requires = "service"
+    )]
+    get_command: Template,
+    /// Verify the service's replies to reads, which must be the key's $value or nil
+    #[arg(long, requires = "service")]
+    verify_replies: bool,
     /// File containing cluster.client_secret or the Redis password
     #[arg(long, value_name = "F")]
     secret_file: Option<PathBuf>,
@@ -209,6 +235,12 @@ impl BenchArgs {
             pipeline: self.pipeline,
             seed: self.seed,
             quorum,
+            service: self.service.map(|name| ServiceCommands {
+                name,
+                get: self.get_command,
+                put: self.put_command,
+                verifies_replies: self.verify_replies,
+            }),
             timeout: self.timeout,
             secret,
             shutdown_on_error: self.shutdown_on_error,
@@ -385,12 +417,22 @@ mod tests {
         assert_eq!((other.workers, other.threads, other.rounds), (9, 3, 3));
         assert_eq!(other.timeout, Duration::from_millis(100));
         assert_eq!(other.against.as_deref(), Some("h:3"));
+        let custom = plan("--driver service --service visits --put-command 1").unwrap();
+        let service = custom.service.unwrap();
+        assert_eq!(format!("{} {}", service.get, service.put), r#""Get" 1"#);
     }
 
     #[test]
     fn invalid_flags_are_rejected_before_the_run() {
         for (line, expected) in [
-            ("--driver http", "native, redis, quorum or strong"),
+            ("--driver http", "native, redis, quorum, strong or service"),
+            ("--driver service", "require each other"),
+            ("--service blobs", "require each other"),
+            ("--put-command 1", "--service"),
+            (
+                "--driver service --service blobs --get-command Get",
+                "must be JSON",
+            ),
             ("--target nowhere", "host:port"),
             ("--mode fast", "rate:N"),
             ("--mode rate:0", "rate:N"),

@@ -118,7 +118,8 @@ fn works(line: &str) -> Option<bool> {
     let words: Vec<&str> = line.split_whitespace().collect();
     match *words.first()? {
         "rkv" | "rkv1" | "rkv2" | "rkv3" | "target/debug/rkv" | "target/release/rkv" => {
-            let ours = std::iter::once("rkv").chain(words[1..].iter().copied());
+            let unquoted = words[1..].iter().map(|word| word.trim_matches('\''));
+            let ours = std::iter::once("rkv").chain(unquoted);
             let ours = repair::rewrite_member_flag(ours.map(OsString::from));
             Some(Cli::try_parse_from(ours).is_ok())
         }

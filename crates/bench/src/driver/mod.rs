@@ -2,6 +2,7 @@
 
 mod native;
 mod redis;
+mod service;
 
 use std::borrow::Cow;
 
@@ -25,6 +26,8 @@ pub(crate) struct Call {
 pub(crate) enum Response {
     Put,
     Got(Option<Bytes>),
+    /// A service's reply to a get, whose format is unknown.
+    Unverified,
 }
 
 /// The error of a failed request.
@@ -56,7 +59,7 @@ impl Target {
     /// Sets up the plan's driver for `addresses`. Fails if the target does not reply.
     pub(crate) async fn open(plan: &Plan, addresses: &[String]) -> Result<Target, BenchError> {
         match plan.driver {
-            Driver::Native | Driver::Quorum | Driver::Strong => {
+            Driver::Native | Driver::Quorum | Driver::Strong | Driver::Service => {
                 Clients::open(plan, addresses).await.map(Target::Native)
             }
             Driver::Redis => Endpoints::open(plan, addresses).await.map(Target::Redis),

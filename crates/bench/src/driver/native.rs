@@ -1,13 +1,14 @@
 //! The drivers that use the Rust client.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use rkv_client::builder::MAX_IN_FLIGHT;
 use rkv_client::{Client, Error, Strong};
 
-use super::{Call, Failed, Response};
-use crate::plan::{BenchError, Driver, Plan, Quorum};
+use super::{Call, Failed, Response, service};
+use crate::plan::{BenchError, Driver, Plan, Quorum, ServiceCommands};
 
 /// The clients for one cluster. There is one, unless the workers exceed a client's in-flight limit.
 #[derive(Debug)]
@@ -17,11 +18,12 @@ pub(crate) struct Clients {
 }
 
 /// The client API that is measured.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 enum Api {
     Plain,
     Quorums(Quorum, Duration),
     Strong,
+    Service(Arc<ServiceCommands>),
 }
 
 /// One worker's handle.
@@ -46,9 +48,10 @@ impl Clients {
             let client = builder.build().await;
             clients.push(client.map_err(|error| connect_error(&error, seeds))?);
         }
-        let api = match plan.driver {
-            Driver::Quorum => Api::Quorums(plan.quorum, plan.timeout),
-            Driver::Strong => Api::Strong,
+        let api = match (plan.driver, &plan.service) {
+            (Driver::Quorum, _) => Api::Quorums(plan.quorum, plan.timeout),
+            (Driver::Strong, _) => Api::Strong,
+            (Driver::Service, Some(commands)) => Api::Service(Arc::new(commands.clone())),
             _ => Api::Plain,
         };
         Ok(Clients { clients, api })
@@ -59,7 +62,7 @@ impl Clients {
         NativeConnection {
             strong: client.strong("strong"),
             client,
-            api: self.api,
+            api: self.api.clone(),
         }
     }
 }
@@ -79,9 +82,10 @@ fn connect_error(error: &Error, seeds: &[String]) -> BenchError {
 impl NativeConnection {
     pub(crate) async fn call(&mut self, call: &Call) -> Result<Response, Failed> {
         let (client, key) = (&self.client, call.key.as_bytes());
-        let reply = match (&call.put, self.api) {
+        let reply = match (&call.put, &self.api) {
+            (_, Api::Service(commands)) => service::call(client, commands, call).await,
             (None, Api::Plain) => client.get(key).await.map(Response::Got),
-            (None, Api::Quorums(Quorum { n, r, .. }, timeout)) => {
+            (None, &Api::Quorums(Quorum { n, r, .. }, timeout)) => {
                 let got = client.get_quorum(key, n, r, timeout).await;
                 got.map(|got| Response::Got(got.value))
             }
@@ -91,7 +95,7 @@ impl NativeConnection {
                 let put = client.put(key, value.clone()).await;
                 put.map(|()| Response::Put)
             }
-            (Some(value), Api::Quorums(Quorum { n, w, .. }, timeout)) => {
+            (Some(value), &Api::Quorums(Quorum { n, w, .. }, timeout)) => {
                 let put = client.put_quorum(key, value.clone(), n, w, timeout).await;
                 put.map(|_| Response::Put)
             }
@@ -109,6 +113,8 @@ fn kind(error: &Error) -> String {
         Error::TurnedAway(_) => "turned_away".to_owned(),
         Error::Unknown(_) => "unknown".to_owned(),
         Error::Timeout(_) => "timeout".to_owned(),
+        Error::Refused(_) => "refused".to_owned(),
+        Error::Value(_) => "wrong_value".to_owned(),
         _ => "protocol".to_owned(),
     }
 }

@@ -2,6 +2,7 @@
 
 mod actors;
 mod administration;
+mod bench;
 mod custom_commands;
 mod custom_services;
 mod digests;
