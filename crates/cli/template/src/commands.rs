@@ -1,5 +1,7 @@
 //! Redis commands, through which clients in any language reach the machine and the service.
 
+use std::time::Duration;
+
 use rkv_node::Node;
 use rkv_node::commands::{Call, CommandError, RedisCommand};
 
@@ -17,6 +19,7 @@ pub(crate) fn register(node: Node) -> Node {
             transfer,
         )
         .typed_command(RedisCommand::write("BANK.NOTE", 3).keys(1, 1, 1), note)
+        .typed_command(RedisCommand::write("BANK.REMIND", 4).keys(1, 1, 1), remind)
         .typed_command(RedisCommand::read("BANK.NOTES", 2).keys(1, 1, 1), notes)
 }
 
@@ -42,6 +45,17 @@ async fn transfer(call: Call) -> Result<(), CommandError> {
 async fn note(call: Call) -> Result<(), CommandError> {
     let service = call.client().vnodes::<Notes>(NOTES);
     let command = NotesCommand::Add(call.parse(2)?);
+    service.call(call.text(1)?, command).await?;
+    Ok(())
+}
+
+/// BANK.REMIND account seconds text
+async fn remind(call: Call) -> Result<(), CommandError> {
+    let service = call.client().vnodes::<Notes>(NOTES);
+    let command = NotesCommand::Remind {
+        delay: Duration::from_secs(call.parse(2)?),
+        note: call.parse(3)?,
+    };
     service.call(call.text(1)?, command).await?;
     Ok(())
 }

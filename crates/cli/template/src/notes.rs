@@ -1,6 +1,8 @@
 //! A vnode service. One owner of the key runs each command, and replicates its writes. There is no
 //! consensus: if two owners write an entry concurrently, the later write wins.
 
+use std::time::Duration;
+
 use rkv_node::prelude::*;
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +16,11 @@ pub(crate) struct Notes;
 pub(crate) enum NotesCommand {
     Add(String),
     List,
+    /// Adds the note after a delay. Replaces the account's pending reminder.
+    Remind {
+        delay: Duration,
+        note: String,
+    },
 }
 
 impl Handler for Notes {
@@ -31,10 +38,17 @@ impl Handler for Notes {
     ) -> Result<Vec<String>, HandlerError> {
         let account = entries.key();
         let mut notes = entries.get(account)?.unwrap_or_default();
-        if let NotesCommand::Add(note) = command {
-            notes.insert(0, note);
-            notes.truncate(MAX_NOTES_PER_ACCOUNT);
-            entries.put(account, &notes)?;
+        match command {
+            NotesCommand::Add(note) => {
+                notes.insert(0, note);
+                notes.truncate(MAX_NOTES_PER_ACCOUNT);
+                entries.put(account, &notes)?;
+            }
+            NotesCommand::List => {}
+            NotesCommand::Remind { delay, note } => {
+                // The timer is replicated like an entry, so it survives the loss of this node.
+                entries.schedule::<Self>("reminder", delay, &NotesCommand::Add(note))?;
+            }
         }
         Ok(notes)
     }

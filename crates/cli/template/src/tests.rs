@@ -30,7 +30,7 @@ async fn start_cluster(dir: &Path) -> TestResult<Vec<NodeHandle>> {
 }
 
 /// Repeats a read that fails, as it may during an election.
-async fn retry<T>(read: impl AsyncFn() -> Result<T, ClientError>) -> Result<T, ClientError> {
+async fn retry<T, E>(read: impl AsyncFn() -> Result<T, E>) -> Result<T, E> {
     let deadline = Instant::now() + TIMEOUT;
     loop {
         let result = read().await;
@@ -42,7 +42,7 @@ async fn retry<T>(read: impl AsyncFn() -> Result<T, ClientError>) -> Result<T, C
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn balances_and_notes_survive_the_loss_of_a_node() -> TestResult {
+async fn balances_notes_and_timers_survive_the_loss_of_a_node() -> TestResult {
     let dir = tempfile::tempdir()?;
     let nodes = start_cluster(dir.path()).await?;
 
@@ -56,6 +56,7 @@ async fn balances_and_notes_survive_the_loss_of_a_node() -> TestResult {
     redis.command(["BANK.NOTE", "ada", "new customer"]).await?;
 
     nodes[0].wait_settled(TIMEOUT).await?;
+    redis.command(("BANK.REMIND", "bob", 1, "call")).await?;
     nodes[0].shutdown().await?;
 
     let redis = nodes[1].client().redis();
@@ -63,6 +64,11 @@ async fn balances_and_notes_survive_the_loss_of_a_node() -> TestResult {
     assert_eq!(balance, 30);
     let notes: Vec<String> = retry(async || redis.query(["BANK.NOTES", "ada"]).await).await?;
     assert_eq!(notes, ["new customer"]);
+    let read_reminder = async || -> TestResult<String> {
+        let mut notes: Vec<String> = redis.query(["BANK.NOTES", "bob"]).await?;
+        Ok(notes.pop().ok_or("the timer has not fired")?)
+    };
+    assert_eq!(retry(read_reminder).await?, "call");
 
     for node in &nodes[1..] {
         node.shutdown().await?;
