@@ -8,6 +8,7 @@ mod custom_services;
 mod digests;
 mod embedding;
 mod errors;
+mod examples;
 mod guides;
 mod handlers;
 mod hooks;
