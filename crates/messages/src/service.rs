@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use rkv_quorum::clock::Timestamp;
+use rkv_ring::NodeName;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -187,6 +188,8 @@ pub enum VnodeRequest {
     Claim {
         /// Whether the sender is an executor that holds hints for the receiver.
         is_ahead: bool,
+        /// The owners that the sender is about to skip, because it considers them down.
+        skipped: Vec<NodeName>,
     },
     /// Asks the receiver to claim the role of executor, which the sender cannot fill. Has no reply.
     #[doc(hidden)]
@@ -210,6 +213,8 @@ pub enum ClaimReply {
     Denied,
     /// It considers the sender down.
     Suspected,
+    /// It considers one of the skipped owners up.
+    Disputed,
 }
 
 /// The totals of a replica, sent once all writes that they include are stored.

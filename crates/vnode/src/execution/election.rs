@@ -7,6 +7,9 @@
 //! **Invariant:** two owners execute at once only if one has skipped the other as down or silent.
 //! It keeps asking the skipped owner, so one of them resigns once they are in contact again.
 //!
+//! An owner withholds its grant for a while if it considers a skipped owner up. A brief suspicion by
+//! one node, as after its boot or under overload, thus creates no second executor.
+//!
 //! Nothing is persisted, and no write is fenced. That would take a consensus protocol.
 
 use std::collections::BTreeMap;
@@ -24,7 +27,7 @@ use crate::ids::Ids;
 
 /// The interval at which an owner that has not granted the claim is asked again.
 const RESEND_MS: u64 = 100;
-/// How long a claim that a majority has granted waits for an owner that does not reply.
+/// How long a claim waits for an owner that does not reply, or whose liveness is disputed.
 const MAX_SILENCE_MS: u64 = 3_000;
 /// How long an owner that has given way to another makes no claim.
 const DEFER_MS: u64 = 250;
@@ -83,6 +86,8 @@ pub(crate) struct Election {
     /// Whether the role has been gained or lost since [`Election::advance`] last returned.
     has_changed: bool,
     votes: BTreeMap<NodeName, Vote>,
+    /// The owners that are down and have not granted the claim, and when the last was added.
+    skipped: (Vec<NodeName>, u64),
     /// The claims to grant once this owner's batches have ended.
     claims: BTreeMap<NodeName, ReplyTo>,
     deferral: Option<Deferral>,
@@ -128,6 +133,7 @@ impl Election {
         self.has_changed |= self.is_executor();
         self.role = Role::Idle;
         self.votes.clear();
+        self.skipped.0.clear();
     }
 
     fn defer_to(&mut self, to: NodeName, is_suspected: bool, now_ms: u64) {
@@ -224,6 +230,10 @@ impl Election {
             return;
         }
         let owners = candidate.owners;
+        let skipped = match is_executor {
+            true => Vec::new(),
+            false => self.review_skipped(cx, owners),
+        };
         let has_majority = self.has_majority(owners);
         // The others are asked later, so that a claim that fails again deposes no executor.
         let sceptic = self.deferral.as_ref().filter(|deferral| {
@@ -247,8 +257,28 @@ impl Election {
                 *due_ms = cx.now_ms + RESEND_MS;
                 *silent_ms += if has_majority { RESEND_MS } else { 0 };
                 let is_ahead = is_executor && (candidate.has_hints_for)(peer);
-                effects.push(owners.request(peer, *id, &VnodeRequest::Claim { is_ahead }));
+                let skipped = skipped.clone();
+                effects.push(owners.request(peer, *id, &VnodeRequest::Claim { is_ahead, skipped }));
             }
+        }
+    }
+
+    /// Returns the skipped owners that the others may dispute. If there is a new one, those that
+    /// have granted the claim are asked again.
+    fn review_skipped(&mut self, cx: &Cx<'_>, owners: &Owners<'_>) -> Vec<NodeName> {
+        let is_skipped = |node: &&NodeName| {
+            cx.view.is_down(node) && self.votes.get(*node) != Some(&Vote::Granted)
+        };
+        let current: Vec<NodeName> = owners.all.iter().filter(is_skipped).cloned().collect();
+        let (skipped, since_ms) = &mut self.skipped;
+        if current.iter().any(|node| !skipped.contains(node)) {
+            self.votes.retain(|node, _| cx.view.is_down(node));
+            *since_ms = cx.now_ms;
+        }
+        *skipped = current;
+        match cx.now_ms < *since_ms + stall_factor::scale_ms(MAX_SILENCE_MS) {
+            true => skipped.clone(),
+            false => Vec::new(),
         }
     }
 
@@ -277,6 +307,7 @@ impl Election {
         candidate: Candidate<'_>,
         to: ReplyTo,
         is_claimant_ahead: bool,
+        skipped: &[NodeName],
         effects: &mut Vec<Effect>,
     ) {
         let claimant = to.node(cx.view).clone();
@@ -290,6 +321,8 @@ impl Election {
             ClaimReply::Suspected
         } else if self.role != Role::Idle && has_priority {
             ClaimReply::Denied
+        } else if skipped.iter().any(|node| cx.view.is_up(node)) {
+            ClaimReply::Disputed
         } else {
             self.defer_to(claimant.clone(), false, cx.now_ms);
             self.claims.insert(claimant, to.clone());
@@ -327,7 +360,7 @@ impl Election {
                 self.deferral.take_if(|deferral| deferral.to == peer);
                 self.votes.insert(peer, Vote::Granted);
             }
-            Some(ClaimReply::Resigning) => *silent_ms = 0,
+            Some(ClaimReply::Resigning | ClaimReply::Disputed) => *silent_ms = 0,
             Some(ClaimReply::Denied) => self.defer_to(peer, false, now_ms),
             Some(ClaimReply::Suspected) => self.defer_to(peer, true, now_ms),
             None => {}

@@ -286,6 +286,20 @@ fn successor_executes_only_after_the_batches_of_a_stopping_executor() {
 }
 
 #[test]
+fn suspicion_by_one_owner_creates_a_second_executor_only_if_it_lasts() {
+    let cluster = Cluster::three();
+    let second = cluster.ring.host(cluster.owners[1].as_str());
+    second.suspect(&cluster.owners[0], false);
+    cluster.ring.pass(2_900);
+    assert_eq!(cluster.executors(), [true, false, false]);
+    cluster.ring.pass(1_500);
+    assert_eq!(cluster.executors(), [true, true, false]);
+    second.suspect(&cluster.owners[0], true);
+    cluster.ring.pass(1_500);
+    assert_eq!(cluster.executors(), [true, false, false]);
+}
+
+#[test]
 fn timer_follows_the_executor_and_the_cache_is_reloaded_on_its_return() {
     let mut cluster = Cluster::three();
     cluster
