@@ -1,9 +1,11 @@
 //! Tests which owners have stored a write by the time it is acknowledged.
 
+use std::cell::Cell;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use rkv_messages::message::{Answer, Command, Message, RequestId, Role, ServiceId};
+use rkv_ring::plan::{commit, stage_leave};
 use rkv_ring::{NodeName, Partition, Slot};
 use rkv_storage::{Space, StoreKey};
 use rkv_vnode::router::Route;
@@ -11,6 +13,10 @@ use rkv_vnode::test_ring::{InFlightMessage, SETTINGS, TestRing};
 use rkv_vnode::{Context, Decision, Merged, Service, ServiceNames, Vnode};
 
 const SETS: ServiceId = ServiceId(8);
+
+thread_local! {
+    static IS_MERGE_BROKEN: Cell<bool> = const { Cell::new(false) };
+}
 
 /// A service with a set of letters per key. A command adds one letter and returns the set.
 struct Sets(ServiceId);
@@ -57,6 +63,13 @@ impl Vnode for Sets {
                 answer,
                 known: None,
             },
+        }
+    }
+
+    fn try_merge(&self, held: Option<&Bytes>, incoming: &Bytes) -> Result<Merged, String> {
+        match IS_MERGE_BROKEN.get() {
+            true => Err("broken".to_owned()),
+            false => Ok(self.merge(held, incoming)),
         }
     }
 
@@ -242,4 +255,35 @@ fn node_without_the_service_blocks_neither_join_nor_commands() {
     trial.pass(2_000);
     assert_eq!(add(&mut trial, "a", "x").as_deref(), Ok("x"));
     assert_eq!(add(&mut trial, "b", "").as_deref(), Ok("x"));
+}
+
+#[test]
+fn ownership_handoff_waits_with_an_alarm_until_its_entries_merge() {
+    let mut trial = three();
+    add(&mut trial, "a", "x").unwrap();
+    IS_MERGE_BROKEN.set(true);
+    add(&mut trial, "a", "y").unwrap_err();
+    let key = key_of_a(&trial);
+    let partition = trial.ring.partition_of(Slot::of(&key));
+    let leaving = stage_leave(&trial.ring, &"a".into()).unwrap();
+    trial.adopt(commit(&leaving, None, 0).unwrap());
+    let is_handed_off = |trial: &mut TestRing| {
+        for _ in 0..20 {
+            trial.pass(250);
+            trial.complete_ready();
+        }
+        !trial.ring.owns(&"a".into(), partition)
+    };
+    assert!(!is_handed_off(&mut trial));
+    let target = trial.host(trial.ring.moves[&partition].to.as_str());
+    assert!(target.alarms().active()[0].what.contains("service 'sets'"));
+    IS_MERGE_BROKEN.set(false);
+    assert!(is_handed_off(&mut trial));
+    let (reply, _) = trial.ask(
+        "b",
+        (SETS, Slot::of(&key)),
+        Command::Custom(Bytes::new()),
+        key,
+    );
+    assert_eq!(reply, Answer::Custom("xy".into()));
 }
