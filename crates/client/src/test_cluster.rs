@@ -306,10 +306,18 @@ impl TestCluster {
         let Some(running) = self.member_mut(i)?.running.take() else {
             return Ok(());
         };
+        let peers = self.nodes.iter().filter_map(|entry| entry.running.as_ref());
+        let peers = Vec::from_iter(peers.map(|peer| peer.node.node_core().clone()));
         let finish = |node: Node, redis: FrontEnd| async move {
             redis.drain_commands().await;
             node.resign().await;
             node.say_goodbye();
+            // A process serves for another second instead, so that no peer still sends it requests.
+            let until = Instant::now() + DETECTION_TIMEOUT;
+            let me = node.node_core().me();
+            while peers.iter().any(|peer| peer.view().is_up(me)) && Instant::now() < until {
+                sleep(POLL_INTERVAL).await;
+            }
             let _ = tokio::time::timeout(TIMEOUT, node.finished()).await;
             drop(redis);
             node.close().await

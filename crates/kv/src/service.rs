@@ -32,9 +32,28 @@ component! {
         clock: Arc<ClockGuard>,
         coordinator: Arc<Coordinator>,
     }
+    state {
+        /// Each unfinished call of a client holds a clone.
+        calls: Arc<()>,
+    }
 }
 
 impl ServiceRouter {
+    /// Returns the number of clients' calls in progress, including those that wait for a retry.
+    #[doc(hidden)]
+    pub fn in_flight(&self) -> usize {
+        Arc::strong_count(&self.calls) - 1
+    }
+
+    /// Counts a call as in flight until `done` has been called or dropped.
+    fn counted<T: 'static>(&self, done: Done<T>) -> Done<T> {
+        let call = self.calls.clone();
+        Box::new(move |result| {
+            done(result);
+            drop(call);
+        })
+    }
+
     /// Sends a command to the vnode of `service` for `slot` on `node`. Calls `done` with the reply,
     /// or with `None` if there is none in time.
     pub fn call_vnode(

@@ -17,7 +17,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use rkv_kv::NodeCore;
 use rkv_ring::Status;
-use rkv_storage::LossExtent;
+use rkv_storage::{LossExtent, stall_factor};
 use rkv_wire::local::LocalListener;
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
@@ -383,18 +383,19 @@ impl Node {
     pub async fn resign(&self) {
         let host = self.components.node_core.host();
         host.resign();
-        let resigned = async {
-            while !host.has_resigned() {
-                tokio::time::sleep(TICK).await;
+        let started = tokio::time::Instant::now();
+        loop {
+            let (work, timeout) = if !host.has_resigned() {
+                ("writes", stall_factor::scale(RESIGN_TIMEOUT))
+            } else if host.has_futures() {
+                ("futures", RESIGN_TIMEOUT)
+            } else {
+                return;
+            };
+            if started.elapsed() > timeout {
+                return tracing::warn!("{work} of services were still running after {timeout:?}");
             }
-        };
-        if tokio::time::timeout(RESIGN_TIMEOUT, resigned)
-            .await
-            .is_err()
-        {
-            tracing::warn!(
-                "commands or futures of services were still running after {RESIGN_TIMEOUT:?}"
-            );
+            tokio::time::sleep(TICK).await;
         }
     }
 
@@ -416,7 +417,10 @@ impl Node {
             tokio::time::sleep(REDIRECT_PERIOD).await;
         }
         let in_flight = || {
-            self.components.node_core.coordinator().in_flight() + self.components.strong.in_flight()
+            let node_core = &self.components.node_core;
+            node_core.coordinator().in_flight()
+                + node_core.services().in_flight()
+                + self.components.strong.in_flight()
         };
         while in_flight() > 0 {
             tokio::time::sleep(TICK).await;

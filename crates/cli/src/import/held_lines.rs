@@ -18,7 +18,8 @@ pub(crate) struct HeldLines {
 }
 
 fn failure(error: io::Error) -> Failure {
-    let text = format!("failed to keep timers and messages in a temporary file (see TMPDIR): {error}");
+    let text =
+        format!("failed to keep timers and messages in a temporary file (see TMPDIR): {error}");
     Failure::new(Kind::Internal, "input", text)
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rkv_messages::message::{Answer, Command, Role, ServiceId};
-use rkv_messages::service::{CallExtras, CallScope, VnodeRequest};
+use rkv_messages::service::{CallExtras, CallId, CallScope, VnodeRequest};
 use rkv_ring::{NodeName, Partition};
 use rkv_vnode::host::Delivered;
 use rkv_vnode::{Delivery, View};
@@ -163,6 +163,11 @@ impl ServiceRouter {
         timeout_ms: u64,
         done: Done<Option<(Partition, Reply)>>,
     ) {
+        // A shutdown need not wait for a message, which the next executor sends again.
+        let done = match extras.id {
+            Some(CallId::Message(_)) => done,
+            _ => self.counted(done),
+        };
         self.run_call(ServiceCall {
             service,
             name,

@@ -130,7 +130,7 @@ impl ServiceRouter {
                 until_ms: self.node.now_ms() + timeout_ms,
                 busy_owners: Vec::new(),
                 rejection: None,
-                done: on_reply,
+                done: self.counted(on_reply),
             });
         }
     }

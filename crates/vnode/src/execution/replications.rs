@@ -157,10 +157,13 @@ impl Replication {
         self.stored(view) + awaited.count() >= self.quorum(view, self.options.scope.w)
     }
 
+    fn majority_deadline_ms(&self) -> u64 {
+        self.since_ms + stall_factor::scale_ms(MAJORITY_TIMEOUT_MS)
+    }
+
     fn deadline_ms(&self) -> u64 {
-        let majority_ms = self.since_ms + stall_factor::scale_ms(MAJORITY_TIMEOUT_MS);
         match self.awaits_majority() {
-            true => self.options.until_ms.max(majority_ms),
+            true => self.options.until_ms.max(self.majority_deadline_ms()),
             false => self.options.until_ms,
         }
     }
@@ -417,6 +420,13 @@ impl Replications {
     ) -> Missing {
         let mut missing = Missing::new();
         self.open.retain(|_, replication| {
+            if cx.is_stopping {
+                // It must not be acknowledged after the next executor has stopped waiting for it.
+                replication.options.until_ms = replication
+                    .options
+                    .until_ms
+                    .min(replication.majority_deadline_ms());
+            }
             let is_overdue = replication.deadline_ms() < cx.now_ms;
             replication.retarget(cx, vnode_id, &mut missing);
             replication.send(cx, vnode_id, ids, effects);

@@ -63,6 +63,13 @@ impl Host {
         }
     }
 
+    /// Returns whether a future of a command is running.
+    #[doc(hidden)]
+    pub fn has_futures(&self) -> bool {
+        let mut services = self.counters.services().values();
+        services.any(|counters| counters.futures.in_use() > 0)
+    }
+
     /// Passes the role of executor to other owners, permanently. A stopping node must wait for
     /// [`Host::has_resigned`] before its peers may consider it down.
     #[doc(hidden)]
@@ -71,7 +78,7 @@ impl Host {
         self.notify_all(|| Event::Confirmed);
     }
 
-    /// Returns whether the batches and the futures of this node's commands have ended.
+    /// Returns whether the batches of this node's commands have ended, which takes at most 5 s.
     #[doc(hidden)]
     pub fn has_resigned(&self) -> bool {
         let view = self.view();
@@ -82,13 +89,13 @@ impl Host {
                 false => actor.execution().is_drained() && actor.execution().gate.is_empty(),
             })
         };
-        let mut services = self.counters.services().iter();
+        let mut services = self.counters.services().keys();
         !self.renumbers()
-            && services.all(|(service, counters)| {
+            && services.all(|service| {
                 let running = self.running(*service).into_iter();
                 let mut mailboxes =
                     running.flat_map(|running| running.mailboxes(view.ring().partitions));
-                mailboxes.all(has_resigned) && counters.futures.in_use() == 0
+                mailboxes.all(has_resigned)
             })
     }
 }

@@ -87,7 +87,10 @@ impl World {
 
     fn has_resigned(&self, node: usize) -> bool {
         let running = self.nodes[node].running.as_ref();
-        running.is_some_and(|running| running.engine.host().has_resigned())
+        running.is_some_and(|running| {
+            let host = running.engine.host();
+            host.has_resigned() && !host.has_futures()
+        })
     }
 
     fn say_goodbye(&mut self, node: usize) {
