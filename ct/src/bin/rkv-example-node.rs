@@ -5,11 +5,16 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use limiter::Limiter;
+use recorder::Recorder;
 use rkv_node::{Cx, Machine};
 
+#[path = "rkv-example-node/counters.rs"]
+mod counters;
 #[expect(dead_code, reason = "the example has a `main` of its own")]
 #[path = "../../../crates/node/examples/limiter.rs"]
 mod limiter;
+#[path = "rkv-example-node/recorder.rs"]
+mod recorder;
 #[expect(dead_code, reason = "the example has a `main` of its own")]
 #[path = "../../../crates/node/examples/store.rs"]
 mod store;
@@ -38,6 +43,11 @@ fn main() -> ExitCode {
     let path = std::env::args().next().unwrap_or_default();
     let node = rkv_node::Node::default();
     let node = match path.rsplit('/').next() {
+        Some("counters") => counters::program(),
+        Some("actors") => counters::program().vnodes("recorder", |_| Recorder { is_busy: false }),
+        Some("busy-actors") => {
+            counters::program().vnodes("recorder", |_| Recorder { is_busy: true })
+        }
         Some("incompatible") => node.machine::<Incompatible>("store"),
         Some("user-state") => user_state::program(),
         Some("other-user-state") => user_state::incompatible_program(),

@@ -2,6 +2,7 @@
 //! binaries and runs this test.
 
 mod consumers;
+mod services;
 mod two_sites;
 
 use std::collections::BTreeMap;
