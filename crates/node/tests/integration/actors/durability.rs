@@ -127,6 +127,19 @@ async fn assert_exact_sum(nodes: usize, change: impl AsyncFnOnce(&mut TestCluste
 }
 
 #[tokio::test]
+#[ignore = "system tier: restarts nodes under load"]
+async fn graceful_restarts_lose_no_increment() {
+    assert_exact_sum(3, async |cluster| {
+        for node in [0, 1, 2, 0, 1, 2] {
+            cluster.stop(node).await.unwrap();
+            cluster.restart(node).await.unwrap();
+            cluster.settled().await.unwrap();
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
 #[ignore = "system tier: hands off under load"]
 async fn leaves_and_joins_lose_no_increment() {
     assert_exact_sum(4, async |cluster| {
