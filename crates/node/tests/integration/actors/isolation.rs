@@ -1,12 +1,14 @@
 //! User code always has a runtime, and harms only its own service when it blocks or panics.
 
-use std::sync::{Mutex, mpsc};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, mpsc};
+use std::time::Duration;
 
-use rkv_client::Error;
+use rkv_client::{CallOptions, Error};
 use rkv_node::{Node, Partition};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::unbounded_channel;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::services::{
     Callback, Counter, CounterCommand, GrowingSet, Insertions, Register, partition_keys,
@@ -165,4 +167,52 @@ async fn panic_in_the_drop_of_a_handler_does_not_fail_the_stop() {
 async fn panic_in_the_drop_of_a_raw_vnode_does_not_fail_the_stop() {
     let node = Register::node(panic_in(Callback::Drop));
     node.test_cluster(1).await.unwrap().stop(0).await.unwrap();
+}
+
+#[tokio::test]
+#[ignore = "system tier: waits for the retries of a handoff"]
+async fn hinted_handoff_waits_with_an_alarm_while_merge_panics() {
+    let mut cluster = Register::node(|_, _| ()).test_cluster(4).await.unwrap();
+    let client = cluster.client().await.unwrap();
+    let service = client.service();
+    let ring = client.ring().await.unwrap();
+    let mut keys = partition_keys(&client).await.into_iter();
+    let is_owned = |key: &String| ring.preference_list(key).contains(&"node1".into());
+    let key = keys.find(is_owned).unwrap();
+    let three = CallOptions::default().w(3);
+    service
+        .call_with(Register::NAME, &key, "1", &three)
+        .await
+        .unwrap();
+    cluster.stop(0).await.unwrap();
+    cluster.settled().await.unwrap();
+    service
+        .call_with(Register::NAME, &key, "2", &three.sloppy())
+        .await
+        .unwrap();
+
+    let is_repaired = Arc::new(AtomicBool::new(false));
+    let failing = Register::node({
+        let is_repaired = is_repaired.clone();
+        move |callback, _| {
+            assert!(callback != Callback::Merge || is_repaired.load(Ordering::Relaxed))
+        }
+    });
+    failing.deploy(&mut cluster);
+    // Only the hint can now deliver the second version.
+    for owner in ring.preference_list(&key) {
+        cluster.kill(owner).await.unwrap();
+    }
+    cluster.restart(0).await.unwrap();
+    alarm(&cluster, 0, Register::NAME).await;
+
+    is_repaired.store(true, Ordering::Relaxed);
+    let one = CallOptions::default().w(1);
+    let delivery = async {
+        let read = || service.call_with(Register::NAME, &key, "", &one);
+        while !read().await.is_ok_and(|(value, ..)| value == "2") {
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(TIMEOUT, delivery).await.expect("the hint is lost");
 }
