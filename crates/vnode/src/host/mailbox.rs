@@ -540,6 +540,8 @@ impl Host {
             | Event::Completed(_)
             | Event::View
             | Event::Close => None,
+            // Replies belong to requests, such as the batches of a service.
+            Event::Message { message, .. } if matches!(**message, Message::Answer { .. }) => None,
             Event::Message { .. }
             | Event::Tick
             | Event::Repair

@@ -21,9 +21,11 @@ const TIME_DIVISOR: u64 = 64;
 const BURST_US: i64 = 50;
 /// How long to wait for the cost of the last page before sending another anyway.
 const STEP_MS: u64 = 10;
-/// The maximum debt in microseconds. A longer step was probably preempted. With this cap, even an
-/// overloaded host sends a page every 32 ms.
+/// The maximum debt in microseconds. A longer step was probably preempted.
 const MAX_DEBT_US: i64 = 500;
+/// The longest wait for a page. Other background steps are charged too, and could otherwise keep
+/// the budget in debt forever.
+const MAX_WAIT_MS: u64 = 32;
 
 /// The factor by which pages shrink while the node is busy, because requests queue behind a page at
 /// both the source and the target.
@@ -49,6 +51,8 @@ struct TimeBudget {
     at_ms: u64,
     /// The send time of a page whose cost is not known yet.
     unbilled_ms: Option<u64>,
+    /// When a transfer was first deferred after the last page.
+    waiting_since_ms: Option<u64>,
     /// Whether steps take measurable time. False in a simulation.
     is_timed: bool,
 }
@@ -87,10 +91,13 @@ impl Throttle {
         budget.fill(now_ms);
         let unbilled_ms = budget.unbilled_ms.map(|since| now_ms.saturating_sub(since));
         let may = budget.left_us >= 0 && unbilled_ms.is_none_or(|for_ms| for_ms >= STEP_MS);
-        if !may {
+        if may {
+            budget.waiting_since_ms = None;
+        } else if now_ms < *budget.waiting_since_ms.get_or_insert(now_ms) + MAX_WAIT_MS {
             self.has_deferred.store(true, Ordering::Relaxed);
+            return false;
         }
-        may
+        true
     }
 
     /// Records that a page was sent. Its cost is reported later through [`Throttle::spend`].
@@ -98,6 +105,7 @@ impl Throttle {
         if self.is_asked(now_ms) {
             let budget = &mut *self.budget.lock();
             budget.unbilled_ms = budget.is_timed.then_some(now_ms);
+            budget.waiting_since_ms = None;
         }
     }
 
@@ -179,6 +187,21 @@ mod tests {
         assert!(throttle.allows(1_101));
         throttle.lend(1_101);
         assert!(throttle.allows(1_101 + STEP_MS), "the wait times out");
+    }
+
+    #[test]
+    fn other_background_work_does_not_starve_handoffs() {
+        let throttle = Throttle::default();
+        let mut pages = 0;
+        for now_ms in 1_000..2_000 {
+            throttle.record_request();
+            throttle.spend(now_ms, 100);
+            if throttle.allows(now_ms) {
+                throttle.lend(now_ms);
+                pages += 1;
+            }
+        }
+        assert_eq!(pages, 1_000 / (MAX_WAIT_MS + 1));
     }
 
     #[test]
