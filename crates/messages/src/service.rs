@@ -186,8 +186,7 @@ pub enum VnodeRequest {
     /// Asks for the role of executor. [`Answer::Custom`] carries a [`ClaimReply`].
     #[doc(hidden)]
     Claim {
-        /// Whether the sender is an executor that holds hints for the receiver.
-        is_ahead: bool,
+        rank: ClaimRank,
         /// The owners that the sender is about to skip, because it considers them down.
         skipped: Vec<NodeName>,
     },
@@ -200,6 +199,18 @@ pub enum VnodeRequest {
     /// Has a fallback store entries, by store key, as hints for the owners.
     #[doc(hidden)]
     Hint(BTreeMap<Bytes, Bytes>),
+}
+
+/// Of two owners that want the role of executor, the one of higher rank gets it. At equal rank, the
+/// earlier one in the preference list does.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[doc(hidden)]
+pub enum ClaimRank {
+    /// Its store rejects writes, and the other owners form a majority.
+    Degraded,
+    Normal,
+    /// It is an executor with hints for the other. The partition would pause while that catches up.
+    Ahead,
 }
 
 /// An owner's reply to [`VnodeRequest::Claim`].

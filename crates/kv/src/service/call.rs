@@ -13,6 +13,9 @@ use super::ServiceRouter;
 use crate::coordinate::{OnSuspicion, Reply, VnodeCommand};
 use crate::environment::Done;
 
+/// The time that must remain for a retry. One that times out would turn a rejection into an unknown
+/// outcome.
+const MIN_RETRY_MS: u64 = 100;
 /// The timeout of one attempt to deliver a handler's message.
 const DELIVERY_TIMEOUT_MS: u64 = 5_000;
 
@@ -252,6 +255,9 @@ impl ServiceRouter {
 
     /// Retries the call on the next tick, because the ring is changing or no owner can take it.
     fn run_call_later(self: &Arc<Self>, call: ServiceCall) {
+        if call.until_ms < self.node.now_ms() + MIN_RETRY_MS {
+            return (call.done)(call.rejection);
+        }
         self.node.defer(self, move |router| router.run_call(call));
     }
 }

@@ -72,7 +72,8 @@ impl<V> Entries<'_, V> {
     /// executed or rejected it. The receiver ignores repetitions. Messages arrive in no particular
     /// order.
     ///
-    /// Fails like [`schedule`](Entries::schedule), and if no member runs `service`.
+    /// Fails like [`schedule`](Entries::schedule), if no member runs `service`, and if this node's
+    /// handler of that name cannot decode `command`.
     pub fn send<H: Handler>(
         &mut self,
         service: &str,

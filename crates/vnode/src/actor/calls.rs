@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use rkv_messages::message::{Answer, RequestId};
+use rkv_messages::service::handler_busy;
 use rkv_ring::NodeName;
 
 use super::Actor;
@@ -40,6 +41,10 @@ impl Actor {
     pub(super) fn admit(&mut self, cx: &Cx<'_>, call: PendingCall, effects: &mut Vec<Effect>) {
         if let Err(text) = self.check_extras(cx, &call) {
             return self.reject(cx, call.caller, rejected(text), effects);
+        }
+        if call.mode == Mode::Fallback && !self.vnode.runs_on_fallbacks() {
+            let reason = "no owner of the key is up, and the service does not run on fallbacks";
+            return self.reject(cx, call.caller, handler_busy(reason), effects);
         }
         if !self.may_run(cx, &call) {
             return self.reject(cx, call.caller, Answer::Busy, effects);
@@ -79,9 +84,7 @@ impl Actor {
     pub(super) fn may_run(&self, cx: &Cx<'_>, call: &PendingCall) -> bool {
         match (call.mode, &self.phase) {
             _ if self.is_closed || self.importing => false,
-            (Mode::Fallback, _) => {
-                self.vnode.runs_on_fallbacks() && !cx.view.owns(self.id.partition)
-            }
+            (Mode::Fallback, _) => !cx.view.owns(self.id.partition),
             // It cannot catch up while the other owners are down.
             (_, Phase::CatchingUp { lost: false, .. }) if call.extras.is_sloppy => {
                 Owners::of(cx.view, self.id).live_peers().next().is_none()

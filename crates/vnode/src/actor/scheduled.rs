@@ -97,9 +97,13 @@ impl Actor {
                 Some(Kind::Timer) => "run a timer",
                 _ => "deliver a message",
             };
+            let entry = self.replica.get(cx.store, key).ok().flatten();
+            let scheduled = entry.as_ref().and_then(ScheduledCommand::from_entry);
+            let key = scheduled.map(|scheduled| scheduled.key).unwrap_or_default();
+            let key = key.escape_ascii();
             cx.report_failure(
                 self.id,
-                &format!("failed to {operation}; retrying: {reason}"),
+                &format!("failed to {operation} for the key '{key}'; retrying: {reason}"),
             );
         }
     }

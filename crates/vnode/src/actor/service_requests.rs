@@ -94,10 +94,10 @@ impl Actor {
                 }
                 Err(rejection) => send_reply(pending.to, rejection, effects),
             },
-            VnodeRequest::Claim { is_ahead, skipped } => {
+            VnodeRequest::Claim { rank, skipped } => {
                 let owners = Owners::of(cx.view, self.id);
                 self.with_election(cx, &owners, |election, candidate, _| {
-                    election.handle_claim(cx, candidate, pending.to, is_ahead, &skipped, effects);
+                    election.handle_claim(cx, candidate, pending.to, rank, &skipped, effects);
                 });
             }
             VnodeRequest::Nominate => self.execution.election.nominated(),

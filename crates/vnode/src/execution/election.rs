@@ -15,7 +15,7 @@
 use std::collections::BTreeMap;
 
 use rkv_messages::message::{Answer, RequestId};
-use rkv_messages::service::{ClaimReply, VnodeRequest, pack, unpack};
+use rkv_messages::service::{ClaimRank, ClaimReply, VnodeRequest, pack, unpack};
 use rkv_ring::NodeName;
 use rkv_storage::stall_factor;
 
@@ -117,7 +117,7 @@ impl Election {
         self.is_claiming() || deferral.is_some_and(|deferral| now_ms < deferral.until_ms)
     }
 
-    /// Leaves the role to the other owners for a while, if there are any.
+    /// Lets the other owners take the role for a while, because a write has failed.
     pub(crate) fn step_aside(&mut self, now_ms: u64) {
         self.unfit_until_ms = now_ms + STEP_ASIDE_MS;
     }
@@ -154,10 +154,9 @@ impl Election {
         effects: &mut Vec<Effect>,
     ) -> bool {
         let owners = candidate.owners;
-        let is_willing = !cx.is_stopping && cx.now_ms >= self.unfit_until_ms;
         let can_execute = candidate.is_serving
             && owners.has_live_majority()
-            && (is_willing || owners.all.len() == 1);
+            && (!cx.is_stopping || owners.all.len() == 1);
         let is_responsible = std::mem::take(&mut self.is_nominated)
             || self.is_executor()
             || owners.live().next() == Some(cx.view.me());
@@ -173,7 +172,9 @@ impl Election {
         let deferral = self.deferral.as_ref();
         let is_deferring = deferral.is_some_and(|deferral| cx.now_ms < deferral.until_ms);
         let is_suspected = deferral.is_some_and(|deferral| deferral.is_suspected);
-        if is_responsible && (!can_execute || (is_suspected && is_deferring)) {
+        if is_responsible
+            && (!can_execute || (is_suspected && is_deferring) || self.is_degraded(cx, owners))
+        {
             self.nominate_next(cx, owners, ids, effects);
         }
         let may_claim = can_execute && !is_deferring && self.claims.is_empty();
@@ -191,6 +192,22 @@ impl Election {
             self.nominate_at_ms = 0;
         }
         std::mem::take(&mut self.has_changed)
+    }
+
+    fn is_degraded(&self, cx: &Cx<'_>, owners: &Owners<'_>) -> bool {
+        (cx.now_ms < self.unfit_until_ms || cx.store.refusal().is_some())
+            && owners.live_peers().count() >= owners.majority()
+    }
+
+    /// Returns this owner's rank in a contest with `peer`.
+    fn rank(&self, cx: &Cx<'_>, candidate: Candidate<'_>, peer: &NodeName) -> ClaimRank {
+        if self.is_degraded(cx, candidate.owners) {
+            ClaimRank::Degraded
+        } else if self.is_executor() && (candidate.has_hints_for)(peer) {
+            ClaimRank::Ahead
+        } else {
+            ClaimRank::Normal
+        }
     }
 
     fn grant_claims(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
@@ -256,9 +273,10 @@ impl Election {
             {
                 *due_ms = cx.now_ms + RESEND_MS;
                 *silent_ms += if has_majority { RESEND_MS } else { 0 };
-                let is_ahead = is_executor && (candidate.has_hints_for)(peer);
+                let id = *id;
+                let rank = self.rank(cx, candidate, peer);
                 let skipped = skipped.clone();
-                effects.push(owners.request(peer, *id, &VnodeRequest::Claim { is_ahead, skipped }));
+                effects.push(owners.request(peer, id, &VnodeRequest::Claim { rank, skipped }));
             }
         }
     }
@@ -298,24 +316,19 @@ impl Election {
     }
 
     /// Handles another owner's claim. The next [`Election::advance`] grants it, if it is accepted.
-    ///
-    /// The earlier owner in the preference list wins, unless only the other is an executor with
-    /// hints for it. The partition would otherwise pause while the winner catches up.
     pub(crate) fn handle_claim(
         &mut self,
         cx: &Cx<'_>,
         candidate: Candidate<'_>,
         to: ReplyTo,
-        is_claimant_ahead: bool,
+        claimant_rank: ClaimRank,
         skipped: &[NodeName],
         effects: &mut Vec<Effect>,
     ) {
         let claimant = to.node(cx.view).clone();
-        let is_ahead = self.is_executor() && (candidate.has_hints_for)(&claimant);
-        let has_priority = match is_ahead == is_claimant_ahead {
-            true => candidate.owners.precedes(&claimant),
-            false => is_ahead,
-        };
+        let rank = self.rank(cx, candidate, &claimant);
+        let has_priority =
+            rank > claimant_rank || (rank == claimant_rank && candidate.owners.precedes(&claimant));
         let reply = if cx.view.is_down(&claimant) {
             // This owner's own next claim would skip the claimant.
             ClaimReply::Suspected

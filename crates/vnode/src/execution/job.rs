@@ -14,6 +14,9 @@ use crate::metrics::services::ServiceCounters;
 use crate::service::transaction::{EntrySource, Invocation};
 use crate::service::{Vnode, catch_panic};
 
+/// Fails if a handler cannot decode this command.
+pub(crate) type CommandCheck = fn(&[u8]) -> Result<(), HandlerError>;
+
 /// The instance of a vnode that has the user's handler. It may block.
 pub trait DetachedVnode: Vnode {
     /// Calls [`Handler::activate`](crate::Handler::activate).
@@ -25,6 +28,9 @@ pub trait DetachedVnode: Vnode {
 
     /// Calls [`Handler::deactivate`](crate::Handler::deactivate).
     fn deactivate(&mut self);
+
+    /// Returns the function that validates messages to this service.
+    fn command_check(&self) -> CommandCheck;
 
     /// Executes a command.
     fn execute(

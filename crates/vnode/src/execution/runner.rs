@@ -13,7 +13,9 @@ use bytes::Bytes;
 use rkv_ring::NodeName;
 
 use super::call::{Mode, PendingCall};
-use super::job::{Callback, DetachedVnode, FinishedJob, Job, JobId, JobKind, JobResult};
+use super::job::{
+    Callback, CommandCheck, DetachedVnode, FinishedJob, Job, JobId, JobKind, JobResult,
+};
 use crate::cx::Cx;
 use crate::fault::Fault;
 use crate::replica_store::{MAX_QUEUED_WRITES, Write};
@@ -93,6 +95,11 @@ impl Runner {
 
     pub(crate) fn is_running(&self, id: JobId) -> bool {
         self.running.as_ref().is_some_and(|job| job.id == id)
+    }
+
+    /// `None` while a job has the handler.
+    pub(crate) fn command_check(&self) -> Option<CommandCheck> {
+        self.vnode.as_ref().map(|vnode| vnode.command_check())
     }
 
     pub(crate) fn queued(&self) -> usize {

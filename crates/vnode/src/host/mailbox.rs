@@ -20,6 +20,7 @@ use crate::actor::{Actor, CommandEnv, Event, PendingCommit, Request};
 use crate::cx::Cx;
 use crate::effect::{Effect, ReplyTo};
 use crate::execution::Work;
+use crate::execution::job::CommandCheck;
 use crate::gc::reaping::has_old_tombstones;
 use crate::phase::Phase;
 use crate::replica_store::MAX_QUEUED_WRITES;
@@ -149,8 +150,8 @@ impl Drop for PanicGuard<'_> {
 /// A service and its actors, one per partition.
 pub(super) struct Running {
     pub(super) service: Arc<dyn Service>,
-    /// Whether the service is a [`Handler`](crate::Handler).
-    pub(super) is_handler: bool,
+    /// `None` unless the service is a [`Handler`](crate::Handler).
+    pub(super) command_check: Option<CommandCheck>,
     /// One actor table per partition count, allocated on first use. The actors in all tables but
     /// the current one are closed.
     tables: [OnceLock<Box<[Mailbox]>>; PARTITION_COUNTS],
@@ -162,11 +163,12 @@ const PARTITION_COUNTS: usize = 12;
 impl Running {
     /// Creates a running service from one actor per partition.
     pub(super) fn new(service: Arc<dyn Service>, actors: Vec<Actor>) -> Running {
+        let runner = actors
+            .first()
+            .and_then(|actor| actor.execution().runner.as_ref());
         let running = Running {
             service,
-            is_handler: actors
-                .iter()
-                .any(|actor| actor.execution().runner.is_some()),
+            command_check: runner.and_then(|runner| runner.command_check()),
             tables: Default::default(),
         };
         running.put(actors);

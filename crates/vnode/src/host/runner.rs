@@ -139,15 +139,22 @@ impl EntrySource for JobSource<'_> {
         self.read(None, |reader| reader.page(range))
     }
 
-    fn check_receiver(&self, service: &str) -> Result<(), HandlerError> {
+    fn check_message(&self, service: &str, command: &[u8]) -> Result<(), HandlerError> {
         let host = self.host.upgrade().ok_or_else(aborted)?;
-        // The kind of a service that only other members run is unknown.
-        let may_be_handler = |id| host.running(id).is_none_or(|running| running.is_handler);
-        if host.service_named(service).is_some_and(may_be_handler) {
-            return Ok(());
+        let no_handler = || {
+            let text =
+                format!("cannot send a message: no member runs a handler called '{service}'");
+            HandlerError::Unsupported(text)
+        };
+        let id = host.service_named(service).ok_or_else(no_handler)?;
+        match host
+            .running(id)
+            .filter(|running| running.service.name() == service)
+        {
+            Some(running) => running.command_check.ok_or_else(no_handler)?(command),
+            // Only other members run it, so its commands are unknown.
+            None => Ok(()),
         }
-        let text = format!("cannot send a message: no member runs a handler called '{service}'");
-        Err(HandlerError::Unsupported(text))
     }
 }
 

@@ -10,8 +10,8 @@ use super::mailbox::Mailbox;
 use crate::actor::Event;
 use crate::metrics::ServiceMetrics;
 
-const REMEDY: &str = "fix the service's code and restart the nodes one at a time; timers, messages \
-    and handoffs are retried until then";
+const REMEDY: &str = "resolve any other alarms first; if the service's own code fails, deploy a fix. \
+    Timers, messages and handoffs are retried until they succeed";
 
 impl Host {
     fn mailboxes_of(&self, service: ServiceId) -> &[Mailbox] {
@@ -48,19 +48,20 @@ impl Host {
     /// Raises or clears the alarm for the failures that no caller sees.
     pub(super) fn watch_services(&self) {
         let now_ms = self.env.now_ms();
-        let services = self.counters.services().values();
-        let failures: Vec<String> = services
-            .filter_map(|counters| counters.recent_failure(now_ms))
-            .collect();
-        let description = failures.join("; ");
-        if failures.is_empty() {
-            self.alarms().clear(AlarmKind::ServiceFailing);
-        } else if self
-            .alarms()
-            .raise(AlarmKind::ServiceFailing, description.clone(), REMEDY)
-        {
-            self.warn(description);
+        let mut descriptions = Vec::new();
+        for counters in self.counters.services().values() {
+            if let Some((description, must_log)) = counters.recent_failure(now_ms) {
+                if must_log {
+                    self.warn(description.clone());
+                }
+                descriptions.push(description);
+            }
         }
+        let (alarms, kind) = (self.alarms(), AlarmKind::ServiceFailing);
+        match descriptions.is_empty() {
+            true => alarms.clear(kind),
+            false => alarms.raise(kind, descriptions.join("; "), REMEDY),
+        };
     }
 
     /// Returns whether a future of a command is running.

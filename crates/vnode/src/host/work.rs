@@ -1,9 +1,11 @@
 //! Starts the work that the replicas of user-defined services request: jobs, futures and messages.
 
+use std::future::poll_fn;
 use std::sync::Weak;
+use std::task::Poll;
 
 use bytes::Bytes;
-use rkv_messages::handler::BoxFuture;
+use rkv_messages::handler::{BoxFuture, HandlerError};
 use rkv_messages::machine::{MAX_INLINE_BYTES, check_size};
 use rkv_messages::message::{Answer, ServiceId, VnodeId};
 use rkv_ring::Slot;
@@ -15,6 +17,7 @@ use super::runner::Task;
 use crate::actor::Event;
 use crate::effect::ReplyTo;
 use crate::execution::{Completion, Work};
+use crate::service::catch_panic;
 use crate::service::scheduled::Delivery;
 
 /// Sends the reply of a deferred command when it is dropped, even if its future did not complete.
@@ -34,7 +37,7 @@ impl DeferredReply {
 
 impl Drop for DeferredReply {
     fn drop(&mut self) {
-        let dropped = || Err("its future panicked or timed out".to_owned());
+        let dropped = || Err("it timed out, or the node stopped".to_owned());
         let reply = match self.result.take().unwrap_or_else(dropped) {
             Ok(reply) => Answer::Custom(reply),
             Err(error) => Answer::Failed {
@@ -48,6 +51,17 @@ impl Drop for DeferredReply {
             host.dispatch(outbox);
         }
     }
+}
+
+/// Awaits a deferred reply, and turns a panic into an error.
+async fn result_of(mut future: BoxFuture<Result<Bytes, HandlerError>>) -> Result<Bytes, String> {
+    let result = poll_fn(
+        |context| match catch_panic(|| future.as_mut().poll(context)) {
+            Ok(poll) => poll.map_err(|error| error.to_string()),
+            Err(text) => Poll::Ready(Err(text)),
+        },
+    );
+    result.await
 }
 
 impl Host {
@@ -65,7 +79,7 @@ impl Host {
                     to,
                     result: None,
                 };
-                let future = async { reply.send(future.await.map_err(|error| error.to_string())) };
+                let future = async { reply.send(result_of(future).await) };
                 let timeout_ms = until_ms.saturating_sub(self.env.now_ms());
                 self.start_future(service, Box::pin(future), Some(timeout_ms));
             }

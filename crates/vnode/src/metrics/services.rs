@@ -50,6 +50,14 @@ impl ServiceMetrics {
     ];
 }
 
+#[derive(Debug, Default)]
+struct Failure {
+    description: String,
+    at_ms: u64,
+    /// Failures before this time are not logged, because one has been recently.
+    log_from_ms: u64,
+}
+
 /// The live counters behind [`ServiceMetrics`].
 #[derive(Debug)]
 pub(crate) struct ServiceCounters {
@@ -63,8 +71,8 @@ pub(crate) struct ServiceCounters {
     activations: AtomicU64,
     /// Each running future holds a permit.
     pub(crate) futures: Limits,
-    /// The latest failure that no caller sees, and its time.
-    failure: Mutex<Option<(String, u64)>>,
+    /// The latest failure that no caller sees.
+    failure: Mutex<Option<Failure>>,
 }
 
 impl ServiceCounters {
@@ -108,15 +116,25 @@ impl ServiceCounters {
     }
 
     pub(crate) fn record_failure(&self, now_ms: u64, description: String) {
-        *self.failure.lock() = Some((description, now_ms));
+        let mut latest = self.failure.lock();
+        let failure = latest.get_or_insert_default();
+        failure.description = description;
+        failure.at_ms = now_ms;
     }
 
-    /// Describes the latest failure, if it is recent.
-    pub(crate) fn recent_failure(&self, now_ms: u64) -> Option<String> {
-        let mut failure = self.failure.lock();
-        failure.take_if(|(_, at_ms)| now_ms > *at_ms + FAILURE_ALARM_MS);
-        let (description, _) = failure.as_ref()?;
-        Some(format!("service '{}', {description}", self.name))
+    /// Describes the latest failure if it is recent, and returns whether it is due to be logged.
+    pub(crate) fn recent_failure(&self, now_ms: u64) -> Option<(String, bool)> {
+        let mut latest = self.failure.lock();
+        latest.take_if(|failure| now_ms > failure.at_ms + FAILURE_ALARM_MS);
+        let failure = latest.as_mut()?;
+        let must_log = failure.at_ms >= failure.log_from_ms;
+        if must_log {
+            failure.log_from_ms = now_ms + FAILURE_ALARM_MS;
+        }
+        Some((
+            format!("service '{}', {}", self.name, failure.description),
+            must_log,
+        ))
     }
 
     /// Returns a snapshot, without the values that only the replicas know.

@@ -13,7 +13,7 @@ use rkv_ring::{NodeName, Partition};
 
 use crate::effect::rejected;
 use crate::execution::call::{Outcome, PendingCall};
-use crate::execution::job::DetachedVnode;
+use crate::execution::job::{CommandCheck, DetachedVnode};
 use crate::service::partition_reader::PartitionReader;
 use crate::service::transaction::{
     EntrySource, Invocation, Transaction, deleted_ms, time_of, value_of,
@@ -138,7 +138,7 @@ impl EntrySource for PartitionReader<'_> {
         PartitionReader::page(self, range).map_err(|error| HandlerError::Storage(error.to_string()))
     }
 
-    fn check_receiver(&self, _: &str) -> Result<(), HandlerError> {
+    fn check_message(&self, _: &str, _: &[u8]) -> Result<(), HandlerError> {
         Err(HandlerError::Unsupported(WRAPPED.to_owned()))
     }
 }
@@ -152,6 +152,12 @@ impl<H: Handler> DetachedVnode for HandlerVnode<H> {
         let mut transaction = Transaction::new(invocation, source);
         self.handler()
             .activate(&Entries::new(&[], &mut transaction))
+    }
+
+    fn command_check(&self) -> CommandCheck {
+        |command| {
+            decode::<H::Command>(command, "the message as a command of its receiver").map(drop)
+        }
     }
 
     fn deactivate(&mut self) {

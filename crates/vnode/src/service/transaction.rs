@@ -97,8 +97,8 @@ pub trait EntrySource {
     fn get(&self, key: &Bytes) -> Result<Option<Bytes>, HandlerError>;
     /// Returns a page of entries, including tombstones.
     fn page(&self, range: &PageRange) -> Result<EntryPage, HandlerError>;
-    /// Fails if `service` cannot receive messages.
-    fn check_receiver(&self, service: &str) -> Result<(), HandlerError>;
+    /// Fails if `service` cannot receive `command` as a message.
+    fn check_message(&self, service: &str, command: &[u8]) -> Result<(), HandlerError>;
 }
 
 /// The circumstances of one call of a handler.

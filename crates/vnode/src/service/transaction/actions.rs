@@ -76,7 +76,8 @@ impl Transaction<'_> {
         if message.key.is_empty() {
             return Err("a message needs a key".into());
         }
-        self.source.check_receiver(&message.service)?;
+        self.source
+            .check_message(&message.service, &message.command)?;
         let [boot, job] = self.invocation.unique_id.map(u64::to_be_bytes);
         let id = [
             &boot[..],

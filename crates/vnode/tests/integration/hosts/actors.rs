@@ -9,6 +9,7 @@ use rkv_messages::service::{
     ALREADY_APPLIED, CallExtras, CallId, CallScope, VnodeRequest, pack, unpack,
 };
 use rkv_ring::{NodeName, Ring, Slot};
+use rkv_storage::DiskFault;
 use rkv_vnode::router::Route;
 use rkv_vnode::test_ring::{InFlightMessage, SETTINGS, Services, TestRing};
 use rkv_vnode::{Entries, Handler, HandlerError, HandlerService};
@@ -30,6 +31,8 @@ enum Op {
     Schedule(u64, Vec<Op>),
     Cancel,
     Send(String, Vec<Op>),
+    /// Sends a command of another handler to this service.
+    Misaddress(String),
     Spawn,
     Defer,
     Discard,
@@ -86,6 +89,7 @@ impl Handler for Counters {
                 }
                 Cancel => entries.cancel("t")?,
                 Send(to, ops) => entries.send::<Self>("counters", to, &ops)?,
+                Misaddress(service) => entries.send::<Other>(&service, KEY, &true)?,
                 Spawn => entries.spawn(async { FUTURES_RUN.set(FUTURES_RUN.get() + 1) })?,
                 Defer => return entries.defer::<Self>(async { Ok(42) }),
                 Discard => entries.discard(),
@@ -96,6 +100,20 @@ impl Handler for Counters {
             }
         }
         Ok(entries.get(key)?.unwrap_or(0))
+    }
+}
+
+struct Other;
+
+impl Handler for Other {
+    type Value = ();
+    type Command = bool;
+    type Reply = ();
+    type Query = ();
+    type Item = ();
+
+    fn handle_command(&mut self, _: &mut Entries<'_, ()>, _: bool) -> Result<(), HandlerError> {
+        Ok(())
     }
 }
 
@@ -300,6 +318,23 @@ fn suspicion_by_one_owner_creates_a_second_executor_only_if_it_lasts() {
 }
 
 #[test]
+fn executor_with_a_full_disk_gives_way_unless_all_disks_are_full() {
+    for (full_disks, executors) in [(1, [false, true, false]), (3, [true, false, false])] {
+        let mut cluster = Cluster::three();
+        for owner in &cluster.owners[..full_disks] {
+            cluster
+                .ring
+                .faults(owner.as_str())
+                .set(Some(DiskFault::Full));
+        }
+        cluster.ring.pass(1_500);
+        assert_eq!(cluster.executors(), executors);
+        assert_eq!(cluster.call(&[]), Ok(0));
+        assert_eq!(cluster.call(&[Add(1)]).is_ok(), full_disks == 1);
+    }
+}
+
+#[test]
 fn timer_follows_the_executor_and_the_cache_is_reloaded_on_its_return() {
     let mut cluster = Cluster::three();
     cluster
@@ -402,6 +437,13 @@ fn limits_and_missing_preconditions_are_named() {
     );
     let error = cluster.call_with(KEY, &[Cancel], SLOPPY).unwrap_err();
     assert!(error.contains("is sloppy"), "{error}");
+    for (service, cause) in [
+        ("typo", "no member runs"),
+        ("counters", "cannot decode the message"),
+    ] {
+        let error = cluster.call(&[Misaddress(service.into())]).unwrap_err();
+        assert!(error.contains(cause), "{error}");
+    }
     let mut older = Ring::clone(&cluster.ring.ring);
     older.timestamp_order = false;
     older.epoch.0 += 1;
