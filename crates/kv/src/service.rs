@@ -9,6 +9,7 @@ pub mod coverage;
 mod each;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use rkv_messages::message::{Command, ServiceId};
@@ -35,6 +36,7 @@ component! {
     state {
         /// Each unfinished call of a client holds a clone.
         calls: Arc<()>,
+        is_draining: AtomicBool,
     }
 }
 
@@ -43,6 +45,13 @@ impl ServiceRouter {
     #[doc(hidden)]
     pub fn in_flight(&self) -> usize {
         Arc::strong_count(&self.calls) - 1
+    }
+
+    /// Returns rejections to the clients from now on, which retry through other nodes. A node that
+    /// has left the cluster adopts no further ring, so its own retries could never succeed.
+    #[doc(hidden)]
+    pub fn drain(&self) {
+        self.is_draining.store(true, Ordering::Relaxed);
     }
 
     /// Counts a call as in flight until `done` has been called or dropped.

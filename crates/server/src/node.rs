@@ -405,6 +405,7 @@ impl Node {
         self.standby_task.abort();
         self.change_monitor.abort();
         self.clients.drain();
+        self.components.node_core.services().drain();
         self.feed_task.abort();
         self.components.gossip.say_goodbye();
         self.join_task.abort();

@@ -1,6 +1,7 @@
 //! Routes a command of any service to an owner of its key.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use rkv_messages::message::{Answer, Command, Role, ServiceId};
@@ -255,7 +256,8 @@ impl ServiceRouter {
 
     /// Retries the call on the next tick, because the ring is changing or no owner can take it.
     fn run_call_later(self: &Arc<Self>, call: ServiceCall) {
-        if call.until_ms < self.node.now_ms() + MIN_RETRY_MS {
+        let is_draining = self.is_draining.load(Ordering::Relaxed);
+        if is_draining || call.until_ms < self.node.now_ms() + MIN_RETRY_MS {
             return (call.done)(call.rejection);
         }
         self.node.defer(self, move |router| router.run_call(call));
