@@ -53,7 +53,7 @@ use settlement::Settlement;
 /// Work that the host starts once it holds no lock.
 pub enum Work {
     /// Run a handler, then deliver [`Completion::Job`].
-    Job(Job),
+    Job(Box<Job>),
     /// Run a future.
     Future(BoxFuture),
     /// Run a future until the call's deadline, and reply with its result.

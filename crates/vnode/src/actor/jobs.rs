@@ -122,13 +122,13 @@ impl Actor {
             slots: self.replica.span(),
             wall_ms: cx.wall_ms,
             is_fallback: call.is_some_and(|call| call.mode == Mode::Fallback),
-            unique_id: [cx.settings.boot, id.number.0],
+            unique_id: (u128::from(cx.settings.boot) << 64) | u128::from(id.number.0),
             schedule_capacity,
             futures: Ok(runner.futures.clone()),
             ignores_receipts: cx.settings.fault.active() == Fault::ReceiptIgnored,
         };
         let job = runner.start(cx, id, kind, invocation, needs_activation);
-        effects.extend(job.map(|job| Effect::start(Work::Job(job))));
+        effects.extend(job.map(|job| Effect::start(Work::Job(Box::new(job)))));
     }
 
     /// Returns how many timers and messages a command may add, or why it may not use them.

@@ -33,11 +33,11 @@ pub struct Task {
 }
 
 impl Task {
-    pub(super) fn new(host: &Host, job: Job) -> Task {
+    pub(super) fn new(host: &Host, job: Box<Job>) -> Task {
         Task {
             host: host.this.clone(),
             id: job.id,
-            stage: Stage::Run(Box::new(job)),
+            stage: Stage::Run(job),
         }
     }
 

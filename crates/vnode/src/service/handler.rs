@@ -93,7 +93,7 @@ impl<H: Handler> HandlerVnode<H> {
             slots: call.reader.replica.span(),
             wall_ms: cx.wall_ms,
             is_fallback: call.is_fallback(),
-            unique_id: [0; 2],
+            unique_id: 0,
             schedule_capacity: Err(WRAPPED),
             futures: Err(WRAPPED),
             ignores_receipts: false,

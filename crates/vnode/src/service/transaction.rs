@@ -108,8 +108,8 @@ pub struct Invocation {
     pub(crate) slots: Span,
     pub(crate) wall_ms: u64,
     pub(crate) is_fallback: bool,
-    /// The start of the IDs of its messages.
-    pub(crate) unique_id: [u64; 2],
+    /// Differs from that of every other invocation.
+    pub(crate) unique_id: u128,
     /// The number of timers and messages that it may add, or why it may not use them.
     pub(crate) schedule_capacity: Result<usize, &'static str>,
     /// The permits for its futures, or why it may not start any.
@@ -154,6 +154,8 @@ pub(crate) struct Transaction<'a> {
     /// The last key that was read, and its entry. Most commands write that key next.
     last_read: RefCell<Option<(Bytes, Option<Bytes>)>>,
     pub(crate) buffer: Buffer,
+    /// Identifies the call, and starts the IDs of its messages.
+    pub(crate) origin: u128,
     /// Whether the command has tried to write.
     pub(crate) has_written: bool,
 }
@@ -165,6 +167,7 @@ impl<'a> Transaction<'a> {
             source,
             last_read: RefCell::default(),
             buffer: Buffer::default(),
+            origin: invocation.unique_id,
             has_written: false,
         }
     }

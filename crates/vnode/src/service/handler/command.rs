@@ -7,6 +7,7 @@ use rkv_messages::handler::{Entries, Handler, HandlerError, decode, encode};
 use rkv_messages::machine::{MAX_INLINE_BYTES, check_size};
 use rkv_messages::message::Answer;
 use rkv_messages::service::{ALREADY_APPLIED, CallId};
+use xxhash_rust::xxh3::xxh3_128;
 
 use crate::effect::rejected;
 use crate::execution::call::{Caller, CommandReply, Outcome, PendingCall};
@@ -70,6 +71,15 @@ fn try_execute(
                 reply => Answer::Custom(reply),
             }));
         }
+    }
+
+    // After a failure, a second owner can execute the same call, and the batches of both survive.
+    // Their messages get the same IDs, so that the receivers apply them once.
+    if let Some(receipt) = &receipt {
+        transaction.origin = xxh3_128(receipt);
+    } else if let Caller::Timer(key) = &call.caller {
+        let timer = transaction.stored(key)?.unwrap_or_default();
+        transaction.origin = xxh3_128(&[&key[..], &timer].concat());
     }
 
     let mut outcome = Outcome::reply(Answer::Custom(Bytes::new()));

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use rkv_messages::handler::{Action, BoxFuture, HandlerError};
 use rkv_messages::machine::check_size;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{Buffer, MAX_KEY_BYTES, Transaction};
 use crate::service::scheduled::{ScheduledCommand, message_key, timer_key};
@@ -78,15 +79,12 @@ impl Transaction<'_> {
         }
         self.source
             .check_message(&message.service, &message.command)?;
-        let [boot, job] = self.invocation.unique_id.map(u64::to_be_bytes);
-        let id = [
-            &boot[..],
-            &job,
-            &(self.buffer.scheduled as u32).to_be_bytes(),
-        ]
-        .concat();
+        let value = message.to_value(0);
+        // A second execution of the call may send other messages, which must not be ignored.
+        let content = xxh3_64_with_seed(&value, self.buffer.scheduled as u64);
+        let id = [&self.origin.to_be_bytes()[..], &content.to_be_bytes()].concat();
         let store_key = message_key(self.invocation.vnode_id.service, call_key, &id);
-        self.buffer.write(store_key, Some(message.to_value(0)))
+        self.buffer.write(store_key, Some(value))
     }
 
     fn schedule_capacity(&self) -> Result<usize, HandlerError> {

@@ -428,6 +428,33 @@ fn repeated_request_returns_its_first_reply() {
 }
 
 #[test]
+fn timer_that_two_owners_run_sends_its_message_once() {
+    let mut cluster = Cluster::three();
+    cluster
+        .call(&[Schedule(300, vec![Send("total".into(), vec![Add(1)])])])
+        .unwrap();
+    let mut lost_batches = 0;
+    while lost_batches == 0 {
+        cluster.ring.tick();
+        while let Some(message) = cluster.ring.next() {
+            match message.2.body().and_then(|body| unpack(body)) {
+                Some(VnodeRequest::Merge(_)) => lost_batches += 1,
+                _ => cluster.ring.arrive(message),
+            }
+        }
+    }
+    cluster.ring.restart(cluster.owners[0].as_str());
+    cluster.connect(0, false);
+    cluster.ring.pass(3_000);
+    cluster.connect(0, true);
+    cluster.ring.pass(5_000);
+    assert_eq!(
+        cluster.call_with("total", &[], CallExtras::default()),
+        Ok(1)
+    );
+}
+
+#[test]
 fn limits_and_missing_preconditions_are_named() {
     let mut cluster = Cluster::three();
     let error = cluster.call(&vec![Spawn; 1_025]).unwrap_err();
