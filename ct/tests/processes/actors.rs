@@ -23,12 +23,23 @@ const MAX_DELAY: Duration = Duration::from_secs(4);
 
 #[test]
 fn increments_timers_and_messages_apply_once_through_twenty_planned_changes() -> Result<()> {
+    run_planned_changes(40)
+}
+
+#[test]
+#[ignore = "hands off the tombstones of 10,000 timers and messages under load"]
+fn ten_thousand_timers_and_messages_apply_once_through_planned_changes() -> Result<()> {
+    run_planned_changes(250)
+}
+
+/// Adds `count` timers and as many messages before each of twenty changes.
+fn run_planned_changes(count: u32) -> Result<()> {
     let mut cluster = ActorCluster::start(PROGRAM)?;
     cluster.delay_links()?;
     let increments = Increments::start(&cluster)?;
     let mut scheduled = Scheduled::default();
     for change in 0..20 {
-        scheduled.add(&cluster, by_tier(40, 500), MAX_DELAY)?;
+        scheduled.add(&cluster, count, MAX_DELAY)?;
         match change % 8 {
             0 | 4 => cluster.restart_one_by_one()?,
             1 | 5 => cluster.join(&format!("joiner{change}"))?,

@@ -86,7 +86,8 @@ async fn assert_exact_sum(nodes: usize, change: impl AsyncFnOnce(&mut TestCluste
     let is_done = Arc::new(AtomicBool::new(false));
     let (acknowledged, mut progress) = watch::channel(0);
     let mut tasks = JoinSet::new();
-    for key in keys.iter().cycle().take(16).cloned() {
+    for key in keys.iter().cycle().take(16) {
+        let key = key.clone();
         // Separate clients learn of a change at different times, and so call different owners.
         let counters = cluster
             .client()

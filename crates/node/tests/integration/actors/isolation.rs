@@ -24,9 +24,9 @@ fn panic_in(failing: Callback) -> impl Fn(Callback, Partition) {
     }
 }
 
-async fn assert_start_has_a_runtime_after_a_resize(
-    program: fn(Box<dyn Fn(Callback, Partition) + Send + Sync>) -> Node,
-) {
+type Observer = Box<dyn Fn(Callback, Partition) + Send + Sync>;
+
+async fn assert_start_has_a_runtime_after_a_resize(program: fn(Observer) -> Node) {
     let (sender, mut starts) = unbounded_channel();
     let node = program(Box::new(move |callback, partition| {
         if callback == Callback::Start {
