@@ -424,7 +424,7 @@ mod tests {
             assert_eq!(driver.to_string().parse(), Ok(driver));
         }
         let error = "http".parse::<Driver>().unwrap_err();
-        assert!(error.contains("native, redis, quorum or strong"), "{error}");
+        assert!(error.contains("quorum, strong or service"), "{error}");
     }
 
     #[test]
