@@ -9,7 +9,7 @@ use std::time::Duration;
 use redis::{Behaviour, RedisServer};
 use rkv_bench::keys::Keys;
 use rkv_bench::mix::Workload;
-use rkv_bench::{BenchError, Driver, Finished, Mode, Plan, RunLength};
+use rkv_bench::{BenchError, Driver, Finished, Mode, Plan, RunLength, ServiceCommands};
 use rkv_client::TestCluster;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -300,6 +300,12 @@ async fn unreachable_target_is_reported() {
         let dir = temporary();
         let plan = Plan {
             timeout: Duration::from_millis(300),
+            service: (driver == Driver::Service).then(|| ServiceCommands {
+                name: "counter".to_owned(),
+                get: "0".parse().unwrap(),
+                put: "1".parse().unwrap(),
+                verifies_replies: false,
+            }),
             ..plan(driver, vec![nowhere.clone()], &dir)
         };
         let error = run(&plan).await.unwrap_err();
