@@ -414,9 +414,15 @@ impl Node {
     /// Waits until clients have had time to be redirected and no request is in flight. A request in
     /// transit when its connection closes would have an unknown outcome.
     pub async fn finished(&self) {
+        // A client learns of the shutdown only from the request that follows its current one.
+        self.requests_finished().await;
         if self.components.transport.has_clients() {
             tokio::time::sleep(REDIRECT_PERIOD).await;
+            self.requests_finished().await;
         }
+    }
+
+    async fn requests_finished(&self) {
         let in_flight = || {
             let node_core = &self.components.node_core;
             node_core.coordinator().in_flight()
