@@ -207,7 +207,8 @@ async fn hinted_handoff_waits_with_an_alarm_while_merge_panics() {
     alarm(&cluster, 0, Register::NAME).await;
 
     is_repaired.store(true, Ordering::Relaxed);
-    let one = CallOptions::default().w(1);
+    // The node cannot catch up alone, and serves only sloppy calls until it has.
+    let one = CallOptions::default().w(1).sloppy();
     let delivery = async {
         let read = || service.call_with(Register::NAME, &key, "", &one);
         while !read().await.is_ok_and(|(value, ..)| value == "2") {
