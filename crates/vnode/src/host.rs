@@ -424,7 +424,7 @@ impl Host {
                 let message = Message::HintsAre {
                     id,
                     numbered: self.view.load().numbered(),
-                    counted: self.counted_hints(),
+                    counted: self.counted_hints(from),
                     history: Some(self.history_report(from)),
                 };
                 self.env.send(from, message);

@@ -15,12 +15,15 @@ use crate::view::View;
 
 /// The interval between polls.
 const POLL_INTERVAL_MS: u64 = 200;
+/// The time after which the reply to a poll is no longer expected.
+const POLL_TIMEOUT_MS: u64 = 10_000;
 
 /// The peers' reports of the counted hints that they hold.
 #[derive(Default)]
 pub(super) struct PeerHints {
     polled_ms: u64,
-    polled: BTreeMap<RequestId, NodeName>,
+    /// The unanswered polls, each with its peer and its time.
+    polled: BTreeMap<RequestId, (NodeName, u64)>,
     /// For each peer that replied: when it was polled, and the replicas for which it holds hints.
     reports: BTreeMap<NodeName, (u64, BTreeSet<VnodeId>)>,
 }
@@ -28,18 +31,30 @@ pub(super) struct PeerHints {
 impl PeerHints {
     pub(super) fn forget(&mut self, node: &NodeName) {
         self.reports.remove(node);
+        self.polled.retain(|_, (peer, _)| peer != node);
     }
 }
 
 impl Host {
-    /// Returns the replicas for which this node holds hints as a fallback.
-    pub(super) fn counted_hints(&self) -> Vec<VnodeId> {
+    /// Returns the replicas for which this node holds hints as a fallback, as reported to `peer`.
+    /// Hints that remain only for other owners that are down do not count, because `peer` would
+    /// never receive them.
+    pub(super) fn counted_hints(&self, peer: &NodeName) -> Vec<VnodeId> {
         let view = self.view.load();
         let vnode_ids = self.active_replicas();
+        let is_reachable = |node: &NodeName| node == peer || !view.is_down(node);
+        let has_deliverable_hints = |actor: &Actor| {
+            let (replica, owners) = (actor.replica(), view.owners_of(actor.id()));
+            replica.may_have_hints()
+                && (!replica.is_exact()
+                    || !owners.contains(peer)
+                    || replica
+                        .addressed()
+                        .can_leave(view.id(), &owners, is_reachable))
+        };
         let holds = |vnode_id: &VnodeId| {
             let mailbox = self.mailbox(*vnode_id);
-            mailbox
-                .is_some_and(|mailbox| self.look(mailbox, |actor| actor.replica().may_have_hints()))
+            mailbox.is_some_and(|mailbox| self.look(mailbox, has_deliverable_hints))
         };
         let not_owned = vnode_ids.into_iter().filter(|c| !view.owns(c.partition));
         not_owned.filter(holds).collect()
@@ -55,11 +70,13 @@ impl Host {
             return;
         }
         hints.polled_ms = now_ms;
-        hints.polled.clear();
+        hints
+            .polled
+            .retain(|_, (_, at_ms)| now_ms < *at_ms + POLL_TIMEOUT_MS);
         let view = self.view.load();
         for node in view.peers_up() {
             let id = self.fresh_id();
-            hints.polled.insert(id, node.clone());
+            hints.polled.insert(id, (node.clone(), now_ms));
             self.env.send(node, Message::AskHints { id });
         }
     }
@@ -86,8 +103,11 @@ impl Host {
 
     pub(super) fn record_peer_hints(&self, from: &NodeName, id: RequestId, counted: Vec<VnodeId>) {
         let mut hints = self.hints.lock();
-        if hints.polled.get(&id) == Some(from) {
-            let polled_ms = hints.polled_ms;
+        if let Some(&(_, polled_ms)) = hints.polled.get(&id).filter(|(peer, _)| peer == from) {
+            // The reply to an earlier poll must not replace this one.
+            hints
+                .polled
+                .retain(|_, (peer, at_ms)| peer != from || *at_ms > polled_ms);
             let counted = counted.into_iter().collect();
             hints.reports.insert(from.clone(), (polled_ms, counted));
         }

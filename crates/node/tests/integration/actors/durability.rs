@@ -9,7 +9,7 @@ use rkv_client::{CallOptions, Client, Error};
 use rkv_node::{Node, TestCluster};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::services::{Counter, CounterCommand, GrowingSet, partition_keys};
 use crate::support::TIMEOUT;
@@ -186,12 +186,19 @@ async fn sloppy_writes_succeed_without_two_of_five_nodes_and_reach_them_later() 
     for node in absent {
         cluster.restart(node).await.unwrap();
     }
-    let delivery = async {
-        for key in &keys {
-            while counters.call(key, CounterCommand::Get).await != Ok(7) {
-                sleep(RETRY_INTERVAL).await;
+    let deadline = Instant::now() + TIMEOUT;
+    for key in &keys {
+        loop {
+            let count = counters.call(key, CounterCommand::Get).await;
+            if count == Ok(7) {
+                break;
             }
+            if Instant::now() > deadline {
+                let owners = ring.preference_list(key);
+                let state = cluster.settled().await;
+                panic!("{key} on {owners:?} reads {count:?}; the cluster is {state:?}");
+            }
+            sleep(RETRY_INTERVAL).await;
         }
-    };
-    timeout(TIMEOUT, delivery).await.expect("a write is lost");
+    }
 }

@@ -515,3 +515,28 @@ fn fallbacks_store_and_execute_sloppy_calls_and_hand_their_writes_back() {
             .is_empty()
     );
 }
+
+#[test]
+fn restarted_owner_does_not_wait_for_the_hints_of_one_that_is_down() {
+    let mut cluster = Cluster::of(&["a", "b", "c", "d", "e"]);
+    (1..3).for_each(|owner| cluster.connect(owner, false));
+    assert_eq!(cluster.call_with(KEY, &[Add(1)], SLOPPY), Ok(1));
+
+    cluster.ring.restart(cluster.owners[1].as_str());
+    cluster.connect(2, false);
+    cluster.ring.pass(5_000);
+    assert!(!cluster.ring.host(cluster.owners[1].as_str()).catches_up());
+    assert_eq!(cluster.call(&[Add(1)]), Ok(2));
+}
+
+#[test]
+fn restarted_owner_catches_up_over_links_that_are_slower_than_its_polls() {
+    let mut ring = Cluster::three().ring;
+    ring.restart("a");
+    for _ in 0..200 {
+        let sent = Vec::from_iter(std::iter::from_fn(|| ring.next()));
+        (0..5).for_each(|_| ring.tick());
+        sent.into_iter().for_each(|message| ring.arrive(message));
+    }
+    assert!(!ring.host("a").catches_up());
+}
