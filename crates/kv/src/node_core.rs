@@ -154,6 +154,7 @@ impl NodeCore {
             node: Arc::downgrade(&node_core.node),
             coordinator: Arc::downgrade(&node_core.coordinator),
             services: Arc::downgrade(&node_core.services),
+            clock: Arc::downgrade(&node_core.clock),
         }));
         node_core
     }
@@ -382,6 +383,11 @@ impl NodeCore {
 
     /// Records that the failure detector considers `node` up or down.
     pub fn suspect(&self, node: &NodeName, up: bool) {
+        self.peers
+            .exclude_untried_review(|| self.set_liveness(node, up));
+    }
+
+    fn set_liveness(&self, node: &NodeName, up: bool) {
         if !up {
             self.clock.forget(node);
         }
@@ -440,9 +446,8 @@ impl NodeCore {
         if self.clock.detect_step(now_ms) {
             self.peers.probe_all();
         }
-        for node in self.peers.review_untried() {
-            self.suspect(&node, false);
-        }
+        self.peers
+            .review_untried(|node| self.set_liveness(node, false));
         self.peers.review_newcomers(now_ms);
         self.coordinator.tick(now_ms);
         self.node.run_deferred();
@@ -536,6 +541,7 @@ struct HostEventForwarder {
     node: Weak<LocalNode>,
     coordinator: Weak<Coordinator>,
     services: Weak<ServiceRouter>,
+    clock: Weak<ClockGuard>,
 }
 
 impl HostEventForwarder {
@@ -588,6 +594,11 @@ impl HostEvents for HostEventForwarder {
         if let Some(node) = self.node.upgrade() {
             node.env().warn(text);
         }
+    }
+
+    fn is_clock_disputed(&self) -> bool {
+        let clock = self.clock.upgrade();
+        clock.is_some_and(|clock| clock.check_drift().is_err())
     }
 
     fn deliver(&self, service: ServiceId, delivery: Delivery, done: Delivered) {

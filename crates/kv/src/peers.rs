@@ -71,10 +71,18 @@ impl PeerTracker {
         self.newcomers.lock().tick(now_ms, &self.node.view());
     }
 
-    /// Advances by one tick. Returns the members that have never been heard from and should now
-    /// count as down.
-    pub(crate) fn review_untried(&self) -> Vec<NodeName> {
-        self.untried.lock().tick(&self.node.view())
+    /// Advances by one tick. Calls `mark_down` with each member that has never been heard from and
+    /// should now count as down.
+    pub(crate) fn review_untried(&self, mark_down: impl FnMut(&NodeName)) {
+        let mut untried = self.untried.lock();
+        untried.tick(&self.node.view()).iter().for_each(mark_down);
+    }
+
+    /// Calls `apply` while no review is in progress. Gossip reports a verdict only once, so a
+    /// review that began earlier must not overwrite it.
+    pub(crate) fn exclude_untried_review(&self, apply: impl FnOnce()) {
+        let _untried = self.untried.lock();
+        apply();
     }
 
     // ---- connections ----

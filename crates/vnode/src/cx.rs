@@ -65,6 +65,9 @@ pub struct Cx<'a> {
     /// Whether the node is shutting down.
     #[doc(hidden)]
     pub is_stopping: bool,
+    /// Whether the peers contradict this node's wall clock. Set only for a service with an executor.
+    #[doc(hidden)]
+    pub is_clock_disputed: bool,
 }
 
 impl Cx<'_> {

@@ -170,6 +170,7 @@ impl Fixture {
             has_entries: true,
             is_coordinated: true,
             is_stopping: false,
+            is_clock_disputed: false,
         }
     }
 

@@ -163,6 +163,11 @@ pub trait HostEvents: Send + Sync {
         let _ = (service, delivery);
         done(None);
     }
+    /// Returns whether the peers contradict this node's wall clock. Called under a replica's lock.
+    #[doc(hidden)]
+    fn is_clock_disputed(&self) -> bool {
+        false
+    }
 }
 
 /// The state of this node's data at startup.

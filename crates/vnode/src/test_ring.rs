@@ -68,6 +68,7 @@ struct Net {
     answers: Mutex<BTreeMap<RequestId, (Answer, Bytes)>>,
     ready: Mutex<Vec<(Partition, u32)>>,
     background: Mutex<background::Background>,
+    disputed_clocks: Mutex<Vec<NodeName>>,
 }
 
 /// One node's [`World`] and [`HostEvents`] implementation.
@@ -116,6 +117,10 @@ impl HostEvents for NodeWorld {
     fn pull(&self, _: &NodeName) {}
 
     fn warn(&self, _: String) {}
+
+    fn is_clock_disputed(&self) -> bool {
+        self.net.disputed_clocks.lock().contains(&self.me)
+    }
 
     fn deliver(&self, service: ServiceId, delivery: Delivery, done: Delivered) {
         self.net
@@ -396,6 +401,12 @@ impl TestRing {
     /// Sets all wall clocks to `ahead_ms` ahead of [`TestRing::now_ms`]. The initial offset is 0.
     pub fn set_clocks(&self, ahead_ms: u64) {
         self.net.ahead_ms.store(ahead_ms, Ordering::Relaxed);
+    }
+
+    /// Has exactly these nodes find that their peers contradict their wall clocks.
+    #[doc(hidden)]
+    pub fn dispute_clocks(&self, nodes: &[NodeName]) {
+        *self.net.disputed_clocks.lock() = nodes.to_vec();
     }
 
     /// Makes each step appear to take `us` microseconds, so that nodes that serve requests throttle

@@ -91,7 +91,7 @@ fn main() -> ExitCode {
         acknowledged += outcome.acknowledged;
         amid_fault += outcome.amid_fault;
         exemptions.record(&outcome.exemptions);
-        for (what, count) in outcome.occurred {
+        for (what, count) in outcome.occurred.into_iter().filter(|(_, count)| *count > 0) {
             *occurred.entry(what).or_default() += count;
         }
         if let Some(violation) = outcome.violation {

@@ -121,6 +121,7 @@ impl Actor {
             vnode_id: self.id,
             slots: self.replica.span(),
             wall_ms: cx.wall_ms,
+            is_clock_disputed: cx.is_clock_disputed,
             is_fallback: call.is_some_and(|call| call.mode == Mode::Fallback),
             unique_id: (u128::from(cx.settings.boot) << 64) | u128::from(id.number.0),
             schedule_capacity,

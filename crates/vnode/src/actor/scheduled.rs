@@ -48,6 +48,7 @@ impl Actor {
         }
         let timers = &mut self.replica.schedule.timers;
         while timers.running() < MAX_RUNNING_TIMERS
+            && !cx.is_clock_disputed
             && let Some(key) = timers.take_due(cx.now_ms, cx.wall_ms)
         {
             self.execution.confirmation.push(PendingCall {

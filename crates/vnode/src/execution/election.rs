@@ -195,7 +195,7 @@ impl Election {
     }
 
     fn is_degraded(&self, cx: &Cx<'_>, owners: &Owners<'_>) -> bool {
-        (cx.now_ms < self.unfit_until_ms || cx.store.refusal().is_some())
+        (cx.now_ms < self.unfit_until_ms || cx.store.refusal().is_some() || cx.is_clock_disputed)
             && owners.live_peers().count() >= owners.majority()
     }
 

@@ -510,7 +510,7 @@ impl Host {
             _ => None,
         };
         let running = self.running(actor.id().service);
-        let cx = Cx {
+        let mut cx = Cx {
             now_ms,
             wall_ms: self.wall_ms(),
             view,
@@ -526,7 +526,10 @@ impl Host {
             has_entries: running.is_some_and(|running| running.service.has_entries()),
             is_coordinated: running.is_some_and(|running| running.service.is_coordinated()),
             is_stopping: self.is_stopping.load(Ordering::Acquire),
+            is_clock_disputed: false,
         };
+        // This follows the reading of the clock, so that it covers a step just before that.
+        cx.is_clock_disputed = cx.has_executor() && self.events().is_clock_disputed();
         if matches!(event, Event::Tick) && has_old_tombstones(&cx, actor.replica()) {
             self.request_gc_barrier();
         }

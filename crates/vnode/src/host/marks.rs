@@ -64,6 +64,7 @@ impl Host {
             has_entries: true,
             is_coordinated: true,
             is_stopping: false,
+            is_clock_disputed: false,
         };
         let is_open =
             actor.answers() && !actor.is_closed() && !self.is_quarantined() && !self.is_broken();

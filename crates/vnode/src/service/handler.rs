@@ -92,6 +92,7 @@ impl<H: Handler> HandlerVnode<H> {
             },
             slots: call.reader.replica.span(),
             wall_ms: cx.wall_ms,
+            is_clock_disputed: false,
             is_fallback: call.is_fallback(),
             unique_id: 0,
             schedule_capacity: Err(WRAPPED),

@@ -107,6 +107,8 @@ pub struct Invocation {
     pub(crate) vnode_id: VnodeId,
     pub(crate) slots: Span,
     pub(crate) wall_ms: u64,
+    /// Whether the peers contradict `wall_ms`, so that no timer may be set.
+    pub(crate) is_clock_disputed: bool,
     pub(crate) is_fallback: bool,
     /// Differs from that of every other invocation.
     pub(crate) unique_id: u128,

@@ -202,7 +202,8 @@ impl World {
             Drift::new(MAX_DRIFT_MS),
             Keyspace::default_with(Defaults::default()),
             self.options.bounds(),
-            boot_id,
+            // Request IDs count up from here, and must not reach those of the next boot.
+            boot_id << 32,
         );
         node_handle.get_or_init(|| Arc::downgrade(&node_core));
         node_core

@@ -21,6 +21,10 @@ impl Transaction<'_> {
                 command,
             } => {
                 let store_key = self.timer_key(call_key, name)?;
+                if self.invocation.is_clock_disputed {
+                    let reason = "cannot set a timer: the node's clock differs from its peers'";
+                    return Err(HandlerError::Busy(reason.to_owned()));
+                }
                 if self.value(&store_key)?.is_none() {
                     self.reserve_scheduled()?;
                 }

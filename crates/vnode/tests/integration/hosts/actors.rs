@@ -540,3 +540,19 @@ fn restarted_owner_catches_up_over_links_that_are_slower_than_its_polls() {
     }
     assert!(!ring.host("a").catches_up());
 }
+
+#[test]
+fn timers_are_neither_set_nor_run_by_a_disputed_clock() {
+    let mut cluster = Cluster::three();
+    assert_eq!(cluster.call(&[Schedule(1_000, vec![Add(1)])]), Ok(0));
+    cluster.ring.dispute_clocks(&cluster.owners);
+    cluster.ring.pass(3_000);
+    let error = cluster.call(&[Schedule(0, Vec::new())]).unwrap_err();
+    assert!(error.contains("clock differs"), "{error}");
+    assert_eq!(cluster.call(&[]), Ok(0));
+
+    cluster.ring.dispute_clocks(&cluster.owners[..1]);
+    cluster.ring.pass(3_000);
+    assert_eq!(cluster.executors(), [false, true, false]);
+    assert_eq!(cluster.call(&[]), Ok(1));
+}
