@@ -26,6 +26,8 @@ use crate::backend::layout::{Compacted, Layout};
 use crate::backend::page::Direction;
 use crate::backend::span::{Span, SpanRequest};
 use crate::error::Error;
+use crate::fetch::Read;
+use crate::fetch::latency::ReadLatency;
 use crate::integrity::corruption::CorruptionLog;
 use crate::integrity::loss::Losses;
 use crate::integrity::scrub::ScrubStep;
@@ -150,6 +152,27 @@ pub trait Backend: Send + Sync + 'static {
     /// into the CPU cache, overlapping the cache misses. Has no other effect.
     fn expect(&self, keys: &[&[u8]]) {
         let _ = keys;
+    }
+
+    /// Returns whether `key` is in a memtable or a cache of entries.
+    #[doc(hidden)]
+    fn is_cached(&self, key: &[u8]) -> bool {
+        let _ = key;
+        false
+    }
+
+    /// Brings the data of `read` into the caches, without a lock that writes need.
+    #[doc(hidden)]
+    fn fetch(&self, read: &Read) -> Result<(), Error> {
+        let _ = read;
+        Ok(())
+    }
+
+    /// Returns the waits of the engine's reads, or `None` if they are not measured. It is the same
+    /// for as long as the store is open.
+    #[doc(hidden)]
+    fn read_latency(&self) -> Option<Arc<ReadLatency>> {
+        None
     }
 
     /// Applies `batch` atomically. The changes are visible on return. A scan sees all of them or

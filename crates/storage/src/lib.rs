@@ -17,6 +17,7 @@
 //!   losses.
 //! - [`open`](mod@open): opens a data directory and assembles the engine, the WAL and the layers.
 //! - [`store`]: the interface that the rest of a node uses, with group commit.
+//! - `fetch`: the reader threads that overlap the reads of a slow disk.
 //! - [`salvage`]: reads a damaged store offline.
 //! - [`contract`], [`faults`]: the tests that every engine must pass, and fault injection.
 //! - `stall_factor`: longer failure detection, for tests on a busy host.
@@ -35,6 +36,8 @@ pub mod disk;
 pub mod engines;
 pub mod error;
 pub mod faults;
+#[doc(hidden)]
+pub mod fetch;
 pub mod integrity;
 pub mod key_encoding;
 pub mod layers;

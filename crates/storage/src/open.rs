@@ -43,6 +43,7 @@ use crate::disk::strays;
 use crate::engines::custom::CustomBackend;
 use crate::engines::memory::Memory;
 use crate::error::{Error, OpenError, data_dir, dir_error, in_file, panic_message};
+use crate::fetch::latency::ReadLatency;
 use crate::integrity::loss::{
     DataLossCallback, LossExtent, Losses, METADATA_RANGES, fail_on_missing,
 };
@@ -319,6 +320,7 @@ struct Layers {
     limits: MemoryLimits,
     corruption: Arc<CorruptionLog>,
     carryover: Arc<Carryover>,
+    read_latency: Arc<ReadLatency>,
 }
 
 impl Layers {
@@ -329,6 +331,7 @@ impl Layers {
             limits: Headroom::of(dir, || 0).fit(limits),
             corruption: CorruptionLog::open(dir)?,
             carryover: Arc::default(),
+            read_latency: Arc::default(),
         })
     }
 
@@ -358,7 +361,8 @@ impl Layers {
                         limits.block_cache_bytes,
                     )?;
                     sled.check_complete()?;
-                    let engine = checksummed_and_cached(sled, &self.corruption, limits);
+                    let engine = checksummed_and_cached(sled, &self.corruption, limits)
+                        .measured_by(&self.read_latency);
                     check_metadata(&engine, &engine_dir, &[])?;
                     Ok(Box::new(engine))
                 }
@@ -372,7 +376,8 @@ impl Layers {
                         // next flush.
                         fjall.probe()?;
                     }
-                    let engine = checksummed_and_cached(fjall, &self.corruption, limits);
+                    let engine = checksummed_and_cached(fjall, &self.corruption, limits)
+                        .measured_by(&self.read_latency);
                     let (bytes, logs) = (limits.sizes.log_bytes, dir.join(WAL));
                     let wal = crate::wal::Wal::recover(bytes, engine, &logs, survey, missing);
                     // A compaction of a corrupt table may have failed the engine already.

@@ -28,6 +28,7 @@ use crate::backend::span::{Span, SpanRequest};
 use crate::backend::{Backend, Batch, Scan, Stats, take_page};
 use crate::error::Error;
 use crate::faults::Faults;
+use crate::fetch::{Fetcher, ReadStats};
 use crate::integrity::loss::Losses;
 use crate::integrity::scrub::ScrubStep;
 use crate::memory_limits::{MemoryLimits, MemoryUse};
@@ -138,6 +139,18 @@ pub trait Store: Send + Sync + 'static {
     /// Returns whether `start..end` contains no entries.
     fn is_empty(&self, start: &[u8], end: &[u8]) -> Result<bool, Error> {
         Ok(self.page(start, end, 1, usize::MAX)?.is_empty())
+    }
+
+    /// Returns the means to fetch entries before they are read, or `None` while reads are fast.
+    #[doc(hidden)]
+    fn fetcher(&self) -> Option<&dyn Fetcher> {
+        None
+    }
+
+    /// Returns the statistics of the reads that needed the disk.
+    #[doc(hidden)]
+    fn read_stats(&self) -> ReadStats {
+        ReadStats::default()
     }
 
     /// Queues a job. Never blocks: if the queue is full, the job fails immediately with

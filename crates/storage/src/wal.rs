@@ -513,7 +513,13 @@ impl<B: Backend> Wal<B> {
 }
 
 impl<B: Backend> Backend for Wal<B> {
-    forward!([shared.engine] layout, upgrade_layout, take_damaged);
+    forward!([shared.engine] layout, upgrade_layout, take_damaged, fetch, read_latency);
+
+    fn is_cached(&self, key: &[u8]) -> bool {
+        let is_written = |table: &Memtable| table.look(key, &mut |_| ());
+        self.shared.tables.read().oldest_first().any(is_written)
+            || self.shared.engine.is_cached(key)
+    }
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
         let stored = self.shared.tables.read().get(key);

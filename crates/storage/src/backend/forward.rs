@@ -31,6 +31,11 @@ macro_rules! forward {
         forward!(@fn $to read_span(request: $crate::SpanRequest<'_>, span: &mut $crate::Span)
             -> Result<(), Error>);
     };
+    ($to:tt is_cached) => { forward!(@fn $to is_cached(key: &[u8]) -> bool); };
+    ($to:tt fetch) => { forward!(@fn $to fetch(read: &$crate::fetch::Read) -> Result<(), Error>); };
+    ($to:tt read_latency) => {
+        forward!(@fn $to read_latency() -> Option<Arc<$crate::fetch::latency::ReadLatency>>);
+    };
     ($to:tt may_contain) => { forward!(@fn $to may_contain(key: &[u8]) -> Result<bool, Error>); };
     ($to:tt is_empty) => {
         forward!(@fn $to is_empty(start: &[u8], end: &[u8]) -> Result<bool, Error>);

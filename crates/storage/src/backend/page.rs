@@ -8,7 +8,7 @@ use bytes::Bytes;
 pub(crate) type Page = Vec<(Bytes, Bytes)>;
 
 /// The order in which a range is read.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Direction {
     /// In ascending order of keys.
     Forward,

@@ -23,7 +23,7 @@ const MAX_RESERVED_ENTRIES: usize = 256;
 pub(crate) type Boundary = SmallVec<[u8; 64]>;
 
 /// How a range read uses the [interval cache](crate::layers::cached).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Caching {
     /// Reads from the cache and adds to it.
@@ -32,6 +32,9 @@ pub enum Caching {
     FillSpare,
     /// Neither reads from the cache nor adds to it.
     Bypass,
+    /// Reads from the cache, and fails with [`Error::Busy`] if that lacks the range.
+    #[doc(hidden)]
+    Only,
 }
 
 /// The arguments of [`Backend::read_span`](crate::Backend::read_span), from a [`RangeCursor`].

@@ -27,6 +27,8 @@ use crate::backend::layout::{Compacted, Layout};
 use crate::backend::span::{Caching, Span, SpanRequest};
 use crate::backend::{Backend, Batch, Op, Scan, Stats, drop_by_pages};
 use crate::error::Error;
+use crate::fetch::Read;
+use crate::fetch::latency::{ReadLatency, Reader};
 use crate::integrity::corruption::CorruptionLog;
 use crate::integrity::scrub::ScrubStep;
 use crate::key_encoding::StoreKey;
@@ -49,6 +51,7 @@ pub struct Cached<B> {
     corruption: Arc<CorruptionLog>,
     /// The value of [`CorruptionLog::removals`] when the intervals were last cleared.
     purged_removals: AtomicU64,
+    latency: Arc<ReadLatency>,
 }
 
 impl<B: Backend> Cached<B> {
@@ -66,6 +69,7 @@ impl<B: Backend> Cached<B> {
             intervals: IntervalCache::new(bytes / INTERVAL_SHARE),
             corruption: Arc::default(),
             purged_removals: AtomicU64::new(0),
+            latency: Arc::default(),
         }
     }
 
@@ -73,6 +77,12 @@ impl<B: Backend> Cached<B> {
     pub(crate) fn following(self, corruption: &Arc<CorruptionLog>) -> Cached<B> {
         let corruption = Arc::clone(corruption);
         Cached { corruption, ..self }
+    }
+
+    /// Records the waits of the engine's reads in `latency`.
+    pub(crate) fn measured_by(self, latency: &Arc<ReadLatency>) -> Cached<B> {
+        let latency = Arc::clone(latency);
+        Cached { latency, ..self }
     }
 
     /// Returns the interval cache, without the intervals from before the last removal.
@@ -91,13 +101,36 @@ impl<B: Backend> Cached<B> {
     }
 
     /// Reads a key that the entry cache lacks, and caches the result.
-    fn fetch(&self, key: &[u8], miss: Miss) -> Result<Option<Bytes>, Error> {
+    fn load(&self, key: &[u8], miss: Miss, reader: Reader) -> Result<Option<Bytes>, Error> {
         let value = match self.current_intervals().get(key) {
             Some(value) => value,
-            None => self.engine.get(key)?,
+            None => self.latency.measure(reader, || self.engine.get(key))?,
         };
         self.entries.fill(miss, key, value.as_deref());
         Ok(value)
+    }
+
+    fn load_span(
+        &self,
+        request: SpanRequest<'_>,
+        span: &mut Span,
+        reader: Reader,
+    ) -> Result<(), Error> {
+        if request.caching == Caching::Bypass {
+            return self
+                .latency
+                .measure(reader, || self.engine.read_span(request, span));
+        }
+        let intervals = self.current_intervals();
+        if intervals.read_cached(request, span) {
+            return Ok(());
+        } else if request.caching == Caching::Only {
+            return Err(Error::Busy);
+        }
+        let read = || intervals.read_through(&self.engine, request, span);
+        let result = self.latency.measure(reader, read);
+        self.rebalance();
+        result
     }
 
     /// Updates the caches after a write to the engine. `removals` is from before that write.
@@ -142,17 +175,41 @@ impl<B: Backend> Backend for Cached<B> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
         let removals = self.corruption.removals();
         let cached = self.entries.read(key, removals, CachedEntry::owned_value);
-        cached.or_else(|miss| self.fetch(key, miss))
+        cached.or_else(|miss| self.load(key, miss, Reader::Other))
     }
 
     fn look(&self, key: &[u8], see: &mut dyn FnMut(Option<&[u8]>)) -> Result<(), Error> {
         let removals = self.corruption.removals();
         let cached = self.entries.read(key, removals, |entry| see(entry.value()));
-        cached.or_else(|miss| self.fetch(key, miss).map(|value| see(value.as_deref())))
+        cached.or_else(|miss| {
+            self.load(key, miss, Reader::Other)
+                .map(|value| see(value.as_deref()))
+        })
     }
 
     fn expect(&self, keys: &[&[u8]]) {
         self.entries.prefetch(keys);
+    }
+
+    fn is_cached(&self, key: &[u8]) -> bool {
+        self.entries.contains(key, self.corruption.removals())
+            || self.current_intervals().get(key).is_some()
+    }
+
+    fn fetch(&self, read: &Read) -> Result<(), Error> {
+        match read {
+            Read::Key(key) => {
+                let cached = self.entries.read(key, self.corruption.removals(), |_| ());
+                cached.or_else(|miss| self.load(key, miss, Reader::Fetch).map(drop))
+            }
+            Read::Range(range) => {
+                range.perform(|request, span| self.load_span(request, span, Reader::Fetch))
+            }
+        }
+    }
+
+    fn read_latency(&self) -> Option<Arc<ReadLatency>> {
+        Some(Arc::clone(&self.latency))
     }
 
     fn mark_shadowed(&self, key: &[u8]) {
@@ -160,14 +217,7 @@ impl<B: Backend> Backend for Cached<B> {
     }
 
     fn read_span(&self, request: SpanRequest<'_>, span: &mut Span) -> Result<(), Error> {
-        match request.caching {
-            Caching::Bypass => self.engine.read_span(request, span),
-            _ => {
-                let result = (self.current_intervals()).read_span(&self.engine, request, span);
-                self.rebalance();
-                result
-            }
-        }
+        self.load_span(request, span, Reader::Other)
     }
 
     fn apply(&self, batch: &Batch) -> Result<(), Error> {

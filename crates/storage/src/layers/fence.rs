@@ -141,7 +141,8 @@ impl<B: Backend> Backend for Fenced<B> {
     forward! {
         [engine]
         scrub, expect, takes_at_once, life, discards_concurrently, stats, memory_use, take_damaged,
-        tidy, compact, layout, upgrade_layout, problems, refusal, is_congested, is_lost
+        tidy, compact, layout, upgrade_layout, problems, refusal, is_congested, is_lost, is_cached,
+        fetch, read_latency
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
@@ -225,7 +226,10 @@ impl<B: Backend> Backend for Fenced<B> {
                 self.losses.check_range(covered.start, covered.end)
             });
             let reads_ahead = request.limit.entries > 1 || request.caching != Caching::Bypass;
-            if !reads_ahead || !matches!(result, Err(Error::Corrupt(_))) {
+            if !reads_ahead
+                || request.caching == Caching::Only
+                || !matches!(result, Err(Error::Corrupt(_)))
+            {
                 return result;
             }
             request.limit.entries = request.limit.entries.div_ceil(8);

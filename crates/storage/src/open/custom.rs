@@ -106,6 +106,7 @@ impl CustomBackend {
         damage: Arc<CorruptionLog>,
     ) -> Opener {
         let (backend, dir, first) = (self.clone(), dir.to_owned(), Mutex::new(Some(first)));
+        let read_latency = Arc::default();
         Box::new(move |has_failed| {
             let name = &backend.name;
             let first = first.lock().take();
@@ -120,7 +121,8 @@ impl CustomBackend {
                 }
                 record_unsynced(damage.losses(), &dir);
             }
-            Ok(Box::new(checksummed_and_cached(engine, &damage, limits)))
+            let engine = checksummed_and_cached(engine, &damage, limits);
+            Ok(Box::new(engine.measured_by(&read_latency)))
         })
     }
 }

@@ -27,6 +27,8 @@ use crate::backend::layout::{Compacted, Layout};
 use crate::backend::{Backend, Batch, Scan, Stats};
 use crate::error::Error;
 use crate::faults::Faults;
+use crate::fetch::pool::ReaderPool;
+use crate::fetch::{Fetcher, ReadStats};
 use crate::integrity::loss::Losses;
 use crate::integrity::scrub::ScrubStep;
 use crate::memory_limits::MemoryUse;
@@ -118,6 +120,7 @@ pub struct Writer {
     latency: Arc<DiskLatency>,
     thread: Mutex<Option<JoinHandle<Result<(), Error>>>>,
     thread_id: ThreadId,
+    readers: ReaderPool,
     /// The most recent compaction thread.
     compaction: Mutex<Option<JoinHandle<()>>>,
     /// The most recent removal and its thread. `None` if the engine cannot run one concurrently.
@@ -175,6 +178,7 @@ impl Writer {
                 Error::Broken(format!("failed to start the writer thread: {error}"))
             })?;
         Ok(Writer {
+            readers: ReaderPool::new(Arc::clone(&backend)),
             discarding: backend.discards_concurrently().then(Mutex::default),
             job_queue,
             backend,
@@ -214,6 +218,14 @@ impl Store for Writer {
         [backend]
         get, page, page_back, expect, life, compact, layout, upgrade_layout, take_damaged, losses,
         look, read_span, scrub, stats, is_congested, is_lost, is_volatile
+    }
+
+    fn fetcher(&self) -> Option<&dyn Fetcher> {
+        self.readers.is_needed().then_some(&self.readers)
+    }
+
+    fn read_stats(&self) -> ReadStats {
+        self.readers.stats()
     }
 
     fn submit(&self, job: Job) {
@@ -353,6 +365,7 @@ impl Store for Writer {
     }
 
     fn close(&self) -> Result<(), Error> {
+        self.readers.close();
         // The compaction thread holds a reference to the engine.
         let compaction = self.compaction.lock().take();
         let _ = compaction.map(JoinHandle::join);

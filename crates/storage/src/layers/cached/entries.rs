@@ -103,6 +103,13 @@ impl EntryCache {
         entry.map(see).ok_or(Miss { generation, writes })
     }
 
+    /// Returns whether the key is cached, without counting that as a use.
+    pub(super) fn contains(&self, key: &[u8], generation: u64) -> bool {
+        let (shard, hash) = self.locate(key);
+        let shard = shard.read();
+        shard.generation == generation && shard.table.contains(hash, key)
+    }
+
     /// Caches the result of a read of the engine that began after `miss`.
     pub(super) fn fill(&self, miss: Miss, key: &[u8], value: Option<&[u8]>) {
         let (shard, hash) = self.locate(key);

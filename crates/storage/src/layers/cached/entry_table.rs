@@ -111,6 +111,10 @@ impl EntryTable {
         (self.probe(hash)).find(|(_, entry)| entry.hash == hash && entry.key() == key)
     }
 
+    pub(super) fn contains(&self, hash: u32, key: &[u8]) -> bool {
+        self.find(hash, key).is_some()
+    }
+
     /// Returns the entry of `key`, and counts its use.
     pub(super) fn get(&self, hash: u32, key: &[u8]) -> Option<&CachedEntry> {
         let (_, entry) = self.find(hash, key)?;

@@ -78,19 +78,19 @@ impl IntervalCache {
         self.state.read().map.get(key)
     }
 
-    /// Reads a span from the cache, or else from `engine`.
-    pub(super) fn read_span(
+    /// Reads a span from the cache. Returns `false` if that lacks its start.
+    pub(super) fn read_cached(&self, request: SpanRequest<'_>, span: &mut Span) -> bool {
+        self.state.read().map.read(request, span)
+    }
+
+    /// Reads a span from `engine`, and caches it if the request allows that.
+    pub(super) fn read_through(
         &self,
         engine: &impl Backend,
         request: SpanRequest<'_>,
         span: &mut Span,
     ) -> Result<(), Error> {
-        let state = self.state.read();
-        if state.map.read(request, span) {
-            return Ok(());
-        }
-        let may_fill = request.caching == Caching::Fill || state.map.bytes() < self.max_bytes / 2;
-        drop(state);
+        let may_fill = request.caching == Caching::Fill || self.bytes() < self.max_bytes as u64 / 2;
         if !may_fill || !self.fill(engine, request, span)? {
             return engine.read_span(request, span);
         }

@@ -1,0 +1,156 @@
+//! Overlaps the reads of a slow disk, without making the store's users asynchronous.
+//!
+//! ```text
+//! request --> reads are fast, or its entries are cached --> executes
+//!    |                                                         ^
+//!    +--> Fetch --> reader threads fill the caches --> done ---+
+//! ```
+//!
+//! **Invariant:** a fetch changes only the caches and returns no data. The read that follows it is an
+//! ordinary one, which waits for the disk if the entries have been evicted, and reports any error.
+//!
+//! - `latency`: decides whether reads are slow.
+//! - `pool`: the reader threads.
+//! - `read_ahead`: lets a background job wait for its next page.
+
+pub(crate) mod latency;
+pub(crate) mod pool;
+mod read_ahead;
+
+use bytes::Bytes;
+
+use crate::backend::page::{Direction, PageLimit};
+use crate::backend::span::{Caching, RangeCursor, Span, SpanRequest};
+use crate::error::Error;
+
+pub use read_ahead::ReadAhead;
+
+/// The number of the engine's tombstones after which the fetch of a range ends.
+const MAX_SKIPPED_ENTRIES: usize = 4_096;
+
+/// A read whose data should be cached.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub enum Read {
+    /// The lookup of a key.
+    Key(Bytes),
+    /// The first entries of a range.
+    Range(Box<RangeRead>),
+}
+
+/// The arguments of a range read.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct RangeRead {
+    start: Bytes,
+    end: Bytes,
+    direction: Direction,
+    entries: usize,
+    bytes: usize,
+    caching: Caching,
+}
+
+impl Read {
+    /// Returns the read of a [page](crate::Store::page).
+    pub fn page(start: &Bytes, end: &Bytes, entries: usize, bytes: usize) -> Read {
+        Read::Range(Box::new(RangeRead {
+            start: start.clone(),
+            end: end.clone(),
+            direction: Direction::Forward,
+            entries,
+            bytes,
+            caching: Caching::Bypass,
+        }))
+    }
+
+    /// Returns the read of a span.
+    pub fn span(request: SpanRequest<'_>) -> Read {
+        Read::Range(Box::new(RangeRead {
+            start: Bytes::copy_from_slice(request.start),
+            end: Bytes::copy_from_slice(request.end),
+            direction: request.direction,
+            entries: request.limit.entries,
+            bytes: request.limit.bytes,
+            caching: request.caching,
+        }))
+    }
+}
+
+impl RangeRead {
+    /// Reads the entries with `read_span`, and discards them.
+    pub(crate) fn perform(
+        &self,
+        read_span: impl Fn(SpanRequest<'_>, &mut Span) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let mut cursor = RangeCursor::new(&self.start, &self.end, self.direction, self.caching);
+        let mut left = PageLimit {
+            entries: self.entries,
+            bytes: self.bytes,
+        };
+        let mut skipped = 0;
+        while left.entries > 0 && skipped < MAX_SKIPPED_ENTRIES {
+            cursor.limit_bytes(left.bytes);
+            let Some(span) = cursor.read(left.entries, &read_span)? else {
+                break;
+            };
+            skipped += span.skipped();
+            for at in 0..span.len() {
+                if left.entries > 0 {
+                    left.take_bytes(span.key(at).len() + span.value(at).len());
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The queue in which a fetch waits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Priority {
+    /// A client waits for it.
+    Request,
+    /// A transfer, a repair or a scan waits for it.
+    Background,
+}
+
+/// Reads that run concurrently and in any order.
+pub struct Fetch {
+    /// The reads.
+    pub reads: Vec<Read>,
+    /// Their priority.
+    pub priority: Priority,
+    /// The memory that waits for the fetch, such as a request's value.
+    pub held_bytes: usize,
+    /// Called after the last read, even if some have failed or the store has closed. It may run on
+    /// any thread, including the one that submits the fetch.
+    pub done: Box<dyn FnOnce() + Send>,
+}
+
+/// Brings the entries of a store into its caches.
+pub trait Fetcher: Send + Sync {
+    /// Returns whether a lookup of `key` is known not to need the disk.
+    fn is_cached(&self, key: &[u8]) -> bool;
+
+    /// Like [`Store::read_span`](crate::Store::read_span), but returns `false` instead of using the
+    /// disk. `span` is then empty.
+    fn read_cached_span(&self, request: SpanRequest<'_>, span: &mut Span) -> bool;
+
+    /// Returns whether the queue has reached its limit. The caller must then reject or postpone its
+    /// work.
+    fn is_full(&self, priority: Priority) -> bool;
+
+    /// Queues a fetch.
+    fn submit(&self, fetch: Fetch);
+
+    /// Performs a read on the calling thread, which blocks.
+    fn fetch_now(&self, read: &Read);
+}
+
+/// The reads of a store since it was opened.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct ReadStats {
+    /// The number of fetched keys and ranges.
+    pub fetched: u64,
+    /// The number of other reads that have waited for the disk.
+    pub blocking: u64,
+    /// The number of reads that wait for a reader thread.
+    pub queued: u64,
+}

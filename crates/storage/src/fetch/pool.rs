@@ -1,0 +1,334 @@
+//! The reader threads of a disk store. They start on demand, and exit when they are idle.
+//!
+//! Requests go first. Background reads get a few threads, and one even while requests wait.
+
+use std::collections::VecDeque;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
+
+use super::latency::ReadLatency;
+use super::{Fetch, Fetcher, Priority, Read, ReadStats};
+use crate::backend::Backend;
+use crate::backend::span::{Caching, Span, SpanRequest};
+
+const MAX_THREADS: usize = 64;
+const MAX_BACKGROUND_THREADS: usize = 8;
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The memory of the waiting work at which a queue is full.
+const MAX_QUEUE_BYTES: usize = 16 << 20;
+/// A queue is also full once its first read has waited this long. Further requests would time out.
+const MAX_QUEUE_WAIT: Duration = Duration::from_secs(1);
+/// The estimated memory of a read and its request, without their values.
+const READ_BYTES: usize = 512;
+/// How long a closing store waits for the reads in progress, which keep its engine open.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A store's [`Fetcher`].
+pub(crate) struct ReaderPool {
+    backend: Arc<dyn Backend>,
+    latency: Arc<ReadLatency>,
+    shared: Arc<Shared>,
+}
+
+/// The part that the threads share.
+struct Shared {
+    backend: Weak<dyn Backend>,
+    state: Mutex<State>,
+    has_work: Condvar,
+    read_ended: Condvar,
+    /// The memory of the unfinished fetches, by [`Priority`].
+    held_bytes: [AtomicUsize; 2],
+    fetched: AtomicU64,
+}
+
+#[derive(Default)]
+struct State {
+    /// The waiting and the running reads, by [`Priority`].
+    queues: [VecDeque<QueuedRead>; 2],
+    running: [usize; 2],
+    threads: usize,
+    is_closed: bool,
+}
+
+struct QueuedRead {
+    read: Read,
+    completion: Arc<Completion>,
+}
+
+/// The end of a fetch, which its reads share.
+struct Completion {
+    priority: Priority,
+    held_bytes: usize,
+    submitted: Instant,
+    done: Mutex<Box<dyn FnOnce() + Send>>,
+}
+
+impl State {
+    fn start_next(&mut self) -> Option<QueuedRead> {
+        let [requests, background] = &mut self.queues;
+        let next = match self.running[Priority::Background as usize] {
+            0 => background.pop_front().or_else(|| requests.pop_front()),
+            1..MAX_BACKGROUND_THREADS => requests.pop_front().or_else(|| background.pop_front()),
+            _ => requests.pop_front(),
+        }?;
+        self.running[next.completion.priority as usize] += 1;
+        Some(next)
+    }
+
+    /// Returns the number of threads that the running and waiting reads can use.
+    fn useful_threads(&self) -> usize {
+        let [requests, background] = [0, 1].map(|at| self.running[at] + self.queues[at].len());
+        MAX_THREADS.min(requests + background.min(MAX_BACKGROUND_THREADS))
+    }
+}
+
+impl Shared {
+    fn fetch(&self, read: &Read) {
+        if let Some(backend) = self.backend.upgrade() {
+            // The read that follows reports the error.
+            let _ = backend.fetch(read);
+            self.fetched.fetch_add(1, Relaxed);
+        }
+    }
+
+    /// Ends a fetch, unless another of its reads is unfinished.
+    fn complete(&self, completion: Arc<Completion>) {
+        if let Some(completion) = Arc::into_inner(completion) {
+            self.held_bytes[completion.priority as usize].fetch_sub(completion.held_bytes, Relaxed);
+            // A panic has been reported, and must not cost the pool a thread.
+            let _ = catch_unwind(AssertUnwindSafe(completion.done.into_inner()));
+        }
+    }
+
+    fn run_thread(&self) {
+        let mut state = self.state.lock();
+        let mut is_idle = false;
+        loop {
+            if let Some(QueuedRead { read, completion }) = state.start_next() {
+                MutexGuard::unlocked(&mut state, || self.fetch(&read));
+                state.running[completion.priority as usize] -= 1;
+                self.read_ended.notify_all();
+                MutexGuard::unlocked(&mut state, || self.complete(completion));
+                is_idle = false;
+            } else if is_idle || state.is_closed {
+                state.threads -= 1;
+                return;
+            } else {
+                is_idle = self.has_work.wait_for(&mut state, IDLE_TIMEOUT).timed_out();
+            }
+        }
+    }
+
+    /// Ends the waiting fetches without their reads.
+    fn abandon_queued(&self) {
+        let queues = std::mem::take(&mut self.state.lock().queues);
+        for queued in queues.into_iter().flatten() {
+            self.complete(queued.completion);
+        }
+    }
+}
+
+impl ReaderPool {
+    pub(crate) fn new(backend: Arc<dyn Backend>) -> ReaderPool {
+        ReaderPool {
+            latency: backend.read_latency().unwrap_or_default(),
+            shared: Arc::new(Shared {
+                backend: Arc::downgrade(&backend),
+                state: Mutex::default(),
+                has_work: Condvar::new(),
+                read_ended: Condvar::new(),
+                held_bytes: Default::default(),
+                fetched: AtomicU64::new(0),
+            }),
+            backend,
+        }
+    }
+
+    /// Returns whether reads are slow.
+    #[inline]
+    pub(crate) fn is_needed(&self) -> bool {
+        self.latency.is_slow()
+    }
+
+    pub(crate) fn stats(&self) -> ReadStats {
+        let state = self.shared.state.lock();
+        ReadStats {
+            fetched: self.shared.fetched.load(Relaxed),
+            blocking: self.latency.blocking_reads(),
+            queued: state.queues.iter().map(|queue| queue.len() as u64).sum(),
+        }
+    }
+
+    /// Ends the waiting fetches, and waits for the reads in progress.
+    pub(crate) fn close(&self) {
+        let shared = &self.shared;
+        shared.state.lock().is_closed = true;
+        shared.has_work.notify_all();
+        shared.abandon_queued();
+        let is_reading = |state: &mut State| state.running != [0, 0];
+        (shared.read_ended).wait_while_for(&mut shared.state.lock(), is_reading, CLOSE_TIMEOUT);
+    }
+
+    /// Starts a thread that has been counted.
+    fn start_thread(&self) {
+        let shared = Arc::clone(&self.shared);
+        let thread = std::thread::Builder::new().name("rkv-reader".to_owned());
+        if let Err(error) = thread.spawn(move || shared.run_thread()) {
+            tracing::debug!(%error, "failed to start a reader thread; fewer reads will overlap");
+            let mut state = self.shared.state.lock();
+            state.threads -= 1;
+            if state.threads == 0 {
+                drop(state);
+                self.shared.abandon_queued();
+            }
+        }
+    }
+}
+
+impl Fetcher for ReaderPool {
+    fn is_cached(&self, key: &[u8]) -> bool {
+        self.backend.is_cached(key)
+    }
+
+    fn read_cached_span(&self, mut request: SpanRequest<'_>, span: &mut Span) -> bool {
+        if request.caching == Caching::Bypass {
+            return false;
+        }
+        request.caching = Caching::Only;
+        let result = self.backend.read_span(request, span);
+        result.inspect_err(|_| span.clear()).is_ok()
+    }
+
+    fn is_full(&self, priority: Priority) -> bool {
+        let is_overdue = |first: &QueuedRead| first.completion.submitted.elapsed() > MAX_QUEUE_WAIT;
+        let queue = &self.shared.state.lock().queues[priority as usize];
+        queue.front().is_some_and(is_overdue)
+            || self.shared.held_bytes[priority as usize].load(Relaxed) >= MAX_QUEUE_BYTES
+    }
+
+    fn submit(&self, fetch: Fetch) {
+        let (shared, count) = (&self.shared, fetch.reads.len());
+        let mut state = shared.state.lock();
+        if state.is_closed || count == 0 {
+            drop(state);
+            return (fetch.done)();
+        }
+        let held_bytes = fetch.held_bytes + count * READ_BYTES;
+        shared.held_bytes[fetch.priority as usize].fetch_add(held_bytes, Relaxed);
+        let completion = Arc::new(Completion {
+            priority: fetch.priority,
+            held_bytes,
+            submitted: Instant::now(),
+            done: Mutex::new(fetch.done),
+        });
+        let reads = fetch
+            .reads
+            .into_iter()
+            .zip(std::iter::repeat_n(completion, count));
+        let reads = reads.map(|(read, completion)| QueuedRead { read, completion });
+        state.queues[fetch.priority as usize].extend(reads);
+        let useful_threads = state.useful_threads();
+        let new_threads = useful_threads.saturating_sub(state.threads);
+        state.threads += new_threads;
+        drop(state);
+        for _ in 0..count.min(useful_threads) {
+            shared.has_work.notify_one();
+        }
+        (0..new_threads).for_each(|_| self.start_thread());
+    }
+
+    fn fetch_now(&self, read: &Read) {
+        self.shared.fetch(read);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{Barrier, mpsc};
+
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::backend::forward::forward;
+    use crate::engines::memory::Memory;
+    use crate::layers::cached::Cached;
+    use crate::{Batch, Error, Scan, Stats};
+
+    /// An engine whose lookups wait at a barrier.
+    struct Gated {
+        engine: Memory,
+        barrier: Arc<Barrier>,
+    }
+
+    impl Backend for Gated {
+        forward!([engine] apply, push, sync, scan, stats);
+
+        fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+            self.barrier.wait();
+            self.engine.get(key)
+        }
+    }
+
+    fn pool(barrier: &Arc<Barrier>) -> ReaderPool {
+        let (engine, barrier) = (Memory::new(), Arc::clone(barrier));
+        ReaderPool::new(Arc::new(Cached::new(Gated { engine, barrier })))
+    }
+
+    fn submit(pool: &ReaderPool, keys: u8, held_bytes: usize) -> mpsc::Receiver<()> {
+        let (sender, done) = mpsc::channel();
+        pool.submit(Fetch {
+            reads: (0..keys).map(|key| Read::Key(vec![key].into())).collect(),
+            priority: Priority::Request,
+            held_bytes,
+            done: Box::new(move || sender.send(()).unwrap()),
+        });
+        done
+    }
+
+    #[test]
+    fn reads_of_a_fetch_overlap_and_fill_the_cache() {
+        let pool = pool(&Arc::new(Barrier::new(50)));
+        assert!(!pool.is_cached(&[7]));
+        submit(&pool, 50, 0).recv().unwrap();
+        assert!((0..50).all(|key| pool.is_cached(&[key])));
+        assert_eq!((pool.stats().fetched, pool.stats().blocking), (50, 0));
+    }
+
+    #[test]
+    fn queue_is_full_until_its_fetches_end_and_a_closed_pool_ends_them_at_once() {
+        let barrier = Arc::new(Barrier::new(2));
+        let pool = pool(&barrier);
+        let done = submit(&pool, 1, MAX_QUEUE_BYTES);
+        assert!(pool.is_full(Priority::Request) && !pool.is_full(Priority::Background));
+        barrier.wait();
+        done.recv().unwrap();
+        assert!(!pool.is_full(Priority::Request));
+        pool.close();
+        assert_eq!(submit(&pool, 9, 0).try_recv(), Ok(()));
+    }
+
+    #[test]
+    fn background_reads_get_one_thread_before_requests_and_a_few_after_them() {
+        let mut state = State::default();
+        for priority in [Priority::Background, Priority::Request] {
+            let completion = Arc::new(Completion {
+                priority,
+                held_bytes: 0,
+                submitted: Instant::now(),
+                done: Mutex::new(Box::new(|| ())),
+            });
+            state.queues[priority as usize].extend((0..20).map(|_| QueuedRead {
+                read: Read::Key(Bytes::new()),
+                completion: Arc::clone(&completion),
+            }));
+        }
+        (0..21).for_each(|_| drop(state.start_next()));
+        assert_eq!(state.running, [20, 1]);
+        while state.start_next().is_some() {}
+        assert_eq!(state.running, [20, MAX_BACKGROUND_THREADS]);
+    }
+}
