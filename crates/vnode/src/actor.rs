@@ -63,7 +63,7 @@ mod hints;
 mod import;
 mod inline;
 mod jobs;
-mod listing;
+pub(crate) mod listing;
 mod marks;
 mod pending_writes;
 mod repair;
@@ -252,6 +252,10 @@ impl Actor {
         &mut self.host_state
     }
 
+    pub(crate) fn has_sorted_keys(&self) -> bool {
+        self.vnode.has_sorted_keys()
+    }
+
     pub(crate) fn execution(&self) -> &Execution {
         &self.execution
     }
@@ -271,10 +275,15 @@ impl Actor {
         }
     }
 
-    /// Counts the next entries, if the first count has not finished.
-    pub(crate) fn count_step(&mut self, store: &dyn Store) -> Result<(), Error> {
-        self.replica
-            .count_step(store, &*self.vnode, CountLimit::STEP)
+    /// Counts the next entries, if the first count has not finished. Returns `false` if they are
+    /// still being fetched.
+    pub(crate) fn count_step(&mut self, store: &dyn Store) -> Result<bool, Error> {
+        let is_ready = self.replica.is_count_step_ready(store, CountLimit::STEP);
+        if is_ready {
+            self.replica
+                .count_step(store, &*self.vnode, CountLimit::STEP)?;
+        }
+        Ok(is_ready)
     }
 
     /// Returns whether the replica has every write that it ever acknowledged, and acknowledges

@@ -3,6 +3,7 @@
 use rkv_messages::message::VnodeId;
 use rkv_ring::NodeName;
 use rkv_storage::Store;
+use rkv_storage::fetch::{Read, ReadAhead};
 
 use crate::metrics::Counters;
 use crate::phase::Phase;
@@ -109,6 +110,20 @@ impl Cx<'_> {
     pub(crate) fn take_small(&self, vnode_id: VnodeId, to: &NodeName) -> Option<TransferPermit> {
         let limit = self.max_transfers();
         self.places.take_small(vnode_id, to, limit, self.now_ms)
+    }
+
+    /// Returns whether a transfer may read its next `page` now. Otherwise that is being fetched, and
+    /// the transfer is polled again soon.
+    pub(crate) fn is_page_ready(
+        &self,
+        read_ahead: &mut ReadAhead,
+        page: impl FnOnce() -> Read,
+    ) -> bool {
+        let is_ready = read_ahead.is_ready(self.store, || vec![page()]);
+        if !is_ready {
+            self.budget.courtesy.resume_soon();
+        }
+        is_ready
     }
 
     /// Charges a sent page to the budgets and metrics.

@@ -16,6 +16,7 @@
 //! - `mailbox`: an actor's mailbox, and the execution of its effects.
 //! - `batch`: the puts and gets of a coordinator's batch.
 //! - `fence`: commands routed by a different ring.
+//! - `cold_reads`: commands and messages that wait for a slow disk.
 //! - `work`, `runner`: start the work of user-defined services, and run their handlers.
 //! - `services`: their metrics, alarm and shutdown.
 //! - `opening`: the phase in which a replica starts.
@@ -31,6 +32,7 @@
 //! - `resize`: changes of the partition count.
 
 mod batch;
+mod cold_reads;
 mod counting;
 mod fence;
 mod gc_barrier;
@@ -76,6 +78,7 @@ use crate::transfer::permits::TransferPermits;
 use crate::view::{ServiceNames, View};
 use crate::world::World;
 
+use cold_reads::is_cold;
 use fence::{Parked, no_such_service};
 use gc_barrier::GcBarrier;
 use mailbox::{Mailbox, Outbox, Persistence, Running};
@@ -286,6 +289,18 @@ impl Host {
     /// Sends a command to a local vnode. Returns the reply if it is available immediately.
     /// Otherwise returns `None` and delivers the reply through [`HostEvents::answered`].
     pub fn ask_here(&self, route: Route, command: Command, body: Bytes) -> Option<(Answer, Bytes)> {
+        match self.cold_reads(&route, &command, &body) {
+            Some(cold) => self.execute_after(cold, None, route, (command, body)),
+            None => self.execute_local(route, command, body),
+        }
+    }
+
+    fn execute_local(
+        &self,
+        route: Route,
+        command: Command,
+        body: Bytes,
+    ) -> Option<(Answer, Bytes)> {
         let view = self.view.load();
         if route.ring != view.id() {
             return Some((Answer::NotOwner(view.id()), Bytes::new()));
@@ -318,6 +333,13 @@ impl Host {
         command: Command,
         body: Bytes,
     ) -> Option<(Answer, Bytes)> {
+        if self
+            .store
+            .fetcher()
+            .is_some_and(|fetcher| is_cold(fetcher, &command))
+        {
+            return None;
+        }
         let service = route.service;
         let mailbox = self.mailbox(VnodeId { service, partition })?;
         let fence = (route.ring, route.role);
@@ -350,6 +372,13 @@ impl Host {
 
     /// Handles a message from another node. Ignores messages that do not concern vnodes.
     pub fn message(&self, from: &NodeName, message: Message) {
+        match self.store.fetcher() {
+            Some(fetcher) => self.handle_after_reads(fetcher, from, message),
+            None => self.handle_message(from, message),
+        }
+    }
+
+    fn handle_message(&self, from: &NodeName, message: Message) {
         match message {
             Message::Command {
                 id,

@@ -15,6 +15,7 @@
 //! - `schedule`: the timers and messages of a handler.
 //! - [`hint`]: the stored form of a hint, and the hint counts.
 //! - `hint_writes`, `merge`: the writes that store hints, and entries from other replicas.
+//! - `stored_range`: the lookups of such a merge, as one range read.
 //! - `watermarks`, [`mask`]: entries deleted by a flush, and the filter that hides them.
 //! - `collections`: collections and their elements.
 //! - `marks`: the entries that the change log has yet to receive.
@@ -31,6 +32,7 @@ pub(crate) mod marks;
 pub mod mask;
 mod merge;
 mod schedule;
+mod stored_range;
 mod tree;
 mod watermarks;
 
@@ -60,6 +62,7 @@ pub(crate) use collections::read_cost;
 pub(crate) use count::entry_hash;
 pub(crate) use initial_count::CountLimit;
 pub(crate) use merge::OnFailure;
+pub(crate) use stored_range::StoredRange;
 
 #[doc(hidden)]
 pub use crate::compat::replica_store_names::*;
@@ -149,6 +152,14 @@ pub struct Page {
     pub entries: Vec<(Bytes, Bytes)>,
     /// The start of the next page. `None` if this is the last page.
     pub next: Option<Bytes>,
+}
+
+impl Page {
+    /// Returns whether the read has stopped among deleted or flushed entries, without finding any
+    /// other. The caller should then yield.
+    pub(crate) fn is_interrupted(&self) -> bool {
+        self.entries.is_empty() && self.next.is_some()
+    }
 }
 
 /// The replica store: the entries and hints of one replica.
@@ -409,14 +420,29 @@ impl ReplicaStore {
         entries: usize,
         bytes: usize,
     ) -> Result<Page, Error> {
-        let mut page = self.stored(store, from, to, entries, bytes)?;
+        Ok(self.masked(self.stored(store, from, to, entries, bytes)?))
+    }
+
+    /// Like [`ReplicaStore::page`], with the bound of [`ReplicaStore::bounded_page`].
+    pub(crate) fn page_step(
+        &self,
+        store: &dyn Store,
+        range: Range<&Bytes>,
+        entries: usize,
+        bytes: usize,
+    ) -> Result<Page, Error> {
+        Ok(self.masked(self.bounded_page(store, range, entries, bytes)?.0))
+    }
+
+    /// Removes the flushed data from a page.
+    fn masked(&self, mut page: Page) -> Page {
         if self.mask.is_on() {
             let stored = std::mem::take(&mut page.entries).into_iter();
             let seen =
                 stored.filter_map(|(key, value)| Some((key.clone(), self.mask.see(&key, value)?)));
             page.entries = seen.collect();
         }
-        Ok(page)
+        page
     }
 
     /// Like [`ReplicaStore::page`], but includes flushed entries.

@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use rkv_messages::items::ItemsWriter;
 use rkv_messages::message::{Answer, Command, Role, ServiceId};
+use rkv_storage::fetch::Read;
 use rkv_storage::key_encoding::{HEADER_BYTES, after};
 use rkv_storage::{Error, Space, StoreKey};
 
@@ -93,6 +94,28 @@ impl Actor {
             Ok(None) => send_reply(to, bad_key(), effects),
             Err(error) => send_reply(to, failed(&error), effects),
         }
+    }
+}
+
+/// Returns the range that a listing of keys or elements reads in `space`. `None` for other commands.
+pub(crate) fn page_read(command: &Command, space: Space) -> Option<Read> {
+    match command {
+        Command::Keys { from, to, most } => {
+            let entries = (*most as usize + 1).next_multiple_of(PAGE_ENTRIES);
+            let entries = if *most == 0 { usize::MAX } else { entries };
+            Some(Read::page(
+                from,
+                to,
+                entries.min(MAX_SCANNED_ENTRIES),
+                MAX_SCANNED_ENTRIES << 10,
+            ))
+        }
+        Command::Parts { from, to, most, .. } => {
+            let [from, to] = [from, to].map(|key| StoreKey::respace(key, space));
+            let entries = (*most as usize).clamp(1, MAX_SCANNED_ENTRIES);
+            Some(Read::page(&from, &to, entries, FILL_BYTES))
+        }
+        _ => None,
     }
 }
 

@@ -9,6 +9,7 @@
 //! expired ones from there. `finalize` turns their expiry into a deletion.
 
 use bytes::Bytes;
+use rkv_storage::fetch::{Read, ReadAhead};
 
 use super::finalize::finalized;
 use crate::cx::Cx;
@@ -26,6 +27,7 @@ const PAGE_BYTES: usize = 1 << 20;
 pub(crate) struct CollectionPurge {
     /// The position in the collection that is being purged.
     cursor: Option<Bytes>,
+    read_ahead: ReadAhead,
 }
 
 impl CollectionPurge {
@@ -54,7 +56,8 @@ impl CollectionPurge {
         writes
     }
 
-    /// Checks up to `max` elements of one collection. Returns the number checked.
+    /// Checks up to `max` elements of one collection. Returns the number checked, or `max` while
+    /// they are being fetched.
     fn purge_elements(
         &mut self,
         cx: &Cx<'_>,
@@ -73,6 +76,11 @@ impl CollectionPurge {
         };
         let from = self.cursor.take().filter(|at| start <= *at && *at < end);
         let from = from.unwrap_or(start);
+        let page = || vec![Read::page(&from, &end, PAGE_ENTRIES, PAGE_BYTES)];
+        if !self.read_ahead.is_ready(cx.store, page) {
+            self.cursor = Some(from);
+            return Ok(max);
+        }
         let (page, skipped) = replica.bounded_page(cx.store, &from..&end, max, PAGE_BYTES)?;
         let expired_ms = expired_ms(cx);
         let checked = page.entries.len() + skipped;

@@ -237,7 +237,8 @@ pub(crate) fn has_old_tombstones(cx: &Cx<'_>, replica: &ReplicaStore) -> bool {
 }
 
 /// Returns the Unix time at which an entry was deleted. `None` if it holds data or has elements
-/// left, in which case it must not be reaped.
+/// left, in which case it must not be reaped. While that is unknown, the time is after every
+/// cutoff so far.
 fn reapable_ms(
     cx: &Cx<'_>,
     contents: Contents<'_>,
@@ -246,8 +247,19 @@ fn reapable_ms(
 ) -> Result<Option<u64>, Error> {
     // An expired value must first be replaced by its marker.
     let awaits_marker = nature.trace_ms.is_none() && nature.ends_ms.is_some();
-    if awaits_marker || contents.has_parts(cx.store, key, entry)? {
+    if awaits_marker {
         return Ok(None);
+    }
+    if let Some((from, to)) = contents.vnode.parts(key, entry) {
+        let (page, _) = contents
+            .holding
+            .bounded_page(cx.store, &from..&to, 1, usize::MAX)?;
+        if page.is_interrupted() {
+            // The next scan continues behind the deleted elements that this read has passed.
+            return Ok(Some(cx.reap_cutoff_ms(cx.wall_ms) + 1));
+        } else if !page.entries.is_empty() {
+            return Ok(None);
+        }
     }
     contents.gone_ms(cx.store, key, entry)
 }

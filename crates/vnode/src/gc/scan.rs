@@ -7,6 +7,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use rkv_storage::fetch::{Read, ReadAhead};
 
 use crate::cx::Cx;
 use crate::effect::Effect;
@@ -30,6 +31,7 @@ pub(super) struct DueScan {
     /// The unread keys of the current section, which may be none. `None` between passes.
     unread: Option<Range<Bytes>>,
     not_before_ms: u64,
+    read_ahead: ReadAhead,
 }
 
 impl DueScan {
@@ -56,6 +58,17 @@ impl DueScan {
             if unread.start >= unread.end {
                 self.unread = replica.due.begin_section(kinds, &unread.end, cutoff_ms);
                 continue;
+            }
+            let page = || {
+                vec![Read::page(
+                    &unread.start,
+                    &unread.end,
+                    TICK_READS,
+                    TICK_READS * READ_BYTES,
+                )]
+            };
+            if !self.read_ahead.is_ready(cx.store, page) {
+                break;
             }
             let left = TICK_READS - reads;
             reads += SEEK_READS;

@@ -7,6 +7,7 @@
 
 use bytes::Bytes;
 use rkv_storage::Space;
+use rkv_storage::fetch::{Read, ReadAhead};
 
 use crate::cx::Cx;
 use crate::effect::Effect;
@@ -35,6 +36,7 @@ pub(crate) struct Sweep {
     not_before_ms: u64,
     /// Held while the sweep runs.
     permit: Option<Permit>,
+    read_ahead: ReadAhead,
 }
 
 impl Sweep {
@@ -80,6 +82,18 @@ impl Sweep {
             self.failures = failures;
             (Space::Data, replica.range(Space::Data).0)
         });
+        let page = || {
+            vec![Read::page(
+                &from,
+                &replica.range(space).1,
+                PAGE_ENTRIES,
+                PAGE_BYTES,
+            )]
+        };
+        if !self.read_ahead.is_ready(cx.store, page) {
+            self.at = Some((space, from));
+            return Vec::new();
+        }
         match replica.dead(cx.store, space, &from, PAGE_ENTRIES, PAGE_BYTES) {
             Ok((dead, next)) => {
                 self.at = match (next, space) {

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use rkv_messages::items::ItemsWriter;
 use rkv_messages::message::{Answer, Message, RequestId, VnodeId};
 use rkv_ring::NodeName;
+use rkv_storage::fetch::{Read, ReadAhead};
 use rkv_storage::{Error, Space, StoreKey};
 
 use crate::cx::Cx;
@@ -18,7 +19,7 @@ use crate::effect::Effect;
 use crate::fault::Fault;
 use crate::ids::Ids;
 use crate::replica_store::hint::Hint;
-use crate::replica_store::{Contents, ReplicaStore, Write};
+use crate::replica_store::{Contents, Page, ReplicaStore, Write};
 use crate::service::Merged;
 use crate::transfer::budget::Urgency;
 use crate::transfer::progress::{Amount, Progress};
@@ -60,6 +61,9 @@ impl InFlightHint {
 pub struct HintDrain {
     vnode_id: VnodeId,
     cursor: Bytes,
+    /// Fetches a page of hints, and then the entries that they name.
+    read_ahead: ReadAhead,
+    are_hints_fetched: bool,
     page: Vec<InFlightHint>,
     awaited: BTreeMap<RequestId, NodeName>,
     refused: BTreeSet<NodeName>,
@@ -81,6 +85,8 @@ impl HintDrain {
         HintDrain {
             vnode_id,
             cursor: replica.range(Space::Hint).0,
+            read_ahead: ReadAhead::default(),
+            are_hints_fetched: false,
             page: Vec::new(),
             awaited: BTreeMap::new(),
             refused: BTreeSet::new(),
@@ -142,6 +148,24 @@ impl HintDrain {
         Ok(Vec::new())
     }
 
+    /// Returns the hints at the cursor, or `None` while they or their entries are being fetched.
+    fn read_page(&mut self, cx: &Cx<'_>, replica: &ReplicaStore) -> Result<Option<Page>, Error> {
+        let end = replica.range(Space::Hint).1;
+        let bytes = cx.budget.message_bytes(PAGE_BYTES);
+        let hints = || vec![Read::page(&self.cursor, &end, PAGE_ENTRIES, bytes)];
+        if !self.are_hints_fetched && !self.read_ahead.is_ready(cx.store, hints) {
+            return Ok(None);
+        }
+        let page = replica.page(cx.store, &self.cursor, &end, PAGE_ENTRIES, bytes)?;
+        let names_entry =
+            |raw: &Bytes| Hint::decode(raw.clone()).is_some_and(|hint| hint.entry.is_none());
+        let named = page.entries.iter().filter(|(_, raw)| names_entry(raw));
+        let entries = named.map(|(key, _)| Read::Key(StoreKey::respace(key, Space::Data)));
+        let is_ready = self.read_ahead.is_ready(cx.store, || entries.collect());
+        self.are_hints_fetched = !is_ready;
+        Ok(is_ready.then_some(page))
+    }
+
     fn send_page(
         &mut self,
         cx: &Cx<'_>,
@@ -153,8 +177,9 @@ impl HintDrain {
         let end = replica.range(Space::Hint).1;
         let owners = view.owners_of(self.vnode_id);
         let mut items: BTreeMap<NodeName, ItemsWriter> = BTreeMap::new();
-        let bytes = cx.budget.message_bytes(PAGE_BYTES);
-        let page = replica.page(cx.store, &self.cursor, &end, PAGE_ENTRIES, bytes)?;
+        let Some(page) = self.read_page(cx, replica)? else {
+            return Ok(());
+        };
         for (key, raw) in page.entries {
             let Some(hint) = Hint::decode(raw.clone()) else {
                 continue;

@@ -16,6 +16,7 @@ use rkv_ring::{NodeName, Slot};
 use rkv_storage::{Error, defer_wakeup};
 use smallvec::SmallVec;
 
+use super::cold_reads::is_cold;
 use super::mailbox::Persistence;
 use super::{Host, Route};
 use crate::actor::{Actor, Event, PendingCommit};
@@ -39,10 +40,14 @@ impl Host {
         let (view, wall_ms, service) = (self.view(), self.wall_ms(), commands.service);
         let items: SmallVec<[_; 4]> = commands.iter().collect();
         let (mut reads, mut puts) = (AnswersWriter::default(), None);
+        let fetcher = self.store.fetcher();
         let inline = |item: &PackedCommand<'_>, persistence: Persistence<'_>| {
             let partition = view.ring().partition_of(item.slot);
             let mailbox = self.mailbox_in(&view, VnodeId { service, partition })?;
             let (fence, command) = ((commands.ring, Role::Owner), commands.unpack(item));
+            if fetcher.is_some_and(|fetcher| is_cold(fetcher, &command.0)) {
+                return None;
+            }
             self.execute_inline(mailbox, fence, command, persistence, || wall_ms)
                 // The attempt may have held the actor, and a fenced command does not return to it.
                 .inspect_err(|_| self.serve_queued(mailbox))
@@ -183,7 +188,7 @@ impl Host {
         }
     }
 
-    fn reply(&self, to: Option<&NodeName>, id: RequestId, outcome: Answer, body: Bytes) {
+    pub(super) fn reply(&self, to: Option<&NodeName>, id: RequestId, outcome: Answer, body: Bytes) {
         match to {
             Some(to) => self.reply_remote(to, id, outcome, body),
             None => self.events().answered(id, self.view().me(), outcome, body),

@@ -13,6 +13,10 @@ use super::mailbox::Mailbox;
 const TICK_BUDGET_US: u64 = 10_000;
 const MAX_TICK_STEPS: usize = 32;
 
+/// The steps that a replica is charged while its entries are being fetched. Only a few replicas
+/// then fetch at once, so that their pages stay cached until they are counted.
+const FETCH_STEPS: usize = 8;
+
 /// The delay after a failed step.
 const RETRY_DELAY_MS: u64 = 1_000;
 
@@ -32,6 +36,13 @@ impl CountRetries {
     }
 }
 
+/// The state of a count after a step.
+enum CountState {
+    Advanced,
+    Fetching,
+    Finished,
+}
+
 impl Host {
     /// Counts replicas, one after another, for one tick's budget.
     pub(super) fn advance_counts(&self) {
@@ -41,13 +52,17 @@ impl Host {
             while self.count_retries.is_due(vnode_id, now_ms) {
                 let now_us = self.env.now_us();
                 let spent_us = now_us.saturating_sub(*began_us.get_or_insert(now_us));
-                if steps == MAX_TICK_STEPS || spent_us >= TICK_BUDGET_US {
+                if steps >= MAX_TICK_STEPS || spent_us >= TICK_BUDGET_US {
                     return;
                 }
                 steps += 1;
                 match self.count_step(mailbox) {
-                    Ok(true) => break,
-                    Ok(false) => {}
+                    Ok(CountState::Finished) => break,
+                    Ok(CountState::Advanced) => {}
+                    Ok(CountState::Fetching) => {
+                        steps += FETCH_STEPS;
+                        break;
+                    }
                     Err(error) => {
                         self.count_retries.defer(vnode_id, now_ms);
                         self.warn(format!("failed to count a replica; will retry: {error}"));
@@ -69,11 +84,15 @@ impl Host {
         mailboxes.filter(|(_, mailbox)| !self.look(mailbox, |actor| actor.replica().is_counted()))
     }
 
-    /// Takes one step. Returns whether the count has finished.
-    fn count_step(&self, mailbox: &Mailbox) -> Result<bool, Error> {
+    /// Takes one step.
+    fn count_step(&self, mailbox: &Mailbox) -> Result<CountState, Error> {
         let result = mailbox.actor.lock().count_step(&*self.store);
         // Also handles the events that were queued in the meantime.
         let is_counted = self.look(mailbox, |actor| actor.replica().is_counted());
-        result.map(|()| is_counted)
+        Ok(match result? {
+            _ if is_counted => CountState::Finished,
+            true => CountState::Advanced,
+            false => CountState::Fetching,
+        })
     }
 }

@@ -62,6 +62,24 @@ impl Host {
         command: Command,
         body: Bytes,
     ) {
+        let Some(cold) = self.cold_reads(&route, &command, &body) else {
+            return self.execute_remote(from, route, command, body);
+        };
+        let id = route.id;
+        if let Some((reply, body)) =
+            self.execute_after(cold, Some(from.clone()), route, (command, body))
+        {
+            self.reply_remote(from, id, reply, body);
+        }
+    }
+
+    pub(super) fn execute_remote(
+        &self,
+        from: &NodeName,
+        route: Route,
+        command: Command,
+        body: Bytes,
+    ) {
         let view = self.view.load();
         let relayed = matches!(route.role, Role::Relayed(_));
         if !relayed && route.ring != view.id() {

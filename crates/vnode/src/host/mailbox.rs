@@ -152,6 +152,8 @@ pub(super) struct Running {
     pub(super) service: Arc<dyn Service>,
     /// `None` unless the service is a [`Handler`](crate::Handler).
     pub(super) command_check: Option<CommandCheck>,
+    /// See [`Vnode::has_sorted_keys`](crate::Vnode::has_sorted_keys).
+    pub(super) has_sorted_keys: bool,
     /// One actor table per partition count, allocated on first use. The actors in all tables but
     /// the current one are closed.
     tables: [OnceLock<Box<[Mailbox]>>; PARTITION_COUNTS],
@@ -169,6 +171,7 @@ impl Running {
         let running = Running {
             service,
             command_check: runner.and_then(|runner| runner.command_check()),
+            has_sorted_keys: actors.first().is_some_and(Actor::has_sorted_keys),
             tables: Default::default(),
         };
         running.put(actors);

@@ -9,6 +9,7 @@ use rkv_messages::coverage::{EntryPage, PageRange};
 use rkv_messages::handler::HandlerError;
 use rkv_messages::message::VnodeId;
 use rkv_storage::Error;
+use rkv_storage::fetch::Read;
 
 use super::Host;
 use super::mailbox::{Mailbox, Outbox};
@@ -16,7 +17,7 @@ use crate::actor::{Actor, Event};
 use crate::execution::job::{FinishedJob, Job, JobId};
 use crate::execution::{Completion, Work};
 use crate::fault::Fault;
-use crate::service::partition_reader::PartitionReader;
+use crate::service::partition_reader::{PartitionReader, first_read};
 use crate::service::transaction::EntrySource;
 
 enum Stage {
@@ -111,10 +112,18 @@ impl JobSource<'_> {
     fn read<T>(
         &self,
         key: Option<&Bytes>,
+        to_fetch: impl FnOnce() -> Read,
         read: impl FnOnce(PartitionReader<'_>) -> Result<T, Error>,
     ) -> Result<T, HandlerError> {
         let host = self.host.upgrade().ok_or_else(aborted)?;
         let mailbox = host.mailbox_of(self.id).ok_or_else(aborted)?;
+        if let Some(fetcher) = host.store.fetcher()
+            && !self.is_fallback
+            && key.is_none_or(|key| !fetcher.is_cached(key))
+        {
+            // A handler's thread may wait for the disk, but not while it holds the actor.
+            fetcher.fetch_now(&to_fetch());
+        }
         let read_from = |actor: &mut Actor| {
             let is_allowed = actor.record_read(self.id, key);
             is_allowed.then(|| read(actor.reader(&*host.store, self.is_fallback)))
@@ -132,11 +141,17 @@ impl JobSource<'_> {
 
 impl EntrySource for JobSource<'_> {
     fn get(&self, key: &Bytes) -> Result<Option<Bytes>, HandlerError> {
-        self.read(Some(key), |reader| reader.get(key))
+        self.read(
+            Some(key),
+            || Read::Key(key.clone()),
+            |reader| reader.get(key),
+        )
     }
 
     fn page(&self, range: &PageRange) -> Result<EntryPage, HandlerError> {
-        self.read(None, |reader| reader.page(range))
+        let VnodeId { service, partition } = self.id.vnode_id;
+        let to_fetch = || first_read(service, self.id.partitions.slots(partition), true, range);
+        self.read(None, to_fetch, |reader| reader.page(range))
     }
 
     fn check_message(&self, service: &str, command: &[u8]) -> Result<(), HandlerError> {

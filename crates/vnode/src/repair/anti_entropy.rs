@@ -31,6 +31,7 @@ use rkv_messages::items::ItemsWriter;
 use rkv_messages::message::{Answer, Message, RequestId, SpanHash, VnodeId};
 use rkv_ring::NodeName;
 use rkv_storage::Error;
+use rkv_storage::fetch::{Read, ReadAhead};
 
 use crate::cx::Cx;
 use crate::effect::Effect;
@@ -123,6 +124,7 @@ pub struct Exchange {
     /// Whether any span differed.
     has_walked: bool,
     cursor: Bytes,
+    read_ahead: ReadAhead,
     step: Step,
     /// Keys that the peer is missing, queued for the handoff session.
     lacking: VecDeque<Bytes>,
@@ -160,6 +162,7 @@ impl Exchange {
             walk: VecDeque::new(),
             has_walked: false,
             cursor: Bytes::new(),
+            read_ahead: ReadAhead::default(),
             step: Step::Survey { not_before_ms: 0 },
             lacking: VecDeque::new(),
             mended: 0,
@@ -456,11 +459,29 @@ impl Exchange {
         let replica = contents.holding;
         let end = replica.keys_of(differing.span).1;
         let is_large = self.chunk_diff.is_needed(cx, replica, &self.cursor);
-        if is_large && !differing.is_empty_there {
+        let uses_chunks = is_large && !differing.is_empty_there;
+        let pages = if uses_chunks {
+            chunk_diff::MAX_CHUNKS
+        } else {
+            1
+        };
+        let read = || {
+            Read::page(
+                &self.cursor,
+                &end,
+                pages * MAX_RANGE_ENTRIES,
+                pages * FILL_BYTES,
+            )
+        };
+        if !cx.is_page_ready(&mut self.read_ahead, read) {
+            return Ok(());
+        }
+        if uses_chunks {
             return self.send_chunks(cx, contents, &end, ids, effects);
         }
         let end = self.chunk_diff.differing_end().unwrap_or(end);
-        let page = replica.page(cx.store, &self.cursor, &end, MAX_RANGE_ENTRIES, usize::MAX)?;
+        let page =
+            replica.page_step(cx.store, &self.cursor..&end, MAX_RANGE_ENTRIES, FILL_BYTES)?;
         let to = page.next.unwrap_or(end);
         if differing.is_empty_there {
             // The peer has no entries in this span, so digests are unnecessary.

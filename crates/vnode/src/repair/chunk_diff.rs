@@ -22,7 +22,7 @@ use crate::replica_store::{Contents, ReplicaStore, entry_hash};
 use crate::transfer::progress::Amount;
 
 /// Maximum number of chunks in one request. Bounds the delay of a command queued behind it.
-const MAX_CHUNKS: usize = 4;
+pub(super) const MAX_CHUNKS: usize = 4;
 /// No chunk is added to a request once its bounds have this size, which limits the message header.
 const MAX_BOUND_BYTES: usize = 16 << 10;
 /// The approximate encoded size of a chunk without its bound.
@@ -70,7 +70,7 @@ impl ChunkDiff {
         };
         self.requested.clear();
         loop {
-            let page = replica.page(cx.store, &start, end, entries, FILL_BYTES)?;
+            let page = replica.page_step(cx.store, &start..end, entries, FILL_BYTES)?;
             let (mut hash, mut amount) = (RangeHash::default(), Amount::default());
             for (key, entry) in &page.entries {
                 add_entry(&mut hash, contents, key, entry);
@@ -132,7 +132,12 @@ pub(crate) fn equal_chunks(
         let (mut ours, mut next) = (RangeHash::default(), Some(from.max(&start).clone()));
         // One surplus entry proves a difference, however many follow.
         while let Some(cursor) = next.filter(|_| ours.entries <= theirs.entries) {
-            let page = replica.page(store, &cursor, to.min(&end), MAX_RANGE_ENTRIES, FILL_BYTES)?;
+            let page =
+                replica.page_step(store, &cursor..to.min(&end), MAX_RANGE_ENTRIES, FILL_BYTES)?;
+            if page.is_interrupted() {
+                // The digests of the other chunks are compared in bounded steps.
+                return Ok(equal);
+            }
             for (key, entry) in &page.entries {
                 add_entry(&mut ours, contents, key, entry);
             }

@@ -67,16 +67,16 @@ pub fn answer(
         holding: replica,
         vnode,
     } = contents;
-    let theirs = read_items(digests)?;
+    let mut theirs = read_items(digests)?;
     let (start, end) = replica.range(Space::Data);
     let (from, to) = (from.max(start), to.min(end));
     let mut items = ItemsWriter::new();
     let mut diff = RangeDiff::default();
     let mut next_theirs = 0usize;
     let mut cursor = from;
-    loop {
+    diff.upto = loop {
         let Page { entries, next } =
-            replica.page(store, &cursor, &to, MAX_RANGE_ENTRIES, max_bytes)?;
+            replica.page_step(store, &cursor..&to, MAX_RANGE_ENTRIES, max_bytes)?;
         for (key, value) in &entries {
             while theirs
                 .get(next_theirs)
@@ -111,14 +111,18 @@ pub fn answer(
             }
         }
         match next {
+            Some(next) if entries.is_empty() => {
+                // The read has met many deleted entries. The initiator asks again for the rest.
+                theirs.truncate(theirs.partition_point(|(key, _)| *key < next));
+                break next;
+            }
             Some(next) => cursor = next,
-            None => break,
+            None => break to,
         }
-    }
+    };
     let behind = next_theirs as u32..theirs.len() as u32;
     diff.lacking.extend(behind.clone());
     diff.absent.extend(behind);
-    diff.upto = to;
     diff.items = items.finish();
     Ok(diff)
 }

@@ -196,13 +196,12 @@ impl Contents<'_> {
         };
         let page = self
             .holding
-            .page(store, &from, &to, PAGE_ENTRIES, PAGE_BYTES)?;
-        let bytes: usize = page.entries.iter().map(|it| it.0.len() + it.1.len()).sum();
+            .page_step(store, &from..&to, PAGE_ENTRIES, PAGE_BYTES)?;
         let parts = page.entries.iter();
         let deleted_at = parts.map(|(_, part)| self.vnode.nature(part).trace_ms);
         let mut deleted_at = deleted_at.chain([Some(written_ms)]);
         let last_ms = deleted_at.try_fold(0, |last, at_ms| Some(last.max(at_ms?)));
         // Only one page is inspected, so a larger collection never counts as deleted.
-        Ok(last_ms.filter(|_| page.entries.len() < PAGE_ENTRIES && bytes < PAGE_BYTES))
+        Ok(last_ms.filter(|_| page.next.is_none()))
     }
 }

@@ -4,6 +4,7 @@
 //! above the cursor leaves them unchanged, because a later step reads its result.
 
 use bytes::Bytes;
+use rkv_storage::fetch::{Read, ReadAhead};
 use rkv_storage::{Error, Space, Store};
 
 use super::ReplicaStore;
@@ -34,6 +35,7 @@ pub(super) struct InitialCount {
     has_dead: bool,
     /// The error of the last step, if it failed.
     error: Option<Error>,
+    read_ahead: ReadAhead,
 }
 
 impl ReplicaStore {
@@ -48,7 +50,17 @@ impl ReplicaStore {
             are_hints_counted: false,
             has_dead: false,
             error: self.count_error().cloned(),
+            read_ahead: ReadAhead::default(),
         });
+    }
+
+    /// Returns whether the next step would not wait for the disk, and otherwise fetches its entries.
+    pub(crate) fn is_count_step_ready(&mut self, store: &dyn Store, limit: CountLimit) -> bool {
+        let end = self.range(Space::Data).1;
+        self.initial_count.as_mut().is_none_or(|count| {
+            let page = || vec![Read::page(&count.cursor, &end, limit.entries, limit.bytes)];
+            count.read_ahead.is_ready(store, page)
+        })
     }
 
     /// Counts all hints, unless that is done, and the next entries. A failed step can be repeated.

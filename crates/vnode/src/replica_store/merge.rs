@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use rkv_messages::items::read_items;
 
-use super::{Contents, Write};
+use super::{Contents, StoredRange, Write};
 use crate::cx::Cx;
 use crate::fault::Fault;
-use crate::service::Merged;
+use crate::service::{Merged, SizedMeta, WriteMeta};
 
 /// What happens if the service cannot merge an entry. Either way, an alarm is raised.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,7 +36,8 @@ impl Contents<'_> {
     }
 
     /// Returns the writes that merge the encoded entries into this replica. Fails if they are
-    /// malformed or belong to another partition, or if the store cannot be read.
+    /// malformed or belong to another partition, or if the store cannot be read. They must be
+    /// submitted before any other write of an entry.
     pub(crate) fn merge_items(
         &self,
         cx: &Cx<'_>,
@@ -68,7 +69,8 @@ impl Contents<'_> {
         items: Vec<(Bytes, Bytes)>,
         on_failure: OnFailure,
     ) -> Result<Vec<Write>, String> {
-        let mut writes: BTreeMap<Bytes, Bytes> = BTreeMap::new();
+        let stored_range = StoredRange::around(&items, self.holding, cx.store);
+        let mut writes: BTreeMap<Bytes, Write> = BTreeMap::new();
         for (key, entry) in items {
             if !self.holding.is_place_of(&key) {
                 return Err("received an entry of another partition".to_owned());
@@ -76,8 +78,10 @@ impl Contents<'_> {
             let Some(entry) = self.above(cx, &key, entry) else {
                 continue;
             };
-            let stored = match writes.get(&key) {
-                Some(written) => Some(written.clone()),
+            let earlier = writes.get(&key);
+            let known = earlier.map(|write| write.value.clone());
+            let stored = match known.or_else(|| stored_range.get(&key)) {
+                Some(stored) => stored,
                 None => self
                     .holding
                     .get(cx.store, &key)
@@ -98,9 +102,18 @@ impl Contents<'_> {
                 _ => self.vnode.merge(stored.as_ref(), &entry),
             };
             if let Merged::Changed(merged) = merged {
-                writes.insert(key, merged);
+                let held = match earlier.and_then(|write| write.meta) {
+                    Some(meta) => meta.held,
+                    None => stored.map(|entry| SizedMeta {
+                        bytes: entry.len(),
+                        nature: self.vnode.nature(&entry),
+                    }),
+                };
+                let nature = self.vnode.nature(&merged);
+                let write = Write::put(key.clone(), merged);
+                writes.insert(key, write.knowing(Some(WriteMeta { held, nature })));
             }
         }
-        Ok(writes.into_iter().map(|(k, v)| Write::put(k, v)).collect())
+        Ok(writes.into_values().collect())
     }
 }

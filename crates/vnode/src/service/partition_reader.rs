@@ -4,10 +4,13 @@
 //! filter them. A service with sorted keys leaves the hash zero. Its keys with one prefix are
 //! adjacent in each slot, and a scan skips all others.
 
+use std::ops::RangeInclusive;
+
 use bytes::Bytes;
 use rkv_messages::coverage::{Cursor, EntryPage, MAX_PAGE_ENTRIES, PageRange};
 use rkv_messages::message::{ServiceId, Span};
 use rkv_ring::Slot;
+use rkv_storage::fetch::Read;
 use rkv_storage::key_encoding::HEADER_BYTES;
 use rkv_storage::{Error, Space, Store, StoreKey};
 
@@ -118,7 +121,9 @@ impl PartitionReader<'_> {
     /// Returns about `count` entries of `from..to`.
     fn read(&self, from: &Bytes, to: &Bytes, count: usize) -> Result<Page, Error> {
         if !self.is_fallback {
-            return self.replica.page(self.store, from, to, count, PAGE_BYTES);
+            return self
+                .replica
+                .page_step(self.store, from..to, count, PAGE_BYTES);
         }
         let [from, to] = [from, to].map(|key| StoreKey::respace(key, Space::Hint));
         let page = self
@@ -152,6 +157,28 @@ impl PartitionReader<'_> {
             sorted_key(self.service, slot.saturating_add(1), prefix)
         }
     }
+}
+
+/// Returns the entries with which [`PartitionReader::page`] starts in a partition of `slots`. A scan
+/// for a prefix without a hash tag also seeks in later slots.
+pub(crate) fn first_read(
+    service: ServiceId,
+    slots: RangeInclusive<u16>,
+    is_sorted: bool,
+    range: &PageRange,
+) -> Read {
+    let (mut start, mut end) = StoreKey::range(Space::Data, service.0, slots);
+    if let Some(Slot(slot)) = slot_of_prefix(&range.prefix).filter(|_| is_sorted) {
+        start = sorted_key(service, slot, &range.prefix);
+        end = StoreKey::range(Space::Data, service.0, slot..=slot).1;
+    }
+    let entries = 2 * range.limit.min(MAX_PAGE_ENTRIES) as usize + SEEK_ENTRIES;
+    Read::page(
+        &position(service, &range.from).max(start),
+        &end,
+        entries,
+        PAGE_BYTES,
+    )
 }
 
 /// Returns the first store key at `cursor`.

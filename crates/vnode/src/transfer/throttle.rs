@@ -94,7 +94,7 @@ impl Throttle {
         if may {
             budget.waiting_since_ms = None;
         } else if now_ms < *budget.waiting_since_ms.get_or_insert(now_ms) + MAX_WAIT_MS {
-            self.has_deferred.store(true, Ordering::Relaxed);
+            self.resume_soon();
             return false;
         }
         true
@@ -118,6 +118,11 @@ impl Throttle {
             let us = i64::try_from(us).unwrap_or(i64::MAX);
             budget.left_us = budget.left_us.saturating_sub(us).max(-MAX_DEBT_US);
         }
+    }
+
+    /// Has the transfers polled again before the next tick.
+    pub(crate) fn resume_soon(&self) {
+        self.has_deferred.store(true, Ordering::Relaxed);
     }
 
     /// Returns whether a transfer was deferred since the last call.

@@ -18,6 +18,7 @@ use bytes::Bytes;
 use rkv_messages::items::{ItemsWriter, one_item};
 use rkv_messages::message::{Message, SessionId, Totals, VnodeId};
 use rkv_ring::{NodeName, RingId};
+use rkv_storage::fetch::{Read, ReadAhead};
 use rkv_storage::{Error, Space};
 
 use crate::cx::Cx;
@@ -68,6 +69,7 @@ pub struct HandoffOut {
     pub stage: Stage,
     /// The start of the next page. `None` if all pages were sent or the session is a resumed one.
     cursor: Option<Bytes>,
+    read_ahead: ReadAhead,
     /// Whether the target may keep the data of earlier sessions.
     resume: bool,
     /// Finds the entries that the target is missing, if it kept such data.
@@ -101,6 +103,7 @@ impl HandoffOut {
             attempt,
             stage: Stage::Opening,
             cursor: None,
+            read_ahead: ReadAhead::default(),
             resume,
             resumed: None,
             items_sent: 0,
@@ -232,10 +235,9 @@ impl HandoffOut {
             Stage::Opening => {}
             Stage::Filling => {
                 while self.may_send_page(cx) {
-                    let Some(cursor) = self.cursor.take() else {
+                    if !self.send_next_range(cx, replica, effects)? {
                         break;
-                    };
-                    self.send_next_range(cx, cursor, replica, effects)?;
+                    }
                 }
                 while self.may_send_page(cx) {
                     if !self.send_missing(cx, contents, ids, effects)? {
@@ -302,22 +304,32 @@ impl HandoffOut {
         Ok(is_some)
     }
 
+    /// Sends the page at the cursor. Returns whether another page may be ready immediately.
     fn send_next_range(
         &mut self,
         cx: &Cx<'_>,
-        cursor: Bytes,
         replica: &ReplicaStore,
         effects: &mut Vec<Effect>,
-    ) -> Result<(), Error> {
+    ) -> Result<bool, Error> {
+        let Some(cursor) = &self.cursor else {
+            return Ok(false);
+        };
         let end = replica.range(Space::Data).1;
         let bytes = cx.budget.message_bytes(PAGE_BYTES);
         let entries = cx.budget.courtesy.page_entries(cx.now_ms, PAGE_ENTRIES);
-        let page = replica.page(cx.store, &cursor, &end, entries, bytes)?;
-        self.cursor = page.next;
-        if !page.entries.is_empty() {
+        if !cx.is_page_ready(&mut self.read_ahead, || {
+            Read::page(cursor, &end, entries, bytes)
+        }) {
+            return Ok(false);
+        }
+        let page = replica.page_step(cx.store, cursor..&end, entries, bytes)?;
+        if page.is_interrupted() {
+            cx.budget.courtesy.resume_soon();
+        } else if !page.entries.is_empty() {
             self.send_page(cx, &page.entries, effects);
         }
-        Ok(())
+        self.cursor = page.next;
+        Ok(!page.entries.is_empty())
     }
 
     fn send_page(&mut self, cx: &Cx<'_>, entries: &[(Bytes, Bytes)], effects: &mut Vec<Effect>) {
