@@ -11,7 +11,7 @@
 //!
 //! A read has no effects before it is validated. On any doubt it is abandoned, and its caller
 //! submits it to the driver. So is every read that fails, exceeds the inline budget, publishes an
-//! event or finds a key that has just expired.
+//! event, finds a key that has just expired or would wait for a slow disk.
 //!
 //! - `handle`: a leader's applied state at one index.
 //! - `cell`: the place where a replica publishes its handles.

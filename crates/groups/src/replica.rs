@@ -24,6 +24,7 @@
 //! - `raft_node`: the Raft state machine. `log_writer` stores its records, and `timeline` keeps its
 //!   time steady.
 //! - `pending`: the requests that await a reply.
+//! - `cold_requests`: holds requests whose entries are on a slow disk.
 //! - `leader`: evaluates writes, and all else that only the leader does.
 //! - `reads` and `frozen_reads`: reads of the applied state, and of an earlier one for backups.
 //! - `read_publisher`: the handle through which other threads read.
@@ -56,6 +57,7 @@ macro_rules! request_context {
 mod apply;
 mod apply_machine;
 mod apply_queue;
+mod cold_requests;
 pub(crate) mod context;
 mod control;
 pub(crate) mod digests;
@@ -103,6 +105,7 @@ use crate::store::space::Space;
 use crate::store::write_queue::WriteQueue;
 use apply_queue::ApplyQueue;
 use apply_queue::large_entries::Prepared;
+use cold_requests::Fetched;
 use context::ReplicaContext;
 use digests::{Digests, HashedWindow};
 use frozen_reads::{Contents, FrozenReads};
@@ -177,6 +180,8 @@ enum TaskOutput {
     SealedState(SealedRead),
     /// The ID of a frozen state, the request that has read it, and the reply.
     FrozenRead(u64, RequestId, Result<Bytes, String>),
+    /// A request whose entries have been fetched.
+    Fetched(RequestId, Fetched),
     Export(ExportedPage),
     ChangePage(Box<ChangePage>),
 }

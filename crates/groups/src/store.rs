@@ -7,6 +7,7 @@
 //! - `write_queue`: a replica's writes, in order. `space` describes full stores.
 //! - `overlay`: pending writes on top of the stored table.
 //! - `read_view`: a consistent view for reads on a worker.
+//! - `probe`: finds the reads that would wait for the disk.
 //! - `read_guard`: detects corruption in a replica's state.
 
 pub(crate) mod entry_chunks;
@@ -16,6 +17,7 @@ pub(crate) mod opening;
 pub(crate) mod overlay;
 pub(crate) mod prefix_map;
 pub(crate) mod prefixes;
+pub(crate) mod probe;
 pub(crate) mod read_guard;
 pub(crate) mod read_view;
 pub(crate) mod space;

@@ -6,6 +6,8 @@
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
+use rkv_storage::fetch::Read;
+
 use crate::event::{Event, Writer};
 
 /// Returns whether a task has used its time slice. A task that consists of several steps then
@@ -28,6 +30,15 @@ pub struct Task {
     pub(crate) by: Writer,
     pub(crate) length: TaskLength,
     pub(crate) work: Work,
+    /// A driver may ignore this, at the cost of waiting for the reads later.
+    pub(crate) awaits: Option<AwaitedReads>,
+}
+
+/// The reads that should be fetched before a task runs.
+pub(crate) struct AwaitedReads {
+    pub(crate) reads: Vec<Read>,
+    /// The size of the request that waits for them.
+    pub(crate) held_bytes: usize,
 }
 
 /// The result of a [`Task`].

@@ -326,7 +326,7 @@ impl<S: Environment> EventLoop<S> {
                     None => done(),
                 }
             }
-            Effect::Task(task) => self.tasks.submit(task),
+            Effect::Task(task) => self.tasks.submit(task, &*self.store),
             Effect::Run(later) => self.env.run(later),
             Effect::Send { to, message, body } => self.env.send(&to, message, body),
             Effect::Answer { ask, result } => {

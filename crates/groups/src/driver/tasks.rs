@@ -16,6 +16,9 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use rkv_storage::Store;
+use rkv_storage::fetch::{Fetch, Priority};
+
 use super::lock;
 use crate::event::Event;
 use crate::task::{Task, TaskLength};
@@ -70,8 +73,20 @@ impl Tasks {
         }
     }
 
-    /// Starts a long task, or queues a short one for [`Tasks::run_queued`].
-    pub(super) fn submit(self: &Arc<Tasks>, task: Task) {
+    /// Starts a long task, or queues a short one for [`Tasks::run_queued`]. One that awaits reads
+    /// runs on the thread that performs the last of them.
+    pub(super) fn submit(self: &Arc<Tasks>, mut task: Task, store: &dyn Store) {
+        if let Some(awaited) = task.awaits.take()
+            && let Some(fetcher) = store.fetcher()
+        {
+            let tasks = self.clone();
+            return fetcher.submit(Fetch {
+                reads: awaited.reads,
+                priority: Priority::Request,
+                held_bytes: awaited.held_bytes,
+                done: Box::new(move || (tasks.complete)(task.run(&|| false))),
+            });
+        }
         if task.length() == TaskLength::Short {
             return lock(&self.state).queue.push_back(task);
         }

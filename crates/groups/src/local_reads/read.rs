@@ -6,12 +6,14 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use rkv_raft::{Fault, GroupId};
+use rkv_storage::Store;
 
 use super::cell::{Admission, Grant, ReadCell, Scratch, Ticket};
 use crate::evaluate::{EvalContext, Evaluated, Source, evaluate_within};
 use crate::evaluator::allow_whole_turn;
 use crate::request::{EncodedRequest, Request, RequestTraits};
 use crate::store::overlay::{Layered, StoredTable};
+use crate::store::probe::Probe;
 use crate::store::read_view::ReadView;
 
 /// A read whose leader is on this node.
@@ -114,13 +116,16 @@ impl LocalRead {
         };
         let Scratch { evaluator, blocks } = &mut self.grant.scratch;
         let (mut steps, mut has_conflict) = (0, false);
+        let probe = handle.store.fetcher().map(Probe::until_first_miss);
         // Each read is a turn of its own.
         let turn = context.seed;
         let result = evaluator.attempt(body, traits, turn, &context.limits, |scripts, budget| {
             if !traits.is_long {
                 allow_whole_turn(budget, body, &context.limits);
             }
-            let stored = StoredTable::new(&*handle.store, &handle.prefix_map).metered(budget);
+            let stored = StoredTable::new(&*handle.store, &handle.prefix_map)
+                .metered(budget)
+                .probed(probe.as_ref());
             let table = Layered {
                 layers: &[&handle.fresh],
                 stored,
@@ -134,6 +139,8 @@ impl LocalRead {
             result
         });
         match result {
+            // The driver has the entries fetched.
+            _ if probe.as_ref().is_some_and(Probe::has_misses) => {}
             None => request.require_worker(),
             // An expiry must be logged first, or another leader's clock could revive the key.
             Some(Ok(read)) if read.ended_ms > Some(handle.context.now_ms) => {}

@@ -41,7 +41,7 @@ const MAX_STEP_BYTES: usize = 1 << 20;
 const BACKFILL_KEYS: usize = 128;
 
 /// The leader's view of the index.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct ExpiryIndex {
     schedule: Schedule,
     /// The schedule covers the slots below this one.

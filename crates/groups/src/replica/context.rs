@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use rkv_messages::groups::Hello;
 use rkv_raft::{CommandId, Fault, GroupId, ReplicaTombstone};
 use rkv_ring::NodeName;
+use rkv_storage::fetch::Read;
 use rkv_types::{EventClasses, Limits};
 
 use super::TaskOutput;
@@ -23,7 +24,7 @@ use crate::stats::raft::RaftRecorder;
 use crate::store::overlay::LargeRuns;
 use crate::store::prefixes::Prefixes;
 use crate::store::read_guard::ReadGuard;
-use crate::task::{ShouldYield, Task, TaskLength};
+use crate::task::{AwaitedReads, ShouldYield, Task, TaskLength};
 
 /// The node-wide state that a replica uses while it handles an event. Other replicas may use all
 /// of it concurrently, except `out`.
@@ -67,6 +68,17 @@ impl<'a> ReplicaContext<'a> {
             by: self.writer,
             length,
             work: Box::new(|should_yield| Box::new(work(should_yield))),
+            awaits: None,
+        });
+    }
+
+    /// Has `reads` fetched for a request of `held_bytes`. The replica then receives `output`.
+    pub(super) fn fetch(&mut self, reads: Vec<Read>, held_bytes: usize, output: TaskOutput) {
+        self.out.task(Task {
+            by: self.writer,
+            length: TaskLength::Short,
+            work: Box::new(|_| Box::new(output)),
+            awaits: Some(AwaitedReads { reads, held_bytes }),
         });
     }
 

@@ -12,6 +12,7 @@
 //!
 //! The components:
 //!
+//! - `dry_run`: fills the caches before a background step on a slow disk.
 //! - `tail`: the state as of the last appended entry.
 //! - `admission`: which writes may be logged now.
 //! - `proposal_batch`: group commit.
@@ -33,6 +34,7 @@ mod blocked_clients;
 mod blocking;
 pub(super) mod change_reads;
 mod change_retention;
+mod dry_run;
 mod eviction;
 mod expiry_scan;
 mod indexed_expiry;

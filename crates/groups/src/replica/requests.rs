@@ -13,6 +13,7 @@ use rkv_changes::{Endpoint, protocol};
 use rkv_raft::{Event, Fault, RequestId};
 
 use super::Replica;
+use super::cold_requests::{Fetched, unless_cold};
 use super::context::ReplicaContext;
 use super::leader::Leader;
 use super::machine::export::start_export;
@@ -45,7 +46,6 @@ impl Replica {
             return;
         }
         let request = LeaderRequest::decode(arrival, env.now);
-        let (traits, writes) = (request.traits, request.writes);
         let Some(body) = &request.body else {
             return request.fail("ERR malformed request", env);
         };
@@ -54,15 +54,35 @@ impl Replica {
             self.stats.add_load(body.commands.len() as u64);
         }
         if let Some(leader) = &mut self.leader {
-            leader.record_arrival(env.now, body, traits.has_watch);
+            leader.record_arrival(env.now, body, request.traits.has_watch);
         }
+        self.dispatch(request, None, env);
+    }
+
+    /// Passes a request to the component that serves it, on arrival and after each fetch.
+    #[inline]
+    pub(super) fn dispatch(
+        &mut self,
+        mut request: LeaderRequest,
+        fetched: Option<Fetched>,
+        env: &mut ReplicaContext<'_>,
+    ) {
+        let (traits, writes) = (request.traits, request.writes);
         if self.raft.has_ended() || traits.is_stale && self.has_lost_state() {
-            request.redirect(env);
+            return request.redirect(env);
         } else if self.apply_queue.is_full() {
-            request.retry_later(env);
+            return request.retry_later(env);
         } else if let Some(reply) = self.pending.duplicate_reply(&request) {
-            request.reject(reply, env);
-        } else if traits.is_stale {
+            return request.reject(reply, env);
+        }
+        if self.state.store.fetcher().is_some() {
+            let cx = request_context!(self, env);
+            match unless_cold(request, fetched, self.leader.as_ref(), cx) {
+                Some(cached) => request = cached,
+                None => return,
+            }
+        }
+        if traits.is_stale {
             self.serve_stale(request, env);
         } else if self.raft.awaits_placement(env.now) {
             request.retry_later(env);

@@ -348,6 +348,11 @@ impl Replica {
                     self.frozen_reads.finish_read(id, request, result, env);
                 }
             }
+            TaskOutput::Fetched(id, fetched) => {
+                if let Some(request) = self.pending.remove(id) {
+                    self.dispatch(request, Some(fetched), env);
+                }
+            }
             TaskOutput::ChangePage(page) => {
                 self.with_leader(env, |leader, cx| leader.finish_change_read(*page, cx))
             }

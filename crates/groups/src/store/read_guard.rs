@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use rkv_storage::fetch::Fetcher;
 use rkv_storage::{Batch, Done, Error, Job, Snapshot, Span, SpanRequest, Stats, Store};
 
 /// A store whose reads all fail once one has met corruption.
@@ -119,6 +120,10 @@ impl Store for ReadGuard {
 
     fn read_span(&self, request: SpanRequest<'_>, span: &mut Span) -> Result<(), Error> {
         self.watch(self.store.read_span(request, span))
+    }
+
+    fn fetcher(&self) -> Option<&dyn Fetcher> {
+        self.store.fetcher()
     }
 
     fn expect(&self, keys: &[&[u8]]) {

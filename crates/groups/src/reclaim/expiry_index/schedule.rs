@@ -19,7 +19,7 @@ pub(super) struct Interval {
     pub(super) last: u64,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 struct SlotTimes {
     /// Disjoint, in order, and never empty.
     intervals: Vec<Interval>,
@@ -39,7 +39,7 @@ pub(super) enum Progress {
 }
 
 /// The intervals of all slots that may have entries.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Schedule {
     slots: BTreeMap<u16, SlotTimes>,
     /// The earliest time of each slot, with the slot.

@@ -47,7 +47,7 @@ impl Totals {
 }
 
 /// A count that is in progress or complete.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Counter {
     totals: Totals,
     /// The entries before this store key are counted.

@@ -15,7 +15,7 @@ const TIMER_HORIZON_MS: u64 = 5_000;
 const CHECKPOINT_SLOTS: u16 = 1_024;
 
 /// A leader's view of the index and the timing of its steps.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct IndexedExpiry {
     pub(super) index: ExpiryIndex,
     /// When to take the next step.

@@ -21,12 +21,18 @@ use crate::store::overlay::Layered;
 const PAUSE_MS: u64 = 100;
 /// The pause after a failed read.
 const RETRY_MS: u64 = 1_000;
+/// The interval at which a step checks whether its dry run has ended.
+const DRY_RUN_POLL_MS: u64 = 2;
 
 impl Leader {
     /// Takes the background steps that are due.
     pub(crate) fn step_background(&mut self, cx: &mut RequestContext<'_, '_>) {
         self.follow_format(cx);
         self.change_retention.step(self.may_write(), cx);
+        // The blocks of a dry run may not stay cached until the next periodic scan.
+        if self.reclaimer.dry_runs.marker_scan.has_started() && self.tail.owns_data() {
+            self.find_unfinished_purges(cx);
+        }
         self.purge(cx);
         self.step_expiry(cx);
         self.step_eviction(cx);
@@ -48,9 +54,7 @@ impl Leader {
         if self.tail.has_machine || cx.state.running.is_some() || !self.tail.owns_data() {
             return;
         }
-        self.reclaimer
-            .sweep
-            .find_unfinished(self.tail.shard.slots(), cx.state);
+        self.find_unfinished_purges(cx);
         if !self.may_write() || self.tail.format() > Format::V1 {
             return;
         }
@@ -75,9 +79,21 @@ impl Leader {
 
     // ---- purges and relocations -----------------------------------------------------------------
 
+    fn find_unfinished_purges(&mut self, cx: &mut RequestContext<'_, '_>) {
+        let (sweep, slots) = (&mut self.reclaimer.sweep, self.tail.shard.slots());
+        let dry_run = &mut self.reclaimer.dry_runs.marker_scan;
+        if let Some(reads) = sweep.reads_of_next_scan(slots.clone())
+            && dry_run.poll(cx, || reads).is_some()
+        {
+            sweep.find_unfinished(slots, cx.state);
+        }
+    }
+
     fn purge(&mut self, cx: &mut RequestContext<'_, '_>) {
         let (unapplied, storage) = (&self.tail.unapplied, cx.env.storage);
         if self.may_write()
+            && let Some(reads) = self.reclaimer.sweep.reads_of_next_page(cx.state, storage)
+            && self.reclaimer.dry_runs.purge.poll(cx, || reads).is_some()
             && let Some(outcome) = self.reclaimer.sweep.next_page(unapplied, cx.state, storage)
             && let Some(index) = cx.raft.propose_internal(cx.env.now, outcome.encode())
         {
@@ -129,7 +145,7 @@ impl Leader {
 
     /// Takes one step and returns the pause before the next.
     fn take_expiry_step(&mut self, cx: &mut RequestContext<'_, '_>) -> Result<u64, ReadError> {
-        let context = Context {
+        let mut context = Context {
             now_ms: self.tail.expiry_clock_ms(cx.log_time_ms()),
             last_id: self.tail.unapplied.last_id,
             format: Format::V2,
@@ -138,6 +154,16 @@ impl Leader {
         // The backfill adds data, so it waits while the stores are full.
         let (classes, may_backfill) = (cx.env.settings.classes, cx.space.rejection().is_none());
         let expiry = &mut self.reclaimer.expiry;
+        let copy = || {
+            let (mut expiry, shard) = (expiry.clone(), self.tail.shard.clone());
+            move |table: &Layered<'_>| {
+                drop(expiry.next_step(table, &shard, context, classes, may_backfill))
+            }
+        };
+        let Some(log_ms) = self.reclaimer.dry_runs.expiry.poll(cx, copy) else {
+            return Ok(DRY_RUN_POLL_MS);
+        };
+        context.now_ms = self.tail.expiry_clock_ms(log_ms);
         let step = self.tail.read(cx.state, |table| {
             expiry.next_step(table, &self.tail.shard, context, classes, may_backfill)
         });

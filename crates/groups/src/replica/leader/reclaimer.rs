@@ -8,6 +8,7 @@ use rkv_ring::keyspace::Eviction;
 use rkv_types::Format;
 use rkv_types::reclaim::access::AccessTable;
 
+use super::dry_run::DryRuns;
 use super::eviction::{LeaderEviction, Pressure};
 use super::expiry_scan::KeyScan;
 use super::indexed_expiry::IndexedExpiry;
@@ -27,6 +28,7 @@ pub(crate) struct Reclaimer {
     pub(super) eviction: LeaderEviction,
     pub(super) sweep: Sweep,
     pub(super) relocation: Relocation,
+    pub(super) dry_runs: DryRuns,
 }
 
 impl Reclaimer {

@@ -19,6 +19,8 @@ use crate::store::overlay::Layered;
 const PAGE: usize = 256;
 /// Number of slots per step in which a new leader looks for unfinished purges.
 const MAX_SLOTS_PER_STEP: usize = 1_024;
+/// The same on a slow disk, where their blocks must stay cached after the dry run.
+const MAX_SLOTS_PER_SLOW_STEP: usize = 128;
 
 /// The pending purges.
 #[derive(Default)]
@@ -27,8 +29,8 @@ pub(super) struct Sweep {
     markers: VecDeque<Bytes>,
     /// The next slot to scan.
     slot: u16,
-    /// The log index of the last page, until it is applied.
-    in_flight: Option<u64>,
+    /// The log index of the last page.
+    last_page: Option<u64>,
 }
 
 impl Sweep {
@@ -53,6 +55,39 @@ impl Sweep {
         self.slot = self.slot.min(at);
     }
 
+    /// Returns the marker of the purge that may continue now.
+    fn next_marker(&self, state: &State, storage: &SharedStorage) -> Option<&Bytes> {
+        let is_applied = self
+            .last_page
+            .is_none_or(|index| index <= state.applied.index);
+        let marker = self.markers.front().filter(|_| is_applied)?;
+        // A snapshot would have to keep the deleted entries in memory.
+        let (slot, _) = slot_of(marker);
+        (!storage.lock().frozen.covers(&state.prefix_map, slot)).then_some(marker)
+    }
+
+    /// Returns a function that reads as [`Sweep::next_page`] will; `None` if that has nothing to do.
+    pub(super) fn reads_of_next_page(
+        &self,
+        state: &State,
+        storage: &SharedStorage,
+    ) -> Option<impl FnOnce(&Layered<'_>) + use<>> {
+        let marker = self.next_marker(state, storage)?.clone();
+        Some(move |table: &Layered<'_>| drop(rkv_types::sweep(table, &marker, PAGE)))
+    }
+
+    /// The same for [`Sweep::find_unfinished`].
+    pub(super) fn reads_of_next_scan(
+        &self,
+        slots: Range<u16>,
+    ) -> Option<impl FnOnce(&Layered<'_>) + use<>> {
+        let mut copy = Sweep {
+            slot: self.slot,
+            ..Sweep::default()
+        };
+        (self.slot < slots.end).then_some(move |table: &Layered<'_>| copy.scan(slots, table))
+    }
+
     /// Returns the deletions of the next page, once the previous one has been applied.
     pub(super) fn next_page(
         &mut self,
@@ -60,14 +95,7 @@ impl Sweep {
         state: &State,
         storage: &SharedStorage,
     ) -> Option<Outcome> {
-        self.in_flight
-            .take_if(|index| *index <= state.applied.index);
-        let marker = self.markers.front().filter(|_| self.in_flight.is_none())?;
-        // A snapshot would have to keep the deleted entries in memory.
-        let (slot, _) = slot_of(marker);
-        if storage.lock().frozen.covers(&state.prefix_map, slot) {
-            return None;
-        }
+        let marker = self.next_marker(state, storage)?;
         match state.read_under(&unapplied.layer, |table| {
             rkv_types::sweep(table, marker, PAGE)
         }) {
@@ -91,16 +119,23 @@ impl Sweep {
 
     /// Records that the page has been appended at `index`.
     pub(super) fn record_page(&mut self, index: u64) {
-        self.in_flight = Some(index);
+        self.last_page = Some(index);
     }
 
     /// Scans the next slots for purges that an earlier leader did not finish.
     pub(super) fn find_unfinished(&mut self, slots: Range<u16>, state: &State) {
-        let first = self.slot.max(slots.start);
         let (layers, stored) = (&[&state.fresh], state.table());
-        let table = Layered { layers, stored };
+        self.scan(slots, &Layered { layers, stored });
+    }
+
+    fn scan(&mut self, slots: Range<u16>, table: &Layered<'_>) {
+        let first = self.slot.max(slots.start);
+        let max_slots = match table.stored.store.fetcher() {
+            Some(_) => MAX_SLOTS_PER_SLOW_STEP,
+            None => MAX_SLOTS_PER_STEP,
+        };
         let next_used = |slot| table.next_used_slot(slot);
-        let end = visit_used(first..slots.end, MAX_SLOTS_PER_STEP, next_used, |slot| {
+        let end = visit_used(first..slots.end, max_slots, next_used, |slot| {
             let (from, to) = rkv_types::notes(KeyPrefix::default(), slot);
             for (marker, _) in table.range(&from, &to, PAGE)? {
                 if !self.markers.contains(&marker) {

@@ -39,6 +39,10 @@ impl LogTail {
         state.read_under(&self.unapplied.layer, read)
     }
 
+    pub(crate) fn unapplied_writes(&self) -> &Layer {
+        &self.unapplied.layer
+    }
+
     /// Returns the number of keys as of the last appended entry.
     pub(crate) fn keys(&self) -> i64 {
         self.unapplied.keys

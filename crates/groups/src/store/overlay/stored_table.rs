@@ -8,6 +8,7 @@ use rkv_types::store::key_layout::{put_replotted, replot, replotted, set_plot, s
 use rkv_types::{Budget, Entry, KeyPrefix, Order, ReadError, Table, Visitor};
 
 use crate::store::prefix_map::PrefixMap;
+use crate::store::probe::Probe;
 
 /// The budget steps of a span, apart from its entries.
 const SPAN_STEPS: u64 = 4;
@@ -26,6 +27,8 @@ pub(crate) struct StoredTable<'a> {
     pub(crate) prefix_map: &'a PrefixMap,
     /// The budget of a client's request. Only reads with one use the interval cache.
     pub(crate) budget: Option<&'a Budget>,
+    /// If set, receives the reads that would wait for the disk.
+    probe: Option<&'a Probe<'a>>,
 }
 
 impl<'a> StoredTable<'a> {
@@ -35,6 +38,7 @@ impl<'a> StoredTable<'a> {
             store,
             prefix_map,
             budget,
+            probe: None,
         }
     }
 
@@ -42,6 +46,23 @@ impl<'a> StoredTable<'a> {
     pub(crate) fn metered(self, budget: &'a Budget) -> StoredTable<'a> {
         let budget = Some(budget);
         StoredTable { budget, ..self }
+    }
+
+    /// Returns a table that reads only the caches, if there is a `probe`.
+    pub(crate) fn probed(self, probe: Option<&'a Probe<'a>>) -> StoredTable<'a> {
+        StoredTable { probe, ..self }
+    }
+
+    /// Returns the prefix under which a lookup must read `key`; `None` if it finds nothing.
+    #[inline]
+    fn prefix_to_read(&self, key: &[u8]) -> Result<Option<u32>, ReadError> {
+        let prefix = self.prefix_map.prefix_at(slot_of(key).0);
+        if let Some((probe, prefix)) = self.probe.zip(prefix)
+            && replotted(key, prefix, |key| probe.misses_key(key)).map_err(unreadable)?
+        {
+            return Ok(None);
+        }
+        Ok(prefix)
     }
 
     /// Collects up to `max` entries, and fails if they exceed the budget. `read` must pass them to
@@ -118,7 +139,10 @@ impl StoredTable<'_> {
         cursor: &'c mut RangeCursor<'_>,
         entries: usize,
     ) -> Result<Option<&'c mut Span>, ReadError> {
-        let span = cursor.read(entries, |request, span| self.store.read_span(request, span));
+        let span = cursor.read(entries, |request, span| match self.probe {
+            Some(probe) => probe.read_span(self.store, request, span),
+            None => self.store.read_span(request, span),
+        });
         let span = span.map_err(unreadable)?;
         if let Some(span) = &span {
             self.spend(SPAN_STEPS + span.skipped() as u64)?;
@@ -252,14 +276,14 @@ fn next_count(expected: usize, visited: usize) -> usize {
 
 impl Table for StoredTable<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
-        match self.prefix_map.prefix_at(slot_of(key).0) {
+        match self.prefix_to_read(key)? {
             Some(prefix) => replotted(key, prefix, |key| self.store.get(key)).map_err(unreadable),
             None => Ok(None),
         }
     }
 
     fn see(&self, key: &[u8], see: &mut dyn FnMut(Option<&[u8]>)) -> Result<(), ReadError> {
-        match self.prefix_map.prefix_at(slot_of(key).0) {
+        match self.prefix_to_read(key)? {
             Some(prefix) => {
                 let seen = replotted(key, prefix, |key| self.store.look(key, see));
                 return seen.map_err(unreadable);
