@@ -442,8 +442,12 @@ impl Node {
         components.transport.close(SEND_DRAIN_TIMEOUT).await;
         let closing = components.store.clone();
         let strong = components.strong.clone();
+        let host = components.node_core.host().clone();
         let close = move || {
             strong.shut_down();
+            if let Err(error) = host.close() {
+                tracing::warn!(%error, "failed to save the replicas' totals; the next start counts their entries");
+            }
             closing.close()
         };
         let closed = tokio::task::spawn_blocking(close).await?;

@@ -94,7 +94,7 @@ use crate::phase::Phase;
 use crate::repair::backfill::Backfill;
 use crate::repair::catch_up::CatchUp;
 use crate::repair::schedule::RepairSchedule;
-use crate::replica_store::{Contents, CountLimit, ReplicaStore};
+use crate::replica_store::{AuditStep, Contents, CountLimit, ReplicaStore, Summary};
 use crate::service::Vnode;
 use crate::transfer::permits::TransferPermit;
 use crate::view::View;
@@ -266,9 +266,17 @@ impl Actor {
     }
 
     /// Like [`Actor::load`], but reads no more entries than `limit` and stops at corrupt data. The
-    /// host finishes the count with [`Actor::count_step`].
-    pub(crate) fn begin_load(&mut self, store: &dyn Store, limit: CountLimit) -> Result<(), Error> {
+    /// host finishes the count with [`Actor::count_step`], unless a `summary` has replaced it.
+    pub(crate) fn begin_load(
+        &mut self,
+        store: &dyn Store,
+        limit: CountLimit,
+        summary: Option<Summary>,
+    ) -> Result<(), Error> {
         self.replica.begin_count();
+        if let Some(summary) = summary {
+            self.replica.adopt_summary(summary);
+        }
         match self.replica.count_step(store, &*self.vnode, limit) {
             Err(Error::Corrupt(_)) => Ok(()),
             result => result,
@@ -284,6 +292,11 @@ impl Actor {
                 .count_step(store, &*self.vnode, CountLimit::STEP)?;
         }
         Ok(is_ready)
+    }
+
+    /// Takes a step in the verification of totals that stem from a summary.
+    pub(crate) fn audit_step(&mut self, store: &dyn Store) -> Result<AuditStep, Error> {
+        self.replica.audit_step(store, &*self.vnode)
     }
 
     /// Returns whether the replica has every write that it ever acknowledged, and acknowledges

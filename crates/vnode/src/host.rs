@@ -21,6 +21,7 @@
 //! - `services`: their metrics, alarm and shutdown.
 //! - `opening`: the phase in which a replica starts.
 //! - `counting`: counts the replicas' entries in the background.
+//! - `summaries`: saves those counts at shutdown, and verifies them.
 //! - `peer_hints`: which peers hold hints for a replica that is catching up.
 //! - `gc_barrier`: whether tombstones may be reaped.
 //! - `marks`: access for the change logs of quorum keyspaces.
@@ -48,6 +49,7 @@ mod rollback;
 pub(crate) mod runner;
 mod services;
 mod store_watch;
+mod summaries;
 mod work;
 
 use std::collections::BTreeSet;
@@ -132,6 +134,10 @@ pub struct Host {
     is_broken: AtomicBool,
     /// Set by [`Host::resign`].
     is_stopping: AtomicBool,
+    /// Set by [`Host::close`].
+    is_closed: AtomicBool,
+    /// The position among all mailboxes that an audit has reached.
+    audited_replica: Mutex<Option<usize>>,
 }
 
 /// The callback of [`HostEvents::deliver`].
@@ -229,6 +235,8 @@ impl Host {
             next_id: Mutex::new(settings.boot),
             is_broken: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
+            is_closed: AtomicBool::new(false),
+            audited_replica: Mutex::new(None),
             permits: TransferPermits::default(),
             sweeps: Limits::new(MAX_CONCURRENT_SWEEPS),
             budget: Budget::new(settings.bytes_per_s),
@@ -572,6 +580,7 @@ impl Host {
     pub fn tick(&self) {
         self.advance_resize();
         self.advance_counts();
+        self.advance_audit();
         self.recount_next_estimate();
         self.watch_store();
         self.watch_losses();

@@ -10,8 +10,9 @@
 //!
 //! - `count`: the totals.
 //! - `initial_count`: the first count, which proceeds in steps.
+//! - `summary`, `audit`: a count that outlives a restart, and its verification.
 //! - `tree`: the Merkle tree, which gives the totals of any slot range.
-//! - `due`: the slots that have entries to expire or reap.
+//! - `due`, `due_keys`: the slots and keys that have entries to expire or reap.
 //! - `schedule`: the timers and messages of a handler.
 //! - [`hint`]: the stored form of a hint, and the hint counts.
 //! - `hint_writes`, `merge`: the writes that store hints, and entries from other replicas.
@@ -21,9 +22,11 @@
 //! - `marks`: the entries that the change log has yet to receive.
 //! - `inherit`: takes over other replicas' contents when the partition count changes.
 
+mod audit;
 mod collections;
 mod count;
 pub(crate) mod due;
+mod due_keys;
 pub mod hint;
 mod hint_writes;
 mod inherit;
@@ -33,6 +36,7 @@ pub mod mask;
 mod merge;
 mod schedule;
 mod stored_range;
+mod summary;
 mod tree;
 mod watermarks;
 
@@ -58,11 +62,14 @@ use initial_count::InitialCount;
 use marks::{MARK_SPACE, Marks, mark_key};
 use schedule::Schedule;
 
+pub(crate) use audit::AuditStep;
 pub(crate) use collections::read_cost;
 pub(crate) use count::entry_hash;
+pub(crate) use due_keys::DueKey;
 pub(crate) use initial_count::CountLimit;
 pub(crate) use merge::OnFailure;
 pub(crate) use stored_range::StoredRange;
+pub(crate) use summary::Summary;
 
 #[doc(hidden)]
 pub use crate::compat::replica_store_names::*;
@@ -73,6 +80,26 @@ pub const MAX_QUEUED_WRITES: usize = 4096;
 
 /// The number of the engine's own tombstones after which [`ReplicaStore::bounded_page`] stops.
 const MAX_SKIPPED_ENTRIES: usize = 2_048;
+
+/// The sizes from which it pays to avoid a scan.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct LargeSizes {
+    /// A slot with this many entries has its due keys recorded.
+    slot_entries: u64,
+    /// A replica with this many gets a summary.
+    pub(crate) replica_entries: u64,
+}
+
+impl LargeSizes {
+    const DEFAULT: LargeSizes = LargeSizes {
+        slot_entries: 32,
+        replica_entries: 1_024,
+    };
+    pub(crate) const ANY: LargeSizes = LargeSizes {
+        slot_entries: 0,
+        replica_entries: 0,
+    };
+}
 
 /// A put or delete of one store key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -178,6 +205,7 @@ pub struct ReplicaStore {
     tally: Tally,
     hints: HintCounts,
     pub(crate) due: DueIndex,
+    pub(crate) sizes: LargeSizes,
     pub(crate) schedule: Schedule,
     /// The highest HLC timestamp per keyspace since the last recount, including hints.
     newest: BTreeMap<u32, u64>,
@@ -215,6 +243,7 @@ impl ReplicaStore {
             tally: Tally::new(partitions.slots(id.partition)),
             hints: HintCounts::default(),
             due: DueIndex::new(id.service.0, partitions.slots(id.partition)),
+            sizes: LargeSizes::DEFAULT,
             schedule: Schedule::default(),
             newest: BTreeMap::new(),
             has_unstamped: false,
@@ -687,6 +716,9 @@ impl ReplicaStore {
             look().is_ok_and(|seen| seen == previous) || look().is_err(),
             "the vnode supplied wrong entry metadata"
         );
+        if let Some(at_ms) = previous.and_then(|previous| previous.nature.ends_ms) {
+            self.due.forget_key(Due::Expiry, key, at_ms);
+        }
         let is_covered = self.covers(key);
         if let Some(previous) = previous.filter(|_| is_covered) {
             self.tally.remove(key, &previous);
@@ -719,9 +751,23 @@ impl ReplicaStore {
 
     /// Updates the time bounds for a newly stored entry.
     fn note_entry(&mut self, key: &[u8], nature: &EntryMeta, may_lack_collection: bool) {
-        self.due.note_entry(key, nature, may_lack_collection);
+        self.note_due(Due::Expiry, key, nature.ends_ms);
+        self.note_due(Due::Tombstone, key, nature.trace_ms);
+        self.due.note_rare_kinds(key, nature, may_lack_collection);
         self.has_unstamped |= nature.newest == 0;
         note_newest(&mut self.newest, key, nature.newest);
+    }
+
+    /// Records when an entry is due: by its key if its slot is large, and otherwise by its section.
+    #[inline]
+    pub(crate) fn note_due(&mut self, due: Due, key: &[u8], at_ms: Option<u64>) {
+        match at_ms {
+            None => {}
+            Some(at_ms) if self.tally.tree.slot_entries(key) >= self.sizes.slot_entries => {
+                self.due.note_key(due, key, at_ms)
+            }
+            Some(_) => self.due.note(due, key, at_ms),
+        }
     }
 
     fn recount_hint(&mut self, store: &dyn Store, vnode: &dyn Vnode, write: &Write) {

@@ -168,7 +168,6 @@ impl Pair {
 fn expiry_reads_only_the_keys_of_due_slots() {
     let mut pair = Pair::new(SETTINGS.delete_grace_ms);
     pair.fill(20);
-    pair.add_set(&key(3, "set"), 300);
     for (slot, ttl_ms) in [(3, 100), (3, 8_000), (7, 1 << 30)] {
         pair.put(
             BOTH,
@@ -176,8 +175,29 @@ fn expiry_reads_only_the_keys_of_due_slots() {
             &pair.value(Some(ttl_ms)),
         );
     }
-    for expected in [(33, 1), (33, 2), (0, 2)] {
+    pair.add_set(&key(3, "set"), 300);
+    // The slot has become large, so its first scan records the key that expires next.
+    for expected in [(33, 1), (0, 2), (0, 2)] {
         assert_eq!((pair.pass(7_000).0, pair.tombstones()), expected);
+    }
+}
+
+#[test]
+fn expiry_in_a_large_slot_scans_nothing_and_follows_changed_ttls() {
+    let mut pair = Pair::new(SETTINGS.delete_grace_ms);
+    for (keys, ttl_ms) in [
+        (500, None),
+        (200, Some(2_000)),
+        (100, Some(15_000)),
+        (50, None),
+    ] {
+        for number in 0..keys {
+            pair.put(BOTH, &key(3, &number.to_string()), &pair.value(ttl_ms));
+        }
+        pair.pass(50);
+    }
+    for expected in [(0, 100), (0, 150), (0, 150)] {
+        assert_eq!((pair.pass(12_000).0, pair.tombstones()), expected);
     }
 }
 

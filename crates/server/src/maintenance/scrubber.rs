@@ -166,6 +166,9 @@ impl Worker {
                 self.schedule.files_verified(Vec::from_iter(corrupt));
             }
             Action::Verify { cursor, max_bytes } => {
+                if cursor.is_empty() {
+                    node_core.host().verify_summaries();
+                }
                 let started_ms = node_core.now_ms();
                 let result = node_core.host().store().scrub(&cursor, max_bytes);
                 let result = result.map_err(|error| error.to_string());

@@ -7,7 +7,7 @@ use super::{Fetch, Priority, Read};
 use crate::store::Store;
 
 /// The fetch for a job's next step.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct ReadAhead {
     /// Whether the fetch has ended; `None` if there is none.
     is_done: Option<Arc<AtomicBool>>,

@@ -3,6 +3,7 @@
 //! Reads see in-flight writes, which can still fail. A replica confirms only entries that its store
 //! has, so a reply that relies on such a read must go through [`Actor::write_and_confirm`].
 
+use bytes::Bytes;
 use rkv_messages::message::{Answer, Message, RequestId, SessionId};
 use rkv_ring::NodeName;
 use rkv_storage::{Batch, Error, Store};
@@ -13,6 +14,7 @@ use crate::cx::Cx;
 use crate::effect::Effect;
 use crate::handoff::source::Gate;
 use crate::handoff::target::PendingAck;
+use crate::logs::KV;
 use crate::phase::{Phase, Record, phase_key};
 use crate::replica_store::Write;
 
@@ -132,6 +134,21 @@ impl Actor {
             places: self.assignment.places,
             reaped: self.gc.reaping.watermark(),
         })
+    }
+
+    /// Returns the key and the value of the replica's record with a summary, if it can have one.
+    /// That of a user-defined service cannot, because the next program may read its entries
+    /// differently.
+    pub(crate) fn summarised_record(&self) -> Option<(Bytes, Bytes)> {
+        let may_summarise = self.id.service == KV
+            && self.is_whole()
+            && !self.is_closed
+            && self.totals().entries >= self.replica.sizes.replica_entries;
+        let record = self.record_in(&self.phase).filter(|_| may_summarise)?;
+        Some((
+            phase_key(self.id),
+            self.replica.summary()?.encode_in(&record)?,
+        ))
     }
 
     /// Enters `phase` and persists it with a sync. `then` runs once it is on disk.

@@ -54,7 +54,7 @@ impl ExpiryScan {
         let visit = |replica: &mut ReplicaStore, key: Bytes, entry: &Bytes| {
             let ends_ms = vnode.nature(entry).ends_ms?;
             if ends_ms > expired_ms {
-                replica.due.note(Due::Expiry, &key, Some(ends_ms));
+                replica.note_due(Due::Expiry, &key, Some(ends_ms));
                 return None;
             }
             Some(Write::put(key, vnode.shrunk(entry, expired_ms)?))

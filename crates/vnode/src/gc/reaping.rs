@@ -180,7 +180,7 @@ impl Reaping {
                 if due_ms <= cutoff_ms {
                     return Some(Write::put(key, deleted));
                 }
-                replica.due.note(Due::Tombstone, &key, Some(due_ms));
+                replica.note_due(Due::Tombstone, &key, Some(due_ms));
                 return None;
             }
             let nature = vnode.nature(entry);
@@ -190,7 +190,7 @@ impl Reaping {
                     self.watermark = self.watermark.max(nature.newest);
                     if let Some((collection, ..)) = StoreKey::split_part(&key) {
                         // This may be the last element, so another scan must check its collection.
-                        replica.due.note(Due::Tombstone, &collection, Some(gone_ms));
+                        replica.note_due(Due::Tombstone, &collection, Some(gone_ms));
                     }
                     reaped += 1;
                     return Some(Write::delete(key));
@@ -201,7 +201,7 @@ impl Reaping {
                     Some(0)
                 }
             };
-            replica.due.note(Due::Tombstone, &key, due_ms);
+            replica.note_due(Due::Tombstone, &key, due_ms);
             None
         };
         let due = (&[Due::Tombstone, Due::Orphan][..], cutoff_ms);

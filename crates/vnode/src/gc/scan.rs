@@ -1,9 +1,10 @@
-//! The scanner of expiry and reaping, which reads only the sections that are due.
+//! The scanner of expiry and reaping, which reads only the keys and sections that are due.
 //!
 //! Work is measured in *reads*: one per entry and per KiB, and a few per seek. The scans of a node
 //! share a budget of reads. Each freed entry pays for a multiple of its own cost, so the budget
 //! does not slow a scan of data of which over a sixteenth is garbage.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -12,7 +13,7 @@ use rkv_storage::fetch::{Read, ReadAhead};
 use crate::cx::Cx;
 use crate::effect::Effect;
 use crate::replica_store::due::Due;
-use crate::replica_store::{ReplicaStore, Write};
+use crate::replica_store::{DueKey, ReplicaStore, Write};
 
 /// Approximate limit on the reads of one scan per tick.
 const TICK_READS: usize = 384;
@@ -25,11 +26,15 @@ const FREED_CREDIT: usize = 16;
 /// The delay after a failed read.
 const RETRY_DELAY_MS: u64 = 2_000;
 
-/// A pass over the due sections of one replica, in key order.
+/// A pass over the due sections of one replica in key order, and over its recorded keys.
 #[derive(Debug, Default)]
 pub(super) struct DueScan {
     /// The unread keys of the current section, which may be none. `None` between passes.
     unread: Option<Range<Bytes>>,
+    /// The last recorded key that this pass has visited.
+    last_key: Option<DueKey>,
+    /// The cutoff when the pass began. Later keys would keep it from reaching the sections.
+    key_cutoff_ms: u64,
     not_before_ms: u64,
     read_ahead: ReadAhead,
 }
@@ -49,7 +54,19 @@ impl DueScan {
         effects: &mut Vec<Effect>,
         mut visit: impl FnMut(&mut ReplicaStore, Bytes, &Bytes) -> Option<Write>,
     ) -> Vec<Write> {
-        self.unread.get_or_insert_default();
+        if self.unread.is_none() {
+            (self.unread, self.last_key) = (Some(Range::default()), None);
+            self.key_cutoff_ms = cutoff_ms;
+        }
+        // The keys come first. No step has both, because it could then write one key twice.
+        if self
+            .unread
+            .as_ref()
+            .is_some_and(|unread| unread.end.is_empty())
+            && let Some(writes) = self.visit_keys(cx, replica, (kinds[0], cutoff_ms), &mut visit)
+        {
+            return writes;
+        }
         let (mut reads, mut credit, mut writes) = (0, 0, Vec::new());
         while reads < TICK_READS
             && cx.now_ms >= self.not_before_ms
@@ -108,5 +125,44 @@ impl DueScan {
             replica.due.finish_pass(kinds);
         }
         writes
+    }
+
+    /// Visits the next recorded keys that are due. Returns `None` if there are none.
+    fn visit_keys(
+        &mut self,
+        cx: &Cx<'_>,
+        replica: &mut ReplicaStore,
+        (due, cutoff_ms): (Due, u64),
+        mut visit: impl FnMut(&mut ReplicaStore, Bytes, &Bytes) -> Option<Write>,
+    ) -> Option<Vec<Write>> {
+        let cutoff_ms = self.key_cutoff_ms.min(cutoff_ms);
+        let keys = replica.due.due_keys(due, self.last_key.as_ref(), cutoff_ms);
+        let keys = Vec::from_iter(keys.take(TICK_READS / SEEK_READS).cloned());
+        if keys.is_empty() {
+            return None;
+        }
+        let (mut reads, mut visited, mut writes) = (0, BTreeSet::new(), Vec::new());
+        let lookups = || keys.iter().map(|(_, key)| Read::Key(key.clone())).collect();
+        if !self.read_ahead.is_ready(cx.store, lookups) {
+            return Some(writes);
+        }
+        for (at_ms, key) in keys {
+            // A second visit must see the write of the first.
+            if reads >= TICK_READS || !visited.insert(key.clone()) {
+                break;
+            }
+            replica.due.forget_key(due, &key, at_ms);
+            match replica.get(cx.store, &key) {
+                Ok(Some(entry)) => {
+                    reads += SEEK_READS + entry.len() / READ_BYTES;
+                    writes.extend(visit(replica, key.clone(), &entry));
+                }
+                Ok(None) => {}
+                // The scan of its section retries the read, and reports the error.
+                Err(_) => replica.due.note(due, &key, Some(at_ms)),
+            }
+            self.last_key = Some((at_ms, key));
+        }
+        Some(writes)
     }
 }

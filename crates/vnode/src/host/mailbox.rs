@@ -433,7 +433,7 @@ impl Host {
             && actor.can_execute_inline(&view, store, &command, is_landed_by_caller)
             && mailbox.queue.lock().is_empty()
             && !self.is_quarantined()
-            && !self.is_broken();
+            && !self.has_ended();
         if !is_inline {
             return Err((command, body));
         }
@@ -485,7 +485,7 @@ impl Host {
         if self.is_quarantined() {
             withhold(self, view, waiting, outbox);
         }
-        let Some(event) = waiting.as_ref().filter(|_| !self.is_broken()) else {
+        let Some(event) = waiting.as_ref().filter(|_| !self.has_ended()) else {
             // The node is about to exit, and the replica's state may be inconsistent.
             *waiting = None;
             return;

@@ -67,7 +67,7 @@ impl Host {
             is_clock_disputed: false,
         };
         let is_open =
-            actor.answers() && !actor.is_closed() && !self.is_quarantined() && !self.is_broken();
+            actor.answers() && !actor.is_closed() && !self.is_quarantined() && !self.has_ended();
         let result = is_open.then(|| {
             call(&mut LockedReplica {
                 actor: &mut actor,

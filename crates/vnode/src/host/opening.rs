@@ -11,7 +11,7 @@ use super::mailbox::Running;
 use crate::actor::Actor;
 use crate::fault::Fault;
 use crate::phase::{Phase, Record, phase_key};
-use crate::replica_store::CountLimit;
+use crate::replica_store::{CountLimit, Summary};
 use crate::resize::{self, Records};
 use crate::service::Service;
 use crate::settings::Settings;
@@ -108,7 +108,7 @@ impl Opening<'_> {
         };
         let owns = self.view.owns(partition);
         let stored = self.store.get(&phase_key(vnode_id))?;
-        let record = stored.and_then(|bytes| Record::decode(&bytes));
+        let record = stored.as_deref().and_then(Record::decode);
         let foreign = record.as_ref().is_none_or(|r| r.cluster != ring.cluster);
         let is_foreign = foreign && record.is_some();
         let founded = self.boot_kind == BootKind::Founded;
@@ -134,17 +134,28 @@ impl Opening<'_> {
         if !foreign && self.settings.fault.active() != Fault::FloorNotAppliedAtOpening {
             actor.replica_mut().rename_floors(floors);
         }
+        let summary = stored
+            .as_deref()
+            .filter(|_| !foreign && self.is_intact())
+            .and_then(Summary::decode_from);
         // Another cluster's entries must all become hints, so they must all be readable.
         match is_foreign {
             true => actor.load(self.store)?,
-            false => actor.begin_load(self.store, COUNT_AT_OPEN)?,
+            false => actor.begin_load(self.store, COUNT_AT_OPEN, summary)?,
         }
         if foreign && !founded && actor.replica().totals().entries > 0 {
             actor.import(self.store, self.view, self.settings.boot, is_foreign)?;
         }
         actor.replica_mut().rename_floors(floors);
+        // This also removes the summary, which the next write would make wrong.
         actor.write_phase(self.store)?;
         Ok(actor)
+    }
+
+    /// Returns whether the store has all that the previous boot wrote.
+    fn is_intact(&self) -> bool {
+        self.boot_kind == BootKind::Intact
+            && self.store.losses().is_none_or(|losses| losses.is_empty())
     }
 
     /// Returns the phase after a restart, given the persisted phase.

@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use rkv_messages::message::{KeyCount, Totals};
+use rkv_messages::message::{KeyCount, Span, Totals};
 use rkv_ring::DEFAULT_KEYSPACE;
 use rkv_storage::{Error, Space, Store, StoreKey};
-use smallvec::SmallVec;
+use serde::{Deserialize, Serialize};
 
 use super::ReplicaStore;
+use super::audit::Audit;
 use super::due::DueIndex;
 use super::tree::Tree;
 use crate::replica_store::hint::{Hint, HintCounts};
@@ -90,15 +91,17 @@ impl ReplicaStore {
 }
 
 /// Aggregate statistics of a set of entries.
-#[derive(Debug)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Tally {
     pub(super) totals: Totals,
     /// Value counts per keyspace. There is usually only one keyspace.
-    pub(super) keys: SmallVec<[KeyCount; 1]>,
+    pub(super) keys: Vec<KeyCount>,
     /// The number of collection elements that are not tombstones.
     pub(super) parts: u64,
     /// The totals per slot.
     pub(super) tree: Tree,
+    #[serde(skip)]
+    pub(super) audit: Audit,
 }
 
 impl Tally {
@@ -106,9 +109,10 @@ impl Tally {
     pub(super) fn new(slots: RangeInclusive<u16>) -> Tally {
         Tally {
             totals: Totals::default(),
-            keys: SmallVec::new(),
+            keys: Vec::new(),
             parts: 0,
             tree: Tree::new(slots),
+            audit: Audit::Unneeded,
         }
     }
 
@@ -137,6 +141,9 @@ impl Tally {
         let hash = entry_hash(key, entry.nature.digest);
         totals.hash = totals.hash.wrapping_add(hash);
         self.tree.add(key, hash);
+        if let Some(second) = self.audit.tally_for(key) {
+            second.add(key, entry);
+        }
     }
 
     /// Removes an entry.
@@ -154,6 +161,27 @@ impl Tally {
         let hash = entry_hash(key, entry.nature.digest);
         totals.hash = totals.hash.wrapping_sub(hash);
         self.tree.remove(key, hash);
+        if let Some(second) = self.audit.tally_for(key) {
+            second.remove(key, entry);
+        }
+    }
+
+    /// Returns whether two tallies of the same slots describe the same entries.
+    pub(super) fn has_same_counts(&self, other: &Tally) -> bool {
+        let has_counts_of = |tally: &Tally, source: &Tally| {
+            source
+                .keys
+                .iter()
+                .all(|keys| keys.live == 0 || tally.keys.contains(keys))
+        };
+        let mut slots = self.tree.slots().map(|slot| Span {
+            first: slot,
+            last: slot,
+        });
+        (self.totals, self.parts) == (other.totals, other.parts)
+            && has_counts_of(self, other)
+            && has_counts_of(other, self)
+            && slots.all(|slot| self.tree.sum(slot) == other.tree.sum(slot))
     }
 }
 

@@ -3,21 +3,31 @@
 //! Each slot has two *sections*: its keys, and the elements of its collections. A key that expires
 //! beside a large set therefore causes no read of the set.
 //!
-//! **Invariant:** a section's time is no later than that of any entry in it. Writes only lower it,
-//! and only a complete scan of the section raises it, so a scan can be abandoned at any point.
+//! In large slots, the earliest entries are also recorded by their keys, within a limit on memory.
+//! Those that do not fit fall back to their sections, whose scans record the next ones.
+//!
+//! **Invariant:** a section's time is no later than that of any entry in it whose key is not
+//! recorded. Writes only lower it, and only a complete scan of the section raises it, so a scan can
+//! be abandoned at any point.
 
+use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
 
 use bytes::Bytes;
 use rkv_quorum::clock::Timestamp;
 use rkv_storage::{Space, StoreKey};
+use serde::{Deserialize, Serialize};
 
+use super::due_keys::{DueKey, DueKeys};
 use crate::service::EntryMeta;
 
 /// The time of a section that has nothing to free.
 const NEVER: u64 = u64::MAX;
 /// In the store key of an element, the byte after the slot has at least this value.
 const FIRST_ELEMENT_BYTE: u8 = 0x80;
+
+/// The memory for the keys of one kind, per section: 4 MiB for all slots.
+const KEY_BYTES_PER_SECTION: usize = 128;
 
 /// The reason to scan a section.
 #[derive(Debug, Clone, Copy)]
@@ -34,6 +44,20 @@ pub(crate) enum Due {
     /// A key was purged for an expiry that the clock may not have reached. Its time is [`reversed`].
     EarlyPurge,
 }
+
+impl Due {
+    const ALL: [Due; 5] = [
+        Due::Expiry,
+        Due::Tombstone,
+        Due::Orphan,
+        Due::FinalExpiry,
+        Due::EarlyPurge,
+    ];
+}
+
+/// The times of the sections that have one, by kind and section number.
+#[derive(Serialize, Deserialize)]
+pub(super) struct DueTimes([BTreeMap<usize, u64>; 5]);
 
 /// Reverses the order of Unix times, so that a section's time stands for its latest entry.
 pub(crate) fn reversed(unix_ms: u64) -> u64 {
@@ -62,7 +86,8 @@ impl Section {
 struct Times {
     /// One time per section. Allocated with the first.
     by_section: Vec<u64>,
-    /// A lower bound on `by_section`.
+    keys: DueKeys,
+    /// A lower bound on `by_section` and `keys`.
     earliest_ms: Option<u64>,
     /// The position of the section being scanned, and the earliest time noted since that began.
     rescan: Option<(usize, u64)>,
@@ -113,6 +138,44 @@ impl DueIndex {
         }
     }
 
+    /// Records that the entry of `key` is due at `at_ms`, unless a scan will pass it by then.
+    pub(super) fn note_key(&mut self, due: Due, key: &[u8], at_ms: u64) {
+        let section = Section::of(key).0;
+        if at_ms == NEVER || !self.sections.contains(&section) {
+            return;
+        }
+        let (times, at) = (&mut self.times[due as usize], section - self.sections.start);
+        let is_in_scan = times.rescan.filter(|(scanned, _)| *scanned == at);
+        let next_scan_ms = is_in_scan
+            .map(|(_, noted_ms)| noted_ms)
+            .or_else(|| times.by_section.get(at).copied());
+        if next_scan_ms.is_some_and(|scan_ms| scan_ms <= at_ms) {
+            return;
+        }
+        times.keys.insert(at_ms, key);
+        times.earliest_ms = Some(times.earliest_ms.unwrap_or(NEVER).min(at_ms));
+        let max_bytes = KEY_BYTES_PER_SECTION * self.sections.len();
+        while let Some((at_ms, key)) = self.times[due as usize].keys.pop_excess(max_bytes) {
+            self.note(due, &key, Some(at_ms));
+        }
+    }
+
+    /// Removes a recorded key. The caller must note its entry again if that is still due.
+    pub(crate) fn forget_key(&mut self, due: Due, key: &Bytes, at_ms: u64) {
+        self.times[due as usize].keys.remove(at_ms, key);
+    }
+
+    /// Returns the recorded keys after `cursor` that are due by `cutoff_ms`, earliest first.
+    pub(crate) fn due_keys(
+        &self,
+        due: Due,
+        cursor: Option<&DueKey>,
+        cutoff_ms: u64,
+    ) -> impl Iterator<Item = &DueKey> + use<'_> {
+        let keys = self.times[due as usize].keys.after(cursor);
+        keys.take_while(move |(at_ms, _)| *at_ms <= cutoff_ms)
+    }
+
     /// Lowers the times of the sections that overlap `from..to`.
     pub(crate) fn note_range(&mut self, due: Due, (from, to): (&[u8], &[u8]), at_ms: u64) {
         let last = Section::of(to);
@@ -125,6 +188,16 @@ impl DueIndex {
     pub(super) fn note_entry(&mut self, key: &[u8], meta: &EntryMeta, may_lack_collection: bool) {
         self.note(Due::Expiry, key, meta.ends_ms);
         self.note(Due::Tombstone, key, meta.trace_ms);
+        self.note_rare_kinds(key, meta, may_lack_collection);
+    }
+
+    /// Like [`DueIndex::note_entry`], without the entry's expiry and deletion.
+    pub(super) fn note_rare_kinds(
+        &mut self,
+        key: &[u8],
+        meta: &EntryMeta,
+        may_lack_collection: bool,
+    ) {
         self.note_purge(key, meta, u64::MAX);
         if meta.needs_parts || (may_lack_collection && StoreKey::is_part(key)) {
             let written_ms = Timestamp::last_of(meta.newest).wall_ms();
@@ -154,17 +227,27 @@ impl DueIndex {
 
     /// Adds the times that `other` has for this replica's slots.
     pub(super) fn inherit(&mut self, other: &DueIndex) {
-        for due in [
-            Due::Expiry,
-            Due::Tombstone,
-            Due::Orphan,
-            Due::FinalExpiry,
-            Due::EarlyPurge,
-        ] {
-            let times = &other.times[due as usize].by_section;
-            for (section, at_ms) in other.sections.clone().zip(times) {
-                self.lower(due, section, *at_ms);
+        self.add_times(&other.times());
+    }
+
+    /// Returns the times of the sections, lowered to those of their recorded keys.
+    pub(super) fn times(&self) -> DueTimes {
+        DueTimes(self.times.each_ref().map(|times| {
+            let sections = self.sections.clone().zip(times.by_section.iter().copied());
+            let mut all = BTreeMap::from_iter(sections.filter(|(_, at_ms)| *at_ms != NEVER));
+            for (key_ms, key) in times.keys.after(None) {
+                let at_ms = all.entry(Section::of(key).0).or_insert(NEVER);
+                *at_ms = (*at_ms).min(*key_ms);
             }
+            all
+        }))
+    }
+
+    pub(super) fn add_times(&mut self, DueTimes(times): &DueTimes) {
+        for (due, sections) in Due::ALL.into_iter().zip(times) {
+            sections
+                .iter()
+                .for_each(|(section, at_ms)| self.lower(due, *section, *at_ms));
         }
     }
 
@@ -214,7 +297,8 @@ impl DueIndex {
     pub(crate) fn finish_pass(&mut self, kinds: &[Due]) {
         for due in kinds {
             let times = &mut self.times[*due as usize];
-            let earliest_ms = times.by_section.iter().min().copied();
+            let first_key = times.keys.after(None).next().map(|(at_ms, _)| at_ms);
+            let earliest_ms = times.by_section.iter().chain(first_key).min().copied();
             times.earliest_ms = earliest_ms.filter(|at_ms| *at_ms != NEVER);
         }
     }
@@ -242,6 +326,23 @@ mod tests {
         let keys = index.begin_section(EXPIRY, &[], 9).unwrap();
         assert!(keys.contains(&key) && keys.end == elements.start);
         assert_eq!(index.begin_section(EXPIRY, &elements.end, 9), None);
+    }
+
+    #[test]
+    fn keys_that_do_not_fit_fall_back_to_their_sections() {
+        let mut index = DueIndex::new(1, 0..=7);
+        (0..100)
+            .rev()
+            .for_each(|at_ms| index.note_key(Due::Expiry, &key(3), at_ms));
+        let recorded = Vec::from_iter(index.due_keys(Due::Expiry, None, 99).map(|it| it.0));
+        let count = recorded.len() as u64;
+        assert!((10..30).contains(&count) && recorded.into_iter().eq(0..count));
+        assert_eq!(index.begin_section(EXPIRY, &[], count - 1), None);
+        assert!(index.begin_section(EXPIRY, &[], count).is_some());
+
+        let mut successor = DueIndex::new(1, 2..=3);
+        successor.inherit(&index);
+        assert!(successor.begin_section(EXPIRY, &[], 0).is_some());
     }
 
     #[test]

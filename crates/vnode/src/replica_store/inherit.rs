@@ -6,6 +6,7 @@
 
 use rkv_storage::{Space, Store};
 
+use super::audit::Audit;
 use super::count::Tally;
 use super::{ReplicaStore, Vnode};
 
@@ -23,6 +24,7 @@ impl ReplicaStore {
         for part in parts {
             self.is_estimate |= self.tally.inherit(&part.tally) || part.is_estimate;
             self.miscounted |= part.miscounted;
+            self.sizes = part.sizes;
             self.due.inherit(&part.due);
             self.schedule
                 .inherit(&part.schedule, self.range(Space::Data));
@@ -75,6 +77,9 @@ impl Tally {
     /// Adds the share of `other` that falls in this tally's slots. Returns whether it is an
     /// estimate.
     fn inherit(&mut self, other: &Tally) -> bool {
+        if !matches!(other.audit, Audit::Unneeded) {
+            self.audit.require();
+        }
         let all = other.totals.entries;
         let (before, taken) = self.tree.inherit(&other.tree);
         let upto = |total: u64, entries: u64| {

@@ -2,16 +2,17 @@
 //!
 //! Each leaf is a slot and holds its entry count and the sum of its entries' hashes. Both are
 //! additive, so inner nodes are computed on demand. The tree is updated when a write is submitted,
-//! and rebuilt from the data after the replica is opened.
+//! and rebuilt from the data or its summary after the replica is opened.
 
 use std::ops::RangeInclusive;
 
 use rkv_messages::message::{RangeHash, Span};
 use rkv_storage::StoreKey;
 use rkv_storage::engines::prefetch;
+use serde::{Deserialize, Serialize};
 
 /// The leaves of one replica.
-#[derive(Debug)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Tree {
     slots: RangeInclusive<u16>,
     /// One leaf per slot. Allocated with the first entry.
@@ -25,6 +26,16 @@ impl Tree {
             slots,
             leaves: Vec::new(),
         }
+    }
+
+    pub(super) fn slots(&self) -> RangeInclusive<u16> {
+        self.slots.clone()
+    }
+
+    /// Returns the number of entries in the slot of `key`.
+    pub(super) fn slot_entries(&self, key: &[u8]) -> u64 {
+        let leaf = self.at(key).and_then(|at| self.leaves.get(at));
+        leaf.map_or(0, |leaf| leaf.entries)
     }
 
     /// Adds an entry.
