@@ -13,8 +13,9 @@
 //!
 //! [`Batching`] selects how queued jobs are batched. A disk that rejects writes applies nothing,
 //! not even the ring's files. A full store still has a reserve: it rejects only the batches that
-//! need space for values. `damage` corrupts the contents.
+//! need space for values. `damage` corrupts the contents, and `cold_reads` delays reads.
 
+mod cold_reads;
 mod damage;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -24,6 +25,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rkv_storage::backend::covered;
+use rkv_storage::fetch::Fetcher;
 use rkv_storage::key_encoding::after;
 use rkv_storage::{Batch, Done, Error, Job, Losses, Op, Scan, Snapshot, Stats, Store, WriteTicket};
 
@@ -79,6 +81,7 @@ pub struct BatchResult {
 /// One node's disk.
 pub struct SimDisk {
     volatile: bool,
+    pub(crate) cold_reads: cold_reads::ColdReads,
     takes_inline_writes: AtomicBool,
     /// The error for every write, if the disk rejects writes.
     refuses: Mutex<Option<Error>>,
@@ -92,6 +95,7 @@ impl SimDisk {
     pub fn new(volatile: bool) -> SimDisk {
         SimDisk {
             volatile,
+            cold_reads: Default::default(),
             takes_inline_writes: AtomicBool::new(volatile),
             refuses: Mutex::default(),
             state: Mutex::default(),
@@ -363,6 +367,10 @@ impl Store for SimDisk {
             state.unsynced.push((batch.clone(), None));
         }
         Ok(())
+    }
+
+    fn fetcher(&self) -> Option<&dyn Fetcher> {
+        self.cold_reads.is_slow().then_some(&self.cold_reads)
     }
 
     fn takes_at_once(&self) -> bool {

@@ -179,6 +179,7 @@ fn options(seed: u64, faults: Faults, args: &[String]) -> Options {
     let has = |flag: &str| args.iter().any(|arg| arg == flag);
     let mut options = Options::of_seed(seed);
     (options.fault, options.group_fault, options.storage_bug) = faults;
+    options.large_stores = has("--large-stores");
     if has("--services")
         || SERVICE_FAULTS
             .iter()

@@ -32,6 +32,8 @@ pub enum NodeEffect {
     Publish(GossipState),
     /// A job was queued on its disk.
     DiskJob,
+    /// A fetch was queued on its disk.
+    Fetch,
     /// A write of its Raft groups has completed.
     Written(Writer, Result<(), Error>),
     /// It persisted this ring state.

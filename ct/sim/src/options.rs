@@ -55,6 +55,8 @@ pub struct Options {
     /// Whether two clusters replicate their quorum keyspaces. Such a run uses only `seed`,
     /// `feed_fault` and `trace`.
     pub sites: bool,
+    /// Whether the nodes behave as if their data exceeded their memory.
+    pub large_stores: bool,
     /// A deliberately injected bug in that replication; see [`crate::FEED_FAULTS`].
     pub feed_fault: rkv_feed::Fault,
     /// Whether every other command on the Raft keyspace is run by a Lua function.
@@ -361,6 +363,7 @@ impl Options {
             scans: seed.is_multiple_of(11) || seed % 13 < 4,
             changes: false,
             sites: false,
+            large_stores: false,
             feed_fault: rkv_feed::Fault::None,
             coverage_calls: false,
             cursor_fault: None,
@@ -651,6 +654,7 @@ impl Options {
         let with_faults = Options {
             services: Some(ServiceScenario::Faults),
             fault: self.fault,
+            large_stores: self.large_stores,
             trace: self.trace,
             nodes: 3 + (seed / 6 % 3) as usize,
             partitions: if seed % 11 < 3 { 16 } else { 8 },

@@ -15,6 +15,7 @@
 //! - `boot`: starting, stepping and crashing a node
 //! - `network`: message delivery and gossip
 //! - `batching`: the timing of disk writes
+//! - `large_stores`: slow reads, and summaries
 //! - `nemesis`, `disks`, `outages`: random faults, disk faults and long faults
 //! - `elections`: power cuts just after a Raft vote
 //! - `slow_nodes`: a distant node, and the reads that must not wait for it
@@ -56,6 +57,7 @@ mod fault_overlap;
 mod isolation;
 mod keyspaces;
 mod landing;
+mod large_stores;
 mod local_reads;
 mod mass_join;
 mod membership_faults;
@@ -145,6 +147,10 @@ enum SimEvent {
         envelope: Envelope,
     },
     Tick {
+        node: usize,
+        boot: u64,
+    },
+    Fetched {
         node: usize,
         boot: u64,
     },
@@ -278,6 +284,7 @@ impl SimEvent {
             SimEvent::Deliver { to: node, .. }
             | SimEvent::Tick { node, .. }
             | SimEvent::DiskJob { node, .. }
+            | SimEvent::Fetched { node, .. }
             | SimEvent::DiskCompletion { node, .. }
             | SimEvent::DiskSync { node }
             | SimEvent::Keeper { node, .. }
@@ -311,6 +318,7 @@ impl SimEvent {
     fn disk(&self) -> Option<usize> {
         match self {
             SimEvent::DiskJob { node, .. }
+            | SimEvent::Fetched { node, .. }
             | SimEvent::DiskSync { node }
             | SimEvent::Keeper { node, .. } => Some(*node),
             _ => None,
@@ -387,6 +395,8 @@ pub struct World {
     clock_offsets_ms: Option<(i64, i64)>,
     /// Whether several clocks have been wrong independently at the same time.
     had_several_wrong_clocks: bool,
+    /// A violation of invariant 56.
+    wrong_summary: Option<String>,
     observer: Observer,
     operator: operator::Operator,
     upheaval: membership_faults::Stage,
@@ -468,6 +478,7 @@ impl World {
             asleep_ms: None,
             clock_offsets_ms: None,
             had_several_wrong_clocks: false,
+            wrong_summary: None,
             observer: Observer::default(),
             operator: operator::Operator::default(),
             upheaval: membership_faults::Stage::default(),
@@ -607,6 +618,7 @@ impl World {
                     broken.or_else(|| self.check_collections().err())
                 }
             };
+            violation = violation.or(self.wrong_summary.take());
             if violation.is_none() && self.options.has_seeds() {
                 violation = self.one_cluster.check(&self.nodes).err();
             }
@@ -830,6 +842,13 @@ impl World {
                 if self.runs(node, boot) {
                     self.note(3, node);
                     self.land(node, boot);
+                }
+            }
+            SimEvent::Fetched { node, boot } => {
+                if self.runs(node, boot) {
+                    self.count("fetched");
+                    let disk = self.nodes[node].disk.clone();
+                    self.with(node, |_| disk.cold_reads.finish_one());
                 }
             }
             SimEvent::DiskCompletion { node, boot } => {

@@ -29,6 +29,16 @@ fn all_kinds_of_runs_satisfy_the_invariants() {
 }
 
 #[test]
+fn runs_with_large_stores_satisfy_the_invariants() {
+    let large = |seed| Options {
+        large_stores: true,
+        ..Options::of_seed(seed)
+    };
+    let with_services = (0..10).map(|seed| large(seed).with_services());
+    assert_invariants_hold((0..40).map(large).chain(with_services));
+}
+
+#[test]
 fn reads_do_not_wait_for_a_slow_node() {
     for seed in [0, 12] {
         let outcome = World::new(Options::of_seed(seed).with_slow_nodes()).live();

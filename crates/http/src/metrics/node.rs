@@ -6,6 +6,7 @@ use rkv_kv::NodeCore;
 use rkv_messages::message::{ReplicaState, Report};
 use rkv_ring::DEFAULT_KEYSPACE;
 use rkv_storage::CompactionStats;
+use rkv_storage::fetch::ReadStats;
 
 use super::text::{Kind, Text};
 use rkv_redis::RedisMetrics;
@@ -79,7 +80,26 @@ pub(super) fn write_storage(node_core: &NodeCore, backend: &str, report: &Report
     if let Some(compaction) = stats.compaction {
         write_compaction(compaction, text);
     }
+    write_reads(node_core.host().store().read_stats(), text);
     write_copies(report, text);
+}
+
+fn write_reads(reads: ReadStats, text: &mut Text) {
+    text.counter(
+        "rkv_storage_fetches_total",
+        "Keys and ranges that were read ahead of their use, because the disk is slow.",
+        reads.fetched as f64,
+    );
+    text.gauge(
+        "rkv_storage_fetches_queued",
+        "Fetches that wait for a reader thread.",
+        reads.queued as f64,
+    );
+    text.counter(
+        "rkv_storage_blocking_reads_total",
+        "Reads that waited for the disk without a fetch, on any thread.",
+        reads.blocking as f64,
+    );
 }
 
 fn write_compaction(stats: CompactionStats, text: &mut Text) {

@@ -3,6 +3,7 @@
 mod actors;
 mod administration;
 mod bench;
+mod cold_reads;
 mod custom_commands;
 mod custom_services;
 mod digests;

@@ -2,7 +2,7 @@
 
 #[path = "../../examples/log_backend.rs"]
 #[allow(dead_code)]
-mod log_backend;
+pub(crate) mod log_backend;
 
 use std::fs;
 use std::io::{self, ErrorKind};

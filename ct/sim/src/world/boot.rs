@@ -195,6 +195,7 @@ impl World {
         if let entries @ 1.. = (self.options.seed % 3 + node as u64) % 3 {
             host.use_small_chunks(entries as usize);
         }
+        self.enlarge_store(node, &host, wishes);
         let node_core = NodeCore::start(
             host,
             world,
@@ -280,6 +281,10 @@ impl World {
             },
             NodeEffect::Spawn(work) => self.schedule_spawned(node, boot, work),
             NodeEffect::DiskJob => self.queued(node, boot),
+            NodeEffect::Fetch => {
+                let after = self.fetch_ms();
+                self.push(after, SimEvent::Fetched { node, boot });
+            }
             NodeEffect::Written(by, result) => {
                 self.step_groups(node, rkv_groups::Event::Written { by, result });
             }
@@ -315,6 +320,7 @@ impl World {
                 self.crash(node, Crash::Kill);
             }
             NodeEffect::Warn(text) => {
+                self.check_warning(&text);
                 self.log(|| format!("{} warns: {text}", self.nodes[node].name))
             }
         }
@@ -379,6 +385,7 @@ impl World {
         self.fault_counts.record(node);
         self.count_steps(node);
         self.clients_left(node);
+        self.maybe_summarise(node);
         self.nodes[node].running = None;
         // Events deferred by a pause are lost with the process, but the periodic disk sync
         // continues.

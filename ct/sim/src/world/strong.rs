@@ -196,7 +196,8 @@ impl World {
             }
             Effect::Task(task) => {
                 let event = Box::new(task.run(&|| false));
-                self.push(1, SimEvent::Groups { node, boot, event });
+                let after = self.fetch_ms();
+                self.push(after, SimEvent::Groups { node, boot, event });
             }
             Effect::Notify { .. } | Effect::Publish(_) | Effect::AfterDelivery(_) => {
                 unreachable!("simulated nodes have no subscribers")
