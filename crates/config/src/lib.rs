@@ -114,7 +114,7 @@ pub struct Node {
     /// The node's share of the replicas, relative to other nodes. Default 1.0, for equal hosts.
     pub weight: f64,
     /// The number of cores for which the thread pools are sized. Default: those that the process
-    /// may use.
+    /// may use. At most one per 16 MiB of the memory budget takes effect.
     pub cores: Option<u16>,
 }
 

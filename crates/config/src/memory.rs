@@ -22,6 +22,14 @@ impl Config {
         MemoryBudget::new(self.memory_budget_bytes(), self.request_bytes())
     }
 
+    /// Returns the number of cores for which the thread pools are sized: `node.cores` or its
+    /// default, as far as the memory budget allows.
+    #[doc(hidden)]
+    pub fn usable_cores(&self) -> usize {
+        self.memory_budget()
+            .usable_cores(self.node.effective_cores())
+    }
+
     /// Returns `limits.request_bytes` or its default, which follows the memory budget. It is at
     /// least twice `value_bytes`, so that one request can replace and return the largest value.
     pub fn request_bytes(&self) -> u64 {

@@ -1,7 +1,8 @@
 //! Runs a node as a program of its own, with the `rkv` command line.
 //!
 //! Everything that affects the whole process is here: arguments, logging, signals, the umask, the
-//! open file limit, the runtimes and stdout. `log`, `log_queue` and `signals` support it.
+//! open file limit, huge pages, the runtimes and stdout. `log`, `log_queue` and `signals` support
+//! it.
 
 mod log;
 mod log_queue;
@@ -13,6 +14,7 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 use rkv_cli::{DEBUG_BUILD_WARNING, StartOptions};
+use rkv_config::Config;
 use rkv_ring::Addresses;
 use rkv_server::process;
 use tokio::runtime::Runtime;
@@ -73,7 +75,7 @@ impl Node {
 /// Runs one node until it is stopped.
 fn run(program: Node, options: StartOptions) -> anyhow::Result<()> {
     process::raise_open_files(u64::from(options.config.limits.connections));
-    let cores = options.config.node.effective_cores();
+    let cores = fit_to_memory_budget(&options.config);
     // Unpipelined requests get half of the cores, which leaves the rest for client and peer work.
     let node = runtime("rkv", cores.div_ceil(2))?;
     let pipelines = (0..cores).map(|_| runtime("rkv-pipelines", 1));
@@ -89,6 +91,25 @@ fn run(program: Node, options: StartOptions) -> anyhow::Result<()> {
         node.shutdown_background();
     }
     served
+}
+
+/// Returns the number of cores to use, and disables huge pages unless the budget has room for them.
+/// Call this before the runtimes start, because the allocator gives each thread its own heap.
+fn fit_to_memory_budget(config: &Config) -> usize {
+    let cores = config.usable_cores();
+    let available_cores = config.node.effective_cores();
+    if cores < available_cores {
+        tracing::info!(
+            target: LOG_TARGET,
+            "sizing the thread pools for {cores} of {available_cores} cores; raise \
+             limits.memory_budget_bytes to use more"
+        );
+    }
+    let is_overridden = std::env::var_os("MIMALLOC_ALLOW_THP").is_some();
+    if !is_overridden && !config.memory_budget().allows_huge_pages(cores) {
+        process::disable_huge_pages();
+    }
+    cores
 }
 
 fn runtime(name: &str, threads: usize) -> anyhow::Result<Runtime> {

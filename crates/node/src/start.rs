@@ -89,7 +89,7 @@ impl Launch {
         };
         let node = rkv_server::Node::start(&settings, peer, switches.clone()).await;
         let node = node.map_err(NodeError::from_server)?;
-        node.strong().set_cores(config.node.effective_cores());
+        node.strong().set_cores(config.usable_cores());
         if let Some(commit) = crate::COMMIT {
             node.node_core().host().status().set_commit(commit);
         }

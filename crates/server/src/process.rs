@@ -47,6 +47,19 @@ pub fn raise_open_files(connections: u64) {
     }
 }
 
+/// Stops Linux from giving this process further transparent huge pages. Logs a warning on failure.
+#[doc(hidden)]
+pub fn disable_huge_pages() {
+    #[cfg(target_os = "linux")]
+    if let Err(error) = nix::sys::prctl::set_thp_disable(true) {
+        tracing::warn!(
+            target: "rkv_node::process",
+            "failed to disable transparent huge pages: {error}; the node may exceed its memory \
+             budget; lower node.cores"
+        );
+    }
+}
+
 /// Returns the resident set size in bytes.
 pub fn resident_bytes() -> Option<u64> {
     let kib: u64 = status("VmRSS:")?.strip_suffix(" kB")?.trim().parse().ok()?;

@@ -21,3 +21,18 @@ fn kinds_add_up_to_the_resident_memory() -> Result<()> {
         share().is_ok_and(|it| (0.95..1.05).contains(&it))
     })
 }
+
+#[test]
+fn small_budget_on_a_large_host_limits_threads_and_huge_pages() -> Result<()> {
+    let settings = [
+        ("RKV_NODE__CORES", "128"),
+        ("RKV_LIMITS__MEMORY_BUDGET_BYTES", "256MiB"),
+    ];
+    let cluster = Processes::start_with(1, "memory", "batch", &settings)?;
+    let process = format!("/proc/{}", cluster.nodes[0].pid()?);
+    let threads = std::fs::read_dir(format!("{process}/task"))?.count();
+    assert!(threads < 100, "{threads} threads");
+    let status = std::fs::read_to_string(format!("{process}/status"))?;
+    assert!(!status.contains("THP_enabled:\t1"), "{status}");
+    Ok(())
+}

@@ -17,6 +17,11 @@ const FALLBACK_BYTES: u64 = GIB;
 /// The evaluation of a request may hold this multiple of `limits.request_bytes`: its output, twice
 /// as much data that it has read, and its Lua values.
 const EVALUATION_FACTOR: u64 = 4;
+/// The budget that each core requires. Its threads keep 1 to 2 MiB in their stacks and heaps.
+const BUDGET_PER_CORE_BYTES: u64 = 16 * MIB;
+/// The same with transparent huge pages, which make the unused parts of those heaps resident. A
+/// core then takes 5 to 20 MiB.
+const HUGE_PAGES_BUDGET_PER_CORE_BYTES: u64 = 64 * MIB;
 
 /// The limits of the parts of a node's memory, in bytes.
 #[derive(Debug, Clone, Copy)]
@@ -80,6 +85,19 @@ impl MemoryBudget {
     pub fn snapshot_bytes(&self) -> usize {
         usize::try_from(self.total_bytes / 8).unwrap_or(usize::MAX)
     }
+
+    /// Returns for how many of `cores` the thread pools may be sized.
+    #[doc(hidden)]
+    pub fn usable_cores(&self, cores: usize) -> usize {
+        let max_cores = (self.total_bytes / BUDGET_PER_CORE_BYTES).max(1);
+        cores.min(usize::try_from(max_cores).unwrap_or(usize::MAX))
+    }
+
+    /// Returns whether the threads for `cores` cores may use transparent huge pages.
+    #[doc(hidden)]
+    pub fn allows_huge_pages(&self, cores: usize) -> bool {
+        cores as u64 <= self.total_bytes / HUGE_PAGES_BUDGET_PER_CORE_BYTES
+    }
 }
 
 impl Default for MemoryBudget {
@@ -136,6 +154,23 @@ mod tests {
             let reserve = if total >= 768 * MIB { total / 4 } else { 0 };
             let sum = sum_of_parts(&budget(total));
             assert!(sum + reserve <= total, "{sum} of {total}");
+        }
+    }
+
+    #[test]
+    fn only_a_small_budget_on_a_large_host_limits_cores_and_huge_pages() {
+        for (total, cores, usable_cores, allows_huge_pages) in [
+            (256 * MIB, 4, 4, true),
+            (256 * MIB, 8, 8, false),
+            (256 * MIB, 128, 16, false),
+            (4 * GIB, 64, 64, true),
+            (4 * GIB, 128, 128, false),
+        ] {
+            assert_eq!(budget(total).usable_cores(cores), usable_cores);
+            assert_eq!(
+                budget(total).allows_huge_pages(usable_cores),
+                allows_huge_pages
+            );
         }
     }
 
