@@ -2,13 +2,16 @@
 //!
 //! - `client`: the shared state of one client. `ids` numbers the clients.
 //! - `mailbox`: messages from other connections.
+//! - `held_output`: the output that a client has not read. `output_limit` limits that of all.
 //! - `blocking_keys`: the keys that a client is blocked on.
 //! - `unblock`, `pause`: CLIENT UNBLOCK and CLIENT PAUSE.
 
 pub(crate) mod blocking_keys;
 pub(crate) mod client;
+pub(crate) mod held_output;
 mod ids;
-mod mailbox;
+pub(crate) mod mailbox;
+pub(crate) mod output_limit;
 pub(crate) mod pause;
 pub(crate) mod unblock;
 
@@ -21,19 +24,37 @@ use parking_lot::Mutex;
 
 use self::client::Client;
 use self::ids::ClientIds;
+use self::output_limit::OutputLimit;
 use crate::cluster::ClusterAccess;
+use crate::stats::Stats;
 
 /// The clients of one node.
-#[derive(Default)]
 pub(crate) struct Clients {
     by_id: Mutex<BTreeMap<u64, Arc<Client>>>,
     ids: ClientIds,
+    output_limit: Arc<OutputLimit>,
     /// The parameter `timeout` in seconds; 0 if idle clients stay connected.
     idle_timeout_s: AtomicU64,
     is_stopping: AtomicBool,
 }
 
 impl Clients {
+    /// `budget_bytes` is the `client_buffers` part of the memory budget.
+    pub(crate) fn new(stats: Arc<Stats>, budget_bytes: usize) -> Arc<Clients> {
+        Arc::new_cyclic(|clients| Clients {
+            by_id: Mutex::default(),
+            ids: ClientIds::default(),
+            output_limit: Arc::new(OutputLimit::new(clients.clone(), stats, budget_bytes)),
+            idle_timeout_s: AtomicU64::new(0),
+            is_stopping: AtomicBool::new(false),
+        })
+    }
+
+    /// Returns a client that has no connection, and is not listed.
+    pub(crate) fn unlisted(&self, addr: SocketAddr) -> Client {
+        Client::with_output_limit(0, addr, client::NO_SOCKET, self.output_limit.clone())
+    }
+
     /// Adds a client. Returns `None` at the connection limit.
     pub(crate) fn register(
         &self,
@@ -52,13 +73,22 @@ impl Clients {
             }
             false => self.ids.next_local(),
         };
-        let client = Arc::new(Client::new(id, addr, fd));
+        let output_limit = self.output_limit.clone();
+        let client = Arc::new(Client::with_output_limit(id, addr, fd, output_limit));
         by_id.insert(id, client.clone());
         Some(client)
     }
 
+    /// Removes a client whose connection has released its output.
     pub(crate) fn remove(&self, id: u64) {
+        let Some(client) = self.get(id) else {
+            return;
+        };
+        drop(client.take_mailbox());
         self.by_id.lock().remove(&id);
+        if client.is_killed() {
+            self.output_limit.enforce_after_release();
+        }
     }
 
     /// Makes all connections check the state that they share.

@@ -65,7 +65,6 @@ const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
 
 /// A client connection.
 pub(crate) struct Connection {
-    admitted: Admitted,
     session: Session,
     /// The login of a Rust client. `None` for a client of the Redis listener.
     login: Option<tunnelled::Login>,
@@ -110,6 +109,8 @@ pub(crate) struct Connection {
     pattern_detector: PatternDetector,
     /// The thread's turn counter at this connection's last turn with requests.
     last_turn: u64,
+    /// Dropped last: while the client is listed, the output limit expects its output to be freed.
+    admitted: Admitted,
 }
 
 /// A connection that is migrating to another runtime.
@@ -401,8 +402,7 @@ impl Connection {
             && let Some(subscriber) = self.session.subscriber()
         {
             let protocol = self.session.protocol();
-            let messages = subscriber.take(protocol, MESSAGES_BYTES);
-            self.output.push(&Reply::Written(messages), protocol);
+            subscriber.deliver(protocol, MESSAGES_BYTES, &mut self.output);
         }
     }
 
@@ -567,9 +567,12 @@ impl Connection {
                     self.output.sent(bytes);
                     self.pipeline.counted.output_bytes += bytes as u64;
                     self.reply_timer.moved(bytes);
+                    self.admitted.client.output.record_progress();
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     self.reply_timer.begin(Instant::now());
+                    let client = &self.admitted.client;
+                    client.output.record_full_socket(client.since.elapsed());
                     return Ok(());
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -621,14 +624,14 @@ impl Connection {
 
     /// Counts the connection's requests and unread replies against the shared budget.
     fn record_buffers(&mut self, request_bytes: usize, reply_bytes: usize) {
-        let (Admitted { server, client }, share) = (&self.admitted, &mut self.pipeline.buffers);
-        share.record(request_bytes + reply_bytes);
-        // One large message must not disconnect its subscribers, which have their own limit.
-        let unread = self.session.subscriber().map_or(reply_bytes, |_| 0);
-        let has_grown = unread > client.unread_bytes().max(FREE_BYTES);
-        client.set_unread_bytes(unread);
+        let client = &self.admitted.client;
+        self.pipeline.buffers.record(request_bytes + reply_bytes);
+        let has_grown = reply_bytes > client.output.unread_bytes().max(FREE_BYTES);
+        client
+            .output
+            .set_unsent(reply_bytes, self.output.shared_bytes());
         if has_grown {
-            share.evict(&server.clients);
+            client.output_limit.enforce();
         }
     }
 

@@ -1,8 +1,9 @@
 //! Pub/Sub. This module has the node's subscribers of each channel and their undelivered messages.
 //!
 //! As in Redis, a slow subscriber is disconnected when its backlog exceeds a hard limit, or a soft
-//! limit for more than a minute.
+//! limit for more than a minute. All backlogs also count towards [`crate::clients::output_limit`].
 //!
+//! - `message`: a published message.
 //! - `subscription`: the subscriptions of one connection.
 //! - `cluster`: publishes on all nodes. `directory` has the subscriber counts of the others.
 //! - `events`: keyspace notifications. `fence` keeps earlier ones from a new subscriber.
@@ -11,6 +12,7 @@ pub(crate) mod cluster;
 mod directory;
 pub(crate) mod events;
 mod fence;
+mod message;
 #[cfg(test)]
 mod simulation;
 pub(crate) mod subscription;
@@ -21,11 +23,15 @@ use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
-use rkv_resp::reply::{write_bulk, write_length};
-use rkv_resp::{Protocol, glob};
+use rkv_resp::reply::write_length;
+use rkv_resp::{Protocol, Reply, glob};
 
 use self::directory::Count;
+use self::message::{Body, Message};
 use crate::clients::client::Client;
+use crate::clients::held_output::OutputQueue;
+use crate::clients::output_limit::{OutputCharge, OutputLimit};
+use crate::replies::output::{MIN_ZERO_COPY_BYTES, Output};
 
 /// Hard limit on a subscriber's backlog, as in Redis's `client-output-buffer-limit pubsub 32mb 8mb
 /// 60`.
@@ -33,8 +39,8 @@ const HARD_LIMIT_BYTES: usize = 32 << 20;
 /// Soft limit on the backlog, which may be exceeded for at most [`SOFT_LIMIT_DURATION`].
 const SOFT_LIMIT_BYTES: usize = 8 << 20;
 const SOFT_LIMIT_DURATION: Duration = Duration::from_secs(60);
-/// Approximate overhead per message.
-const OVERHEAD_BYTES: usize = 128;
+/// The capacity that an empty backlog keeps, and that is not counted.
+const KEPT_SLOTS: usize = 256;
 
 /// The kind of a subscription.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -69,15 +75,6 @@ pub(crate) struct PubSub {
     changed: Mutex<BTreeSet<(Kind, Bytes)>>,
 }
 
-/// A message queued for a subscriber.
-struct Message {
-    kind: Kind,
-    /// The pattern that matched the channel.
-    pattern: Option<Bytes>,
-    channel: Bytes,
-    text: Bytes,
-}
-
 /// A subscribed connection.
 pub(crate) struct Subscriber {
     client: Arc<Client>,
@@ -85,23 +82,39 @@ pub(crate) struct Subscriber {
 }
 
 /// A subscriber's undelivered messages.
-#[derive(Default)]
 struct Backlog {
-    messages: VecDeque<Message>,
+    messages: VecDeque<Arc<Message>>,
+    /// The memory of the queue itself.
+    slots: OutputCharge,
     bytes: usize,
     /// When the backlog exceeded the soft limit.
     over_soft_limit_since: Option<Instant>,
 }
 
 impl Backlog {
-    fn push(&mut self, message: Message) {
-        self.bytes += message.bytes();
-        self.messages.push_back(message);
+    fn new(limit: &OutputLimit) -> Backlog {
+        Backlog {
+            messages: VecDeque::new(),
+            slots: limit.charge(0),
+            bytes: 0,
+            over_soft_limit_since: None,
+        }
     }
 
-    fn pop(&mut self) -> Option<Message> {
+    fn push(&mut self, message: Arc<Message>) {
+        self.bytes += message.bytes();
+        self.messages.push_back(message);
+        let slots = self.messages.capacity().saturating_sub(KEPT_SLOTS);
+        self.slots.set(slots * size_of::<Arc<Message>>());
+    }
+
+    fn pop(&mut self) -> Option<Arc<Message>> {
         let message = self.messages.pop_front()?;
         self.bytes -= message.bytes();
+        if self.messages.is_empty() {
+            self.messages.shrink_to(KEPT_SLOTS);
+            self.slots.set(0);
+        }
         Some(message)
     }
 
@@ -116,25 +129,6 @@ impl Backlog {
     }
 }
 
-impl Message {
-    fn bytes(&self) -> usize {
-        OVERHEAD_BYTES + self.channel.len() + self.text.len()
-    }
-
-    fn write(&self, protocol: Protocol, out: &mut BytesMut) {
-        let kind: &[u8] = match self.kind {
-            Kind::Channel => b"message",
-            Kind::Pattern => b"pmessage",
-            Kind::Sharded => b"smessage",
-        };
-        write_push(protocol, 3 + usize::from(self.pattern.is_some()), out);
-        write_bulk(kind, out);
-        self.pattern.iter().for_each(|it| write_bulk(it, out));
-        write_bulk(&self.channel, out);
-        write_bulk(&self.text, out);
-    }
-}
-
 /// Writes the header of a push message.
 pub(crate) fn write_push(protocol: Protocol, length: usize, out: &mut BytesMut) {
     let kind = match protocol {
@@ -146,20 +140,27 @@ pub(crate) fn write_push(protocol: Protocol, length: usize, out: &mut BytesMut) 
 
 impl Subscriber {
     pub(crate) fn new(client: Arc<Client>) -> Subscriber {
-        let backlog = Mutex::default();
+        let backlog = Mutex::new(Backlog::new(&client.output_limit));
         Subscriber { client, backlog }
     }
 
-    fn enqueue(&self, message: Message) {
+    fn enqueue(&self, message: Arc<Message>) {
+        if self.client.is_killed() {
+            return;
+        }
         let mut backlog = self.backlog.lock();
+        self.client.output.record_message(message.bytes());
         backlog.push(message);
+        self.client
+            .output
+            .set_queued(OutputQueue::PubSub, backlog.bytes);
         if backlog.is_over_limit(Instant::now()) {
-            *backlog = Default::default();
             drop(backlog);
             tracing::info!(target: "rkv_node::redis::messages", client = self.client.id,
                 "disconnecting a subscriber that exceeded its output buffer limit"
             );
-            return self.client.kill();
+            self.client.kill();
+            return self.clear();
         }
         drop(backlog);
         self.client.wake();
@@ -170,17 +171,45 @@ impl Subscriber {
         !self.backlog.lock().messages.is_empty()
     }
 
-    /// Dequeues and encodes about `max_bytes` bytes of messages. The result is empty if none is
-    /// queued.
-    pub(crate) fn take(&self, protocol: Protocol, max_bytes: usize) -> Bytes {
-        let mut out = BytesMut::new();
+    /// Discards the queued messages.
+    fn clear(&self) {
         let mut backlog = self.backlog.lock();
-        while out.len() < max_bytes
+        *backlog = Backlog::new(&self.client.output_limit);
+        self.client.output.set_queued(OutputQueue::PubSub, 0);
+    }
+
+    /// Moves about `max_bytes` bytes of messages to `output`. Large ones remain shared.
+    pub(crate) fn deliver(&self, protocol: Protocol, max_bytes: usize, output: &mut Output) {
+        let mut large_body = None;
+        let mut backlog = self.backlog.lock();
+        // A buffer that grew would keep spare capacity, which is not counted.
+        let mut encoded =
+            BytesMut::with_capacity(backlog.bytes.min(max_bytes + MIN_ZERO_COPY_BYTES));
+        while encoded.len() < max_bytes
             && let Some(message) = backlog.pop()
         {
-            message.write(protocol, &mut out);
+            message.write_header(protocol, &mut encoded);
+            if message.body.len() >= MIN_ZERO_COPY_BYTES {
+                large_body = Some(message.body.clone());
+                break;
+            }
+            encoded.extend_from_slice(&message.body);
         }
-        out.freeze()
+        self.client
+            .output
+            .set_queued(OutputQueue::PubSub, backlog.bytes);
+        drop(backlog);
+        output.push(&Reply::Written(encoded.freeze()), protocol);
+        if let Some(body) = large_body {
+            self.client.output.add_shared(body.len());
+            output.push_shared(body);
+        }
+    }
+}
+
+impl Drop for Subscriber {
+    fn drop(&mut self) {
+        self.clear();
     }
 }
 
@@ -200,17 +229,21 @@ impl PubSub {
     ) -> u64 {
         let [channels, patterns, sharded] = &*self.all.lock();
         let mut count = 0;
+        let mut body = None;
         let mut deliver =
             |kind, pattern: Option<&Bytes>, listeners: &BTreeMap<_, Arc<Subscriber>>| {
-                for subscriber in listeners.values().filter(|it| is_allowed(&it.client)) {
+                let mut subscribers = listeners.values().filter(|it| is_allowed(&it.client));
+                let Some(first) = subscribers.next() else {
+                    return;
+                };
+                let limit = &first.client.output_limit;
+                let body = body.get_or_insert_with(|| Body::encode(channel, text, limit));
+                let message = Message::new(kind, pattern.cloned(), body.clone(), limit);
+                for subscriber in std::iter::once(first).chain(subscribers) {
                     count += 1;
-                    subscriber.enqueue(Message {
-                        kind,
-                        pattern: pattern.cloned(),
-                        channel: channel.clone(),
-                        text: text.clone(),
-                    });
+                    subscriber.enqueue(message.clone());
                 }
+                limit.enforce();
             };
         let (kind, named) = match is_sharded {
             true => (Kind::Sharded, sharded),
@@ -342,7 +375,7 @@ mod tests {
         }
         assert!(!slow.client.is_killed());
         while slow.has_messages() {
-            slow.take(Protocol::Resp2, 1 << 20);
+            slow.deliver(Protocol::Resp2, 1 << 20, &mut Output::default());
         }
         for _ in 0..32 {
             messages.publish(false, &"a".into(), &text);
@@ -352,10 +385,9 @@ mod tests {
 
     #[test]
     fn subscriber_over_soft_limit_for_a_minute_is_too_slow() {
-        let mut backlog = Backlog {
-            bytes: SOFT_LIMIT_BYTES + 1,
-            ..Backlog::default()
-        };
+        let subscriber = listener(&PubSub::default(), Kind::Channel, "a");
+        let mut backlog = subscriber.backlog.lock();
+        backlog.bytes = SOFT_LIMIT_BYTES + 1;
         let begin = Instant::now();
         assert!(!backlog.is_over_limit(begin));
         assert!(!backlog.is_over_limit(begin + SOFT_LIMIT_DURATION));
@@ -376,7 +408,9 @@ mod tests {
         let all = listener(&messages, Kind::Pattern, "*");
         assert_eq!(messages.publish(true, &"a".into(), &"x".into()), 1);
         assert!(!plain.has_messages() && !all.has_messages());
-        let received = sharded.take(Protocol::Resp3, 100);
+        let mut output = Output::default();
+        sharded.deliver(Protocol::Resp3, 100, &mut output);
+        let received = output.to_bytes();
         assert_eq!(received, ">3\r\n$8\r\nsmessage\r\n$1\r\na\r\n$1\r\nx\r\n");
         assert_eq!(messages.publish(false, &"a".into(), &"x".into()), 2);
     }

@@ -115,9 +115,10 @@ impl Server {
         let is_local = local.ip().is_loopback() && !sentinel.is_some_and(|it| it.has_remote_logins);
         let (run_id, seed, config) = (hex(&id), xxh3_64(&id), Arc::new(config));
         let cluster = Arc::new(ClusterAccess::new(node_core.clone(), config.cluster()));
-        let (clients, scripts) = (Arc::<Clients>::default(), Arc::<ScriptCache>::default());
+        let scripts = Arc::<ScriptCache>::default();
         let users = Arc::new(config.initial_users(is_local));
         let stats = config.figures.stats.clone();
+        let clients = Clients::new(stats.clone(), config.memory.client_buffer_bytes);
         let functions = Arc::new(Functions::new(cluster.clone()));
         let pubsub = Arc::new(ClusterPubSub::new(cluster.peers.clone(), seed));
         let user_replication = UserReplication::new(
@@ -217,7 +218,8 @@ impl Server {
         BufferShare::new(self.stats.clone(), self.config.memory.client_buffer_bytes)
     }
 
-    /// Returns the size of unread replies at which a connection starts no further request.
+    /// Returns the size of unread replies at which a connection starts no further request, and
+    /// leaves messages in their queues.
     pub(crate) fn read_ahead_bytes(&self) -> usize {
         let buffered = self.stats.buffered.load(Ordering::Relaxed);
         match buffered >= self.config.memory.client_buffer_bytes / 2 {

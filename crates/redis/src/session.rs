@@ -100,7 +100,7 @@ impl Session {
 
     /// Creates a session without a connection, for one command of a script.
     pub(crate) fn of_script(scope: Arc<Scope>, rules: Option<Arc<Rules>>) -> Session {
-        let client = Arc::new(Client::new(0, scope.local, -1));
+        let client = Arc::new(scope.clients.unlisted(scope.local));
         let mut session = Session::new(scope.server().clone(), client);
         (session.scope, session.identity.rules) = (scope, rules);
         session

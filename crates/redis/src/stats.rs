@@ -31,6 +31,10 @@ pub(crate) struct Stats {
     pub(crate) open: AtomicU64,
     /// The bytes that connections buffer beyond their free allowance.
     pub(crate) buffered: AtomicUsize,
+    /// The bytes of the messages for clients that are outside those buffers.
+    pub(crate) queued_output: AtomicUsize,
+    /// The clients that were disconnected at the node-wide output limit.
+    pub(crate) evicted_clients: AtomicU64,
     pub(crate) connections: AtomicU64,
     pub(crate) rejected: AtomicU64,
     /// Whether connections are rejected because the node has no majority.
@@ -72,6 +76,7 @@ impl Counters {
 pub(crate) struct Totals {
     pub(crate) connections: u64,
     pub(crate) rejected: u64,
+    pub(crate) evicted_clients: u64,
     pub(crate) commands: u64,
     /// Error replies.
     pub(crate) errors: u64,
@@ -134,6 +139,11 @@ struct Rate {
 const RATE_OVER_MS: u64 = 1_000;
 
 impl Stats {
+    /// Returns the use of the `client_buffers` part of the memory budget.
+    pub(crate) fn client_buffer_bytes(&self) -> usize {
+        self.buffered.load(Ordering::Relaxed) + self.queued_output.load(Ordering::Relaxed)
+    }
+
     /// Drains a connection's counts into the totals.
     pub(crate) fn add(&self, counted: &mut TurnStats) {
         self.by_command.add(&mut counted.called);
@@ -165,6 +175,7 @@ impl Stats {
         Totals {
             connections: self.connections.load(Ordering::Relaxed),
             rejected: self.rejected.load(Ordering::Relaxed),
+            evicted_clients: self.evicted_clients.load(Ordering::Relaxed),
             commands,
             errors,
             hits,
@@ -181,6 +192,7 @@ impl Stats {
         Totals {
             connections: now.connections.saturating_sub(before.connections),
             rejected: now.rejected.saturating_sub(before.rejected),
+            evicted_clients: now.evicted_clients.saturating_sub(before.evicted_clients),
             commands: now.commands.saturating_sub(before.commands),
             errors: now.errors.saturating_sub(before.errors),
             hits: now.hits.saturating_sub(before.hits),

@@ -30,6 +30,7 @@ mod large_reads;
 mod migration;
 mod nesting;
 mod ordering;
+mod output_limit;
 mod prefetch;
 mod secrets;
 mod sentinel;

@@ -3,10 +3,12 @@
 //! - `options`: the arguments of CLIENT TRACKING.
 //! - `session`: the tracking state of one connection, and the delivery of its invalidations.
 //! - `remote`: their delivery to a connection on another node.
+//! - `backlog`: those that a slow client has no room for.
 //! - `push`: their encoding.
 //!
 //! [`crate::raft::observer`] reports the requests to Raft keyspaces here.
 
+mod backlog;
 mod options;
 mod push;
 pub(crate) mod remote;

@@ -32,6 +32,11 @@ pub(super) fn write_redis(redis: &RedisMetrics, text: &mut Text) {
             read.rejected,
         ),
         (
+            "rkv_resp_connections_evicted_total",
+            "Redis connections closed because the unread output of all clients exceeded its limit.",
+            redis.evicted_clients(),
+        ),
+        (
             "rkv_resp_commands_total",
             "Redis commands received.",
             read.commands,

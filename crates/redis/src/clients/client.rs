@@ -1,6 +1,7 @@
 //! Per-client state that CLIENT LIST shows and CLIENT KILL acts on.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::task::Waker;
 use std::time::Instant;
@@ -11,7 +12,9 @@ use parking_lot::Mutex;
 use rkv_resp::Protocol;
 
 use super::blocking_keys::BlockingKeys;
+use super::held_output::HeldOutput;
 use super::mailbox::Mailbox;
+use super::output_limit::OutputLimit;
 use super::unblock::Unblock;
 
 /// The user that AUTH assumes when it is given only a password.
@@ -33,6 +36,8 @@ pub(crate) struct Client {
     fd: i32,
     /// Buffer sizes at the end of the last turn.
     buffers: Buffers,
+    pub(crate) output: HeldOutput,
+    pub(crate) output_limit: Arc<OutputLimit>,
     is_killed: AtomicBool,
     is_blocked: AtomicBool,
     is_draining: AtomicBool,
@@ -56,7 +61,6 @@ struct Buffers {
     input_room: AtomicUsize,
     output: AtomicUsize,
     replies: AtomicUsize,
-    unread: AtomicUsize,
 }
 
 /// The mutable fields of CLIENT LIST.
@@ -141,7 +145,19 @@ impl ClientInfo {
 }
 
 impl Client {
+    /// Returns a client that is never evicted.
+    #[cfg(test)]
     pub(crate) fn new(id: u64, addr: SocketAddr, fd: i32) -> Client {
+        let output_limit = OutputLimit::new(std::sync::Weak::new(), Arc::default(), 0);
+        Client::with_output_limit(id, addr, fd, Arc::new(output_limit))
+    }
+
+    pub(super) fn with_output_limit(
+        id: u64,
+        addr: SocketAddr,
+        fd: i32,
+        output_limit: Arc<OutputLimit>,
+    ) -> Client {
         Client {
             id,
             addr,
@@ -153,7 +169,9 @@ impl Client {
             is_blocked: AtomicBool::new(false),
             is_draining: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),
-            mailbox: Mailbox::default(),
+            mailbox: Mailbox::new(&output_limit),
+            output: HeldOutput::default(),
+            output_limit,
             unblock: Default::default(),
             drained: AtomicU64::new(u64::MAX),
             is_exempt_from_drain: AtomicBool::new(false),
@@ -204,14 +222,23 @@ impl Client {
 
     /// Queues encoded messages for the client, or disconnects it if it does not keep up.
     pub(crate) fn push(&self, encoded: &[u8]) {
-        if self.mailbox.push(encoded) {
+        if self.is_killed() {
+            return;
+        }
+        if self.mailbox.push(encoded, &self.output) {
             self.wake();
-        } else if !self.is_killed() {
+            self.output_limit.enforce();
+        } else {
             tracing::info!(target: "rkv_node::redis::messages", client = self.id,
                 "disconnecting a client that exceeded its output buffer limit"
             );
             self.kill();
         }
+    }
+
+    /// Removes and returns the messages that [`Client::push`] has queued.
+    pub(crate) fn take_mailbox(&self) -> Vec<Bytes> {
+        self.mailbox.take(&self.output)
     }
 
     /// Passes a CLIENT UNBLOCK to the connection.
@@ -291,22 +318,13 @@ impl Client {
         buffers.replies.store(replies, Ordering::Relaxed);
     }
 
-    /// Returns the memory of the unread replies for which the client may be disconnected.
-    pub(crate) fn unread_bytes(&self) -> usize {
-        self.buffers.unread.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn set_unread_bytes(&self, bytes: usize) {
-        self.buffers.unread.store(bytes, Ordering::Relaxed);
-    }
-
     /// Returns the size of the connection's buffers in bytes, as of its last turn.
     pub(crate) fn buffer_bytes(&self) -> usize {
         let it = &self.buffers;
         let buffers = [&it.input, &it.input_room, &it.output, &it.replies];
         let buffers: usize = buffers.map(|it| it.load(Ordering::Relaxed)).iter().sum();
         let queued = self.info.lock().transaction.map_or(0, |(_, bytes)| bytes);
-        buffers + queued
+        buffers + queued + self.output.queued_bytes()
     }
 
     /// Returns the client's line in CLIENT LIST, without a newline. Fields that rkv does not
@@ -316,11 +334,11 @@ impl Client {
         let info = self.info.lock();
         let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
         let load = |bytes: &AtomicUsize| bytes.load(Ordering::Relaxed);
-        let [input, room, output, replies] = [
+        let output_bytes = self.output.total_bytes();
+        let [input, room, output] = [
             &self.buffers.input,
             &self.buffers.input_room,
             &self.buffers.output,
-            &self.buffers.replies,
         ]
         .map(load);
         let [channels, patterns, sharded] = info.subscriptions;
@@ -331,7 +349,7 @@ impl Client {
         };
         format!(
             "id={} addr={} laddr={local} fd={} name={} age={} idle={} flags={} db={} sub={channels} psub={patterns} ssub={sharded} multi={multi} \
-             watch={watched} qbuf={input} qbuf-free={room} argv-mem=0 multi-mem={queued} rbs=0 rbp=0 obl={output} oll=0 omem={replies} \
+             watch={watched} qbuf={input} qbuf-free={room} argv-mem=0 multi-mem={queued} rbs=0 rbp=0 obl={output} oll=0 omem={output_bytes} \
              tot-mem={} events={} cmd={} user={} redir={redirect} resp={} lib-name={} lib-ver={}",
             self.id,
             self.addr,

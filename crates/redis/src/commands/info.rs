@@ -225,6 +225,7 @@ fn stats_fields(server: &Server) -> Fields {
         field("expired_subkeys", activity.expired_fields),
         field("expired_keys", activity.expired),
         field("evicted_keys", activity.evicted),
+        field("evicted_clients", totals.evicted_clients),
     ]
 }
 

@@ -102,7 +102,7 @@ impl Connection {
     /// Closes the connection, and discards the messages that it has not sent.
     fn revoke(&mut self) {
         self.session.stop_pushes();
-        drop(self.admitted.client.mailbox.take());
+        drop(self.admitted.client.take_mailbox());
         self.close();
         self.pipeline.stop_waiting();
         if !self.session.is_over() {

@@ -148,7 +148,7 @@ impl Connection {
             return self.pipeline.settle(&mut self.output, |_, _| ());
         }
         let (protocol, first) = (self.session.protocol(), self.first_push_position());
-        let max_bytes = || self.admitted.server.output_bytes();
+        let max_bytes = || self.admitted.server.read_ahead_bytes();
         if let Some(tracking) = &mut self.session.tracking {
             self.pipeline.settle(&mut self.output, |written, output| {
                 if written >= first {
@@ -164,20 +164,22 @@ impl Connection {
         self.admitted.client.mailbox.has_messages()
             && (self.pipeline.is_empty() || may_interleave())
             && self.pipeline.written() >= self.first_push_position()
-            && self.output.len() < self.admitted.server.output_bytes()
+            && self.output.len() < self.admitted.server.read_ahead_bytes()
     }
 
     pub(super) fn deliver_mailbox(&mut self) {
         if self.can_deliver_mailbox() {
-            let messages = Reply::Written(self.admitted.client.mailbox.take());
-            self.output.push(&messages, self.session.protocol());
+            for chunk in self.admitted.client.take_mailbox() {
+                self.output
+                    .push(&Reply::Written(chunk), self.session.protocol());
+            }
         }
     }
 
     /// Returns whether another connection or the node has left work for the next turn.
     pub(super) fn has_notices(&self) -> bool {
         let (tracking, written) = (self.session.tracking.as_ref(), self.pipeline.written());
-        let max_bytes = || self.admitted.server.output_bytes();
+        let max_bytes = || self.admitted.server.read_ahead_bytes();
         self.can_deliver_mailbox()
             || self.has_stale_user()
             || self.admitted.client.has_unblock()

@@ -376,8 +376,10 @@ fn received(subscription: &Subscription<SimulatedLink>) -> Vec<usize> {
     let texts = backlog
         .messages
         .iter()
-        .map(|it| String::from_utf8_lossy(&it.text));
-    texts.map(|it| it.parse().unwrap()).collect()
+        .map(|it| String::from_utf8_lossy(&it.body));
+    texts
+        .map(|body| body.lines().last().unwrap().parse().unwrap())
+        .collect()
 }
 
 fn sweep(fault: Option<Fault>, count: u64) {

@@ -13,7 +13,7 @@ use crate::server::buffers::MAX_REUSED_BYTES;
 
 /// Minimum size of a value that is sent without copying. Below it, a copy is cheaper than a
 /// separate slice.
-const MIN_ZERO_COPY_BYTES: usize = 16 << 10;
+pub(crate) const MIN_ZERO_COPY_BYTES: usize = 16 << 10;
 /// An empty buffer with a larger capacity is freed.
 const KEPT_BYTES: usize = 64 << 10;
 /// The list of unflushed offsets is freed if its capacity is larger.
@@ -21,15 +21,34 @@ const KEPT_OFFSETS: usize = 64;
 /// Maximum number of slices per system call.
 pub(crate) const MAX_SLICES: usize = 32;
 
+/// A chunk of the output.
+#[derive(Debug)]
+struct Part {
+    bytes: Bytes,
+    /// Its original size if other connections share it, or else 0.
+    shared_bytes: usize,
+}
+
+impl Part {
+    fn owned(bytes: Bytes) -> Part {
+        Part {
+            bytes,
+            shared_bytes: 0,
+        }
+    }
+}
+
 /// The unsent output of one connection.
 #[derive(Debug, Default)]
 pub(crate) struct Output {
     /// The chunks that precede `tail`.
-    parts: VecDeque<Bytes>,
+    parts: VecDeque<Part>,
     tail: BytesMut,
     len: usize,
     /// The sent bytes of the first chunk, which is freed only as a whole.
     retained: usize,
+    /// The sum of [`Part::shared_bytes`].
+    shared_bytes: usize,
     /// The offsets of OK replies for writes that are not flushed yet. No output is sent until they
     /// are.
     unflushed: Vec<usize>,
@@ -45,9 +64,27 @@ impl Output {
         self.len
     }
 
-    /// Returns the number of bytes that the unsent output keeps in memory.
+    /// Returns the number of bytes that the unsent output keeps in memory, except shared ones.
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.len + self.retained
+        self.len + self.retained - self.shared_bytes
+    }
+
+    /// Returns the size of the chunks from [`Output::push_shared`] that are not fully sent.
+    pub(crate) fn shared_bytes(&self) -> usize {
+        self.shared_bytes
+    }
+
+    /// Appends encoded output without copying it. Its owner accounts for its memory.
+    pub(crate) fn push_shared(&mut self, bytes: Bytes) {
+        let shared_bytes = bytes.len();
+        self.len += shared_bytes;
+        self.shared_bytes += shared_bytes;
+        self.parts
+            .push_back(Part::owned(self.tail.split().freeze()));
+        self.parts.push_back(Part {
+            bytes,
+            shared_bytes,
+        });
     }
 
     /// Appends a reply.
@@ -57,21 +94,23 @@ impl Output {
             Reply::Bulk(body) if body.len() >= MIN_ZERO_COPY_BYTES => {
                 write_length(b'$', body.len(), &mut self.tail);
                 self.len += self.tail.len() - before + body.len() + 2;
-                self.parts.push_back(self.tail.split().freeze());
-                self.parts.push_back(body.clone());
+                self.parts
+                    .push_back(Part::owned(self.tail.split().freeze()));
+                self.parts.push_back(Part::owned(body.clone()));
                 self.tail.extend_from_slice(b"\r\n");
             }
             Reply::Written(bytes) if bytes.len() >= MIN_ZERO_COPY_BYTES => {
                 self.len += bytes.len();
-                self.parts.push_back(self.tail.split().freeze());
-                self.parts.push_back(bytes.clone());
+                self.parts
+                    .push_back(Part::owned(self.tail.split().freeze()));
+                self.parts.push_back(Part::owned(bytes.clone()));
             }
             reply => {
                 reply.write(protocol, &mut self.tail);
                 self.len += self.tail.len() - before;
                 if self.tail.len() > MAX_REUSED_BYTES {
                     self.parts
-                        .push_back(std::mem::take(&mut self.tail).freeze());
+                        .push_back(Part::owned(std::mem::take(&mut self.tail).freeze()));
                 }
             }
         }
@@ -94,7 +133,8 @@ impl Output {
     /// Replaces the OK of each unflushed write with `error`, and returns their number.
     pub(crate) fn fail_unflushed(&mut self, error: &Reply) -> usize {
         let mut unsent = BytesMut::with_capacity(self.len);
-        self.parts.drain(..).for_each(|part| unsent.put(part));
+        self.parts.drain(..).for_each(|part| unsent.put(part.bytes));
+        self.shared_bytes = 0;
         unsent.put(self.tail.split());
         let (mut ok, mut text) = (BytesMut::new(), BytesMut::new());
         Reply::OK.write(Protocol::Resp2, &mut ok);
@@ -115,7 +155,7 @@ impl Output {
     /// Fills `slices` with the start of the output and returns the number of slices used.
     pub(crate) fn slices<'a>(&'a self, slices: &mut [IoSlice<'a>; MAX_SLICES]) -> usize {
         let tail: &[u8] = &self.tail;
-        let all = self.parts.iter().map(|part| &part[..]).chain([tail]);
+        let all = self.parts.iter().map(|part| &part.bytes[..]).chain([tail]);
         let mut count = 0;
         for (slice, part) in slices.iter_mut().zip(all.filter(|part| !part.is_empty())) {
             *slice = IoSlice::new(part);
@@ -124,16 +164,26 @@ impl Output {
         count
     }
 
+    /// Returns a copy of the unsent output.
+    #[cfg(test)]
+    pub(crate) fn to_bytes(&self) -> Bytes {
+        let parts = self.parts.iter().map(|part| &part.bytes[..]);
+        Vec::from_iter(parts.chain([&self.tail[..]]))
+            .concat()
+            .into()
+    }
+
     /// Removes `bytes` sent bytes from the front.
     pub(crate) fn sent(&mut self, mut bytes: usize) {
         self.len -= bytes;
         while let Some(part) = self.parts.front_mut() {
-            if part.len() > bytes {
-                part.advance(bytes);
+            if part.bytes.len() > bytes {
+                part.bytes.advance(bytes);
                 self.retained += bytes;
                 return;
             }
-            bytes -= part.len();
+            bytes -= part.bytes.len();
+            self.shared_bytes -= part.shared_bytes;
             self.parts.pop_front();
             self.retained = 0;
         }
@@ -167,10 +217,7 @@ mod tests {
                 }
             }
         }
-        let all = |output: &Output| {
-            let parts = output.parts.iter().map(|part| &part[..]);
-            parts.chain([&output.tail[..]]).collect::<Vec<_>>().concat()
-        };
+        let all = Output::to_bytes;
         assert_eq!(output.fail_unflushed(&error), 3);
         assert_eq!(output.len(), expected.len());
         assert!(all(&output) == all(&expected));

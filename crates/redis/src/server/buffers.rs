@@ -7,18 +7,19 @@
 //! |---|---|
 //! | half | a connection with unread replies starts no request, and batches of reads are split |
 //! | all | a large request is rejected, and so is the large reply to a read |
-//! | one and a half | the connections with the most unread replies are closed |
+//! | one and a half | the connections with the most unread output are closed |
+//!
+//! The last step is in [`crate::clients::output_limit`]. Queued messages count only towards that
+//! step, so that the backlog of a slow subscriber does not fail the requests of other clients.
 //!
 //! **Invariant:** an error never replaces the reply to a command that may have written.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use crate::clients::Clients;
+pub(crate) use crate::clients::output_limit::FREE_BYTES;
 use crate::stats::Stats;
 
-/// The buffer size that a connection may always use.
-pub(crate) const FREE_BYTES: usize = 64 << 10;
 /// Limit on a connection's unread replies while the budget has room.
 pub(crate) const OUTPUT_BYTES: usize = 32 << 20;
 /// A buffer that has grown beyond this size is not reused, because only its contents are counted.
@@ -106,29 +107,6 @@ impl BufferShare {
     /// Returns whether there is room for `bytes` of replies that could also be requested later.
     pub(crate) fn may_read_ahead(&self, bytes: usize) -> bool {
         bytes <= FREE_BYTES || self.stats.buffered.load(Relaxed) + bytes <= self.budget_bytes / 2
-    }
-
-    /// Closes the connections with the most unread replies while the others exceed the last limit.
-    pub(crate) fn evict(&self, clients: &Clients) {
-        let max_bytes = self.budget_bytes / 2 * 3;
-        if self.stats.buffered.load(Relaxed) <= max_bytes {
-            return;
-        }
-        let open = clients.all().into_iter().filter(|it| !it.is_killed());
-        let mut sizes = Vec::from_iter(open.map(|it| (it.unread_bytes(), it)));
-        sizes.sort_by_key(|(bytes, _)| *bytes);
-        let mut kept_bytes = 0;
-        for (bytes, client) in sizes {
-            if kept_bytes > max_bytes {
-                tracing::warn!(
-                    client = client.id,
-                    bytes,
-                    "the connection buffers are full; disconnecting a client with unread replies"
-                );
-                client.kill();
-            }
-            kept_bytes += bytes.saturating_sub(FREE_BYTES);
-        }
     }
 }
 

@@ -34,9 +34,16 @@ pub struct RedisMetricsSnapshot {
 }
 
 impl RedisMetrics {
-    /// Returns the bytes that connections buffer beyond the first 64 KiB of each.
+    /// Returns the bytes that connections buffer beyond the first 64 KiB of each, plus the messages
+    /// that are queued for them.
     pub fn buffer_bytes(&self) -> usize {
-        self.stats.buffered.load(Relaxed)
+        self.stats.client_buffer_bytes()
+    }
+
+    /// Returns the number of clients that were disconnected at the node-wide output limit.
+    #[doc(hidden)]
+    pub fn evicted_clients(&self) -> u64 {
+        self.stats.evicted_clients.load(Relaxed)
     }
 
     /// Returns the newest `count` entries of the slow log, newest first.

@@ -9,6 +9,7 @@ use rkv_resp::acl::Rules;
 use rkv_resp::reply::write_bulk;
 use rkv_resp::{Protocol, Reply};
 
+use super::backlog::InvalidationBacklog;
 use super::push::{invalidation, redirect};
 use super::remote::RemoteTarget;
 use super::{Mode, Options, Recipient, Tracking};
@@ -37,6 +38,7 @@ pub(crate) struct ClientTracking {
     /// The ACL rules of the user. A broadcast client is told only of keys that they allow.
     rules: Option<Arc<Rules>>,
     queue: Arc<Mutex<InvalidationQueue>>,
+    backlog: InvalidationBacklog,
 }
 
 impl ClientTracking {
@@ -49,6 +51,7 @@ impl ClientTracking {
         let queue = Arc::default();
         ClientTracking {
             id: register(&tracking, &client, &queue, &options),
+            backlog: InvalidationBacklog::new(client.clone()),
             tracking,
             client,
             options,
@@ -80,6 +83,7 @@ impl ClientTracking {
             self.tracking.remove_recipient(self.id);
             self.id = register(&self.tracking, &self.client, &self.queue, &self.options);
             *self.queue.lock() = InvalidationQueue::default();
+            self.backlog.take();
             let queue = self.queue.clone();
             self.tracking.track_and_wait(
                 |tracker, now, effects| {
@@ -117,8 +121,9 @@ impl ClientTracking {
         output: &Output,
         max_bytes: impl Fn() -> usize,
     ) -> bool {
-        let has_room = self.target.is_some() || output.len() < max_bytes();
-        self.has_unreported_loss() || has_room && self.queue.lock().is_due(written)
+        self.has_unreported_loss()
+            || !self.backlog.is_empty() && output.len() < max_bytes()
+            || self.queue.lock().is_due(written)
     }
 
     /// Returns whether an invalidation for a client on another node has found it disconnected.
@@ -143,7 +148,15 @@ impl ClientTracking {
                 output.push(&Reply::Written(push), protocol);
             }
         }
-        while self.target.is_some() || output.len() < max_bytes() {
+        if !self.backlog.is_empty() && output.len() < max_bytes() {
+            let chunks = self.backlog.take();
+            if protocol == Protocol::Resp3 {
+                for chunk in chunks {
+                    output.push(&Reply::Written(chunk), protocol);
+                }
+            }
+        }
+        loop {
             let Some(mut keys) = self.queue.lock().pop(written) else {
                 return;
             };
@@ -167,8 +180,13 @@ impl ClientTracking {
                 Some(_) => self.break_redirect(),
             };
             // RESP2 has no push messages.
-            if protocol == Protocol::Resp3 && output.len() < max_bytes() {
+            if protocol == Protocol::Resp2 {
+                continue;
+            }
+            if self.backlog.is_empty() && output.len() < max_bytes() {
                 output.push(&Reply::Written(push), protocol);
+            } else if self.target.is_none() {
+                self.backlog.push(push);
             }
         }
     }
