@@ -966,7 +966,7 @@ macro_rules! command_table { ($column:ident) => { $crate::select_command_column!
     "client|reply" 3 [noscript loading stale] [slow connection] session(connection::reply)
         docs("3.2.0", "ON|OFF|SKIP", "Enables or disables replies.");
     "client|no-evict" 3 [admin noscript loading stale] [admin slow dangerous connection] session(connection::client_no_evict)
-        docs("7.0.0", "ON|OFF", "Accepted; connections are not evicted.");
+        docs("7.0.0", "ON|OFF", "Accepted; the output limit still applies.");
     "client|no-touch" 3 [noscript loading stale] [slow connection] session(connection::client_no_touch)
         docs("7.2.0", "ON|OFF", "Stops commands other than TOUCH from counting as accesses to keys of Raft keyspaces.");
     "client|help" 2 [loading stale] [slow connection] session(help)
