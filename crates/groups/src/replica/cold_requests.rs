@@ -80,7 +80,7 @@ fn find_misses(
     let Some(body) = request.body.as_ref().filter(|_| cx.state.running.is_none()) else {
         return Vec::new();
     };
-    let stale_get = body.stale_get();
+    let stale_get = request.traits.is_stale.then(|| body.stale_get()).flatten();
     let body = stale_get.as_ref().unwrap_or(body);
     let (state, probe) = (cx.state, Probe::after(fetcher, fetched));
     let unapplied = leader.map(|leader| leader.tail.unapplied_writes());
