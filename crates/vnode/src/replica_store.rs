@@ -9,7 +9,7 @@
 //! Submodules:
 //!
 //! - `count`: the totals.
-//! - `initial_count`: the first count, which proceeds in steps.
+//! - `initial_count`: the first count, and later ones of a large replica, which proceed in steps.
 //! - `summary`, `audit`: a count that outlives a restart, and its verification.
 //! - `tree`: the Merkle tree, which gives the totals of any slot range.
 //! - `due`, `due_keys`: the slots and keys that have entries to expire or reap.
@@ -88,16 +88,20 @@ pub(crate) struct LargeSizes {
     slot_entries: u64,
     /// A replica with this many gets a summary.
     pub(crate) replica_entries: u64,
+    /// A replica with this many is counted again in steps, instead of at once.
+    recount_entries: u64,
 }
 
 impl LargeSizes {
     const DEFAULT: LargeSizes = LargeSizes {
         slot_entries: 32,
         replica_entries: 1_024,
+        recount_entries: 32_768,
     };
     pub(crate) const ANY: LargeSizes = LargeSizes {
         slot_entries: 0,
         replica_entries: 0,
+        recount_entries: 0,
     };
 }
 
@@ -843,7 +847,7 @@ impl ReplicaStore {
             return;
         }
         match self.is_counted() {
-            true => self.miscounted = self.count(store, vnode).is_err(),
+            true => self.miscounted = self.count_again(store, vnode).is_err(),
             false => self.begin_count(),
         }
     }

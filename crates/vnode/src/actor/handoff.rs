@@ -148,6 +148,10 @@ impl Actor {
     }
 
     fn check_barrier(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
+        // Partial totals prove nothing. The source repeats its barrier.
+        if !self.replica.is_counted() {
+            return;
+        }
         let totals = self.replica.totals();
         if let Some((phase, then)) = self.target.check_barrier(cx, &self.phase, totals, effects) {
             let record = self.record(&phase);

@@ -70,7 +70,11 @@ impl Host {
                 Ok(AuditStep::Mismatch) => self.warn(format!(
                     "the stored totals of partition {partition} differ from its entries; counting them again"
                 )),
-                Err(error) => self.warn(format!("failed to verify the totals of partition {partition}: {error}")),
+                Err(error) => {
+                    self.warn(format!("failed to verify the totals of partition {partition}: {error}"));
+                    mailboxes.next();
+                    position += 1;
+                }
             }
         }
         *self.audited_replica.lock() = mailboxes.peek().map(|_| position);

@@ -1,4 +1,5 @@
 //! Verifies totals that stem from a summary, by counting the entries a second time during a scrub.
+//! The same count replaces the estimates that a resize leaves.
 //!
 //! **Invariant:** the second tally covers exactly the entries below the cursor. An audit belongs to
 //! the tally that it verifies, so it ends if that is replaced.
@@ -62,11 +63,11 @@ impl ReplicaStore {
     ) -> Result<AuditStep, Error> {
         let (start, end) = self.range(Space::Data);
         let mut count = match std::mem::take(&mut self.tally.audit) {
-            // A recount will replace these totals anyway.
-            _ if self.miscounted || self.is_estimate => return Ok(AuditStep::Idle),
-            Audit::Unneeded => return Ok(AuditStep::Idle),
+            // A recount or the deletion will replace these totals anyway.
+            _ if self.miscounted || !self.drops.is_empty() => return Ok(AuditStep::Idle),
+            Audit::Unneeded if !self.is_estimate => return Ok(AuditStep::Idle),
             Audit::Running(count) => count,
-            Audit::Required => Box::new(SecondCount {
+            Audit::Unneeded | Audit::Required => Box::new(SecondCount {
                 cursor: start,
                 tally: self.empty_tally(),
                 read_ahead: ReadAhead::default(),
@@ -88,6 +89,8 @@ impl ReplicaStore {
         }
         if count.cursor < end {
             self.tally.audit = Audit::Running(count);
+        } else if std::mem::take(&mut self.is_estimate) {
+            self.tally = count.tally;
         } else if !count.tally.has_same_counts(&self.tally) {
             self.begin_count();
             return Ok(AuditStep::Mismatch);

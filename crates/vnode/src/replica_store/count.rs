@@ -9,10 +9,10 @@ use rkv_ring::DEFAULT_KEYSPACE;
 use rkv_storage::{Error, Space, Store, StoreKey};
 use serde::{Deserialize, Serialize};
 
-use super::ReplicaStore;
 use super::audit::Audit;
 use super::due::DueIndex;
 use super::tree::Tree;
+use super::{CountLimit, ReplicaStore};
 use crate::replica_store::hint::{Hint, HintCounts};
 use crate::service::{EntryMeta, SizedMeta, Vnode};
 
@@ -60,6 +60,33 @@ impl ReplicaStore {
         self.is_estimate = false;
         self.initial_count = None;
         Ok(())
+    }
+
+    /// Returns whether a count in one step would delay the replica's requests noticeably.
+    pub(super) fn is_slow_to_count(&self) -> bool {
+        let Totals { entries, bytes, .. } = self.totals();
+        entries.max(bytes >> 10) >= self.sizes.recount_entries
+    }
+
+    /// Like [`ReplicaStore::count`], but only begins the count of a large replica.
+    pub(super) fn count_again(
+        &mut self,
+        store: &dyn Store,
+        vnode: &dyn Vnode,
+    ) -> Result<(), Error> {
+        if !self.is_slow_to_count() {
+            return self.count(store, vnode);
+        }
+        self.begin_count();
+        // The first step counts the hints, on which hinted handoff relies.
+        self.count_step(
+            store,
+            vnode,
+            CountLimit {
+                entries: 0,
+                bytes: 0,
+            },
+        )
     }
 
     /// Recounts the hints. Returns whether flushed hints remain.

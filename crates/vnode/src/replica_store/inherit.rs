@@ -50,7 +50,7 @@ impl ReplicaStore {
         } else if self.miscounted
             || (self.is_estimate && self.tally.totals.entries <= MAX_INLINE_RECOUNT)
         {
-            self.count(store, vnode)
+            self.count_again(store, vnode)
         } else if parts.iter().any(|part| part.hints.count() > 0) {
             self.count_hints(store, vnode).map(drop)
         } else {
@@ -59,12 +59,17 @@ impl ReplicaStore {
         self.miscounted |= counted.is_err();
     }
 
-    /// Recounts the replica if its totals are estimates.
+    /// Recounts the replica if its totals are estimates. A large one takes a step of an audit
+    /// instead, so that its range hashes stay in use.
     pub(crate) fn count_estimate(&mut self, store: &dyn Store, vnode: &dyn Vnode) {
-        let may_count = self.is_estimate && self.drops.is_empty();
-        if may_count && self.count(store, vnode).is_err() {
-            self.miscounted = true;
+        if !self.is_estimate || !self.drops.is_empty() {
+            return;
         }
+        let counted = match self.is_slow_to_count() && !self.miscounted {
+            true => self.audit_step(store, vnode).map(drop),
+            false => self.count_again(store, vnode),
+        };
+        self.miscounted |= counted.is_err();
     }
 
     /// Returns whether some totals are estimates.

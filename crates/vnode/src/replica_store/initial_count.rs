@@ -1,4 +1,5 @@
-//! The first count of a replica, which proceeds in steps while the replica serves requests.
+//! The first count of a replica, which proceeds in steps while the replica serves requests. A large
+//! replica starts over in the same way whenever its totals have become wrong.
 //!
 //! **Invariant:** the totals cover exactly the entries below the count's cursor. A write at or
 //! above the cursor leaves them unchanged, because a later step reads its result.

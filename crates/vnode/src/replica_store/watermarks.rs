@@ -57,7 +57,7 @@ impl ReplicaStore {
             self.unmask();
             Ok(())
         } else {
-            self.count(store, vnode)
+            self.count_again(store, vnode)
         };
         self.miscounted |= counted.is_err();
     }

@@ -244,13 +244,17 @@ impl HandoffOut {
                         break;
                     }
                 }
-                if self.has_sent_all() && self.items_acked == self.items_sent {
+                if self.has_sent_all()
+                    && self.items_acked == self.items_sent
+                    && replica.is_counted()
+                {
                     self.stage = Stage::Marking;
                     self.send_barrier(cx.now_ms, replica, effects);
                 }
             }
             Stage::Marking => {
-                if cx.now_ms.saturating_sub(self.last_sent_ms) >= REPEAT_MS {
+                if cx.now_ms.saturating_sub(self.last_sent_ms) >= REPEAT_MS && replica.is_counted()
+                {
                     self.send_barrier(cx.now_ms, replica, effects);
                 }
             }

@@ -6,7 +6,7 @@ use crate::fixtures::{
     DELETED_COLLECTION, EXPIRED, Fixture, ID, TOMBSTONE, TestVnode, VALUE, flushed, key,
 };
 use crate::phase::Phase;
-use crate::replica_store::{AuditStep, CountLimit, Write};
+use crate::replica_store::{AuditStep, CountLimit, LargeSizes, Write};
 use crate::service::Vnode;
 
 const RECORD: Record = Record {
@@ -144,4 +144,28 @@ fn audit_finds_a_stale_summary_and_is_not_misled_by_writes() {
             (is_stale, !is_stale)
         );
     }
+}
+
+#[test]
+fn large_replica_is_counted_again_in_steps() {
+    let node = Fixture::new(&["a"]);
+    let mut replica = large_replica(&node);
+    let exact = replica.tally.clone();
+    replica.sizes = LargeSizes::ANY;
+
+    (replica.is_estimate, replica.tally.totals.bytes) = (true, 1);
+    for _ in 0..4 {
+        assert!(replica.is_estimate() && replica.is_exact());
+        replica.count_estimate(&node.store, &TestVnode);
+    }
+    assert!(!replica.is_estimate() && replica.tally.has_same_counts(&exact));
+
+    replica.invalidate_totals(&node.store, &TestVnode);
+    for _ in 0..4 {
+        assert!(!replica.is_counted());
+        replica
+            .count_step(&node.store, &TestVnode, CountLimit::STEP)
+            .unwrap();
+    }
+    assert!(replica.is_exact() && replica.tally.has_same_counts(&exact));
 }
