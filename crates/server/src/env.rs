@@ -332,6 +332,10 @@ impl World for NodeEnv {
         }
     }
 
+    fn resume(&self, work: Box<dyn FnOnce() + Send>) {
+        task::spawn_on(&self.runtime, async { work() });
+    }
+
     fn spawn(&self, task: rkv_vnode::Task) {
         self.handlers.spawn(task);
     }

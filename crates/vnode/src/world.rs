@@ -36,6 +36,13 @@ pub trait World: Send + Sync + 'static {
         task();
     }
 
+    /// Runs `task` on a thread that serves requests, where it shares batches with them. The default
+    /// runs it immediately.
+    #[doc(hidden)]
+    fn resume(&self, task: Box<dyn FnOnce() + Send>) {
+        task();
+    }
+
     /// Runs a handler's `task`, which may block. No lock is held. The default runs it immediately.
     #[doc(hidden)]
     fn spawn(&self, task: Task) {

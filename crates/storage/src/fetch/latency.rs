@@ -18,6 +18,8 @@ const MAX_READ_SCORE: u32 = 200;
 const SUSPICION_SCORE: u32 = 32;
 /// Reads are slow from this score until it has returned to 0.
 const SLOW_SCORE: u32 = 512;
+/// Above this score, a fetch counts as fast without being measured, so that only a sample is.
+const SAMPLING_SCORE: u32 = 4_096;
 const MAX_SCORE: u32 = 8_192;
 
 /// The caller of a read.
@@ -60,6 +62,10 @@ impl ReadLatency {
 
     /// Runs a read of the engine, and records whether it has waited.
     pub(crate) fn measure<T>(&self, reader: Reader, read: impl FnOnce() -> T) -> T {
+        if reader == Reader::Fetch && self.score.load(Relaxed) > SAMPLING_SCORE {
+            self.record(None);
+            return read();
+        }
         let switches = (self.score.load(Relaxed) > 0).then(voluntary_switches);
         let started = Instant::now();
         let result = read();

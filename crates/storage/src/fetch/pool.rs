@@ -1,6 +1,9 @@
 //! The reader threads of a disk store. They start on demand, and exit when they are idle.
 //!
 //! Requests go first. Background reads get a few threads, and one even while requests wait.
+//!
+//! One thread is woken at a time, and wakes the next before it reads. On a busy host, the threads
+//! that finish a read meanwhile take the waiting ones, which saves most wake-ups.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -51,6 +54,8 @@ struct State {
     queues: [VecDeque<QueuedRead>; 2],
     running: [usize; 2],
     threads: usize,
+    /// Whether a thread has been woken or started, and has not looked at the queues yet.
+    is_thread_coming: bool,
     is_closed: bool,
 }
 
@@ -79,10 +84,12 @@ impl State {
         Some(next)
     }
 
-    /// Returns the number of threads that the running and waiting reads can use.
-    fn useful_threads(&self) -> usize {
-        let [requests, background] = [0, 1].map(|at| self.running[at] + self.queues[at].len());
-        MAX_THREADS.min(requests + background.min(MAX_BACKGROUND_THREADS))
+    /// Returns whether another thread could start a read.
+    fn has_startable(&self) -> bool {
+        let [requests, background] = &self.queues;
+        let has_background_thread =
+            self.running[Priority::Background as usize] < MAX_BACKGROUND_THREADS;
+        !requests.is_empty() || (!background.is_empty() && has_background_thread)
     }
 }
 
@@ -104,21 +111,50 @@ impl Shared {
         }
     }
 
-    fn run_thread(&self) {
+    /// Ensures that a thread will take the next read.
+    fn summon_thread(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
+        if state.is_thread_coming || !state.has_startable() {
+            return;
+        }
+        state.is_thread_coming = self.has_work.notify_one();
+        if state.is_thread_coming || state.threads == MAX_THREADS {
+            return;
+        }
+        state.is_thread_coming = true;
+        state.threads += 1;
+        drop(state);
+        let shared = Arc::clone(self);
+        let thread = std::thread::Builder::new().name("rkv-reader".to_owned());
+        if let Err(error) = thread.spawn(move || shared.run_thread()) {
+            tracing::debug!(%error, "failed to start a reader thread; fewer reads will overlap");
+            let mut state = self.state.lock();
+            state.is_thread_coming = false;
+            state.threads -= 1;
+            if state.threads == 0 {
+                drop(state);
+                self.abandon_queued();
+            }
+        }
+    }
+
+    fn run_thread(self: Arc<Self>) {
         let mut state = self.state.lock();
+        state.is_thread_coming = false;
         let mut is_idle = false;
         loop {
             if let Some(QueuedRead { read, completion }) = state.start_next() {
-                MutexGuard::unlocked(&mut state, || self.fetch(&read));
-                state.running[completion.priority as usize] -= 1;
+                self.summon_thread(state);
+                self.fetch(&read);
+                self.state.lock().running[completion.priority as usize] -= 1;
                 self.read_ended.notify_all();
-                MutexGuard::unlocked(&mut state, || self.complete(completion));
-                is_idle = false;
+                self.complete(completion);
+                (state, is_idle) = (self.state.lock(), false);
             } else if is_idle || state.is_closed {
                 state.threads -= 1;
                 return;
             } else {
                 is_idle = self.has_work.wait_for(&mut state, IDLE_TIMEOUT).timed_out();
+                state.is_thread_coming = false;
             }
         }
     }
@@ -172,21 +208,6 @@ impl ReaderPool {
         let is_reading = |state: &mut State| state.running != [0, 0];
         (shared.read_ended).wait_while_for(&mut shared.state.lock(), is_reading, CLOSE_TIMEOUT);
     }
-
-    /// Starts a thread that has been counted.
-    fn start_thread(&self) {
-        let shared = Arc::clone(&self.shared);
-        let thread = std::thread::Builder::new().name("rkv-reader".to_owned());
-        if let Err(error) = thread.spawn(move || shared.run_thread()) {
-            tracing::debug!(%error, "failed to start a reader thread; fewer reads will overlap");
-            let mut state = self.shared.state.lock();
-            state.threads -= 1;
-            if state.threads == 0 {
-                drop(state);
-                self.shared.abandon_queued();
-            }
-        }
-    }
 }
 
 impl Fetcher for ReaderPool {
@@ -231,14 +252,7 @@ impl Fetcher for ReaderPool {
             .zip(std::iter::repeat_n(completion, count));
         let reads = reads.map(|(read, completion)| QueuedRead { read, completion });
         state.queues[fetch.priority as usize].extend(reads);
-        let useful_threads = state.useful_threads();
-        let new_threads = useful_threads.saturating_sub(state.threads);
-        state.threads += new_threads;
-        drop(state);
-        for _ in 0..count.min(useful_threads) {
-            shared.has_work.notify_one();
-        }
-        (0..new_threads).for_each(|_| self.start_thread());
+        shared.summon_thread(state);
     }
 
     fn fetch_now(&self, read: &Read) {

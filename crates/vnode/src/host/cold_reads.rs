@@ -3,6 +3,8 @@
 //! **Invariant:** the wait precedes every check of the ring and every step of an actor. To the
 //! protocols it is a delay in the network, and like one it is bounded.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use rkv_messages::items::read_items;
 use rkv_messages::message::{Answer, Command, Message, Role};
@@ -232,13 +234,19 @@ impl Host {
         then: impl FnOnce(&Host, u64) + Send + 'static,
     ) {
         let (host, started_ms) = (self.this.clone(), self.env.now_ms());
+        let resume = Box::new(move || {
+            if let Some(host) = host.upgrade() {
+                then(&host, host.env.now_ms().saturating_sub(started_ms));
+            }
+        });
+        let env = Arc::downgrade(&self.env);
         cold.fetcher.submit(Fetch {
             reads: cold.reads,
             priority,
             held_bytes,
             done: Box::new(move || {
-                if let Some(host) = host.upgrade() {
-                    then(&host, host.env.now_ms().saturating_sub(started_ms));
+                if let Some(env) = env.upgrade() {
+                    env.resume(resume);
                 }
             }),
         });
