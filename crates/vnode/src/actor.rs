@@ -388,6 +388,10 @@ impl Actor {
             !self.is_behind(cx.view) || matches!(event, Event::View | Event::Landed { .. }),
             "the current ring must be applied first"
         );
+        let may_postpone = cx.has_executor()
+            && !self.execution.needs_step
+            && self.serves_by_itself(cx.view)
+            && matches!(event, Event::Command(_) | Event::Landed { .. });
         if cx.has_executor() {
             self.execution.needs_step = !matches!(event, Event::Confirmed);
         }
@@ -412,6 +416,9 @@ impl Actor {
             Event::MoveOn => self.pump_handoff(cx, effects),
             Event::CompareOn => self.pump_exchanges(cx, effects),
             Event::Close => self.close(cx, effects),
+        }
+        if may_postpone {
+            self.execution.postpone_idle_step();
         }
     }
 

@@ -100,6 +100,19 @@ impl Execution {
         self.gate.is_open() && !self.replications.awaits_majority()
     }
 
+    /// Leaves the next step to a tick if the replica only stores another executor's batches.
+    pub(crate) fn postpone_idle_step(&mut self) {
+        let is_idle = |runner: &Runner| runner.queued() == 0 && runner.busy_since_ms().is_none();
+        if self.election.is_idle()
+            && !self.confirmation.is_in_progress()
+            && self.replications.is_empty()
+            && self.gate.is_empty()
+            && self.runner.as_ref().is_none_or(is_idle)
+        {
+            (self.needs_step, self.needs_ticks) = (false, true);
+        }
+    }
+
     /// Records that entries of another node change the replica. `exchange_peer` is set if an
     /// exchange has read them from that owner.
     pub(crate) fn merged(&mut self, writes: &[Write], exchange_peer: Option<&NodeName>) {

@@ -24,6 +24,9 @@ struct Queue {
     tasks: VecDeque<Task>,
     /// Whether a thread has been woken or started, and has not looked at the tasks yet.
     is_thread_coming: bool,
+    /// Whether a thread will be woken once the caller has handled its other messages, so that their
+    /// tasks share the wake-up.
+    is_wakeup_deferred: bool,
     is_closed: bool,
 }
 
@@ -92,7 +95,19 @@ impl HandlerPool {
     pub(crate) fn spawn(&self, task: Task) {
         let mut queue = self.shared.queue.lock();
         queue.tasks.push_back(task);
-        self.shared.summon_thread(queue);
+        // A handler's thread has this runtime's context too, but is in none of its tasks.
+        if tokio::task::try_id().is_none() {
+            return self.shared.summon_thread(queue);
+        }
+        if !std::mem::replace(&mut queue.is_wakeup_deferred, true) {
+            drop(queue);
+            let shared = self.shared.clone();
+            task::spawn_on(&self.shared.runtime, async move {
+                let mut queue = shared.queue.lock();
+                queue.is_wakeup_deferred = false;
+                shared.summon_thread(queue);
+            });
+        }
     }
 
     /// Runs `future` until it completes or times out, or the node stops. The runtime of an embedded

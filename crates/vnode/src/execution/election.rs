@@ -105,6 +105,11 @@ impl Election {
         self.role == Role::Claiming
     }
 
+    /// Returns whether this owner neither has nor wants the role, and owes no grant.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.role == Role::Idle && self.claims.is_empty() && !self.is_nominated && !self.has_changed
+    }
+
     /// Returns the owner that probably has the role instead.
     pub(crate) fn other_executor(&self, now_ms: u64) -> Option<&NodeName> {
         let deferral = self.deferral.as_ref()?;
