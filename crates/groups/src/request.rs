@@ -85,6 +85,8 @@ pub(crate) struct RequestTraits {
     pub(crate) needs_worker: bool,
     /// See [`EncodedRequest::with_origin`].
     pub(crate) origin: Option<u64>,
+    /// The seed of its trial evaluations, with which a random choice finds its entries cached.
+    pub(crate) seed: Option<u64>,
 }
 
 impl RequestTraits {

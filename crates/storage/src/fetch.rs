@@ -40,8 +40,8 @@ pub enum Read {
 /// The arguments of a range read.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct RangeRead {
-    start: Bytes,
-    end: Bytes,
+    pub(crate) start: Bytes,
+    pub(crate) end: Bytes,
     direction: Direction,
     entries: usize,
     bytes: usize,
@@ -117,7 +117,7 @@ pub struct Fetch {
     pub reads: Vec<Read>,
     /// Their priority.
     pub priority: Priority,
-    /// The memory that waits for the fetch, such as a request's value.
+    /// The memory of a request that waits for the fetch, such as its value.
     pub held_bytes: usize,
     /// Called after the last read, even if some have failed or the store has closed. It may run on
     /// any thread, including the one that submits the fetch.

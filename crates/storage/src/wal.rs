@@ -81,6 +81,7 @@ use crate::backend::span::{Span, SpanRequest, read_page};
 use crate::backend::{Backend, Batch, Op, Scan, Stats};
 use crate::disk::headroom;
 use crate::error::Error;
+use crate::fetch::Read;
 use crate::integrity::loss::fail_on_missing;
 use crate::integrity::scrub::ScrubStep;
 use crate::key_encoding::StoreKey;
@@ -513,7 +514,24 @@ impl<B: Backend> Wal<B> {
 }
 
 impl<B: Backend> Backend for Wal<B> {
-    forward!([shared.engine] layout, upgrade_layout, take_damaged, fetch, read_latency);
+    forward!([shared.engine] layout, upgrade_layout, take_damaged, read_latency);
+
+    fn fetch(&self, read: &Read) -> Result<(), Error> {
+        let Read::Range(range) = read else {
+            return self.shared.engine.fetch(read);
+        };
+        // The read that follows skips the gaps, such as the consumed head of a queue.
+        let mut range = range.clone();
+        for table in self.shared.tables.read().oldest_first() {
+            if range.start < range.end
+                && let Some(trimmed) = table.gaps.lock().trim(&range.start[..]..&range.end[..])
+            {
+                range.start = Bytes::copy_from_slice(&trimmed.start);
+                range.end = Bytes::copy_from_slice(&trimmed.end);
+            }
+        }
+        self.shared.engine.fetch(&Read::Range(range))
+    }
 
     fn is_cached(&self, key: &[u8]) -> bool {
         let is_written = |table: &Memtable| table.look(key, &mut |_| ());

@@ -306,7 +306,7 @@ impl Actor {
             self.phase,
             Phase::Serving | Phase::CatchingUp { lost: false, .. }
         );
-        lost_nothing && !self.importing && self.replica.is_counted()
+        lost_nothing && !self.importing && self.replica.knows_newest()
     }
 
     /// Returns whether this replica lacks writes of a partition that `view` assigns to it. That

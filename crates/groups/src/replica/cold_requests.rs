@@ -37,7 +37,7 @@ pub(super) struct Fetched {
 /// Returns the request if it may execute now. Otherwise rejects it, or starts a task that ends with
 /// [`TaskOutput::Fetched`]. `fetched` is from that output.
 pub(super) fn unless_cold(
-    request: LeaderRequest,
+    mut request: LeaderRequest,
     fetched: Option<Fetched>,
     leader: Option<&Leader>,
     cx: &mut RequestContext<'_, '_>,
@@ -47,6 +47,10 @@ pub(super) fn unless_cold(
     let Some(fetcher) = cx.state.store.fetcher().filter(|_| may_fetch) else {
         return Some(request);
     };
+    request
+        .traits
+        .seed
+        .get_or_insert_with(|| cx.evaluator.next_seed());
     let mut misses = find_misses(&request, fetcher, &fetched.reads, leader, cx);
     misses.retain(|read| fetched.reads.insert(read.clone()));
     if misses.is_empty() {
@@ -90,7 +94,8 @@ fn find_misses(
     // The named keys come first, because a trial stops at the inline budget.
     look_up_keys(body, &Layered { layers, stored });
     if !probe.has_misses() {
-        let context = read_context(request.traits.is_stale, leader, cx);
+        let mut context = read_context(request.traits.is_stale, leader, cx);
+        context.seed = request.traits.seed.unwrap_or(context.seed);
         let mut body = body.clone();
         body.resolve_watches(|_, _| false);
         let trial = || {

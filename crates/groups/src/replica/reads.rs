@@ -73,6 +73,7 @@ fn evaluate_inline(
 ) -> Option<EvalResult> {
     let mut context = read_context(traits.is_stale, leader.as_deref(), cx);
     context.is_no_touch = traits.is_no_touch;
+    context.seed = traits.seed.unwrap_or(context.seed);
     // WATCH conditions must be resolved again if the request is evaluated again.
     let resolved = traits.is_conditional.then(|| {
         let mut body = body.clone();

@@ -1,6 +1,7 @@
 //! The reader threads of a disk store. They start on demand, and exit when they are idle.
 //!
 //! Requests go first. Background reads get a few threads, and one even while requests wait.
+//! The fetches of one priority take turns, so that a large one delays no small one.
 //!
 //! One thread is woken at a time, and wakes the next before it reads. On a busy host, the threads
 //! that finish a read meanwhile take the waiting ones, which saves most wake-ups.
@@ -21,9 +22,13 @@ use crate::backend::span::{Caching, Span, SpanRequest};
 const MAX_THREADS: usize = 64;
 const MAX_BACKGROUND_THREADS: usize = 8;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The memory of the waiting work at which a queue is full.
+/// The memory of the waiting work at which the queue of requests is full.
 const MAX_QUEUE_BYTES: usize = 16 << 20;
-/// A queue is also full once its first read has waited this long. Further requests would time out.
+/// Scans wait while this many background reads are unfinished, so that those for the messages of
+/// other nodes end before their senders time out.
+const MAX_BACKGROUND_READS: usize = 128;
+/// A queue is also full once a fetch has waited this long for its turn.
+/// Further requests would time out.
 const MAX_QUEUE_WAIT: Duration = Duration::from_secs(1);
 /// The estimated memory of a read and its request, without their values.
 const READ_BYTES: usize = 512;
@@ -50,8 +55,8 @@ struct Shared {
 
 #[derive(Default)]
 struct State {
-    /// The waiting and the running reads, by [`Priority`].
-    queues: [VecDeque<QueuedRead>; 2],
+    /// The waiting fetches and the number of running reads, by [`Priority`].
+    queues: [VecDeque<QueuedFetch>; 2],
     running: [usize; 2],
     threads: usize,
     /// Whether a thread has been woken or started, and has not looked at the queues yet.
@@ -59,8 +64,11 @@ struct State {
     is_closed: bool,
 }
 
-struct QueuedRead {
-    read: Read,
+struct QueuedFetch {
+    /// The reads that have not started; at least one.
+    reads: std::vec::IntoIter<Read>,
+    /// When it last joined the end of its queue.
+    queued_at: Instant,
     completion: Arc<Completion>,
 }
 
@@ -68,20 +76,25 @@ struct QueuedRead {
 struct Completion {
     priority: Priority,
     held_bytes: usize,
-    submitted: Instant,
     done: Mutex<Box<dyn FnOnce() + Send>>,
 }
 
 impl State {
-    fn start_next(&mut self) -> Option<QueuedRead> {
+    fn start_next(&mut self) -> Option<(Read, Arc<Completion>)> {
         let [requests, background] = &mut self.queues;
-        let next = match self.running[Priority::Background as usize] {
+        let mut next = match self.running[Priority::Background as usize] {
             0 => background.pop_front().or_else(|| requests.pop_front()),
             1..MAX_BACKGROUND_THREADS => requests.pop_front().or_else(|| background.pop_front()),
             _ => requests.pop_front(),
         }?;
-        self.running[next.completion.priority as usize] += 1;
-        Some(next)
+        let priority = next.completion.priority as usize;
+        let started = (next.reads.next()?, Arc::clone(&next.completion));
+        self.running[priority] += 1;
+        if next.reads.len() > 0 {
+            next.queued_at = Instant::now();
+            self.queues[priority].push_back(next);
+        }
+        Some(started)
     }
 
     /// Returns whether another thread could start a read.
@@ -142,7 +155,7 @@ impl Shared {
         state.is_thread_coming = false;
         let mut is_idle = false;
         loop {
-            if let Some(QueuedRead { read, completion }) = state.start_next() {
+            if let Some((read, completion)) = state.start_next() {
                 self.summon_thread(state);
                 self.fetch(&read);
                 self.state.lock().running[completion.priority as usize] -= 1;
@@ -195,7 +208,12 @@ impl ReaderPool {
         ReadStats {
             fetched: self.shared.fetched.load(Relaxed),
             blocking: self.latency.blocking_reads(),
-            queued: state.queues.iter().map(|queue| queue.len() as u64).sum(),
+            queued: state
+                .queues
+                .iter()
+                .flatten()
+                .map(|fetch| fetch.reads.len() as u64)
+                .sum(),
         }
     }
 
@@ -225,10 +243,14 @@ impl Fetcher for ReaderPool {
     }
 
     fn is_full(&self, priority: Priority) -> bool {
-        let is_overdue = |first: &QueuedRead| first.completion.submitted.elapsed() > MAX_QUEUE_WAIT;
+        let max_bytes = match priority {
+            Priority::Request => MAX_QUEUE_BYTES,
+            Priority::Background => MAX_BACKGROUND_READS * READ_BYTES,
+        };
+        let is_overdue = |first: &QueuedFetch| first.queued_at.elapsed() > MAX_QUEUE_WAIT;
         let queue = &self.shared.state.lock().queues[priority as usize];
         queue.front().is_some_and(is_overdue)
-            || self.shared.held_bytes[priority as usize].load(Relaxed) >= MAX_QUEUE_BYTES
+            || self.shared.held_bytes[priority as usize].load(Relaxed) >= max_bytes
     }
 
     fn submit(&self, fetch: Fetch) {
@@ -238,20 +260,21 @@ impl Fetcher for ReaderPool {
             drop(state);
             return (fetch.done)();
         }
-        let held_bytes = fetch.held_bytes + count * READ_BYTES;
+        let held_bytes = match fetch.priority {
+            Priority::Request => count * READ_BYTES + fetch.held_bytes,
+            Priority::Background => count * READ_BYTES,
+        };
         shared.held_bytes[fetch.priority as usize].fetch_add(held_bytes, Relaxed);
         let completion = Arc::new(Completion {
             priority: fetch.priority,
             held_bytes,
-            submitted: Instant::now(),
             done: Mutex::new(fetch.done),
         });
-        let reads = fetch
-            .reads
-            .into_iter()
-            .zip(std::iter::repeat_n(completion, count));
-        let reads = reads.map(|(read, completion)| QueuedRead { read, completion });
-        state.queues[fetch.priority as usize].extend(reads);
+        state.queues[fetch.priority as usize].push_back(QueuedFetch {
+            reads: fetch.reads.into_iter(),
+            queued_at: Instant::now(),
+            completion,
+        });
         shared.summon_thread(state);
     }
 
@@ -325,21 +348,33 @@ mod tests {
         assert_eq!(submit(&pool, 9, 0).try_recv(), Ok(()));
     }
 
+    fn enqueue(state: &mut State, priority: Priority, key: &'static str, reads: usize) {
+        state.queues[priority as usize].push_back(QueuedFetch {
+            reads: vec![Read::Key(key.into()); reads].into_iter(),
+            queued_at: Instant::now(),
+            completion: Arc::new(Completion {
+                priority,
+                held_bytes: 0,
+                done: Mutex::new(Box::new(|| ())),
+            }),
+        });
+    }
+
+    #[test]
+    fn small_fetch_does_not_wait_for_a_large_one() {
+        let mut state = State::default();
+        enqueue(&mut state, Priority::Request, "large", 1_000);
+        enqueue(&mut state, Priority::Request, "small", 1);
+        for key in ["large", "small", "large", "large"] {
+            assert_eq!(state.start_next().unwrap().0, Read::Key(key.into()));
+        }
+    }
+
     #[test]
     fn background_reads_get_one_thread_before_requests_and_a_few_after_them() {
         let mut state = State::default();
-        for priority in [Priority::Background, Priority::Request] {
-            let completion = Arc::new(Completion {
-                priority,
-                held_bytes: 0,
-                submitted: Instant::now(),
-                done: Mutex::new(Box::new(|| ())),
-            });
-            state.queues[priority as usize].extend((0..20).map(|_| QueuedRead {
-                read: Read::Key(Bytes::new()),
-                completion: Arc::clone(&completion),
-            }));
-        }
+        enqueue(&mut state, Priority::Background, "", 20);
+        enqueue(&mut state, Priority::Request, "", 20);
         (0..21).for_each(|_| drop(state.start_next()));
         assert_eq!(state.running, [20, 1]);
         while state.start_next().is_some() {}

@@ -9,7 +9,9 @@
 //! expired ones from there. `finalize` turns their expiry into a deletion.
 
 use bytes::Bytes;
+use rkv_storage::StoreKey;
 use rkv_storage::fetch::{Read, ReadAhead};
+use rkv_storage::key_encoding::HEADER_BYTES;
 
 use super::finalize::finalized;
 use crate::cx::Cx;
@@ -21,6 +23,8 @@ use crate::service::{ElementAction, Vnode};
 /// Limits on the work per tick.
 const PAGE_ENTRIES: usize = 512;
 const PAGE_BYTES: usize = 1 << 20;
+/// The number of collections per tick on a slow disk, which are fetched together.
+const FETCHED_COLLECTIONS: usize = 32;
 
 /// The state of a replica's purge of deleted collections.
 #[derive(Debug, Default)]
@@ -28,6 +32,29 @@ pub(crate) struct CollectionPurge {
     /// The position in the collection that is being purged.
     cursor: Option<Bytes>,
     read_ahead: ReadAhead,
+}
+
+/// Returns the reads of the next step: a page at `cursor`, or the beginnings of several collections.
+fn next_reads(replica: &ReplicaStore, cursor: Option<&Bytes>) -> Vec<Read> {
+    let collections = if cursor.is_some() {
+        1
+    } else {
+        FETCHED_COLLECTIONS
+    };
+    let keys = replica.pending_purges().take(collections);
+    let reads = keys
+        .filter(|key| key.len() >= HEADER_BYTES)
+        .flat_map(|key| {
+            let (start, end) = StoreKey::parts_of(key);
+            let page = Read::page(
+                cursor.unwrap_or(&start),
+                &end,
+                PAGE_ENTRIES,
+                PAGE_BYTES / collections,
+            );
+            [Read::Key(key.clone()), page]
+        });
+    reads.collect()
 }
 
 impl CollectionPurge {
@@ -40,8 +67,17 @@ impl CollectionPurge {
         effects: &mut Vec<Effect>,
     ) -> Vec<Write> {
         replica.resume_purges(expired_ms(cx).min(replica.marks.horizon_ms()));
+        let reads = || next_reads(replica, self.cursor.as_ref());
+        if replica.next_buried().is_none() || !self.read_ahead.is_ready(cx.store, reads) {
+            return Vec::new();
+        }
+        let mut collections = 0..cx
+            .store
+            .fetcher()
+            .map_or(PAGE_ENTRIES, |_| FETCHED_COLLECTIONS);
         let (mut left, mut writes) = (PAGE_ENTRIES, Vec::new());
         while left > 0
+            && collections.next().is_some()
             && let Some(key) = replica.next_buried().cloned()
         {
             left -= 1;
@@ -56,8 +92,7 @@ impl CollectionPurge {
         writes
     }
 
-    /// Checks up to `max` elements of one collection. Returns the number checked, or `max` while
-    /// they are being fetched.
+    /// Checks up to `max` elements of one collection. Returns the number checked.
     fn purge_elements(
         &mut self,
         cx: &Cx<'_>,
@@ -76,11 +111,6 @@ impl CollectionPurge {
         };
         let from = self.cursor.take().filter(|at| start <= *at && *at < end);
         let from = from.unwrap_or(start);
-        let page = || vec![Read::page(&from, &end, PAGE_ENTRIES, PAGE_BYTES)];
-        if !self.read_ahead.is_ready(cx.store, page) {
-            self.cursor = Some(from);
-            return Ok(max);
-        }
         let (page, skipped) = replica.bounded_page(cx.store, &from..&end, max, PAGE_BYTES)?;
         let expired_ms = expired_ms(cx);
         let checked = page.entries.len() + skipped;

@@ -190,7 +190,7 @@ impl Reaping {
                     self.watermark = self.watermark.max(nature.newest);
                     if let Some((collection, ..)) = StoreKey::split_part(&key) {
                         // This may be the last element, so another scan must check its collection.
-                        replica.note_due(Due::Tombstone, &collection, Some(gone_ms));
+                        replica.due.note(Due::Tombstone, &collection, Some(gone_ms));
                     }
                     reaped += 1;
                     return Some(Write::delete(key));

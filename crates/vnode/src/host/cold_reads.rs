@@ -200,7 +200,7 @@ impl Host {
         None
     }
 
-    /// Handles a message after its reads. Its sender's window limits the number that wait.
+    /// Handles a message after its reads. Its sender's window and timeout limit how many arrive.
     pub(super) fn handle_after_reads(
         &self,
         fetcher: &dyn Fetcher,

@@ -76,6 +76,11 @@ impl ReplicaStore {
         self.purge_queue.first()
     }
 
+    /// Returns the keys of all such collections, in the order of their purges.
+    pub(crate) fn pending_purges(&self) -> impl Iterator<Item = &Bytes> {
+        self.purge_queue.iter()
+    }
+
     /// Queues a collection again once the clocks and the horizon have reached `due_ms`.
     pub(crate) fn defer_purge(&mut self, key: &Bytes, due_ms: u64) {
         self.deferred_purges.insert((due_ms, key.clone()));

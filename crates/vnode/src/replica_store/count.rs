@@ -13,6 +13,7 @@ use super::audit::Audit;
 use super::due::DueIndex;
 use super::tree::Tree;
 use super::{CountLimit, ReplicaStore};
+use crate::logs::KV;
 use crate::replica_store::hint::{Hint, HintCounts};
 use crate::service::{EntryMeta, SizedMeta, Vnode};
 
@@ -74,10 +75,14 @@ impl ReplicaStore {
         store: &dyn Store,
         vnode: &dyn Vnode,
     ) -> Result<(), Error> {
-        if !self.is_slow_to_count() {
+        // The calls of a user-defined service need exact totals.
+        if !self.is_slow_to_count() || self.id.service != KV {
             return self.count(store, vnode);
         }
         self.begin_count();
+        if let Some(count) = &mut self.initial_count {
+            count.is_repeated = true;
+        }
         // The first step counts the hints, on which hinted handoff relies.
         self.count_step(
             store,

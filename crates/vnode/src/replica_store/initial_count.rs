@@ -31,6 +31,8 @@ impl CountLimit {
 pub(super) struct InitialCount {
     /// The first data key that has not been counted.
     cursor: Bytes,
+    /// Whether an earlier count has finished since the boot.
+    pub(super) is_repeated: bool,
     are_hints_counted: bool,
     /// Whether flushed entries or hints were seen.
     has_dead: bool,
@@ -48,6 +50,10 @@ impl ReplicaStore {
         self.mask.set(true);
         self.initial_count = Some(InitialCount {
             cursor: self.range(Space::Data).0,
+            is_repeated: self
+                .initial_count
+                .as_ref()
+                .is_some_and(|count| count.is_repeated),
             are_hints_counted: false,
             has_dead: false,
             error: self.count_error().cloned(),
@@ -135,6 +141,13 @@ impl ReplicaStore {
     /// [`ReplicaStore::newest`] describe only a part of the replica.
     pub fn is_counted(&self) -> bool {
         self.initial_count.is_none()
+    }
+
+    /// Returns whether [`ReplicaStore::newest`] covers all entries, as it does after the first count.
+    pub(crate) fn knows_newest(&self) -> bool {
+        self.initial_count
+            .as_ref()
+            .is_none_or(|count| count.is_repeated && count.error.is_none())
     }
 
     /// Returns the error that keeps the first count from finishing.

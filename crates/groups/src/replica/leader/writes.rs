@@ -108,6 +108,7 @@ impl Leader {
         self.resolve_watches(request, cx.raft.group_id(), cx.log_time_ms());
         let mut context = self.next_eval_context(cx);
         context.is_no_touch = traits.is_no_touch;
+        context.seed = traits.seed.unwrap_or(context.seed);
         let (state, env) = (cx.state, &*cx.env);
         let limits = &env.settings.limits;
         cx.evaluator

@@ -162,7 +162,7 @@ fn large_replica_is_counted_again_in_steps() {
 
     replica.invalidate_totals(&node.store, &TestVnode);
     for _ in 0..4 {
-        assert!(!replica.is_counted());
+        assert!(!replica.is_counted() && replica.knows_newest());
         replica
             .count_step(&node.store, &TestVnode, CountLimit::STEP)
             .unwrap();
