@@ -774,6 +774,11 @@ impl ReplicaStore {
         }
     }
 
+    /// Returns whether the counts prove that the slot of `key` has no entries.
+    pub(crate) fn is_slot_empty(&self, key: &[u8]) -> bool {
+        self.is_exact() && !self.is_estimate && self.tally.tree.slot_entries(key) == 0
+    }
+
     fn recount_hint(&mut self, store: &dyn Store, vnode: &dyn Vnode, write: &Write) {
         let key = &write.key;
         let Ok(previous) = self.get(store, key) else {

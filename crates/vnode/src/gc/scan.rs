@@ -76,6 +76,13 @@ impl DueScan {
                 self.unread = replica.due.begin_section(kinds, &unread.end, cutoff_ms);
                 continue;
             }
+            // Anti-entropy can make many empty sections due, and each fetch would take a tick.
+            if cx.store.fetcher().is_some() && replica.is_slot_empty(&unread.start) {
+                reads += SEEK_READS;
+                unread.start = unread.end.clone();
+                replica.due.finish_section(kinds);
+                continue;
+            }
             let page = || {
                 vec![Read::page(
                     &unread.start,
