@@ -318,7 +318,6 @@ impl SimEvent {
     fn disk(&self) -> Option<usize> {
         match self {
             SimEvent::DiskJob { node, .. }
-            | SimEvent::Fetched { node, .. }
             | SimEvent::DiskSync { node }
             | SimEvent::Keeper { node, .. } => Some(*node),
             _ => None,
@@ -847,6 +846,7 @@ impl World {
             SimEvent::Fetched { node, boot } => {
                 if self.runs(node, boot) {
                     self.count("fetched");
+                    self.observer.before_fetch_ends(&self.nodes, node);
                     let disk = self.nodes[node].disk.clone();
                     self.with(node, |_| disk.cold_reads.finish_one());
                 }

@@ -94,9 +94,10 @@ pub(crate) fn settled_except(
                     Some(other) => other.digest() == version.digest(),
                     None => may_lack(key, version),
                 };
-                if !entries.clone().all(agrees) {
+                if let Some((key, version)) = entries.clone().find(|entry| !agrees(*entry)) {
+                    let other = of_owner.get(key);
                     return Err(format!(
-                        "{node} and {owner} differ in partition {partition}"
+                        "{node} and {owner} differ in partition {partition}: {key:?} is {version:?} and {other:?}"
                     ));
                 }
             }

@@ -122,6 +122,11 @@ pub struct Observer {
 }
 
 impl Observer {
+    /// Records that `node` is about to execute a request that has waited for the disk.
+    pub fn before_fetch_ends(&mut self, nodes: &[SimNode], node: usize) {
+        self.votes.before_fetch_ends(nodes, node);
+    }
+
     /// Records and checks a ring that a node adopted.
     pub fn adopted(&mut self, node: &NodeName, ring: &Arc<Ring>, now_ms: u64) {
         self.clocks.adopted(node, ring, now_ms);

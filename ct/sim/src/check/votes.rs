@@ -66,6 +66,17 @@ impl Votes {
         }
     }
 
+    /// Accounts for requests that `node` may execute only now, because they have waited for a fetch.
+    pub fn before_fetch_ends(&mut self, nodes: &[SimNode], node: usize) {
+        self.asked.retain(|request, copy| {
+            let may_vote_now = request.1 == node && may_vote(&nodes[node], *copy);
+            if may_vote_now {
+                self.answerable.insert(*request);
+            }
+            !may_vote_now
+        });
+    }
+
     /// Checks a message that is about to be delivered.
     pub fn message(
         &mut self,
@@ -97,12 +108,7 @@ impl Votes {
                     service: ServiceId(1),
                     partition,
                 };
-                let phase = running
-                    .engine
-                    .host()
-                    .inspect(copy, |phase, _| phase.clone());
-                let counts = matches!(phase, Some(Phase::Serving | Phase::Forwarding { .. }));
-                if counts {
+                if may_vote(&nodes[to], copy) {
                     self.asked.remove(&(from, to, *id));
                     self.answerable.insert((from, to, *id));
                 } else if !self.answerable.contains(&(from, to, *id)) {
@@ -129,6 +135,12 @@ impl Votes {
             _ => Ok(()),
         }
     }
+}
+
+fn may_vote(node: &SimNode, copy: VnodeId) -> bool {
+    let counts = |phase: &Phase| matches!(phase, Phase::Serving | Phase::Forwarding { .. });
+    let host = node.running.as_ref().map(|running| running.engine.host());
+    host.and_then(|host| host.inspect(copy, |phase, _| counts(phase))) == Some(true)
 }
 
 /// Returns whether a node still has a hint for `key` that lies below the flush watermark. A fallback
