@@ -202,7 +202,7 @@ fn runs_with_a_change_log_satisfy_the_invariants() {
 #[test]
 fn every_known_fault_of_the_change_log_is_caught() {
     // The seed that showed the fault last is tried first.
-    for ((group_fault, check), last_seen) in CHANGE_FAULTS.into_iter().zip([1, 0, 0, 13, 0, 3]) {
+    for ((group_fault, check), last_seen) in CHANGE_FAULTS.into_iter().zip([1, 0, 0, 3, 0, 3]) {
         let caught = std::iter::once(last_seen).chain(0..SEEDS).find(|seed| {
             let run = Options {
                 group_fault,
@@ -226,7 +226,7 @@ fn runs_with_two_sites_satisfy_the_invariants() {
 #[test]
 fn every_known_fault_of_two_sites_is_caught() {
     // The seed that showed the fault last is tried first, and then others with the same scenario.
-    for (feed_fault, last_seen) in FEED_FAULTS.into_iter().zip([143, 217, 49, 18, 209, 37]) {
+    for (feed_fault, last_seen) in FEED_FAULTS.into_iter().zip([167, 281, 49, 18, 209, 53]) {
         let caught = (last_seen..CAUGHT_WITHIN).step_by(8).find_map(|seed| {
             let run = Options {
                 feed_fault,
@@ -316,17 +316,16 @@ fn last_seen(fault: Fault) -> u64 {
         Fault::UntriedTakenForDead => 8,
         Fault::OwnClockAlone => 16,
         Fault::ReadyByGossip => 38,
-        Fault::FirstClockTrusted => 0,
+        Fault::FirstClockTrusted => 16,
         Fault::PartsOutliveDelete => 40,
         Fault::NewReplicasCountAtOnce => 18,
         Fault::NumberReused => 3,
-        Fault::EntryNotSynced => 112,
-        Fault::NoStones => 23,
+        Fault::EntryNotSynced => 451,
+        Fault::NoStones => 35,
         Fault::ResumeByCursorAlone => 20,
         Fault::ForcedOwnerVotes => 7,
-        Fault::DriftCheckOnMerges => 11,
-        Fault::ActOnOldReady => 222,
-        Fault::PromiseNotPersisted => 1592,
+        Fault::DriftCheckOnMerges => 15,
+        Fault::ActOnOldReady => 102,
         Fault::ReadWithoutBarrier => 48,
         _ => 0,
     }
@@ -374,12 +373,12 @@ fn every_known_fault_of_outages_is_caught() {
     for group_fault in OUTAGE_FAULTS {
         // The seed that showed the fault last is tried first.
         let (last_seen, check) = match group_fault {
-            GroupFault::LocalReadWithoutLease => (610, "14 linear"),
+            GroupFault::LocalReadWithoutLease => (302, "14 linear"),
             GroupFault::EmptyWaitWithoutBarrier => (158, "14 linear"),
             GroupFault::BlockedStayWithOldLeader => (38, "23 unblocked"),
-            GroupFault::PopWithoutClaim => (5, "26 departed"),
-            GroupFault::FullStoreBlocksGroup => (93, "22 available"),
-            _ => (26, "22 available"),
+            GroupFault::PopWithoutClaim => (37, "26 departed"),
+            GroupFault::FullStoreBlocksGroup => (5, "22 available"),
+            _ => (37, "22 available"),
         };
         let seeds = std::iter::once(last_seen).chain(0..CAUGHT_WITHIN);
         let runs = seeds.map(Options::of_seed).filter(|run| run.outages);

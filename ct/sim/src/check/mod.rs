@@ -51,7 +51,7 @@ use rkv_kv::NodeCore;
 use rkv_messages::groups::GroupMessage;
 use rkv_messages::message::Message;
 use rkv_quorum::clock::Timestamp;
-use rkv_ring::cluster::{GossipState, Stored};
+use rkv_ring::cluster::{ClusterMessage, GossipState, Stored};
 use rkv_ring::{NodeName, Ring};
 
 use crate::disk::Crash;
@@ -143,6 +143,14 @@ impl Observer {
         node_core: &NodeCore,
     ) {
         self.keep("29 new owners", before.check(node_core).err());
+    }
+
+    /// Checks a message of the ring's protocol that `node` is sending.
+    pub fn sent_to_cluster(&mut self, node: &SimNode, message: &ClusterMessage) {
+        if let Some(stored) = &*node.ring_file.lock() {
+            let sent = one_ring::check_sent(&node.name, stored, &message.body);
+            self.keep("1 one ring", sent.err());
+        }
     }
 
     /// Records and checks a ring state that a node persisted.

@@ -1,12 +1,27 @@
 //! Invariant 1: one ring is chosen per lineage and epoch, its parent is the ring of the previous
-//! epoch, and no node returns to an older ring.
+//! epoch, and no node returns to an older ring. A promise is persisted before it is sent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rkv_ring::claimant::{Ballot, is_majority};
-use rkv_ring::cluster::Stored;
+use rkv_ring::cluster::{Body, Stored};
 use rkv_ring::{ClusterId, NodeName, Ring, RingDigest, RingId};
+
+/// Checks a message against its sender's ring file. A lost promise lets two rings be chosen, but so
+/// rarely that a sweep cannot rely on that.
+pub(super) fn check_sent(node: &NodeName, stored: &Stored, body: &Body) -> Result<(), String> {
+    let Body::Promise { decree, ballot, .. } = body else {
+        return Ok(());
+    };
+    let acceptor = &stored.acceptor;
+    let is_decided = stored.ring.digest() != decree.digest;
+    let is_persisted = acceptor.decree == *decree && acceptor.promised.as_ref() >= Some(ballot);
+    if is_decided || is_persisted {
+        return Ok(());
+    }
+    Err(format!("{node} promised {ballot:?} without persisting it"))
+}
 
 /// Tracks every chosen ring. A ring is chosen once a node adopts it, or once a majority has
 /// persisted it at one ballot, even if no node knows that yet.

@@ -258,6 +258,7 @@ impl World {
                 }
             }
             NodeEffect::SendCluster(target, message) => {
+                self.observer.sent_to_cluster(&self.nodes[node], &message);
                 let to = match &target {
                     Target::Node(name) => self.index(name),
                     Target::Address(address) => {
