@@ -774,9 +774,11 @@ impl ReplicaStore {
         }
     }
 
-    /// Returns whether the counts prove that the slot of `key` has no entries.
-    pub(crate) fn is_slot_empty(&self, key: &[u8]) -> bool {
-        self.is_exact() && !self.is_estimate && self.tally.tree.slot_entries(key) == 0
+    /// Returns whether the counts prove that the slot of a key or range bound has no entries.
+    pub(crate) fn is_slot_empty(&self, bound: &[u8]) -> bool {
+        let first = due::Section::of(bound).slot();
+        let slot = Span { first, last: first };
+        self.is_exact() && !self.is_estimate && self.sum(slot).entries == 0
     }
 
     fn recount_hint(&mut self, store: &dyn Store, vnode: &dyn Vnode, write: &Write) {
