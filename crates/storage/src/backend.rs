@@ -185,8 +185,9 @@ pub trait Backend: Send + Sync + 'static {
         self.apply(batch)
     }
 
-    /// Applies a sorted stream of writes, and syncs. Not atomic: a crash may leave a prefix of them,
-    /// and until this returns, each read may see either the old or the new value of a key.
+    /// Applies a sorted stream of writes, and syncs. Not atomic: a crash may leave some of them, but
+    /// one after the bulk ranges only with all earlier ones. Until this returns, each read may see
+    /// either the old or the new value of a key.
     #[doc(hidden)]
     fn ingest(&self, ingest: Ingest<'_>) -> Result<(), Error> {
         ingest.apply_in_batches(self)

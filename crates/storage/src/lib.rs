@@ -5,7 +5,7 @@
 //!
 //! Modules, in reading order:
 //!
-//! - [`key_encoding`]: key encoding and sort order.
+//! - [`key_encoding`]: key encoding and sort order. `key_filter` is a Bloom filter of keys.
 //! - [`error`], [`problem`]: errors, and problem reports for operators.
 //! - `backend_kind`, `memory_limits`: the choice of an engine, and the sizes of its buffers.
 //! - [`disk`]: the storage directory and free disk space.
@@ -40,6 +40,7 @@ pub mod faults;
 pub mod fetch;
 pub mod integrity;
 pub mod key_encoding;
+mod key_filter;
 pub mod layers;
 mod memory_limits;
 pub mod open;

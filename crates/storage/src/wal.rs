@@ -33,19 +33,18 @@
 //! - `files`: names and reuses the segments' files.
 //! - `shared_values`: finds values that a segment already contains.
 //! - `number`: tracks which segments the engine contains.
-//! - `memtable`: the writes of one segment, in memory. `key_filter` summarises its deletes.
+//! - `memtable`: the writes of one segment, in memory.
 //! - `value_blocks`: reusable memory for large values.
 //! - `layers`: merges memtables and engine for range reads.
 //! - `gaps`: ranges that those reads can skip.
 //! - `flush`: writes a memtable to the engine.
-//! - `sequential`: recognises bulk loads.
+//! - `sequential`: recognises bulk loads. `streams` finds their key ranges.
 //! - `space`: gives disk space back.
 
 mod carryover;
 mod files;
 mod flush;
 mod gaps;
-mod key_filter;
 mod layers;
 mod log;
 mod memtable;
@@ -57,6 +56,7 @@ pub(crate) mod salvage;
 mod sequential;
 mod shared_values;
 mod space;
+mod streams;
 mod survey;
 mod synced;
 mod value_blocks;

@@ -1,5 +1,7 @@
 //! A sorted stream of writes, which an engine can turn into tables without buffering it.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use smallvec::SmallVec;
 
@@ -38,6 +40,14 @@ pub(crate) type Write<'a> = (Bytes, Option<Value<'a>>);
 /// Writes in strictly ascending key order.
 pub(crate) type Writes<'a> = Box<dyn Iterator<Item = Write<'a>> + 'a>;
 
+/// A range of data keys that was written in order, and in which the engine probably has few entries.
+#[derive(Debug, Clone)]
+pub(crate) struct BulkRange {
+    pub(crate) keys: Range<Bytes>,
+    /// The estimated number of its writes.
+    pub(crate) entries: u64,
+}
+
 /// The argument of [`Backend::ingest`].
 #[derive(Clone, Copy)]
 pub struct Ingest<'a> {
@@ -47,9 +57,18 @@ pub struct Ingest<'a> {
     pub(crate) bytes: u64,
     /// Whether the entries are unlikely to be read soon.
     pub(crate) is_bulk_load: bool,
+    /// Disjoint and in key order.
+    pub(crate) bulk_ranges: &'a [BulkRange],
 }
 
 impl Ingest<'_> {
+    /// Returns whether `key` is in one of the bulk ranges.
+    pub(crate) fn is_in_bulk_range(&self, key: &Bytes) -> bool {
+        self.bulk_ranges
+            .iter()
+            .any(|range| range.keys.contains(key))
+    }
+
     /// Applies the writes to `backend` as ordinary batches, and syncs it.
     pub(crate) fn apply_in_batches<B: Backend + ?Sized>(self, backend: &B) -> Result<(), Error> {
         let mut writes = (self.writes)().peekable();

@@ -25,6 +25,7 @@
 //!
 //! - `tree`, `signals`, `space`, `suspects`: the components of those names.
 //! - `flush`: writes the tables of level 0. `writeback` spreads out the syncs of new files.
+//! - `bulk`, `placement`: the tables of sorted streams, which skip the compactions.
 //! - `compaction`: the background threads. `partial_files` cleans up after an aborted compaction.
 //! - `reclaim`: full compactions. `stepwise` and `blobs` have their steps for a disk with little room.
 //! - `bisect`: cuts a table that is too wide for any step.
@@ -34,11 +35,13 @@
 //! - `bursts`: decides which compactions can wait during a burst of writes.
 //! - `manifest`, `view`: verify and read a closed tree.
 //! - `files`, `read`: access to single files, and reads that name a corrupt one.
+//! - `resident_filters`: lets lookups skip most tables of level 0.
 //! - `span`: range reads that pass a bounded number of tombstones.
 //! - `repair`, `scrub`: remove corruption, and search for it. `pinned` restores metadata.
 
 mod bisect;
 mod blobs;
+mod bulk;
 mod bursts;
 mod compaction;
 pub(crate) mod files;
@@ -48,9 +51,11 @@ mod garbage;
 pub(crate) mod manifest;
 mod partial_files;
 mod pinned;
+mod placement;
 mod read;
 mod reclaim;
 mod repair;
+mod resident_filters;
 mod scrub;
 mod signals;
 mod space;
@@ -314,7 +319,8 @@ impl Backend for Lsm {
     fn memory_use(&self) -> MemoryUse {
         MemoryUse {
             block_cache_bytes: self.tree.tree_config().cache.size(),
-            memtables_bytes: self.tree.active_memtable().size(),
+            memtables_bytes: self.tree.active_memtable().size()
+                + self.tree.resident_filters.bytes(),
             ..MemoryUse::default()
         }
     }

@@ -236,6 +236,7 @@ impl<B: Backend> Backend for Cached<B> {
             let change = match value {
                 // Rows are read once, and would displace the entries that clients read.
                 Some(_) if StoreKey::is_change_row(&key) => Change::Unknown,
+                Some(_) if ingest.is_in_bulk_range(&key) => Change::Unknown,
                 Some(value) if should_cache && value.header.is_empty() => Change::Put(value.body),
                 None if ingested.is_ok() => Change::Delete,
                 _ => Change::Unknown,

@@ -193,6 +193,7 @@ impl<B: Backend> Backend for Checksummed<B> {
             writes: &|| ingest::encode_all((ingest.writes)()),
             bytes: ingest.bytes,
             is_bulk_load: ingest.is_bulk_load,
+            bulk_ranges: ingest.bulk_ranges,
         })
     }
 

@@ -101,6 +101,7 @@ pub(super) fn flush(
     // Decided when the first pass reaches the logs, and the same for all later passes.
     let truncated = &LazyCell::new(|| find_truncated(&values, next));
     let is_bulk_load = table.slot_order.lock().is_bulk_load();
+    let bulk_ranges = table.slot_order.lock().streams.ranges(values.bytes());
     engine.ingest(Ingest {
         writes: &|| {
             let mut log_keys = 0;
@@ -112,5 +113,6 @@ pub(super) fn flush(
         },
         bytes: values.bytes() + deletes.buffer.len() as u64,
         is_bulk_load,
+        bulk_ranges: &bulk_ranges,
     })
 }

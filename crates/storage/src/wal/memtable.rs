@@ -15,13 +15,13 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::gaps::Gaps;
-use super::key_filter::KeyFilter;
 use super::sequential::SlotOrder;
 use super::value_blocks::ValueBlocks;
 use crate::backend::page::Direction;
 use crate::backend::{Backend, Op};
 use crate::engines::memory::{Memory, NewValue};
 use crate::key_encoding::{StoreKey, after};
+use crate::key_filter::KeyFilter;
 
 /// The value of a tombstone that replaced a put in the same memtable. Others are empty.
 const REPLACED_PUT: &[u8] = &[1];
@@ -29,6 +29,9 @@ const REPLACED_PUT: &[u8] = &[1];
 /// A Raft log entry of at least this size is not copied, because its replica keeps the same buffer
 /// until it deletes the entry.
 const MIN_SHARED_ENTRY_BYTES: usize = 4 << 10;
+
+/// 256 KiB. With 200,000 deleted keys, about 2 % of the others are false positives.
+const TOMBSTONE_FILTER_WORDS: usize = 1 << 15;
 
 /// The latest write to each key: a value, or `None` for a delete.
 pub(super) type Writes = BTreeMap<Bytes, Option<Bytes>>;
@@ -38,6 +41,7 @@ pub(super) struct Memtable {
     pub(super) values: Memory,
     /// Allocated by the first delete.
     tombstones: OnceLock<Memory>,
+    /// Saves most live keys a search among the tombstones.
     tombstone_filter: KeyFilter,
     /// The size of all values that were copied into [`ValueBlocks`].
     pooled_bytes: AtomicU64,
@@ -57,7 +61,7 @@ impl Memtable {
         Memtable {
             values: Memory::new(),
             tombstones: OnceLock::new(),
-            tombstone_filter: KeyFilter::new(),
+            tombstone_filter: KeyFilter::new(TOMBSTONE_FILTER_WORDS),
             pooled_bytes: AtomicU64::new(0),
             gaps: Mutex::default(),
             slot_order: Mutex::default(),
@@ -105,7 +109,7 @@ impl Memtable {
     pub(super) fn unpooled_bytes(&self, entry_bytes: u64) -> u64 {
         let tables = 1 + u64::from(self.tombstones.get().is_some());
         let entry_bytes = entry_bytes.saturating_sub(self.pooled_bytes.load(Ordering::Relaxed));
-        entry_bytes + tables * Memory::EMPTY_BYTES + KeyFilter::BYTES
+        entry_bytes + tables * Memory::EMPTY_BYTES + self.tombstone_filter.bytes()
     }
 
     /// Returns the change in memory use.
@@ -125,7 +129,7 @@ impl Memtable {
     /// Returns the change in memory use.
     fn delete(&self, key: &[u8]) -> i64 {
         let tombstones = self.tombstones.get_or_init(Memory::new);
-        self.tombstone_filter.insert(key);
+        self.tombstone_filter.insert(KeyFilter::hash(key));
         match self.values.seen(key, |_| ()) {
             Some(()) => tombstones.put(key, REPLACED_PUT) + self.values.delete(key),
             None => tombstones.put(key, &[]),
@@ -141,7 +145,8 @@ impl Memtable {
     /// Returns whether the key was deleted in this memtable. It may have been put again since.
     pub(super) fn has_tombstone(&self, key: &[u8]) -> bool {
         let tombstones = self.tombstones_near(key);
-        let tombstones = tombstones.filter(|_| self.tombstone_filter.may_contain(key));
+        let tombstones =
+            tombstones.filter(|_| self.tombstone_filter.may_contain(KeyFilter::hash(key)));
         tombstones.is_some_and(|tombstones| tombstones.seen(key, |_| ()).is_some())
     }
 

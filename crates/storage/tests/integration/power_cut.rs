@@ -9,8 +9,9 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use disk::{Synced, rng};
+use nix::errno::Errno;
 use rkv_storage::{BackendKind, Batch, Durability, Sizes, open_sized};
-use writes::{LAST, Workload};
+use writes::{LAST, SyncFault, Workload};
 
 const DISKS: [BackendKind; 2] = [BackendKind::Sled, BackendKind::Fjall];
 
@@ -36,7 +37,8 @@ fn workload(kind: BackendKind, seed: u64) -> Workload {
         value_bytes,
         acknowledged: 1,
         upgrade_after: u64::MAX,
-        fatal_flush_sync: None,
+        is_transfer: false,
+        fault: None,
     }
 }
 
@@ -130,36 +132,85 @@ fn synced_writes_survive_power_cut_during_and_after_migration() {
     cut_power(BackendKind::Fjall, 1, true);
 }
 
+/// Runs `workload` in layout 2 until `fault` ends it, and then cuts the power.
+fn cut_power_after(fault: SyncFault, workload: Workload, library: &Path) {
+    let run = tempfile::tempdir().unwrap();
+    let workload = Workload {
+        durability: Durability::Always,
+        acknowledged: 10_000,
+        fault: Some(fault),
+        ..workload
+    };
+    let (dir, synced) = (run.path().join("0"), Synced(run.path().join("synced")));
+    let opened = open_sized(workload.kind, &dir.join("store"), workload.sizes).unwrap();
+    opened.backend.upgrade_layout().unwrap();
+    drop(opened);
+    std::fs::create_dir(&synced.0).unwrap();
+    synced.all(&dir);
+    let last_synced = workload.run(0, &dir.join("store"), library, &synced);
+    let mut random = rng(fault.sync);
+    for cut in 0..2 {
+        let left = run.path().join(format!("left{cut}"));
+        synced.cut(&dir, &left, &mut random);
+        let case = format!("{fault:?} cut {cut}");
+        check(&workload, &left.join("store"), last_synced, &case);
+    }
+}
+
 /// A flush syncs about ten times: a blob file, a table, the manifest, their directories and the WAL's.
 #[test]
 #[ignore = "system tier: slow"]
 fn synced_writes_survive_power_cut_at_each_sync_of_a_flush() {
     let scratch = tempfile::tempdir().unwrap();
     let library = disk::recorder(scratch.path());
-    for fatal_sync in 12..26 {
-        let run = tempfile::tempdir_in(&scratch).unwrap();
+    for sync in 12..26 {
         let workload = Workload {
-            durability: Durability::Always,
             value_bytes: 12_000,
-            acknowledged: 10_000,
-            fatal_flush_sync: Some(fatal_sync),
-            ..workload(BackendKind::Fjall, 4 * fatal_sync)
+            ..workload(BackendKind::Fjall, 4 * sync)
         };
-        let (dir, synced) = (run.path().join("0"), Synced(run.path().join("synced")));
-        let opened = open_sized(workload.kind, &dir.join("store"), workload.sizes).unwrap();
-        opened.backend.upgrade_layout().unwrap();
-        drop(opened);
-        std::fs::create_dir(&synced.0).unwrap();
-        synced.all(&dir);
-        let last_synced = workload.run(0, &dir.join("store"), &library, &synced);
-        let mut random = rng(fatal_sync);
-        for cut in 0..2 {
-            let left = run.path().join(format!("left{cut}"));
-            synced.cut(&dir, &left, &mut random);
-            let case = format!("sync {fatal_sync} cut {cut}");
-            check(&workload, &left.join("store"), last_synced, &case);
-        }
+        let fault = SyncFault {
+            thread: "rkv-drain",
+            sync,
+            error: None,
+        };
+        cut_power_after(fault, workload, &library);
     }
+}
+
+/// Injects a kill, an I/O error or a full disk at the syncs of a flush with bulk tables, and at those
+/// of their placement. Runs one in `stride` of these cases.
+fn interrupt_transfers(stride: usize) {
+    let scratch = tempfile::tempdir().unwrap();
+    let library = disk::recorder(scratch.path());
+    let flush = (20..40).map(|sync| ("rkv-drain", sync));
+    let placement = (1..100).map(|sync| ("rkv-compact", sync));
+    let faults = flush.chain(placement).flat_map(|(thread, sync)| {
+        [None, Some(Errno::EIO), Some(Errno::ENOSPC)].map(|error| SyncFault {
+            thread,
+            sync,
+            error,
+        })
+    });
+    for fault in faults.step_by(stride) {
+        let workload = Workload {
+            value_bytes: 100,
+            is_transfer: true,
+            ..workload(BackendKind::Fjall, 4 * fault.sync)
+        };
+        cut_power_after(fault, workload, &library);
+    }
+}
+
+#[test]
+#[ignore = "system tier: slow"]
+fn transfer_survives_faults_at_some_syncs() {
+    interrupt_transfers(31);
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn transfer_survives_faults_at_each_sync() {
+    interrupt_transfers(1);
 }
 
 #[test]

@@ -56,7 +56,7 @@ impl Compactor {
     }
 
     /// Replaces `table` with one table for the keys below `key`, and one for the others.
-    fn cut(&self, table: &Table, key: &UserKey) -> lsm_tree::Result<()> {
+    pub(super) fn cut(&self, table: &Table, key: &UserKey) -> lsm_tree::Result<()> {
         let create = || TableBuilder::create(&self.tree, self.tree.get_next_table_id(), table);
         let (mut left, mut right) = (create()?, create()?);
         for entry in table.scan()? {

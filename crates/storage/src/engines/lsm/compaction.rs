@@ -214,7 +214,11 @@ impl Compactor {
         let is_full_running = self.upper.lock();
         let version = self.tree.current_version().id();
         let result = if !*is_full_running {
-            match self.run_if_it_fits(self.leveled()) {
+            if self.awaits_bulk_tables() {
+                return Ok(());
+            }
+            let placed = self.place_bulk_tables();
+            match placed.and_then(|()| self.run_if_it_fits(self.leveled())) {
                 Err(Error::Full) => self.push_any_level(),
                 result => result,
             }
@@ -253,7 +257,10 @@ impl Compactor {
         leveled.with_table_target_size(headroom.table_bytes() / u64::from(factor))
     }
 
-    fn run_if_it_fits(&self, strategy: impl CompactionStrategy + 'static) -> Result<(), Error> {
+    pub(super) fn run_if_it_fits(
+        &self,
+        strategy: impl CompactionStrategy + 'static,
+    ) -> Result<(), Error> {
         let headroom = self.tree.headroom();
         let is_roomy = !headroom.is_low() && self.level_bytes(0..LAST_LEVEL + 1) <= headroom.room();
         let fits = is_roomy

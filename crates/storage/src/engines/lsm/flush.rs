@@ -4,6 +4,7 @@
 //! lsm-tree's own ingestion is not used: it keeps the entries' sequence number in the manifest
 //! instead of the table, which then could not be salvaged without it.
 
+use std::collections::BTreeSet;
 use std::io::{self, Read};
 use std::ops::Range;
 use std::panic::resume_unwind;
@@ -14,9 +15,12 @@ use std::thread::Builder;
 use std::time::Duration;
 
 use bytes::Bytes;
-use lsm_tree::{AbstractTree as _, InternalValue, MemtableId, SeqNo, Slice, ValueType};
+use lsm_tree::{
+    AbstractTree as _, InternalValue, MemtableId, SeqNo, Slice, Table, TableId, ValueType,
+};
 use parking_lot::{Mutex, MutexGuard};
 
+use super::bulk::BulkWriter;
 use super::pinned::Pinned;
 use super::read::contain;
 use super::signals::Signals;
@@ -24,12 +28,13 @@ use super::space::SpaceAccount;
 use super::tree::Tree;
 use super::writeback::Writeback;
 use super::{BLOB_BYTES, BLOBS, TABLES, convert};
-use crate::backend::ingest::{Ingest, Write};
+use crate::backend::ingest::{BulkRange, Ingest, Write};
 use crate::backend::{Batch, Op};
 use crate::disk::files::sync_dir;
 use crate::engines::fjall::{STALL_TIMEOUT, last_ops};
 use crate::error::Error;
 use crate::key_encoding::StoreKey;
+use crate::key_filter::KeyFilter;
 
 /// A generous estimate of the space that a change of the tree needs beside its tables.
 const MANIFEST_BYTES: u64 = 256 << 10;
@@ -47,6 +52,21 @@ fn to_entry((key, value): Write<'_>, seqno: SeqNo) -> lsm_tree::Result<InternalV
     ))
 }
 
+/// Fails at an entry that is out of order. lsm-tree would write a table in which reads miss entries.
+fn verify_order(
+    entries: impl Iterator<Item = lsm_tree::Result<InternalValue>>,
+) -> impl Iterator<Item = lsm_tree::Result<InternalValue>> {
+    let mut previous = None;
+    entries.map(move |entry| {
+        let entry = entry?;
+        let key = &entry.key.user_key;
+        match previous.replace(key.clone()).as_ref() < Some(key) {
+            true => Ok(entry),
+            false => Err(io::Error::other("the flushed keys are not sorted").into()),
+        }
+    })
+}
+
 /// The write path of a tree.
 pub(super) struct TreeWriter {
     pub(super) tree: Arc<Tree>,
@@ -54,6 +74,8 @@ pub(super) struct TreeWriter {
     /// Held while the memtable is written or flushed.
     writing: Mutex<()>,
     pub(super) pinned: Pinned,
+    /// The bulk tables that wait for their placement.
+    pub(super) bulk_tables: Mutex<BTreeSet<TableId>>,
     /// The garbage that the writes have left.
     pub(super) space: Arc<SpaceAccount>,
     /// Announces new tables.
@@ -69,6 +91,7 @@ impl TreeWriter {
             tree,
             memtable_bytes,
             writing: Mutex::new(()),
+            bulk_tables: Mutex::default(),
             space: Arc::default(),
             signals: Arc::default(),
             is_stuck: AtomicBool::new(false),
@@ -173,7 +196,7 @@ impl TreeWriter {
             let key = &entry.key.user_key;
             previous.replace(key.clone()).as_ref() != Some(key)
         });
-        self.add_run(newest.map(Ok), u64::MAX, &[memtable.id()])
+        self.add_run(newest.map(Ok), &[], u64::MAX, &[memtable.id()])
     }
 
     /// Writes `ingest` to tables. The caller must hold `writing`.
@@ -193,8 +216,14 @@ impl TreeWriter {
         let mut entries = writes
             .map(|write| to_entry(write, seqno).inspect(pin))
             .peekable();
+        // A low disk needs few tables in level 0.
+        let bulk_ranges = if self.space.is_low() {
+            &[]
+        } else {
+            ingest.bulk_ranges
+        };
         match entries.peek() {
-            Some(_) => self.add_run(entries, file_bytes, &[]),
+            Some(_) => self.add_run(entries, bulk_ranges, file_bytes, &[]),
             None => Ok(()),
         }
     }
@@ -221,10 +250,11 @@ impl TreeWriter {
     fn add_run(
         &self,
         entries: impl Iterator<Item = lsm_tree::Result<InternalValue>>,
+        bulk_ranges: &[BulkRange],
         file_bytes: u64,
         memtables: &[MemtableId],
     ) -> Result<(), Error> {
-        let written = self.write_run(entries, file_bytes, memtables);
+        let written = self.write_run(entries, bulk_ranges, file_bytes, memtables);
         written.map_err(|error| self.tree.fail(&convert(error)))?;
         self.space.record_flush(self.tree.headroom());
         self.signals.tables_changed();
@@ -234,11 +264,16 @@ impl TreeWriter {
     fn write_run(
         &self,
         entries: impl Iterator<Item = lsm_tree::Result<InternalValue>>,
+        bulk_ranges: &[BulkRange],
         file_bytes: u64,
         memtables: &[MemtableId],
     ) -> lsm_tree::Result<()> {
-        let (mut entries, mut previous) = (entries.peekable(), None);
+        let mut bulk = BulkWriter::new(&self.tree, bulk_ranges, file_bytes);
+        let mut entries = verify_order(entries)
+            .filter_map(|entry| entry.and_then(|entry| bulk.offer(entry)).transpose())
+            .peekable();
         let (mut tables, mut blobs) = (Vec::new(), Vec::new());
+        let mut key_hashes = Vec::new();
         while entries.peek().is_some() {
             let mut bytes = 0;
             let [mut to_table, mut to_blob] =
@@ -246,16 +281,12 @@ impl TreeWriter {
             let part = std::iter::from_fn(|| {
                 let entry = entries.next_if(|_| bytes < file_bytes)?;
                 Some(entry.and_then(|entry| {
-                    let key = &entry.key.user_key;
-                    // lsm-tree would write a table in which reads miss entries.
-                    if previous.replace(key.clone()).as_ref() >= Some(key) {
-                        return Err(io::Error::other("the flushed keys are not sorted").into());
-                    }
-                    let entry_bytes = key.len() + entry.value.len();
+                    let entry_bytes = entry.key.user_key.len() + entry.value.len();
                     match entry.value.len() < BLOB_BYTES as usize {
                         true => to_table.advance(entry_bytes)?,
                         false => to_blob.advance(entry_bytes)?,
                     }
+                    key_hashes.push(KeyFilter::hash(&entry.key.user_key));
                     bytes += entry_bytes as u64;
                     Ok(entry)
                 }))
@@ -268,9 +299,22 @@ impl TreeWriter {
             // lsm-tree syncs a blob file but not its directory.
             sync_dir(&self.tree.dir.join(BLOBS))?;
         }
+        drop(entries);
+        // The ordinary run must come second: it has the segment's number, which implies all others.
+        self.add_bulk_run(&bulk.finish()?)?;
         self.tree.published.add(&tables);
         (self.tree).register_tables(&tables, Some(&blobs), None, memtables, 0)?;
+        self.tree.resident_filters.add(&tables, &key_hashes);
         self.tree.release_versions()
+    }
+
+    fn add_bulk_run(&self, tables: &[Table]) -> lsm_tree::Result<()> {
+        if !tables.is_empty() {
+            self.tree.published.add(tables);
+            self.tree.register_tables(tables, None, None, &[], 0)?;
+            self.bulk_tables.lock().extend(tables.iter().map(Table::id));
+        }
+        Ok(())
     }
 }
 

@@ -93,7 +93,7 @@ fn to_bytes(value: UserValue) -> Bytes {
 
 impl Tree {
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        match contain(|| self.inner.get(key, SeqNo::MAX)) {
+        match contain(|| self.get_filtered(key)) {
             Ok(value) => Ok(value.map(to_bytes)),
             Err(error) => Err(self.read_failure(error, || self.locate_key(key))),
         }

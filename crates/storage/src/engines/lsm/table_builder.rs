@@ -1,11 +1,11 @@
-//! Writes a table that takes over entries of another, outside of a flush or compaction.
+//! Writes a table entry by entry, outside of lsm-tree's flushes and compactions.
 
 use std::collections::BTreeMap;
 
 use lsm_tree::config::BloomConstructionPolicy;
 use lsm_tree::table::Writer;
 use lsm_tree::table::writer::LinkedFile;
-use lsm_tree::{AbstractTree as _, InternalValue, Table, TableId};
+use lsm_tree::{AbstractTree as _, CompressionType, InternalValue, Table, TableId};
 
 use super::FILTER_BITS_PER_KEY;
 use super::files::Pointer;
@@ -24,12 +24,25 @@ impl TableBuilder {
     pub(super) fn create(tree: &Tree, id: TableId, source: &Table) -> lsm_tree::Result<Self> {
         let writer = Writer::new(table_path(tree, id), id, 0)?
             .use_data_block_compression(source.metadata.data_block_compression)
-            .use_index_block_compression(source.metadata.index_block_compression)
+            .use_index_block_compression(source.metadata.index_block_compression);
+        Ok(TableBuilder::with_writer(writer))
+    }
+
+    /// Creates the table `id` with the compression of the last level.
+    pub(super) fn compressed(tree: &Tree, id: TableId) -> lsm_tree::Result<Self> {
+        let writer = Writer::new(table_path(tree, id), id, 0)?;
+        Ok(TableBuilder::with_writer(
+            writer.use_data_block_compression(CompressionType::Lz4),
+        ))
+    }
+
+    fn with_writer(writer: Writer) -> TableBuilder {
+        let writer = writer
             .use_bloom_policy(BloomConstructionPolicy::BitsPerKey(FILTER_BITS_PER_KEY))
             .use_partitioned_index()
             .use_partitioned_filter();
         let links = BTreeMap::new();
-        Ok(TableBuilder { writer, links })
+        TableBuilder { writer, links }
     }
 
     /// Appends `entry`, which must sort after all earlier ones.

@@ -16,6 +16,7 @@ use parking_lot::{Mutex, RwLock};
 
 use super::filter::Filters;
 use super::partial_files::Published;
+use super::resident_filters::ResidentFilters;
 use super::suspects::Suspects;
 use super::{BLOB_BYTES, FILTER_BITS_PER_KEY, convert};
 use crate::disk::headroom::Headroom;
@@ -34,6 +35,7 @@ pub(super) struct Tree {
     /// has pinned its version of the tree.
     inserting: RwLock<Option<SeqNo>>,
     pub(super) published: Published,
+    pub(super) resident_filters: ResidentFilters,
     pub(super) suspects: Suspects,
     /// The error that made the tree reject all further writes.
     failed: Mutex<Option<Error>>,
@@ -107,6 +109,7 @@ impl Tree {
             visible_seqno,
             inserting: RwLock::new(None),
             published: Published::default(),
+            resident_filters: ResidentFilters::default(),
             suspects: Suspects::default(),
             failed: Mutex::new(None),
             _lock: DirLock(lock),
@@ -159,6 +162,7 @@ impl Tree {
     /// Forgets all but the current version of the tree, so that replaced files can be deleted. The
     /// caller must hold `writing`.
     pub(super) fn release_versions(&self) -> lsm_tree::Result<()> {
+        self.resident_filters.prune(&self.inner);
         let watermark = self.watermark();
         self.inner
             .get_version_history_lock()

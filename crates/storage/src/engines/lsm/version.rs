@@ -1,9 +1,9 @@
-//! Exchanges one table of the open tree.
+//! Exchanges or moves tables of the open tree.
 //!
 //! lsm-tree has no operation for that, and its version type cannot be named outside of it, which
 //! also rules out a custom compaction strategy. A scratch tree therefore builds the new version: it
 //! gets the same tables, run by run, and moves each run to its level. Its version then becomes the
-//! real tree's, and only the real tree's next manifest makes the exchange durable.
+//! real tree's, and only the real tree's next manifest makes the change durable.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -14,6 +14,7 @@ use lsm_tree::blob_tree::FragmentationMap;
 use lsm_tree::compaction::MoveDown;
 use lsm_tree::{AbstractTree as _, AnyTree, Config, KvSeparationOptions, Table};
 
+use super::compaction::LAST_LEVEL;
 use super::flush::TreeWriter;
 
 /// A directory for the temporary files of a repair or an exchange, which is deleted with this.
@@ -36,6 +37,9 @@ impl Drop for Scratch {
     }
 }
 
+/// The runs of each level, in the order in which reads consult them.
+type Levels = Vec<Vec<Vec<Table>>>;
+
 impl TreeWriter {
     /// Atomically replaces the table `old`, at its position among the levels. `garbage` has the
     /// blobs that only `old` refers to. The caller must exclude compactions and repairs.
@@ -45,11 +49,40 @@ impl TreeWriter {
         new: &[Table],
         garbage: FragmentationMap,
     ) -> lsm_tree::Result<()> {
+        self.rearrange(garbage, |levels| {
+            for run in levels.iter_mut().flatten() {
+                if let Some(index) = run.iter().position(|table| table.id() == old.id()) {
+                    run.splice(index..=index, new.iter().cloned());
+                }
+            }
+        })
+    }
+
+    /// Atomically moves `tables` from level 0 to the last level, where they must overlap nothing.
+    /// The caller must exclude compactions and repairs.
+    pub(super) fn move_to_last_level(&self, tables: &[Table]) -> lsm_tree::Result<()> {
+        self.rearrange(FragmentationMap::default(), |levels| {
+            for run in &mut levels[0] {
+                run.retain(|table| tables.iter().all(|moved| moved.id() != table.id()));
+            }
+            let last = &mut levels[usize::from(LAST_LEVEL)];
+            let mut run = last.pop().unwrap_or_default();
+            run.extend_from_slice(tables);
+            run.sort_by_key(|table| table.metadata.key_range.min().clone());
+            last.push(run);
+        })
+    }
+
+    fn rearrange(
+        &self,
+        garbage: FragmentationMap,
+        change: impl FnOnce(&mut Levels),
+    ) -> lsm_tree::Result<()> {
         let scratch = Scratch::create(&self.tree.dir)?;
         let _writing = self.lock();
         // Only a failed flush leaves a sealed memtable, which the new version would lack.
         self.tree.check().map_err(io::Error::other)?;
-        let builder = self.build(&scratch, old, new, garbage)?;
+        let builder = self.build(&scratch, garbage, change)?;
         let mut version = builder.get_version_history_lock().latest_version();
         version.active_memtable = self.tree.active_memtable();
         self.tree.get_version_history_lock().append_version(version);
@@ -60,22 +93,20 @@ impl TreeWriter {
     fn build(
         &self,
         scratch: &Scratch,
-        old: &Table,
-        new: &[Table],
         mut garbage: FragmentationMap,
+        change: impl FnOnce(&mut Levels),
     ) -> lsm_tree::Result<AnyTree> {
         let version = self.tree.current_version();
         let builder = self.open_builder(scratch, version.id())?;
-        let levels: Vec<_> = version.iter_levels().zip(0..).collect();
-        for (level, number) in levels.into_iter().rev() {
+        let mut levels: Levels = version
+            .iter_levels()
+            .map(|level| level.iter().map(|run| run.to_vec()).collect())
+            .collect();
+        change(&mut levels);
+        for (level, number) in levels.iter().zip(0..LAST_LEVEL + 1).rev() {
             // A new run precedes the others of its level.
-            for run in level.iter().rev() {
-                let exchange = |table| match Table::id(table) == old.id() {
-                    true => new,
-                    false => std::slice::from_ref(table),
-                };
-                let tables: Vec<Table> = run.iter().flat_map(exchange).cloned().collect();
-                builder.register_tables(&tables, None, None, &[], 0)?;
+            for run in level.iter().rev().filter(|run| !run.is_empty()) {
+                builder.register_tables(run, None, None, &[], 0)?;
                 if number > 0 {
                     builder.compact(Arc::new(MoveDown(0, number)), 0)?;
                 }

@@ -284,6 +284,7 @@ fn random_change(cached: &Cached<Counting>, rng: &mut Rng) {
                 writes: &|| Box::new(elements.clone().map(write)),
                 bytes: 0,
                 is_bulk_load: rng.chance(300),
+                bulk_ranges: &[],
             });
         }
         _ => write(cached, elements, Some(rng.below(900) as usize)),

@@ -3,12 +3,14 @@
  * "INODE NAME" per entry, with a slash after the name of a subdirectory. A synced file also gets a
  * hard link INODE.now, so that its inode number is not reused during the recording.
  *
- * If $FATAL_FLUSH_SYNC is N > 0, the process is killed before the Nth sync of its flush thread.
+ * If $SYNC_FAULT is "THREAD N ERRNO", the Nth sync of that thread fails, and the process is killed
+ * a few flushes later. If ERRNO is 0, it is killed before that sync instead.
  *
  * sync_file_range is not recorded: it waits for neither the drive's cache nor the file's length. */
 #define _GNU_SOURCE
 #include <dirent.h>
 #include <dlfcn.h>
+#include <errno.h>
 #include <fcntl.h>
 #include <pthread.h>
 #include <signal.h>
@@ -53,12 +55,22 @@ static void list_directory(int from, int to) {
   closedir(directory);
 }
 
-static void kill_if_due(void) {
-  static int flush_syncs;
-  const char *fatal = getenv("FATAL_FLUSH_SYNC");
-  char thread[16];
-  if (!fatal || pthread_getname_np(pthread_self(), thread, sizeof thread)) return;
-  if (!strcmp(thread, "rkv-drain") && ++flush_syncs == atoi(fatal)) raise(SIGKILL);
+enum { FLUSH_SYNCS_AFTER_ERROR = 40 };
+
+/* Returns the error of the calling thread's sync, or 0. */
+static int inject_fault(void) {
+  static int syncs, later_flush_syncs;
+  const char *fault = getenv("SYNC_FAULT");
+  char thread[16], faulty_thread[16];
+  int faulty_sync, error;
+  if (!fault || sscanf(fault, "%15s %d %d", faulty_thread, &faulty_sync, &error) != 3) return 0;
+  if (pthread_getname_np(pthread_self(), thread, sizeof thread)) return 0;
+  if (syncs >= faulty_sync && !strcmp(thread, "rkv-drain") &&
+      ++later_flush_syncs == FLUSH_SYNCS_AFTER_ERROR)
+    raise(SIGKILL);
+  if (strcmp(thread, faulty_thread) || ++syncs != faulty_sync) return 0;
+  if (!error) raise(SIGKILL);
+  return error;
 }
 
 static int record(int fd, const char *name) {
@@ -72,7 +84,12 @@ static int record(int fd, const char *name) {
   snprintf(now, sizeof now, "%s/%lu.now", synced, (unsigned long)is.st_ino);
   snprintf(own, sizeof own, "/proc/self/fd/%d", fd);
   pthread_mutex_lock(&one_at_a_time);
-  kill_if_due();
+  int error = inject_fault();
+  if (error) {
+    pthread_mutex_unlock(&one_at_a_time);
+    errno = error;
+    return -1;
+  }
   /* Another thread may have extended and recorded the file meanwhile. */
   if (fstat(fd, &is)) fails("record: size");
   /* Copy before the sync, which may not cover concurrent writes. */

@@ -12,9 +12,11 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use nix::errno::Errno;
 use rkv_storage::{
     BackendKind, Batch, Durability, Error, Faults, Job, Op, Sizes, open_sized, start,
 };
+use rkv_testkit::eventually;
 
 use crate::power_cut::disk::{Synced, rng};
 
@@ -25,6 +27,9 @@ const IN_FLIGHT: usize = 64;
 
 /// Number of writes after which a log entry is truncated.
 const LOG_ENTRIES: u64 = 8;
+
+/// Number of new entries in a page of a transfer.
+const PAGE_ENTRIES: u64 = 64;
 
 /// The key that holds the number of the last write. Sorts before the other keys.
 pub(crate) const LAST: &[u8] = &[1, 0, 0, 0];
@@ -42,9 +47,20 @@ pub(crate) struct Workload {
     pub(crate) acknowledged: u64,
     /// Number of writes after which the process starts the migration to layout 2.
     pub(crate) upgrade_after: u64,
-    /// The sync of the flush thread before which the process is killed, instead of after
-    /// `acknowledged` writes.
-    pub(crate) fatal_flush_sync: Option<u64>,
+    /// Whether each write also has a page of a sorted stream. The writes then run one at a time, and
+    /// are repeated after an error.
+    pub(crate) is_transfer: bool,
+    /// The fault that ends the process, instead of `acknowledged`.
+    pub(crate) fault: Option<SyncFault>,
+}
+
+/// A kill before a sync, or an error of that sync and a later kill.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct SyncFault {
+    pub(crate) thread: &'static str,
+    /// The number of the sync among those of the thread, from 1.
+    pub(crate) sync: u64,
+    pub(crate) error: Option<Errno>,
 }
 
 impl Workload {
@@ -80,6 +96,15 @@ impl Workload {
             }
             batch.put(key.into(), value.slice(1..));
         }
+        if self.is_transfer {
+            // Each page also replaces the last entry of the previous one.
+            for entry in number * PAGE_ENTRIES..=(number + 1) * PAGE_ENTRIES {
+                let slot = (entry / 50) as u16;
+                let key = [&[1, 1][..], &slot.to_be_bytes(), &entry.to_be_bytes()].concat();
+                let value = (0..32).flat_map(|_| random.draw().to_be_bytes());
+                batch.put(key.into(), value.collect());
+            }
+        }
         batch
     }
 
@@ -112,9 +137,10 @@ impl Workload {
         } = self.sizes;
         let (kind, durability, seed) = (self.kind, self.durability, self.seed);
         let words = format!(
-            "{kind} {durability} {seed} {log_bytes} {memtable_bytes} {} {from} {} {}",
+            "{kind} {durability} {seed} {log_bytes} {memtable_bytes} {} {from} {} {} {}",
             self.value_bytes,
             self.upgrade_after,
+            self.is_transfer,
             dir.display()
         );
         let mut child = Command::new(std::env::current_exe().unwrap())
@@ -122,10 +148,16 @@ impl Workload {
             .env(CHILD, words)
             .env("LD_PRELOAD", library)
             .env("SYNCED", &synced.0)
-            .env(
-                "FATAL_FLUSH_SYNC",
-                self.fatal_flush_sync.unwrap_or(0).to_string(),
-            )
+            .envs(self.fault.map(
+                |SyncFault {
+                     thread,
+                     sync,
+                     error,
+                 }| {
+                    let errno = error.map_or(0, |error| error as i32);
+                    ("SYNC_FAULT", format!("{thread} {sync} {errno}"))
+                },
+            ))
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
@@ -142,7 +174,7 @@ impl Workload {
         }
         assert!(
             child.wait().unwrap().signal() == Some(9)
-                && (acks >= self.acknowledged) == self.fatal_flush_sync.is_none(),
+                && (acks >= self.acknowledged) == self.fault.is_none(),
             "the child should have been killed"
         );
         last
@@ -155,7 +187,7 @@ fn child() {
     let Ok(words) = std::env::var(CHILD) else {
         return;
     };
-    let words: Vec<&str> = words.splitn(9, ' ').collect();
+    let words: Vec<&str> = words.splitn(10, ' ').collect();
     let number = |at: usize| words[at].parse::<u64>().unwrap();
     let workload = Workload {
         kind: words[0].parse().unwrap(),
@@ -168,9 +200,10 @@ fn child() {
         value_bytes: number(5),
         acknowledged: 0,
         upgrade_after: number(7),
-        fatal_flush_sync: None,
+        is_transfer: words[8].parse().unwrap(),
+        fault: None,
     };
-    let opened = open_sized(workload.kind, Path::new(words[8]), workload.sizes).unwrap();
+    let opened = open_sized(workload.kind, Path::new(words[9]), workload.sizes).unwrap();
     let interval = Duration::from_millis(20);
     let store = start(
         opened.backend,
@@ -179,6 +212,13 @@ fn child() {
         Faults::default(),
     )
     .unwrap();
+    if workload.is_transfer {
+        for number in number(6).. {
+            let batch = workload.batch(number);
+            eventually(|| store.apply(&batch).is_ok());
+            println!("synced {number}");
+        }
+    }
     let (permits, free) = mpsc::channel();
     (0..IN_FLIGHT).for_each(|_| permits.send(()).unwrap());
     for (count, number) in (0..).zip(number(6)..) {

@@ -37,6 +37,7 @@ fn with_stream<T>(changes: &[Change], consume: impl FnOnce(Ingest<'_>) -> T) -> 
         writes: &|| Box::new(writes.clone()),
         bytes: 0,
         is_bulk_load: false,
+        bulk_ranges: &[],
     })
 }
 
@@ -98,6 +99,21 @@ fn streams_mixed_with_batches_match_a_model() {
         }
     }
     assert!(lsm.scrub(&[], u64::MAX).unwrap().corrupt.is_empty());
+}
+
+#[test]
+fn lookup_reads_no_block_of_a_new_run_that_lacks_the_key() {
+    let dir = tempfile::tempdir().unwrap();
+    let lsm = create(dir.path());
+    let compactions = lsm.compactor.upper.lock();
+    ingest(&lsm, &puts(100, 8)).unwrap();
+    let cached_bytes = lsm.memory_use().block_cache_bytes;
+    assert_eq!(lsm.get(&key(2, 50)), Ok(None));
+    assert_eq!(lsm.memory_use().block_cache_bytes, cached_bytes);
+    assert_eq!(lsm.get(&key(1, 50)), Ok(Some(noise(50, 8))));
+    drop(compactions);
+    lsm.compact().unwrap();
+    assert_eq!(lsm.tree.resident_filters.bytes(), 0);
 }
 
 #[test]
