@@ -1,7 +1,5 @@
 //! Merges the entries that other replicas send.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use rkv_messages::items::read_items;
 
@@ -66,11 +64,13 @@ impl Contents<'_> {
     pub(crate) fn merge_entries(
         &self,
         cx: &Cx<'_>,
-        items: Vec<(Bytes, Bytes)>,
+        mut items: Vec<(Bytes, Bytes)>,
         on_failure: OnFailure,
     ) -> Result<Vec<Write>, String> {
         let stored_range = StoredRange::around(&items, self.holding, cx.store);
-        let mut writes: BTreeMap<Bytes, Write> = BTreeMap::new();
+        // Stable, so the versions of one key keep their order. Pages are sorted already.
+        items.sort_by(|(one, _), (other, _)| one.cmp(other));
+        let mut writes: Vec<Write> = Vec::with_capacity(items.len());
         for (key, entry) in items {
             if !self.holding.is_place_of(&key) {
                 return Err("received an entry of another partition".to_owned());
@@ -78,7 +78,7 @@ impl Contents<'_> {
             let Some(entry) = self.above(cx, &key, entry) else {
                 continue;
             };
-            let earlier = writes.get(&key);
+            let earlier = writes.last().filter(|write| write.key == key);
             let known = earlier.map(|write| write.value.clone());
             let stored = match known.or_else(|| stored_range.get(&key)) {
                 Some(stored) => stored,
@@ -110,10 +110,12 @@ impl Contents<'_> {
                     }),
                 };
                 let nature = self.vnode.nature(&merged);
-                let write = Write::put(key.clone(), merged);
-                writes.insert(key, write.knowing(Some(WriteMeta { held, nature })));
+                if earlier.is_some() {
+                    writes.pop();
+                }
+                writes.push(Write::put(key, merged).knowing(Some(WriteMeta { held, nature })));
             }
         }
-        Ok(writes.into_values().collect())
+        Ok(writes)
     }
 }

@@ -39,6 +39,9 @@ const MAX_PAGES_IN_FLIGHT: u64 = 8;
 /// Maximum entries and approximate bytes per page. Bounds the delay of a request queued behind it.
 const PAGE_ENTRIES: usize = 128;
 const PAGE_BYTES: usize = 256 << 10;
+/// An idle node sends a large replica in longer pages, because each costs a seek on both nodes.
+const LARGE_REPLICA_ENTRIES: u64 = 16_384;
+const LARGE_PAGE_ENTRIES: usize = 512;
 
 /// The stage of a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -320,7 +323,10 @@ impl HandoffOut {
         };
         let end = replica.range(Space::Data).1;
         let bytes = cx.budget.message_bytes(PAGE_BYTES);
-        let entries = cx.budget.courtesy.page_entries(cx.now_ms, PAGE_ENTRIES);
+        let entries = match cx.budget.courtesy.page_entries(cx.now_ms, PAGE_ENTRIES) {
+            PAGE_ENTRIES if replica.totals().entries >= LARGE_REPLICA_ENTRIES => LARGE_PAGE_ENTRIES,
+            entries => entries,
+        };
         if !cx.is_page_ready(&mut self.read_ahead, || {
             Read::page(cursor, &end, entries, bytes)
         }) {
