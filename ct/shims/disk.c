@@ -8,6 +8,7 @@
  *   lose 1 PART            the same, and one fsync per process fails and undoes them
  *   free BYTES PART        such paths report BYTES of free space; with 0, writes to them fail
  *   size BYTES DIRECTORY   this directory is a file system of BYTES; writes that exceed it fail
+ *   slowread MS PART       a pread of such a file takes MS longer
  *   unreadable INODE PART  reads of the file with this inode number fail
  */
 #define _GNU_SOURCE
@@ -30,12 +31,12 @@
 
 /* The faults that apply to one path: the argument of each, or -1. */
 struct faults {
-    long long slow, fail, count, lose, free, size, unreadable;
+    long long slow, fail, count, lose, free, size, unreadable, slow_read;
     /* The DIRECTORY of `size`. */
     char directory[512];
 };
 
-static const struct faults NO_FAULTS = {-1, -1, -1, -1, -1, -1, -1, ""};
+static const struct faults NO_FAULTS = {-1, -1, -1, -1, -1, -1, -1, -1, ""};
 
 static struct faults faults_at(const char *path) {
     struct faults faults = NO_FAULTS;
@@ -47,6 +48,7 @@ static struct faults faults_at(const char *path) {
     while (fscanf(file, "%15s %lld %511s", kind, &number, part) == 3) {
         if (!strstr(path, part)) continue;
         if (!strcmp(kind, "slow")) faults.slow = number;
+        if (!strcmp(kind, "slowread")) faults.slow_read = number;
         if (!strcmp(kind, "fail")) faults.fail = number;
         if (!strcmp(kind, "count")) faults.count = number;
         if (!strcmp(kind, "lose")) faults.lose = number;
@@ -208,18 +210,19 @@ ssize_t pwrite64(int fd, const void *bytes, size_t count, off64_t at) {
     return (faults.lose >= 0 ? tracked_pwrite : real_pwrite)(fd, bytes, count, at);
 }
 
-static int is_unreadable(int fd) {
-    long long inode = faults_of(fd).unreadable;
-    return inode >= 0 && (ino_t)inode == inode_of(fd);
+static int is_unreadable(struct faults faults, int fd) {
+    return faults.unreadable >= 0 && (ino_t)faults.unreadable == inode_of(fd);
 }
 
 ssize_t read(int fd, void *bytes, size_t count) {
     NEXT_IO("read", int, void *, size_t);
-    return is_unreadable(fd) ? fail_with(EIO) : next(fd, bytes, count);
+    return is_unreadable(faults_of(fd), fd) ? fail_with(EIO) : next(fd, bytes, count);
 }
 
 ssize_t pread64(int fd, void *bytes, size_t count, off64_t at) {
-    return is_unreadable(fd) ? fail_with(EIO) : real_pread(fd, bytes, count, at);
+    struct faults faults = faults_of(fd);
+    if (faults.slow_read > 0) usleep(faults.slow_read * 1000);
+    return is_unreadable(faults, fd) ? fail_with(EIO) : real_pread(fd, bytes, count, at);
 }
 
 int statvfs(const char *path, struct statvfs *disk) {

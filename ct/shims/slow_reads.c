@@ -59,7 +59,6 @@ static long current_delay_us(void) {
     return delay_us;
 }
 
-/* The result is not cached, because descriptors are reused. */
 static bool is_under_directory(int fd) {
     char link[32], path[PATH_MAX];
     ssize_t length = strlen(directory);
@@ -68,10 +67,27 @@ static bool is_under_directory(int fd) {
            !memcmp(path, directory, length);
 }
 
+/* The open descriptors that are known to be under the directory. A lookup in /proc would cost more
+ * CPU time than the read. */
+enum { CACHED_DESCRIPTORS = 4096 };
+static _Atomic bool is_known_slow[CACHED_DESCRIPTORS];
+
+static bool is_slow(int fd) {
+    if (fd < 0 || fd >= CACHED_DESCRIPTORS) return is_under_directory(fd);
+    return is_known_slow[fd] || (is_known_slow[fd] = is_under_directory(fd));
+}
+
+int close(int fd) {
+    static int (*_Atomic next)(int);
+    if (!next) next = dlsym(RTLD_NEXT, "close");
+    if (fd >= 0 && fd < CACHED_DESCRIPTORS) is_known_slow[fd] = false;
+    return next(fd);
+}
+
 static void delay_read(int fd) {
     /* Another library's constructor may read before `map_control` has run. */
     long delay_us = control ? current_delay_us() : 0;
-    if (!delay_us || !is_under_directory(fd)) return;
+    if (!delay_us || !is_slow(fd)) return;
     struct timespec remaining = {delay_us / 1000000, delay_us % 1000000 * 1000};
     control->delayed_reads++;
     while (clock_nanosleep(CLOCK_MONOTONIC, 0, &remaining, &remaining) == EINTR) continue;

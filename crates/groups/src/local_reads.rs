@@ -11,7 +11,8 @@
 //!
 //! A read has no effects before it is validated. On any doubt it is abandoned, and its caller
 //! submits it to the driver. So is every read that fails, exceeds the inline budget, publishes an
-//! event, finds a key that has just expired or would wait for a slow disk.
+//! event, finds a key that has just expired or would wait for a slow disk. The caller may instead
+//! fetch the only key of such a read, and start it again.
 //!
 //! - `handle`: a leader's applied state at one index.
 //! - `cell`: the place where a replica publishes its handles.
@@ -35,7 +36,7 @@ use crate::request::slots::SlotSpan;
 use crate::request::{EncodedRequest, Request};
 use cell::ReadCell;
 
-pub use read::{Acquired, LocalRead, RoundWait};
+pub use read::{Acquired, ColdKey, LocalRead, RoundWait};
 pub use stepped::{Step, SteppedRead};
 
 /// The end of the slots and the cell of each shard, by its first slot.

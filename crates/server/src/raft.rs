@@ -3,7 +3,8 @@
 //! [`Strong`] owns the driver of the groups, and passes it the ring, the clock and peer messages.
 //!
 //! - `gateway`: [`RaftGateway`], the one entry for requests.
-//! - `local_reads`: evaluates reads on the threads that serve sockets.
+//! - `local_reads`: evaluates reads on the threads that serve sockets. `deferred_read` completes
+//!   those that wait.
 //! - `admission`: validates the requests of Rust and HTTP clients.
 //! - [`request_metrics`]: classifies commands and their results.
 //! - `view_feed`: decides when the groups receive a new ring.
@@ -20,6 +21,7 @@ pub(crate) mod admission;
 mod alarms;
 pub mod consumer_health;
 pub mod control;
+mod deferred_read;
 mod diverged_export;
 mod environment;
 mod gateway;

@@ -17,6 +17,7 @@ mod client_users;
 mod clocks;
 mod clones;
 mod cluster_clients;
+mod cold_reads;
 mod compressed_import;
 mod concurrent_shards;
 mod continuous_backup;

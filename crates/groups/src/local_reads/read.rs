@@ -7,10 +7,12 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use rkv_raft::{Fault, GroupId};
 use rkv_storage::Store;
+use rkv_storage::fetch::{Fetch, Priority, Read};
 
 use super::cell::{Admission, Grant, ReadCell, Scratch, Ticket};
 use crate::evaluate::{EvalContext, Evaluated, Source, evaluate_within};
 use crate::evaluator::allow_whole_turn;
+use crate::request::slots::keys_of;
 use crate::request::{EncodedRequest, Request, RequestTraits};
 use crate::store::overlay::{Layered, StoredTable};
 use crate::store::probe::Probe;
@@ -77,6 +79,28 @@ impl Future for RoundWait {
     }
 }
 
+/// The only key of a read, which is not cached.
+#[doc(hidden)]
+pub struct ColdKey {
+    store: Arc<dyn Store>,
+    reads: Vec<Read>,
+}
+
+impl ColdKey {
+    /// Calls `done` after the fetch, or at once if the readers are too busy or no longer needed.
+    pub fn fetch(self, done: impl FnOnce() + Send + 'static) {
+        match self.store.fetcher() {
+            Some(fetcher) if !fetcher.is_full(Priority::Request) => fetcher.submit(Fetch {
+                reads: self.reads,
+                priority: Priority::Request,
+                held_bytes: 0,
+                done: Box::new(done),
+            }),
+            _ => done(),
+        }
+    }
+}
+
 /// A read that has a handle.
 pub struct LocalRead {
     cell: Arc<ReadCell>,
@@ -86,6 +110,8 @@ pub struct LocalRead {
     /// The number of failed reads of the state before this one.
     failed_reads: u64,
     result: Option<Evaluated>,
+    /// The read at which the evaluation stopped, because it would wait for the disk.
+    misses: Vec<Read>,
 }
 
 impl LocalRead {
@@ -97,6 +123,7 @@ impl LocalRead {
             now,
             body,
             result: None,
+            misses: Vec::new(),
         }
     }
 
@@ -138,9 +165,11 @@ impl LocalRead {
             (steps, has_conflict) = (budget.steps(), view.has_conflict());
             result
         });
+        if let Some(probe) = probe {
+            self.misses = probe.into_misses();
+        }
         match result {
-            // The driver has the entries fetched.
-            _ if probe.as_ref().is_some_and(Probe::has_misses) => {}
+            _ if !self.misses.is_empty() => {}
             None => request.require_worker(),
             // An expiry must be logged first, or another leader's clock could revive the key.
             Some(Ok(read)) if read.ended_ms > Some(handle.context.now_ms) => {}
@@ -148,6 +177,21 @@ impl LocalRead {
             Some(_) => {}
         }
         steps
+    }
+
+    /// Returns the key that the evaluation has missed, unless the read has others. The driver
+    /// fetches those concurrently.
+    #[doc(hidden)]
+    #[inline]
+    pub fn take_cold_key(&mut self) -> Option<ColdKey> {
+        let ([Read::Key(_), ..], [command]) = (&self.misses[..], &self.body.commands[..]) else {
+            return None;
+        };
+        self.misses.dedup();
+        (keys_of(command).ok()?.len() == 1).then(|| ColdKey {
+            store: self.grant.handle.store.clone(),
+            reads: std::mem::take(&mut self.misses),
+        })
     }
 
     /// Counts the evaluated read and returns its encoded [`Replies`](crate::Replies); `None` if it

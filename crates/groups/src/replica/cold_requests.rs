@@ -10,7 +10,7 @@ use std::collections::HashSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use rkv_storage::fetch::{Fetcher, Priority, Read};
-use rkv_types::{BlockCache, KeyPrefix, Table};
+use rkv_types::{BlockCache, KeyPrefix, Table, plain_string};
 
 use super::TaskOutput;
 use super::leader::Leader;
@@ -93,7 +93,7 @@ fn find_misses(
 
     // The named keys come first, because a trial stops at the inline budget.
     look_up_keys(body, &Layered { layers, stored });
-    if !probe.has_misses() {
+    if !probe.has_misses() && !reads_only_metadata(body, &Layered { layers, stored }) {
         let mut context = read_context(request.traits.is_stale, leader, cx);
         context.seed = request.traits.seed.unwrap_or(context.seed);
         let mut body = body.clone();
@@ -116,6 +116,20 @@ fn find_misses(
         let _ = catch_unwind(AssertUnwindSafe(trial));
     }
     probe.into_misses()
+}
+
+/// Returns whether a request has only GETs and SETs of strings that are within their metadata records.
+/// It then needs no trial.
+fn reads_only_metadata(request: &Request, table: &dyn Table) -> bool {
+    request.commands.iter().all(|args| {
+        let key = match &args[..] {
+            [name, key] if name.eq_ignore_ascii_case(b"get") => key,
+            [name, key, _] if name.eq_ignore_ascii_case(b"set") => key,
+            _ => return false,
+        };
+        let record = table.get(&KeyPrefix::default().head(key));
+        matches!(record, Ok(Some(record)) if plain_string(&record).is_some())
+    })
 }
 
 /// Looks up the metadata records of the keys that a request names.

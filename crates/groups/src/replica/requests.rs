@@ -27,6 +27,10 @@ use crate::request::Request;
 use crate::request::invalidations::Poll;
 use crate::request::keyspace_commands::MachineOp;
 
+/// How long proposals are not batched after a write has needed a fetch. A batch would make all
+/// clients fetch together and then sync together, instead of overlapping the two.
+const UNBATCHED_AFTER_FETCH_MS: u64 = 5;
+
 impl Replica {
     /// Handles a request from a coordinator.
     pub(super) fn receive_request(&mut self, arrival: Arrival, env: &mut ReplicaContext<'_>) {
@@ -76,6 +80,9 @@ impl Replica {
             return request.reject(reply, env);
         }
         if self.state.store.fetcher().is_some() {
+            if fetched.is_some() && writes > 0 {
+                self.suspend_batching(env.now + UNBATCHED_AFTER_FETCH_MS);
+            }
             let cx = request_context!(self, env);
             match unless_cold(request, fetched, self.leader.as_ref(), cx) {
                 Some(cached) => request = cached,

@@ -16,7 +16,8 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use crate::clock::MonotonicClock;
-use crate::raft::local_reads;
+use crate::raft::deferred_read::DeferredRead;
+use crate::raft::local_reads::{self, Unserved};
 use crate::raft::request_metrics::RequestTimer;
 use crate::task;
 
@@ -141,30 +142,30 @@ impl RaftGateway {
         match self.acquire_read(call.keyspace, &call.request) {
             Some(Acquired::Ready(read)) => {
                 match local_reads::serve(&self.driver, read, &mut call.request, record_cost) {
-                    Some(replies) => done(Ok(replies)),
-                    None => return Some(self.submit(call, done)),
+                    Ok(replies) => done(Ok(replies)),
+                    Err(Unserved::Cold(key)) => {
+                        task::spawn(self.defer(call, done).serve_after_fetch(key));
+                    }
+                    Err(Unserved::Abandoned) => return Some(self.submit(call, done)),
                 }
             }
-            Some(Acquired::Waiting(mut wait)) => {
-                let (driver, clock) = (self.driver.clone(), self.clock);
-                let (keyspace, until_ms) = (call.keyspace.to_owned(), self.until_ms(call.deadline));
-                let mut request = call.request;
-                task::spawn(async move {
-                    (&mut wait).await;
-                    let read = wait
-                        .acquire(clock.now_ms())
-                        .filter(|_| !local_reads::is_suspended());
-                    match read
-                        .and_then(|it| local_reads::serve(&driver, it, &mut request, record_cost))
-                    {
-                        Some(replies) => done(Ok(replies)),
-                        None => _ = driver.ask(&keyspace, request, until_ms, Box::new(done)),
-                    }
-                });
+            Some(waiting) => {
+                task::spawn(self.defer(call, done).serve(waiting, record_cost));
             }
             None => return Some(self.submit(call, done)),
         }
         None
+    }
+
+    fn defer<F>(&self, call: RaftCall<'_>, done: F) -> DeferredRead<F> {
+        DeferredRead {
+            driver: self.driver.clone(),
+            clock: self.clock,
+            keyspace: call.keyspace.to_owned(),
+            until_ms: self.until_ms(call.deadline),
+            request: call.request,
+            done,
+        }
     }
 
     fn acquire_read(&self, keyspace: &str, request: &EncodedRequest) -> Option<Acquired> {
@@ -186,7 +187,7 @@ impl RaftGateway {
     #[deprecated(note = "use `submit`")]
     pub fn read_locally(&self, keyspace: &str, request: &mut EncodedRequest) -> Option<Bytes> {
         match self.acquire_read(keyspace, request)? {
-            Acquired::Ready(read) => local_reads::serve(&self.driver, read, request, drop),
+            Acquired::Ready(read) => local_reads::serve(&self.driver, read, request, drop).ok(),
             Acquired::Waiting(_) => None,
         }
     }

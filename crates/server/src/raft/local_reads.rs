@@ -7,7 +7,7 @@ use std::cell::RefCell;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use rkv_groups::local_reads::LocalRead;
+use rkv_groups::local_reads::{ColdKey, LocalRead};
 use rkv_groups::{Driver, EncodedRequest};
 
 /// A read that takes this long has waited for the disk or for a CPU.
@@ -56,18 +56,27 @@ pub(super) fn is_suspended() -> bool {
     SLOW_READS.with_borrow_mut(|it| it.is_suspended(Instant::now))
 }
 
-/// Returns the replies to a read; `None` if it must go to the driver. Passes its budget steps to
-/// `record_cost`.
+/// The reason why a local read has no replies.
+pub(super) enum Unserved {
+    /// It may succeed once this key is fetched.
+    Cold(ColdKey),
+    /// It must go to the driver.
+    Abandoned,
+}
+
+/// Returns the replies to a read. Passes its budget steps to `record_cost`.
 pub(super) fn serve(
     driver: &Driver,
     mut read: LocalRead,
     request: &mut EncodedRequest,
     record_cost: impl FnOnce(u64),
-) -> Option<Bytes> {
+) -> Result<Bytes, Unserved> {
     let started = Instant::now();
     record_cost(read.evaluate(request));
     SLOW_READS.with_borrow_mut(|it| it.record(started, started.elapsed()));
-    read.validate().inspect(|_| driver.report_local_read())
+    let cold_key = read.take_cold_key();
+    let replies = read.validate().inspect(|_| driver.report_local_read());
+    replies.ok_or_else(|| cold_key.map_or(Unserved::Abandoned, Unserved::Cold))
 }
 
 #[cfg(test)]
