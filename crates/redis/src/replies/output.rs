@@ -109,11 +109,22 @@ impl Output {
                 reply.write(protocol, &mut self.tail);
                 self.len += self.tail.len() - before;
                 if self.tail.len() > MAX_REUSED_BYTES {
-                    self.parts
-                        .push_back(Part::owned(std::mem::take(&mut self.tail).freeze()));
+                    self.seal_tail();
                 }
             }
         }
+    }
+
+    /// Turns the tail into a chunk. Behind a backlog, first frees its spare capacity, which can equal
+    /// its length and counts against no limit.
+    fn seal_tail(&mut self) {
+        let tail = std::mem::take(&mut self.tail);
+        let is_wasteful = tail.capacity() - tail.len() > tail.len() / 8;
+        let bytes = match is_wasteful && !self.parts.is_empty() {
+            true => Bytes::copy_from_slice(&tail),
+            false => tail.freeze(),
+        };
+        self.parts.push_back(Part::owned(bytes));
     }
 
     /// Appends an OK that is valid only once its write has been flushed.
@@ -201,6 +212,18 @@ impl Output {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn backlog_has_little_spare_capacity() {
+        let (mut output, reply) = (Output::default(), Reply::bulk("x".repeat(15_000)));
+        while output.parts.len() < 3 {
+            output.push(&reply, Protocol::Resp2);
+        }
+        for part in output.parts.into_iter().skip(1) {
+            let buffer = part.bytes.try_into_mut().unwrap();
+            assert!(buffer.capacity() <= buffer.len() / 8 * 9);
+        }
+    }
 
     #[test]
     fn unflushed_ok_replies_are_replaced_by_error() {
