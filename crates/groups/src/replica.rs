@@ -105,7 +105,7 @@ use crate::store::space::Space;
 use crate::store::write_queue::WriteQueue;
 use apply_queue::ApplyQueue;
 use apply_queue::large_entries::Prepared;
-use cold_requests::Fetched;
+use cold_requests::{Fetched, are_reads_stalled};
 use context::ReplicaContext;
 use digests::{Digests, HashedWindow};
 use frozen_reads::{Contents, FrozenReads};
@@ -313,7 +313,9 @@ impl Replica {
                     ..
                 },
                 _,
-            ) if self.apply_queue.is_stalled(now) => return,
+            ) if self.apply_queue.is_stalled(now) || are_reads_stalled(&*self.state.store) => {
+                return;
+            }
             (Event::Peer { node, is_up: false }, Some(leader)) => {
                 leader.blocked.cancel_all_of(node, &mut self.pending);
             }

@@ -137,6 +137,11 @@ pub trait Fetcher: Send + Sync {
     /// work.
     fn is_full(&self, priority: Priority) -> bool;
 
+    /// Returns whether a lookup has been waiting for the disk for seconds.
+    fn is_stalled(&self) -> bool {
+        false
+    }
+
     /// Queues a fetch.
     fn submit(&self, fetch: Fetch);
 

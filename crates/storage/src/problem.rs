@@ -7,7 +7,7 @@ pub enum ProblemKind {
     DiskFull,
     /// The engine has failed and is being reopened.
     DiskFailing,
-    /// Writes take longer than a second.
+    /// Writes take longer than a second, or a read takes several.
     DiskSlow,
     /// The `memory` backend has reached its limit.
     MemoryFull,
@@ -42,7 +42,7 @@ impl ProblemKind {
                 "check the disk of node.data_dir and the system log: the node retries automatically"
             }
             ProblemKind::DiskSlow => {
-                "check for other load on the disk of node.data_dir, or reduce the write rate: writes continue at the disk's speed"
+                "check for other load on the disk of node.data_dir, or reduce the request rate: requests continue at the disk's speed"
             }
             ProblemKind::MemoryFull => {
                 "delete keys, raise limits.memory_bytes, or add nodes: writes resume automatically"

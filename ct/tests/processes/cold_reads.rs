@@ -1,9 +1,13 @@
 //! Requests for uncached keys on a slow disk are fetched by the readers, and keep their order.
 
+use std::time::Duration;
+
 use anyhow::{Context, Result, ensure};
-use rkv_ct::damage::operator::{await_layout, compact};
+use rkv_ct::damage::operator::{await_healthy, compact, elect, start_cluster};
 use rkv_ct::disk::BadDisk;
-use rkv_ct::processes::{Node, NodeOptions, Processes};
+use rkv_ct::pending_unless;
+use rkv_ct::processes::{Node, run_alone};
+use rkv_ct::transient::{check_reply, retry};
 
 /// 32 MB in each database, which exceeds the caches.
 const KEYS: usize = 8_000;
@@ -21,30 +25,30 @@ fn fetches(node: &Node) -> Result<usize> {
     Ok(count.context("no metric counts the fetches")?.parse()?)
 }
 
+fn load(node: &Node, database: u8) -> Result<()> {
+    let mut redis = node.database(database)?;
+    let set = |number: usize| vec!["SET".to_owned(), number.to_string(), value(number)];
+    for commands in Vec::from_iter((0..KEYS).map(set)).chunks(100) {
+        let replies = redis.pipeline(commands)?;
+        ensure!(replies.iter().all(|reply| reply.text() == "OK"));
+    }
+    Ok(())
+}
+
+fn empty_caches(node: &mut Node) -> Result<()> {
+    compact(node)?;
+    ensure!(node.stop()?.success());
+    node.start()
+}
+
 #[test]
 fn cold_keys_are_fetched_in_both_kinds_of_keyspace() -> Result<()> {
     let disk = BadDisk::new()?;
-    let mut environment = disk.environment();
-    environment.push(("RKV_LIMITS__MEMORY_BUDGET_BYTES".into(), "256MiB".into()));
-    let options = NodeOptions {
-        backend: "fjall".to_owned(),
-        environment,
-        ..NodeOptions::default()
-    };
-    let mut cluster = Processes::start_shaped(1, options)?;
+    let mut cluster = start_cluster(1, disk.environment())?;
     let node = &mut cluster.nodes[0];
-    await_layout(node)?;
-    for database in [0, 1] {
-        let mut redis = node.database(database)?;
-        let set = |number: usize| vec!["SET".to_owned(), number.to_string(), value(number)];
-        for commands in Vec::from_iter((0..KEYS).map(set)).chunks(100) {
-            let replies = redis.pipeline(commands)?;
-            ensure!(replies.iter().all(|reply| reply.text() == "OK"));
-        }
-    }
-    compact(node)?;
-    ensure!(node.stop()?.success());
-    node.start()?;
+    load(node, 0)?;
+    load(node, 1)?;
+    empty_caches(node)?;
     disk.set("slowread 2 /tables/")?;
 
     for database in [1, 0] {
@@ -66,4 +70,38 @@ fn cold_keys_are_fetched_in_both_kinds_of_keyspace() -> Result<()> {
         );
     }
     Ok(())
+}
+
+#[test]
+fn leader_whose_reads_hang_raises_an_alarm_and_is_replaced() -> Result<()> {
+    run_alone();
+    let disk = BadDisk::new()?;
+    let mut cluster = start_cluster(3, disk.environment())?;
+    load(&cluster.nodes[0], 1)?;
+    empty_caches(&mut cluster.nodes[0])?;
+    await_healthy(&cluster.nodes, &["strong"])?;
+    let leader = &cluster.nodes[0];
+    retry(|| elect(leader, "strong", Duration::from_secs(5)))?;
+    let read = |number: usize| {
+        let reply = cluster.nodes[1]
+            .database(1)?
+            .call(&["GET", &number.to_string()])?;
+        ensure!(check_reply(reply)?.text() == value(number));
+        Ok(())
+    };
+    let tables = leader.data().join("storage/lsm/tables");
+    disk.set(&format!("slowread 2 {}", tables.display()))?;
+    (0..SAMPLED_KEYS).try_for_each(read)?;
+    ensure!(fetches(leader)? > 0);
+
+    disk.set(&format!("slowread 600000 {}", tables.display()))?;
+    (SAMPLED_KEYS..2 * SAMPLED_KEYS).try_for_each(read)?;
+    retry(|| {
+        let log = std::fs::read_to_string(leader.log())?;
+        pending_unless!(
+            log.contains("a read has waited"),
+            "the leader has raised no alarm"
+        );
+        Ok(())
+    })
 }

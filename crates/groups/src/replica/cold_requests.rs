@@ -9,6 +9,7 @@
 use std::collections::HashSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use rkv_storage::Store;
 use rkv_storage::fetch::{Fetcher, Priority, Read};
 use rkv_types::{BlockCache, KeyPrefix, Table, plain_string};
 
@@ -32,6 +33,12 @@ const MAX_ROUNDS: usize = 16;
 pub(super) struct Fetched {
     reads: HashSet<Read>,
     rounds: usize,
+}
+
+/// Returns whether fetches hang. The replica then avoids being the leader: its heartbeats and syncs
+/// continue, so no other replica would take over.
+pub(super) fn are_reads_stalled(store: &dyn Store) -> bool {
+    store.fetcher().is_some_and(Fetcher::is_stalled)
 }
 
 /// Returns the request if it may execute now. Otherwise rejects it, or starts a task that ends with

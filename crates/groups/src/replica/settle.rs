@@ -5,6 +5,7 @@ use rkv_messages::clock::ClockReading;
 use rkv_raft::{Effect, Event, Proposal, Record, Role};
 use rkv_storage::Error;
 
+use super::cold_requests::are_reads_stalled;
 use super::context::ReplicaContext;
 use super::leader::Leader;
 use super::machine::checkpoint::Checkpointer;
@@ -466,6 +467,11 @@ impl Replica {
             && self.progress.is_synced(self.state.applied.index)
             && self.snapshot_sender.is_idle()
             && self.leader.as_ref().is_none_or(is_done)
+            && !self.leads_with_stalled_reads()
+    }
+
+    fn leads_with_stalled_reads(&self) -> bool {
+        self.leader.is_some() && are_reads_stalled(&*self.state.store)
     }
 
     /// Runs periodic maintenance.
@@ -479,6 +485,8 @@ impl Replica {
             self.apply_queue
                 .report_stall(self.raft.group_id(), self.state.applied.index);
             // The same work may complete on another replica.
+            self.raft.transfer_to_any(env.now);
+        } else if is_running && self.leads_with_stalled_reads() {
             self.raft.transfer_to_any(env.now);
         }
         self.log_window(env);

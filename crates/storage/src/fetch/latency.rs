@@ -8,11 +8,15 @@
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
+use crate::stall_factor;
+
 /// The cost of a handover to a reader thread and back.
 const HANDOVER: Duration = Duration::from_micros(25);
 /// A shorter read was served from memory.
 const MIN_WAIT: Duration = Duration::from_micros(75);
-/// The most that one read adds, so that a single stall changes nothing.
+/// One read of this length makes reads slow, because no thread can afford another.
+const STALL: Duration = Duration::from_secs(2);
+/// The most that a shorter read adds, so that a single one changes nothing.
 const MAX_READ_SCORE: u32 = 200;
 /// The score after a long read that was not watched: the number of reads to watch.
 const SUSPICION_SCORE: u32 = 32;
@@ -72,6 +76,7 @@ impl ReadLatency {
         let elapsed = started.elapsed();
         match switches {
             None if elapsed < MIN_WAIT => {}
+            None if elapsed >= stall_factor::scale(STALL) => self.record(Some(elapsed)),
             None => drop(self.score.fetch_max(SUSPICION_SCORE, Relaxed)),
             Some(before) => {
                 let has_waited =
@@ -88,6 +93,7 @@ impl ReadLatency {
     fn record(&self, wait: Option<Duration>) {
         let score = self.score.load(Relaxed);
         let score = match wait {
+            Some(wait) if wait >= stall_factor::scale(STALL) => score.max(SAMPLING_SCORE),
             Some(wait) => {
                 let handovers = wait.div_duration_f32(HANDOVER) as u32;
                 MAX_SCORE.min(score + handovers.min(MAX_READ_SCORE))
@@ -119,8 +125,10 @@ mod tests {
         assert!(!is_slow_if_one_waits_in(100));
         assert!(is_slow_if_one_waits_in(20));
         assert!(!is_slow_if_one_waits_in(100));
-        latency.record(Some(Duration::from_secs(10)));
-        assert!(!latency.is_slow(), "one stall is not enough");
+        latency.record(Some(STALL / 2));
+        assert!(!latency.is_slow(), "one long read is not enough");
+        latency.record(Some(STALL));
+        assert!(latency.is_slow());
     }
 
     #[test]

@@ -18,6 +18,8 @@ use super::latency::ReadLatency;
 use super::{Fetch, Fetcher, Priority, Read, ReadStats};
 use crate::backend::Backend;
 use crate::backend::span::{Caching, Span, SpanRequest};
+use crate::problem::{Problem, ProblemKind};
+use crate::stall_factor;
 
 const MAX_THREADS: usize = 64;
 const MAX_BACKGROUND_THREADS: usize = 8;
@@ -32,6 +34,8 @@ const MAX_BACKGROUND_READS: usize = 128;
 const MAX_QUEUE_WAIT: Duration = Duration::from_secs(1);
 /// The estimated memory of a read and its request, without their values.
 const READ_BYTES: usize = 512;
+/// A lookup that takes this long is stalled. A range has no such limit, because it has many blocks.
+const STALLED_LOOKUP: Duration = Duration::from_secs(3);
 /// How long a closing store waits for the reads in progress, which keep its engine open.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -58,6 +62,8 @@ struct State {
     /// The waiting fetches and the number of running reads, by [`Priority`].
     queues: [VecDeque<QueuedFetch>; 2],
     running: [usize; 2],
+    /// The start times of the running lookups, oldest first.
+    lookups: VecDeque<Instant>,
     threads: usize,
     /// Whether a thread has been woken or started, and has not looked at the queues yet.
     is_thread_coming: bool,
@@ -95,6 +101,18 @@ impl State {
             self.queues[priority].push_back(next);
         }
         Some(started)
+    }
+
+    /// Records the end of a read. `lookup` is its start time, unless it is that of a range.
+    fn finish(&mut self, priority: Priority, lookup: Option<Instant>) {
+        self.running[priority as usize] -= 1;
+        if let Some(index) = self
+            .lookups
+            .iter()
+            .position(|started| Some(*started) == lookup)
+        {
+            self.lookups.remove(index);
+        }
     }
 
     /// Returns whether another thread could start a read.
@@ -156,9 +174,11 @@ impl Shared {
         let mut is_idle = false;
         loop {
             if let Some((read, completion)) = state.start_next() {
+                let lookup = matches!(read, Read::Key(_)).then(Instant::now);
+                state.lookups.extend(lookup);
                 self.summon_thread(state);
                 self.fetch(&read);
-                self.state.lock().running[completion.priority as usize] -= 1;
+                self.state.lock().finish(completion.priority, lookup);
                 self.read_ended.notify_all();
                 self.complete(completion);
                 (state, is_idle) = (self.state.lock(), false);
@@ -201,6 +221,18 @@ impl ReaderPool {
     #[inline]
     pub(crate) fn is_needed(&self) -> bool {
         self.latency.is_slow()
+    }
+
+    /// Returns a problem while a lookup is stalled.
+    pub(crate) fn problem(&self, now: Instant) -> Option<Problem> {
+        let waited = now.saturating_duration_since(*self.shared.state.lock().lookups.front()?);
+        (waited >= stall_factor::scale(STALLED_LOOKUP)).then(|| Problem {
+            kind: ProblemKind::DiskSlow,
+            what: format!(
+                "the disk is slow: a read has waited for {} s",
+                waited.as_secs()
+            ),
+        })
     }
 
     pub(crate) fn stats(&self) -> ReadStats {
@@ -251,6 +283,10 @@ impl Fetcher for ReaderPool {
         let queue = &self.shared.state.lock().queues[priority as usize];
         queue.front().is_some_and(is_overdue)
             || self.shared.held_bytes[priority as usize].load(Relaxed) >= max_bytes
+    }
+
+    fn is_stalled(&self) -> bool {
+        self.problem(Instant::now()).is_some()
     }
 
     fn submit(&self, fetch: Fetch) {
@@ -346,6 +382,19 @@ mod tests {
         assert!(!pool.is_full(Priority::Request));
         pool.close();
         assert_eq!(submit(&pool, 9, 0).try_recv(), Ok(()));
+    }
+
+    #[test]
+    fn lookup_that_hangs_is_a_problem_until_it_ends() {
+        let barrier = Arc::new(Barrier::new(2));
+        let (pool, started) = (pool(&barrier), Instant::now());
+        let done = submit(&pool, 1, 0);
+        let later_problem = || pool.problem(Instant::now() + STALLED_LOOKUP);
+        rkv_testkit::eventually(|| later_problem().is_some());
+        assert_eq!(pool.problem(started), None);
+        barrier.wait();
+        done.recv().unwrap();
+        assert_eq!(later_problem(), None);
     }
 
     fn enqueue(state: &mut State, priority: Priority, key: &'static str, reads: usize) {

@@ -347,7 +347,11 @@ impl Store for Writer {
     fn problems(&self) -> Vec<Problem> {
         let injected = self.faults.problem();
         let mut problems: Vec<Problem> = injected.into_iter().collect();
-        let slow = self.latency.problem(Instant::now());
+        let now = Instant::now();
+        let slow = self
+            .latency
+            .problem(now)
+            .or_else(|| self.readers.problem(now));
         for problem in self.backend.problems().into_iter().chain(slow) {
             if problems.iter().all(|it| it.kind != problem.kind) {
                 problems.push(problem);
