@@ -76,7 +76,10 @@ fn cold_keys_are_fetched_in_both_kinds_of_keyspace() -> Result<()> {
 fn leader_whose_reads_hang_raises_an_alarm_and_is_replaced() -> Result<()> {
     run_alone();
     let disk = BadDisk::new()?;
-    let mut cluster = start_cluster(3, disk.environment())?;
+    let mut environment = disk.environment();
+    // The first read waits for the detection, the transfer and its own retry.
+    environment.push(("RKV_REQUEST__TIMEOUT_MS".into(), "30000".into()));
+    let mut cluster = start_cluster(3, environment)?;
     load(&cluster.nodes[0], 1)?;
     empty_caches(&mut cluster.nodes[0])?;
     await_healthy(&cluster.nodes, &["strong"])?;

@@ -73,6 +73,7 @@ pub(super) fn unless_cold(
         .iter()
         .flat_map(|body| body.commands.iter().flatten());
     let held_bytes = arguments.map(|argument| argument.len()).sum();
+    request.awaits_fetch = true;
     let id = cx.pending.add(request);
     cx.env
         .fetch(misses, held_bytes, TaskOutput::Fetched(id, fetched));

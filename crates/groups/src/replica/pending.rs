@@ -54,6 +54,8 @@ pub(crate) struct LeaderRequest {
     replies: Option<Bytes>,
     /// Its number of commands if they are logged without delay, otherwise 0.
     pub(super) writes: usize,
+    /// Whether it waits for a fetch, and has therefore had no effect.
+    pub(super) awaits_fetch: bool,
 }
 
 impl LeaderRequest {
@@ -89,6 +91,7 @@ impl LeaderRequest {
             },
             expired_ms: None,
             replies: None,
+            awaits_fetch: false,
         }
     }
 

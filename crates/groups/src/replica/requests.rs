@@ -13,7 +13,7 @@ use rkv_changes::{Endpoint, protocol};
 use rkv_raft::{Event, Fault, RequestId};
 
 use super::Replica;
-use super::cold_requests::{Fetched, unless_cold};
+use super::cold_requests::{Fetched, are_reads_stalled, unless_cold};
 use super::context::ReplicaContext;
 use super::leader::Leader;
 use super::machine::export::start_export;
@@ -36,6 +36,12 @@ impl Replica {
     pub(super) fn receive_request(&mut self, arrival: Arrival, env: &mut ReplicaContext<'_>) {
         if let Some((id, request)) = self.pending.find(&arrival.id) {
             // A retry of a pending request.
+            let needs_leader = request.awaits_fetch && !request.traits.is_stale;
+            if needs_leader && self.leader.is_none() && are_reads_stalled(&*self.state.store) {
+                // The fetch may never end. The retry replaces the request, and is redirected.
+                self.pending.remove(id);
+                return self.receive_request(arrival, env);
+            }
             let has_job = self.leader.as_ref().is_some_and(Leader::has_job) || self.reads.is_busy();
             let has_timed_out = Request::has_timed_out(&arrival.body);
             let blocked = self.leader.as_mut().map(|it| &mut it.blocked);
@@ -71,6 +77,7 @@ impl Replica {
         fetched: Option<Fetched>,
         env: &mut ReplicaContext<'_>,
     ) {
+        request.awaits_fetch = false;
         let (traits, writes) = (request.traits, request.writes);
         if self.raft.has_ended() || traits.is_stale && self.has_lost_state() {
             return request.redirect(env);
