@@ -4,7 +4,8 @@
 //! An owner is healthy for a get if, from the start of the get, it runs, uses the ring that routed
 //! the get, has a replica that serves reads immediately, is not suspected by the coordinator, and
 //! no message between the two is lost or delayed. The coordinator must also keep running with that
-//! ring. Other gets are not checked here.
+//! ring. Other gets are not checked here. The time limit does not end while a healthy owner fetches
+//! entries from a slow disk.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -107,6 +108,13 @@ impl ReadLatency {
         for mut get in std::mem::take(&mut self.awaited) {
             if !get.must_be_answered(nodes) {
                 continue;
+            }
+            if get
+                .healthy
+                .keys()
+                .any(|owner| nodes[*owner].disk.cold_reads.is_fetching())
+            {
+                get.until_ms = get.until_ms.max(now_ms + AFTER_HEDGE_MS);
             }
             let record = &history.gets[get.number];
             match &record.end {

@@ -48,6 +48,11 @@ impl ColdReads {
         is_slow == Some(true)
     }
 
+    /// Returns whether a fetch is unfinished.
+    pub(crate) fn is_fetching(&self) -> bool {
+        self.with_state(|state| !state.fetches.is_empty()) == Some(true)
+    }
+
     /// Ends any one of the unfinished fetches.
     pub(crate) fn finish_one(&self) {
         let fetch = self.with_state(|state| {
