@@ -87,7 +87,7 @@ pub struct ColdKey {
 }
 
 impl ColdKey {
-    /// Calls `done` after the fetch, or at once if the readers are too busy or no longer needed.
+    /// Calls `done` after the fetch, or immediately if the readers are busy or no longer needed.
     pub fn fetch(self, done: impl FnOnce() + Send + 'static) {
         match self.store.fetcher() {
             Some(fetcher) if !fetcher.is_full(Priority::Request) => fetcher.submit(Fetch {
