@@ -379,12 +379,15 @@ fn scan_is_a_snapshot_across_segment_rotation() {
     assert!(seen.iter().all(|(_, value)| value == "before"));
 }
 
-/// Copies the WAL files as a crash at this moment would leave them.
+/// Copies the WAL files as a crash at this moment would leave them. No flush may be running.
 fn crash(from: &Path) -> tempfile::TempDir {
     let to = tempfile::tempdir().unwrap();
     for entry in std::fs::read_dir(from).unwrap() {
         let entry = entry.unwrap();
-        std::fs::copy(entry.path(), to.path().join(entry.file_name())).unwrap();
+        // The flush thread may rename a draft at any time, and opening the WAL deletes it anyway.
+        if entry.file_name() != "0.draft" {
+            std::fs::copy(entry.path(), to.path().join(entry.file_name())).unwrap();
+        }
     }
     to
 }
@@ -538,6 +541,7 @@ fn second_segment_uses_preallocated_file() {
     let second = log_of(dir.path(), 2);
     assert_eq!(second.metadata().unwrap().len(), SMALL);
     logged.sync().unwrap();
+    logged.shared.wait_for_flush().unwrap();
     let left = crash(dir.path());
     let again = open(&disk, left.path());
     assert_eq!(again.get(&key(n % 10)).unwrap(), Some(Bytes::from("v")));
