@@ -24,6 +24,9 @@ use crate::service::Merged;
 
 const FOREIGN_WRITE: &str = "the service wrote a key that does not belong to this partition";
 
+/// The error of a write on a standby, which the primary would never receive.
+const READ_ONLY: &str = "this cluster is a read-only standby; write to its primary";
+
 impl Actor {
     /// Starts to store a command's writes, and holds its output until that may leave.
     pub(super) fn commit(
@@ -39,6 +42,9 @@ impl Actor {
         }
         let mut batch = None;
         if !outcome.entries.is_empty() {
+            if cx.view.ring().is_read_only() {
+                return self.reject_executed(cx, call.caller, rejected(READ_ONLY), effects);
+            }
             let options = BatchOptions {
                 scope: call.scope,
                 mode: call.mode,

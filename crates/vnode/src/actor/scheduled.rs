@@ -41,9 +41,9 @@ impl Actor {
         (has_work && self.is_executor()) || !self.execution.delivered.is_empty()
     }
 
-    /// Queues the timers that are due, and sends the waiting messages.
+    /// Queues the timers that are due, and sends the waiting messages. On a standby, both wait.
     pub(super) fn start_scheduled(&mut self, cx: &Cx<'_>) {
-        if !self.is_settled_executor(cx) || cx.is_stopping {
+        if !self.is_settled_executor(cx) || cx.is_stopping || cx.view.ring().is_read_only() {
             return;
         }
         let timers = &mut self.replica.schedule.timers;

@@ -212,6 +212,20 @@ fn begin_join(ring: &mut TestRing) -> (NodeName, String) {
 }
 
 #[test]
+fn standby_rejects_commands_that_write() {
+    let mut ring = cluster(&["a"], 1, SETTINGS);
+    call(&mut ring, "a", &[put("{t}k", 1)]).unwrap();
+    let mut standby = (*ring.ring).clone();
+    standby.epoch.0 += 1;
+    standby.change_log.standby.read_only = true;
+    ring.adopt(standby);
+    let error = call(&mut ring, "a", &[put("{t}k", 2)]).unwrap_err();
+    assert!(error.contains("read-only standby"), "{error}");
+    let pages = call(&mut ring, "a", &[Op::Get("{t}k".to_owned())]);
+    assert_eq!(pages.unwrap(), [[("{t}k".to_owned(), 1)]]);
+}
+
+#[test]
 fn owners_and_handoff_target_store_a_batch_whole() {
     let mut ring = three();
     begin_join(&mut ring);
