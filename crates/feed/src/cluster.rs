@@ -47,4 +47,10 @@ pub trait Cluster: Send + Sync {
     /// Waits until all replicas have completed a reaping proof that began after this call. Fails
     /// with the cause if a member does not reply or the ring changes.
     fn prove(&self) -> Pending<'_, ()>;
+
+    /// Returns a Unix time beyond which no member has reaped a tombstone. Fails until all members
+    /// respect the keyspace's current horizon.
+    fn reaped_ms(&self, _keyspace: u32) -> Pending<'_, u64> {
+        Box::pin(std::future::ready(Ok(u64::MAX)))
+    }
 }

@@ -18,6 +18,10 @@ pub enum Fault {
     NoEchoHorizon,
     /// A follower merges a new base after a fork, without comparing the horizons.
     ForkMerged,
+    /// A comparison of the sites does not wait for the writes in flight.
+    ComparedWithoutCatchUp,
+    /// The sites are never compared.
+    NeverCompared,
 }
 
 rkv_ring::gate_injected_bugs!(Fault);

@@ -4,6 +4,7 @@ use rkv_changes::protocol::{decode, encode};
 use rkv_changes::quorum::{Append, Batch, LogState};
 use rkv_changes::{Position, Record};
 
+use crate::anti_entropy::ranges::{Reply, Request};
 use crate::protocol::Frame;
 use crate::quorums::{combine, renumbered};
 
@@ -12,6 +13,12 @@ use crate::quorums::{combine, renumbered};
 pub fn fuzz(data: &[u8]) {
     if let Ok(frame) = decode::<Frame>(data) {
         assert_eq!(decode(&encode(&frame)), Ok(frame));
+    }
+    if let Ok(request) = decode::<Request>(data) {
+        assert_eq!(decode(&encode(&request)), Ok(request));
+    }
+    if let Ok(reply) = decode::<Reply>(data) {
+        assert_eq!(decode(&encode(&reply)), Ok(reply));
     }
     if let Ok(append) = decode::<Append>(data) {
         assert_eq!(decode(&encode(&append)).as_ref(), Ok(&append));

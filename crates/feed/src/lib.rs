@@ -14,6 +14,8 @@
 //! - `cluster`: the operations on all nodes.
 //! - `replay`: restores a backup.
 //! - [`sites`]: the replication between two sites.
+//! - `anti_entropy`: compares and repairs their contents.
+//! - `reaped`: keeps the other site from bringing deleted keys back.
 //! - `watch`: resolves logged keys for watches.
 //! - `protocol` and `peers`: the calls between members.
 //! - `layout` and `quorums`: scans, reads and merges on a majority of the owners.
@@ -24,6 +26,8 @@
 //! - `node`: [`Feed`], which assembles these.
 //! - `fault`: the bugs that the simulator injects.
 
+#[doc(hidden)]
+pub mod anti_entropy;
 mod base;
 mod cluster;
 mod environment;
@@ -38,6 +42,7 @@ mod peers;
 mod progress;
 mod protocol;
 mod quorums;
+mod reaped;
 mod replay;
 mod replicas;
 pub mod sites;

@@ -16,6 +16,7 @@ use rkv_storage::{Done, Space, Store, StoreKey};
 use rkv_vnode::actor::{LockedReplica, MarkedEntries};
 use rkv_vnode::{Host, View};
 
+use crate::reaped::without_reaped;
 use crate::{Backlog, EntryPage, Export, LogLimits, Pending, Replicas, Ticket};
 
 /// Limits on the work for one page of a scan.
@@ -316,11 +317,24 @@ impl Replicas for LocalReplicas {
         entries: Vec<Entry>,
         missing: Vec<NodeName>,
     ) -> Pending<'_, Vec<Partition>> {
+        self.merge_unless_reaped(ring, entries, missing, 0)
+    }
+
+    fn merge_unless_reaped(
+        &self,
+        ring: RingId,
+        entries: Vec<Entry>,
+        missing: Vec<NodeName>,
+        horizon_ms: u64,
+    ) -> Pending<'_, Vec<Partition>> {
         Box::pin(async move {
             let (view, mut barrier) = (self.view_of(ring)?, SyncBarrier::new(&self.0));
             let mut failed = Vec::new();
             for (partition, entries) in by_partition(&view, entries, |it| &it.0)? {
                 let merged = self.0.with_replica(&view, partition, |replica| {
+                    let Ok(entries) = without_reaped(replica, entries, horizon_ms) else {
+                        return Ok(false);
+                    };
                     replica
                         .merge(ring, entries, &missing)
                         .inspect(|_| barrier.include(replica))

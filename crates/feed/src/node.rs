@@ -24,7 +24,7 @@ use crate::log::Log;
 use crate::peers::{Incoming, Peers};
 use crate::protocol::{Body, Origin, Reply, Request};
 use crate::sites::base_request;
-use crate::{Cluster, EntryPage, Environment, Fault, Pending, Replicas, progress, quorums};
+use crate::{Cluster, EntryPage, Environment, Fault, Pending, Replicas, progress, quorums, reaped};
 
 /// The interval at which the ring is checked for logs, and the pause after an error.
 const REVIEW_INTERVAL_MS: u64 = 250;
@@ -212,6 +212,10 @@ impl Feed {
                 let is_complete = self.replicas.prove(ring, since.1).is_ok();
                 return Ok(Reply::Proof { since, is_complete });
             }
+            Request::Reaped { keyspace } => {
+                let unix_ms = reaped::on_this_node(&self.peers, &*self.log_of(keyspace)?).await?;
+                return Ok(Reply::Reaped { unix_ms });
+            }
             Request::Scan { keyspace, from } => {
                 page = self.replicas.scan(ring, keyspace, from).await?
             }
@@ -230,10 +234,23 @@ impl Feed {
                         view.me()
                     )));
                 }
-                failed = self.replicas.merge(ring, entries, missing).await?;
+                let horizon_ms = self.guarded_ms(view.ring(), keyspace, origin).await?;
+                let merge = (self.replicas).merge_unless_reaped(ring, entries, missing, horizon_ms);
+                failed = merge.await?;
             }
         }
         Ok(Reply::Entries { page, failed })
+    }
+
+    /// Returns the Unix time before which missing entries may be ones that were deleted. A
+    /// read-only standby accepts whatever its primary has.
+    async fn guarded_ms(&self, ring: &Ring, keyspace: u32, origin: Origin) -> Result<u64, Error> {
+        let is_writable = !ring.is_read_only() || ring.is_shared(keyspace);
+        if !is_writable || !matches!(origin, Origin::Follower { .. }) {
+            return Ok(0);
+        }
+        let log = self.log_of(keyspace)?;
+        Ok(log.state(self.node(), u64::MAX).await?.horizon_ms)
     }
 
     /// **Invariant:** no entry is merged after a tombstone that replaces it can have been reaped.
@@ -318,6 +335,10 @@ impl Cluster for Feed {
 
     fn prove(&self) -> Pending<'_, ()> {
         progress::prove(&self.peers).boxed()
+    }
+
+    fn reaped_ms(&self, keyspace: u32) -> Pending<'_, u64> {
+        reaped::on_all_members(&self.peers, keyspace).boxed()
     }
 }
 

@@ -59,6 +59,9 @@ pub(crate) enum Request {
     Prove {
         since: Option<Token>,
     },
+    Reaped {
+        keyspace: u32,
+    },
 }
 
 /// The source of merged entries, which determines when they are too late.
@@ -85,5 +88,8 @@ pub(crate) enum Reply {
     Proof {
         since: Token,
         is_complete: bool,
+    },
+    Reaped {
+        unix_ms: u64,
     },
 }

@@ -87,6 +87,18 @@ pub trait Replicas: Send + Sync {
         missing: Vec<NodeName>,
     ) -> Pending<'_, Vec<Partition>>;
 
+    /// Like [`Replicas::merge`], but may skip the missing entries from before the Unix time
+    /// `horizon_ms`. An implementation that reaps must skip those whose tombstones can be gone.
+    fn merge_unless_reaped(
+        &self,
+        ring: RingId,
+        entries: Vec<Entry>,
+        missing: Vec<NodeName>,
+        _horizon_ms: u64,
+    ) -> Pending<'_, Vec<Partition>> {
+        self.merge(ring, entries, missing)
+    }
+
     /// Succeeds once every owned replica has completed, under `ring`, a reaping proof that began
     /// after `since_ms`. Until then, requests those proofs and returns what they wait for.
     fn prove(&self, ring: RingId, since_ms: u64) -> Result<(), String>;

@@ -16,6 +16,7 @@
 //! - `follower`: applies the other site's log.
 //! - `base_request`: requests a new base from the other site, to restore values that were purged
 //!   too early because of a wrong clock.
+//! - `horizon_retreat`: finds out after a rollback whether a merge is still safe.
 //! - `markers`: tells the other site which tombstones it may reap.
 
 mod assignment;
@@ -24,6 +25,7 @@ mod checkpoint;
 mod comparison;
 mod copy;
 mod follower;
+mod horizon_retreat;
 mod markers;
 mod transfer;
 mod view;
@@ -39,6 +41,7 @@ use rkv_kv::NodeCore;
 
 use crate::Cluster;
 use crate::layout::Layout;
+pub(crate) use assignment::append;
 use assignment::{Assignment, Task};
 pub use checkpoint::Checkpoint;
 pub use comparison::{Comparison, Side};
@@ -116,7 +119,7 @@ async fn position_if_complete(
 
 /// Logs the ring's flush watermark, and returns the position of the last record.
 async fn last_position(cluster: &dyn Cluster, keyspace: u32) -> Result<Position, Error> {
-    assignment::append(cluster, keyspace, Action::Progress { complete_ms: None }).await?;
+    append(cluster, keyspace, Action::Progress { complete_ms: None }).await?;
     Ok(Reader::new(cluster.log(keyspace)?).status().await?.last)
 }
 

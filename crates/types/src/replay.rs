@@ -49,8 +49,14 @@ pub fn is_valid_key(key: &[u8], slots: &Range<u16>) -> bool {
     key.len() >= min_bytes && slots.contains(&slot) && KeyPrefix::of(key) == KeyPrefix::default()
 }
 
-/// Returns the effects of `writes` on `table`. Their keys must be [valid](is_valid_key). The
-/// position of a live migration is skipped, because a copy of its target is not being imported.
+/// Returns whether a copy stores the entry of `key`. It skips the position of a live migration,
+/// because a copy of its target is not being imported.
+#[doc(hidden)]
+pub fn is_replayed(key: &[u8]) -> bool {
+    !is_part(key, Tag::Import)
+}
+
+/// Returns the effects of `writes` on `table`. Their keys must be [valid](is_valid_key).
 pub fn replay(
     table: &dyn Table,
     writes: Vec<Write>,
@@ -59,10 +65,7 @@ pub fn replay(
     budget.spend(writes.len() as u64)?;
     let mut changes = Changes::new(table);
     changes.reserve(writes.len());
-    for (key, value) in writes
-        .into_iter()
-        .filter(|(key, _)| !is_part(key, Tag::Import))
-    {
+    for (key, value) in writes.into_iter().filter(|(key, _)| is_replayed(key)) {
         match value {
             Some(value) => changes.put(key, value),
             None => changes.delete(key),

@@ -73,7 +73,7 @@ impl Scenario {
     }
 
     /// Returns the future of all clients.
-    pub(crate) fn run(self: Rc<Self>) -> LocalBoxFuture<'static, ()> {
+    pub(crate) fn run(self: Rc<Self>, compares: bool) -> LocalBoxFuture<'static, ()> {
         Box::pin(async move {
             let mut clients = vec![
                 standby::operate(&self).boxed_local(),
@@ -85,6 +85,7 @@ impl Scenario {
                 clients.extend((0..3).map(|_| clients::write(&self, site).boxed_local()));
             }
             clients.extend(self.spare.iter().map(|it| it.run(&self).boxed_local()));
+            clients.extend(compares.then(|| standby::compare(&self).boxed_local()));
             join_all(clients).await;
         })
     }

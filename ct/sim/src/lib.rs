@@ -109,6 +109,12 @@ pub const FEED_FAULTS: [rkv_feed::Fault; 6] = [
     rkv_feed::Fault::ForkMerged,
 ];
 
+/// Faults of the comparison of two sites, which the checks must catch with `--comparisons`.
+pub const COMPARISON_FAULTS: [rkv_feed::Fault; 2] = [
+    rkv_feed::Fault::NeverCompared,
+    rkv_feed::Fault::ComparedWithoutCatchUp,
+];
+
 /// Faults of user-defined services, each with the invariant that must catch it in runs with
 /// `--services`.
 pub const SERVICE_FAULTS: [(Fault, &str); 10] = [

@@ -17,8 +17,8 @@ use rkv_sim::coverage::{self, ENOUGH_SEEDS};
 use rkv_sim::exemptions::ExemptionCounts;
 use rkv_sim::sweep::in_parallel;
 use rkv_sim::{
-    CHANGE_FAULTS, FEED_FAULTS, KeyspaceN, OUTAGE_FAULTS, Options, SERVICE_FAULTS, StorageBug,
-    World, fault_named,
+    CHANGE_FAULTS, COMPARISON_FAULTS, FEED_FAULTS, KeyspaceN, OUTAGE_FAULTS, Options,
+    SERVICE_FAULTS, StorageBug, World, fault_named,
 };
 use rkv_vnode::Fault;
 
@@ -151,7 +151,7 @@ fn check_coverage(occurred: &BTreeMap<String, u64>, is_third: bool) -> bool {
 }
 
 fn feed_fault(name: &str) -> Option<rkv_feed::Fault> {
-    let mut all = FEED_FAULTS.into_iter();
+    let mut all = FEED_FAULTS.into_iter().chain(COMPARISON_FAULTS);
     all.find(|fault| format!("{fault:?}") == name)
 }
 
@@ -228,6 +228,7 @@ fn options(seed: u64, faults: Faults, args: &[String]) -> Options {
         .find_map(|it| feed_fault(it))
         .unwrap_or_default();
     options.sites = has("--sites") || options.feed_fault != rkv_feed::Fault::None;
+    options.comparisons = has("--comparisons") || COMPARISON_FAULTS.contains(&options.feed_fault);
     options.reads_rely_on_purging = has(READS_RELY_ON_PURGING);
     options.coverage_calls |= has("--coverage");
     options.shards |= has("--shards");

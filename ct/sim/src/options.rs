@@ -55,6 +55,8 @@ pub struct Options {
     /// Whether two clusters replicate their quorum keyspaces. Such a run uses only `seed`,
     /// `feed_fault` and `trace`.
     pub sites: bool,
+    /// Whether the standby of a run with `sites` or `changes` keeps comparing its contents.
+    pub comparisons: bool,
     /// Whether the nodes behave as if their data exceeded their memory.
     pub large_stores: bool,
     /// A deliberately injected bug in that replication; see [`crate::FEED_FAULTS`].
@@ -363,6 +365,7 @@ impl Options {
             scans: seed.is_multiple_of(11) || seed % 13 < 4,
             changes: false,
             sites: false,
+            comparisons: false,
             large_stores: false,
             feed_fault: rkv_feed::Fault::None,
             coverage_calls: false,

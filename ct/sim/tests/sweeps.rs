@@ -9,8 +9,8 @@ use rkv_raft::Fault as GroupFault;
 use rkv_sim::exemptions::Exemption;
 use rkv_sim::sweep::assert_invariants_hold;
 use rkv_sim::{
-    CHANGE_FAULTS, CursorFault, FAULTS, FEED_FAULTS, KeyspaceN, OUTAGE_FAULTS, Options, Outcome,
-    RARE_FAULTS, SERVICE_FAULTS, STRONG_FAULTS, StorageBug, World,
+    CHANGE_FAULTS, COMPARISON_FAULTS, CursorFault, FAULTS, FEED_FAULTS, KeyspaceN, OUTAGE_FAULTS,
+    Options, Outcome, RARE_FAULTS, SERVICE_FAULTS, STRONG_FAULTS, StorageBug, World,
 };
 use rkv_vnode::Fault;
 
@@ -221,6 +221,36 @@ fn every_known_fault_of_the_change_log_is_caught() {
 #[test]
 fn runs_with_two_sites_satisfy_the_invariants() {
     assert_invariants_hold((0..32).map(|seed| Options::of_seed(seed).with_sites()));
+}
+
+fn with_comparisons(seed: u64) -> Options {
+    Options {
+        comparisons: true,
+        ..Options::of_seed(seed)
+    }
+}
+
+#[test]
+fn runs_with_comparisons_satisfy_the_invariants() {
+    let quorum = (4..12).map(|seed| with_comparisons(seed).with_sites());
+    let raft = (0..4).map(|seed| with_comparisons(seed).with_changes());
+    assert_invariants_hold(quorum.chain(raft));
+}
+
+#[test]
+fn every_known_fault_of_comparisons_is_caught() {
+    for (feed_fault, check) in COMPARISON_FAULTS.into_iter().zip(["41 ", "48 "]) {
+        // These seeds lose keys.
+        let caught = (0..SEEDS).step_by(5).find(|seed| {
+            let run = Options {
+                feed_fault,
+                ..with_comparisons(*seed).with_sites()
+            };
+            let violation = World::new(run).live().violation;
+            violation.is_some_and(|it| it.starts_with(check))
+        });
+        assert!(caught.is_some(), "{feed_fault:?} goes unnoticed");
+    }
 }
 
 #[test]

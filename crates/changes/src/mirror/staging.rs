@@ -60,6 +60,11 @@ impl StagingFollower {
         }
     }
 
+    /// Takes a new copy although the target could advance, because its contents are wrong.
+    pub fn request_copy(&mut self) {
+        self.current = None;
+    }
+
     /// Like [`Follower::advance`]. `staged` is the keyspace that the ring lists for the target.
     pub async fn advance(
         &mut self,

@@ -184,7 +184,7 @@ pub(super) fn superseded() -> Error {
 }
 
 /// Appends to the log of a keyspace, and returns its new state. Fails if the log rejects the action.
-pub(super) async fn append(
+pub(crate) async fn append(
     cluster: &dyn Cluster,
     keyspace: u32,
     action: Action,

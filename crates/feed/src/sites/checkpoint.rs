@@ -26,11 +26,13 @@ pub struct Checkpoint {
     pub applied_marker_ms: u64,
     /// The last request to merge new bases that the follower has acted on.
     pub merge_request: u64,
+    /// If the horizon was ever lowered, the time up to which tombstones may have been reaped before.
+    pub reaped_ms: u64,
 }
 
 impl Checkpoint {
     /// Returns the stored checkpoint, which may be that of an earlier link.
-    pub(super) fn of(state: &LogState) -> Result<Option<Checkpoint>, Error> {
+    pub(crate) fn of(state: &LogState) -> Result<Option<Checkpoint>, Error> {
         let is_stored = !state.checkpoint.is_empty();
         is_stored.then(|| decode(&state.checkpoint)).transpose()
     }

@@ -40,6 +40,7 @@ impl Side {
             position: link.copied_at.unwrap_or_default().into(),
             base_start: link.copied_at.is_none().then(Position::default),
             applied_marker_ms: 0,
+            reaped_ms: 0,
             merge_request: pairing.merge_request.max(theirs.merge_request),
         })
     }
@@ -78,7 +79,12 @@ impl Side {
         } = self;
         // The horizon of an earlier copy is no longer known.
         (checkpoint.copied_ms, checkpoint.number) == (initial.copied_ms, initial.number)
-            && self.state.horizon_ms <= checkpoint.horizon_of(marker, keyspace)
+            && self.max_reaped_ms() <= checkpoint.horizon_of(marker, keyspace)
+    }
+
+    /// Returns the time up to which the keyspace may have reaped tombstones.
+    pub(super) fn max_reaped_ms(&self) -> u64 {
+        self.state.horizon_ms.max(self.checkpoint.reaped_ms)
     }
 
     /// Returns whether an operator has requested a base that has not begun.
@@ -178,6 +184,15 @@ mod tests {
         assert!(side(0, 10, 0).can_merge(0, marker(50)));
         assert!(!side(0, 10, 0).can_merge(0, marker(49)));
         assert!(!side(0, 9, 0).can_merge(0, marker(50)));
+    }
+
+    #[test]
+    fn lowered_horizon_permits_a_merge_only_if_nothing_later_was_reaped() {
+        for (reaped_ms, can_merge) in [(0, true), (30, true), (31, false)] {
+            let mut side = side(0, 10, 0);
+            (side.state.horizon_ms, side.checkpoint.reaped_ms) = (30, reaped_ms);
+            assert_eq!(side.can_merge(0, marker(30)), can_merge);
+        }
     }
 
     #[test]

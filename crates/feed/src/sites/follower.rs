@@ -15,6 +15,7 @@ use rkv_changes::{Error, Reader};
 use super::assignment::{Task, Views, append};
 use super::comparison::{Comparison, Side};
 use super::copy::{self, StagedCopy};
+use super::horizon_retreat;
 use super::transfer::{Base, Target, progress};
 use crate::Fault;
 
@@ -64,7 +65,7 @@ async fn compare(task: &Task, views: &Views) -> Result<Option<Comparison>, Error
     Ok(Some(sites))
 }
 
-async fn store(task: &Task, local: &mut Side) -> Result<(), Error> {
+pub(super) async fn store(task: &Task, local: &mut Side) -> Result<(), Error> {
     let action = Action::Checkpoint {
         revision: local.state.revision,
         checkpoint: encode(&local.checkpoint),
@@ -113,6 +114,11 @@ impl Follower<'_> {
             store(task, &mut sites.local).await?;
         }
         if sites.has_diverged() {
+            if !sites.can_merge
+                && let Err(error) = horizon_retreat::advance(task, sites).await
+            {
+                tracing::debug!(%error, "failed to lower the horizon; retrying");
+            }
             return Err(MirrorError::Diverged);
         }
         task.adopt_features(&views).await?;

@@ -49,6 +49,11 @@ impl LockedReplica<'_> {
         self.actor.replica.get(self.cx.store, key)
     }
 
+    /// Returns the highest hybrid time of any reaped tombstone.
+    pub fn reap_watermark(&self) -> u64 {
+        self.actor.gc.reaping.watermark()
+    }
+
     /// Returns a page of the entries of all keyspaces.
     pub fn page(&self, from: &Bytes, entries: usize, bytes: usize) -> Result<Page, Error> {
         let end = self.actor.replica.range(Space::Data).1;

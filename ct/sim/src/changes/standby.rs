@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::FutureExt;
 use rkv_changes::mirror::{self, Follower, MirrorError};
 use rkv_changes::{Error, Reader, Transport};
+use rkv_feed::anti_entropy::{self, RaftContents, RaftMirror};
 
 use super::{FOLLOWER, Scenario};
 use crate::check::change_log::{Entries, MirrorSample};
@@ -164,6 +166,36 @@ pub(super) async fn rival(scenario: &Scenario) {
                 .advance(&scenario.sites[from], &scenario.sites[to], 0)
                 .await;
             scenario.runtime.pause(1_500).await;
+        }
+    }
+}
+
+/// Invariant 48: a comparison finds no difference in a mirror, whatever is written meanwhile.
+pub(super) async fn compare(scenario: &Scenario) {
+    let contents = |site: usize| RaftContents {
+        keyspace: scenario.sites[site].clone(),
+        is_mirrored: |_| true,
+    };
+    while scenario.runtime.now_ms() < scenario.until_ms {
+        scenario.runtime.pause(500).await;
+        let epoch = scenario.epoch.get();
+        let (from, to) = roles(epoch);
+        let mirror = RaftMirror {
+            contents: contents(to),
+            source: scenario.sites[from].clone(),
+        };
+        let source = Arc::new(contents(from));
+        let remote = |request: Bytes| {
+            let source = source.clone();
+            async move { anti_entropy::serve(&*source, &request).await }.boxed()
+        };
+        match anti_entropy::step(&mirror, &remote, Bytes::new()).await {
+            // The server stores no result after a change of roles.
+            Ok((findings, _)) if findings.remaining > 0 && scenario.epoch.get() == epoch => {
+                scenario.fail(format!("48 comparison: {findings:?}"));
+            }
+            Ok(_) => scenario.count("sites compared"),
+            Err(_) => {}
         }
     }
 }

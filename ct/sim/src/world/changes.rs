@@ -41,7 +41,9 @@ impl ChangeClients {
             options.group_fault,
         );
         ChangeClients {
-            future: options.changes.then(|| scenario.clone().run()),
+            future: options
+                .changes
+                .then(|| scenario.clone().run(options.comparisons)),
             scenario,
             keyspaces: None,
             complete_ms: 0,

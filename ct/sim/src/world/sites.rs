@@ -10,9 +10,11 @@
 //! - `operator`: pairing, switchovers and the recovery from a fork
 //! - `faults`: the course of a run's faults
 //! - `clients`, `consumers`: the writers; the watcher and the backup
+//! - `comparer`: the comparison of the contents, and the losses that it repairs
 //! - `verdict`: applies the checks of `check::sites`
 
 mod clients;
+mod comparer;
 mod consumers;
 mod driver;
 mod faults;
@@ -95,6 +97,9 @@ impl Sites {
         for name in self.plan.keyspaces {
             background.push(self.watch(name).boxed_local());
             background.push(self.back_up(name).boxed_local());
+            if self.plan.compares {
+                background.push(self.compare_repeatedly(name).boxed_local());
+            }
         }
         let course = async {
             let clients = join(self.write(), self.flush_sometimes());

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use rkv_changes::history::Branches;
 use rkv_changes::protocol::{
     LogReply, LogRequest, MAX_WAIT_MS, Op, Output, ShardStatus, ShardView, encode_log_reply,
@@ -75,6 +76,21 @@ fn branches(from_ms: Option<u64>, cx: &RequestContext<'_, '_>) -> Option<Branche
         Fault::ForkUnnoticed | Fault::TimeClosedInMemory => None,
         _ => Some(cx.state.branches()?.complete()?.since(from_ms?)),
     }
+}
+
+/// Returns the view with which a mirror that has no log serves a scan. A comparison with its source
+/// needs only the entries. A base also needs the log, and requests its branches.
+fn unlogged_view(branches_from_ms: Option<u64>, cx: &RequestContext<'_, '_>) -> Option<ShardView> {
+    (cx.state.shard.mirror.is_mirror() && branches_from_ms.is_none()).then(|| ShardView {
+        slots: cx.state.shard.bounds(),
+        changed_ms: 0,
+        timeline_share: 0,
+        floor: Position::default(),
+        last: Position::default(),
+        frontier: Position::default(),
+        clock_offset_ms: 0,
+        last_id: cx.state.applied.last_id,
+    })
 }
 
 fn reply(request: LeaderRequest, reply: &Result<LogReply, Error>, cx: &mut RequestContext<'_, '_>) {
@@ -172,6 +188,12 @@ impl ChangeReads {
         if let Some(rejection) = request.unserved_by(&state.shard, None) {
             return request.reject(rejection, cx.env);
         }
+        if let Op::Scan(cursor) = &read.op
+            && view.is_none()
+            && unlogged_view(read.branches_from_ms, cx).is_some()
+        {
+            return self.scan(request, cursor.clone(), None, cx);
+        }
         let view = view.filter(|_| !state.awaits_branch_id());
         let Some((mut view, rows)) = view.zip(state.change_rows(cx.raft.group_id())) else {
             return match retention.demand(cx).needs_log() {
@@ -198,7 +220,7 @@ impl ChangeReads {
             Op::Read(read) if rows.are_cached_after(read.after) => {
                 read_records(&rows, &read, view.frontier)
             }
-            Op::Read(_) | Op::Scan(_) if self.running.len() >= MAX_TASKS => {
+            Op::Read(_) if self.running.len() >= MAX_TASKS => {
                 return request.retry_later(cx.env);
             }
             Op::Read(read) => {
@@ -208,24 +230,35 @@ impl ChangeReads {
                     read_records(&rows.map_err(read_failed)?, &read, view.frontier)
                 });
             }
-            Op::Scan(_) if state.shard.mirror.is_partial() => Err(Error::Unavailable(
-                "the keyspace is still being loaded".to_owned(),
-            )),
-            Op::Scan(cursor) => {
-                let scan = StateScan::of(state);
-                return self.spawn(
-                    request,
-                    PageKind::Base { branches_from_ms },
-                    cx,
-                    move || {
-                        read_base(&scan, &cursor).map_err(|error| {
-                            Error::Failed(format!("failed to read a base: {error}"))
-                        })
-                    },
-                );
-            }
+            Op::Scan(cursor) => return self.scan(request, cursor, branches_from_ms, cx),
         };
         reply(request, &output.map(|it| LogReply(view, it, branches)), cx);
+    }
+
+    fn scan(
+        &mut self,
+        request: LeaderRequest,
+        cursor: Bytes,
+        branches_from_ms: Option<u64>,
+        cx: &mut RequestContext<'_, '_>,
+    ) {
+        if self.running.len() >= MAX_TASKS {
+            return request.retry_later(cx.env);
+        }
+        if cx.state.shard.mirror.is_partial() {
+            let error = Error::Unavailable("the keyspace is still being loaded".to_owned());
+            return reply(request, &Err(error), cx);
+        }
+        let scan = StateScan::of(cx.state);
+        self.spawn(
+            request,
+            PageKind::Base { branches_from_ms },
+            cx,
+            move || {
+                read_base(&scan, &cursor)
+                    .map_err(|error| Error::Failed(format!("failed to read a base: {error}")))
+            },
+        );
     }
 
     fn spawn(
@@ -259,7 +292,10 @@ impl ChangeReads {
         let Some(request) = cx.pending.remove(page.id) else {
             return;
         };
-        let current = cx.state.change_view(cx.raft.group_id());
+        let mut current = cx.state.change_view(cx.raft.group_id());
+        if let PageKind::Base { branches_from_ms } = page.kind {
+            current = current.or_else(|| unlogged_view(branches_from_ms, cx));
+        }
         let has_records = matches!(page.kind, PageKind::Records(..));
         let log = current.and_then(|current| match page.kind {
             PageKind::Records(after, view, branches) => {

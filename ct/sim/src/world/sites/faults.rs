@@ -170,6 +170,11 @@ impl Sites {
                 .await;
             }
             Scenario::SiteRollback => self.roll_back(site).await,
+            Scenario::LostKeys => {
+                self.lose_keys(if self.plan.is_shared { site } else { 1 })
+                    .await;
+                self.last_for(1_000..6_000).await;
+            }
             Scenario::SiteClocks => {
                 runtime.pause(0..LONG_MS.start).await;
                 self.count("clocks of a site stepped");

@@ -165,7 +165,7 @@ impl Sites {
     pub(super) async fn operate(&self) {
         let pause_ms = match self.plan.scenario {
             Scenario::Switchovers => 500..4_000,
-            Scenario::SiteRollback => return,
+            Scenario::SiteRollback | Scenario::LostKeys => return,
             _ => 5_000..150_000,
         };
         while self.pause_unless_over(pause_ms.clone()).await {

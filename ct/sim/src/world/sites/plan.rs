@@ -27,6 +27,8 @@ pub(super) enum Scenario {
     SiteClocks,
     /// None; the sites are paired only afterwards, so that the primary reaps without a horizon.
     LatePairing,
+    /// All replicas of the standby, or of either writable site, lose some keys.
+    LostKeys,
 }
 
 /// A change of a site's members or partitions during the random faults.
@@ -55,6 +57,7 @@ pub(super) struct Plan {
     pub(super) is_shared: bool,
     /// Most runs have no flush, because it can erase the evidence of a bug.
     pub(super) flushes: bool,
+    pub(super) compares: bool,
 }
 
 impl Plan {
@@ -71,7 +74,10 @@ impl Plan {
             SiteClocks,
             LatePairing,
         ];
-        let scenario = scenarios[options.seed as usize % scenarios.len()];
+        let scenario = match options.comparisons && options.seed % 5 < 2 {
+            true => LostKeys,
+            false => scenarios[options.seed as usize % scenarios.len()],
+        };
         let churn = |_| match runtime.random(0..12) {
             0 | 1 => Churn::Resizes,
             2 => Churn::Weights,
@@ -95,7 +101,14 @@ impl Plan {
             },
             is_shared: options.seed / 8 % 3 != 1,
             flushes: options.seed / 8 % 4 == 3,
+            compares: options.comparisons,
         }
+    }
+
+    /// Returns whether tombstones are reaped. A writable site takes no key back that is older than
+    /// a reaped tombstone.
+    pub(super) fn reaps(&self) -> bool {
+        self.scenario != Scenario::LostKeys || !self.is_shared
     }
 
     /// Returns the options of a site before its first fault.
@@ -116,6 +129,7 @@ impl Plan {
             disks_fail: runtime.one_in(4),
             // With a partner, reaping takes three proofs in a row, each of which waits this long.
             delete_grace_ms: match self.scenario {
+                _ if !self.reaps() => 3_600_000,
                 Scenario::NodeRollback | Scenario::LatePairing => 3_000,
                 _ => 1_500,
             },

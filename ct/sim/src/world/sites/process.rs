@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use rkv_changes::mirror::{MirrorError, Progress};
 use rkv_changes::protocol::{LogRequest, Op, decode};
 use rkv_changes::{Endpoint, Error, Transport};
+use rkv_feed::anti_entropy::{self, QuorumContents};
 use rkv_feed::sites::{Partner, SiteView};
 use rkv_feed::{Cluster, Environment, Fault, Feed, Pending};
 use rkv_groups::{Failure, Groups, Request, endpoint_result};
@@ -221,6 +222,22 @@ impl Link {
 
     pub(super) fn partner_of(self: &Arc<Self>, site: usize) -> Arc<dyn Partner> {
         Arc::new(OtherSite(self.clone(), 1 - site))
+    }
+
+    /// Carries a request of a comparison to a keyspace of `site`.
+    pub(super) fn compare(
+        self: Arc<Self>,
+        site: usize,
+        keyspace: u32,
+        request: Bytes,
+    ) -> Pending<'static, Bytes> {
+        let serve = move |cluster| async move {
+            anti_entropy::serve(&QuorumContents { cluster, keyspace }, &request).await
+        };
+        Box::pin(async move {
+            self.carry(site, self.runtime.call(site, serve).boxed())
+                .await
+        })
     }
 
     /// Carries a call to `site`, and its reply.

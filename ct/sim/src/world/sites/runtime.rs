@@ -110,10 +110,24 @@ impl Runtime {
         T: Send + 'static,
         F: Future<Output = Result<T, Error>> + Send + 'static,
     {
+        self.call_within(site, CALL_TIMEOUT_MS, work).await
+    }
+
+    /// Like [`Runtime::call`], with another timeout.
+    pub(super) async fn call_within<T, F>(
+        &self,
+        site: usize,
+        timeout_ms: u64,
+        work: impl FnOnce(Arc<dyn Cluster>) -> F + Send + 'static,
+    ) -> Result<T, Error>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, Error>> + Send + 'static,
+    {
         let (sender, receiver) = oneshot::channel();
         let call: Call = Box::new(|node| async { drop(sender.send(work(node).await)) }.boxed());
         self.outbox.lock().calls.push((site, call));
-        match select(receiver, self.sleep(CALL_TIMEOUT_MS)).await {
+        match select(receiver, self.sleep(timeout_ms)).await {
             Either::Left((Ok(result), _)) => result,
             _ => Err(unavailable("the node does not reply")),
         }

@@ -66,7 +66,7 @@ impl Sites {
         WALL_START_MS + self.runtime.now_ms()
     }
 
-    fn report(&self, invariant: &str, checked: Result<(), String>) {
+    pub(super) fn report(&self, invariant: &str, checked: Result<(), String>) {
         if let Err(why) = checked {
             self.verdict
                 .borrow_mut()
@@ -361,7 +361,7 @@ impl Sites {
     /// Runs the final checks, after the last fault and the last write.
     pub(super) async fn conclude(&self) {
         // Waiting for the last tombstone takes a third of a run.
-        let reaped_ms = if self.runtime.one_in(5) {
+        let reaped_ms = if self.runtime.one_in(5) && self.plan.reaps() {
             self.wall_ms()
         } else {
             0
