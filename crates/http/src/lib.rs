@@ -184,6 +184,7 @@ pub fn router(http: Arc<Http>, hosts: AllowedHosts) -> Router {
         .route("/raft/correct-time", post(raft::correct_time))
         .route("/standby", get(standby::status))
         .route("/standby/follow", post(standby::follow))
+        .route("/standby/verify", post(standby::verify))
         .route("/standby/switchover", post(standby::switchover))
         .route("/standby/promote", post(standby::promote))
         .route("/standby/drop", post(standby::drop))

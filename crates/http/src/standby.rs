@@ -8,7 +8,7 @@ use rkv_changes::Error;
 use rkv_kv::listing::key_count::KeyCounts;
 use rkv_messages::change_report::ConsumerReport;
 use rkv_server::membership::await_ring_adoption;
-use rkv_server::standby::{MirrorStatus, Role, Standby, StandbyStatus};
+use rkv_server::standby::{ComparisonStatus, MirrorStatus, Role, Standby, StandbyStatus};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -33,6 +33,8 @@ pub(crate) struct FollowRequest {
 pub(crate) struct PromoteRequest {
     #[serde(default)]
     accept_data_loss: bool,
+    #[serde(default)]
+    reset_users: bool,
 }
 
 #[derive(Deserialize)]
@@ -51,6 +53,9 @@ pub(crate) struct StatusResponse {
     #[serde(flatten)]
     status: StandbyStatus,
     in_sync: bool,
+    comparison: ComparisonStatus,
+    /// The user-defined services of this node that store entries.
+    omitted_services: Vec<String>,
 }
 
 type Accepted = Result<Json<Value>, ApiError>;
@@ -59,7 +64,8 @@ type Accepted = Result<Json<Value>, ApiError>;
 pub(crate) async fn status(
     State(http): State<Arc<Http>>,
 ) -> Result<Json<StatusResponse>, ApiError> {
-    let mut status = standby(&http)?.status().await.map_err(convert)?;
+    let status = standby(&http)?.status_with_comparison().await;
+    let (mut status, comparison) = status.map_err(convert)?;
     if status.role.awaits_adoption() {
         await_ring_adoption(&http.node_core).await;
     }
@@ -70,7 +76,17 @@ pub(crate) async fn status(
         status.error = status.error.or(check_stores(&report).err());
     }
     let in_sync = status.is_in_sync();
-    Ok(Json(StatusResponse { status, in_sync }))
+    let services = http.node_core.host().service_metrics();
+    let omitted_services = services
+        .into_iter()
+        .map(|service| service.name.to_owned())
+        .collect();
+    Ok(Json(StatusResponse {
+        status,
+        in_sync,
+        comparison,
+        omitted_services,
+    }))
 }
 
 fn add_quorum_keys(status: &mut StandbyStatus, report: &ClusterReport) {
@@ -102,6 +118,9 @@ fn add_activity(status: &mut StandbyStatus, report: &ClusterReport) {
 /// The report may be seconds old, but only it reveals a stopped mirror of an idle keyspace.
 fn add_report(keyspace: &mut MirrorStatus, mirror: ConsumerReport) {
     keyspace.error = keyspace.error.take().or(mirror.error);
+    if keyspace.is_in_doubt() {
+        return;
+    }
     if keyspace.lag_ms != Some(0) {
         keyspace.activity = mirror.activity.or(keyspace.activity.take());
     } else if mirror.activity.is_none() && mirror.lag_ms >= STALLED_MS {
@@ -123,13 +142,25 @@ pub(crate) async fn follow(
             format!("expected a node's peer address, such as 10.0.0.1:7379, not {address:?}");
         return Err(ApiError::usage("bad_address", text));
     }
-    let merging = standby(&http)?
-        .follow_or_merge(address, request.discard_data)
-        .await
-        .map_err(convert)?;
+    // A client that disconnects must not stop the command between two of its ring changes.
+    let command = tokio::spawn({
+        let (http, address) = (http.clone(), address.to_owned());
+        async move {
+            let merging = standby(&http)?.follow_or_merge(&address, request.discard_data);
+            merging.await.map_err(convert)
+        }
+    });
+    let stopped = |_| ApiError::timeout("the node is stopping".to_owned(), true);
+    let merging = command.await.map_err(stopped)??;
     let mut response = accepted(&http, Ok(())).await?;
     response.0["merging"] = json!(merging);
     Ok(response)
+}
+
+/// `POST /v1/standby/verify`
+pub(crate) async fn verify(State(http): State<Arc<Http>>, _: Body<EmptyRequest>) -> Accepted {
+    let requested_ms = standby(&http)?.verify().await.map_err(convert)?;
+    Ok(Json(json!({ "requested_ms": requested_ms })))
 }
 
 /// `POST /v1/standby/switchover`
@@ -174,13 +205,19 @@ pub(crate) async fn promote(
 ) -> Accepted {
     if !request.accept_data_loss {
         let text = "a promotion loses the writes that have not been applied, and empties Raft \
-                    keyspaces without a complete copy; emptying redis:users restores the configured \
-                    users and passwords. If the primary still works, use `rkv standby switchover`, \
-                    which loses no write. Otherwise make sure that it is stopped, and retry with \
-                    --accept-data-loss";
+                    keyspaces without a complete copy. If the primary still works, use \
+                    `rkv standby switchover`, which loses no write. Otherwise make sure that it is \
+                    stopped, and retry with --accept-data-loss";
         return Err(ApiError::refused("data_loss", text));
     }
-    accepted(&http, standby(&http)?.promote().await).await
+    let standby = standby(&http)?;
+    if !request.reset_users && standby.promotion_resets_users().await.map_err(convert)? {
+        let text = "the primary's stored users have not been copied, so the users and passwords of \
+                    this cluster's configuration would apply again, including revoked ones. Check \
+                    those, and retry with --reset-users";
+        return Err(ApiError::refused("data_loss", text));
+    }
+    accepted(&http, standby.promote().await).await
 }
 
 /// `POST /v1/standby/drop`

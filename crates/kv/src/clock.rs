@@ -184,7 +184,8 @@ impl ClockGuard {
     pub(crate) fn review_purging(&self) {
         let ((now_ms, wall_ms), view) = (self.read_clocks(), self.node.view());
         let is_confirmed = self.majority.lock().tick(now_ms, wall_ms, &view);
-        self.node.host().clock_fits(is_confirmed && self.drift().1);
+        let may_purge = is_confirmed && self.drift().1 && !self.node.role_gate().clocks_differ();
+        self.node.host().clock_fits(may_purge);
     }
 
     fn update_drift<T>(&self, update: impl FnOnce(&mut Drift) -> T) -> T {

@@ -15,11 +15,14 @@
 //! - `coordinator`: executes the decisions.
 //! - `followers`: runs the mirror of each Raft keyspace.
 //! - `quorum`, `pairing`: replicate the quorum keyspaces, and compare, repair and fence them.
+//! - `comparisons`, `verifier`: schedule and run the comparisons of the sites' contents.
+//! - `partner_watch`: passes the other site's time and lag to each node.
 //! - `first_contact`: asks the partner before a restarted primary serves.
 //! - `unmirrored`: the settings and the data that a standby does not receive.
 //! - `commands`, `status`, `progress`: the operator's interface.
 
 mod commands;
+mod comparisons;
 mod coordinator;
 mod definitions;
 mod divergence;
@@ -27,6 +30,7 @@ mod first_contact;
 mod followers;
 mod link;
 mod pairing;
+mod partner_watch;
 mod phase;
 mod progress;
 mod protocol;
@@ -35,8 +39,12 @@ pub(crate) mod service;
 mod site;
 mod status;
 mod unmirrored;
+mod verifier;
 
 pub use commands::Standby;
+pub(crate) use comparisons::DIFFERENCE_REMEDY;
+#[doc(hidden)]
+pub use comparisons::{ComparisonStatus, LastComparison, RunningComparison};
 pub(crate) use first_contact::FirstContact;
 pub(crate) use pairing::FORKED;
 pub(crate) use protocol::is_standby;

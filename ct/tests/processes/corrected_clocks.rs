@@ -7,6 +7,7 @@ use rkv_ct::clock::WrongClock;
 use rkv_ct::damage::operator;
 use rkv_ct::processes::{Node, NodeOptions, Processes, Reply, eventually};
 use rkv_ct::transient::{check_reply, retry};
+use rkv_testkit::holds_within;
 
 const HOUR_MS: i64 = 3_600_000;
 const DAY_MS: i64 = 24 * HOUR_MS;
@@ -191,18 +192,20 @@ fn quorum_keys_survive_a_forward_step_of_every_clock() -> Result<()> {
 }
 
 #[test]
-fn standby_that_booted_a_day_ahead_gets_its_purged_keys_back() -> Result<()> {
+fn standby_that_boots_a_day_ahead_purges_only_when_alone_and_gets_its_keys_back() -> Result<()> {
     const KEYS: usize = 20;
     let clock = WrongClock::new()?;
-    let primary = Processes::start(1, "fjall", "batch")?;
+    let mut primary = Processes::start(1, "fjall", "batch")?;
     let mut standby = start(&clock, 1)?;
-    let (primary, standby) = (&primary.nodes[0], &mut standby.nodes[0]);
+    let (primary, standby) = (&mut primary.nodes[0], &mut standby.nodes[0]);
     for number in 0..KEYS {
         call_on(primary, "0", &format!("SET string{number} v EX 3600"))?;
         call_on(primary, "0", &format!("HSET hash{number} field v"))?;
         call_on(primary, "0", &format!("EXPIRE hash{number} 3600"))?;
     }
     standby.cli(&["standby", "follow", &primary.peer_address()])?;
+    // Otherwise the first comparison could repair the keys.
+    standby.cli(&["standby", "verify"])?;
     let await_keys = |node: &Node, count: usize| {
         eventually(&format!("{count} keys on the standby"), || {
             call_on(node, "0", "DBSIZE").is_ok_and(|it| it == count.to_string())
@@ -214,16 +217,28 @@ fn standby_that_booted_a_day_ahead_gets_its_purged_keys_back() -> Result<()> {
     clock.set(&[("node1", DAY_MS)])?;
     standby.start()?;
     let purged = format!("rkv_tombstones {}", 2 * KEYS);
-    eventually("the purge", || {
-        (standby.metrics()).is_ok_and(|it| it.lines().any(|line| line == purged))
-    })?;
+    let has_purged =
+        |node: &Node| (node.metrics()).is_ok_and(|it| it.lines().any(|line| line == purged));
+    ensure!(!holds_within(
+        2 * SWEPT_WITHIN,
+        Duration::from_secs(1),
+        || has_purged(standby)
+    ));
+    standby.stop()?;
+    primary.stop()?;
+    standby.start()?;
+    eventually("the purge", || has_purged(standby))?;
     standby.stop()?;
     clock.set(&[])?;
+    primary.start()?;
     standby.start()?;
 
     await_keys(standby, 2 * KEYS)?;
     let listed = standby.redis()?.call(&["KEYS", "*"])?;
     ensure!(matches!(&listed, Reply::Array(keys) if keys.len() == 2 * KEYS));
+    eventually("the standby to be in sync", || {
+        standby.cli(&["standby", "status"]).is_ok()
+    })?;
     retry(|| standby.cli(&["standby", "switchover"]))?;
     for number in 0..KEYS {
         ensure!(call_on(standby, "0", &format!("GET string{number}"))? == "v");

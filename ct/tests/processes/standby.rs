@@ -10,6 +10,7 @@ mod second_copy;
 mod slow;
 mod switchover;
 mod two_sites;
+mod verify;
 
 use anyhow::{Context, Result, ensure};
 use rkv_ct::processes::{Node, Processes, Reply, entries, eventually, expect_all, set_all};

@@ -1,12 +1,15 @@
 //! The `rkv standby` commands.
 
+mod verify;
+
 use std::fmt::Write;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use rkv_api::backup::BackupStatus;
 use rkv_backup::time;
-use rkv_server::standby::{MirrorStatus, Role, StandbyStatus};
+use rkv_server::standby::{ComparisonStatus, MirrorStatus, Role, StandbyStatus};
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::failure::{Failure, Kind};
@@ -42,7 +45,17 @@ Example:
         timeout: Duration,
     },
     /// Show this cluster's role and the lag of each keyspace; exit with 1 if it is not in sync
-    Status,
+    Status {
+        /// Also exit with 1 on a primary that has no standby
+        #[arg(long)]
+        require_standby: bool,
+    },
+    /// Compare this standby's contents with the primary's and repair them; exit with 1 if a difference remains
+    Verify {
+        /// Maximum time to wait; the comparison continues afterwards
+        #[arg(long, value_name = "T", default_value = "24h", value_parser = rkv_config::duration::parse_seconds)]
+        timeout: Duration,
+    },
     /// Make this standby the primary, and the primary its standby, without losing a write
     Switchover {
         /// Leave the data that is not mirrored, such as state machines and services, on the old primary
@@ -56,6 +69,9 @@ Example:
         /// Accept the loss of the writes that have not been replicated
         #[arg(long)]
         accept_data_loss: bool,
+        /// Return to the configured users and passwords if the stored ones have not been copied
+        #[arg(long)]
+        reset_users: bool,
         #[command(flatten)]
         wait: Wait,
     },
@@ -71,6 +87,16 @@ pub(crate) struct Wait {
     timeout: Duration,
 }
 
+/// The response of `GET /v1/standby`. Older nodes send only the status.
+#[derive(Deserialize)]
+struct Report {
+    #[serde(flatten)]
+    status: StandbyStatus,
+    comparison: Option<ComparisonStatus>,
+    #[serde(default)]
+    omitted_services: Vec<String>,
+}
+
 /// `rkv standby ...`.
 pub(crate) fn run(global: &Global, command: Command) -> Result<Outcome, Failure> {
     let node = global.node()?;
@@ -79,12 +105,15 @@ pub(crate) fn run(global: &Global, command: Command) -> Result<Outcome, Failure>
         |verb: &str, body: Value| node.post(&format!("{PATH}/{verb}"), &body, REQUEST_TIMEOUT);
     let response = || node.get_within(PATH, REQUEST_TIMEOUT);
     let (role, timeout) = match command {
-        Command::Status => {
-            let status = response()?.print(global.output(), render)?;
-            return Ok(match is_alone(&status) || status.is_in_sync() {
-                true => Outcome::Done,
-                false => Outcome::Failed,
-            });
+        Command::Verify { timeout } => return verify::run(global, timeout),
+        Command::Status { require_standby } => {
+            let status = response()?.print(global.output(), render)?.status;
+            return Ok(
+                match is_alone(&status) && !require_standby || status.is_in_sync() {
+                    true => Outcome::Done,
+                    false => Outcome::Failed,
+                },
+            );
         }
         Command::Follow {
             address,
@@ -124,12 +153,18 @@ pub(crate) fn run(global: &Global, command: Command) -> Result<Outcome, Failure>
         }
         Command::Promote {
             accept_data_loss,
+            reset_users,
             wait,
         } => {
             global
                 .output()
                 .report(&render_before_promotion(response()?.read()?));
-            post("promote", json!({ "accept_data_loss": accept_data_loss }))?;
+            let mut body = json!({ "accept_data_loss": accept_data_loss });
+            // Older nodes reject the field.
+            if reset_users {
+                body["reset_users"] = json!(true);
+            }
+            post("promote", body)?;
             (Role::Primary, wait.timeout)
         }
         Command::Drop(wait) => {
@@ -224,7 +259,10 @@ fn first_error(status: &StandbyStatus) -> Option<String> {
 }
 
 fn progress(status: &StandbyStatus) -> String {
-    let pending = status.keyspaces.iter().filter(|it| it.lag_ms != Some(0));
+    let pending = status
+        .keyspaces
+        .iter()
+        .filter(|it| it.lag_ms != Some(0) || it.is_in_doubt());
     pending.fold(status.phase.clone(), |text, it| {
         format!("{text}; {}: {}", it.name, state(it))
     })
@@ -243,21 +281,22 @@ fn state(keyspace: &MirrorStatus) -> String {
 }
 
 /// Omits the remedy for a broken pairing, which a promotion expects and ends.
-fn render_before_promotion(mut status: StandbyStatus) -> String {
-    if status.role == Role::Standby
-        && let Some(error) = &mut status.error
+fn render_before_promotion(mut report: Report) -> String {
+    if report.status.role == Role::Standby
+        && let Some(error) = &mut report.status.error
         && let Some(end) = error.find(": run `")
     {
         error.truncate(end);
     }
-    render_with_label(&status, "Note")
+    render_with_label(&report, "Note")
 }
 
-fn render(status: &StandbyStatus) -> String {
-    render_with_label(status, "Error")
+fn render(report: &Report) -> String {
+    render_with_label(report, "Error")
 }
 
-fn render_with_label(status: &StandbyStatus, error_label: &str) -> String {
+fn render_with_label(report: &Report, error_label: &str) -> String {
+    let status = &report.status;
     let partner = status.partner.join(", ");
     let mut text = match status.role {
         Role::Primary if partner.is_empty() => {
@@ -293,6 +332,15 @@ fn render_with_label(status: &StandbyStatus, error_label: &str) -> String {
         Some(_) if is_alone(status) => {}
         Some(_) if first_error(status).is_some() => text += "Not in sync\n",
         Some(cause) => text += &format!("Not in sync: {cause}\n"),
+    }
+    if let Some(comparison) = &report.comparison
+        && (status.role == Role::Standby || status.partner_role == Some(Role::Standby))
+    {
+        text += &verify::render(comparison);
+    }
+    if !report.omitted_services.is_empty() && !is_alone(status) {
+        let services = report.omitted_services.join(", ");
+        let _ = writeln!(text, "These services are not mirrored: {services}");
     }
     if !status.omitted.is_empty() && !is_alone(status) && status.role != Role::Deposed {
         let _ = writeln!(

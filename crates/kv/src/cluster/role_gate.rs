@@ -11,6 +11,7 @@ use crate::error::KvError;
 pub struct RoleGate {
     is_standby: AtomicBool,
     is_deposed: AtomicBool,
+    clocks_differ: AtomicBool,
 }
 
 impl RoleGate {
@@ -22,6 +23,16 @@ impl RoleGate {
     /// Records whether another cluster has taken over, although the ring does not say so yet.
     pub fn set_deposed(&self, is_deposed: bool) {
         self.is_deposed.store(is_deposed, Ordering::Release);
+    }
+
+    /// Records whether the other cluster disagrees about the time. Nothing is purged meanwhile.
+    #[doc(hidden)]
+    pub fn set_clocks_differ(&self, clocks_differ: bool) {
+        self.clocks_differ.store(clocks_differ, Ordering::Release);
+    }
+
+    pub(crate) fn clocks_differ(&self) -> bool {
+        self.clocks_differ.load(Ordering::Acquire)
     }
 
     /// Returns the last argument of [`RoleGate::set_standby`].

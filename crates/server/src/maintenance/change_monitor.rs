@@ -30,6 +30,8 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 const TRUNCATED_MS: u64 = 300_000;
 /// The name under which a standby cluster reports its own progress.
 const STANDBY: &str = "standby";
+/// The name under which a difference between the sites' contents is reported, as an error.
+pub(crate) const COMPARISON: &str = "comparison";
 
 /// Returns the name and `change_retention_s` of each keyspace that keeps or follows a change log.
 pub fn logged_keyspaces(ring: &Ring) -> impl Iterator<Item = (&str, u64)> {
@@ -42,6 +44,22 @@ pub fn logged_keyspaces(ring: &Ring) -> impl Iterator<Item = (&str, u64)> {
                 || ring.keyspaces.log_of(number).is_some();
             is_logged.then_some((keyspace.name.as_str(), retention_s))
         })
+}
+
+/// Returns those of the [`logged_keyspaces`] on which this node reports.
+pub(crate) fn monitored_keyspaces<'a>(
+    ring: &'a Ring,
+    node_core: &NodeCore,
+    strong: &Strong,
+) -> BTreeMap<&'a str, u64> {
+    let mut roles = strong.local_roles(node_core);
+    roles.retain(|it| it.slots.0 == 0 && it.leader.as_ref() == Some(node_core.me()));
+    let mut led = BTreeMap::from_iter(logged_keyspaces(ring));
+    led.retain(|name, _| {
+        let log = log_name(ring, name);
+        roles.iter().any(|it| it.keyspace == log) || log != *name && strong.is_unserved(log)
+    });
+    led
 }
 
 /// Updates this node's reports and alarms until the node stops.
@@ -65,13 +83,7 @@ async fn measure_all(
 ) {
     let view = node_core.view();
     let (ring, health) = (view.ring(), strong.consumer_health());
-    let mut roles = strong.local_roles(node_core);
-    roles.retain(|it| it.slots.0 == 0 && it.leader.as_ref() == Some(view.me()));
-    let mut led = BTreeMap::from_iter(logged_keyspaces(ring));
-    led.retain(|name, _| {
-        let log = log_name(ring, name);
-        roles.iter().any(|it| it.keyspace == log) || log != *name && strong.is_unserved(log)
-    });
+    let led = monitored_keyspaces(ring, node_core, strong);
     logs.retain(|name, _| led.contains_key(name.as_str()));
     health.retain(|name| led.contains_key(name));
 
@@ -116,7 +128,11 @@ async fn measure_all(
     }
     // Only a node with reports is sure to run again, and so to clear the alarm.
     let is_deposed = !reports.is_empty() && role_of(ring) == Some(Role::Deposed);
-    alarms::update(node_core.host(), &reports, is_deposed);
+    let difference = reports.iter().find_map(|log| {
+        let problem = health.get(COMPARISON, &log.keyspace).error?;
+        Some(format!("in keyspace {}, {problem}", log.keyspace))
+    });
+    alarms::update(node_core.host(), &reports, is_deposed, difference);
     (node_core.host())
         .status()
         .update_store_report(|it| it.change_logs = reports);
@@ -237,6 +253,9 @@ impl MonitoredLog {
                 self.failing_since_ms
                     .insert(consumer.name.clone(), since_ms);
                 consumer.lag_ms = consumer.lag_ms.max(now_ms - since_ms);
+            }
+            if let Some(at_ms) = state.current_at_ms.filter(|_| consumer.name != STANDBY) {
+                consumer.lag_ms = consumer.lag_ms.max(now_ms.saturating_sub(at_ms));
             }
             (consumer.error, consumer.activity) = (state.error, state.activity);
         }

@@ -11,7 +11,8 @@ pub struct ConsumerState {
     pub error: Option<String>,
     /// The running long operation, such as "copying a base, 40 %".
     pub activity: Option<String>,
-    /// On a standby: when the mirror last equalled its source, on the clock `NodeCore::now_ms`.
+    /// When a standby's copy last equalled its source, on the clock `NodeCore::now_ms`. A primary has
+    /// it only while the copy is not in sync.
     pub current_at_ms: Option<u64>,
 }
 

@@ -6,11 +6,12 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use rkv_changes::{ChangeKind, Error, KeyFilter, Reader, mirror};
 use rkv_kv::NodeCore;
-use rkv_ring::keyspace::Settings as KeyspaceSettings;
+use rkv_ring::keyspace::{Settings as KeyspaceSettings, USERS_NAME};
 use rkv_ring::quorum_log::Pairing;
 use rkv_ring::ring::WITH_STAGING;
 use rkv_ring::{ChangeLogChange, ClusterId};
 
+use super::comparisons::ComparisonStatus;
 use super::coordinator::Coordinator;
 use super::first_contact::FirstContact;
 use super::link::{Connection, LinkCache};
@@ -19,7 +20,8 @@ use super::phase::{ByKeyspace, Partner, Phase};
 use super::protocol::{Description, SiteRequest, State, consumer_name, decode};
 use super::site::{LocalSite, Snapshot, wall_ms};
 use super::status::{self, StandbyStatus};
-use super::{definitions, divergence, followers, quorum, unmirrored};
+use super::verifier::{PRIMARY_TOO_OLD, Verifier};
+use super::{definitions, divergence, followers, partner_watch, quorum, unmirrored};
 use crate::env::NodeEnv;
 use crate::membership::await_ring_adoption;
 use crate::raft::Strong;
@@ -42,6 +44,7 @@ pub struct Standby {
     site: LocalSite,
     links: Arc<LinkCache>,
     env: Weak<NodeEnv>,
+    verifier: Verifier,
 }
 
 impl Standby {
@@ -55,6 +58,7 @@ impl Standby {
             site: LocalSite { node_core, strong },
             links: Arc::new(LinkCache::new(settings)),
             env,
+            verifier: Verifier::default(),
         }
     }
 
@@ -64,20 +68,58 @@ impl Standby {
         tokio::join!(
             Coordinator::run(site, links, first_contact),
             followers::run(site, links),
-            quorum::run(site, links)
+            quorum::run(site, links),
+            partner_watch::run(site, links),
+            Box::pin(self.verifier.run(site, links))
         );
     }
 
     /// Returns the cluster's role and the standby's progress.
     pub async fn status(&self) -> Result<StandbyStatus, Error> {
-        let mut status = status::collect(&self.site, &self.links).await?;
+        Ok(self.status_with_comparison().await?.0)
+    }
+
+    /// Like [`Standby::status`], with the state of the comparisons.
+    #[doc(hidden)]
+    pub async fn status_with_comparison(&self) -> Result<(StandbyStatus, ComparisonStatus), Error> {
+        // Read first, so that a comparison that ends meanwhile is not missing from both.
+        let running = self.verifier.running();
+        let (mut status, last) = status::collect(&self.site, &self.links).await?;
         let ring = self.site.node_core.view().ring().clone();
         if status.error == Some(divergence::message())
             && ring.keyspaces.visible().any(|it| ring.is_shared(it.0))
         {
             status.error = Some(divergence::message_with_merge());
         }
-        Ok(status)
+        let comparison = ComparisonStatus {
+            last,
+            age_ms: last.map(|last| wall_ms().saturating_sub(last.finished_ms)),
+            running,
+        };
+        Ok((status, comparison))
+    }
+
+    /// Starts a comparison of this standby's contents with the primary's, on this node. Returns a
+    /// Unix time at or after which it starts.
+    #[doc(hidden)]
+    pub async fn verify(&self) -> Result<u64, Error> {
+        let state = self.site.snapshot()?.state;
+        let primary = match (&state.phase, &state.partner) {
+            (Phase::Following, Some(primary)) => primary,
+            (Phase::Primary, Some(_)) => {
+                return refuse("this cluster is the primary: run the command on the standby");
+            }
+            (Phase::Deposed, _) | (_, None) => return refuse("this cluster is not a standby"),
+            _ => return refuse(IS_CHANGING),
+        };
+        match self.links.to(primary).describe().await {
+            Ok(primary) if primary.fingerprint.is_none() => return refuse(PRIMARY_TOO_OLD),
+            Ok(_) => {}
+            Err(error) => return refuse(format!("failed to reach the primary: {error}")),
+        }
+        let requested_ms = wall_ms();
+        self.verifier.request();
+        Ok(requested_ms)
     }
 
     /// Makes this cluster the standby of the one with a peer listener at `address`. Fails if that
@@ -242,6 +284,7 @@ impl Standby {
                 (&now.ring.keyspaces, now.state.clone(), Vec::new());
             next.partner = Some(partner.clone());
             next.lacks_room.clear();
+            next.comparisons.expect_repairs();
             if discards_data {
                 let plan = self.site.plan(now, primary);
                 changes = [
@@ -400,21 +443,15 @@ impl Standby {
         if let Some(primary) = state.partner.as_ref().filter(|_| !leaves_unmirrored) {
             self.check_all_mirrored(primary).await?;
         }
-        let before = self.site.snapshot()?;
-        if before.state.stamp != state.stamp {
-            return refuse(IS_CHANGING);
-        }
-        let now_ms = wall_ms();
-        let phase = Phase::Requesting {
-            attempt: state.next_stamp(now_ms),
+        // A comparison may end meanwhile. That is a conflict only if it has found a difference.
+        let request = |now: &Snapshot| {
+            let now_ms = wall_ms();
+            let attempt = state.next_stamp(now_ms);
+            let next = now.state.enter(Phase::Requesting { attempt }, None, now_ms);
+            (now.state.stamp == state.stamp && next.comparisons.differing.is_empty())
+                .then(|| (next, Vec::new(), now.pairing()))
         };
-        self.site
-            .store(
-                &before,
-                &before.state.enter(phase, None, now_ms),
-                Vec::new(),
-            )
-            .await
+        self.site.update(request).await
     }
 
     /// Fails if the primary cannot complete a switchover. The status reports an unreachable one.
@@ -493,6 +530,19 @@ impl Standby {
             ..state.pair(Phase::Promoting, None, wall_ms())
         };
         self.separate(&before, &next).await
+    }
+
+    /// Returns whether a promotion would now discard the primary's stored users, because their
+    /// first copy is incomplete.
+    #[doc(hidden)]
+    pub async fn promotion_resets_users(&self) -> Result<bool, Error> {
+        let state = self.site.snapshot()?.state;
+        if !state.phase.follows() || !state.sources.contains_key(USERS_NAME) {
+            return Ok(false);
+        }
+        let users = mirror::status(&self.site.keyspace(USERS_NAME)).await;
+        let users = users.map_err(|error| Error::Unavailable(format!("{USERS_NAME}: {error}")))?;
+        Ok(!users.has_complete_copy() && (users.is_mirror() || users.keys() == 0))
     }
 
     /// Makes this primary forget its standby, and accept writes if it did not.

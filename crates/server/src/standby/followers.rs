@@ -36,6 +36,7 @@ struct Assignment {
     has_branches: bool,
     local_number: u32,
     is_outdated: bool,
+    needs_copy: bool,
     lacks_room: bool,
 }
 
@@ -51,6 +52,7 @@ impl Assignment {
             has_branches: ring.change_log.has_branches,
             local_number,
             is_outdated: state.outdated.contains(&local_number),
+            needs_copy: state.needs_copy.contains(&local_number),
             lacks_room: state.lacks_room.contains(&local_number),
         })
     }
@@ -132,6 +134,9 @@ async fn follow(site: LocalSite, source: Arc<RemoteKeyspace>, assignment: Assign
         assignment,
         staged: None,
     };
+    if mirror.assignment.needs_copy {
+        mirror.follower.request_copy();
+    }
     let (mut was_copying, mut is_verified) = (false, false);
     loop {
         let result = mirror.advance(&remote).await;

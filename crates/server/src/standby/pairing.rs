@@ -13,10 +13,11 @@ use rkv_ring::ring::WITH_QUORUM_LOG;
 use rkv_ring::{ClusterId, Ring};
 use tokio::time::sleep;
 
+use super::comparisons::Differing;
 use super::definitions;
 use super::link::Link;
 use super::phase::ByKeyspace;
-use super::protocol::{Description, consumer_name};
+use super::protocol::{Description, consumer_name, state_of};
 use super::site::{LocalSite, wall_ms};
 use crate::env::NodeEnv;
 use crate::membership::await_ring_adoption;
@@ -27,6 +28,8 @@ pub(crate) const FORKED: &str = "one of the clusters was recovered by force or r
     standby, which merges them or says why it cannot";
 /// How long `follow` waits for the logs of both sites to have leaders.
 const COMPARE_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long it waits for a follower to find that no tombstone which a merge needs was reaped.
+const RETREAT_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Returns whether all members are known to replicate quorum keyspaces.
@@ -94,13 +97,22 @@ impl Repair {
             let (ring, primary) = (site.snapshot()?.ring, link.describe().await?);
             match compare(site, &ring, link, &primary).await {
                 Err(_) if started.elapsed() < COMPARE_TIMEOUT => sleep(RETRY_INTERVAL).await,
+                Ok(compared)
+                    if !discards_data
+                        && compared.values().any(|it| !it.1.can_merge)
+                        && started.elapsed() < RETREAT_TIMEOUT =>
+                {
+                    sleep(RETRY_INTERVAL).await
+                }
                 result => break (ring, primary.quorum.unwrap_or_default(), result?),
             }
         };
         let mut repair = Repair::default();
         if discards_data {
+            let differing = state_of(&ring)?.comparisons.differing;
             for (number, name) in definitions::paired(&ring) {
-                let is_stuck = compared.get(&name).is_none_or(|it| it.1.has_diverged());
+                let is_stuck = compared.get(&name).is_none_or(|it| it.1.has_diverged())
+                    || matches!(differing.get(&name), Some(Differing::Remaining { .. }));
                 if is_stuck && ring.change_log.quorum.link(number).is_some() {
                     repair.unlinked.push(number);
                 }
@@ -130,7 +142,9 @@ impl Repair {
 fn merge_obstacle(name: &str, sites: &Comparison, primary: &SiteView) -> Option<String> {
     let is_shared = primary.property(name, "sites").is_some();
     let cause = if !sites.can_merge {
-        "a cluster has returned to data so old that deleted keys would reappear".to_owned()
+        "a cluster has returned to data so old that deleted keys would reappear, or a member that \
+         could rule this out is down or has an older version"
+            .to_owned()
     } else if sites.local.is_forked && !sites.local.is_source_recovered() && !is_shared {
         format!(
             "that would undo the primary's return to older data. To permit it, run \

@@ -19,6 +19,8 @@ use rkv_changes::Position;
 use rkv_ring::ClusterId;
 use serde::{Deserialize, Serialize};
 
+use super::comparisons::Comparisons;
+
 /// How long a primary stays in `Fencing`, and then in `Fenced`, before it gives up.
 const FENCE_TIMEOUT_MS: u64 = 20_000;
 /// How long a standby waits for the fences and their last records.
@@ -168,6 +170,13 @@ pub(super) struct SiteState<F> {
     /// In `Fenced`, the last position of each quorum keyspace.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) quorum_fences: ByKeyspace<Position>,
+    /// The results of a standby's comparisons with its primary.
+    #[serde(default, skip_serializing_if = "Comparisons::is_empty")]
+    pub(super) comparisons: Comparisons,
+    /// The local numbers of the mirrors whose contents differ from those of their sources. A new copy
+    /// replaces them, unless the primary is rolled back first.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) needs_copy: BTreeSet<u32>,
 }
 
 /// The next action of a site's coordinator. Work on the keyspaces is idempotent.
@@ -214,6 +223,8 @@ impl<F: Clone> SiteState<F> {
             lacks_room: BTreeSet::new(),
             has_diverged: false,
             quorum_fences: BTreeMap::new(),
+            comparisons: Comparisons::default(),
+            needs_copy: BTreeSet::new(),
         }
     }
 

@@ -10,6 +10,7 @@ use rkv_ring::{ClusterId, Ring};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::comparisons::Fingerprint;
 use super::phase::{ByKeyspace, Partner, SiteState};
 use crate::settings::drift::Values;
 
@@ -45,6 +46,12 @@ pub(super) enum SiteRequest {
         endpoint: Endpoint,
         slot: u16,
     },
+    /// Passes the body to [`rkv_feed::anti_entropy::serve`].
+    Compare {
+        standby: ClusterId,
+        keyspace: String,
+        number: u32,
+    },
 }
 
 /// A site according to one of its rings.
@@ -77,6 +84,9 @@ pub(super) struct Description {
     /// Why the site cannot fence its quorum keyspaces now.
     #[serde(default)]
     pub(super) fence_obstacle: Option<String>,
+    /// `None` if the node's release lacks [`SiteRequest::Compare`].
+    #[serde(default)]
+    pub(super) fingerprint: Option<Fingerprint>,
 }
 
 impl Description {
@@ -192,6 +202,7 @@ mod tests {
                 quorum: None,
                 can_pair: false,
                 fence_obstacle: None,
+                fingerprint: None,
             };
             assert_eq!(primary.has_lost_source_of(&standby), is_lost, "{primary:?}");
             // A quorum keyspace or a staged one has taken the number.

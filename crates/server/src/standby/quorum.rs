@@ -20,12 +20,27 @@ use super::{divergence, followers};
 /// Interval at which the stored partner is read, and minimum pause between verdicts.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-struct OtherSite {
+pub(super) struct OtherSite {
     site: LocalSite,
     links: Arc<LinkCache>,
     /// The stored partner at the last description.
     partner: parking_lot::Mutex<Partner>,
     has_forked: Notify,
+}
+
+impl OtherSite {
+    pub(super) fn new(
+        site: &LocalSite,
+        links: &Arc<LinkCache>,
+        partner: Partner,
+    ) -> Arc<OtherSite> {
+        Arc::new(OtherSite {
+            site: site.clone(),
+            links: links.clone(),
+            partner: partner.into(),
+            has_forked: Notify::new(),
+        })
+    }
 }
 
 /// Runs until the future is dropped.
@@ -36,12 +51,7 @@ pub(super) async fn run(site: &LocalSite, links: &Arc<LinkCache>) {
         }
         sleep(CHECK_INTERVAL).await;
     };
-    let other = Arc::new(OtherSite {
-        site: site.clone(),
-        links: links.clone(),
-        partner: partner.into(),
-        has_forked: Notify::new(),
-    });
+    let other = OtherSite::new(site, links, partner);
     let verdicts = async {
         loop {
             other.has_forked.notified().await;

@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rkv_changes::{Endpoint, Error};
+use rkv_feed::anti_entropy;
 use rkv_kv::NodeCore;
 use rkv_messages::request::{Reply, Request};
 use rkv_ring::keyspace::{STRONG_NAME, Settings};
-use rkv_ring::{AdminError, Partition};
+use rkv_ring::{AdminError, ClusterId, Partition};
 use rkv_wire::handshake::PeerInfo;
 use rkv_wire::login::STANDBY_USER;
 
@@ -22,6 +23,8 @@ use crate::reply::{self, Done};
 /// The error of a standby that its primary has dropped.
 pub(crate) const NOT_LISTED: &str =
     "the primary does not list this standby: run `rkv standby follow` again";
+
+const REPLACED: &str = "the other cluster has dropped or replaced the keyspace";
 
 /// The error of a standby that would misread the primary's counters, siblings and collections.
 const STANDBY_TOO_OLD: &str = "it uses ring version 15, which a node of the standby does not support: upgrade the standby's \
@@ -91,6 +94,11 @@ async fn execute(
             let id = register(site, standby, stamp, can_pair).await?;
             Ok(id.map(|it| encode(&it)).unwrap_or_default())
         }
+        SiteRequest::Compare {
+            standby,
+            keyspace,
+            number,
+        } => compare(site, standby, (&keyspace, number), &body).await,
         SiteRequest::Read {
             standby,
             keyspace,
@@ -119,7 +127,7 @@ async fn execute(
                 .named(&keyspace)
                 .is_none_or(|it| it.0 != number)
             {
-                "the other cluster has dropped or replaced the keyspace"
+                REPLACED
             } else if is_paired {
                 let log = site.strong.feed()?.log(number)?;
                 return log.call(endpoint, slot, body).await;
@@ -128,6 +136,25 @@ async fn execute(
             };
             Err(Error::Failed(error.to_owned()))
         }
+    }
+}
+
+async fn compare(
+    site: &LocalSite,
+    standby: ClusterId,
+    (name, number): (&str, u32),
+    request: &[u8],
+) -> Result<Bytes, Error> {
+    let Snapshot { ring, state } = site.snapshot()?;
+    if !state.is_paired_with(standby) {
+        return Err(Error::Failed(NOT_LISTED.to_owned()));
+    }
+    match ring.keyspaces.named(name).filter(|it| it.0 == number) {
+        Some((_, keyspace)) if keyspace.rule.is_eventual() => {
+            anti_entropy::serve(&site.quorum_contents(number)?, request).await
+        }
+        Some(_) => anti_entropy::serve(&site.raft_contents(name), request).await,
+        None => Err(Error::Failed(REPLACED.to_owned())),
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use futures::{StreamExt, stream};
 use rkv_changes::mirror::MirrorError;
 use rkv_changes::{Error, Transport};
+use rkv_feed::anti_entropy::{QuorumContents, RaftContents};
 use rkv_feed::sites::SiteView;
 use rkv_kv::NodeCore;
 use rkv_ring::change_log::{StandbyChange, StandbyRecord};
@@ -16,6 +17,7 @@ use rkv_ring::{AdminError, ChangeLogChange, KeyspaceChange, Ring};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
+use super::comparisons::{Comparisons, Fingerprint};
 use super::phase::{ByKeyspace, Partner, Phase};
 use super::protocol::{Description, State, consumer_name, encode, state_of};
 use super::{definitions, unmirrored};
@@ -96,6 +98,7 @@ impl LocalSite {
             redis_master: None,
             can_pair: false,
             fence_obstacle: None,
+            fingerprint: Some(Fingerprint::of(ring)),
             settings: unmirrored::shared_settings(&self.node_core),
             highest_keyspace: Some(ring.keyspaces.highest()),
             used_numbers: ring.keyspaces.all().map(|it| it.0).collect(),
@@ -148,9 +151,17 @@ impl LocalSite {
         if before.state.phase.is_standby() != next.phase.is_standby() {
             keyspaces.splice(..0, definitions::staged_removals(table));
         }
-        for mirrors in [&mut next.outdated, &mut next.lacks_room] {
+        for mirrors in [
+            &mut next.outdated,
+            &mut next.lacks_room,
+            &mut next.needs_copy,
+        ] {
             mirrors.retain(|number| next.phase.follows() && table.0.contains_key(number));
         }
+        if !next.phase.is_standby() {
+            next.comparisons = Comparisons::default();
+        }
+        (next.comparisons.differing).retain(|name, _| next.sources.contains_key(name));
         next.has_diverged &= next.phase.follows();
         let change = StandbyChange {
             record: StandbyRecord {
@@ -228,6 +239,18 @@ impl LocalSite {
 
     pub(super) fn keyspace(&self, name: &str) -> Arc<dyn Transport> {
         Arc::new(LocalTransport::new(self.strong.clone(), name))
+    }
+
+    pub(super) fn quorum_contents(&self, keyspace: u32) -> Result<QuorumContents, Error> {
+        let cluster = self.strong.feed()?;
+        Ok(QuorumContents { cluster, keyspace })
+    }
+
+    pub(super) fn raft_contents(&self, name: &str) -> RaftContents {
+        RaftContents {
+            keyspace: self.keyspace(name),
+            is_mirrored: rkv_types::replay::is_replayed,
+        }
     }
 
     /// Runs `work` on every covered keyspace, even if it fails on some. The result omits those for

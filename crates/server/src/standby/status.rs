@@ -4,6 +4,7 @@ use rkv_changes::Error;
 use rkv_ring::{ClusterId, Ring};
 use serde::{Deserialize, Serialize};
 
+use super::comparisons::{DIFFERENCE_REMEDY, Differing, LastComparison};
 use super::link::LinkCache;
 use super::phase::{Phase, SiteState};
 use super::protocol::{Description, state_of};
@@ -11,7 +12,10 @@ use super::site::{LocalSite, Snapshot};
 use super::{divergence, progress, unmirrored};
 
 /// Maximum lag of a standby that is in sync. In a switchover, writes fail while it catches up.
-const MAX_LAG_MS: u64 = 10_000;
+pub(super) const MAX_LAG_MS: u64 = 10_000;
+/// The activities of a keyspace whose contents are in doubt, whatever its lag.
+const REPAIRING: &str = "repairing differences between the clusters";
+const UNVERIFIED: &str = "comparing the clusters after a forced recovery";
 
 /// The role of a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -114,9 +118,16 @@ impl StandbyStatus {
 }
 
 impl MirrorStatus {
+    /// Returns whether the activity says that the contents may differ, whatever the lag.
+    #[doc(hidden)]
+    pub fn is_in_doubt(&self) -> bool {
+        matches!(self.activity.as_deref(), Some(REPAIRING | UNVERIFIED))
+    }
+
     fn obstacle(&self) -> Option<String> {
         let cause = match (&self.error, self.lag_ms) {
             (Some(error), _) => error.clone(),
+            (None, _) if self.is_in_doubt() => self.activity.clone()?,
             (None, Some(..=MAX_LAG_MS)) => return None,
             (None, Some(lag_ms)) => format!("it lags by {lag_ms} ms"),
             (None, None) if self.applied_ms.is_none() => "its copy is incomplete".to_owned(),
@@ -160,7 +171,11 @@ pub(super) fn disagreement<F: Clone>(
     )
 }
 
-pub(super) async fn collect(site: &LocalSite, links: &LinkCache) -> Result<StandbyStatus, Error> {
+/// Returns the status, and the standby's last comparison if that is known.
+pub(super) async fn collect(
+    site: &LocalSite,
+    links: &LinkCache,
+) -> Result<(StandbyStatus, Option<LastComparison>), Error> {
     let snapshot = site.snapshot()?;
     let (Snapshot { ring, state }, local) = (&snapshot, site.describe(&snapshot));
     let mut status = StandbyStatus {
@@ -173,7 +188,7 @@ pub(super) async fn collect(site: &LocalSite, links: &LinkCache) -> Result<Stand
         omitted: local.omitted.clone(),
     };
     let Some(partner) = &state.partner else {
-        return Ok(status);
+        return Ok((status, None));
     };
     let link = links.to(partner);
     let requested_ms = site.node_core.wall_ms();
@@ -199,8 +214,14 @@ pub(super) async fn collect(site: &LocalSite, links: &LinkCache) -> Result<Stand
         (_, Some(_)) if !state.phase.follows() => Vec::new(),
         (_, primary) => progress::of_mirrors((&local, &here), (primary, &there)).await,
     };
+    let (standby, primary) = match &other {
+        Some(other) if !state.phase.is_standby() => (other, Some(&local)),
+        other => (&local, other.as_ref()),
+    };
+    add_differences(&mut status.keyspaces, standby, primary);
+    let last_comparison = standby.state.comparisons.last;
     let Some(other) = other else {
-        return Ok(status);
+        return Ok((status, last_comparison));
     };
     status.error = match site.node_core.view().hears_majority() {
         true => adoption_error(&local, &other)
@@ -216,7 +237,30 @@ pub(super) async fn collect(site: &LocalSite, links: &LinkCache) -> Result<Stand
         }
         status.omitted = other.omitted;
     }
-    Ok(status)
+    Ok((status, last_comparison))
+}
+
+/// Adds what the comparisons of the contents have found, or have yet to rule out.
+fn add_differences(
+    keyspaces: &mut [MirrorStatus],
+    standby: &Description,
+    primary: Option<&Description>,
+) {
+    let comparisons = &standby.state.comparisons;
+    let sites = standby
+        .fingerprint
+        .zip(primary.and_then(|it| it.fingerprint));
+    let is_unverified = sites.is_some_and(|sites| comparisons.precedes_recovery(sites.into()));
+    for keyspace in keyspaces.iter_mut().filter(|it| it.error.is_none()) {
+        let differing = comparisons.differing.get(&keyspace.name);
+        if let Some(problem) = differing.and_then(Differing::problem) {
+            keyspace.error = Some(format!("{problem}; {DIFFERENCE_REMEDY}"));
+        } else if differing.is_some() {
+            keyspace.activity.get_or_insert(REPAIRING.to_owned());
+        } else if is_unverified && keyspace.applied_ms.is_some() {
+            keyspace.activity.get_or_insert(UNVERIFIED.to_owned());
+        }
+    }
 }
 
 /// Returns the reason why `standby`, if it is one, does not adopt the definitions of `primary`.

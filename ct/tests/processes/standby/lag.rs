@@ -26,10 +26,10 @@ const PIPELINE: usize = 16;
 const VALUE_BYTES: usize = 100;
 const KEYS_PER_CLIENT: usize = 4_096;
 
-static RELAYED_BYTES: AtomicUsize = AtomicUsize::new(0);
+pub(super) static RELAYED_BYTES: AtomicUsize = AtomicUsize::new(0);
 
 /// Returns the address of a delaying relay to `target`.
-fn start_proxy(target: String) -> Result<String> {
+pub(super) fn start_proxy(target: String) -> Result<String> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let address = listener.local_addr()?.to_string();
     thread::spawn(move || -> Result<()> {

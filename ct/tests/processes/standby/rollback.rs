@@ -15,7 +15,8 @@ fn sites() -> Result<[Processes; 2]> {
     let mut sites = [start("a", "shared")?, start("b", "shared")?];
     let [primary, standby] = sites.each_mut().map(|it| &mut it.nodes[0]);
     primary.cli(&CREATE)?;
-    standby.cli(&["standby", "follow", &primary.peer_address()])?;
+    // The first comparison changes the standby's ring, as a divergence does.
+    super::verify::follow(standby, &primary.peer_address())?;
     primary.kill()?;
     copy_dir(primary.data(), &primary.data().with_extension("older"))?;
     primary.start()?;

@@ -5,8 +5,8 @@ use rkv_messages::alarm::AlarmKind;
 use rkv_messages::change_report::ChangeLogReport;
 use rkv_vnode::Host;
 
-use crate::standby::FORKED;
 use crate::standby::service::NOT_LISTED;
+use crate::standby::{DIFFERENCE_REMEDY, FORKED};
 
 /// The lag from which an export, a backup or a standby raises its alarm.
 const MAX_LAG_MS: u64 = 60_000;
@@ -31,9 +31,15 @@ const TOMBSTONES_REMEDY: &str = "start or remove the members that are down in ei
     check their link; if the other cluster is gone, run `rkv standby drop` on a primary, or \
     `rkv standby promote` on a standby";
 
-pub(super) fn update(host: &Host, logs: &[ChangeLogReport], is_deposed: bool) {
+pub(super) fn update(
+    host: &Host,
+    logs: &[ChangeLogReport],
+    is_deposed: bool,
+    difference: Option<String>,
+) {
     let (standby, standby_remedy) = match is_deposed {
         true => (Some(DEPOSED.to_owned()), DEPOSED_REMEDY),
+        false if difference.is_some() => (difference, DIFFERENCE_REMEDY),
         false => (lagging(logs, false), STANDBY_REMEDY),
     };
     let max_horizon_ms = MAX_HORIZON_LAG_MS.max(10 * host.vnode_settings().void_after_ms);

@@ -1,0 +1,223 @@
+//! The stored results of comparing the sites' contents, and the decision when to compare again.
+
+use std::collections::BTreeMap;
+
+use rkv_feed::anti_entropy::Findings;
+use rkv_ring::Ring;
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::protocol::encode;
+
+/// The pause between routine comparisons.
+const INTERVAL_MS: u64 = 24 * 3_600_000;
+/// The same while a difference awaits an operator, who may have rewritten the keys.
+const DIFFERING_INTERVAL_MS: u64 = 3_600_000;
+/// Maximum length of a key that is named as an example.
+const MAX_EXAMPLE_BYTES: usize = 64;
+
+/// Changes with each event in which a site can lose data without a record in its logs.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Fingerprint {
+    /// The ring's lineage, which a forced recovery raises.
+    lineage: u64,
+    /// A hash of the members' data directories, and of the recovered Raft groups.
+    stores: u64,
+}
+
+impl Fingerprint {
+    pub(super) fn of(ring: &Ring) -> Fingerprint {
+        let members = ring.members.values().map(|member| member.incarnation);
+        let shards = ring
+            .keyspaces
+            .all()
+            .flat_map(|(number, it)| it.shards(number));
+        let recovered = shards
+            .filter(|shard| shard.generation > 1)
+            .map(|shard| (shard.number, shard.generation));
+        Fingerprint {
+            lineage: ring.lineage,
+            stores: xxh3_64(&encode(&(
+                Vec::from_iter(members),
+                Vec::from_iter(recovered),
+            ))),
+        }
+    }
+}
+
+/// A completed comparison of all keyspaces.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LastComparison {
+    /// The Unix time of its start.
+    pub started_ms: u64,
+    /// That of its end.
+    pub finished_ms: u64,
+    /// The number of the standby's entries.
+    pub entries: u64,
+    /// The number of entries that it repaired.
+    pub repaired: u64,
+    /// The number that still differed.
+    pub remaining: u64,
+}
+
+/// A comparison in progress.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunningComparison {
+    /// The share of all keyspaces' slots that it has completed.
+    pub percent: u8,
+    /// The number of entries so far.
+    pub entries: u64,
+    /// Why it does not advance.
+    pub error: Option<String>,
+}
+
+/// The part of `rkv standby status` that concerns comparisons.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct ComparisonStatus {
+    /// The last one that was completed.
+    pub last: Option<LastComparison>,
+    /// The time since then.
+    pub age_ms: Option<u64>,
+    /// The one that this node runs.
+    pub running: Option<RunningComparison>,
+}
+
+/// The state of a keyspace in which a comparison has found differences.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Differing {
+    /// A repair has begun, and no comparison of the keyspace has ended since.
+    Repairing,
+    /// These entries were not repaired.
+    Remaining { entries: u64, examples: Vec<String> },
+}
+
+impl Differing {
+    /// Returns the state that follows from the comparison of a whole keyspace.
+    pub(super) fn after(findings: &Findings) -> Option<Differing> {
+        let quote = |key: &bytes::Bytes| {
+            let start = &key[..key.len().min(MAX_EXAMPLE_BYTES)];
+            format!("\"{}\"", start.escape_ascii())
+        };
+        (findings.remaining > 0).then(|| Differing::Remaining {
+            entries: findings.remaining,
+            examples: findings.examples.iter().map(quote).collect(),
+        })
+    }
+
+    /// Describes a difference that awaits an operator.
+    pub(super) fn problem(&self) -> Option<String> {
+        let Differing::Remaining { entries, examples } = self else {
+            return None;
+        };
+        let mut text = format!("the clusters differ (entries: {entries}");
+        if !examples.is_empty() {
+            text += &format!("; keys such as {}", examples.join(", "));
+        }
+        Some(text + "): one has lost them, or they have returned in the other after a delete")
+    }
+}
+
+/// The remedy for a [problem](Differing::problem).
+pub(crate) const DIFFERENCE_REMEDY: &str = "save the standby's data with `rkv export`. Then write or \
+    delete those keys on the primary and run `rkv standby verify`, or replace the standby's copy with \
+    `rkv standby follow ADDRESS --discard-data`";
+
+/// How soon a comparison is needed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Urgency {
+    /// It may leave most of the time to clients.
+    Routine,
+    /// Data may have been lost, or an operator waits.
+    Urgent,
+}
+
+/// What a standby knows from its comparisons. It is a part of its stored state.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Comparisons {
+    pub(super) last: Option<LastComparison>,
+    /// The fingerprints of the standby and the primary throughout the last one.
+    pub(super) sites: [Fingerprint; 2],
+    /// The keyspaces that are known to differ, by name.
+    pub(super) differing: BTreeMap<String, Differing>,
+}
+
+impl Comparisons {
+    pub(super) fn is_empty(&self) -> bool {
+        *self == Comparisons::default()
+    }
+
+    /// Returns whether a site has been recovered by force since the last comparison began.
+    pub(super) fn precedes_recovery(&self, sites: [Fingerprint; 2]) -> bool {
+        self.sites.map(|site| site.lineage) != sites.map(|site| site.lineage)
+    }
+
+    /// Returns `None` unless a comparison is due.
+    pub(super) fn due(&self, sites: [Fingerprint; 2], wall_ms: u64) -> Option<Urgency> {
+        let is_repairing = self
+            .differing
+            .values()
+            .any(|it| *it == Differing::Repairing);
+        if is_repairing || self.precedes_recovery(sites) {
+            return Some(Urgency::Urgent);
+        }
+        let interval_ms = match self.differing.is_empty() {
+            true => INTERVAL_MS,
+            false => DIFFERING_INTERVAL_MS,
+        };
+        match self.last {
+            Some(_) if self.sites != sites => Some(Urgency::Urgent),
+            // The clock may have been ahead.
+            Some(last) if wall_ms.abs_diff(last.finished_ms) < interval_ms => None,
+            _ => Some(Urgency::Routine),
+        }
+    }
+
+    /// Has the known differences examined again, because an operator has begun a merge or a copy.
+    pub(super) fn expect_repairs(&mut self) {
+        for differing in self.differing.values_mut() {
+            *differing = Differing::Repairing;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sites(lineage: u64, stores: u64) -> [Fingerprint; 2] {
+        [Fingerprint::default(), Fingerprint { lineage, stores }]
+    }
+
+    #[test]
+    fn comparison_is_due_daily_and_urgent_after_a_possible_loss() {
+        let mut known = Comparisons::default();
+        assert_eq!(known.due(sites(0, 7), 0), Some(Urgency::Routine));
+        assert_eq!(known.due(sites(1, 7), 0), Some(Urgency::Urgent));
+        (known.last, known.sites) = (Some(LastComparison::default()), sites(0, 7));
+        assert_eq!(known.due(sites(0, 7), INTERVAL_MS - 1), None);
+        assert_eq!(known.due(sites(0, 7), INTERVAL_MS), Some(Urgency::Routine));
+        assert_eq!(known.due(sites(0, 8), 0), Some(Urgency::Urgent));
+        assert!(known.precedes_recovery(sites(1, 7)) && !known.precedes_recovery(sites(0, 8)));
+    }
+
+    #[test]
+    fn remaining_difference_is_examined_hourly_and_after_a_remedy() {
+        let findings = Findings {
+            remaining: 1,
+            examples: vec!["a\n".into()],
+            ..Findings::default()
+        };
+        let differing = Differing::after(&findings).unwrap();
+        assert!(differing.problem().unwrap().contains(r#"such as "a\n")"#));
+        let mut known = Comparisons {
+            last: Some(LastComparison::default()),
+            sites: sites(0, 0),
+            differing: [("default".to_owned(), differing)].into(),
+        };
+        assert_eq!(known.due(sites(0, 0), 0), None);
+        assert!(known.due(sites(0, 0), DIFFERING_INTERVAL_MS).is_some());
+        known.expect_repairs();
+        assert_eq!(known.due(sites(0, 0), 0), Some(Urgency::Urgent));
+    }
+}

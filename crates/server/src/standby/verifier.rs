@@ -1,0 +1,371 @@
+//! Runs [`rkv_feed::anti_entropy`] over all keyspaces of a standby, and stores the results.
+//!
+//! The coordinator runs the comparisons that are due, and any node those that an operator requests
+//! from it. A comparison starts again if either site may have lost data meanwhile.
+//!
+//! **Invariant:** a stored difference ends only with a comparison that knew of it.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures::FutureExt;
+use parking_lot::Mutex;
+use rkv_changes::Error;
+use rkv_changes::protocol::cursor_slot;
+use rkv_feed::anti_entropy::{self, Findings, Mirror, QuorumMirror, RaftMirror};
+use rkv_ring::SLOTS;
+use tokio::time::sleep;
+
+use super::comparisons::{
+    Comparisons, Differing, Fingerprint, LastComparison, RunningComparison, Urgency,
+};
+use super::link::{Link, LinkCache};
+use super::phase::Phase;
+use super::protocol::{SiteRequest, State};
+use super::quorum::OtherSite;
+use super::site::{LocalSite, Snapshot, wall_ms};
+use crate::membership::await_ring_adoption;
+
+/// The interval at which a node checks whether a comparison is due, and the pause after an error.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// After each step, a routine comparison pauses for this many times the step's duration.
+const ROUTINE_PAUSE_FACTOR: u32 = 4;
+const MAX_PAUSE: Duration = Duration::from_secs(20);
+/// A failure is logged once it has lasted this long, and then at this interval.
+const LOG_INTERVAL: Duration = Duration::from_secs(300);
+
+/// The error if the primary's release has no comparisons.
+pub(super) const PRIMARY_TOO_OLD: &str =
+    "the primary's version cannot compare contents: upgrade all its nodes";
+
+/// One node's comparisons.
+#[derive(Default)]
+pub(super) struct Verifier(Mutex<Shared>);
+
+#[derive(Default)]
+struct Shared {
+    /// Whether an operator's request has yet to start a comparison.
+    is_requested: bool,
+    running: Option<RunningComparison>,
+}
+
+/// A comparison of all keyspaces.
+struct Pass {
+    is_requested: bool,
+    urgency: Urgency,
+    started_ms: u64,
+    sites: [Fingerprint; 2],
+    /// The stored differences, as of this pass's start or last change.
+    known: BTreeMap<String, Differing>,
+    /// The unfinished keyspaces. One that fails moves to the back.
+    queue: VecDeque<KeyspacePass>,
+    keyspaces: usize,
+    /// The findings in the finished keyspaces.
+    total: Findings,
+    /// Those of them that still differ.
+    results: BTreeMap<String, Differing>,
+    resume_at: Instant,
+}
+
+/// The progress in one keyspace.
+#[derive(Default)]
+struct KeyspacePass {
+    name: String,
+    /// Its numbers in the standby and the primary, to which the cursor belongs.
+    numbers: (u32, u32),
+    cursor: Bytes,
+    findings: Findings,
+    /// Whether this pass has requested a new copy. A second one would be no better.
+    is_copied: bool,
+}
+
+/// What a step works with.
+struct Context<'a> {
+    site: &'a LocalSite,
+    links: &'a Arc<LinkCache>,
+    link: Arc<Link>,
+    snapshot: Snapshot,
+}
+
+impl Verifier {
+    /// Starts a comparison on this node, in place of a running one.
+    pub(super) fn request(&self) {
+        self.0.lock().is_requested = true;
+    }
+
+    /// Returns the progress of this node's comparison. It ends only after its result is stored.
+    pub(super) fn running(&self) -> Option<RunningComparison> {
+        let shared = self.0.lock();
+        (shared.running.clone()).or_else(|| shared.is_requested.then(RunningComparison::default))
+    }
+
+    /// Runs until the future is dropped.
+    pub(super) async fn run(&self, site: &LocalSite, links: &Arc<LinkCache>) {
+        let (mut pass, mut quiet_since) = (None, Instant::now());
+        loop {
+            let result = self.advance(site, links, &mut pass).await;
+            let error = result.as_ref().err().map(Error::to_string);
+            match error.as_ref().filter(|_| pass.is_some()) {
+                Some(_) if quiet_since.elapsed() < LOG_INTERVAL => {}
+                Some(error) => {
+                    tracing::warn!(error, "failed to compare the clusters' contents; retrying");
+                    quiet_since = Instant::now();
+                }
+                None => quiet_since = Instant::now(),
+            }
+            self.0.lock().running = pass.as_ref().map(|pass| pass.progress(error));
+            if result != Ok(true) {
+                sleep(CHECK_INTERVAL).await;
+            }
+        }
+    }
+
+    /// Starts, continues or ends a pass. Returns whether more can be done at once.
+    async fn advance(
+        &self,
+        site: &LocalSite,
+        links: &Arc<LinkCache>,
+        running: &mut Option<Pass>,
+    ) -> Result<bool, Error> {
+        let snapshot = site.snapshot()?;
+        let state = &snapshot.state;
+        // A new standby first adopts the definitions of its keyspaces.
+        let is_following = state.phase == Phase::Following && !state.sources.is_empty();
+        let Some(partner) = state.partner.as_ref().filter(|_| is_following) else {
+            (*running, self.0.lock().is_requested) = (None, false);
+            return Ok(false);
+        };
+        let was_requested = running.as_ref().is_some_and(|pass| pass.is_requested);
+        if !was_requested && !self.0.lock().is_requested && !site.is_coordinator() {
+            *running = None;
+            return Ok(false);
+        }
+        let link = links.to(partner);
+        let primary = link.describe().await?.fingerprint;
+        let primary = primary.ok_or_else(|| Error::Failed(PRIMARY_TOO_OLD.to_owned()))?;
+        let sites = [Fingerprint::of(&snapshot.ring), primary];
+
+        let is_new_request = self.take_request();
+        let is_requested = was_requested || is_new_request;
+        let requested = is_requested.then_some(Urgency::Urgent);
+        let Some(urgency) = requested.or(state.comparisons.due(sites, wall_ms())) else {
+            *running = None;
+            return Ok(false);
+        };
+        let outdated = running.take_if(|pass| {
+            is_new_request || pass.sites != sites || pass.known != state.comparisons.differing
+        });
+        let pass = running.get_or_insert_with(|| Pass::new(state, sites, is_requested, urgency));
+        if let Some(outdated) = outdated {
+            pass.total.repaired = outdated.findings().repaired;
+            pass.urgency = Urgency::Urgent;
+        }
+        if pass.urgency == Urgency::Routine && Instant::now() < pass.resume_at {
+            return Ok(false);
+        }
+        if pass.queue.is_empty() {
+            pass.finish(site).await?;
+            *running = None;
+            return Ok(false);
+        }
+        let context = Context {
+            site,
+            links,
+            link,
+            snapshot,
+        };
+        let result = pass.step(&context).await;
+        if result != Ok(true) {
+            pass.queue.rotate_left(1);
+        }
+        result
+    }
+
+    fn take_request(&self) -> bool {
+        let mut shared = self.0.lock();
+        if shared.is_requested {
+            shared.running = Some(RunningComparison::default());
+        }
+        std::mem::take(&mut shared.is_requested)
+    }
+}
+
+impl Pass {
+    fn new(state: &State, sites: [Fingerprint; 2], is_requested: bool, urgency: Urgency) -> Pass {
+        let begin = |name: &String| KeyspacePass {
+            name: name.clone(),
+            ..KeyspacePass::default()
+        };
+        Pass {
+            is_requested,
+            urgency,
+            started_ms: wall_ms(),
+            sites,
+            known: state.comparisons.differing.clone(),
+            queue: state.sources.keys().map(begin).collect(),
+            keyspaces: state.sources.len(),
+            total: Findings::default(),
+            resume_at: Instant::now(),
+            results: BTreeMap::new(),
+        }
+    }
+
+    /// Returns all findings so far.
+    fn findings(&self) -> Findings {
+        let mut findings = self.total.clone();
+        for keyspace in &self.queue {
+            findings.add(keyspace.findings.clone());
+        }
+        findings
+    }
+
+    fn progress(&self, error: Option<String>) -> RunningComparison {
+        let all_slots = self.keyspaces.max(1) * usize::from(SLOTS);
+        let left = |it: &KeyspacePass| usize::from(SLOTS.saturating_sub(cursor_slot(&it.cursor)));
+        let slots_left: usize = self.queue.iter().map(left).sum();
+        RunningComparison {
+            percent: (100 * (all_slots - slots_left) / all_slots) as u8,
+            entries: self.findings().entries,
+            error,
+        }
+    }
+
+    /// Takes a step in the first keyspace of the queue. Returns `false` if that awaits a new copy.
+    async fn step(&mut self, context: &Context<'_>) -> Result<bool, Error> {
+        let (Snapshot { ring, state }, keyspace) = (&context.snapshot, &mut self.queue[0]);
+        let name = keyspace.name.clone();
+        let Some(((number, definition), &source)) =
+            ring.keyspaces.named(&name).zip(state.sources.get(&name))
+        else {
+            self.queue.pop_front();
+            return Ok(true);
+        };
+        if state.outdated.contains(&number) || state.needs_copy.contains(&number) {
+            return Ok(false);
+        }
+        if keyspace.numbers != (number, source) {
+            keyspace.begin((number, source));
+        }
+        let (is_quorum, started) = (definition.rule.is_eventual(), Instant::now());
+        let failed = |error| Error::Unavailable(format!("keyspace {name}: {error}"));
+        let (findings, next) = context.compare(keyspace, is_quorum).await.map_err(failed)?;
+        self.resume_at = Instant::now() + MAX_PAUSE.min(started.elapsed() * ROUTINE_PAUSE_FACTOR);
+
+        let needs_copy = !is_quorum && findings.remaining > 0 && !keyspace.is_copied;
+        let is_new = findings.repaired + findings.remaining > 0 && !self.known.contains_key(&name);
+        if needs_copy || is_new {
+            self.urgency = Urgency::Urgent;
+            self.store(context.site, |state| {
+                (state.comparisons.differing).insert(name.clone(), Differing::Repairing);
+                state.needs_copy.extend(needs_copy.then_some(number));
+            })
+            .await?;
+            self.known.insert(name.clone(), Differing::Repairing);
+            tracing::warn!(keyspace = name, "the clusters' contents differ; repairing");
+        }
+        let keyspace = &mut self.queue[0];
+        if needs_copy {
+            keyspace.is_copied = true;
+            keyspace.findings.repaired += findings.remaining;
+            return Ok(false);
+        }
+        keyspace.findings.add(findings);
+        match next {
+            Some(cursor) => keyspace.cursor = cursor,
+            None => {
+                let findings = std::mem::take(&mut keyspace.findings);
+                (self.results).extend(Differing::after(&findings).map(|it| (name, it)));
+                self.total.add(findings);
+                self.queue.pop_front();
+            }
+        }
+        Ok(true)
+    }
+
+    async fn finish(&self, site: &LocalSite) -> Result<(), Error> {
+        let last = LastComparison {
+            started_ms: self.started_ms,
+            finished_ms: wall_ms(),
+            entries: self.total.entries,
+            repaired: self.total.repaired,
+            remaining: self.total.remaining,
+        };
+        let comparisons = Comparisons {
+            last: Some(last),
+            sites: self.sites,
+            differing: self.results.clone(),
+        };
+        self.store(site, |state| state.comparisons = comparisons.clone())
+            .await?;
+        tracing::info!(
+            entries = last.entries,
+            repaired = last.repaired,
+            remaining = last.remaining,
+            "compared the contents of the standby with those of the primary"
+        );
+        Ok(())
+    }
+
+    /// Changes the stored state, unless the role or the known differences have changed.
+    async fn store(&self, site: &LocalSite, edit: impl Fn(&mut State)) -> Result<(), Error> {
+        let change = |now: &Snapshot| {
+            let mut next = now.state.clone();
+            let is_current =
+                next.phase == Phase::Following && next.comparisons.differing == self.known;
+            edit(&mut next);
+            is_current.then(|| (next, Vec::new(), now.pairing()))
+        };
+        site.update(change).await?;
+        // The next step and the status read the result from this node's ring.
+        await_ring_adoption(&site.node_core).await;
+        Ok(())
+    }
+}
+
+impl KeyspacePass {
+    /// Starts at the first key of the keyspaces with these numbers.
+    fn begin(&mut self, numbers: (u32, u32)) {
+        self.numbers = numbers;
+        self.cursor = Bytes::new();
+        self.findings = Findings {
+            repaired: self.findings.repaired,
+            ..Findings::default()
+        };
+    }
+}
+
+impl Context<'_> {
+    /// See [`anti_entropy::step`].
+    async fn compare(
+        &self,
+        keyspace: &KeyspacePass,
+        is_quorum: bool,
+    ) -> Result<(Findings, Option<Bytes>), Error> {
+        let (name, (number, source)) = (&keyspace.name, keyspace.numbers);
+        let standby = self.snapshot.ring.cluster;
+        let mirror: Box<dyn Mirror> = match is_quorum {
+            true => Box::new(QuorumMirror {
+                name: name.clone(),
+                contents: self.site.quorum_contents(number)?,
+                partner: OtherSite::new(self.site, self.links, self.link.partner.clone()),
+                source,
+            }),
+            false => Box::new(RaftMirror {
+                contents: self.site.raft_contents(name),
+                source: self.link.keyspace(standby, name, source),
+            }),
+        };
+        let remote = |body| {
+            let link = self.link.clone();
+            let request = SiteRequest::Compare {
+                standby,
+                keyspace: name.clone(),
+                number: source,
+            };
+            async move { link.call(&request, body).await }.boxed()
+        };
+        anti_entropy::step(&*mirror, &remote, keyspace.cursor.clone()).await
+    }
+}
