@@ -669,8 +669,8 @@ fn run(cli: Cli, program: Program<'_>, run_node: RunNode) -> Result<Outcome, Fai
         } => {
             let keyspace = keyspace.as_deref();
             let target = Target { keyspace, database };
-            match args.rdb {
-                Some(path) => export::rdb::export(global, target, &path, args.server),
+            match &args.rdb {
+                Some(path) => export::rdb::export(global, target, path, &args),
                 None => export::export(global, target, &file),
             }
         }

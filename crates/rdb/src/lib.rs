@@ -37,4 +37,6 @@ pub use read::file::{Entry, FileReader, Key};
 pub use read::{CHUNK_BYTES, Limits, Remarks};
 pub use write::Dialect;
 pub use write::file::FileWriter;
+#[doc(hidden)]
+pub use write::stream::StreamEncoding;
 pub use write::value::{Outline, ValueWriter};

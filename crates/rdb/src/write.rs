@@ -4,7 +4,7 @@
 //! - `file`: the sequence of entries in a file.
 
 pub(crate) mod file;
-mod stream;
+pub(crate) mod stream;
 pub(crate) mod value;
 
 use std::io;

@@ -316,3 +316,27 @@ fn import_from_a_host_whose_clock_is_ahead_keeps_live_keys() -> Result<()> {
     ensure!(call(&mut redis, "GET key")?.text() == "value");
     Ok(())
 }
+
+#[test]
+fn stream_that_servers_encode_differently_needs_an_encoding() -> Result<()> {
+    let cluster = Processes::start(1, "memory", "batch")?;
+    let node = &cluster.nodes[0];
+    let value = "x".repeat(16_378);
+    call(
+        &mut node.database(1)?,
+        &format!("XADD stream * field {value}"),
+    )?;
+    let directory = tempfile::tempdir()?;
+    let path = directory.path().join("dump.rdb");
+    let export = ["export", "--rdb", text(&path)?, "--for", "valkey"];
+    let (code, report) = node.cli_raw(&export)?;
+    ensure!(code == Some(2) && !path.exists(), "{report}");
+
+    for (encoding, size) in [("old", &b"\x00\xff\xff"[..]), ("new", b"\x7f\xff")] {
+        node.cli(&[&export[..], &["--stream-encoding", encoding]].concat())?;
+        let element = [value.as_bytes(), size].concat();
+        let file = std::fs::read(&path)?;
+        ensure!(file.windows(element.len()).any(|bytes| bytes == element));
+    }
+    Ok(())
+}

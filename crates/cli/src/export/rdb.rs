@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
 use rkv_api::documents::Keyspaces;
-use rkv_rdb::{Dialect, FileWriter};
+use rkv_rdb::{Dialect, FileWriter, StreamEncoding};
 use rkv_records::rdb::{Assembler, SpooledKey};
 use rkv_ring::keyspace::is_created_on_first_use;
 use rkv_server::access::internal_keyspaces::is_internal;
@@ -37,6 +37,23 @@ pub(crate) struct RdbExportArgs {
         ignore_case = true
     )]
     pub(crate) server: Option<Server>,
+    /// Stream encoding of that server; needed only for stream values of a few exact lengths
+    #[arg(
+        long,
+        value_name = "ENCODING",
+        requires = "rdb",
+        conflicts_with = "file"
+    )]
+    stream_encoding: Option<Encoding>,
+}
+
+/// The values of `--stream-encoding`.
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum Encoding {
+    /// That of Redis 7
+    Old,
+    /// That of Redis 8.8 and Valkey 9.1
+    New,
 }
 
 /// The server for which a file is written.
@@ -54,6 +71,7 @@ struct Export<'a> {
     node: &'a Node,
     path: &'a Path,
     dialect: Dialect,
+    stream_encoding: Option<StreamEncoding>,
     /// The number and the keyspace of each database.
     databases: Vec<(u64, String)>,
     has_libraries: bool,
@@ -72,7 +90,7 @@ pub(crate) fn export(
     global: &Global,
     target: Target<'_>,
     path: &Path,
-    server: Option<Server>,
+    args: &RdbExportArgs,
 ) -> Result<Outcome, Failure> {
     let node = global.node()?;
     node.check_reachable()?;
@@ -81,11 +99,15 @@ pub(crate) fn export(
         global,
         node: &node,
         path,
-        dialect: match server {
+        dialect: match args.server {
             None => Dialect::Common,
             Some(Server::Redis) => Dialect::Redis,
             Some(Server::Valkey) => Dialect::Valkey,
         },
+        stream_encoding: args.stream_encoding.map(|encoding| match encoding {
+            Encoding::Old => StreamEncoding::Old,
+            Encoding::New => StreamEncoding::New,
+        }),
         has_libraries: is_whole,
         databases: match is_whole {
             true => all_databases(global, &node)?,
@@ -159,6 +181,7 @@ impl Export<'_> {
             source.forbid_restart();
         }
         let mut file = FileWriter::start(BufWriter::new(out), self.dialect).map_err(cannot)?;
+        file.set_stream_encoding(self.stream_encoding.unwrap_or_default());
         for code in &libraries {
             file.function(code).map_err(cannot)?;
         }
@@ -214,6 +237,15 @@ impl Export<'_> {
                 which()
             );
             return Err(Failure::new(Kind::Usage, "field_ttls", text));
+        }
+        if key.needs_stream_encoding() && self.stream_encoding.is_none() {
+            let text = format!(
+                "{} has a stream value of a length that servers encode incompatibly: add \
+                 `--stream-encoding new` for Redis 8.8, Valkey 9.1 or later, or \
+                 `--stream-encoding old` for an earlier server",
+                which()
+            );
+            return Err(Failure::new(Kind::Usage, "stream_encoding", text));
         }
         if let Some(warning) = key.warning() {
             self.global.output().warn(&format!("{} {warning}", which()));

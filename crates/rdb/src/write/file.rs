@@ -2,6 +2,7 @@
 
 use std::io::{self, Write};
 
+use super::stream::StreamEncoding;
 use super::value::{Outline, ValueWriter};
 use super::{Dialect, put_number, put_string, put_time};
 use crate::{Key, codes, crc};
@@ -10,6 +11,7 @@ use crate::{Key, codes, crc};
 pub struct FileWriter<W> {
     out: Checksummed<W>,
     dialect: Dialect,
+    stream_encoding: StreamEncoding,
     database: Option<u64>,
 }
 
@@ -41,8 +43,15 @@ impl<W: Write> FileWriter<W> {
         Ok(FileWriter {
             out,
             dialect,
+            stream_encoding: StreamEncoding::default(),
             database: None,
         })
+    }
+
+    /// Sets the encoding of the streams that follow.
+    #[doc(hidden)]
+    pub fn set_stream_encoding(&mut self, encoding: StreamEncoding) {
+        self.stream_encoding = encoding;
     }
 
     /// Writes a function library. Redis rejects a file with two of the same name.
@@ -65,7 +74,8 @@ impl<W: Write> FileWriter<W> {
             put_time(&mut opcodes, key.expires_at_ms);
         }
         self.out.write_all(&opcodes)?;
-        ValueWriter::start(&mut self.out, Some(&key.name), outline, self.dialect)
+        let value = ValueWriter::start(&mut self.out, Some(&key.name), outline, self.dialect)?;
+        Ok(value.with_stream_encoding(self.stream_encoding))
     }
 
     /// Writes the end marker and the checksum, and returns the flushed writer.

@@ -11,6 +11,33 @@ use crate::{Counters, Group, StreamId, codes};
 const MAX_NODE_ENTRIES: usize = 100;
 const MAX_NODE_BYTES: usize = 4 << 10;
 
+/// The width of the size that follows a listpack element, if that size is 2^14 - 1, 2^21 - 1 or
+/// 2^28 - 1. A server reads only its own encoding, and the format version does not tell which.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum StreamEncoding {
+    /// One byte more than the size needs, as in Redis 7.
+    #[default]
+    Old,
+    /// The smallest width, as in Redis 8.8 and Valkey 9.1.
+    New,
+}
+
+impl StreamEncoding {
+    /// Returns whether the encodings differ for a field or value of `length` bytes.
+    pub fn matters_for(length: usize) -> bool {
+        // A long string has a header of five bytes.
+        let size = length as u64 + 5;
+        StreamEncoding::Old.width(size) != StreamEncoding::New.width(size)
+    }
+
+    /// Returns the number of bytes in which the `size` of an element is written.
+    fn width(self, size: u64) -> u32 {
+        let is_boundary = matches!(size, 16_383 | 2_097_151 | 268_435_455);
+        let bits = u64::BITS - size.leading_zeros();
+        bits.div_ceil(7) + u32::from(is_boundary && self == StreamEncoding::Old)
+    }
+}
+
 /// Decides where nodes start, identically in both passes.
 #[derive(Debug, Clone, Default)]
 pub(super) struct NodeSize {
@@ -42,6 +69,7 @@ pub(super) struct StreamWriter {
     first_id: StreamId,
     last_id: StreamId,
     pub(super) has_counters: bool,
+    pub(super) encoding: StreamEncoding,
 }
 
 impl StreamWriter {
@@ -80,7 +108,10 @@ impl StreamWriter {
             return Ok(());
         };
         let names = || first.iter().step_by(2);
-        let mut listpack = Listpack::default();
+        let mut listpack = Listpack {
+            encoding: self.encoding,
+            ..Listpack::default()
+        };
         listpack.integers([self.node.len() as i64, 0, names().len() as i64]);
         names().for_each(|name| listpack.text(name));
         listpack.integers([0]);
@@ -160,6 +191,7 @@ fn put_id(out: &mut Vec<u8>, id: StreamId) {
 /// The elements of a listpack under construction.
 #[derive(Default)]
 struct Listpack {
+    encoding: StreamEncoding,
     elements: Vec<u8>,
     count: usize,
 }
@@ -194,14 +226,7 @@ impl Listpack {
         self.elements.extend_from_slice(encoding);
         self.elements.extend_from_slice(data);
         let size = (encoding.len() + data.len()) as u64;
-        // Redis derives the width from the size, with these slightly irregular bounds.
-        let width = match size {
-            0..=127 => 1,
-            128..16_383 => 2,
-            16_383..2_097_151 => 3,
-            2_097_151..268_435_455 => 4,
-            _ => 5,
-        };
+        let width = self.encoding.width(size);
         for at in 0..width {
             let bits = (size >> (7 * (width - 1 - at))) as u8 & 0x7f;
             self.elements.push(if at == 0 { bits } else { bits | 0x80 });

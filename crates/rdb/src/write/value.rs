@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 
-use super::stream::{NodeSize, StreamWriter};
+use super::stream::{NodeSize, StreamEncoding, StreamWriter};
 use super::{Dialect, invalid, put_number, put_string, put_time};
 use crate::{Item, codes};
 
@@ -109,6 +109,11 @@ impl<'w> ValueWriter<'w> {
             expected: outline,
             written: Outline::default(),
         })
+    }
+
+    pub(super) fn with_stream_encoding(mut self, encoding: StreamEncoding) -> Self {
+        self.stream.encoding = encoding;
+        self
     }
 
     /// Writes the next item.

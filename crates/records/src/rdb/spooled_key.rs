@@ -4,12 +4,9 @@ use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read, Seek, Write};
 
 use bytes::Bytes;
-use rkv_rdb::{self as rdb, FileWriter, Item, Key, Outline, StreamId};
+use rkv_rdb::{self as rdb, FileWriter, Item, Key, Outline, StreamEncoding, StreamId};
 
 use crate::{Content, Group, Record, Stream, parse_stream_id};
-
-/// The lengths of stream fields and values that Redis 7 and later servers encode differently.
-const AMBIGUOUS_LENGTHS: [usize; 2] = [16_378, 2_097_146];
 
 /// A key whose first record is in memory, and whose continuations are in a temporary file.
 pub struct SpooledKey<S> {
@@ -19,6 +16,7 @@ pub struct SpooledKey<S> {
     /// The counters and groups, if the key is a stream.
     metadata: Content,
     warning: Option<&'static str>,
+    needs_stream_encoding: bool,
 }
 
 impl<S: Read + Write + Seek> SpooledKey<S> {
@@ -29,6 +27,7 @@ impl<S: Read + Write + Seek> SpooledKey<S> {
             outline: Outline::default(),
             metadata: Content::Nothing,
             warning: None,
+            needs_stream_encoding: false,
         };
         key.measure(first.content)?;
         Ok(key)
@@ -56,12 +55,8 @@ impl<S: Read + Write + Seek> SpooledKey<S> {
             Content::Stream(mut stream) => {
                 let entries = std::mem::take(&mut stream.entries);
                 let mut texts = entries.iter().flat_map(|(_, fields)| fields);
-                if texts.any(|it| AMBIGUOUS_LENGTHS.contains(&it.len())) {
-                    self.warning = Some(
-                        "has a stream value of 16,378 or 2,097,146 bytes, which Redis 8.8 and \
-                         Valkey 9.1 cannot load",
-                    );
-                }
+                self.needs_stream_encoding |=
+                    texts.any(|text| StreamEncoding::matters_for(text.len()));
                 match &mut self.metadata {
                     first @ Content::Nothing => *first = Content::Stream(stream),
                     earlier => earlier.append(Content::Stream(stream)),
@@ -83,6 +78,12 @@ impl<S: Read + Write + Seek> SpooledKey<S> {
     /// Returns whether it is a hash with field TTLs.
     pub fn has_field_ttls(&self) -> bool {
         self.outline.has_field_ttls()
+    }
+
+    /// Returns whether it is a stream that a server loads only in its own [`StreamEncoding`].
+    #[doc(hidden)]
+    pub fn needs_stream_encoding(&self) -> bool {
+        self.needs_stream_encoding
     }
 
     /// Returns the way in which the file will fall short of the key, if any.
