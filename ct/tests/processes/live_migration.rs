@@ -358,3 +358,29 @@ fn migration_survives_faults_of_either_side() -> Result<()> {
     ensure!(importer.exit_code()? == Some(0));
     Ok(())
 }
+
+#[test]
+#[cfg_attr(not(has_redis), ignore = "needs redis-server")]
+fn clients_cannot_change_libraries_until_the_import_ends() -> Result<()> {
+    let mut migration = Migration::start(1, &[])?;
+    migration.load_library("imported")?;
+    let _importer = migration.spawn(&["--follow"])?;
+    migration.await_replication()?;
+
+    let code = "#!lua name=own\nredis.register_function('own', function() return 1 end)";
+    let load = ["FUNCTION", "LOAD", code];
+    // The libraries are shared with the databases that are not imported.
+    let mut redis = migration.cluster.nodes[0].database(5)?;
+    for command in [
+        load,
+        ["FUNCTION", "DELETE", "imported"],
+        ["FUNCTION", "FLUSH", "SYNC"],
+    ] {
+        let reply = redis.call(&command)?.text();
+        ensure!(reply.starts_with("READONLY"), "{command:?}: {reply}");
+    }
+    migration.import("", &CUT_OVER, 0)?;
+    ensure!(redis.call(&load)?.text() == "own");
+    ensure!(migration.on_target("FCALL imported 0")? == "7");
+    Ok(())
+}

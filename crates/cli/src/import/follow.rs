@@ -248,10 +248,7 @@ impl Follower<'_> {
 
     /// Claims the databases, so that a target that is not empty costs the source no snapshot.
     fn begin(&mut self, info: &info::Info) -> Result<(), Failure> {
-        if self.target.has_libraries()? {
-            let text = "the cluster has function libraries: delete them with FUNCTION FLUSH first";
-            return Err(Failure::new(Kind::NotEmpty, "library_exists", text));
-        }
+        self.target.ensure_no_libraries()?;
         let mut databases = [COORDINATOR]
             .into_iter()
             .chain(info.key_counts().into_keys());

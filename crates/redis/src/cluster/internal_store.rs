@@ -19,12 +19,12 @@ use crate::replies::text_of;
 pub(crate) struct InternalStore<'a> {
     cluster: &'a ClusterAccess,
     strong: &'a Arc<Strong>,
-    keyspace: &'static str,
+    keyspace: &'a str,
 }
 
 impl<'a> InternalStore<'a> {
     /// Refers to a keyspace without creating it. Fails if the node has no Raft keyspaces.
-    pub(crate) fn new(cluster: &'a ClusterAccess, keyspace: &'static str) -> Result<Self, String> {
+    pub(crate) fn new(cluster: &'a ClusterAccess, keyspace: &'a str) -> Result<Self, String> {
         let strong = cluster.config.strong.as_ref();
         Ok(InternalStore {
             cluster,
@@ -36,7 +36,7 @@ impl<'a> InternalStore<'a> {
     /// Like [`InternalStore::new`], but returns `None` unless this node's ring lists the keyspace.
     pub(crate) fn existing(
         cluster: &'a ClusterAccess,
-        keyspace: &'static str,
+        keyspace: &'a str,
     ) -> Result<Option<Self>, String> {
         let existing = cluster.strong(keyspace);
         existing.map(|_| Self::new(cluster, keyspace)).transpose()

@@ -38,7 +38,11 @@ where
 /// Plans a change. It is exclusive, so that it is ordered with the calls of its pipeline.
 fn change(update: Update) -> Work {
     Work::Exclusive(task(Access::Write, |server| async move {
-        server.functions.update(&update).await.map(|()| Reply::OK)
+        server
+            .functions
+            .update_for_client(&update)
+            .await
+            .map(|()| Reply::OK)
     }))
 }
 
@@ -89,7 +93,7 @@ pub(super) fn load(scope: &Scope, args: &mut Arguments) -> CommandResult<Work> {
             let library = Arc::new(server.functions.describe(source).await?);
             let name = library.name.clone();
             let update = Update::Load { library, replace };
-            server.functions.update(&update).await?;
+            server.functions.update_for_client(&update).await?;
             Ok(Reply::bulk(name))
         },
     )))
@@ -136,7 +140,11 @@ pub(super) fn restore(scope: &Scope, args: &mut Arguments) -> CommandResult<Work
             Some(replace) => Update::Restore { libraries, replace },
             None => Update::ReplaceAll(libraries),
         };
-        server.functions.update(&update).await.map(|()| Reply::OK)
+        server
+            .functions
+            .update_for_client(&update)
+            .await
+            .map(|()| Reply::OK)
     };
     Ok(Work::Exclusive(task(Access::Write, run)))
 }

@@ -7,8 +7,10 @@
 //! - `catalog`: the cached libraries, and the rules for changing them.
 //! - `store`: reads and writes the hash.
 //! - `loader`: runs the top-level code of new libraries.
+//! - `import_guard`: rejects the changes of clients during a live migration.
 
 mod catalog;
+mod import_guard;
 mod loader;
 mod store;
 
@@ -108,6 +110,14 @@ impl Functions {
     /// Fails with the text of the error reply if `update` cannot be applied to `catalog`.
     pub(crate) fn check_update(&self, catalog: &Catalog, update: &Update) -> Result<(), String> {
         catalog.plan(update, self.library_limits()).map(drop)
+    }
+
+    /// Like [`Functions::update`], but fails during a live migration, which would undo the change.
+    pub(crate) async fn update_for_client(&self, update: &Update) -> Result<(), String> {
+        if self.cluster.supports_functions() {
+            import_guard::check(&self.cluster).await?;
+        }
+        self.update(update).await
     }
 
     /// Changes the libraries atomically. Fails with the text of the error reply.

@@ -126,6 +126,10 @@ impl Follower<'_> {
         plan.databases
             .keys()
             .try_for_each(|it| self.target.claim(*it, None))?;
+        if !self.has_written {
+            // Clients could load libraries until the databases were claimed.
+            self.target.ensure_no_libraries()?;
+        }
         self.has_written = true;
         let databases = Vec::from_iter(self.target.positions.keys().copied());
         for database in &databases {

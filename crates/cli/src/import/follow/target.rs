@@ -353,8 +353,13 @@ impl Target {
         Ok(())
     }
 
-    pub(super) fn has_libraries(&mut self) -> Result<bool, Failure> {
-        Ok(self.databases.functions && !self.retry(libraries::fetch_once)?.is_empty())
+    /// Fails if the cluster has libraries, which a snapshot would replace.
+    pub(super) fn ensure_no_libraries(&mut self) -> Result<(), Failure> {
+        if self.databases.functions && !self.retry(libraries::fetch_once)?.is_empty() {
+            let text = "the cluster has function libraries: delete them with FUNCTION FLUSH first";
+            return Err(Failure::new(Kind::NotEmpty, "library_exists", text));
+        }
+        Ok(())
     }
 
     pub(super) fn change_functions(&mut self, change: &FunctionChange) -> Result<(), Failure> {
