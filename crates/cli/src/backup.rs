@@ -6,6 +6,8 @@
 //! merges.
 //!
 //! - [`directory`]: the on-disk format and the manifest; [`bucket`] keeps them on S3
+//! - [`generations`]: the earlier backups of a location; [`shared_files`] encodes their layers, and
+//!   [`generation_list`] shows and selects them
 //! - [`writer`]: writes a new layer
 //! - [`layers`]: reads all layers as one
 //! - [`digest`]: the count and the digest of the keys; [`contents`] verifies them
@@ -23,6 +25,8 @@ mod contents;
 pub(crate) mod continuous;
 mod digest;
 mod directory;
+mod generation_list;
+mod generations;
 mod layers;
 pub(crate) mod offline;
 mod omitted;
@@ -31,12 +35,14 @@ mod point_in_time;
 mod restorable;
 mod ring_history;
 mod server_state;
+mod shared_files;
 mod staging;
 mod user_state;
 mod writer;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::num::NonZeroU16;
 use std::time::{Duration, Instant};
 
 use clap::Args;
@@ -63,6 +69,7 @@ use crate::{Global, Outcome, now_ms};
 use continuous::ContinuousBackup;
 use continuous::restore::RestoreOptions;
 use directory::{BackupDir, KeyspaceBackup};
+use generation_list::GenerationList;
 use layers::{KeyOrder, Layers};
 use omitted::Omission;
 use server_state::{ServerState, StateChange};
@@ -90,12 +97,21 @@ pub(crate) struct BackupArgs {
     /// Read the keys of Raft keyspaces separately: resumable, but not one point in time
     #[arg(long)]
     no_snapshot: bool,
-    /// Take a full backup that overwrites the one in DIR, even that of another cluster
+    /// Take a full backup even if DIR has that of another cluster, or of a later state
     #[arg(long)]
     replace: bool,
     /// Only verify the checksums of an existing backup, without contacting a node
     #[arg(long, conflicts_with_all = ["rate", "no_snapshot", "replace"])]
     check: bool,
+    /// Verify only this generation [default: all]
+    #[arg(long, value_name = "N", requires = "check", conflicts_with_all = ["continuous", "rate", "no_snapshot", "replace", "keep", "prune"])]
+    generation: Option<u64>,
+    /// Number of generations that DIR keeps from now on [default: as before, initially 7]
+    #[arg(long, value_name = "N", conflicts_with_all = ["continuous", "check"])]
+    keep: Option<NonZeroU16>,
+    /// Only delete the generations beyond --keep, without contacting a node
+    #[arg(long, requires = "keep", conflicts_with_all = ["continuous", "keyspace", "rate", "no_snapshot", "replace", "check"])]
+    prune: bool,
 }
 
 impl BackupArgs {
@@ -110,6 +126,12 @@ pub(crate) struct RestoreArgs {
     /// Backup directory or s3://BUCKET/PREFIX
     #[arg(required_unless_present = "abandon")]
     dir: Option<OsString>,
+    /// Only list the generations of a snapshot backup, without contacting a node
+    #[arg(long, conflicts_with_all = ["generation", "at", "replace", "abandon", "keyspace", "skip", "name", "overwrite", "rate"])]
+    list: bool,
+    /// Generation of a snapshot backup [default: the newest]
+    #[arg(long, value_name = "N", conflicts_with_all = ["at", "abandon"])]
+    generation: Option<u64>,
     /// Time in a continuous backup, such as 2026-12-27T09:30:00Z or "10m ago" [default: the latest]
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     at: Option<String>,
@@ -220,8 +242,10 @@ pub(crate) fn backup(global: &Global, args: &BackupArgs) -> Result<Outcome, Fail
     }
     let location = parse_location(args.dir.as_ref())?;
     match (ContinuousBackup::open(&location)?, args.check) {
+        (None, false) if args.prune => prune(global, args, &location),
         (None, false) => take_backup(global, args, &location),
         (None, true) => check(global, args, &location),
+        (Some(_), true) if args.generation.is_some() => Err(no_generations(&location)),
         (Some(backup), true) => {
             continuous::check::run(global.output(), &backup, args.keyspace.as_deref())
         }
@@ -230,6 +254,33 @@ pub(crate) fn backup(global: &Global, args: &BackupArgs) -> Result<Outcome, Fail
             Err(Failure::new(Kind::Refused, "no_backup", text))
         }
     }
+}
+
+fn no_generations(location: &Location) -> Failure {
+    Failure::usage(format!(
+        "{location} contains a continuous backup, which has no generations: `rkv backup --check` \
+         lists its times, and --at selects one"
+    ))
+}
+
+/// `rkv backup --prune`.
+fn prune(global: &Global, args: &BackupArgs, location: &Location) -> Result<Outcome, Failure> {
+    // Opening a mistyped location for writing would create it.
+    BackupDir::read_from(location)?;
+    let mut dir = BackupDir::write_to(location)?;
+    let deleted = dir.prune(args.keep)?;
+    let generations = GenerationList::of(&dir.manifest);
+    let document = json!({"generations": generations.to_json(), "deleted_generations": deleted});
+    let text = describe_deleted(&deleted) + &generations.describe();
+    report(global, location, (document, text), &[])
+}
+
+fn describe_deleted(generations: &[u64]) -> String {
+    String::from_iter(
+        generations
+            .iter()
+            .map(|number| format!("deleted generation {number}\n")),
+    )
 }
 
 fn take_backup(
@@ -260,6 +311,7 @@ fn take_backup(
     dir.cluster = Some(cluster);
     // Data files without a manifest would count as damage.
     dir.save()?;
+    dir.manifest.begin_generation(args.keyspace.clone());
     let is_recreated = |(name, new): &(String, KeyspaceBackup)| {
         previous.get(name).is_some_and(|old| old.rule != new.rule)
     };
@@ -281,10 +333,20 @@ fn take_backup(
         Ok(done)
     };
     // The saved manifest lists the previous backup until the new one is complete and accepted.
-    let done = match discards_layers || !previous.is_empty() {
-        true => dir.atomically(write)?,
-        false => write(&mut dir)?,
+    let result = match discards_layers || !previous.is_empty() {
+        true => dir.atomically(write),
+        false => write(&mut dir),
     };
+    if result.is_err() && dir.manifest.cancel_generation() {
+        // If this fails too, the generation stays unfinished, as after a kill.
+        let _ = dir.save();
+    }
+    let done = result?;
+    dir.manifest.finish_generation();
+    let deleted = dir.prune(args.keep)?;
+    for warning in generation_list::shrinkage_warnings(&dir.manifest) {
+        global.output().warn(&warning);
+    }
     let (mut results, mut text) = (Vec::new(), String::new());
     for (name, (keys, written, taken_at_ms)) in done {
         let stored = dir.manifest.keyspaces.get(&name);
@@ -301,12 +363,12 @@ fn take_backup(
         ));
         results.push(json!({"name": name, "keys": keys, "taken_at_ms": taken_at_ms, "written_bytes": written, "point_in_time": is_point_in_time}));
     }
-    report(
-        global,
-        location,
-        (json!({"keyspaces": results}), text),
-        &omitted,
-    )
+    let number = dir.manifest.generation.number;
+    text += &format!("completed generation {number}\n");
+    text += &describe_deleted(&deleted);
+    let document =
+        json!({"keyspaces": results, "generation": number, "deleted_generations": deleted});
+    report(global, location, (document, text), &omitted)
 }
 
 fn cluster_id(node: &Node) -> Result<String, Failure> {
@@ -418,26 +480,11 @@ fn write_keyspace(
     Ok((keys, written, writer.end()?))
 }
 
-/// Returns the selected keyspaces that have a completed backup. Fails if there are none.
-fn selected_keyspaces(
-    dir: &BackupDir,
-    keyspace: Option<&String>,
-) -> Result<Vec<(String, KeyspaceBackup)>, Failure> {
-    let all = dir.manifest.keyspaces.iter();
-    let keyspaces = all.filter(|(name, stored)| {
-        keyspace.is_none_or(|it| it == *name) && !stored.layers.is_empty()
-    });
-    let keyspaces: Vec<_> = keyspaces
-        .map(|(name, stored)| (name.clone(), stored.clone()))
-        .collect();
-    match (keyspaces.is_empty(), keyspace) {
-        (true, Some(name)) => Err(no_such_keyspace(name, "in this backup")),
-        (true, None) => {
-            let text = "the backup was never completed: run `rkv backup` again to resume it";
-            Err(Failure::new(Kind::Refused, "incomplete", text))
-        }
-        _ => Ok(keyspaces),
-    }
+/// Returns one keyspace of the generation that is being read, or all of them.
+fn selected_keyspaces(dir: &BackupDir, keyspace: Option<&String>) -> Vec<(String, KeyspaceBackup)> {
+    let mut keyspaces = Vec::from_iter(dir.manifest.keyspaces.clone());
+    keyspaces.retain(|(name, _)| keyspace.is_none_or(|only| only == name));
+    keyspaces
 }
 
 /// Verifies the files of a keyspace and their contents. Returns their total size in bytes, and the
@@ -458,8 +505,11 @@ fn verify(global: &Global, dir: &BackupDir, name: &str) -> Result<(u64, Required
 
 fn check(global: &Global, args: &BackupArgs, location: &Location) -> Result<Outcome, Failure> {
     let dir = BackupDir::read_from(location)?;
-    let (mut text, mut results) = (String::new(), Vec::new());
-    for (name, stored) in selected_keyspaces(&dir, args.keyspace.as_ref())? {
+    let generations = GenerationList::of(&dir.manifest);
+    let generation = generations.select(args.generation, args.keyspace.as_ref())?;
+    let dir = dir.at(generation);
+    let (mut text, mut results) = (generations.describe(), Vec::new());
+    for (name, stored) in selected_keyspaces(&dir, args.keyspace.as_ref()) {
         let (bytes, required) = verify(global, &dir, &name)?;
         let taken_at_ms = stored.taken_at_ms();
         let since = time_format::timestamp(taken_at_ms.unwrap_or(0));
@@ -470,12 +520,15 @@ fn check(global: &Global, args: &BackupArgs, location: &Location) -> Result<Outc
         results.push(json!({"name": name, "taken_at_ms": taken_at_ms, "bytes": bytes, "point_in_time": stored.is_point_in_time(), "required_key_bytes": required.key_bytes, "required_value_bytes": required.value_bytes}));
     }
     let omitted = dir.omitted(args.keyspace.as_ref());
-    report(
-        global,
-        location,
-        (json!({"keyspaces": results}), text),
-        omitted,
-    )
+    if args.generation.is_none() {
+        generations.verify_other_files(&dir, generation, args.keyspace.as_ref())?;
+    }
+    let document = json!({
+        "keyspaces": results,
+        "generation": generation.header.number,
+        "generations": generations.to_json(),
+    });
+    report(global, location, (document, text), omitted)
 }
 
 /// `rkv restore DIR`.
@@ -486,8 +539,14 @@ pub(crate) fn restore(global: &Global, args: &RestoreArgs) -> Result<Outcome, Fa
     let at_ms = args.at.as_deref().map(parse_time).transpose()?;
     let location = parse_location(args.dir.as_ref())?;
     let Some(backup) = ContinuousBackup::open(&location)? else {
-        return restore_layers(global, args, &location);
+        return match args.list {
+            true => list_generations(global, &location),
+            false => restore_layers(global, args, &location),
+        };
     };
+    if args.list || args.generation.is_some() {
+        return Err(no_generations(&location));
+    }
     if args.overwrite {
         let text = "a continuous backup cannot be merged with existing keys: use --replace or --as";
         return Err(Failure::usage(text));
@@ -504,18 +563,38 @@ pub(crate) fn restore(global: &Global, args: &RestoreArgs) -> Result<Outcome, Fa
         .print(global.output())
 }
 
+/// `rkv restore --list`.
+fn list_generations(global: &Global, location: &Location) -> Result<Outcome, Failure> {
+    let generations = GenerationList::of(&BackupDir::read_from(location)?.manifest);
+    let document = json!({"generations": generations.to_json()});
+    report(global, location, (document, generations.describe()), &[])
+}
+
 fn restore_layers(
     global: &Global,
     args: &RestoreArgs,
     location: &Location,
 ) -> Result<Outcome, Failure> {
     if args.at.is_some() || args.replace {
-        let text = format!("{location} has no continuous backup, which --at and --replace need");
+        let text = format!(
+            "{location} has no continuous backup, which --at and --replace need; a snapshot backup \
+             takes --generation and --overwrite"
+        );
         return Err(Failure::new(Kind::Refused, "no_backup", text));
     }
     let node = global.node()?;
     let dir = BackupDir::read_from(location)?;
-    let mut keyspaces = selected_keyspaces(&dir, args.keyspace.as_ref())?;
+    let generations = GenerationList::of(&dir.manifest);
+    let generation = generations.select(args.generation, args.keyspace.as_ref())?;
+    let number = generation.header.number;
+    if !dir.manifest.earlier.is_empty() {
+        let list = generations.describe();
+        global.output().inform(&format!(
+            "{list}restoring generation {number}; --generation selects another"
+        ));
+    }
+    let dir = dir.at(generation);
+    let mut keyspaces = selected_keyspaces(&dir, args.keyspace.as_ref());
     if let Some(name) = args
         .skip
         .iter()
@@ -612,7 +691,13 @@ fn restore_layers(
     if !kept.is_empty() {
         text += &server_state::describe_kept_users("--overwrite");
     }
-    let document = json!({"keyspaces": results, "kept": kept, "server_state": changes});
+    let document = json!({
+        "keyspaces": results,
+        "kept": kept,
+        "server_state": changes,
+        "generation": number,
+        "generations": generations.to_json(),
+    });
     report(global, location, (document, text), omitted)
 }
 

@@ -169,8 +169,8 @@ Examples:
     /// Take a full, incremental or continuous backup of a running cluster
     #[command(after_help = "\
 The backup contains every write acknowledged before the time that it reports. All Raft keyspaces
-are read at one point in time. If DIR contains an earlier backup, only the changes are written. An
-interrupted backup leaves that one intact. Every file has a checksum.
+are read at one point in time. Each backup adds a generation to DIR, and writes only the changes.
+An interrupted backup leaves the earlier generations intact. Every file has a checksum.
 
 Examples:
   rkv backup /mnt/backup/rkv
@@ -189,6 +189,8 @@ interrupted, run it again with --overwrite, or with --replace for a continuous b
 
 Examples:
   rkv restore /mnt/backup/rkv
+  rkv restore /mnt/backup/rkv --list
+  rkv restore /mnt/backup/rkv --generation 12
   rkv restore s3://acme/rkv --at '10m ago'
   rkv restore /mnt/backup/rkv --keyspace orders --as orders-of-monday")]
     Restore {

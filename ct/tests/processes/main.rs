@@ -8,6 +8,7 @@ mod addresses;
 mod alone;
 mod backup;
 mod backup_failures;
+mod backup_generations;
 mod backup_omissions;
 mod blocking;
 mod chaos;

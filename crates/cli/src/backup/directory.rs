@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Read, Write};
+use std::num::NonZeroU16;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -22,16 +23,21 @@ use tempfile::TempDir;
 
 use super::bucket::Bucket;
 use super::digest::Contents;
+use super::generations::{Generation, GenerationHeader};
 use super::omitted::Omission;
 use super::ring_history::{RingPosition, RingState};
+use super::shared_files;
 use crate::failure::{Failure, Kind};
 
 pub(super) const MANIFEST: &str = "manifest.jsonl";
 const LOCK: &str = "lock";
 /// The rule under which a service or a merging machine is stored.
 pub(super) const SERVICE_RULE: &str = "service";
-/// The format version that this program writes, and the highest that it reads.
-const FORMAT: u32 = 1;
+/// The format of a manifest with a single generation, which all releases read.
+const SINGLE_FORMAT: u32 = 1;
+/// The format of a manifest with earlier generations, and the highest that this program reads.
+/// Releases without generations reject it; they would delete the files of those.
+const FORMAT: u32 = 2;
 /// Maximum size of a manifest, which is enough for 400,000 files.
 pub(super) const MAX_MANIFEST_BYTES: u64 = 64 << 20;
 /// The number of layers at which the next backup is a full one.
@@ -41,11 +47,43 @@ pub(super) const MAX_LAYERS: usize = 16;
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub(super) struct Manifest {
     format: u32,
-    /// Keyed by keyspace name.
+    /// The current generation.
+    #[serde(default)]
+    pub(super) generation: GenerationHeader,
+    /// Its keyspaces, by name.
     pub(super) keyspaces: BTreeMap<String, KeyspaceBackup>,
     /// The data that the last backup of all keyspaces did not include.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) omitted: Vec<Omission>,
+    /// The number of generations to keep, if it has been set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) keep: Option<NonZeroU16>,
+    /// The completed generations before the current one, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) earlier: Vec<Generation>,
+}
+
+impl Manifest {
+    /// Returns the keyspaces of all generations.
+    fn all_keyspaces(&self) -> impl Iterator<Item = (&String, &KeyspaceBackup)> {
+        let earlier = self
+            .earlier
+            .iter()
+            .flat_map(|generation| &generation.keyspaces);
+        self.keyspaces.iter().chain(earlier)
+    }
+
+    /// Returns the first line of the file, in the lowest format that can express it.
+    fn encode(&self) -> Result<String, Failure> {
+        let mut stored = self.clone();
+        stored.format = if self.earlier.is_empty() {
+            SINGLE_FORMAT
+        } else {
+            FORMAT
+        };
+        shared_files::deduplicate(&mut stored);
+        serde_json::to_string(&stored).map_err(|error| Failure::internal(error.to_string()))
+    }
 }
 
 /// The backup of one keyspace.
@@ -76,7 +114,10 @@ pub(super) struct Layer {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) ring: Option<RingPosition>,
     /// In key order.
-    pub(super) files: Vec<DataFile>,
+    pub(super) files: Arc<Vec<DataFile>>,
+    /// Set only in the stored manifest: see [`shared_files`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) files_of: Option<String>,
     /// The position of each shard, if the layer was read from a snapshot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) snapshot: Option<Vec<ShardPosition>>,
@@ -125,12 +166,17 @@ impl KeyspaceBackup {
     }
 
     /// Returns the files of all layers, including an incomplete one.
-    fn files(&self) -> impl Iterator<Item = &DataFile> {
+    pub(super) fn files(&self) -> impl Iterator<Item = &DataFile> {
         let layers = self
             .layers
             .iter()
             .chain(self.begun.iter().map(|it| &it.layer));
-        layers.flat_map(|it| &it.files)
+        layers.flat_map(|layer| layer.files.iter())
+    }
+
+    /// Returns the number of keys in the latest completed backup, if it is recorded.
+    pub(super) fn keys(&self) -> Option<u64> {
+        Some(self.layers.last()?.contents?.keys)
     }
 
     /// Returns whether the latest completed backup was read from a snapshot.
@@ -199,6 +245,12 @@ impl FileSource {
             }
             Err(error) => Err(io_failure(&self.path, &error)),
         }
+    }
+
+    /// Reads the file, and verifies its length and checksum.
+    pub(super) fn verify(&self) -> Result<(), Failure> {
+        let (_, blake3) = hash(self.open()?).map_err(|error| io_failure(&self.path, &error))?;
+        self.check_hash(&blake3)
     }
 
     /// Fails unless `blake3` is the hash that the manifest records.
@@ -277,10 +329,7 @@ impl BackupDir {
         let mut dir = BackupDir::open_bucket(location, |bucket, path| {
             let listing = bucket.list()?;
             match listing.objects.is_empty() && listing.prefixes.is_empty() {
-                true => Ok(Manifest {
-                    format: FORMAT,
-                    ..Manifest::default()
-                }),
+                true => Ok(Manifest::default()),
                 false => Err(unrelated_contents(path)),
             }
         })?;
@@ -357,10 +406,7 @@ impl BackupDir {
                     &format!("it has data files, but {MANIFEST} is missing"),
                 ));
             }
-            false => Manifest {
-                format: FORMAT,
-                ..Manifest::default()
-            },
+            false => Manifest::default(),
         };
         let dir = BackupDir {
             path: path.to_owned(),
@@ -391,6 +437,22 @@ impl BackupDir {
             is_deferred: false,
             _lock: None,
         })
+    }
+
+    /// Makes `generation` the one that is read. The backup must not be open for writing.
+    pub(super) fn at(mut self, generation: &Generation) -> BackupDir {
+        self.manifest = Manifest {
+            generation: generation.header.clone(),
+            keyspaces: generation.keyspaces.clone(),
+            omitted: generation.omitted.clone(),
+            ..Manifest::default()
+        };
+        self
+    }
+
+    /// Applies the retention, and returns the numbers of the deleted generations.
+    pub(super) fn prune(&mut self, keep: Option<NonZeroU16>) -> Result<Vec<u64>, Failure> {
+        self.atomically(|dir| Ok(dir.manifest.prune(keep)))
     }
 
     /// Returns the recorded omissions, or none if the caller asks for one keyspace only.
@@ -462,11 +524,11 @@ impl BackupDir {
         if self.is_deferred {
             return Ok(());
         }
-        let mut text = serde_json::to_string(&self.manifest)
-            .map_err(|error| Failure::internal(error.to_string()))?;
+        let mut text = self.manifest.encode()?;
         text.push('\n');
         if text.len() as u64 > MAX_MANIFEST_BYTES - 1_000 {
-            let text = "the backup has too many files: back up each keyspace to its own location";
+            let text = "the backup has too many files: keep fewer generations with --prune, or \
+                        back up each keyspace to its own location";
             return Err(failure("too_large", text.to_owned()));
         }
         let mut trailer = json!({"blake3": blake3::hash(text.as_bytes()).to_hex().as_str()});
@@ -492,7 +554,7 @@ impl BackupDir {
         if self.is_deferred {
             return Ok(());
         }
-        let all = self.manifest.keyspaces.values();
+        let all = self.manifest.all_keyspaces().map(|(_, stored)| stored);
         let named = BTreeSet::from_iter(all.flat_map(KeyspaceBackup::files).map(|it| &*it.name));
         if let Some(bucket) = &self.bucket {
             let mut names = bucket.list()?.objects;
@@ -517,9 +579,7 @@ impl BackupDir {
     ) -> Result<(), Failure> {
         let stored = self.manifest.keyspaces.get(keyspace);
         for data_file in stored.into_iter().flat_map(KeyspaceBackup::files) {
-            let source = self.source(data_file);
-            let hashed = hash(source.open()?).map_err(|error| io_failure(&source.path, &error));
-            source.check_hash(&hashed?.1)?;
+            self.source(data_file).verify()?;
             on_verified(data_file.bytes);
         }
         Ok(())
@@ -543,7 +603,7 @@ fn file_name(keyspace: &str, taken_at_ms: u64, number: usize) -> String {
     format!("{keyspace}.{taken_at_ms}.{number:05}.jsonl")
 }
 
-fn is_data_file(name: &str) -> bool {
+pub(super) fn is_data_file(name: &str) -> bool {
     let mut words = name.rsplit('.');
     let is_number = |word: Option<&str>| {
         word.is_some_and(|word| !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_digit()))
@@ -610,18 +670,13 @@ fn parse(path: PathBuf, text: &[u8]) -> Result<Manifest, Failure> {
         );
         return Err(failure("too_new", text));
     }
-    let manifest: Manifest =
+    let mut manifest: Manifest =
         serde_json::from_slice(text).map_err(|error| corrupt(&path, &error.to_string()))?;
-    let mut names = BTreeSet::new();
-    for (keyspace, stored) in &manifest.keyspaces {
+    shared_files::resolve(&mut manifest).map_err(|problem| corrupt(&path, &problem))?;
+    for (keyspace, stored) in manifest.all_keyspaces() {
         // A merge has a buffer for each layer.
         if stored.layers.len() > 2 * MAX_LAYERS {
             return Err(corrupt(&path, &format!("{keyspace:?} has too many layers")));
-        }
-        for DataFile { name, .. } in stored.files() {
-            if !is_data_file(name) || name.contains('/') || !names.insert(name) {
-                return Err(corrupt(&path, &format!("invalid file name {name:?}")));
-            }
         }
     }
     Ok(manifest)
@@ -667,7 +722,7 @@ mod tests {
         };
         let layer = Layer {
             taken_at_ms: 17,
-            files: vec![data_file],
+            files: vec![data_file].into(),
             ..Layer::default()
         };
         let stored = KeyspaceBackup {

@@ -12,8 +12,8 @@ use crate::failure::{Failure, Kind};
 
 fn origin_error(dir: &BackupDir, reason: &str, problem: &str) -> Failure {
     let text = format!(
-        "{} {problem}. It is unchanged: restore it or specify another location. If it is no longer \
-         needed, --replace overwrites it",
+        "{} {problem}. It is unchanged: restore it or specify another location. With --replace, it \
+         becomes an earlier generation, which the retention eventually deletes",
         dir.path().display()
     );
     Failure::new(Kind::Refused, reason, text)

@@ -7,6 +7,7 @@
 use std::fs::File;
 use std::io::{self, Seek, SeekFrom, Write};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -121,7 +122,10 @@ impl<'a> BackupWriter<'a> {
                 .fold(0, u64::saturating_add);
             let full_bytes = entry.layers.first().map_or(0, |layer| layer.bytes());
             let mut begun = Checkpoint {
+                // After an empty backup, an incremental one would be as large, and would make the
+                // next one a full backup.
                 is_whole: entry.layers.is_empty()
+                    || entry.keys() == Some(0)
                     || entry.layers.len() >= MAX_LAYERS
                     || incremental_bytes > full_bytes,
                 ..Checkpoint::default()
@@ -368,7 +372,7 @@ impl<'a> BackupWriter<'a> {
         self.dir.publish(&out.path, &out.name)?;
         self.written += bytes;
         self.marked = 0;
-        self.begun.layer.files.push(DataFile {
+        Arc::make_mut(&mut self.begun.layer.files).push(DataFile {
             name: out.name.clone(),
             bytes,
             blake3,
@@ -434,11 +438,14 @@ impl OutputFile {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
+    use std::num::NonZeroU16;
     use std::path::Path;
 
     use rkv_records::sort_key;
+    use rkv_testkit::Rng;
 
     use super::super::directory::MANIFEST;
+    use super::super::generation_list::GenerationList;
     use super::super::{contents, origin};
     use super::*;
 
@@ -458,7 +465,20 @@ mod tests {
 
     /// Backs up `keys` in pages of ten. Stops abruptly after `pages` pages, as kill -9 would.
     fn take(path: &Path, keys: &Keys, now_ms: u64, pages: usize) -> Option<(u64, u64)> {
-        let mut dir = BackupDir::open_for_writing(path).unwrap();
+        take_into(
+            &mut BackupDir::open_for_writing(path).unwrap(),
+            keys,
+            now_ms,
+            pages,
+        )
+    }
+
+    fn take_into(
+        dir: &mut BackupDir,
+        keys: &Keys,
+        now_ms: u64,
+        pages: usize,
+    ) -> Option<(u64, u64)> {
         let stored = KeyspaceBackup {
             rule: "lww".to_owned(),
             ..KeyspaceBackup::default()
@@ -467,8 +487,7 @@ mod tests {
             bytes: 1_000,
             time: Duration::MAX,
         };
-        let mut writer =
-            BackupWriter::begin(&mut dir, "default", stored, now_ms, interval).unwrap();
+        let mut writer = BackupWriter::begin(dir, "default", stored, now_ms, interval).unwrap();
         let mut all: Vec<&String> = keys.keys().collect();
         all.sort_by_key(|key| sort_key(key.as_bytes()));
         let at = |key: &String| position(&sort_key(key.as_bytes()));
@@ -493,7 +512,13 @@ mod tests {
     }
 
     fn read_backup(path: &Path) -> Keys {
+        read_generation(path, None)
+    }
+
+    fn read_generation(path: &Path, number: Option<u64>) -> Keys {
         let dir = BackupDir::open_for_reading(path).unwrap();
+        let generations = GenerationList::of(&dir.manifest);
+        let dir = dir.at(generations.select(number, None).unwrap());
         dir.verify("default", &mut |_| {}).unwrap();
         let stored = &dir.manifest.keyspaces["default"];
         assert!(stored.layers.iter().all(|it| it.contents.is_some()));
@@ -522,6 +547,38 @@ mod tests {
         numbers
             .map(|it| (format!("key{it}"), "old".to_owned()))
             .collect()
+    }
+
+    #[test]
+    fn retained_generations_survive_random_changes_and_kills() {
+        let temp = tempfile::tempdir().unwrap();
+        let path = temp.path();
+        let mut rng = Rng(1);
+        let mut expected = BTreeMap::new();
+        let mut keys = numbered(0..60);
+        for now_ms in 0..60 {
+            let mut dir = BackupDir::open_for_writing(path).unwrap();
+            // A resumed backup does not read the keys before its checkpoint again.
+            if !dir.manifest.generation.is_unfinished && rng.below(4) > 0 {
+                keys = numbered(rng.below(30) as u32..rng.below(90) as u32);
+            }
+            dir.manifest.begin_generation(None);
+            let pages = rng.below(12) as usize;
+            if take_into(&mut dir, &keys, now_ms, pages).is_some() && rng.below(5) > 0 {
+                dir.manifest.finish_generation();
+                expected.insert(dir.manifest.generation.number, keys.clone());
+                for number in dir.prune(NonZeroU16::new(3)).unwrap() {
+                    expected.remove(&number);
+                }
+            }
+            for (number, keys) in &expected {
+                assert_eq!(read_generation(path, Some(*number)), *keys);
+            }
+            if let Some((_, newest)) = expected.last_key_value() {
+                assert_eq!(read_backup(path), *newest);
+            }
+        }
+        assert_eq!(expected.len(), 3);
     }
 
     #[test]
