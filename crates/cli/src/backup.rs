@@ -13,6 +13,7 @@
 //! - [`digest`]: the count and the digest of the keys; [`contents`] verifies them
 //! - [`origin`]: the checks before a backup replaces another; [`ring_history`] detects a rollback
 //! - [`restorable`]: the checks before a restore; [`server_state`]: its effect on users and settings
+//! - [`evictions`]: the check after a restore
 //! - [`staging`]: replaces a keyspace atomically
 //! - [`point_in_time`]: Raft keyspaces from one snapshot
 //! - [`user_state`]: machines and services
@@ -25,6 +26,7 @@ mod contents;
 pub(crate) mod continuous;
 mod digest;
 mod directory;
+mod evictions;
 mod generation_list;
 mod generations;
 mod layers;
@@ -69,6 +71,7 @@ use crate::{Global, Outcome, now_ms};
 use continuous::ContinuousBackup;
 use continuous::restore::RestoreOptions;
 use directory::{BackupDir, KeyspaceBackup};
+use evictions::EvictionCounters;
 use generation_list::GenerationList;
 use layers::{KeyOrder, Layers};
 use omitted::Omission;
@@ -153,6 +156,9 @@ pub(crate) struct RestoreArgs {
     /// Allow restoring into non-empty keyspaces: keys in the backup are replaced, others are kept
     #[arg(long)]
     overwrite: bool,
+    /// Succeed even if keys are evicted, or if other nodes may acknowledge writes that are then lost
+    #[arg(long)]
+    accept_data_loss: bool,
     /// Maximum bytes per second, such as 500K or 20M
     #[arg(long, value_name = "BYTES", value_parser = parse_rate)]
     rate: Option<u64>,
@@ -557,6 +563,7 @@ pub(crate) fn restore(global: &Global, args: &RestoreArgs) -> Result<Outcome, Fa
         skipped: &args.skip,
         new_name: args.name.as_deref(),
         replace: args.replace,
+        accepts_loss: args.accept_data_loss,
         bytes_per_s: args.rate,
     };
     continuous::restore::run(global.output(), &global.node()?, &backup, options)?
@@ -655,6 +662,7 @@ fn restore_layers(
     let (mut rate, mut results, mut text) = (RateLimiter::of(args.rate), Vec::new(), String::new());
     let mut changes = Vec::new();
     let mut scheduled = Vec::new();
+    let evictions = EvictionCounters::read(&node)?;
     for (name, stored) in &keyspaces {
         let (to, taken_at_ms) = (to(name), stored.taken_at_ms().unwrap_or(0));
         let before = (to == FUNCTIONS_KEYSPACE)
@@ -686,6 +694,8 @@ fn restore_layers(
         held.release(&mut sender)?;
         sender.finish()?;
     }
+    let restored = Vec::from_iter(keyspaces.iter().map(|(name, _)| to(name)));
+    evictions.check(global.output(), &node, &restored, args.accept_data_loss)?;
     let omitted = dir.omitted(args.keyspace.as_ref());
     text += &server_state::describe(&changes);
     if !kept.is_empty() {

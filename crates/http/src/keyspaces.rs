@@ -77,6 +77,8 @@ pub(crate) struct Shard {
     /// The bytes that count towards `maxmemory`, if the keyspace has a limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     used_memory: Option<u64>,
+    /// The keys that the reachable replicas have evicted since they were opened.
+    evicted_keys: u64,
     /// The keys with the most commands in the last seconds, in descending order.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     hot_keys: Vec<HotKey>,
@@ -102,6 +104,7 @@ fn shard(strong: &ShardStatus<'_>) -> Shard {
         used_memory: (strong.leader)
             .map(|(_, report, _)| report.memory.used_bytes)
             .filter(|bytes| *bytes > 0),
+        evicted_keys: strong.evicted_keys,
         hot_keys: led.map_or_else(Vec::new, |led| led.hot_keys.clone()),
     }
 }

@@ -1,9 +1,9 @@
-//! A backup or a restore that cannot succeed changes nothing.
+//! A backup or a restore that cannot succeed changes nothing, or says what is lost.
 
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use rkv_ct::processes::{Node, Processes, Reply, eventually};
+use rkv_ct::processes::{Node, Processes, Reply, eventually, set_all};
 
 use super::messages::strong;
 
@@ -137,4 +137,37 @@ fn backup_keeps_a_keyspace_that_a_rollback_has_lost() -> Result<()> {
     ensure!(older.keyspace("late")?.call(&["GET", "k"])?.text() == "v");
     older.cli(&["backup", &backup, "--replace"])?;
     older.cli(&["backup", &backup]).map(drop)
+}
+
+#[test]
+fn restore_fails_with_the_number_of_evicted_keys() -> Result<()> {
+    let cluster = Processes::start(1, "memory", "batch")?;
+    let node = &cluster.nodes[0];
+    let directory = tempfile::tempdir()?;
+    let backup = directory.path().to_string_lossy();
+    let keys = (0..200).map(|number| (format!("key{number}"), "v".repeat(500)));
+    set_all(&mut strong(node.redis)?, keys)?;
+    node.cli(&["backup", &backup, "--keyspace", "strong"])?;
+    let policy = "maxmemory_policy=allkeys-lru";
+    node.cli(&[
+        "keyspace",
+        "create",
+        "cache",
+        "rule=strong",
+        "maxmemory=50kb",
+        policy,
+    ])?;
+    let restore = ["restore", &backup, "--as", "cache", "--overwrite"];
+    let (code, report) = node.cli_raw(&restore)?;
+    let left: u64 = node.keyspace("cache")?.call(&["DBSIZE"])?.text().parse()?;
+    ensure!(
+        code == Some(4) && report["error"]["evicted"]["cache"] == 200 - left,
+        "{left} keys after {report}"
+    );
+
+    node.cli(&[&restore[..], &["--accept-data-loss"]].concat())?;
+    node.cli(&["keyspace", "set", "cache", "maxmemory=10mb"])?;
+    node.cli(&restore)?;
+    ensure!(node.keyspace("cache")?.call(&["DBSIZE"])? == Reply::Integer(200));
+    Ok(())
 }

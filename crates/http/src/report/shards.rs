@@ -38,6 +38,8 @@ pub(crate) struct ShardStatus<'a> {
     rebuilding: BTreeSet<&'a NodeName>,
     /// The leader's key count or, without a leader, the highest that a replica reports.
     pub(crate) keys: u64,
+    /// The keys that the reported replicas have evicted since they were opened.
+    pub(crate) evicted_keys: u64,
     /// The number of replicas that members have reported.
     replicas: usize,
     keyspace: &'a Keyspace,
@@ -100,6 +102,10 @@ impl ClusterReport {
                 stopped: stopped.map(|(node, _)| node).collect(),
                 rebuilding: rebuilding_nodes(&self.reports, of_this.clone()),
                 keys: counts.max().map_or(0, |(_, keys)| keys),
+                evicted_keys: of_this
+                    .clone()
+                    .map(|(_, report)| report.memory.evicted_keys)
+                    .sum(),
                 replicas: of_this.clone().count(),
                 keyspace,
                 leader: of_this.find_map(|(node, it)| Some((node, it, it.led.as_ref()?))),

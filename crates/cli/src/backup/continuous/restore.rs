@@ -18,6 +18,7 @@ use serde_json::json;
 use super::restore_quorum::{self, is_quorum};
 use super::{ContinuousBackup, describe_omitted, progress, selection, transport};
 use crate::api::{Node, RESPONSE_TIMEOUT, libraries};
+use crate::backup::evictions::EvictionCounters;
 use crate::backup::server_state::{self, ServerState, StateChange};
 use crate::backup::{RateLimiter, bucket, ensure_not_importing, restore_properties, staging};
 use crate::failure::{Failure, Kind};
@@ -36,6 +37,7 @@ pub(crate) struct RestoreOptions<'a> {
     pub(crate) skipped: &'a [String],
     pub(crate) new_name: Option<&'a str>,
     pub(crate) replace: bool,
+    pub(crate) accepts_loss: bool,
     pub(crate) bytes_per_s: Option<u64>,
 }
 
@@ -275,6 +277,7 @@ impl Restore<'_> {
         if !unrestorable.is_empty() {
             return Err(self.unrestorable_error(unrestorable, jobs.iter().any(|it| it.1.is_some())));
         }
+        let evictions = EvictionCounters::read(self.node)?;
         for (definition, plan, ..) in jobs.iter().filter(|it| it.2 == Treatment::Create) {
             let Definition {
                 name,
@@ -315,6 +318,13 @@ impl Restore<'_> {
                 incomplete_from_ms,
             });
         }
+        let restored = Vec::from_iter(
+            report
+                .keyspaces
+                .iter()
+                .map(|keyspace| keyspace.name.clone()),
+        );
+        evictions.check(self.output, self.node, &restored, self.options.accepts_loss)?;
         Ok(RestoreReport {
             ok: true,
             omitted: selection.catalog.omitted,
