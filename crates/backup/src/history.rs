@@ -5,11 +5,12 @@
 //!
 //! - `verifier`: reads the objects; `sample` limits that on a node
 //! - `forks`: compares their histories
-//! - `completeness`: detects a stalled export of a quorum keyspace
+//! - `completeness`: detects a stalled export of a quorum keyspace; `stalls` lists all of them
 
 mod completeness;
 mod forks;
 pub(crate) mod sample;
+mod stalls;
 mod verifier;
 
 use std::collections::BTreeSet;

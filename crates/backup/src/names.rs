@@ -199,6 +199,12 @@ impl fmt::Display for SegmentId {
 }
 
 impl BaseId {
+    /// Returns the Unix time at which its scan started.
+    pub(crate) fn started_ms(&self) -> u64 {
+        let scan_ms = self.end.ms.saturating_sub(self.scan.start.ms);
+        self.unix_ms.saturating_sub(scan_ms)
+    }
+
     /// Parses the name of a base's manifest.
     pub fn parse(name: &str) -> Option<BaseId> {
         let [scan, end, unix_ms] = fields(name.strip_suffix(".base")?)?;

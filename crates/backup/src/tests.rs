@@ -496,3 +496,30 @@ async fn stalled_export_is_distinguished_from_an_idle_log() {
         );
     }
 }
+
+#[tokio::test]
+async fn check_lists_exactly_the_times_that_restore_without_a_stall() {
+    for seed in 0..10 {
+        let mut rng = Rng(seed);
+        let mut records = Vec::new();
+        let mut complete_s = 0;
+        for at_s in 3..100 {
+            if rng.below(8) == 0 {
+                complete_s = *rng.pick(&[complete_s, (complete_s + at_s) / 2, at_s - 1]);
+                records.push((at_s, complete_s));
+            }
+        }
+        let fixture = Fixture::of_quorum(&records).await;
+        let mut history = History::list(&fixture.store, "orders").await.unwrap();
+        let stalls = history.stalls().await.unwrap();
+        let ranges = history.ranges_without(&stalls);
+        for at_ms in (2_500..100_000).step_by(2_500) {
+            let plan = history.plan(Some(at_ms), &mut |_| {}).await.unwrap();
+            let is_complete = history.incomplete_from_ms(&plan).await.unwrap().is_none();
+            let is_listed = ranges
+                .iter()
+                .any(|range| (range.0..=range.1).contains(&at_ms));
+            assert_eq!(is_listed, is_complete, "{records:?} at {at_ms}");
+        }
+    }
+}

@@ -4,12 +4,12 @@ use rkv_changes::quorum::{Batch, STALL_MS};
 
 use super::{History, Plan};
 use crate::error::Result;
-use crate::names::SegmentId;
+use crate::names::{ChainId, SegmentId};
 use crate::object;
 
 /// The Unix time of a record, the time up to which the earlier records have all writes, and whether
 /// it changes data.
-type Times = (u64, u64, bool);
+pub(super) type Times = (u64, u64, bool);
 
 impl History<'_> {
     /// Returns the time from which a plan may lack writes, if the export had stalled by its time.
@@ -21,8 +21,7 @@ impl History<'_> {
             return Ok(None);
         };
         // A base has the writes from before its start, whether or not they were logged.
-        let scan_ms = plan.base.end.ms.saturating_sub(plan.base.scan.start.ms);
-        let complete_ms = complete_ms.max(plan.base.unix_ms.saturating_sub(scan_ms));
+        let complete_ms = complete_ms.max(plan.base.started_ms());
         let lag_ms = logged_ms.min(plan.at_ms).saturating_sub(complete_ms);
         let may_lack_writes = lag_ms > STALL_MS && !self.caught_up_unchanged(plan).await?;
         Ok(may_lack_writes.then_some(complete_ms))
@@ -40,7 +39,7 @@ impl History<'_> {
         }
         run.retain(|it| !it.is_idle && it.unix_ms >= plan.at_ms);
         for segment in &run {
-            let times = match self.times(plan, segment).await {
+            let times = match self.times(&plan.chain, segment).await {
                 Err(error) if error.is_damage() => break,
                 result => result?,
             };
@@ -63,7 +62,7 @@ impl History<'_> {
         later.retain(|it| !it.is_idle && it.unix_ms >= plan.at_ms);
         let mut last = None;
         for segment in later {
-            let times = match self.times(plan, segment).await {
+            let times = match self.times(&plan.chain, segment).await {
                 // Damage after a time does not prevent its restore.
                 Err(error) if error.is_damage() => break,
                 result => result?,
@@ -74,12 +73,12 @@ impl History<'_> {
             last = last.max(times.last().copied());
         }
         match plan.segments.iter().rfind(|it| !it.is_idle) {
-            Some(segment) if last.is_none() => Ok(self.times(plan, segment).await?.pop()),
+            Some(segment) if last.is_none() => Ok(self.times(&plan.chain, segment).await?.pop()),
             _ => Ok(last),
         }
     }
 
-    async fn times(&self, plan: &Plan, segment: &SegmentId) -> Result<Vec<Times>> {
+    pub(super) async fn times(&self, chain: &ChainId, segment: &SegmentId) -> Result<Vec<Times>> {
         let decode = |payload| {
             let records = object::decode_records(payload)?.into_iter();
             records
@@ -90,7 +89,7 @@ impl History<'_> {
                 })
                 .collect()
         };
-        let name = plan.chain.segment(segment);
+        let name = chain.segment(segment);
         Ok(object::read(self.verifier.store, &name, decode).await?.0)
     }
 }

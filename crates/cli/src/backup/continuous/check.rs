@@ -3,9 +3,9 @@
 use rkv_backup::catalog::{self, Catalog};
 use rkv_backup::history::{self, History};
 use rkv_backup::{Store, time};
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::{ContinuousBackup, describe_omitted, describe_range, progress, selection};
+use super::{ContinuousBackup, MAX_AGE_MS, describe_omitted, describe_range, progress, selection};
 use crate::Outcome;
 use crate::backup::no_such_keyspace;
 use crate::failure::{Failure, Kind};
@@ -48,6 +48,7 @@ async fn check(output: Output, store: &Store, keyspace: Option<&str>) -> Result<
         ));
     }
     let (mut text, mut results) = (String::new(), Vec::new());
+    let mut stalled = Vec::new();
     for name in names {
         let mut history = History::list(store, &name).await?;
         history
@@ -56,14 +57,23 @@ async fn check(output: Output, store: &Store, keyspace: Option<&str>) -> Result<
         problems.extend(history.problems());
         problems.extend(catalog.named(&name).and_then(|_| history.missing_base()));
         problems.extend(selection::missing_chain(store, &catalog, &name, &history));
-        let ranges = history.ranges();
+        let stalls = history.stalls().await?;
+        let ranges = history.ranges_without(&stalls);
         text += &describe(&name, &ranges);
-        let ranges = Vec::from_iter(
-            ranges
-                .iter()
-                .map(|it| json!({"from_ms": it.0, "to_ms": it.1})),
+        for &(from_ms, to_ms) in &stalls {
+            text += &format!(
+                "{name}: the change log stalled, so a restore to a time from {} to {} may lack writes\n",
+                time::format(from_ms),
+                time::format(to_ms)
+            );
+            let is_current = catalog.named(&name).is_some() && history.latest_ms() == Some(to_ms);
+            if is_current && to_ms - from_ms >= MAX_AGE_MS {
+                stalled.push(name.clone());
+            }
+        }
+        results.push(
+            json!({"name": name, "restorable": to_json(&ranges), "stalls": to_json(&stalls)}),
         );
-        results.push(json!({"name": name, "restorable": ranges}));
     }
     if !problems.is_empty() {
         let message = format!("{}\n{}", history::summarize(&problems), text.trim_end());
@@ -71,11 +81,27 @@ async fn check(output: Output, store: &Store, keyspace: Option<&str>) -> Result<
         let details = json!({"problems": problems, "keyspaces": results});
         return Err(Failure::with(Kind::Refused, "damaged", message, details));
     }
+    if !stalled.is_empty() {
+        let message = format!(
+            "the backup of {} ends in a stall, and may lack the latest writes: see `rkv status`\n{}",
+            stalled.join(", "),
+            text.trim_end()
+        );
+        let details = json!({"keyspaces": results});
+        return Err(Failure::with(Kind::Refused, "stalled", message, details));
+    }
     let document = json!({"ok": true, "url": store.location().to_string(), "keyspaces": results, "omitted": catalog.omitted});
     output.result(&document.to_string(), || {
         text + "checksums ok\n" + &describe_omitted(&catalog.omitted)
     })?;
     Ok(Outcome::Done)
+}
+
+fn to_json(periods: &[(u64, u64)]) -> Value {
+    periods
+        .iter()
+        .map(|(from_ms, to_ms)| json!({"from_ms": from_ms, "to_ms": to_ms}))
+        .collect()
 }
 
 fn describe(name: &str, ranges: &[(u64, u64)]) -> String {

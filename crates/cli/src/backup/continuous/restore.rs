@@ -215,7 +215,7 @@ impl Restore<'_> {
                     .named(&name)
                     .is_some_and(Definition::is_quorum)
                 && let Ok(plan) = self.plan(&name, history).await
-                && self.may_leave_out(&plan, failure).await?
+                && self.may_leave_out(history, &plan, failure).await?
             {
                 report.absent.push(name);
                 continue;
@@ -249,13 +249,13 @@ impl Restore<'_> {
                         &prepared,
                     )
                     .await;
-                if let Err(failure) = &fit
-                    && self.may_leave_out(plan, failure).await?
-                {
-                    report.absent.push(name);
-                    continue;
-                }
-                incomplete_from_ms = fit?;
+                incomplete_from_ms = match fit {
+                    Err(failure) if failure.has_reason("not_restorable") => {
+                        unrestorable.push((name, BackupError::Refused(failure.message)));
+                        continue;
+                    }
+                    result => result?,
+                };
             }
             let in_base = plan.as_ref().map(Plan::keyspace);
             let in_catalog = selection.catalog.named(&name);
@@ -332,12 +332,18 @@ impl Restore<'_> {
         })
     }
 
-    /// Returns whether the restore continues without a keyspace that it has refused. That loses
-    /// nothing: the target keeps its keys, and the backup has none to add.
-    async fn may_leave_out(&self, plan: &Plan, failure: &Failure) -> Result<bool, Failure> {
-        Ok(failure.kind == Kind::Refused
+    /// Returns whether the restore continues without a non-empty keyspace that it may not replace.
+    /// That loses nothing: the target keeps its keys, and the backup proves that it had none.
+    async fn may_leave_out(
+        &self,
+        history: &History<'_>,
+        plan: &Plan,
+        failure: &Failure,
+    ) -> Result<bool, Failure> {
+        Ok(failure.has_reason("has_keys")
             && self.options.keyspace.or(self.options.new_name).is_none()
             && plan.keyspace().is_quorum()
+            && history.incomplete_from_ms(plan).await?.is_none()
             && !replay::has_entries(self.store, plan).await?)
     }
 
