@@ -29,6 +29,9 @@ pub(crate) struct Heartbeat {
     pub(crate) cluster: String,
     /// The writer IDs of the cluster's nodes.
     pub(crate) writers: BTreeSet<u64>,
+    /// The IDs of their data directories. Empty from an earlier release.
+    #[serde(default)]
+    pub(crate) directories: BTreeSet<u64>,
     /// Differs from that of the previous heartbeat.
     pub(crate) nonce: u32,
     pub(crate) unix_ms: u64,

@@ -20,6 +20,10 @@ pub(crate) trait Host: Send + Sync {
     fn cluster(&self) -> ClusterId;
     /// Returns the writer IDs of this node and its peers. A clone of the cluster has none of them.
     fn writers(&self) -> BTreeSet<u64>;
+    /// Returns the IDs of their data directories, which survive a reboot but not a copy of the files.
+    fn directories(&self) -> BTreeSet<u64>;
+    /// Returns whether an operator has just started the backup, and so agreed to a takeover.
+    fn was_started_recently(&self) -> bool;
     /// Returns whether the release of every live member reads and writes the heartbeat.
     fn supports_heartbeat(&self) -> bool;
     /// Returns a number that changes whenever a member requests an audit.

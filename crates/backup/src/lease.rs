@@ -4,6 +4,7 @@
 //! its own cluster. It replaces another writer's heartbeat only after watching it stay unchanged,
 //! and never after seeing it change. No clocks are compared, and no write is conditional. Two
 //! writers that claim a location at once can therefore overlap briefly, which `history` detects.
+//! A clone also needs an operator's agreement: see [`succession`].
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,7 +14,7 @@ use futures::lock::Mutex;
 use crate::error::{BackupError, Result};
 use crate::heartbeat::{self, Heartbeat};
 use crate::host::Host;
-use crate::{Store, catalog, object};
+use crate::{Store, catalog, object, succession};
 
 /// The time for which a reading of the heartbeat is reused.
 const VALID_MS: u64 = 3_000;
@@ -139,9 +140,9 @@ impl Lease {
     pub(crate) fn conflict(&self) -> BackupError {
         BackupError::Refused(format!(
             "{} has another writer with this cluster's ID, such as a clone or the original of its \
-             data directories, so this cluster uploads nothing. If that has stopped and this error \
-             lasts over a minute, run `rkv backup --continuous start`; otherwise set another \
-             backup.url",
+             data directories, so this cluster uploads nothing. If this cluster is to replace \
+             it, stop the other and run `rkv backup --continuous start` a minute later; otherwise \
+             set another backup.url",
             self.store.location()
         ))
     }
@@ -186,6 +187,16 @@ impl Lease {
             sighting,
             heartbeat::max_interval_ms(&self.store),
         );
+        if verdict == Verdict::TakeOver {
+            if !succession::may_take_over(&*self.host, &state.heartbeat).await {
+                return Ok(Verdict::Wait);
+            }
+            // That check can take long enough for the other writer to return.
+            let latest = Heartbeat::read(&self.store).await?;
+            if latest.is_some_and(|latest| latest.nonce != state.heartbeat.nonce) {
+                return Ok(Verdict::Wait);
+            }
+        }
         if matches!(verdict, Verdict::Renew | Verdict::TakeOver) {
             self.write(&mut state.heartbeat).await?;
         }
@@ -199,6 +210,7 @@ impl Lease {
     async fn write(&self, heartbeat: &mut Heartbeat) -> Result<()> {
         let host = &self.host;
         (heartbeat.cluster, heartbeat.writers) = (host.cluster().to_string(), host.writers());
+        heartbeat.directories = host.directories();
         (heartbeat.nonce, heartbeat.unix_ms) = (host.random(), host.wall_ms());
         object::write(&self.store, heartbeat::NAME, object::encode_json(heartbeat)).await
     }

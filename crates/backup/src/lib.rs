@@ -12,6 +12,7 @@
 //! - [`history`]: finds and verifies the objects that restore a time
 //! - [`replay`]: applies them to a keyspace
 //! - `host`, `destination`: a node and its access to the store; `lease` admits one writer
+//! - `succession`: decides whether a cluster may replace a writer that has stopped
 //! - `uploader`: writes a keyspace's chains, and repairs them
 //! - `housekeeping`: writes the heartbeat and the catalogs, and runs `retention`
 //! - [`status`]: the times that can be restored now
@@ -38,6 +39,7 @@ pub mod service;
 mod simulation;
 pub mod status;
 mod store;
+mod succession;
 #[cfg(test)]
 mod tests;
 pub mod time;

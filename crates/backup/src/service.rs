@@ -203,13 +203,17 @@ impl BackupService {
     }
 
     fn handle(&self, from: &NodeName, message: Message) {
-        match (message, self.destination.get()) {
-            (Message::Hello(writer), _) => self.host.record_hello(from, writer),
-            (Message::Started, Some(destination)) => {
-                destination.lease.forget_rival();
+        match message {
+            Message::Hello(writer) => self.host.record_hello(from, writer),
+            Message::Directory(id) => self.host.record_directory(from, id),
+            Message::Audit => self.host.record_audit_request(),
+            Message::Started => {
+                if let Some(destination) = self.destination.get() {
+                    destination.lease.forget_rival();
+                }
+                self.host.record_start();
                 self.host.record_audit_request();
             }
-            (Message::Audit | Message::Started, _) => self.host.record_audit_request(),
         }
     }
 

@@ -82,6 +82,7 @@ fn inject(sim: &mut Simulator, snapshot: &mut Arc<Cluster>) {
         12 => {
             let older = std::mem::replace(snapshot, production.duplicate());
             sim.sources.push(older.clone());
+            older.is_started.store(true, Ordering::Relaxed);
             sim.restart(older, 0);
             sim.run(55);
         }
@@ -209,6 +210,36 @@ fn clone_uploads_nothing_even_after_the_original_has_stopped() {
 }
 
 #[test]
+fn clone_of_a_stopped_cluster_uploads_nothing_until_its_backup_is_started() {
+    // A copy of the latest files, and an older copy of the disk.
+    for (directory, age_s) in [(1, 0), (0, 20)] {
+        let mut sim = Simulator::new(1, 1, WEEK_S);
+        let clone = sim.production().duplicate();
+        clone.directory.store(directory, Ordering::Relaxed);
+        sim.run(age_s);
+        sim.restart(clone.clone(), 0);
+        let objects = sim.bucket.state().objects.clone();
+        sim.run(80);
+        assert!(sim.bucket.state().objects == objects, "the clone uploaded");
+        assert!(clone.error().unwrap().contains("another writer"));
+        clone.is_started.store(true, Ordering::Relaxed);
+        sim.sources.push(clone);
+        sim.run(40);
+        assert!(sim.check_status());
+    }
+}
+
+#[test]
+fn rebooted_cluster_resumes_its_backup() {
+    let mut sim = Simulator::new(1, 2, WEEK_S);
+    let rebooted = sim.production().duplicate();
+    sim.sources.push(rebooted.clone());
+    sim.restart(rebooted, 0);
+    sim.run(90);
+    assert!(sim.check_status());
+}
+
+#[test]
 fn idle_cluster_makes_under_10_000_requests_a_day_and_stays_restorable() {
     for keyspaces in [1, by_tier(4, 8)] {
         let (mut sim, seconds) = (Simulator::new(1, keyspaces, WEEK_S), by_tier(100, 1_900));
@@ -229,6 +260,7 @@ fn idle_period_stays_restorable_after_its_chain_has_ended() {
     sim.busy_keyspaces = 0;
     sim.run(70);
     let idle_ms = sim.bucket.now_ms() - 30_000;
+    older.is_started.store(true, Ordering::Relaxed);
     sim.restart(older, 0);
     sim.run(90);
     assert_eq!(sim.restore(0, Some(idle_ms)), Ok(idle_ms));

@@ -87,6 +87,9 @@ fn consumers_never_mix_a_lost_transfer_with_its_replacement() -> Result<()> {
         let status = standby.cli_raw(&["standby", "status"]);
         status.is_ok_and(|(code, it)| code != Some(0) && it.to_string().contains("older data"))
     })?;
+    eventually("the heartbeat to expire", || {
+        primary.cli(&["backup", "--continuous", "start"]).is_ok()
+    })?;
     await_backup(primary)?;
     ensure!(has_only(standby, "bank", "a"));
     let started = std::time::Instant::now();

@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -24,6 +24,8 @@ use crate::{CONSUMER, object};
 
 /// The time between two [`Message::Hello`]s.
 pub(super) const HELLO_INTERVAL_MS: u64 = 5_000;
+/// The time for which [`Message::Started`] permits a takeover.
+const START_VALID_MS: u64 = 300_000;
 
 /// A message between the backup services of a cluster. It may be lost.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -34,6 +36,8 @@ pub(super) enum Message {
     Audit,
     /// An operator has started the backup.
     Started,
+    /// The ID of the sender's data directory.
+    Directory(u64),
 }
 
 pub(super) struct NodeHost {
@@ -43,6 +47,10 @@ pub(super) struct NodeHost {
     writer: u64,
     /// Each peer's writer ID, and the time of its last hello.
     peers: Mutex<BTreeMap<NodeName, (u64, u64)>>,
+    directory: u64,
+    peer_directories: Mutex<BTreeMap<NodeName, u64>>,
+    /// The time of the last [`Message::Started`].
+    started_ms: Mutex<Option<u64>>,
     audit_requests: AtomicU64,
     /// Whether the backup covered the quorum keyspaces when it last ran. Its jobs outlive a stop
     /// briefly, and must not take those keyspaces for dropped.
@@ -67,6 +75,17 @@ fn writer_id(data_dir: &Path) -> u64 {
     }
 }
 
+/// Returns an ID that a reboot keeps, and that a copy of the directory's files does not have.
+fn directory_id(data_dir: &Path) -> u64 {
+    let Ok(dir) = data_dir.metadata() else {
+        return random();
+    };
+    // Some file systems record no creation time. Device numbers can change in a reboot.
+    let created = dir.created().unwrap_or(UNIX_EPOCH);
+    let created = created.duration_since(UNIX_EPOCH).unwrap_or_default();
+    xxh3_64_with_seed(&created.as_nanos().to_be_bytes(), dir.ino())
+}
+
 impl NodeHost {
     pub(super) fn new(node: &Node, data_dir: &Path) -> NodeHost {
         NodeHost {
@@ -75,6 +94,9 @@ impl NodeHost {
             channel: node.telemetry_peers().clone(),
             writer: writer_id(data_dir),
             peers: Mutex::default(),
+            directory: directory_id(data_dir),
+            peer_directories: Mutex::default(),
+            started_ms: Mutex::default(),
             audit_requests: AtomicU64::new(0),
             covers_quorum: AtomicBool::new(false),
         }
@@ -100,6 +122,15 @@ impl NodeHost {
 
     pub(super) fn say_hello(&self) {
         self.send_to_peers(Message::Hello(self.writer));
+        self.send_to_peers(Message::Directory(self.directory));
+    }
+
+    pub(super) fn record_directory(&self, peer: &NodeName, id: u64) {
+        self.peer_directories.lock().insert(peer.clone(), id);
+    }
+
+    pub(super) fn record_start(&self) {
+        *self.started_ms.lock() = Some(self.now_ms());
     }
 
     /// Records a peer's hello, and answers it if its ID is new.
@@ -147,6 +178,17 @@ impl Host for NodeHost {
         writers
             .map(|it| xxh3_64_with_seed(&it.to_be_bytes(), lineage))
             .collect()
+    }
+
+    fn directories(&self) -> BTreeSet<u64> {
+        let peers = self.peer_directories.lock();
+        peers.values().copied().chain([self.directory]).collect()
+    }
+
+    fn was_started_recently(&self) -> bool {
+        self.started_ms
+            .lock()
+            .is_some_and(|started_ms| self.now_ms() < started_ms + START_VALID_MS)
     }
 
     fn supports_heartbeat(&self) -> bool {

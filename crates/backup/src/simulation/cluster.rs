@@ -165,6 +165,10 @@ impl Transport for Shard {
 pub(super) struct Cluster {
     bucket: Bucket,
     writer: u64,
+    /// Equal in all copies of a disk.
+    pub(super) directory: AtomicU64,
+    /// Whether an operator has started the backup on this cluster.
+    pub(super) is_started: AtomicBool,
     pub(super) shards: Vec<Arc<Shard>>,
     pub(super) audit_requests: AtomicU64,
     pub(super) is_copying: AtomicBool,
@@ -183,6 +187,8 @@ impl Cluster {
             bucket: bucket.clone(),
             writer: bucket.below(u64::MAX),
             shards: logs.into_iter().map(shard).collect(),
+            directory: 0.into(),
+            is_started: false.into(),
             audit_requests: 0.into(),
             is_copying: false.into(),
             errors: Mutex::default(),
@@ -224,6 +230,14 @@ impl Host for Cluster {
 
     fn writers(&self) -> BTreeSet<u64> {
         [self.writer].into()
+    }
+
+    fn directories(&self) -> BTreeSet<u64> {
+        [self.directory.load(Ordering::Relaxed)].into()
+    }
+
+    fn was_started_recently(&self) -> bool {
+        self.is_started.load(Ordering::Relaxed)
     }
 
     fn supports_heartbeat(&self) -> bool {
