@@ -2,12 +2,13 @@
 //!
 //! - [`check`]: `rkv backup --check`
 //! - [`restore`]: `rkv restore --at`; `selection` chooses its keyspaces, and `transport` writes them
-//! - `restore_quorum`: its steps for quorum keyspaces
+//! - `restore_quorum`: its steps for quorum keyspaces; `stale_writers` guards their replacement
 
 pub(super) mod check;
 pub(crate) mod restore;
 mod restore_quorum;
 mod selection;
+mod stale_writers;
 mod transport;
 
 use std::time::{Duration, Instant};

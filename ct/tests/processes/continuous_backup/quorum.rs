@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use rkv_ct::processes::{Node, Processes, Reply, eventually};
 use serde_json::json;
+use tempfile::TempDir;
 
 use crate::large_siblings::{get_large, put_large};
 
@@ -190,7 +191,7 @@ fn contains(path: &Path, text: &str) -> bool {
     }
 }
 
-fn verify_sample() -> Result<()> {
+fn unpack_sample() -> Result<TempDir> {
     let dir = tempfile::tempdir()?;
     let mut tar = Command::new("tar");
     ensure!(
@@ -199,6 +200,47 @@ fn verify_sample() -> Result<()> {
             .status()?
             .success()
     );
+    Ok(dir)
+}
+
+#[test]
+fn keyspace_that_the_standby_writes_is_not_replaced() -> Result<()> {
+    let dir = unpack_sample()?;
+    let url = dir.path().join("backup").display().to_string();
+    let settings = [("RKV_CLUSTER__STANDBY_SECRET", "shared")];
+    let sites = Processes::start_with(2, "fjall", "batch", &settings)?;
+    let primary = &sites.nodes[0];
+    sites.nodes[1].cli(&["standby", "follow", &primary.peer_address()])?;
+    primary.cli(&["keyspace", "set", "default", "sites=both"])?;
+    let restore = ["restore", &url, "--keyspace", "default", "--replace"];
+    expect_refusal(primary, &restore, "sites=primary")?;
+    primary.cli(&["keyspace", "set", "default", "sites=primary"])?;
+    primary.cli(&restore)?;
+    expect(&mut primary.redis()?, "GET last:count", "4")
+}
+
+#[test]
+fn keyspace_that_unreachable_members_can_write_is_not_replaced() -> Result<()> {
+    let dir = unpack_sample()?;
+    let url = dir.path().join("backup").display().to_string();
+    let mut cluster = Processes::cluster(3, "memory")?;
+    let restore = ["restore", &url, "--keyspace", "default", "--replace"];
+    // The first restore raises the ring's version, which needs all members.
+    cluster.nodes[0].cli(&restore)?;
+    cluster.nodes[0].cli(&["keyspace", "set", "default", "w=1"])?;
+    cluster.nodes[2].kill()?;
+    let node = &cluster.nodes[0];
+    eventually("the failure to be detected", || {
+        node.document("cluster/members")
+            .is_ok_and(|list| list["members"][2]["reachable"] == false)
+    })?;
+    expect_refusal(node, &restore, "unreachable members (node3)")?;
+    node.cli(&[&restore[..], &["--accept-data-loss"]].concat())
+        .map(drop)
+}
+
+fn verify_sample() -> Result<()> {
+    let dir = unpack_sample()?;
     let backup = dir.path().join("backup");
     let url = backup.to_str().context("the path is not UTF-8")?;
     verify_backup(url)?;

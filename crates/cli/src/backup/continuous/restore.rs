@@ -16,7 +16,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::restore_quorum::{self, is_quorum};
-use super::{ContinuousBackup, describe_omitted, progress, selection, transport};
+use super::{ContinuousBackup, describe_omitted, progress, selection, stale_writers, transport};
 use crate::api::{Node, RESPONSE_TIMEOUT, libraries};
 use crate::backup::evictions::EvictionCounters;
 use crate::backup::server_state::{self, ServerState, StateChange};
@@ -266,6 +266,9 @@ impl Restore<'_> {
                 ..in_catalog.or(in_base).cloned().unwrap_or_default()
             };
             if let Some(plan) = plan.as_ref().filter(|_| definition.is_quorum()) {
+                if target.is_some() && !self.options.accepts_loss {
+                    stale_writers::check(self.node, &definition.name)?;
+                }
                 let target = (target, is_same_cluster);
                 restore_quorum::choose_properties(self.store, plan, &mut definition, target)
                     .await?;
@@ -363,6 +366,9 @@ impl Restore<'_> {
             }
             if self.options.replace {
                 command += " --replace";
+            }
+            if self.options.accepts_loss {
+                command += " --accept-data-loss";
             }
             command.extend(names.iter().map(|it| format!(" --skip {}", quote(it))));
             // Without the node, the command could reach another cluster.
@@ -543,8 +549,18 @@ impl Restore<'_> {
         let keys = match plan {
             None => 0,
             Some(plan) if keyspace.is_quorum() => {
-                let (backup, replaces) = ((self.store, plan), self.options.replace);
-                restore_quorum::write(self.node, backup, keyspace, replaces, &mut on_progress)
+                let backup = (self.store, plan);
+                // The keyspace has accepted writes during the restore, and members may have failed.
+                let before_swap = || {
+                    if treatment != Treatment::Create && !self.options.accepts_loss {
+                        stale_writers::check(self.node, name)?;
+                    }
+                    match self.options.replace {
+                        true => Ok(()),
+                        false => restore_quorum::ensure_empty(self.node, name),
+                    }
+                };
+                restore_quorum::write(self.node, backup, keyspace, before_swap, &mut on_progress)
                     .await?
             }
             Some(plan) => {

@@ -80,12 +80,12 @@ pub(super) async fn choose_properties(
     Ok(())
 }
 
-/// Restores a keyspace, and returns its number of keys.
+/// Restores a keyspace, and returns its number of keys. It keeps its old keys if `before_swap` fails.
 pub(super) async fn write(
     node: &Node,
     (store, plan): (&Store, &Plan),
     keyspace: &Definition,
-    replaces: bool,
+    before_swap: impl FnOnce() -> Result<(), Failure>,
     progress: OnProgress<'_>,
 ) -> Result<u64, Failure> {
     let (name, mut request) = (&keyspace.name, StageRequest::of(&keyspace.name));
@@ -93,12 +93,7 @@ pub(super) async fn write(
     request.properties.remove(RULE);
     let fill = async |staged: &str| {
         replay::merge(store, plan, &transport::to(node, staged), progress).await?;
-        // The keyspace has accepted writes meanwhile.
-        if replaces {
-            Ok(())
-        } else {
-            ensure_empty(node, name)
-        }
+        before_swap()
     };
     staging::replace_with(node, &request, fill).await?;
     let all: Keyspaces = retry(|| node.get_json("/v1/keyspaces"))?;
