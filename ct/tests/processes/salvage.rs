@@ -1,5 +1,6 @@
 //! `rkv salvage` on damaged data directories.
 
+mod lost_evidence;
 pub(crate) mod sample;
 
 use std::collections::BTreeMap;

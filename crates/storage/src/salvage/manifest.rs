@@ -1,5 +1,6 @@
 //! Reads the list of a tree's files from its manifest, which the file `current` names.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use bytes::Buf;
@@ -69,8 +70,8 @@ fn parse(archive: &[u8]) -> Option<Manifest> {
 pub(super) enum Listing {
     /// The manifest is intact.
     Verified(Manifest),
-    /// It is not. The newest one that can be parsed lists this many tables.
-    Unverified(Option<usize>),
+    /// It is not. Has the IDs of its tables if it can still be parsed.
+    Unverified(Option<BTreeSet<u64>>),
 }
 
 /// Reads the manifest of the tree in `dir`.
@@ -83,7 +84,12 @@ pub(super) fn read(dir: &Path, findings: &mut Findings) -> Result<Listing, Error
     let current = file::read(&current_path)?;
     let named = current.as_deref().filter(|it| it.len() == CURRENT_BYTES);
     let named = named.map(|mut it| (it.get_u64_le(), it.get_u128_le(), it.get_u8()));
-    let mut table_count = None;
+    // An earlier manifest lacks the latest tables, and so cannot show that none is missing.
+    let latest = numbers
+        .last()
+        .copied()
+        .max(named.map(|(number, ..)| number));
+    let mut table_ids = None;
     for number in numbers.iter().rev().copied() {
         let archive = file::read(&path_of(number))?.unwrap_or_default();
         let Some(manifest) = parse(&archive) else {
@@ -97,7 +103,16 @@ pub(super) fn read(dir: &Path, findings: &mut Findings) -> Result<Listing, Error
             }
             return Ok(Listing::Verified(manifest));
         }
-        table_count = table_count.or(Some(manifest.runs.iter().map(Vec::len).sum()));
+        if Some(number) == latest {
+            table_ids = Some(
+                manifest
+                    .runs
+                    .iter()
+                    .flatten()
+                    .map(|table| table.id)
+                    .collect(),
+            );
+        }
     }
     let (path, fault, summary) = match (named, &current) {
         (_, None) => (current_path, Fault::Missing, "it names the manifest"),
@@ -110,8 +125,7 @@ pub(super) fn read(dir: &Path, findings: &mut Findings) -> Result<Listing, Error
             (path_of(number), Fault::Corrupt, summary)
         }
     };
-    let detail =
-        format!("{summary}; reading all table files, of which a missing one may go unnoticed");
+    let detail = format!("{summary}; reading all table files");
     findings.add_damage(&path, fault, detail);
-    Ok(Listing::Unverified(table_count))
+    Ok(Listing::Unverified(table_ids))
 }

@@ -43,12 +43,13 @@ impl Cursor {
     }
 }
 
+fn file_id(path: &Path) -> Option<u64> {
+    path.file_name()?.to_str()?.parse().ok()
+}
+
 /// Returns the files of a directory that are named by a number. Others are stray.
 fn numbered(dir: &Path, findings: &mut Findings) -> Result<Vec<PathBuf>, Error> {
-    let is_numbered = |path: &PathBuf| {
-        let name = path.file_name().and_then(|name| name.to_str());
-        name.is_some_and(|name| name.parse::<u64>().is_ok()) && path.is_file()
-    };
+    let is_numbered = |path: &PathBuf| file_id(path).is_some() && path.is_file();
     let (paths, stray): (Vec<_>, Vec<_>) = file::list(dir)?.into_iter().partition(is_numbered);
     findings.stray_files.extend(stray);
     Ok(paths)
@@ -166,9 +167,10 @@ pub(super) fn read(dir: &Path, loader: &mut Loader, findings: &mut Findings) -> 
             }
             listed_blobs = manifest.blobs;
         }
-        Listing::Unverified(table_count) => {
-            if table_count.is_some_and(|count| count != paths.len()) {
-                let detail = "the damaged manifest lists another number of tables";
+        Listing::Unverified(table_ids) => {
+            let present_ids = paths.iter().filter_map(|path| file_id(path)).collect();
+            if table_ids != Some(present_ids) {
+                let detail = "no manifest lists exactly these tables, so others may be missing";
                 findings.add_damage(&tables_dir, Fault::Corrupt, detail);
                 findings.add_total_gap(ENGINE);
             }

@@ -65,7 +65,7 @@ pub(super) const HEAD_BYTES: usize = 64;
 const MAX_RETAINED_BUFFER_BYTES: usize = 4 << 20;
 
 /// The file system block size and page size on most hosts.
-const BLOCK_BYTES: u64 = 4096;
+pub(super) const BLOCK_BYTES: u64 = 4096;
 
 /// Records that are about to be written to the file.
 pub(super) struct Unwritten {

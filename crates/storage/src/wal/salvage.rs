@@ -1,7 +1,8 @@
 //! Replays the intact records of a damaged WAL for a [salvage](crate::salvage).
 //!
 //! A hole within the synced part of a segment has lost writes to unknown keys, so all earlier
-//! entries become suspect. A hole after it is the torn end of the WAL.
+//! entries become suspect. A hole after it is the torn end of the WAL. The synced length is only a
+//! lower bound, however, so a last segment whose file ends too early also counts as truncated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -10,7 +11,7 @@ use std::path::Path;
 use bytes::Bytes;
 
 use super::files::{self, Name};
-use super::log::{HEADER_BYTES, NONCE_AT};
+use super::log::{BLOCK_BYTES, HEADER_BYTES, NONCE_AT};
 use super::number;
 use super::replay::{self, Record, Reference, decode};
 use super::synced::Synced;
@@ -87,6 +88,24 @@ impl Segment {
         let ends = self.records.iter().map(|it| it.start).chain([synced]);
         let holes = starts.zip(ends).map(|(start, end)| start..end);
         holes.filter(|it| it.start < it.end.min(synced)).collect()
+    }
+
+    /// Returns whether the file ends within the record after the last intact one, or lacks the
+    /// padding of a block. A truncation that is known from `synced` does not count.
+    fn ends_early(&self, synced: usize) -> bool {
+        let end = self.records.last().map_or(0, |record| record.end);
+        if end < synced {
+            return false;
+        }
+        let tail = &self.bytes[end..];
+        if tail.is_empty() {
+            // The last write of a sealed segment is not padded.
+            return end > synced && !(end as u64).is_multiple_of(BLOCK_BYTES);
+        }
+        match tail.get(NONCE_AT..HEADER_BYTES) {
+            Some(nonce) => nonce == self.nonce.to_le_bytes() && self.frame_at(end).is_none(),
+            None => tail.iter().any(|byte| *byte != 0),
+        }
     }
 
     /// Returns the bit of a payload whose flip explains the wrong checksum of the record at `at`.
@@ -259,6 +278,28 @@ fn replay_segment(
     Ok(())
 }
 
+/// Reports a truncation of the last segment beyond the length that is known to have been synced.
+fn check_end(
+    dir: &Path,
+    name: Name,
+    evidence: &Evidence,
+    loader: &mut Loader,
+    findings: &mut Findings,
+) -> Result<(), Error> {
+    let segment = read(dir, name)?;
+    let may_be_truncated = match evidence.synced.get(&name.number) {
+        Some(synced) => segment.ends_early(*synced),
+        None => segment.bytes.is_empty() || segment.ends_early(0),
+    };
+    if may_be_truncated {
+        let detail = "this WAL segment was truncated, or a write to it was interrupted; later \
+                      writes may be lost";
+        findings.add_damage(&name.path(dir), Fault::Truncated, detail);
+        findings.add_total_gap(loader.next_version());
+    }
+    Ok(())
+}
+
 /// Replays the WAL in `dir` over the engine's entries, which `loader` has.
 pub(crate) fn replay(
     dir: &Path,
@@ -288,6 +329,9 @@ pub(crate) fn replay(
     segments.extend(required.filter(|it| *it > flushed).map(|it| (it, None)));
     // Flushed segments are replayed only to fill the engine's gaps, and only up to the last one.
     let repeats = !findings.gaps.is_empty() && evidence.is_used(flushed);
+    // The name of a stray file can look like that of a segment in the legacy format.
+    let is_segment = |name: &Name| !name.is_legacy() || evidence.used.contains(name);
+    let last_segment = names.iter().copied().rfind(is_segment);
     for name in names {
         let is_used = evidence.used.contains(&name);
         let is_next = |number| (number..=flushed).all(|it| evidence.is_used(it));
@@ -316,5 +360,8 @@ pub(crate) fn replay(
             findings,
         )?;
     }
-    Ok(())
+    match last_segment.filter(|name| name.number > flushed) {
+        Some(name) => check_end(dir, name, &evidence, loader, findings),
+        None => Ok(()),
+    }
 }
