@@ -197,15 +197,18 @@ Examples:
         #[command(flatten)]
         args: backup::RestoreArgs,
     },
-    /// Write the readable data of a stopped node's damaged data directory as a backup
+    /// Write the readable data of stopped nodes' data directories as one backup
     #[command(after_help = "\
 Changes nothing in DIR, and lists the damaged files and the keys that are suspect or missing.
+Several directories of one cluster are merged, and the newest version of each key wins.
 
 Exit codes: 0 nothing is damaged, 14 the backup lacks data or has suspect keys, 15 the backup is
-complete despite damage, 7 --check found damage or missing data, 4 the node is running.
+complete despite damage, 7 --check found damage or missing data, 4 a node is running, or the
+directories cannot be merged.
 
 Examples:
   rkv salvage data --to /mnt/backup/salvaged
+  rkv salvage node2-data node3-data --to saved
   rkv salvage --check data")]
     Salvage {
         #[command(flatten)]

@@ -1,29 +1,39 @@
-//! The command `rkv salvage`, which turns the data directory of a stopped node into a backup.
+//! The command `rkv salvage`, which turns the data directories of stopped nodes into a backup.
 //!
-//! [`rkv_storage::salvage`] recovers the store's entries into a temporary directory. They are then
-//! converted to records without a node or any network traffic.
+//! [`rkv_storage::salvage`] recovers each store's entries into a temporary directory. They are then
+//! merged in key order and converted to records without a node or any network traffic.
 //!
-//! - [`catalog`]: the keyspaces, machines and services in the store
+//! - [`members`]: the directories
+//! - [`catalog`]: the keyspaces, machines and services in the stores
 //! - [`raft`], [`quorum`]: their keys
+//! - [`ranking`]: the newest of several Raft replicas
+//! - [`replica_set`], [`hints`]: the merge of other replicas
+//! - [`join`]: reads several stores in step
 //! - [`report`]: the damage, and the keys that are suspect or missing
 
 mod catalog;
+mod hints;
+mod join;
+mod members;
 mod quorum;
 mod raft;
+mod ranking;
+mod replica_set;
 mod report;
 
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use rkv_ring::{NodeName, Ring};
 use rkv_server::Services;
 use rkv_server::salvage::{DataDir, SalvageError};
-use rkv_storage::salvage::Recovered;
 
 use crate::backup::offline::{OfflineBackup, OfflineWriter, RecordSink};
 use crate::failure::{Failure, Kind};
 use crate::output::progress::Progress;
 use crate::{Global, Outcome};
 use catalog::{Dataset, Source};
+use members::Member;
 use report::{KeyList, KeyspaceReport, Report, Tally};
 
 /// The exit code if a backup was written, but data is missing or suspect.
@@ -34,8 +44,9 @@ const RECOVERED: u8 = 15;
 /// The arguments of `rkv salvage`.
 #[derive(Debug, Args)]
 pub(crate) struct SalvageArgs {
-    /// Data directory of a stopped node, or a storage.set-aside-N directory in one
-    dir: PathBuf,
+    /// Data directories of stopped nodes of one cluster, or storage.set-aside-N directories in them
+    #[arg(value_name = "DIR", required = true)]
+    dirs: Vec<PathBuf>,
     /// New or empty directory for the backup [default: ./rkv-salvage-TIME]
     #[arg(long, value_name = "BACKUP")]
     to: Option<PathBuf>,
@@ -49,10 +60,38 @@ pub(crate) struct SalvageArgs {
 
 /// What the keys of all keyspaces are read from.
 struct Input<'a> {
-    dir: &'a DataDir,
-    recovered: &'a Recovered,
+    /// The first has the newest ring.
+    members: &'a [Member<'a>],
     /// The Unix time in milliseconds by which keys have expired.
     now_ms: u64,
+}
+
+impl Input<'_> {
+    /// Returns the newest ring.
+    fn ring(&self) -> Option<&Ring> {
+        self.members.first()?.dir.ring.as_deref()
+    }
+
+    /// Returns whether a later ring may be lost.
+    fn may_lack_ring(&self) -> bool {
+        self.members.iter().any(|member| member.dir.may_lack_ring)
+    }
+
+    /// Returns the names of the members whose directories are not known to be among these.
+    fn other_members(&self) -> Vec<String> {
+        let Some(ring) = self.ring().filter(|ring| ring.members.len() > 1) else {
+            return Vec::new();
+        };
+        let names = Vec::from_iter(self.members.iter().flat_map(|member| &member.dir.name));
+        let others = ring.members.keys().filter(|name| !names.contains(name));
+        others.map(NodeName::to_string).collect()
+    }
+}
+
+/// Returns the slot of a store key, or of the start of one.
+fn slot_of(key: &[u8]) -> u16 {
+    let slot = key.get(2..4).and_then(|slot| slot.try_into().ok());
+    slot.map_or(0, u16::from_be_bytes)
 }
 
 fn failed(error: impl std::fmt::Display) -> Failure {
@@ -93,10 +132,12 @@ fn ensure_outside(path: &Path, dir: &DataDir, flag: &str) -> Result<(), Failure>
 
 /// Returns the directory for the backup. Fails unless it is new or empty, so that damaged data
 /// never replaces a good backup.
-fn target(args: &SalvageArgs, dir: &DataDir, now_ms: u64) -> Result<PathBuf, Failure> {
+fn target(args: &SalvageArgs, dirs: &[DataDir], now_ms: u64) -> Result<PathBuf, Failure> {
     let default = || PathBuf::from(format!("rkv-salvage-{now_ms}"));
     let path = args.to.clone().unwrap_or_else(default);
-    ensure_outside(&path, dir, "--to")?;
+    for dir in dirs {
+        ensure_outside(&path, dir, "--to")?;
+    }
     if std::fs::read_dir(&path).is_ok_and(|mut entries| entries.next().is_some()) {
         let text = format!("{} is not empty: specify a new directory", path.display());
         return Err(Failure::new(Kind::Refused, "not_empty", text));
@@ -104,21 +145,25 @@ fn target(args: &SalvageArgs, dir: &DataDir, now_ms: u64) -> Result<PathBuf, Fai
     Ok(path)
 }
 
-/// `rkv salvage DIR`. `services` are those of this program.
+/// `rkv salvage DIR...`. `services` are those of this program.
 pub(crate) fn salvage(
     global: &Global,
     args: &SalvageArgs,
     services: &Services,
 ) -> Result<Outcome, Failure> {
     let now_ms = crate::now_ms();
-    let dir = open(&args.dir)?;
-    let to = (!args.check).then(|| target(args, &dir, now_ms));
+    let dirs = args.dirs.iter().map(|path| open(path));
+    let mut dirs = dirs.collect::<Result<Vec<_>, _>>()?;
+    members::arrange(&mut dirs)?;
+    let to = (!args.check).then(|| target(args, &dirs, now_ms));
     let to = to.transpose()?;
     let temp_dir = args.temp_dir.clone().or(to.clone());
     let temp_dir = temp_dir.unwrap_or_else(std::env::temp_dir);
-    ensure_outside(&temp_dir, &dir, "--temp-dir")?;
+    for dir in &dirs {
+        ensure_outside(&temp_dir, dir, "--temp-dir")?;
+    }
     let backup = to.as_deref().map(OfflineBackup::create).transpose()?;
-    let report = run(global, (&dir, services), &temp_dir, backup, now_ms).inspect_err(|_| {
+    let report = run(global, (&dirs, services), &temp_dir, backup, now_ms).inspect_err(|_| {
         // The directory was empty, and must be so for the next attempt.
         let files = to.iter().flat_map(std::fs::read_dir).flatten().flatten();
         files.for_each(|file| drop(std::fs::remove_file(file.path())));
@@ -132,10 +177,10 @@ pub(crate) fn salvage(
     })
 }
 
-/// Reads the store, and fills `backup` if there is one.
+/// Reads the stores, and fills `backup` if there is one.
 fn run(
     global: &Global,
-    (dir, services): (&DataDir, &Services),
+    (dirs, services): (&[DataDir], &Services),
     temp_dir: &Path,
     backup: Option<OfflineBackup>,
     now_ms: u64,
@@ -146,17 +191,20 @@ fn run(
     let scratch = scratch.tempdir_in(temp_dir).map_err(failed)?;
     rkv_server::data_dir::permissions::restrict(scratch.path()).map_err(failed)?;
 
-    global
-        .output()
-        .inform(&format!("reading {}", dir.storage.display()));
-    let custom = services.backend.as_ref();
-    let store = rkv_storage::salvage::read(&dir.storage, scratch.path(), custom).map_err(failed)?;
-    let catalog = catalog::read(dir, &store.entries, services).map_err(failed)?;
+    let mut members = Vec::new();
+    for (index, dir) in dirs.iter().enumerate() {
+        global
+            .output()
+            .inform(&format!("reading {}", dir.storage.display()));
+        let member = Member::read(dir, &scratch.path().join(index.to_string()), services)?;
+        hints::add_implied_heads(member.entries()).map_err(failed)?;
+        members.push(member);
+    }
     let input = Input {
-        dir,
-        recovered: &store.entries,
+        members: &members,
         now_ms,
     };
+    let catalog = catalog::read(&input, services).map_err(failed)?;
     let mut key_list = KeyList::create(to.as_deref())?;
     let keyspaces = match backup {
         None => export_all(global, &input, &catalog.datasets, None, &mut key_list)?,
@@ -172,7 +220,7 @@ fn run(
             )
         })?,
     };
-    let report = Report::new(dir, &store, to, keyspaces, catalog.omitted_services);
+    let report = Report::new(&input, to, keyspaces, catalog.omitted_services);
     report.save(key_list)?;
     Ok(report)
 }
@@ -197,7 +245,7 @@ fn export_all(
         let export = |sink: RecordSink<'_>| {
             let tally = &mut Tally::new(&mut report, key_list, sink, progress);
             match source {
-                Source::Raft(keyspace) => raft::export(input, keyspace, description, tally),
+                Source::Raft(replicas) => raft::export(input, replicas, description, tally),
                 Source::Quorum(keyspace) => quorum::export_keyspace(input, keyspace, tally),
                 Source::Service(service) => quorum::export_service(input, &**service, tally),
             }

@@ -10,7 +10,7 @@ mod machine;
 mod records;
 mod replicas;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -37,6 +37,37 @@ pub enum Origin {
     Prefix(u32),
 }
 
+/// The end of the log that has produced a state. Of two logs of a group, the one with the greater
+/// end has all committed entries of the other (section 5.4.1 of the Raft paper).
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct LogEnd {
+    /// The group's generation.
+    pub generation: u32,
+    /// The term of the last entry.
+    pub term: u64,
+    /// The index of the last entry.
+    pub index: u64,
+}
+
+/// The facts by which the replicas of different nodes are compared.
+#[doc(hidden)]
+#[derive(Debug, Clone, Default)]
+pub struct Provenance {
+    /// The number of the group whose log was applied.
+    pub group: u64,
+    /// The end of that log.
+    pub log_end: LogEnd,
+    /// Whether the log may have had further entries.
+    pub may_lack_end: bool,
+    /// Whether that log has split the shard off, so that another group has its later writes.
+    pub is_split_off: bool,
+    /// The log's time at the last split or merge.
+    pub changed_ms: u64,
+    /// The numbers of the groups that the shard has absorbed.
+    pub absorbed: BTreeSet<u64>,
+}
+
 /// The state of one replica, after its log has been applied.
 #[derive(Clone)]
 pub struct SalvagedShard {
@@ -51,6 +82,7 @@ pub struct SalvagedShard {
     machine: Option<String>,
     /// The serialized state of a single-state machine.
     single_state: Option<Bytes>,
+    provenance: Provenance,
 }
 
 impl SalvagedShard {
@@ -128,6 +160,19 @@ impl SalvagedKeyspace {
     pub fn single_state(&self) -> Option<(Bytes, bool)> {
         let shard = self.shards.first()?;
         Some((shard.single_state.clone()?, shard.lacks_writes()))
+    }
+
+    /// Returns the provenance of each shard.
+    #[doc(hidden)]
+    pub fn provenances(&self) -> impl Iterator<Item = &Provenance> {
+        self.shards.iter().map(|shard| &shard.provenance)
+    }
+
+    /// Returns the provenance of the shard that has `slot`.
+    #[doc(hidden)]
+    pub fn provenance_at(&self, slot: u16) -> Option<&Provenance> {
+        let (index, _) = self.locate(slot)?;
+        Some(&self.shards[index].provenance)
     }
 
     /// Returns whether this node has a replica for `slot`.

@@ -59,7 +59,12 @@ pub struct Salvage {
 /// room for the store's live data, and for a copy of `dir` unless that has layout 2.
 #[cfg(feature = "fjall")]
 pub fn read(dir: &Path, scratch: &Path, custom: Option<&CustomBackend>) -> Result<Salvage, Error> {
-    let tree = crate::engines::lsm::Lsm::create(&scratch.join("entries"), Default::default())?;
+    // The entries are mostly read in order, and a salvage can have several stores open.
+    let limits = crate::memory_limits::MemoryLimits {
+        block_cache_bytes: 16 << 20,
+        ..Default::default()
+    };
+    let tree = crate::engines::lsm::Lsm::create(&scratch.join("entries"), limits)?;
     let mut loader = Loader::new(Box::new(crate::layers::checksum::Checksummed::new(tree)));
     let mut findings = Findings::default();
     sources::read(dir, scratch, custom, &mut loader, &mut findings)?;

@@ -1,6 +1,7 @@
 //! `rkv salvage` on damaged data directories.
 
 mod lost_evidence;
+mod merge;
 pub(crate) mod sample;
 
 use std::collections::BTreeMap;

@@ -186,6 +186,10 @@ fn machines_and_services_are_salvaged_by_their_own_program() -> Result<()> {
     let mut source = Processes::start_shaped(1, options)?;
     let client = runtime.block_on(connect(&source.nodes[0]))?;
     runtime.block_on(write_all(&client, "first"))?;
+    source.nodes[0].stop()?;
+    let outdated = source.copy_of(&source.nodes[0], "earlier")?;
+    source.nodes[0].start()?;
+    let client = runtime.block_on(connect(&source.nodes[0]))?;
     runtime.block_on(write_all(&client, "second"))?;
     source.nodes[0].kill()?;
 
@@ -196,7 +200,14 @@ fn machines_and_services_are_salvaged_by_their_own_program() -> Result<()> {
     let (code, report) = run(binary(), &["salvage", "--check", data])?;
     let omitted = report["omitted_services"].as_array().map(Vec::len);
     ensure!(code == Some(7) && omitted == Some(2), "{report}");
-    let (code, report) = run(&program, &["salvage", data, "--to", text(&backup)])?;
+    let args = [
+        "salvage",
+        data,
+        text(outdated.data()),
+        "--to",
+        text(&backup),
+    ];
+    let (code, report) = run(&program, &args)?;
     ensure!(code == Some(0), "{report}");
     target.nodes[0].cli(&["restore", text(&backup)])?;
     let client = runtime.block_on(connect(&target.nodes[0]))?;

@@ -1,7 +1,7 @@
-//! Lists the keyspaces, machines and services of a salvaged store.
+//! Lists the keyspaces, machines and services of the salvaged stores.
 //!
-//! The ring names the keyspaces. If it is lost, they are named after their numbers, and their rules
-//! are inferred from the data.
+//! The newest ring names the keyspaces. If it is lost, they are named after their numbers, and
+//! their rules are inferred from the data.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,11 +12,11 @@ use rkv_messages::message::ServiceId;
 use rkv_records::service::NAME_PREFIX;
 use rkv_ring::keyspace::{DEFAULT_KEYSPACE, DEFAULT_NAME, Keyspace, Properties, Rule};
 use rkv_server::Services;
-use rkv_server::salvage::DataDir;
-use rkv_storage::salvage::Recovered;
 use rkv_storage::{Error, Space, StoreKey};
 use rkv_vnode::Service;
 
+use super::Input;
+use super::members::Member;
 use crate::backup::offline::Description;
 
 /// The lowest number of a user-defined service.
@@ -33,7 +33,8 @@ pub(super) struct QuorumKeyspace {
 
 /// Where the keys of a dataset come from.
 pub(super) enum Source {
-    Raft(SalvagedKeyspace),
+    /// The replicas of each member.
+    Raft(Vec<SalvagedKeyspace>),
     Quorum(Box<QuorumKeyspace>),
     Service(Arc<dyn Service>),
 }
@@ -67,28 +68,40 @@ fn describe(definition: &Keyspace) -> Description {
     }
 }
 
-fn raft_dataset(definition: &Keyspace, keyspace: SalvagedKeyspace) -> Dataset {
+fn raft_dataset(
+    input: &Input<'_>,
+    definition: &Keyspace,
+    replicas: Vec<SalvagedKeyspace>,
+) -> Dataset {
+    let mut notes = Vec::new();
+    for (replica, member) in replicas.iter().zip(input.members) {
+        notes.extend(replica.notes.iter().map(|note| match input.members {
+            [_] => note.clone(),
+            _ => format!("{}: {note}", member.dir.storage.display()),
+        }));
+    }
     Dataset {
         description: describe(definition),
-        notes: keyspace.notes.clone(),
-        source: Source::Raft(keyspace),
+        notes,
+        source: Source::Raft(replicas),
     }
 }
 
-fn quorum_dataset(dir: &DataDir, number: u32, definition: Keyspace) -> Dataset {
+fn quorum_dataset(input: &Input<'_>, number: u32, definition: Keyspace) -> Dataset {
     let warning = "a flush may be lost with the ring, so all keys are suspect";
     Dataset {
         description: describe(&definition),
         source: Source::Quorum(Box::new(QuorumKeyspace { number, definition })),
-        notes: Vec::from_iter(dir.may_lack_ring.then(|| warning.to_owned())),
+        notes: Vec::from_iter(input.may_lack_ring().then(|| warning.to_owned())),
     }
 }
 
 /// Returns the quorum keyspaces that have entries, and that a lost ring may have listed.
-fn unlisted_quorum_keyspaces(dir: &DataDir, recovered: &Recovered) -> Result<Vec<Dataset>, Error> {
-    let highest = dir.ring.as_ref().map(|ring| ring.keyspaces.highest());
+fn unlisted_quorum_keyspaces(input: &Input<'_>) -> Result<Vec<Dataset>, Error> {
+    let highest = input.ring().map(|ring| ring.keyspaces.highest());
     let (mut numbers, mut with_elements) = (BTreeSet::from([DEFAULT_KEYSPACE]), BTreeSet::new());
-    for occupied in recovered.occupied(KV.0) {
+    let stores = input.members.iter().map(Member::entries);
+    for occupied in stores.flat_map(|store| store.occupied(KV.0)) {
         let (_, number) = occupied?;
         numbers.insert(number & !ELEMENTS);
         with_elements.extend((number >= ELEMENTS).then_some(number & !ELEMENTS));
@@ -106,13 +119,20 @@ fn unlisted_quorum_keyspaces(dir: &DataDir, recovered: &Recovered) -> Result<Vec
             },
             ..Keyspace::default()
         };
-        quorum_dataset(dir, number, definition)
+        quorum_dataset(input, number, definition)
     };
     Ok(numbers.into_iter().map(dataset).collect())
 }
 
-fn unlisted_raft_keyspace((origin, keyspace): (Origin, SalvagedKeyspace)) -> Dataset {
-    let machine = keyspace.machine().map(str::to_owned);
+fn unlisted_raft_keyspace(
+    input: &Input<'_>,
+    origin: Origin,
+    replicas: Vec<SalvagedKeyspace>,
+) -> Dataset {
+    let machine = replicas
+        .iter()
+        .find_map(SalvagedKeyspace::machine)
+        .map(str::to_owned);
     let definition = Keyspace {
         name: match origin {
             Origin::Keyspace(number) => format!("keyspace-{number}"),
@@ -122,26 +142,34 @@ fn unlisted_raft_keyspace((origin, keyspace): (Origin, SalvagedKeyspace)) -> Dat
         machine,
         ..Keyspace::default()
     };
-    raft_dataset(&definition, keyspace)
+    raft_dataset(input, &definition, replicas)
 }
 
 fn add_services(
     catalog: &mut Catalog,
-    (dir, recovered): (&DataDir, &Recovered),
+    members: &[Member<'_>],
     services: &Services,
 ) -> Result<(), Error> {
     let fixed = services.on_ring.iter().map(|it| (it.id().0, it.clone()));
     let mut services_by_number: BTreeMap<u8, Arc<dyn Service>> = fixed.collect();
-    for (number, name) in &dir.services {
+    let names = BTreeMap::from_iter(
+        members
+            .iter()
+            .flat_map(|member| member.dir.services.clone()),
+    );
+    for (number, name) in &names {
         let service = services.unnumbered.iter().find(|it| it.name == name);
         services_by_number.extend(service.map(|it| (*number, (it.build)(ServiceId(*number)))));
     }
     for number in FIRST_SERVICE..=u8::MAX {
         let (from, to) = StoreKey::range(Space::Data, number, 0..=u16::MAX);
-        let name = dir.services.get(&number);
+        let name = names.get(&number);
         let is_named = |it: &Arc<dyn Service>| name.is_none_or(|name| name == it.name());
-        let has_entries = recovered.first(&from, &to)?.is_some();
-        let may_have_entries = name.is_some() && recovered.newest_gap(&from, &to).is_some();
+        let mut may_have_entries = false;
+        for recovered in members.iter().map(Member::entries) {
+            may_have_entries |= recovered.first(&from, &to)?.is_some()
+                || name.is_some() && recovered.newest_gap(&from, &to).is_some();
+        }
         match services_by_number.remove(&number).filter(is_named) {
             Some(service) if service.has_entries() => catalog.datasets.push(Dataset {
                 description: Description {
@@ -152,7 +180,7 @@ fn add_services(
                 source: Source::Service(service),
                 notes: Vec::new(),
             }),
-            None if has_entries || may_have_entries => {
+            None if may_have_entries => {
                 let name = name.cloned().unwrap_or_else(|| format!("number {number}"));
                 catalog.omitted_services.push(name);
             }
@@ -162,35 +190,65 @@ fn add_services(
     Ok(())
 }
 
-/// Lists the contents of a store, and applies its Raft logs.
-pub(super) fn read(
-    dir: &DataDir,
-    recovered: &Arc<Recovered>,
-    services: &Services,
-) -> Result<Catalog, Error> {
-    let ring = dir.ring.as_deref();
-    let mut groups = rkv_groups::salvage::keyspaces(recovered, ring, &services.machines)?;
+/// The Raft replicas of each member that no dataset has yet.
+struct RaftReplicas(Vec<BTreeMap<Origin, SalvagedKeyspace>>);
+
+impl RaftReplicas {
+    /// Finds the replicas, and applies their logs.
+    fn read(members: &[Member<'_>], services: &Services) -> Result<RaftReplicas, Error> {
+        let replicas = members.iter().map(|Member { dir, store }| {
+            rkv_groups::salvage::keyspaces(&store.entries, dir.ring.as_deref(), &services.machines)
+        });
+        replicas.collect::<Result<_, _>>().map(RaftReplicas)
+    }
+
+    fn next_origin(&self) -> Option<Origin> {
+        self.0.iter().flat_map(BTreeMap::keys).next().copied()
+    }
+
+    /// Removes the replicas of `origin`, and returns an item for each member. Equal prefixes of
+    /// different members are unrelated, so those are taken one at a time.
+    fn take(&mut self, origin: Origin) -> Vec<SalvagedKeyspace> {
+        let first = self
+            .0
+            .iter()
+            .position(|replicas| replicas.contains_key(&origin));
+        let members = self.0.iter_mut().enumerate();
+        Vec::from_iter(members.map(|(member, replicas)| match origin {
+            Origin::Prefix(_) if Some(member) != first => SalvagedKeyspace::default(),
+            _ => replicas.remove(&origin).unwrap_or_default(),
+        }))
+    }
+}
+
+/// Lists the contents of the stores, and applies their Raft logs.
+pub(super) fn read(input: &Input<'_>, services: &Services) -> Result<Catalog, Error> {
+    let ring = input.ring();
+    let mut groups = RaftReplicas::read(input.members, services)?;
     let mut catalog = Catalog::default();
     for (number, definition) in ring.iter().flat_map(|ring| ring.keyspaces.all()) {
         if rkv_ring::quorum_log::source_of(&definition.name).is_some() {
-            groups.remove(&Origin::Keyspace(number));
             continue;
         }
         catalog.datasets.push(match definition.rule.is_eventual() {
-            true => quorum_dataset(dir, number, definition.clone()),
-            false => {
-                let keyspace = groups.remove(&Origin::Keyspace(number));
-                raft_dataset(definition, keyspace.unwrap_or_default())
-            }
+            true => quorum_dataset(input, number, definition.clone()),
+            false => raft_dataset(input, definition, groups.take(Origin::Keyspace(number))),
         });
     }
-    if dir.may_lack_ring {
-        let unlisted = unlisted_quorum_keyspaces(dir, recovered)?;
-        catalog.datasets.extend(unlisted);
+    if input.may_lack_ring() {
+        catalog.datasets.extend(unlisted_quorum_keyspaces(input)?);
     }
-    let unlisted = groups.into_iter().map(unlisted_raft_keyspace);
-    catalog.datasets.extend(unlisted);
-    add_services(&mut catalog, (dir, recovered), services)?;
+    let highest = ring.map(|ring| ring.keyspaces.highest());
+    while let Some(origin) = groups.next_origin() {
+        let replicas = groups.take(origin);
+        // The ring has known the numbers of change logs and of dropped keyspaces.
+        if !matches!(origin, Origin::Keyspace(number) if Some(number) <= highest) {
+            catalog
+                .datasets
+                .push(unlisted_raft_keyspace(input, origin, replicas));
+        }
+    }
+    add_services(&mut catalog, input.members, services)?;
     // A keyspace of the ring may have one of the invented names.
     let mut names = BTreeSet::new();
     for dataset in &mut catalog.datasets {

@@ -1,5 +1,7 @@
 //! Converts the keys of Raft keyspaces and machines to records.
 
+use std::cmp::Ordering;
+
 use bytes::Bytes;
 use rkv_groups::salvage::{SalvagedKeyspace, SalvagedShard};
 use rkv_records::commands::{KeyReader, Kind};
@@ -7,10 +9,14 @@ use rkv_records::{
     Content, KeyExport, MAX_CHUNK_BYTES, Paging, Record, Stream, key_at, parse_stream_id,
 };
 use rkv_resp::Reply;
+use rkv_ring::slot::SLOTS;
+use rkv_storage::salvage::{Entry, Recovered};
 use rkv_types::values::stored_key::StoredKey;
 
+use super::join::Join;
+use super::ranking::Ranking;
 use super::report::Tally;
-use super::{Input, failed};
+use super::{Input, failed, slot_of};
 use crate::backup::offline::Description;
 use crate::failure::Failure;
 
@@ -25,47 +31,134 @@ const PAGING: Paging = Paging {
     chunk_bytes: MAX_CHUNK_BYTES,
 };
 
+/// The metadata record of a key, and the shard that has it.
+type Head<'a> = (&'a SalvagedShard, Entry);
+
+/// The members from which the keys of a slot are read.
+struct SlotSources {
+    /// Their indexes, newest first. Each one only fills the gaps of those before it.
+    members: Vec<usize>,
+    /// Whether a replica with later writes is missing or unreadable.
+    may_be_outdated: bool,
+    may_lack_keys: bool,
+}
+
+impl SlotSources {
+    fn of(input: &Input<'_>, replicas: &[SalvagedKeyspace], ranking: &Ranking, slot: u16) -> Self {
+        let has_gap =
+            |member: usize| replicas[member].may_lack_keys(input.members[member].entries(), slot);
+        let located = (0..replicas.len())
+            .filter_map(|member| Some((member, replicas[member].provenance_at(slot)?)));
+        let mut ranked = Vec::from_iter(located);
+        ranked.sort_by_key(|(member, replica)| (ranking.age(replica), has_gap(*member)));
+        let Some(((newest, replica), older)) = ranked.split_first() else {
+            return SlotSources {
+                members: Vec::new(),
+                may_be_outdated: false,
+                may_lack_keys: (0..replicas.len()).any(has_gap),
+            };
+        };
+        let may_be_outdated =
+            ranking.is_outdated(replica) || older.iter().any(|(_, other)| other.may_lack_end);
+        let mut members = Vec::from_iter(ranked.iter().map(|(member, _)| *member));
+        if let Some(intact) = members.iter().position(|member| !has_gap(*member)) {
+            members.truncate(intact + 1);
+        }
+        SlotSources {
+            members,
+            may_be_outdated,
+            may_lack_keys: may_be_outdated || has_gap(*newest),
+        }
+    }
+
+    /// Returns whether a value from `member` may not be the last one.
+    fn doubts(&self, member: usize) -> bool {
+        self.may_be_outdated || self.members.first() != Some(&member)
+    }
+}
+
+/// Compares store keys without their prefixes, which each node chooses for itself.
+fn export_order((_, one): &Head<'_>, (_, other): &Head<'_>) -> Ordering {
+    const PREFIX_END: usize = 8;
+    let by_slot = slot_of(&one.key).cmp(&slot_of(&other.key));
+    by_slot.then_with(|| one.key.get(PREFIX_END..).cmp(&other.key.get(PREFIX_END..)))
+}
+
+/// Exports the newest state of each slot. `replicas` has an item for each member.
 pub(super) fn export(
     input: &Input<'_>,
-    keyspace: &SalvagedKeyspace,
+    replicas: &[SalvagedKeyspace],
     description: &Description,
     tally: &mut Tally<'_>,
 ) -> Result<(), Failure> {
-    let recovered = input.recovered;
-    let has_peers = (input.dir.ring.as_ref()).is_some_and(|ring| ring.members.len() > 1);
+    let provenances = replicas.iter().flat_map(SalvagedKeyspace::provenances);
+    let ranking = Ranking::new(&Vec::from_iter(provenances));
+    let slots = (0..SLOTS).map(|slot| SlotSources::of(input, replicas, &ranking, slot));
+    let slots = Vec::from_iter(slots);
+    let has_peers = !input.other_members().is_empty();
+    let definition = input
+        .ring()
+        .and_then(|ring| ring.keyspaces.named(&description.name));
+    let needs_replicas =
+        !has_peers && definition.is_some_and(|(_, keyspace)| keyspace.group.is_some());
+    let lacks_replica = |slot: u16| slots[usize::from(slot)].members.is_empty();
     tally.slots(
-        |slot| keyspace.may_lack_keys(recovered, slot),
-        |slot| has_peers && !keyspace.has_slot(slot),
+        |slot| slots[usize::from(slot)].may_lack_keys || needs_replicas && lacks_replica(slot),
+        |slot| has_peers && lacks_replica(slot),
     );
-    if let Some((state, is_suspect)) = keyspace.single_state() {
-        tally.chunk(&Bytes::new(), Content::String(state), None)?;
-        return tally.end_key(&Bytes::new(), is_suspect);
-    }
-    for head in keyspace.heads(recovered) {
-        let (shard, head) = head.map_err(failed)?;
-        let now_ms = shard.clock_offset().to_log(input.now_ms);
-        let (key, now_ms) = (key_at(&head.key), now_ms.max(shard.time_ms()));
-        let Some(value) = head.value.clone() else {
-            tally.end_key(&key, true)?;
-            continue;
-        };
-        if description.machine.is_some() {
-            tally.chunk(&key, Content::String(value), None)?;
-            tally.end_key(&key, shard.is_suspect(&head))?;
-            continue;
+    for member in &slots[0].members {
+        if let Some((state, is_suspect)) = replicas[*member].single_state() {
+            tally.chunk(&Bytes::new(), Content::String(state), None)?;
+            return tally.end_key(&Bytes::new(), is_suspect || slots[0].doubts(*member));
         }
-        let has_elements = match StoredKey::decode(value, now_ms) {
-            Ok(StoredKey::Expired) if head.is_verified() => continue,
-            Ok(StoredKey::Split) => true,
-            _ => false,
+    }
+    let streams = replicas.iter().zip(input.members);
+    let streams = streams.map(|(replica, member)| replica.heads(member.entries()));
+    for heads in Join::new(streams, export_order) {
+        let heads = heads.map_err(failed)?;
+        let Some((_, any_head)) = heads.iter().flatten().next() else {
+            continue;
         };
-        let reader = Reader { shard, key, now_ms };
-        let (is_whole, has_read_suspect) = recovered.track(|| reader.export(tally));
-        let is_suspect =
-            shard.is_suspect(&head) || has_elements && (has_read_suspect || shard.lacks_writes());
-        tally.end_key(&reader.key, !is_whole? || is_suspect)?;
+        let sources = &slots[usize::from(slot_of(&any_head.key))];
+        let candidates = sources.members.iter();
+        let candidates = candidates.filter_map(|member| Some((*member, heads[*member].as_ref()?)));
+        // Without a candidate, only outdated replicas have the key, so it was deleted.
+        if let Some((member, head)) = candidates.min_by_key(|(_, (_, head))| head.value.is_none()) {
+            let recovered = input.members[member].entries();
+            let is_suspect = export_key(recovered, head, description, input.now_ms, tally)?;
+            tally.end_key(&key_at(&any_head.key), is_suspect || sources.doubts(member))?;
+        }
     }
     Ok(())
+}
+
+/// Passes the chunks of a key to `tally`, unless it has expired. Returns whether it is suspect.
+fn export_key(
+    recovered: &Recovered,
+    (shard, head): &Head<'_>,
+    description: &Description,
+    unix_ms: u64,
+    tally: &mut Tally<'_>,
+) -> Result<bool, Failure> {
+    let now_ms = shard.clock_offset().to_log(unix_ms).max(shard.time_ms());
+    let key = key_at(&head.key);
+    let Some(value) = head.value.clone() else {
+        return Ok(true);
+    };
+    if description.machine.is_some() {
+        tally.chunk(&key, Content::String(value), None)?;
+        return Ok(shard.is_suspect(head));
+    }
+    let has_elements = match StoredKey::decode(value, now_ms) {
+        Ok(StoredKey::Expired) if head.is_verified() => return Ok(false),
+        Ok(StoredKey::Split) => true,
+        _ => false,
+    };
+    let reader = Reader { shard, key, now_ms };
+    let (is_whole, has_read_suspect) = recovered.track(|| reader.export(tally));
+    let is_suspect =
+        shard.is_suspect(head) || has_elements && (has_read_suspect || shard.lacks_writes());
+    Ok(!is_whole? || is_suspect)
 }
 
 /// Reads one key with commands.

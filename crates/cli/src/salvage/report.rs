@@ -10,12 +10,11 @@ use bytes::Bytes;
 use rkv_records::{Content, Record};
 use rkv_ring::slot::SLOTS;
 use rkv_server::data_dir::permissions;
-use rkv_server::salvage::DataDir;
-use rkv_storage::salvage::Salvage;
 use serde::Serialize;
 use serde_json::json;
 
-use super::failed;
+use super::members::Member;
+use super::{Input, failed};
 use crate::backup::offline::{Description, RecordSink};
 use crate::failure::Failure;
 use crate::output::progress::Progress;
@@ -249,6 +248,8 @@ pub(super) struct Report {
     backup: Option<String>,
     /// The number of members of the node's cluster, if the ring is readable.
     members: Option<usize>,
+    /// The members whose directories were not given.
+    other_members: Vec<String>,
     damage: Vec<DamagedFile>,
     stray_files: Vec<String>,
     keyspaces: Vec<KeyspaceReport>,
@@ -259,14 +260,16 @@ pub(super) struct Report {
 
 impl Report {
     pub(super) fn new(
-        dir: &DataDir,
-        store: &Salvage,
+        input: &Input<'_>,
         backup_dir: Option<PathBuf>,
         keyspaces: Vec<KeyspaceReport>,
         omitted_services: Vec<String>,
     ) -> Report {
         let text = |path: &PathBuf| path.display().to_string();
-        let damage = dir.damage.iter().chain(&store.damage);
+        let members = input.members.iter();
+        let stray_files = members.clone().flat_map(|member| &member.store.stray_files);
+        let damage =
+            members.flat_map(|Member { dir, store }| dir.damage.iter().chain(&store.damage));
         let damage = Vec::from_iter(damage.map(|it| DamagedFile {
             file: text(&it.file),
             fault: it.fault.as_str(),
@@ -274,14 +277,15 @@ impl Report {
         }));
         let complete = keyspaces.iter().all(KeyspaceReport::is_complete)
             && omitted_services.is_empty()
-            && dir.ring.is_some();
+            && input.ring().is_some();
         Report {
             ok: complete && damage.is_empty(),
             complete,
             backup: backup_dir.as_ref().map(text),
-            members: dir.ring.as_ref().map(|ring| ring.members.len()),
+            members: input.ring().map(|ring| ring.members.len()),
+            other_members: input.other_members(),
             damage,
-            stray_files: store.stray_files.iter().map(text).collect(),
+            stray_files: stray_files.map(text).collect(),
             keyspaces,
             omitted_services,
             backup_dir,
@@ -316,11 +320,9 @@ impl Report {
         text.extend(self.omitted_services.iter().map(|name| {
             format!("service {name}: not salvaged; run the program that has this service\n")
         }));
-        if let Some(members) = self.members.filter(|members| *members > 1) {
-            let _ = writeln!(
-                text,
-                "this node is one of {members}: the others may have later writes"
-            );
+        if !self.other_members.is_empty() {
+            let names = self.other_members.join(", ");
+            let _ = writeln!(text, "other members may have later writes: {names}");
         }
         text.push_str(match (self.ok, self.complete) {
             (true, _) => "nothing is damaged\n",

@@ -10,10 +10,10 @@ use rkv_storage::Error;
 use rkv_storage::key_encoding::after;
 use rkv_storage::salvage::{Recovered, Version};
 
-use super::SalvagedShard;
 use super::machine::{self, MachineReplay};
 use super::records::{LogEntry, entry_at, read, write};
 use super::replicas::{FreshPrefixes, SalvagedReplica};
+use super::{LogEnd, Provenance, SalvagedShard};
 use crate::evaluate::outcome::Outcome;
 use crate::machine::Machines;
 use crate::machine::command::Command;
@@ -187,9 +187,26 @@ pub(super) fn apply(
     let end_gap = recovered.newest_gap(&next, &after(&next));
     let is_end_lost = end_gap.is_some() && end_gap >= last_version.map(|last| last.version);
 
+    let last_term = entry_at(recovered, group, last_index)?.map(|last| last.entry.term);
+    let applied_term = applied.anchor.map_or(0, |anchor| anchor.term());
+    let log_end = LogEnd {
+        generation: group.generation,
+        term: base.at.term.max(applied_term).max(last_term.unwrap_or(0)),
+        index: last_index.max(applied_index),
+    };
+    let is_end_unreadable = last_term.is_none() && last_index > base.at.index;
+    let provenance_of = |state: &SalvagedShard, is_split_off| Provenance {
+        group: group.number,
+        log_end,
+        may_lack_end: is_end_lost || is_end_unreadable,
+        is_split_off,
+        changed_ms: state.shard.changed_ms,
+        absorbed: state.shard.was.clone(),
+    };
+
     let mut replay = Replay {
         machine: MachineReplay::new(recovered, machines, group, (applied, base))?,
-        last_term: entry_at(recovered, group, last_index)?.map(|last| last.entry.term),
+        last_term,
         recovered,
         replica,
         group,
@@ -218,6 +235,10 @@ pub(super) fn apply(
     if replica.state.horizon == Some(Version::MAX) {
         let upper_shards = split_off.iter_mut();
         upper_shards.for_each(|upper| upper.raise_horizon(Version::MAX));
+    }
+    replica.state.provenance = provenance_of(&replica.state, false);
+    for upper in &mut split_off {
+        upper.provenance = provenance_of(upper, true);
     }
     Ok(split_off)
 }

@@ -18,7 +18,7 @@ use rkv_types::KeyPrefix;
 use rkv_types::store::key_layout::replot;
 
 use super::records::{entry_at, last_writes, read, value};
-use super::{Origin, SalvagedShard};
+use super::{Origin, Provenance, SalvagedShard};
 use crate::shard::Shard;
 use crate::state::Applied;
 use crate::store::layout::{self, METADATA_SLOT, Note, Row};
@@ -169,6 +169,7 @@ fn open(
             time_ms: 0,
             machine: None,
             single_state: None,
+            provenance: Provenance::default(),
         },
         notes: Vec::new(),
         location_gap: shard_gap.max(map_gap),

@@ -32,9 +32,32 @@ pub enum Page {
     SortedSet(Vec<(Bytes, f64)>),
 }
 
+/// The stored elements of collections.
+#[doc(hidden)]
+pub trait ElementSource: Sync {
+    /// Returns the first readable entries of `from..to`, until they reach `max_bytes`.
+    fn elements(
+        &self,
+        from: &Bytes,
+        to: &Bytes,
+        max_bytes: usize,
+    ) -> Result<Vec<(Bytes, Bytes)>, Error>;
+}
+
+impl ElementSource for Recovered {
+    fn elements(
+        &self,
+        from: &Bytes,
+        to: &Bytes,
+        max_bytes: usize,
+    ) -> Result<Vec<(Bytes, Bytes)>, Error> {
+        self.page(from, to, usize::MAX, max_bytes)
+    }
+}
+
 /// Reads one key, a page at a time.
 pub struct KeyPages<'a> {
-    recovered: &'a Recovered,
+    source: &'a dyn ElementSource,
     head: Object,
     strings: StringMode,
     floor: u64,
@@ -52,6 +75,17 @@ impl<'a> KeyPages<'a> {
     /// at `now_ms`, or is below the flush watermark `floor`.
     pub fn new(
         recovered: &'a Recovered,
+        head: (&Bytes, Object),
+        settings: (StringMode, u64),
+        now_ms: u64,
+    ) -> Option<KeyPages<'a>> {
+        KeyPages::from_source(recovered, head, settings, now_ms)
+    }
+
+    /// Like [`KeyPages::new`], with the elements of `source`.
+    #[doc(hidden)]
+    pub fn from_source(
+        source: &'a dyn ElementSource,
         (key, head): (&Bytes, Object),
         (strings, floor): (StringMode, u64),
         now_ms: u64,
@@ -62,7 +96,7 @@ impl<'a> KeyPages<'a> {
             rest: Some(StoreKey::parts_of(key)),
             key: key.clone(),
             siblings: Vec::new(),
-            recovered,
+            source,
             strings,
             floor,
             now_ms,
@@ -79,7 +113,7 @@ impl<'a> KeyPages<'a> {
         let Some((from, to)) = self.rest.take() else {
             return Ok(Vec::new());
         };
-        let page = self.recovered.page(&from, &to, usize::MAX, PAGE_BYTES)?;
+        let page = self.source.elements(&from, &to, PAGE_BYTES)?;
         self.rest = page.last().map(|(last, _)| (after(last), to));
         let if_live = |(key, stored): (Bytes, Bytes)| {
             let element = Object::decode(stored).ok();

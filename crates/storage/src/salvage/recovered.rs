@@ -132,6 +132,8 @@ impl Loader {
 
     pub(super) fn finish(mut self, gaps: Vec<Gap>) -> Result<Recovered, Error> {
         self.flush()?;
+        // Frees the memtable before the next store is read.
+        self.scratch.sync()?;
         Ok(Recovered {
             is_complete: gaps.is_empty() && !self.has_unverified,
             scratch: self.scratch,

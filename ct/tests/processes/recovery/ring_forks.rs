@@ -59,10 +59,14 @@ fn resolve(cluster: &mut Processes) -> Result<()> {
     await_output(&cluster.nodes[0], "status", "give up that of node3")?;
     await_output(&cluster.nodes[2], "status", "give up that of node3")?;
     cluster.nodes[2].stop()?;
+    let other_side = snapshot(cluster, 0)?;
+    let sides = [&other_side, &cluster.nodes[2]].map(|node| node.data().display().to_string());
+    let report = output(&other_side, &format!("salvage --check {}", sides.join(" ")));
+    ensure!(report.contains("different sides"), report);
     let salvage = format!("salvage {}", cluster.nodes[2].data().display());
     let peer = cluster.nodes[0].peer_address();
     let values = [
-        ("salvage data", salvage.as_str()),
+        ("salvage node2-data node3-data", salvage.as_str()),
         (PRIMARY, peer.as_str()),
         (
             "payroll",

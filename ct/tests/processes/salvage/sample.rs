@@ -19,7 +19,7 @@ pub(crate) fn text(path: &Path) -> &str {
     path.to_str().expect("a temporary path is UTF-8")
 }
 
-fn run_all(node: &Node, keyspace: &str, lines: &[String]) -> Result<()> {
+pub(crate) fn run_all(node: &Node, keyspace: &str, lines: &[String]) -> Result<()> {
     let mut redis = node.redis()?;
     let words = |line: &String| line.split(' ').map(str::to_owned).collect();
     let first = format!("RKV.USE {keyspace}");
@@ -38,7 +38,7 @@ fn noise(rng: &mut Rng, bytes: usize) -> String {
 }
 
 /// Returns commands that create, overwrite and delete keys.
-fn commands(round: u64, is_raft: bool, rng: &mut Rng) -> Vec<String> {
+pub(crate) fn commands(round: u64, is_raft: bool, rng: &mut Rng) -> Vec<String> {
     let mut lines = Vec::new();
     for _ in 0..150 {
         let key = rng.below(200);
