@@ -152,6 +152,37 @@ fn large_siblings_are_restored_from_the_base_and_the_log() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn check_lists_a_stall_and_restore_does_not_take_it_for_an_empty_keyspace() -> Result<()> {
+    let mut site = Site::stopped(3, &[])?;
+    let node = &site.cluster.nodes[0];
+    node.cli(&["keyspace", "set", "default", "w=1"])?;
+    node.cli(&["backup", "--continuous", "start"])?;
+    site.cluster.settle()?;
+    await_backup(node)?;
+    site.cluster.nodes[2].kill()?;
+    let killed_ms = now_ms();
+    let target = Processes::start(1, "memory", "batch")?;
+    let target = &target.nodes[0];
+    let mut stalled_ms = None;
+    eventually("the stall", || {
+        let (_, report) = target
+            .cli_raw(&["backup", "--check", &site.url])
+            .unwrap_or_default();
+        let stalls = named(&report, "default")["stalls"].as_array();
+        stalled_ms = stalls.and_then(|stalls| stalls.last()?["to_ms"].as_u64());
+        // The log may still catch up to the time of the kill.
+        stalled_ms > Some(killed_ms + 6_000)
+    })?;
+    let at = stalled_ms.context("no stall")?.to_string();
+    expect_refusal(
+        target,
+        &["restore", &site.url, "--at", &at, "--replace"],
+        "had stalled",
+    )
+    .map(drop)
+}
+
 fn verify_backup(url: &str) -> Result<()> {
     let cluster = Processes::start(1, "memory", "batch")?;
     let node = &cluster.nodes[0];
