@@ -6,6 +6,10 @@
 //! first chosen ring that lists it as a full member. A chosen ring that no longer lists it means
 //! that the join was cleared.
 //!
+//! The claimant may abandon a proposal that the joiner has stored, and an idle cluster then chooses
+//! no ring that would tell the joiner so. A joiner whose proposal stays undecided therefore repeats
+//! its request.
+//!
 //! Once a joiner has stored a proposal that makes it a full member, it cannot withdraw on its own,
 //! because that ring may be chosen and need its vote.
 
@@ -26,6 +30,8 @@ use crate::slot::PartitionCount;
 
 /// Time that a joiner waits for a reply in addition to the claimant's own timeout.
 const GRACE_MS: u64 = 1_000;
+/// Time after which a joiner repeats the request for a proposal that is still undecided.
+const UNDECIDED_MS: u64 = 10_000;
 /// The request number of a reply that revokes an earlier one. Real requests are numbered from 1.
 const REVOKED: u64 = 0;
 
@@ -41,17 +47,19 @@ pub(super) struct Joiner {
     latest_ring: Option<RingId>,
     /// When the other cluster's ring was last pulled, and the number of pulls.
     pulled: Option<(u64, usize)>,
+    /// Since when the stored proposal has been undecided without a request in progress.
+    undecided_since: Option<u64>,
     /// Whether a member with this node's name is up in the other cluster.
     has_namesake: bool,
     /// Whether this node had no data when it last requested a join.
     pub(super) is_empty: bool,
 }
 
-/// A join that an operator waits for.
+/// A join request that awaits its reply.
 #[derive(Debug)]
 struct JoinCall {
-    /// The ID of the operator request.
-    id: u64,
+    /// The ID of the operator request; `None` if this node repeats an undecided join.
+    id: Option<u64>,
     /// The request number that the other cluster replies with.
     number: u64,
     peer: String,
@@ -98,6 +106,20 @@ impl Cluster {
             return effects.push(Effect::Answer { id, result });
         }
         self.finish_join_call(Err(AdminError::NoMajority), effects);
+        let ring = self.stored.ring.clone();
+        self.start_join_call(now, Some(id), peer, &ring, effects);
+    }
+
+    /// Sends a join request that states the partition and replica counts of `ring`.
+    fn start_join_call(
+        &mut self,
+        now: u64,
+        id: Option<u64>,
+        peer: String,
+        ring: &Ring,
+        effects: &mut Vec<Effect>,
+    ) {
+        self.joiner.undecided_since = None;
         let call = JoinCall {
             id,
             number: self.next_join_number(),
@@ -105,8 +127,8 @@ impl Cluster {
             began: now,
             deadline: now + self.config.answer_within_ms + GRACE_MS,
             sent_at: now,
-            partitions: self.stored.ring.partitions,
-            replicas: self.stored.ring.replicas,
+            partitions: ring.partitions,
+            replicas: ring.replicas,
         };
         self.send_join_request(&call, effects);
         self.joiner.call = Some(call);
@@ -158,7 +180,7 @@ impl Cluster {
         result: Result<AdminReply, AdminError>,
         effects: &mut Vec<Effect>,
     ) {
-        if let Some(JoinCall { id, .. }) = self.joiner.call.take() {
+        if let Some(JoinCall { id: Some(id), .. }) = self.joiner.call.take() {
             effects.push(Effect::Answer { id, result });
         }
     }
@@ -225,6 +247,8 @@ impl Cluster {
     }
 
     fn forget_join(&mut self, effects: &mut Vec<Effect>) {
+        // A repeated request must not bring back a join that was withdrawn.
+        self.joiner.call.take_if(|call| call.id.is_none());
         if self.stored.joining.take().is_some() {
             self.persist(effects);
         }
@@ -365,6 +389,7 @@ impl Cluster {
             self.joiner.has_namesake |= number == REVOKED && is_duplicate;
             return;
         };
+        let is_repeated = call.id.is_none();
         // Its own former incarnation may not be suspected yet, so retry until it should be.
         let is_soon = now < call.began + 2 * self.config.detection_ms;
         if is_soon && is_duplicate {
@@ -392,7 +417,11 @@ impl Cluster {
             }
             // The outcome is unknown: the ring that lists this node may still be chosen.
             Err(AdminError::NoMajority) => {}
-            Err(_) => {
+            Err(rejection) => {
+                if is_repeated {
+                    let text = format!("failed to resume the join: {}", rejection.message());
+                    self.warn(now, text, effects);
+                }
                 self.withdraw_join(effects);
             }
         }
@@ -486,6 +515,12 @@ impl Cluster {
                 self.forget_join(effects);
                 let text = format!("cluster {} no longer expects this node", ring.cluster);
                 self.warn(now, text, effects);
+            }
+            None if self.joiner.call.is_none() && !self.is_bound() => {
+                let since = *self.joiner.undecided_since.get_or_insert(now);
+                if now >= since + UNDECIDED_MS {
+                    self.start_join_call(now, None, sender.peer.clone(), &ring, effects);
+                }
             }
             None => {}
         }

@@ -504,6 +504,31 @@ fn undecided_join_survives_restart() {
 }
 
 #[test]
+fn joiner_repeats_a_join_whose_proposal_was_abandoned() {
+    for is_restarted in [true, false] {
+        let mut network = Network::of_singles(&["a", "b"]);
+        network.dropped_messages = vec!["JoinerStored", "JoinAnswer"];
+        network.ask("b", join("a"));
+        assert!(network.run_until(2_000, |n| n.nodes[&name("b")].disk.joining.is_some()));
+        if is_restarted {
+            network.crash(&name("b"));
+            network.start(&name("b"));
+        }
+        network.run(30_000);
+        assert_eq!(network.ring("a").members.len(), 1);
+
+        // The restart discards any request that is still queued.
+        network.crash(&name("a"));
+        network.start(&name("a"));
+        network.dropped_messages.clear();
+        assert!(network.run_until(30_000, |n| n.ring("a").members.len() == 2));
+        assert!(network.answer("a", COMMIT).is_ok());
+        assert!(network.run_until(5_000, |n| n.ring("b").members.len() == 2));
+        assert_eq!(network.violations, Vec::<String>::new());
+    }
+}
+
+#[test]
 fn joiner_that_misses_the_announcement_pulls_the_ring() {
     let mut network = Network::of_singles(&["a", "b"]);
     assert!(network.answer("b", join("a")).is_ok());
