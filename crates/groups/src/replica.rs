@@ -132,6 +132,7 @@ use timeline::Timeline;
 
 pub use digests::{Comparison, ScrubRequest, ShardScrub, ShardScrubState};
 pub(crate) use shard_changes::merge::SealedState;
+pub(crate) use shard_changes::split::WrittenChild;
 pub use status::ReplicaStatus;
 
 /// One replica. The groups may query the visible components, and change their settings.
@@ -223,6 +224,12 @@ impl Replica {
         opening: Opening,
         now: u64,
     ) -> Result<Replica, Error> {
+        let state = State::open(store, opening.record.prefix, opening.machines.clone())?;
+        Replica::with_state(state, opening, now)
+    }
+
+    /// Opens a replica without reading the store. `state` must equal the stored one.
+    pub(crate) fn with_state(state: State, opening: Opening, now: u64) -> Result<Replica, Error> {
         let Opening {
             group_id,
             record,
@@ -231,7 +238,6 @@ impl Replica {
             options,
             ..
         } = opening;
-        let state = State::open(store, record.prefix, opening.machines)?;
         let mut replica = Replica {
             writer: Writer::Replica(group_id, opening.incarnation),
             checkpointer: Checkpointer::new(options.keep_bytes),

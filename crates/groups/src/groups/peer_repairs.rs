@@ -44,7 +44,7 @@ impl Groups {
     }
 
     /// Returns a voter of the group whose store is beyond repair. A split waits for its replacement:
-    /// the store may fail to open the new shard, and a shard without a majority blocks the consent.
+    /// a restart may fail to open the new shard, and a shard without a majority blocks the consent.
     pub(super) fn voter_with_lost_store(&self, group_id: GroupId) -> Option<&NodeName> {
         let voters = self.replicas.get(&group_id)?.raft.members().voters.iter();
         voters

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use rkv_messages::groups::{GroupMessage, RaftEnvelope, ShardMessage, SlotOwner};
-use rkv_raft::{Fault, GroupId, ReplicaId};
+use rkv_raft::{Fault, GroupId, PersistentState, ReplicaId};
 use rkv_ring::NodeName;
 use rkv_ring::keyspace::ShardChange;
 
@@ -16,7 +16,8 @@ use super::missed_resharding::{has_missed_merge, unsplit};
 use crate::event::{Effect, ListedGroup, ShardPlan, View};
 use crate::placement::{number_of, same_keyspace};
 use crate::replica::timeline::Timeline;
-use crate::replica::{Opening, Replica, SealedState};
+use crate::replica::{Opening, Replica, SealedState, WrittenChild};
+use crate::state::State;
 use crate::store::{corrupt, opening};
 
 /// Interval between steps of a pending split or merge.
@@ -37,6 +38,8 @@ pub(super) struct Shards {
     pub(super) step_at: Option<u64>,
     /// Groups that are being created, with their buffered messages.
     founded: BTreeMap<GroupId, Vec<RaftEnvelope>>,
+    /// The records of those groups, in case the store cannot read them back.
+    written: BTreeMap<GroupId, WrittenChild>,
     /// The successors of merged groups.
     heirs: BTreeMap<GroupId, SlotOwner>,
     /// For each pending merge: its start time, and the number of requests for the neighbour's
@@ -93,9 +96,14 @@ impl Groups {
             for mut child in split_children {
                 let founder = child.founder.take();
                 child.founder = founder.filter(|id| self.may_found(now, child.group, id));
+                let child_id = child.group;
+                let mut written = None;
                 self.with(now, group_id, |replica, env| {
-                    replica.write_child(child, env)
+                    written = replica.write_child(child, env);
                 });
+                if let Some(written) = written {
+                    self.shards.written.insert(child_id, written);
+                }
             }
             self.with(now, group_id, Replica::settle);
         }
@@ -146,26 +154,52 @@ impl Groups {
         is_any
     }
 
+    /// Opens a new group, from memory if the store fails to read it. The group may need this
+    /// replica for its majority, without which no member consents to the store's replacement.
     fn open_one(
         &mut self,
         group_id: GroupId,
         timeline: Timeline,
         now: u64,
     ) -> Result<(), rkv_storage::Error> {
-        let stored = opening::group(&self.store, group_id)?;
-        let record = stored
-            .record
-            .ok_or_else(|| corrupt("missing replica record of a new shard"))?;
-        let opening = Opening {
-            chunks: stored.chunks,
-            timeline,
-            ..self.opening(group_id, record, stored.saved)
+        let written = self.shards.written.remove(&group_id);
+        let (state, mut opening) = match (self.read_child(group_id), written) {
+            (Err(error), Some(child)) => {
+                tracing::warn!(
+                    group = group_id.number, %error,
+                    "failed to read a new shard; opening it from memory"
+                );
+                // Only the empty replica that the split has stopped can have voted.
+                let stopped = self.replicas.get(&group_id);
+                let vote = stopped.map(|replica| replica.raft.persistent_state().vote);
+                let saved = PersistentState {
+                    vote: vote.unwrap_or_default(),
+                    base: child.base,
+                    ..PersistentState::default()
+                };
+                (child.state, self.opening(group_id, child.record, saved))
+            }
+            (result, _) => result?,
         };
-        let replica = Replica::open(self.store.clone(), opening, now)?;
+        opening.timeline = timeline;
+        let replica = Replica::with_state(state, opening, now)?;
         self.remove(group_id);
         self.add(replica, now);
         self.update_targets(now);
         Ok(())
+    }
+
+    fn read_child(&mut self, group_id: GroupId) -> Result<(State, Opening), rkv_storage::Error> {
+        let stored = opening::group(&self.store, group_id)?;
+        let record = stored
+            .record
+            .ok_or_else(|| corrupt("missing replica record of a new shard"))?;
+        let state = State::open(self.store.clone(), record.prefix, self.machines.clone())?;
+        let opening = Opening {
+            chunks: stored.chunks,
+            ..self.opening(group_id, record, stored.saved)
+        };
+        Ok((state, opening))
     }
 
     // ---- requested changes ----------------------------------------------------------------------

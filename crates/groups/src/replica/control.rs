@@ -11,7 +11,7 @@ use rkv_storage::{Error, Scan};
 use super::Replica;
 use super::context::ReplicaContext;
 use super::digests::ScrubRequest;
-use super::shard_changes::split::SplitChild;
+use super::shard_changes::split::{SplitChild, WrittenChild};
 use super::snapshot::receiver::PageHeader;
 
 /// The result of [`Replica::measure_shard`].
@@ -198,7 +198,11 @@ impl Replica {
     }
 
     /// Writes this store's replica of a new group, or releases its keys.
-    pub(crate) fn write_child(&mut self, child: SplitChild, env: &ReplicaContext<'_>) {
-        child.write(&mut self.write_queue, env.fault);
+    pub(crate) fn write_child(
+        &mut self,
+        child: SplitChild,
+        env: &ReplicaContext<'_>,
+    ) -> Option<WrittenChild> {
+        child.write(&mut self.write_queue, env.fault)
     }
 }

@@ -248,6 +248,29 @@ fn split_waits_until_a_lost_store_is_replaced() {
 }
 
 #[test]
+fn damage_that_a_split_finds_on_most_nodes_is_repaired() {
+    for keys in [logs(), metadata_and_logs()] {
+        let (mut world, [leader, followers @ ..]) = cluster(8);
+        world.set(&[("shards", "1..2"), ("cooldown_s", "3600")]);
+        for name in followers {
+            world.corrupt_keys(name, keys.clone());
+        }
+        world.split_at(1_000);
+        world.run(8_000 * MS);
+        assert_eq!(world.call(leader, "incr n"), ":1001");
+        assert_eq!(world.shards(), (2, 2));
+        world.scrub();
+        world.await_repair();
+
+        restart_all(&mut world);
+        world.run(8_000 * MS);
+        world.crash(leader);
+        world.run(8_000 * MS);
+        assert_eq!(world.call(followers[0], "incr n"), ":1002");
+    }
+}
+
+#[test]
 fn obsolete_stores_wait_for_all_members_but_not_for_each_others_vnodes() {
     let (mut world, _) = cluster(8);
     let spared = |world: &World| {

@@ -22,6 +22,7 @@ use crate::state::{Applied, State};
 use crate::store::layout::{self, Row};
 use crate::store::opening::ReplicaRecord;
 use crate::store::overlay::Layer;
+use crate::store::read_guard::ReadGuard;
 use crate::store::to_msgpack;
 use crate::store::write_queue::{After, WriteQueue};
 
@@ -33,6 +34,13 @@ pub(crate) struct SplitChild {
     pub(crate) founder: Option<ReplicaId>,
     members: Members,
     state: State,
+}
+
+/// The records that a split has written for this store's replica of the new group.
+pub(crate) struct WrittenChild {
+    pub(crate) record: ReplicaRecord,
+    pub(crate) base: SnapshotMeta,
+    pub(crate) state: State,
 }
 
 impl ShardChanges {
@@ -86,6 +94,7 @@ impl ShardChanges {
             false => group.generation,
         };
         let founder = founder.or(keeps_keys.then(|| raft.id()));
+        let guard = ReadGuard::new(state.guard.unguarded());
         self.children.push(SplitChild {
             group: GroupId {
                 generation,
@@ -94,8 +103,8 @@ impl ShardChanges {
             founder: founder.cloned(),
             members: Members::of(founders),
             state: State {
-                store: state.store.clone(),
-                guard: state.guard.clone(),
+                store: guard.clone(),
+                guard,
                 condition: state.condition,
                 prefix_map: Arc::new(child_map),
                 applied: Applied {
@@ -118,8 +127,12 @@ impl ShardChanges {
 }
 
 impl SplitChild {
-    /// Writes this store's replica of the new group, or releases its keys.
-    pub(in crate::replica) fn write(self, queue: &mut WriteQueue, fault: Fault) {
+    /// Writes this store's replica of the new group, or releases its keys and returns `None`.
+    pub(in crate::replica) fn write(
+        self,
+        queue: &mut WriteQueue,
+        fault: Fault,
+    ) -> Option<WrittenChild> {
         let SplitChild {
             group,
             founder,
@@ -127,7 +140,8 @@ impl SplitChild {
             state,
         } = self;
         let Some(id) = founder else {
-            return queue.abandon(state.prefix_map.keys());
+            queue.abandon(state.prefix_map.keys());
+            return None;
         };
         let base = SnapshotMeta {
             at: Position { term: 1, index: 1 },
@@ -138,8 +152,8 @@ impl SplitChild {
         let prefix = state.prefix_map.notes;
         let mut batch = Batch::default();
         // Keep the vote: the replica may have voted before the split was applied here.
-        let record = to_msgpack(&ReplicaRecord::new(id, prefix));
-        batch.put(layout::row(group, Row::Replica), record);
+        let record = ReplicaRecord::new(id, prefix);
+        batch.put(layout::row(group, Row::Replica), to_msgpack(&record));
         batch.put(layout::row(group, Row::Base), to_msgpack(&base));
         if fault.active() == Fault::VoteOverwritten {
             batch.ops.push(Op::Delete(layout::row(group, Row::Vote)));
@@ -148,5 +162,10 @@ impl SplitChild {
         queue.write(batch.ops, true);
         queue.then(After::ChildWritten(group));
         queue.sync();
+        Some(WrittenChild {
+            record,
+            base,
+            state,
+        })
     }
 }
