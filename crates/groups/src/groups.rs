@@ -18,6 +18,7 @@
 //! - `log_memory`: the limit on all logs together.
 //! - `space`: full stores.
 //! - `losses`: data that the store has lost.
+//! - `loss_reports`: repairs and recoveries that may have lost writes.
 //! - `peer_repairs` and `consent`: the damage of other nodes, and when a store may be discarded.
 //! - `digests`: comparisons of state machine replicas.
 //! - `status`: reports for operators.
@@ -31,6 +32,7 @@ mod force_recovery;
 mod large_messages;
 mod local_reads;
 mod log_memory;
+mod loss_reports;
 mod losses;
 mod missed_resharding;
 mod peer_repairs;
@@ -82,6 +84,7 @@ use crate::store::opening::{self, ReplicaRecord};
 use crate::store::prefixes::Prefixes;
 use balance::Balance;
 use log_memory::LogLimits;
+use loss_reports::LossReporter;
 use losses::LossWatch;
 use policy::Policies;
 use recovery::Recovery;
@@ -93,6 +96,8 @@ use shards::Shards;
 use stale_generation::Exports;
 use witnesses::Witnesses;
 
+#[doc(hidden)]
+pub use loss_reports::{LossReport, LossSink};
 pub use losses::RebuildStatus;
 pub use policy::MAX_MERGE_BYTES;
 pub use status::{Leaderless, Leaders};
@@ -156,6 +161,7 @@ pub struct Groups {
     exports: Exports,
     logs: LogLimits,
     loss_watch: LossWatch,
+    loss_reporter: LossReporter,
     change_space: ChangeSpace,
     /// Whether the store rejects new data.
     is_full: bool,
@@ -218,6 +224,7 @@ impl Groups {
             },
             coordinator: Coordinator::new(identity.life.clone(), identity.boot, options.fault),
             loss_watch: LossWatch::new(&*store, identity.seed),
+            loss_reporter: LossReporter::default(),
             store,
             replicas: Replicas::default(),
             view: None,

@@ -79,6 +79,8 @@ pub enum AlarmKind {
     ManySiblings,
     /// A user-defined service fails where no caller sees it, for example in a timer or a merge.
     ServiceFailing,
+    /// Acknowledged writes may be lost, and no operator has confirmed the report yet.
+    DataLoss,
     /// A cause that was added in a newer version.
     #[serde(other)]
     Other,
@@ -86,7 +88,7 @@ pub enum AlarmKind {
 
 impl AlarmKind {
     /// All causes known to this version, most urgent first.
-    pub const ALL: [AlarmKind; 33] = [
+    pub const ALL: [AlarmKind; 34] = [
         AlarmKind::RingForked,
         AlarmKind::NoLeader,
         AlarmKind::NoMajority,
@@ -95,6 +97,7 @@ impl AlarmKind {
         AlarmKind::StateDiverged,
         AlarmKind::ServiceConflict,
         AlarmKind::DatabaseConflict,
+        AlarmKind::DataLoss,
         AlarmKind::DataCorrupt,
         AlarmKind::DiskFailing,
         AlarmKind::DiskFull,
@@ -129,6 +132,7 @@ impl AlarmKind {
             AlarmKind::DiskFailing => "disk_failing",
             AlarmKind::DiskSlow => "disk_slow",
             AlarmKind::DataCorrupt => "data_corrupt",
+            AlarmKind::DataLoss => "data_loss",
             AlarmKind::MemoryFull => "memory_full",
             AlarmKind::ClockOff => "clock_off",
             AlarmKind::LogTimeAhead => "log_time_ahead",

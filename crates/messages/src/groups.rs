@@ -325,6 +325,46 @@ pub struct Repairs {
     pub reply: Option<(u64, bool)>,
     /// The replicas that have lost log entries, each with the position that its log may have reached.
     pub lost_entries: Vec<(GroupId, Position)>,
+    /// The slots in which the node has lost entries to corruption, until its vnodes are rebuilt.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub damaged_slots: Vec<StoreSlots>,
+    /// Whether the node has been rebuilding vnodes since its start, so that any slot may lack writes.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_started_incomplete: bool,
+}
+
+/// An inclusive range of slots. A bound is the first four bytes of a store key, in big-endian order:
+/// its space, service and slot.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct StoreSlots {
+    /// The first slot.
+    pub first: u32,
+    /// The last slot.
+    pub last: u32,
+}
+
+impl StoreSlots {
+    /// Returns the slots that have store keys in `start..end`.
+    pub fn of_keys(start: &[u8], end: &[u8]) -> StoreSlots {
+        let prefix = |key: &[u8]| {
+            u32::from_be_bytes(std::array::from_fn(|index| {
+                key.get(index).copied().unwrap_or(0)
+            }))
+        };
+        let ends_before_slot = end.len() <= size_of::<u32>();
+        StoreSlots {
+            first: prefix(start),
+            last: prefix(end).saturating_sub(ends_before_slot.into()),
+        }
+    }
+
+    /// Returns the slots that are in both ranges, if there are any.
+    pub fn intersection(self, other: StoreSlots) -> Option<StoreSlots> {
+        let first = self.first.max(other.first);
+        let last = self.last.min(other.last);
+        (first <= last).then_some(StoreSlots { first, last })
+    }
 }
 
 /// A non-empty replica, in a [`Hello`].

@@ -2,6 +2,7 @@
 //!
 //! - `scrubber`: verifies all stored data, periodically and on request.
 //! - `repair_watch`: follows the repair of corrupt data.
+//! - `loss_alarm`: reports writes that may be lost, until an operator confirms.
 //! - `change_monitor`: reports the size of change logs and the lag of their consumers.
 //! - `compaction`: compacts the store on request.
 //! - `layout_upgrade`: migrates the store to format 2.
@@ -9,5 +10,6 @@
 pub(crate) mod change_monitor;
 pub(crate) mod compaction;
 pub(crate) mod layout_upgrade;
+pub(crate) mod loss_alarm;
 pub(crate) mod repair_watch;
 pub(crate) mod scrubber;

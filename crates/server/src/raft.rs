@@ -56,6 +56,7 @@ use rkv_vnode::World;
 use tokio::runtime::Handle;
 
 use crate::clock::{MonotonicClock, TICK};
+use crate::maintenance::loss_alarm;
 use crate::raft::consumer_health::ConsumerHealth;
 use crate::raft::environment::GroupsEnvironment;
 use crate::raft::gateway::run_inline;
@@ -139,6 +140,11 @@ impl Strong {
         ));
         let kept = diverged_export::all(data_dir).into_iter();
         kept.for_each(|text| node_core.host().status().add_warning(text));
+        // A volatile store is expected to lose its data.
+        if !store.is_volatile() {
+            let sink = loss_alarm::spawn(data_dir, Arc::downgrade(node_core));
+            groups.report_losses(sink, node_core.host().rebuilding() > 0);
+        }
         let myself = Arc::new(OnceLock::new());
         let environment = GroupsEnvironment {
             env,

@@ -174,6 +174,22 @@ pub fn await_whole(nodes: &[Node], keyspaces: &[&str], quorum_keys: &[String]) -
     }
 }
 
+/// Deletes the reports of possible losses, until the repairs have ended and no node has an alarm.
+pub fn confirm_losses(nodes: &[Node]) -> Result<()> {
+    transient::retry(|| {
+        for file in nodes.iter().map(|node| node.data().join("DATA_LOSS")) {
+            if file.exists() {
+                std::fs::remove_file(file)?;
+            }
+        }
+        for node in nodes {
+            let alarms = &admin::http(node, "status", None)?["troubles"];
+            pending_unless!(*alarms == json!([]), "{} reports {alarms}", node.name);
+        }
+        Ok(())
+    })
+}
+
 /// Starts a node. If it exits instead, returns what it has logged.
 pub fn start_or_refusal(node: &mut Node) -> Result<Option<String>> {
     let logged_bytes = std::fs::metadata(node.log()).map_or(0, |it| it.len() as usize);

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use rkv_ct::damage::operator::{
-    await_equal_replicas, await_healthy, await_layout, await_whole, compact, elect, groups,
-    start_cluster, start_or_refusal,
+    await_equal_replicas, await_healthy, await_layout, await_whole, compact, confirm_losses, elect,
+    groups, scrub, start_cluster, start_or_refusal,
 };
 use rkv_ct::damage::{files, table};
 use rkv_ct::disk::BadDisk;
@@ -269,6 +269,36 @@ fn two_nodes_with_damage_in_different_shards_and_partitions_lose_nothing() -> Re
     expect_entries(&cluster, "sharded")?;
     expect_repaired(&cluster, 1, "sharded")?;
     expect_repaired(&cluster, 2, "sharded")
+}
+
+fn await_alarms(node: &Node, is_expected: impl Fn(&str) -> bool) -> Result<()> {
+    retry(|| {
+        let alarms = node.document("status")?["troubles"].to_string();
+        pending_unless!(is_expected(&alarms), "{alarms}");
+        Ok(())
+    })
+}
+
+#[test]
+fn write_that_all_owners_lose_is_reported_until_the_operator_confirms() -> Result<()> {
+    let mut cluster = start_cluster(2, Vec::new())?;
+    fill(&cluster, "strong")?;
+    for node in &cluster.nodes {
+        compact_entries(node, "strong")?;
+    }
+    for node in &mut cluster.nodes {
+        ensure!(node.stop()?.success());
+        table::corrupt_block(node.data(), &marker("default", MIDDLE))?;
+    }
+    for node in &mut cluster.nodes {
+        node.start()?;
+    }
+    retry(|| scrub(&cluster.nodes[0]))?;
+    await_alarms(&cluster.nodes[0], |alarms| {
+        alarms.contains("of the quorum keyspaces were damaged") && !alarms.contains("data_corrupt")
+    })?;
+    confirm_losses(&cluster.nodes)?;
+    await_healthy(&cluster.nodes, &["strong"])
 }
 
 #[test]

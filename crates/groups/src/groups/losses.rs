@@ -91,6 +91,8 @@ pub struct RebuildStatus {
 impl Groups {
     /// Marks or restores the replicas in each lost range, and acknowledges the range once that is durable.
     pub(super) fn watch_losses(&mut self, now: u64) {
+        self.loss_reporter
+            .review(|| self.loss_watch.is_rebuilding());
         let Some(losses) = self.loss_watch.losses.as_ref().filter(|it| !it.is_empty()) else {
             return;
         };
@@ -99,7 +101,15 @@ impl Groups {
             return;
         }
         let losses = losses.clone();
-        for loss in losses.pending(Owner::Groups) {
+        let pending = losses.pending(Owner::Groups);
+        let mut is_new = false;
+        for loss in &pending {
+            is_new |= self.loss_reporter.record_damage(loss);
+        }
+        if is_new {
+            self.send_hellos(true);
+        }
+        for loss in pending {
             self.deliver_mail(now);
             let mut is_recorded = true;
             self.with_each(now, |it, env| is_recorded &= it.handle_loss(&loss, env));

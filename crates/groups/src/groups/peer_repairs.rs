@@ -24,6 +24,8 @@ impl Groups {
             request: self.loss_watch.consent.request(),
             reply: None,
             lost_entries: self.lost_entries().collect(),
+            damaged_slots: self.loss_reporter.damaged_slots.clone(),
+            has_started_incomplete: self.loss_reporter.has_started_incomplete,
         }
     }
 
@@ -101,7 +103,8 @@ impl Groups {
             .replicas
             .values()
             .any(|it| it.has_lost_state() && it.raft.is_leaderless());
-        if is_urgent || is_rebuilt || is_stranded || self.lost_entries().next().is_some() {
+        let is_damaged = self.loss_reporter.has_damage() || self.lost_entries().next().is_some();
+        if is_urgent || is_rebuilt || is_stranded || is_damaged {
             self.send_hellos(true);
         }
     }

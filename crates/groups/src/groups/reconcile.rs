@@ -150,6 +150,11 @@ impl Groups {
             }
             // A store bootstraps a group only once, so its ID can serve as the replica number.
             if self.create(group_id, self.me.store.0, now) {
+                // The other shards keep their keys, so the keyspace would appear to be recovered.
+                if group_id.generation > 1 && ring_group.shards.0 > 1 {
+                    self.loss_reporter
+                        .report_emptied(ring_group, ring_group.slots);
+                }
                 // The log has no time yet, so even an unconfirmed reading is the best there is.
                 let unix_ms = self.clock.map(|reading| reading.unix_ms_at(now));
                 self.with(now, group_id, |replica, env| {

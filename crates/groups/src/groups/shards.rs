@@ -342,6 +342,8 @@ impl Groups {
             }
             None if has_missed_merge(ring_group, &shard, view) => {
                 let slots = end..ring_group.slots.1;
+                self.loss_reporter
+                    .report_emptied(ring_group, (slots.start, slots.end));
                 self.with_leader(now, group_id, |it, cx| it.absorb_empty(slots, cx));
                 None
             }

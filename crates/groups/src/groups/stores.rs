@@ -65,6 +65,7 @@ impl Groups {
             !view.groups.is_empty()
                 || self.is_data_set_aside()
                 || self.loss_watch.awaits_replacement()
+                || self.loss_reporter.has_damage()
                 || self.witnesses.awaits_any()
         };
         let Some(view) = self.view.as_ref().filter(is_needed) else {
@@ -115,6 +116,11 @@ impl Groups {
         if !hello.asks {
             // It replies to a hello of this node, so the link works in both directions.
             self.relays.link_works(&from);
+        }
+        self.loss_reporter
+            .review(|| self.loss_watch.is_rebuilding());
+        if let Some(repairs) = &hello.repairs {
+            self.loss_reporter.compare(&from, repairs);
         }
         let consent = self.exchange_consent(now, &from, &hello);
         if hello.asks {

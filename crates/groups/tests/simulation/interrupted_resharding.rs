@@ -1,7 +1,9 @@
 //! Forced recovery of groups that lose their majority during a split or a merge, or whose survivor
 //! has missed one.
 
+use rkv_groups::groups::LossReport;
 use rkv_raft::ReplicaRole;
+use rkv_ring::Slot;
 
 use crate::world::{MS, World};
 
@@ -42,6 +44,14 @@ fn assert_recovers(world: &mut World) {
     }
     assert_eq!(world.shards().0, world.shards().1);
     world.assert_keys(KEYS);
+    assert_eq!(*world.loss_reports.lock().unwrap(), []);
+}
+
+fn is_reported_as_lost(world: &World, key: &str) -> bool {
+    let Slot(slot) = Slot::of(key.as_bytes());
+    world.loss_reports.lock().unwrap().iter().any(|report| {
+        matches!(report, LossReport::EmptiedSlots { slots, .. } if (slots.0..slots.1).contains(&slot))
+    })
 }
 
 /// A surviving leader also passes its log to the new store, which may become the recovery source.
@@ -104,14 +114,18 @@ fn recover_from_stale_node(world: &mut World, missed: impl Fn(&mut World)) {
     world.accept_loss("a");
 }
 
-/// Checks that every key is writable, and is either intact or exported. Returns the number of
-/// exported keys.
+/// Checks that every key is writable, and is either intact, or exported and reported. Returns the
+/// number of exported keys.
 fn assert_recovers_or_exports(world: &mut World) -> usize {
     world.run(40_000 * MS);
     let export = String::from_utf8(world.asides.lock().unwrap().clone()).unwrap();
     let mut exported = 0;
     for key in 0..KEYS {
         let reply = world.call("a", &format!("append key{key} w"));
+        assert_eq!(
+            is_reported_as_lost(world, &format!("key{key}")),
+            reply != ":2"
+        );
         if reply != ":2" {
             assert_eq!(reply, ":1");
             assert!(export.contains(&format!("key{key}\r\n")), "lost key{key}");

@@ -19,6 +19,7 @@ mod jobs;
 mod large;
 mod local_reads;
 mod log_damage;
+mod loss_reports;
 mod machine_keys;
 mod machine_states;
 mod mirror;

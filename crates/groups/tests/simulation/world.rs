@@ -16,6 +16,7 @@ use bytes::Bytes;
 use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 use rkv_groups::groups::Interleaver;
+use rkv_groups::groups::LossReport;
 use rkv_groups::machine::{MachineCall, answered};
 use rkv_groups::{
     Effect, Event, Failure, Groups, Identity, Job, ListedGroup, Machines, Replies, RequestId, View,
@@ -96,6 +97,8 @@ pub(crate) struct World {
     pub(crate) blind: BTreeSet<String>,
     /// The exports of stale generations.
     pub(crate) asides: Arc<Mutex<Vec<u8>>>,
+    /// The possible losses that any node has reported.
+    pub(crate) loss_reports: Arc<Mutex<Vec<LossReport>>>,
     loss_percent: u32,
     asks: bool,
     pub(crate) clients: Clients,
@@ -163,6 +166,7 @@ impl World {
             hanging: BTreeSet::new(),
             blind: BTreeSet::new(),
             asides: Arc::default(),
+            loss_reports: Arc::default(),
             loss_percent: 0,
             asks: true,
             clients: Clients::of(is_one),
@@ -243,6 +247,13 @@ impl World {
             aside.write(&mut *asides).unwrap();
             aside.is_kept();
         }));
+        let reports = self.loss_reports.clone();
+        groups.report_losses(
+            Box::new(move |report| reports.lock().unwrap().push(report)),
+            node.store
+                .losses()
+                .is_some_and(|losses| losses.is_rebuilding()),
+        );
         node.groups = Some(groups);
         node.lands_at = 0;
         node.ticks_at = u64::MAX;

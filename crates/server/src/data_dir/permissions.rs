@@ -77,7 +77,15 @@ pub(crate) fn restrict_data_dir(dir: &Path) -> io::Result<()> {
 fn belongs_to_node(name: &str) -> bool {
     let name = name.strip_suffix(".copy").unwrap_or(name);
     [
-        "lock", "identity", "services", "ring.a", "ring.b", "storage", "aside", "scrub",
+        "lock",
+        "identity",
+        "services",
+        "ring.a",
+        "ring.b",
+        "storage",
+        "aside",
+        "scrub",
+        "DATA_LOSS",
     ]
     .contains(&name)
         || name.starts_with("storage.set-aside")
