@@ -302,6 +302,22 @@ fn write_that_all_owners_lose_is_reported_until_the_operator_confirms() -> Resul
 }
 
 #[test]
+fn keyspace_with_one_replica_does_not_block_the_repair_of_others() -> Result<()> {
+    let mut cluster = start_cluster(3, Vec::new())?;
+    cluster.nodes[0].cli(&["keyspace", "create", "cache", "n=1"])?;
+    cluster.settle()?;
+    fill(&cluster, "strong")?;
+    set_all(&mut cluster.nodes[0].keyspace("cache")?, entries("cache"))?;
+    let node = &mut cluster.nodes[2];
+    compact_and_stop(node, "strong")?;
+    table::corrupt_block(node.data(), &marker("strong", MIDDLE))?;
+    node.start()?;
+
+    expect_repaired(&cluster, 2, "strong")?;
+    expect_entries(&cluster, "cache")
+}
+
+#[test]
 fn raft_keyspace_fails_instead_of_restarting_empty_if_every_wal_is_corrupt() -> Result<()> {
     let synced = ("RKV_STORAGE__SYNC_INTERVAL_MS".into(), "10".into());
     let mut cluster = start_cluster(3, vec![synced])?;

@@ -12,9 +12,10 @@ use std::time::Duration;
 use rkv_groups::RebuildStatus;
 use rkv_kv::NodeCore;
 use rkv_messages::alarm::AlarmKind;
-use rkv_storage::Store;
 use rkv_storage::disk::set_aside;
+use rkv_storage::{Loss, Losses, Store};
 
+use super::sole_copies::SoleCopies;
 use crate::raft::Strong;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -45,6 +46,8 @@ struct Observation {
     /// The cause of a loss that the replicas have not recorded.
     unresolved: Option<String>,
     is_repairable: bool,
+    /// Whether the node has sole copies, but none of them is damaged.
+    are_sole_copies_intact: bool,
     /// Whether the store waits for its replacement.
     is_store_lost: bool,
     /// Whether it does so because it is too old to merge.
@@ -118,7 +121,7 @@ impl Repair {
             };
         }
         let remedy = match seen.is_repairable {
-            false if !seen.awaits_rebuild => SALVAGE_REMEDY,
+            false if !seen.awaits_rebuild && !seen.are_sole_copies_intact => SALVAGE_REMEDY,
             _ if seen.awaits_rebuild && seen.groups.has_peer_set_aside => INSPECT_REMEDY,
             _ if seen.is_store_lost || seen.is_store_obsolete => CONSENT_REMEDY,
             _ if seen.awaits_rebuild => REBUILD_REMEDY,
@@ -179,6 +182,23 @@ impl RepairWatch {
         }
     }
 
+    /// Lets a node with sole copies repair those of the `unresolved` losses that affect none of
+    /// them. Returns whether that holds for all.
+    fn permit_repairs(&self, node_core: &NodeCore, losses: &Losses, unresolved: &[Loss]) -> bool {
+        let view = node_core.view();
+        let Some(sole_copies) = SoleCopies::of(view.ring(), view.me(), self.default_n) else {
+            losses.set_replicated_losses(Vec::new());
+            return false;
+        };
+        let replicated = unresolved
+            .iter()
+            .filter(|loss| !sole_copies.are_affected_by(loss));
+        let ids = Vec::from_iter(replicated.map(|loss| loss.id));
+        let are_all_replicated = ids.len() == unresolved.len();
+        losses.set_replicated_losses(ids);
+        are_all_replicated
+    }
+
     /// Updates the alarm. Returns [`Verdict::may_release`], or `None` if there is nothing to watch.
     fn poll(&self, repair: &mut Repair, awaits_rebuild: bool) -> Option<bool> {
         let (node_core, strong) = (self.node_core.upgrade()?, self.strong.upgrade()?);
@@ -188,10 +208,11 @@ impl RepairWatch {
         losses.set_repairable(is_repairable);
         // Read before the replicas, which are marked before a loss is resolved.
         // The groups restore their logs within moments, also those of a sole copy.
-        let mut unresolved = losses.unresolved().into_iter();
-        let unresolved = unresolved
+        let all_unresolved = losses.unresolved();
+        let unresolved = all_unresolved
+            .iter()
             .find(|it| is_repairable || !it.is_within_logs())
-            .map(|it| it.cause);
+            .map(|it| it.cause.clone());
         let (groups, has_all_leaders) = strong.rebuild_status();
         let is_store_obsolete = node_core.host().is_store_obsolete();
         let is_quiet = repair.problem.is_none() && !awaits_rebuild && !is_store_obsolete;
@@ -212,9 +233,13 @@ impl RepairWatch {
             return Some(false);
         }
         let (host, view) = (node_core.host(), node_core.view());
+        let are_sole_copies_intact = !is_repairable
+            && !is_store_obsolete
+            && self.permit_repairs(&node_core, &losses, &all_unresolved);
         let verdict = repair.step(&Observation {
             unresolved,
             is_repairable,
+            are_sole_copies_intact,
             awaits_rebuild,
             is_store_lost: losses.is_store_lost(),
             is_store_obsolete,
@@ -319,6 +344,8 @@ mod tests {
         let mut seen = healthy();
         (seen.is_repairable, seen.unresolved) = (false, Some("table 7".to_owned()));
         assert_eq!(remedy(&Repair::default().step(&seen)), Some(SALVAGE_REMEDY));
+        seen.are_sole_copies_intact = true;
+        assert_eq!(remedy(&Repair::default().step(&seen)), Some(REPAIR_REMEDY));
     }
 
     #[test]

@@ -151,6 +151,8 @@ struct State {
     /// Each loss, and the owners that have not acknowledged it.
     unresolved: Vec<(Loss, Vec<Owner>)>,
     is_repairable: bool,
+    /// See [`Losses::set_replicated_losses`].
+    replicated_losses: Vec<u64>,
     restarts_on_unsynced: bool,
     /// See [`Losses::attach_groups`].
     has_groups: bool,
@@ -172,6 +174,13 @@ impl Losses {
     /// See [`Losses::set_repairable`].
     pub fn is_repairable(&self) -> bool {
         self.state.lock().is_repairable
+    }
+
+    /// Sets the IDs of the lost ranges that affect no sole copy. They are offered to the owners even
+    /// if the store as a whole is not repairable.
+    #[doc(hidden)]
+    pub fn set_replicated_losses(&self, ids: Vec<u64>) {
+        self.state.lock().replicated_losses = ids;
     }
 
     /// Declares that the Raft groups have their logs and metadata in memory, and write them again if
@@ -326,7 +335,9 @@ impl Losses {
         }
         let state = self.state.lock();
         let pending = state.unresolved.iter().filter(|(loss, owners)| {
-            (state.is_repairable || loss.is_within_logs())
+            (state.is_repairable
+                || loss.is_within_logs()
+                || state.replicated_losses.contains(&loss.id))
                 && state.removals == 0
                 && matches!(loss.extent, LossExtent::Range(_))
                 && owners.contains(&owner)
