@@ -143,6 +143,30 @@ fn mistaken_delete_is_undone_for_a_key_and_for_a_keyspace() -> Result<()> {
 }
 
 #[test]
+fn flushall_is_undone_after_two_further_backups() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let location = directory.path().join("backup").display().to_string();
+    let cluster = Processes::cluster(1, "fjall")?;
+    let node = &cluster.nodes[0];
+    set(node, "key", "raft")?;
+    call(node, "0", "SET key quorum")?;
+    node.cli(&["backup", &location])?;
+    for database in ["0", "1"] {
+        ensure!(call(node, database, "FLUSHALL")?.text() == "OK");
+    }
+    for _ in 0..2 {
+        node.cli(&["backup", &location])?;
+    }
+
+    let values = [("12", "1"), ("/mnt/backup/rkv", &*location)];
+    let mut procedure = Procedure::read("An earlier generation", &values)?;
+    (1..=2).try_for_each(|step| procedure.run(step, node).map(drop))?;
+    expect(node, "key", "raft")?;
+    ensure!(call(node, "0", "GET key")?.text() == "quorum");
+    procedure.finish()
+}
+
+#[test]
 fn cluster_on_disk_snapshots_continues_with_its_backup_and_standby() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let url = directory.path().join("backup").display().to_string();
