@@ -22,6 +22,8 @@ pub enum Fault {
     ComparedWithoutCatchUp,
     /// The sites are never compared.
     NeverCompared,
+    /// A writable site accepts entries whose tombstones it has reaped.
+    ReapedEntriesAccepted,
 }
 
 rkv_ring::gate_injected_bugs!(Fault);

@@ -246,7 +246,10 @@ impl Feed {
     /// read-only standby accepts whatever its primary has.
     async fn guarded_ms(&self, ring: &Ring, keyspace: u32, origin: Origin) -> Result<u64, Error> {
         let is_writable = !ring.is_read_only() || ring.is_shared(keyspace);
-        if !is_writable || !matches!(origin, Origin::Follower { .. }) {
+        if !is_writable
+            || !matches!(origin, Origin::Follower { .. })
+            || self.fault() == Fault::ReapedEntriesAccepted
+        {
             return Ok(0);
         }
         let log = self.log_of(keyspace)?;

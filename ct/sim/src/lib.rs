@@ -110,9 +110,10 @@ pub const FEED_FAULTS: [rkv_feed::Fault; 6] = [
 ];
 
 /// Faults of the comparison of two sites, which the checks must catch with `--comparisons`.
-pub const COMPARISON_FAULTS: [rkv_feed::Fault; 2] = [
+pub const COMPARISON_FAULTS: [rkv_feed::Fault; 3] = [
     rkv_feed::Fault::NeverCompared,
     rkv_feed::Fault::ComparedWithoutCatchUp,
+    rkv_feed::Fault::ReapedEntriesAccepted,
 ];
 
 /// Faults of user-defined services, each with the invariant that must catch it in runs with

@@ -239,9 +239,10 @@ fn runs_with_comparisons_satisfy_the_invariants() {
 
 #[test]
 fn every_known_fault_of_comparisons_is_caught() {
-    for (feed_fault, check) in COMPARISON_FAULTS.into_iter().zip(["41 ", "48 "]) {
-        // These seeds lose keys.
-        let caught = (0..SEEDS).step_by(5).find(|seed| {
+    // The seed modulo 5 selects the scenario.
+    let cases = [(0, "41 "), (0, "48 "), (2, "40 ")];
+    for (feed_fault, (first, check)) in COMPARISON_FAULTS.into_iter().zip(cases) {
+        let caught = (first..SEEDS).step_by(5).find(|seed| {
             let run = Options {
                 feed_fault,
                 ..with_comparisons(*seed).with_sites()

@@ -97,7 +97,7 @@ impl Sites {
         for name in self.plan.keyspaces {
             background.push(self.watch(name).boxed_local());
             background.push(self.back_up(name).boxed_local());
-            if self.plan.compares {
+            if self.plan.compares && self.plan.fault != rkv_feed::Fault::NeverCompared {
                 background.push(self.compare_repeatedly(name).boxed_local());
             }
         }

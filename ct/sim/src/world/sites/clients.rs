@@ -23,6 +23,8 @@ pub(super) const COUNTERS: [&str; 2] = ["count-a", "count-b"];
 pub(super) const EARLIER_KEY: &str = "earlier";
 /// A key that is deleted when the scenario begins.
 pub(super) const DELETED_KEY: &str = "s-deleted";
+/// A deleted key that returns on the standby.
+pub(super) const RETURNED_KEY: &str = "s-returned";
 /// A TTL that ends during the run, and one that does not.
 pub(super) const SHORT_TTL_MS: u64 = 4_000;
 const LONG_TTL_MS: u64 = 100_000_000;
@@ -350,6 +352,14 @@ impl Sites {
         for op in [Flush, Set] {
             self.request(1, DEFAULT, &EARLIER_KEY.into(), op, "v".into())
                 .await;
+        }
+    }
+
+    /// Sets or deletes [`RETURNED_KEY`] on the first primary, until that is acknowledged.
+    pub(super) async fn write_returned_key(&self, exists: bool) {
+        let (key, op) = (RETURNED_KEY.into(), if exists { Set } else { Delete });
+        while self.request(0, DEFAULT, &key, op, "v".into()).await != Some(true) {
+            self.runtime.pause(100..500).await;
         }
     }
 

@@ -1,14 +1,16 @@
-//! Compares the sites' contents throughout a run, and lets a site lose keys without a record.
+//! Compares the sites' contents throughout a run, and lets a site lose or regain keys without a record.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rkv_changes::quorum::ENTRY_PREFIX;
 use rkv_feed::anti_entropy::{self, Findings, QuorumContents, QuorumMirror};
-use rkv_feed::{Cluster, Fault};
+use rkv_feed::Cluster;
 use rkv_storage::StoreKey;
 
 use super::Sites;
+use super::clients::RETURNED_KEY;
 use super::plan::{DEFAULT, Scenario};
 use crate::disk::Crash;
 use crate::world::SimEvent;
@@ -20,7 +22,7 @@ impl Sites {
     /// Invariant 48: no comparison leaves a difference, whatever is written meanwhile.
     pub(super) async fn compare_repeatedly(&self, name: &'static str) {
         let mut cursor = Bytes::new();
-        while self.plan.fault != Fault::NeverCompared {
+        loop {
             self.runtime.pause(200..3_000).await;
             let result = self.compare_step(name, cursor.clone()).await;
             self.log(|| format!("the comparison of {name} returns {result:?}"));
@@ -34,7 +36,9 @@ impl Sites {
                     false => "entries repaired without a loss",
                 });
             }
-            if findings.remaining > 0 {
+            if findings.examples == [RETURNED_KEY] {
+                self.verdict.borrow_mut().is_return_reported = true;
+            } else if findings.remaining > 0 {
                 let stored =
                     [0, 1].map(|it| self.stored(it, name).0.describe(&findings.examples[0]));
                 self.report("48 comparison", Err(format!("{findings:?}: {stored:?}")));
@@ -69,6 +73,41 @@ impl Sites {
             .await
     }
 
+    /// Deletes a key, and once it is reaped returns it to one of the standby's disks, as an
+    /// undetected rollback would. Deletes it again when a comparison has reported it.
+    pub(super) async fn bring_key_back(&self) {
+        let on_disk = |site: usize| {
+            let world = self.world(site);
+            let mut members = world.nodes.iter().enumerate().filter(|(_, it)| !it.left);
+            members.find_map(|(node, it)| {
+                let mut entries = it.disk.entries().into_iter();
+                let is_key = |key: &Bytes| {
+                    key.starts_with(&ENTRY_PREFIX) && key.ends_with(RETURNED_KEY.as_bytes())
+                };
+                Some((node, entries.find(|(key, _)| is_key(key))?))
+            })
+        };
+        self.until("stable site", || self.is_stable(1)).await;
+        self.write_returned_key(true).await;
+        let missing = || "10 converges: the key is not mirrored".to_owned();
+        let (node, (key, value)) = self.retry(async || on_disk(1).ok_or_else(missing)).await;
+        self.write_returned_key(false).await;
+        self.until("reaping", || on_disk(0).or(on_disk(1)).is_none())
+            .await;
+        self.count("key returned");
+        {
+            let mut world = self.world(1);
+            world.crash(node, Crash::Kill);
+            world.push(100, SimEvent::Start { node });
+            let mut entries = world.nodes[node].disk.entries();
+            entries.insert(key, value);
+            world.nodes[node].disk.put_back(entries);
+        }
+        self.until("report", || self.verdict.borrow().is_return_reported)
+            .await;
+        self.write_returned_key(false).await;
+    }
+
     /// Restarts all nodes of a site without some of the strings and hashes that both sites have.
     pub(super) async fn lose_keys(&self, site: usize) {
         self.until("stable site", || self.is_stable(site)).await;
@@ -83,7 +122,7 @@ impl Sites {
         lost.retain(|_| self.runtime.one_in(2));
         let is_lost = |key: &Bytes| {
             let record = StoreKey::split_part(key).map_or(key.clone(), |it| it.0);
-            key.starts_with(&rkv_changes::quorum::ENTRY_PREFIX)
+            key.starts_with(&ENTRY_PREFIX)
                 && StoreKey::keyspace_of(key) == Some(number)
                 && StoreKey::parse(record).is_ok_and(|it| lost.contains(&it.key()))
         };

@@ -12,6 +12,7 @@ use crate::disk::Crash;
 use crate::links::Port;
 use crate::options::Rollback;
 use crate::world::SimEvent;
+use crate::world::corruption::StorageEvent;
 use crate::world::membership_faults::Backup;
 
 /// The duration of random faults.
@@ -90,6 +91,12 @@ impl Sites {
             if world.options.disks_fail {
                 world.push(runtime.random(0..3_000), SimEvent::DiskFails);
             }
+            if world.options.storage_faults {
+                world.push(
+                    runtime.random(0..700),
+                    SimEvent::Storage(StorageEvent::Inject),
+                );
+            }
             match self.plan.churn[site] {
                 Churn::Resizes => world.options.resizes = true,
                 Churn::Weights => world.options.fidgets = true,
@@ -104,6 +111,9 @@ impl Sites {
             self.link.state.lock().is_cut = SITES.map(|_| runtime.one_in(6));
             if runtime.one_in(6) {
                 self.partition(runtime.pick(&SITES));
+            }
+            if self.plan.changes_n && runtime.one_in(3) {
+                self.request_other_n(runtime.pick(&SITES));
             }
             runtime.pause(300..2_000).await;
         }
@@ -175,6 +185,7 @@ impl Sites {
                     .await;
                 self.last_for(1_000..6_000).await;
             }
+            Scenario::ReturnedKey => self.bring_key_back().await,
             Scenario::SiteClocks => {
                 runtime.pause(0..LONG_MS.start).await;
                 self.count("clocks of a site stepped");

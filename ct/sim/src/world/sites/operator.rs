@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use futures::FutureExt;
 use rkv_changes::Error;
 use rkv_feed::Cluster;
 use rkv_feed::sites::{Comparison, SiteView, fence, has_reached};
@@ -148,6 +149,21 @@ impl Sites {
         self.change_ring(site, needed).await;
     }
 
+    /// Asks a site for another n, without waiting for the result. Both values keep w at 2.
+    pub(super) fn request_other_n(&self, site: usize) {
+        self.count("asked to change n");
+        let settings = Settings::of(&[("n", self.runtime.pick(&["2", "3"]))]);
+        let name = DEFAULT.to_owned();
+        let change = redefine(
+            &self.ring(site),
+            vec![KeyspaceChange::Set { name, settings }],
+        );
+        let call = self
+            .runtime
+            .call(site, |it| async move { it.change_ring(change).await });
+        call.now_or_never();
+    }
+
     /// Returns whether the rings link all keyspaces to each other.
     pub(super) fn is_linked(&self) -> bool {
         let [a, b] = SITES.map(|site| SiteView::of_ring(&self.ring(site), 0));
@@ -165,7 +181,7 @@ impl Sites {
     pub(super) async fn operate(&self) {
         let pause_ms = match self.plan.scenario {
             Scenario::Switchovers => 500..4_000,
-            Scenario::SiteRollback | Scenario::LostKeys => return,
+            Scenario::SiteRollback | Scenario::LostKeys | Scenario::ReturnedKey => return,
             _ => 5_000..150_000,
         };
         while self.pause_unless_over(pause_ms.clone()).await {

@@ -29,6 +29,8 @@ pub(super) enum Scenario {
     LatePairing,
     /// All replicas of the standby, or of either writable site, lose some keys.
     LostKeys,
+    /// A node of the standby gets a key back whose tombstone both sites have reaped.
+    ReturnedKey,
 }
 
 /// A change of a site's members or partitions during the random faults.
@@ -58,6 +60,8 @@ pub(super) struct Plan {
     /// Most runs have no flush, because it can erase the evidence of a bug.
     pub(super) flushes: bool,
     pub(super) compares: bool,
+    /// Whether an operator changes n during the random faults.
+    pub(super) changes_n: bool,
 }
 
 impl Plan {
@@ -74,9 +78,10 @@ impl Plan {
             SiteClocks,
             LatePairing,
         ];
-        let scenario = match options.comparisons && options.seed % 5 < 2 {
-            true => LostKeys,
-            false => scenarios[options.seed as usize % scenarios.len()],
+        let scenario = match (options.comparisons, options.seed % 5) {
+            (true, 0 | 1) => LostKeys,
+            (true, 2) => ReturnedKey,
+            _ => scenarios[options.seed as usize % scenarios.len()],
         };
         let churn = |_| match runtime.random(0..12) {
             0 | 1 => Churn::Resizes,
@@ -100,8 +105,9 @@ impl Plan {
                 &[DEFAULT]
             },
             is_shared: options.seed / 8 % 3 != 1,
-            flushes: options.seed / 8 % 4 == 3,
+            flushes: options.seed / 8 % 4 == 3 && scenario != ReturnedKey,
             compares: options.comparisons,
+            changes_n: options.comparisons && options.seed % 3 == 1,
         }
     }
 
@@ -133,6 +139,7 @@ impl Plan {
                 Scenario::NodeRollback | Scenario::LatePairing => 3_000,
                 _ => 1_500,
             },
+            storage_faults: self.compares && self.seed.is_multiple_of(3),
             strong: true,
             lone_clock: false,
             ..Options::of_seed(0)

@@ -7,7 +7,7 @@ use rkv_quorum::clock::Timestamp;
 use rkv_quorum::object::Kind;
 use rkv_storage::{Space, StoreKey};
 
-use super::clients::{COUNTERS, EARLIER_KEY, SHORT_TTL_MS};
+use super::clients::{COUNTERS, EARLIER_KEY, RETURNED_KEY, SHORT_TTL_MS};
 use super::consumers::keys_of;
 use super::plan::{Churn, Scenario};
 use super::{SITES, Sites};
@@ -37,6 +37,8 @@ pub(super) struct Verdict {
     pub(super) based: BTreeSet<(usize, u32)>,
     /// The writes that the first primary purged before it was paired, by keyspace.
     purged: BTreeMap<String, Purged>,
+    /// Whether a comparison has reported [`RETURNED_KEY`].
+    pub(super) is_return_reported: bool,
     violation: Option<String>,
     /// The violation if the time runs out now.
     pending: String,
@@ -183,6 +185,9 @@ impl Sites {
         complete.merge(&all, floor);
         let allowed = complete.contents(floor, wall_ms);
         for (item, value) in all.contents(floor, wall_ms) {
+            if site == 1 && item.0 == RETURNED_KEY {
+                continue;
+            }
             // A single disk may be an old copy, which its node is about to discard.
             if allowed.get(&item) != Some(&value) && durable.0.contains_key(&item) {
                 let (now, earlier) = (all.describe(&item.0), reference.describe(&item.0));
