@@ -69,6 +69,8 @@ pub struct Findings {
     pub repaired: u64,
     /// The number of entries that still differ.
     pub remaining: u64,
+    /// How many of those only the standby has, in a Raft keyspace. A new copy would delete them.
+    pub surplus: u64,
     /// Some of their keys, in a quorum keyspace.
     pub examples: Vec<Bytes>,
 }
@@ -79,6 +81,7 @@ impl Findings {
         self.entries += other.entries;
         self.repaired += other.repaired;
         self.remaining += other.remaining;
+        self.surplus += other.surplus;
         self.examples.extend(other.examples);
         self.examples.dedup();
         self.examples.truncate(MAX_EXAMPLES);
@@ -137,7 +140,7 @@ impl Suspects {
                 let mut compared = ranges::compare(local, remote, Range { from, to }).await?;
                 compared.differences.retain(|key, now| {
                     let before = self.differences.get(key);
-                    before.is_some_and(|before| before.digests() == now.digests())
+                    before.is_some_and(|before| now.is_same_as(before))
                 });
                 unchanged.extend(compared.differences);
                 next = compared.range.to;

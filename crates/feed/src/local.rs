@@ -332,7 +332,7 @@ impl Replicas for LocalReplicas {
             let mut failed = Vec::new();
             for (partition, entries) in by_partition(&view, entries, |it| &it.0)? {
                 let merged = self.0.with_replica(&view, partition, |replica| {
-                    let Ok(entries) = without_reaped(replica, entries, horizon_ms) else {
+                    let Some(entries) = without_reaped(replica, ring, entries, horizon_ms) else {
                         return Ok(false);
                     };
                     replica

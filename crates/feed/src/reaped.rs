@@ -5,6 +5,7 @@ use rkv_changes::Error;
 use rkv_changes::quorum::Entry;
 use rkv_quorum::clock::{self, Timestamp};
 use rkv_quorum::object::Version;
+use rkv_ring::RingId;
 use rkv_vnode::actor::LockedReplica;
 
 use crate::log::Log;
@@ -17,21 +18,31 @@ const TIMEOUT_MS: u64 = 2_000;
 ///
 /// Every write before the horizon has already arrived. If such a write is missing, and the replica
 /// has reaped a later tombstone, the other site has it only because a part of it was rolled back.
-/// A replica that has lost its data has also lost its watermark, and so accepts everything.
+/// A partition that has lost all replicas has also lost its watermark, and so accepts everything.
+///
+/// Returns `None` if the replica cannot decide: its store fails, or it is still catching up and may
+/// lack the watermark of its peers.
 pub(crate) fn without_reaped(
     replica: &LockedReplica<'_>,
+    ring: RingId,
     entries: Vec<Entry>,
     horizon_ms: u64,
-) -> Result<Vec<Entry>, rkv_storage::Error> {
-    let limit = replica.reap_watermark().min(clock::at(horizon_ms));
+) -> Option<Vec<Entry>> {
+    let knows_watermark = replica.is_readable(ring);
+    let mut limit = clock::at(horizon_ms);
+    if knows_watermark {
+        limit = limit.min(replica.reap_watermark());
+    }
     let mut kept = Vec::with_capacity(entries.len());
     for (key, value) in entries {
         let is_old = limit > 0 && Version::peek(&value).is_ok_and(|it| it.newest() <= limit);
-        if !is_old || replica.get(&key)?.is_some() {
+        if !is_old || replica.get(&key).ok()?.is_some() {
             kept.push((key, value));
+        } else if !knows_watermark {
+            return None;
         }
     }
-    Ok(kept)
+    Some(kept)
 }
 
 /// Returns the Unix time of the latest tombstone that this node has reaped. Fails while it can

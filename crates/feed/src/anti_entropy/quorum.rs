@@ -69,8 +69,9 @@ impl QuorumMirror {
         to: &dyn Transport,
     ) -> Result<(), Error> {
         let (node, env) = (self.contents.cluster.node(), self.contents.cluster.env());
-        let time_ms = node.wall_ms() + node.host().vnode_settings().max_drift_ms;
-        let until_ms = node.now_ms() + CATCH_UP_TIMEOUT_MS;
+        let drift_ms = node.host().vnode_settings().max_drift_ms;
+        let time_ms = node.wall_ms() + drift_ms;
+        let until_ms = node.now_ms() + drift_ms + CATCH_UP_TIMEOUT_MS;
         let mut fence = None;
         while node.now_ms() < until_ms {
             if fence.is_none() && quorum::state(&**from).await?.complete_ms >= time_ms {
@@ -167,10 +168,10 @@ impl Mirror for QuorumMirror {
             suspects.retain_unchanged(&self.contents, remote).await?;
             let remaining = suspects.differences.keys();
             Ok(Findings {
-                entries: 0,
                 repaired: (confirmed - remaining.len()) as u64,
                 remaining: remaining.len() as u64,
                 examples: remaining.take(MAX_EXAMPLES).map(user_key).collect(),
+                ..Findings::default()
             })
         })
     }

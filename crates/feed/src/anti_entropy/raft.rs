@@ -187,11 +187,13 @@ impl Mirror for RaftMirror {
                     Either::Right((Err(error), _)) => return Err(error),
                 }
             }
-            let mut keys = unwritten.finish().await?;
-            keys.retain(|key| suspects.differences.contains_key(key));
+            let keys = unwritten.finish().await?;
+            suspects.differences.retain(|key, _| keys.contains(key));
+            let confirmed = suspects.differences.values();
             self.check_ready().await?;
             Ok(Findings {
-                remaining: keys.len() as u64,
+                remaining: confirmed.len() as u64,
+                surplus: confirmed.filter(|it| it.source.is_none()).count() as u64,
                 ..Findings::default()
             })
         })

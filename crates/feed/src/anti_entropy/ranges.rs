@@ -100,7 +100,15 @@ pub(super) struct Difference {
 pub(super) type Differences = BTreeMap<Bytes, Difference>;
 
 impl Difference {
-    pub(super) fn digests(&self) -> [Option<u64>; 2] {
+    /// Returns whether neither entry has been written since `before`. A tombstone may be reaped
+    /// meanwhile, but a new one shows a write.
+    pub(super) fn is_same_as(&self, before: &Difference) -> bool {
+        self.digests() == before.digests()
+            && (self.local.is_none() || before.local.is_some())
+            && (self.source.is_none() || before.source.is_some())
+    }
+
+    fn digests(&self) -> [Option<u64>; 2] {
         [&self.local, &self.source].map(|item| item.as_ref()?.digest)
     }
 }

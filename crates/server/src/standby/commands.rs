@@ -11,7 +11,7 @@ use rkv_ring::quorum_log::Pairing;
 use rkv_ring::ring::WITH_STAGING;
 use rkv_ring::{ChangeLogChange, ClusterId};
 
-use super::comparisons::ComparisonStatus;
+use super::comparisons::{ComparisonStatus, Fingerprint};
 use super::coordinator::Coordinator;
 use super::first_contact::FirstContact;
 use super::link::{Connection, LinkCache};
@@ -20,7 +20,7 @@ use super::phase::{ByKeyspace, Partner, Phase};
 use super::protocol::{Description, SiteRequest, State, consumer_name, decode};
 use super::site::{LocalSite, Snapshot, wall_ms};
 use super::status::{self, StandbyStatus};
-use super::verifier::{PRIMARY_TOO_OLD, Verifier};
+use super::verifier::{NEEDS_UPGRADE, Verifier};
 use super::{definitions, divergence, followers, partner_watch, quorum, unmirrored};
 use crate::env::NodeEnv;
 use crate::membership::await_ring_adoption;
@@ -103,7 +103,7 @@ impl Standby {
     /// Unix time at or after which it starts.
     #[doc(hidden)]
     pub async fn verify(&self) -> Result<u64, Error> {
-        let state = self.site.snapshot()?.state;
+        let Snapshot { ring, state } = self.site.snapshot()?;
         let primary = match (&state.phase, &state.partner) {
             (Phase::Following, Some(primary)) => primary,
             (Phase::Primary, Some(_)) => {
@@ -113,7 +113,9 @@ impl Standby {
             _ => return refuse(IS_CHANGING),
         };
         match self.links.to(primary).describe().await {
-            Ok(primary) if primary.fingerprint.is_none() => return refuse(PRIMARY_TOO_OLD),
+            Ok(primary) if primary.fingerprint.and(Fingerprint::of(&ring)).is_none() => {
+                return refuse(NEEDS_UPGRADE);
+            }
             Ok(_) => {}
             Err(error) => return refuse(format!("failed to reach the primary: {error}")),
         }
@@ -296,6 +298,9 @@ impl Standby {
                 next.has_diverged = false;
                 next.outdated.extend(plan.outdated);
                 next.outdated.extend(diverged.values().map(|it| it.0));
+                let differing = definitions::covered(table)
+                    .filter(|(_, keyspace)| now.state.comparisons.awaits_operator(&keyspace.name));
+                next.needs_copy.extend(differing.map(|(number, _)| number));
                 // A new copy saves waiting for their merges.
                 next.outdated.extend(definitions::oversplit(table));
             } else if !primary.has_lost_source_of(&next) {

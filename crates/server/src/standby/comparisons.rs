@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use rkv_feed::anti_entropy::Findings;
-use rkv_ring::Ring;
+use rkv_ring::{Ring, WITH_TIMESTAMP_ORDER};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -26,7 +26,12 @@ pub(super) struct Fingerprint {
 }
 
 impl Fingerprint {
-    pub(super) fn of(ring: &Ring) -> Fingerprint {
+    /// Returns `None` while the ring admits members that know no comparisons. Those would forget the
+    /// results, and accept repairs that bring deleted keys back.
+    pub(super) fn of(ring: &Ring) -> Option<Fingerprint> {
+        if ring.version() < WITH_TIMESTAMP_ORDER {
+            return None;
+        }
         let members = ring.members.values().map(|member| member.incarnation);
         let shards = ring
             .keyspaces
@@ -35,13 +40,13 @@ impl Fingerprint {
         let recovered = shards
             .filter(|shard| shard.generation > 1)
             .map(|shard| (shard.number, shard.generation));
-        Fingerprint {
+        Some(Fingerprint {
             lineage: ring.lineage,
             stores: xxh3_64(&encode(&(
                 Vec::from_iter(members),
                 Vec::from_iter(recovered),
             ))),
-        }
+        })
     }
 }
 
@@ -171,6 +176,14 @@ impl Comparisons {
             Some(last) if wall_ms.abs_diff(last.finished_ms) < interval_ms => None,
             _ => Some(Urgency::Routine),
         }
+    }
+
+    /// Returns whether a keyspace has a difference that only an operator can end.
+    pub(super) fn awaits_operator(&self, keyspace: &str) -> bool {
+        matches!(
+            self.differing.get(keyspace),
+            Some(Differing::Remaining { .. })
+        )
     }
 
     /// Has the known differences examined again, because an operator has begun a merge or a copy.

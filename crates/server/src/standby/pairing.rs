@@ -13,7 +13,6 @@ use rkv_ring::ring::WITH_QUORUM_LOG;
 use rkv_ring::{ClusterId, Ring};
 use tokio::time::sleep;
 
-use super::comparisons::Differing;
 use super::definitions;
 use super::link::Link;
 use super::phase::ByKeyspace;
@@ -109,10 +108,10 @@ impl Repair {
         };
         let mut repair = Repair::default();
         if discards_data {
-            let differing = state_of(&ring)?.comparisons.differing;
+            let comparisons = state_of(&ring)?.comparisons;
             for (number, name) in definitions::paired(&ring) {
                 let is_stuck = compared.get(&name).is_none_or(|it| it.1.has_diverged())
-                    || matches!(differing.get(&name), Some(Differing::Remaining { .. }));
+                    || comparisons.awaits_operator(&name);
                 if is_stuck && ring.change_log.quorum.link(number).is_some() {
                     repair.unlinked.push(number);
                 }

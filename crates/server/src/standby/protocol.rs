@@ -84,7 +84,7 @@ pub(super) struct Description {
     /// Why the site cannot fence its quorum keyspaces now.
     #[serde(default)]
     pub(super) fence_obstacle: Option<String>,
-    /// `None` if the node's release lacks [`SiteRequest::Compare`].
+    /// `None` unless all members support [`SiteRequest::Compare`].
     #[serde(default)]
     pub(super) fingerprint: Option<Fingerprint>,
 }

@@ -98,7 +98,7 @@ impl LocalSite {
             redis_master: None,
             can_pair: false,
             fence_obstacle: None,
-            fingerprint: Some(Fingerprint::of(ring)),
+            fingerprint: Fingerprint::of(ring),
             settings: unmirrored::shared_settings(&self.node_core),
             highest_keyspace: Some(ring.keyspaces.highest()),
             used_numbers: ring.keyspaces.all().map(|it| it.0).collect(),

@@ -23,6 +23,7 @@ use super::comparisons::{
 };
 use super::link::{Link, LinkCache};
 use super::phase::Phase;
+use super::progress::NO_ROOM;
 use super::protocol::{SiteRequest, State};
 use super::quorum::OtherSite;
 use super::site::{LocalSite, Snapshot, wall_ms};
@@ -36,9 +37,9 @@ const MAX_PAUSE: Duration = Duration::from_secs(20);
 /// A failure is logged once it has lasted this long, and then at this interval.
 const LOG_INTERVAL: Duration = Duration::from_secs(300);
 
-/// The error if the primary's release has no comparisons.
-pub(super) const PRIMARY_TOO_OLD: &str =
-    "the primary's version cannot compare contents: upgrade all its nodes";
+/// The error if a site has no [`Fingerprint`].
+pub(super) const NEEDS_UPGRADE: &str = "comparisons need ring version 15: upgrade all nodes, and run \
+    `rkv cluster upgrade` on both clusters";
 
 /// One node's comparisons.
 #[derive(Default)]
@@ -64,8 +65,8 @@ struct Pass {
     keyspaces: usize,
     /// The findings in the finished keyspaces.
     total: Findings,
-    /// Those of them that still differ.
-    results: BTreeMap<String, Differing>,
+    /// The last comparison before this one.
+    previous: Option<LastComparison>,
     resume_at: Instant,
 }
 
@@ -75,7 +76,8 @@ struct KeyspacePass {
     name: String,
     /// Its numbers in the standby and the primary, to which the cursor belongs.
     numbers: (u32, u32),
-    cursor: Bytes,
+    /// `None` after the last key.
+    cursor: Option<Bytes>,
     findings: Findings,
     /// Whether this pass has requested a new copy. A second one would be no better.
     is_copied: bool,
@@ -144,13 +146,22 @@ impl Verifier {
         }
         let link = links.to(partner);
         let primary = link.describe().await?.fingerprint;
-        let primary = primary.ok_or_else(|| Error::Failed(PRIMARY_TOO_OLD.to_owned()))?;
-        let sites = [Fingerprint::of(&snapshot.ring), primary];
+        let Some(sites) = Fingerprint::of(&snapshot.ring).zip(primary).map(Into::into) else {
+            return Err(Error::Failed(NEEDS_UPGRADE.to_owned()));
+        };
 
         let is_new_request = self.take_request();
         let is_requested = was_requested || is_new_request;
         let requested = is_requested.then_some(Urgency::Urgent);
-        let Some(urgency) = requested.or(state.comparisons.due(sites, wall_ms())) else {
+        // A pass outlasts its cause, unless another node completes one.
+        let continued = running
+            .as_ref()
+            .filter(|pass| pass.previous == state.comparisons.last);
+        let continued = continued.map(|pass| pass.urgency);
+        let Some(urgency) = requested
+            .or(state.comparisons.due(sites, wall_ms()))
+            .or(continued)
+        else {
             *running = None;
             return Ok(false);
         };
@@ -162,7 +173,10 @@ impl Verifier {
             pass.total.repaired = outdated.findings().repaired;
             pass.urgency = Urgency::Urgent;
         }
-        if pass.urgency == Urgency::Routine && Instant::now() < pass.resume_at {
+        if pass.urgency == Urgency::Routine
+            && !pass.queue.is_empty()
+            && Instant::now() < pass.resume_at
+        {
             return Ok(false);
         }
         if pass.queue.is_empty() {
@@ -196,6 +210,7 @@ impl Pass {
     fn new(state: &State, sites: [Fingerprint; 2], is_requested: bool, urgency: Urgency) -> Pass {
         let begin = |name: &String| KeyspacePass {
             name: name.clone(),
+            cursor: Some(Bytes::new()),
             ..KeyspacePass::default()
         };
         Pass {
@@ -208,7 +223,7 @@ impl Pass {
             keyspaces: state.sources.len(),
             total: Findings::default(),
             resume_at: Instant::now(),
-            results: BTreeMap::new(),
+            previous: state.comparisons.last,
         }
     }
 
@@ -223,7 +238,9 @@ impl Pass {
 
     fn progress(&self, error: Option<String>) -> RunningComparison {
         let all_slots = self.keyspaces.max(1) * usize::from(SLOTS);
-        let left = |it: &KeyspacePass| usize::from(SLOTS.saturating_sub(cursor_slot(&it.cursor)));
+        let left = |it: &KeyspacePass| {
+            usize::from(SLOTS.saturating_sub(it.cursor.as_deref().map_or(SLOTS, cursor_slot)))
+        };
         let slots_left: usize = self.queue.iter().map(left).sum();
         RunningComparison {
             percent: (100 * (all_slots - slots_left) / all_slots) as u8,
@@ -242,6 +259,9 @@ impl Pass {
             self.queue.pop_front();
             return Ok(true);
         };
+        if state.lacks_room.contains(&number) {
+            return Err(Error::Failed(format!("keyspace {name}: {NO_ROOM}")));
+        }
         if state.outdated.contains(&number) || state.needs_copy.contains(&number) {
             return Ok(false);
         }
@@ -249,39 +269,71 @@ impl Pass {
             keyspace.begin((number, source));
         }
         let (is_quorum, started) = (definition.rule.is_eventual(), Instant::now());
+        let Some(cursor) = keyspace.cursor.clone() else {
+            return self.conclude(context.site, is_quorum).await.map(|()| true);
+        };
         let failed = |error| Error::Unavailable(format!("keyspace {name}: {error}"));
-        let (findings, next) = context.compare(keyspace, is_quorum).await.map_err(failed)?;
+        let (findings, next) = context
+            .compare(keyspace, cursor, is_quorum)
+            .await
+            .map_err(failed)?;
         self.resume_at = Instant::now() + MAX_PAUSE.min(started.elapsed() * ROUTINE_PAUSE_FACTOR);
 
-        let needs_copy = !is_quorum && findings.remaining > 0 && !keyspace.is_copied;
-        let is_new = findings.repaired + findings.remaining > 0 && !self.known.contains_key(&name);
-        if needs_copy || is_new {
-            self.urgency = Urgency::Urgent;
-            self.store(context.site, |state| {
-                (state.comparisons.differing).insert(name.clone(), Differing::Repairing);
-                state.needs_copy.extend(needs_copy.then_some(number));
-            })
-            .await?;
-            self.known.insert(name.clone(), Differing::Repairing);
-            tracing::warn!(keyspace = name, "the clusters' contents differ; repairing");
-        }
-        let keyspace = &mut self.queue[0];
-        if needs_copy {
-            keyspace.is_copied = true;
-            keyspace.findings.repaired += findings.remaining;
-            return Ok(false);
-        }
         keyspace.findings.add(findings);
-        match next {
-            Some(cursor) => keyspace.cursor = cursor,
-            None => {
-                let findings = std::mem::take(&mut keyspace.findings);
-                (self.results).extend(Differing::after(&findings).map(|it| (name, it)));
-                self.total.add(findings);
-                self.queue.pop_front();
-            }
+        keyspace.cursor = next;
+        if keyspace.findings.repaired + keyspace.findings.remaining > 0
+            && !self.known.contains_key(&name)
+        {
+            tracing::warn!(keyspace = name, "the clusters' contents differ; repairing");
+            self.urgency = Urgency::Urgent;
+            self.record(context.site, &name, Some(Differing::Repairing), None)
+                .await?;
         }
         Ok(true)
+    }
+
+    /// Stores the result of the first keyspace of the queue, or requests a new copy of it.
+    async fn conclude(&mut self, site: &LocalSite, is_quorum: bool) -> Result<(), Error> {
+        let keyspace = &self.queue[0];
+        let (name, findings) = (keyspace.name.clone(), keyspace.findings.clone());
+        // The standby may have the only copy of an entry that the primary lacks.
+        if !is_quorum && findings.remaining > 0 && findings.surplus == 0 && !keyspace.is_copied {
+            let number = keyspace.numbers.0;
+            self.record(site, &name, Some(Differing::Repairing), Some(number))
+                .await?;
+            let keyspace = &mut self.queue[0];
+            keyspace.is_copied = true;
+            keyspace.findings.repaired += findings.remaining;
+            keyspace.begin(keyspace.numbers);
+            return Ok(());
+        }
+        self.record(site, &name, Differing::after(&findings), None)
+            .await?;
+        self.total.add(findings);
+        self.queue.pop_front();
+        Ok(())
+    }
+
+    /// Stores what is known about a keyspace, and the number of a mirror that needs a new copy.
+    async fn record(
+        &mut self,
+        site: &LocalSite,
+        name: &str,
+        differing: Option<Differing>,
+        needs_copy: Option<u32>,
+    ) -> Result<(), Error> {
+        let mut known = self.known.clone();
+        known.remove(name);
+        known.extend(differing.map(|differing| (name.to_owned(), differing)));
+        if known != self.known || needs_copy.is_some() {
+            let edit = |state: &mut State| {
+                state.comparisons.differing.clone_from(&known);
+                state.needs_copy.extend(needs_copy);
+            };
+            self.store(site, edit).await?;
+            self.known = known;
+        }
+        Ok(())
     }
 
     async fn finish(&self, site: &LocalSite) -> Result<(), Error> {
@@ -295,7 +347,7 @@ impl Pass {
         let comparisons = Comparisons {
             last: Some(last),
             sites: self.sites,
-            differing: self.results.clone(),
+            differing: self.known.clone(),
         };
         self.store(site, |state| state.comparisons = comparisons.clone())
             .await?;
@@ -328,7 +380,7 @@ impl KeyspacePass {
     /// Starts at the first key of the keyspaces with these numbers.
     fn begin(&mut self, numbers: (u32, u32)) {
         self.numbers = numbers;
-        self.cursor = Bytes::new();
+        self.cursor = Some(Bytes::new());
         self.findings = Findings {
             repaired: self.findings.repaired,
             ..Findings::default()
@@ -341,6 +393,7 @@ impl Context<'_> {
     async fn compare(
         &self,
         keyspace: &KeyspacePass,
+        cursor: Bytes,
         is_quorum: bool,
     ) -> Result<(Findings, Option<Bytes>), Error> {
         let (name, (number, source)) = (&keyspace.name, keyspace.numbers);
@@ -366,6 +419,6 @@ impl Context<'_> {
             };
             async move { link.call(&request, body).await }.boxed()
         };
-        anti_entropy::step(&*mirror, &remote, keyspace.cursor.clone()).await
+        anti_entropy::step(&*mirror, &remote, cursor).await
     }
 }

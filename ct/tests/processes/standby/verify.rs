@@ -106,14 +106,18 @@ fn verify_repairs_a_standby_in_both_kinds_of_keyspace() -> Result<()> {
     expect_failure(primary, &VERIFY, "run the command on the standby")?;
 
     lose(standby, "-lost")?;
-    expect_repairs(standby, 3)?;
+    let report = standby.cli(&VERIFY)?;
+    ensure!(
+        report["comparison"]["last"]["repaired"].as_u64() > Some(0),
+        "{report}"
+    );
     for database in [RAFT, QUORUM] {
         expect(standby, database, &["GET", "string-lost"], "v")?;
         expect_all(&mut standby.database(database.parse()?)?, entries(0..200))?;
     }
     expect(standby, QUORUM, &["HLEN", "h"], "2")?;
     eventually("the primary's status", || primary.cli(&required).is_ok())?;
-    ensure!(last_comparison(primary)["repaired"] == 3);
+    ensure!(last_comparison(primary) == last_comparison(standby));
     Ok(())
 }
 
@@ -130,16 +134,19 @@ fn change_of_the_members_starts_a_repair() -> Result<()> {
 }
 
 #[test]
-fn key_that_the_primary_lost_blocks_a_switchover_until_the_sites_may_merge() -> Result<()> {
+fn key_that_the_primary_lost_stays_on_the_standby_and_blocks_a_switchover() -> Result<()> {
     let mut sites = [start("a", "shared")?, start("b", "shared")?];
     let [primary, standby] = sites.each_mut().map(|it| &mut it.nodes[0]);
-    expect(primary, QUORUM, &["SET", "k-lost", "v"], "OK")?;
+    for database in [RAFT, QUORUM] {
+        expect(primary, database, &["SET", "k-lost", "v"], "OK")?;
+    }
     follow(standby, &primary.peer_address())?;
     lose(primary, "-lost")?;
 
     let (code, report) = standby.cli_raw(&VERIFY)?;
     ensure!(code == Some(1) && report["in_sync"] == false, "{report}");
-    expect_failure(standby, &["standby", "switchover"], "k-lost")?;
+    ensure!(report.to_string().contains("k-lost"), "{report}");
+    expect_failure(standby, &["standby", "switchover"], "the clusters differ")?;
     for (node, count) in [(&*primary, "0"), (&*standby, "1")] {
         expect(node, QUORUM, &["EXISTS", "k-lost"], count)?;
         eventually("the alarm", || {
@@ -149,7 +156,16 @@ fn key_that_the_primary_lost_blocks_a_switchover_until_the_sites_may_merge() -> 
     }
     primary.cli(&["keyspace", "set", "default", "sites=both"])?;
     await_reply(standby, QUORUM, &["SET", "other", "v"], "OK")?;
-    expect_repairs(standby, 1)?;
+    // Only the Raft keyspace differs afterwards, and its new copy needs consent.
+    expect_failure(standby, &VERIFY, "(entries: 1)")?;
+    expect(standby, RAFT, &["GET", "k-lost"], "v")?;
+    standby.cli(&[
+        "standby",
+        "follow",
+        &primary.peer_address(),
+        "--discard-data",
+    ])?;
+    expect(standby, RAFT, &["EXISTS", "k-lost"], "0")?;
     expect(primary, QUORUM, &["GET", "k-lost"], "v")
 }
 

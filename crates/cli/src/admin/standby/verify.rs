@@ -19,6 +19,9 @@ struct Requested {
 /// Starts a comparison, and waits for its result.
 pub(super) fn run(global: &Global, timeout: Duration) -> Result<Outcome, Failure> {
     let (node, started) = (global.node()?, Instant::now());
+    // Its start is in the future if the clock was ahead.
+    let previous: Report = node.get_within(PATH, REQUEST_TIMEOUT)?.read()?;
+    let previous = previous.comparison.unwrap_or_default().last;
     let response = node.post(&format!("{PATH}/verify"), &json!({}), REQUEST_TIMEOUT)?;
     let Requested { requested_ms } = response.read()?;
     let (mut reported_at, mut healthy_at) = (started, started);
@@ -28,7 +31,9 @@ pub(super) fn run(global: &Global, timeout: Duration) -> Result<Outcome, Failure
             status, comparison, ..
         } = response.read()?;
         let comparison = comparison.unwrap_or_default();
-        if let Some(last) = comparison.last.filter(|it| it.started_ms >= requested_ms) {
+        if let Some(last) = comparison.last.filter(|it| it.started_ms >= requested_ms)
+            && comparison.last != previous
+        {
             response.print(global.output(), super::render)?;
             return Ok(match last.remaining {
                 0 => Outcome::Done,

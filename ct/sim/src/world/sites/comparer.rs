@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rkv_changes::quorum::ENTRY_PREFIX;
-use rkv_feed::anti_entropy::{self, Findings, QuorumContents, QuorumMirror};
 use rkv_feed::Cluster;
+use rkv_feed::anti_entropy::{self, Findings, QuorumContents, QuorumMirror};
 use rkv_storage::StoreKey;
 
 use super::Sites;
