@@ -6,7 +6,7 @@
 //! **Invariant:** a completed generation is deleted only once `keep` later completed generations
 //! cover each of its keyspaces. No clock is involved.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU16;
 use std::ops::Not;
 
@@ -60,18 +60,16 @@ pub(super) struct Generation {
 impl Generation {
     /// Returns whether each of its keyspaces is covered by `keep` of the `later` generations.
     fn is_superseded(&self, later: &[GenerationHeader], keep: u16) -> bool {
-        let mut names = self
-            .keyspaces
-            .keys()
-            .filter(|name| self.header.covers(name));
-        names.all(|name| {
+        self.keyspaces.keys().all(|name| {
             later.iter().filter(|header| header.covers(name)).count() >= usize::from(keep)
         })
     }
 
     /// Drops the entries that only the newest generation needs, to keep the manifest small.
-    fn trim(&mut self) {
-        self.keyspaces.retain(|name, _| self.header.covers(name));
+    /// `known` has the keyspaces of earlier generations, and receives those of this one.
+    fn trim(&mut self, known: &mut BTreeSet<String>) {
+        self.keyspaces
+            .retain(|name, _| known.insert(name.clone()) || self.header.covers(name));
         for stored in self.keyspaces.values_mut() {
             for layer in stored.layers.iter_mut().rev().skip(1) {
                 layer.snapshot = None;
@@ -129,7 +127,10 @@ impl Manifest {
     /// Completes the current generation.
     pub(super) fn finish_generation(&mut self) {
         self.generation.is_unfinished = false;
-        self.earlier.iter_mut().for_each(Generation::trim);
+        let mut known = BTreeSet::new();
+        for generation in &mut self.earlier {
+            generation.trim(&mut known);
+        }
     }
 
     /// Removes the generations beyond the retention, and returns their numbers. `keep` replaces the
@@ -188,6 +189,16 @@ mod tests {
         }
         assert_eq!(back_up(&mut manifest, Some("a"), None), [3]);
         assert_eq!(back_up(&mut manifest, Some("b"), None), [1]);
+    }
+
+    #[test]
+    fn keyspace_that_only_an_interrupted_backup_has_read_is_retained() {
+        let mut manifest = Manifest::default();
+        back_up(&mut manifest, None, None);
+        manifest.generation.is_unfinished = true;
+        back_up(&mut manifest, Some("b"), None);
+        back_up(&mut manifest, None, None);
+        assert!(manifest.earlier[0].keyspaces.contains_key("a"));
     }
 
     #[test]
