@@ -155,8 +155,8 @@ fn every_known_bug_of_storage_faults_is_caught() {
         let last_seen = match bug {
             StorageBug::CorruptionReadAsMissing => 5,
             StorageBug::SoleCopyDiscarded => 0,
-            StorageBug::FailedSyncIgnored => 56,
-            StorageBug::LogDamageLosesStore => 3,
+            StorageBug::FailedSyncIgnored => 11,
+            StorageBug::LogDamageLosesStore => 2,
             StorageBug::StoreReplacedAtOnce => 38,
         };
         let seeds = std::iter::once(last_seen).chain(0..CAUGHT_WITHIN);
