@@ -179,7 +179,9 @@ fn runs_with_services_satisfy_the_invariants() {
 #[test]
 fn every_known_fault_of_services_is_caught() {
     for (fault, check) in SERVICE_FAULTS {
-        let caught = (0..CAUGHT_WITHIN).find(|seed| {
+        // Few seeds show this fault, so the one that did last is tried first.
+        let last_seen = (fault == Fault::SkippedOwnerNotAsked).then_some(185);
+        let caught = last_seen.into_iter().chain(0..CAUGHT_WITHIN).find(|seed| {
             let run = Options {
                 fault,
                 ..Options::of_seed(*seed).with_services()
@@ -257,7 +259,7 @@ fn every_known_fault_of_comparisons_is_caught() {
 #[test]
 fn every_known_fault_of_two_sites_is_caught() {
     // The seed that showed the fault last is tried first, and then others with the same scenario.
-    for (feed_fault, last_seen) in FEED_FAULTS.into_iter().zip([167, 281, 49, 18, 209, 53]) {
+    for (feed_fault, last_seen) in FEED_FAULTS.into_iter().zip([167, 281, 49, 18, 425, 85]) {
         let caught = (last_seen..CAUGHT_WITHIN).step_by(8).find_map(|seed| {
             let run = Options {
                 feed_fault,

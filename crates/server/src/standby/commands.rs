@@ -20,7 +20,7 @@ use super::phase::{ByKeyspace, Partner, Phase};
 use super::protocol::{Description, SiteRequest, State, consumer_name, decode};
 use super::site::{LocalSite, Snapshot, wall_ms};
 use super::status::{self, StandbyStatus};
-use super::verifier::{NEEDS_UPGRADE, Verifier};
+use super::verifier::{NEEDS_UPGRADE, Verifier, report_revived_keys};
 use super::{definitions, divergence, followers, partner_watch, quorum, unmirrored};
 use crate::env::NodeEnv;
 use crate::membership::await_ring_adoption;
@@ -69,6 +69,7 @@ impl Standby {
             Coordinator::run(site, links, first_contact),
             followers::run(site, links),
             quorum::run(site, links),
+            report_revived_keys(site),
             partner_watch::run(site, links),
             Box::pin(self.verifier.run(site, links))
         );

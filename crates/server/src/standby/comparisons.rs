@@ -143,7 +143,9 @@ pub(super) struct Comparisons {
     pub(super) last: Option<LastComparison>,
     /// The fingerprints of the standby and the primary throughout the last one.
     pub(super) sites: [Fingerprint; 2],
-    /// The keyspaces that are known to differ, by name.
+    /// Raising this makes all running comparisons start again.
+    pub(super) restarts: u64,
+    /// The keyspaces that are known or likely to differ, by name.
     pub(super) differing: BTreeMap<String, Differing>,
 }
 
@@ -226,6 +228,7 @@ mod tests {
         let mut known = Comparisons {
             last: Some(LastComparison::default()),
             sites: sites(0, 0),
+            restarts: 0,
             differing: [("default".to_owned(), differing)].into(),
         };
         assert_eq!(known.due(sites(0, 0), 0), None);

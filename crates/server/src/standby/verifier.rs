@@ -21,6 +21,7 @@ use tokio::time::sleep;
 use super::comparisons::{
     Comparisons, Differing, Fingerprint, LastComparison, RunningComparison, Urgency,
 };
+use super::definitions;
 use super::link::{Link, LinkCache};
 use super::phase::Phase;
 use super::progress::NO_ROOM;
@@ -60,6 +61,8 @@ struct Pass {
     sites: [Fingerprint; 2],
     /// The stored differences, as of this pass's start or last change.
     known: BTreeMap<String, Differing>,
+    /// See [`Comparisons::restarts`].
+    restarts: u64,
     /// The unfinished keyspaces. One that fails moves to the back.
     queue: VecDeque<KeyspacePass>,
     keyspaces: usize,
@@ -166,7 +169,10 @@ impl Verifier {
             return Ok(false);
         };
         let outdated = running.take_if(|pass| {
-            is_new_request || pass.sites != sites || pass.known != state.comparisons.differing
+            is_new_request
+                || pass.sites != sites
+                || pass.restarts != state.comparisons.restarts
+                || pass.known != state.comparisons.differing
         });
         let pass = running.get_or_insert_with(|| Pass::new(state, sites, is_requested, urgency));
         if let Some(outdated) = outdated {
@@ -223,6 +229,7 @@ impl Pass {
             keyspaces: state.sources.len(),
             total: Findings::default(),
             resume_at: Instant::now(),
+            restarts: state.comparisons.restarts,
             previous: state.comparisons.last,
         }
     }
@@ -347,6 +354,7 @@ impl Pass {
         let comparisons = Comparisons {
             last: Some(last),
             sites: self.sites,
+            restarts: self.restarts,
             differing: self.known.clone(),
         };
         self.store(site, |state| state.comparisons = comparisons.clone())
@@ -364,8 +372,9 @@ impl Pass {
     async fn store(&self, site: &LocalSite, edit: impl Fn(&mut State)) -> Result<(), Error> {
         let change = |now: &Snapshot| {
             let mut next = now.state.clone();
-            let is_current =
-                next.phase == Phase::Following && next.comparisons.differing == self.known;
+            let is_current = next.phase == Phase::Following
+                && next.comparisons.differing == self.known
+                && next.comparisons.restarts == self.restarts;
             edit(&mut next);
             is_current.then(|| (next, Vec::new(), now.pairing()))
         };
@@ -420,5 +429,25 @@ impl Context<'_> {
             async move { link.call(&request, body).await }.boxed()
         };
         anti_entropy::step(&*mirror, &remote, cursor).await
+    }
+}
+
+/// Puts a standby's quorum keyspaces in doubt once this node may have brought deleted keys back. That
+/// changes no fingerprint. It happens at most once per boot, after which the future completes.
+pub(super) async fn report_revived_keys(site: &LocalSite) {
+    let doubt = |now: &Snapshot| {
+        let mut next = now.state.clone();
+        for (_, name) in definitions::paired(&now.ring) {
+            next.comparisons
+                .differing
+                .insert(name, Differing::Repairing);
+        }
+        // A pass may have read these keyspaces already, and starts again.
+        next.comparisons.restarts += 1;
+        (next.phase == Phase::Following && Fingerprint::of(&now.ring).is_some())
+            .then(|| (next, Vec::new(), now.pairing()))
+    };
+    while !site.node_core.host().may_have_revived_keys() || site.update(doubt).await.is_err() {
+        sleep(CHECK_INTERVAL).await;
     }
 }

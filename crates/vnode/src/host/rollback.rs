@@ -36,6 +36,7 @@ pub(super) struct RollbackWatch {
     is_quarantined: AtomicBool,
     /// Whether a replica was written since the last checkpoint.
     has_writes: AtomicBool,
+    may_have_revived_keys: AtomicBool,
     /// Locked while the rebuilds are being requested, so that they do not appear complete.
     checkpointing: Mutex<()>,
 }
@@ -60,6 +61,7 @@ impl RollbackWatch {
             is_quarantined: history.is_quarantined().into(),
             history: Mutex::new(history),
             has_writes: AtomicBool::new(false),
+            may_have_revived_keys: AtomicBool::new(false),
             checkpointing: Mutex::new(()),
         })
     }
@@ -194,8 +196,15 @@ impl Host {
         if is_rebuilt && self.rollback.update(|it| it.rebuilt(wall_ms)) {
             self.events().warn(MERGED_NOTE.to_owned());
             self.status.add_warning(MERGED_NOTE.to_owned());
+            (self.rollback.may_have_revived_keys).store(true, Ordering::Relaxed);
         }
         self.save_history();
+    }
+
+    /// Returns whether this boot has merged a store that may have had deleted keys.
+    #[doc(hidden)]
+    pub fn may_have_revived_keys(&self) -> bool {
+        self.rollback.may_have_revived_keys.load(Ordering::Relaxed)
     }
 
     /// Stores the record if it is due. Most checkpoints need no sync of their own: they are as

@@ -170,6 +170,19 @@ fn key_that_the_primary_lost_stays_on_the_standby_and_blocks_a_switchover() -> R
 }
 
 #[test]
+fn former_primary_is_compared_after_an_election() -> Result<()> {
+    let mut sites = [start("a", "shared")?, start("b", "shared")?];
+    let [old, new] = sites.each_mut().map(|it| &mut it.nodes[0]);
+    expect(old, RAFT, &["SET", "k", "v"], "OK")?;
+    follow(new, &old.peer_address())?;
+    new.cli(&["standby", "switchover"])?;
+    eventually("the first comparison", || last_comparison(old).is_object())?;
+    old.stop()?;
+    old.start()?;
+    expect_repairs(old, 0)
+}
+
+#[test]
 fn writes_during_a_comparison_are_no_difference() -> Result<()> {
     let sites = [start("a", "shared")?, start("b", "shared")?];
     let [primary, standby] = sites.each_ref().map(|it| &it.nodes[0]);
@@ -241,6 +254,34 @@ fn deleted_key_that_returns_on_the_standby_stays_deleted_on_the_primary() -> Res
         expect(node, QUORUM, &["EXISTS", "k-deleted"], "0")?;
     }
     Ok(())
+}
+
+#[test]
+#[ignore = "waits for reaping on four nodes"]
+fn rollback_of_most_of_the_standby_is_reported_without_a_command() -> Result<()> {
+    let grace = [("RKV_DELETE__GRACE_S", "12")];
+    let other = Processes::cluster_with(1, "fjall", &grace)?;
+    let mut site = Processes::cluster_with(3, "fjall", &grace)?;
+    let primary = &other.nodes[0];
+    expect(primary, "0", &["SET", "k-deleted", "v"], "OK")?;
+    follow(&site.nodes[0], &primary.peer_address())?;
+    for node in &site.nodes[1..] {
+        node.pause()?;
+        copy_dir(node.data(), &node.data().with_extension("older"))?;
+        node.resume()?;
+    }
+    expect(primary, "0", &["DEL", "k-deleted"], "1")?;
+    for node in site.nodes.iter().chain([primary]) {
+        let has_reaped = || metric(node, "rkv_tombstones_reaped_total") >= Some(1.0);
+        ensure!(holds_within(REAPING_TIMEOUT, POLL_INTERVAL, has_reaped));
+    }
+    site.nodes[1..].iter_mut().try_for_each(Node::kill)?;
+    for node in &mut site.nodes[1..] {
+        copy_dir(&node.data().with_extension("older"), node.data())?;
+        node.start()?;
+    }
+    await_error(&site.nodes[0], "k-deleted")?;
+    expect(primary, "0", &["EXISTS", "k-deleted"], "0")
 }
 
 #[test]

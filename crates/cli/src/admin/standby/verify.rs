@@ -86,7 +86,8 @@ pub(super) fn render(comparison: &ComparisonStatus) -> String {
         ),
         None => "Last comparison: none yet\n".to_owned(),
     };
-    if let Some(running) = &comparison.running {
+    // At 100 %, the result may be stored already.
+    if let Some(running) = comparison.running.as_ref().filter(|it| it.percent < 100) {
         text += &format!("Running comparison: {}\n", progress(running));
     }
     text

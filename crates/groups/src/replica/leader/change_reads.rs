@@ -293,6 +293,8 @@ impl ChangeReads {
             return;
         };
         let mut current = cx.state.change_view(cx.raft.group_id());
+        // A shard that has stopped recording gives its last branch no ID.
+        let awaits_branch_id = current.is_some() && cx.state.awaits_branch_id();
         if let PageKind::Base { branches_from_ms } = page.kind {
             current = current.or_else(|| unlogged_view(branches_from_ms, cx));
         }
@@ -303,8 +305,8 @@ impl ChangeReads {
             }
             // A base page may reflect every entry that has been applied by now.
             PageKind::Base { branches_from_ms } => {
-                let is_valid = Arc::ptr_eq(&page.location, &cx.state.prefix_map)
-                    && !cx.state.awaits_branch_id();
+                let is_valid =
+                    Arc::ptr_eq(&page.location, &cx.state.prefix_map) && !awaits_branch_id;
                 is_valid.then(|| (current, branches(branches_from_ms, cx)))
             }
         });
