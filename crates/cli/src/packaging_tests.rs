@@ -129,7 +129,7 @@ fn commands_of_the_service_and_the_image_parse() {
 
 #[test]
 fn container_probes_and_scripts_exist() {
-    let (manual, kubernetes) = (include_str!("../../http/HTTP.md"), read(KUBERNETES));
+    let (manual, kubernetes) = (include_str!("../../../rel/HTTP.md"), read(KUBERNETES));
     let probes: Vec<&str> = words(&kubernetes, "/health/").collect();
     assert_eq!(probes, ["/health/live", "/health/live", "/health/ready"]);
     for path in probes {

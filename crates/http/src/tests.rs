@@ -200,7 +200,7 @@ async fn single_node_serves_health_data_and_cluster_routes() {
 fn documented() -> Vec<(&'static str, String)> {
     let (mut method, mut prefix) = ("GET", "");
     let mut requests = Vec::new();
-    for line in include_str!("../HTTP.md").lines() {
+    for line in include_str!("../../../rel/HTTP.md").lines() {
         match line {
             "## Queries" => (method, prefix) = ("GET", "/v1/"),
             "## Actions" => (method, prefix) = ("POST", "/v1/"),

@@ -1,4 +1,4 @@
-//! Prints `crates/redis/COMMANDS.md`.
+//! Prints `rel/redis/COMMANDS.md`.
 
 fn main() {
     print!("{}", rkv_resp::markdown::markdown());

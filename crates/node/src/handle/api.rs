@@ -23,7 +23,7 @@ impl NodeHandle {
     }
 
     /// Sends a query to the HTTP API, on which the command line is built, and returns the body of
-    /// the response. `crates/http/HTTP.md` lists the routes and their JSON.
+    /// the response. `rel/HTTP.md` lists the routes and their JSON.
     ///
     /// ```no_run
     /// # async fn run(node: rkv_node::NodeHandle) -> Result<(), rkv_node::NodeError> {

@@ -237,10 +237,7 @@ fn store_access_grows_as_documented() {
         let fresh = scope.spawn(|| excessive_growth(&workloads, Age::Fresh));
         &excessive_growth(&workloads, Age::Churned) | &fresh.join().unwrap()
     });
-    let path = concat!(
-        env!("CARGO_MANIFEST_DIR"),
-        "/../crates/redis/DIFFERENCES.md"
-    );
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../rel/redis/DIFFERENCES.md");
     let page = std::fs::read_to_string(path).unwrap();
     let documented = documented_exceptions(&page);
     assert!(

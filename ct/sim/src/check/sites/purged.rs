@@ -2,7 +2,7 @@
 //!
 //! A single site purges by its clock, and logs no deletion: the replica may have missed an extension
 //! of the TTL. If a write replaces the TTL after every replica has purged an element, only the
-//! reference and a backup show that element again. `crates/CONSISTENCY.md` permits this.
+//! reference and a backup show that element again. `rel/CONSISTENCY.md` permits this.
 
 use std::collections::{BTreeMap, BTreeSet};
 
