@@ -43,6 +43,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use clap::Args;
 
 use api::Node;
+#[doc(hidden)]
+pub use backup::fuzz_manifest;
 pub use command_line::{Program, StartOptions, execute, main, main_with};
 use failure::Failure;
 use output::Output;

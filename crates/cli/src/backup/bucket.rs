@@ -14,7 +14,7 @@ use rkv_backup::{BackupError, Listing, Store, Version};
 use rkv_config::backup::Location;
 use tokio::runtime::Runtime;
 
-use super::directory::MAX_MANIFEST_BYTES;
+use super::manifest::MAX_MANIFEST_BYTES;
 use crate::failure::{Failure, Kind};
 
 /// The size of one read. A merge has a reader for each layer.

@@ -1,8 +1,9 @@
 //! Verifies the merged layers of a keyspace against the count and the digest in the manifest.
 
 use super::digest::{Contents, KeyDigest};
-use super::directory::{BackupDir, KeyspaceBackup, MANIFEST, corrupt};
+use super::directory::{BackupDir, MANIFEST, corrupt};
 use super::layers::{KeyOrder, Layers};
+use super::manifest::KeyspaceBackup;
 use crate::failure::Failure;
 
 /// Fails unless the merged layers of a keyspace have the contents that the manifest records, if it

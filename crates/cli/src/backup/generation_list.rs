@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use rkv_backup::time;
 use serde_json::{Value, json};
 
-use super::directory::{BackupDir, KeyspaceBackup, Manifest};
+use super::directory::BackupDir;
 use super::generations::Generation;
+use super::manifest::{KeyspaceBackup, Manifest};
 use super::no_such_keyspace;
 use crate::failure::{Failure, Kind};
-use crate::output::time_format;
 
 /// The generations of a location, oldest first.
 pub(super) struct GenerationList(Vec<Generation>);
@@ -127,9 +128,9 @@ impl GenerationList {
                 ""
             };
             text += &format!(
-                "generation {} of {} UTC{state}: {}\n",
+                "generation {} of {}{state}: {}\n",
                 generation.header.number,
-                time_format::timestamp(taken_at_ms(generation)),
+                time::format(taken_at_ms(generation)),
                 Vec::from_iter(keyspaces).join(", ")
             );
         }

@@ -12,7 +12,7 @@ use std::ops::Not;
 
 use serde::{Deserialize, Serialize};
 
-use super::directory::{KeyspaceBackup, Manifest};
+use super::manifest::{KeyspaceBackup, Manifest};
 use super::omitted::Omission;
 
 /// The number of generations that a location keeps unless `--keep` has set it.
@@ -155,7 +155,7 @@ impl Manifest {
 
 #[cfg(test)]
 mod tests {
-    use super::super::directory::Layer;
+    use super::super::manifest::Layer;
     use super::*;
 
     /// Completes a backup of the keyspaces `a` and `b`. Returns the deleted generations.

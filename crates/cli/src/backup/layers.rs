@@ -10,7 +10,8 @@ use bytes::Bytes;
 use rkv_backup::max_buffer_bytes;
 use rkv_records::{MAX_STATE_BYTES, json, position, service};
 
-use super::directory::{BackupDir, DataFile, FileSource, Layer, SERVICE_RULE, corrupt, io_failure};
+use super::directory::{BackupDir, FileSource, corrupt, io_failure};
+use super::manifest::{DataFile, Layer, SERVICE_RULE};
 use crate::failure::Failure;
 
 /// The amount by which a line's buffer grows at least.

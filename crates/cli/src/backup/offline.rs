@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 
 use rkv_records::Record;
 
-use super::directory::{BackupDir, KeyspaceBackup};
+use super::directory::BackupDir;
+use super::manifest::KeyspaceBackup;
 use super::omitted::Omission;
 use super::writer::{BackupWriter, CheckpointInterval};
 use crate::failure::Failure;

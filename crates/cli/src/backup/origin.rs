@@ -6,8 +6,9 @@
 use rkv_api::snapshot::ShardPosition;
 use rkv_records::Record;
 
-use super::directory::{BackupDir, KeyspaceBackup};
+use super::directory::BackupDir;
 use super::layers::{KeyOrder, Layers};
+use super::manifest::KeyspaceBackup;
 use crate::failure::{Failure, Kind};
 
 fn origin_error(dir: &BackupDir, reason: &str, problem: &str) -> Failure {

@@ -5,9 +5,11 @@
 
 use std::collections::BTreeMap;
 
-use super::directory::{BackupDir, KeyspaceBackup};
+use super::directory::BackupDir;
+use super::manifest::KeyspaceBackup;
+use super::take::{Written, write_keyspace};
 use super::writer::{BackupWriter, CheckpointInterval};
-use super::{BackupArgs, RateLimiter, Written, now_ms, origin, user_state, write_keyspace};
+use super::{BackupArgs, RateLimiter, now_ms, origin, user_state};
 use crate::Global;
 use crate::api::Node;
 use crate::api::snapshot::{Retries, Source, has_snapshots};

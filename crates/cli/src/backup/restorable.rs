@@ -3,7 +3,7 @@
 use rkv_api::databases::Databases;
 use rkv_records::{MAX_STATE_BYTES, Record, RequiredLimits};
 
-use super::directory::KeyspaceBackup;
+use super::manifest::KeyspaceBackup;
 use super::user_state::is_user_state;
 use crate::failure::{Failure, Kind};
 use crate::output::printable;

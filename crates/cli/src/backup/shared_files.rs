@@ -5,7 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::directory::{Layer, Manifest, is_data_file};
+use super::directory::is_data_file;
+use super::manifest::{Layer, Manifest};
 
 /// Returns all layers, beginning with those of the current generation.
 fn layers(manifest: &mut Manifest) -> impl Iterator<Item = &mut Layer> {
@@ -62,7 +63,7 @@ pub(super) fn resolve(manifest: &mut Manifest) -> Result<(), String> {
 mod tests {
     use rkv_testkit::Rng;
 
-    use super::super::directory::DataFile;
+    use super::super::manifest::DataFile;
     use super::*;
 
     #[test]

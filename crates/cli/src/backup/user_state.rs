@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use rkv_api::documents::{KeyspaceRequest, Keyspaces};
 use rkv_records::service;
 
-use super::directory::{BackupDir, KeyspaceBackup, SERVICE_RULE};
+use super::directory::BackupDir;
 use super::layers::{KeyOrder, Layers};
+use super::manifest::{KeyspaceBackup, SERVICE_RULE};
 use super::omitted::MACHINE_RULE;
 use crate::api::{Node, RESPONSE_TIMEOUT};
 use crate::failure::{Failure, Kind};

@@ -16,10 +16,9 @@ use rkv_records::{Content, Record, json, position};
 use rkv_server::data_dir::permissions;
 
 use super::digest::{Contents, KeyDigest};
-use super::directory::{
-    BackupDir, Checkpoint, DataFile, KeyspaceBackup, Layer, MAX_LAYERS, checksum, io_failure,
-};
+use super::directory::{BackupDir, checksum, io_failure};
 use super::layers::{KeyOrder, Layers};
+use super::manifest::{Checkpoint, DataFile, KeyspaceBackup, Layer, MAX_LAYERS};
 use crate::failure::Failure;
 
 /// When to complete the current file and save a checkpoint. Either limit triggers it.

@@ -1,0 +1,185 @@
+//! Restores one generation of a snapshot backup.
+
+use rkv_api::databases::Databases;
+use rkv_api::documents::Keyspaces;
+use rkv_config::backup::Location;
+use rkv_resp::acl::FUNCTIONS_KEYSPACE;
+use rkv_ring::keyspace::USERS_NAME;
+use serde_json::json;
+
+use super::check::{selected_keyspaces, verify};
+use super::directory::BackupDir;
+use super::evictions::EvictionCounters;
+use super::generation_list::GenerationList;
+use super::layers::{KeyOrder, Layers};
+use super::manifest::{KeyspaceBackup, SERVICE_RULE};
+use super::server_state::{self, ServerState};
+use super::target_keyspace::{ensure_empty, ensure_not_importing, prepare, restore_properties};
+use super::user_state::{self, is_user_state};
+use super::{RateLimiter, RestoreArgs, cluster_id, no_such_keyspace, report, restorable};
+use crate::api::Node;
+use crate::api::export_stream::ExportStream;
+use crate::failure::{Failure, Kind};
+use crate::import::held_lines::HeldLines;
+use crate::import::sender::{ImportTotals, Sender};
+use crate::output::progress::Progress;
+use crate::output::time_format;
+use crate::{Global, Outcome};
+
+pub(super) fn restore_layers(
+    global: &Global,
+    args: &RestoreArgs,
+    location: &Location,
+) -> Result<Outcome, Failure> {
+    if args.at.is_some() || args.replace {
+        let text = format!(
+            "{location} has no continuous backup, which --at and --replace need; a snapshot backup \
+             takes --generation and --overwrite"
+        );
+        return Err(Failure::new(Kind::Refused, "no_backup", text));
+    }
+    let node = global.node()?;
+    let dir = BackupDir::read_from(location)?;
+    let generations = GenerationList::of(&dir.manifest);
+    let generation = generations.select(args.generation, args.keyspace.as_ref())?;
+    let number = generation.header.number;
+    if !dir.manifest.earlier.is_empty() {
+        let list = generations.describe();
+        global.output().inform(&format!(
+            "{list}restoring generation {number}; --generation selects another"
+        ));
+    }
+    let dir = dir.at(generation);
+    let mut keyspaces = selected_keyspaces(&dir, args.keyspace.as_ref());
+    if let Some(name) = args
+        .skip
+        .iter()
+        .find(|it| !dir.manifest.keyspaces.contains_key(*it))
+    {
+        return Err(no_such_keyspace(name, "in this backup"));
+    }
+    keyspaces.retain(|(name, _)| !args.skip.contains(name));
+    if args.name.is_some() && keyspaces.len() > 1 {
+        let names: Vec<&str> = keyspaces.iter().map(|(name, _)| name.as_str()).collect();
+        let text = format!(
+            "the backup contains several keyspaces: select one with --keyspace ({})",
+            names.join(", ")
+        );
+        return Err(Failure::usage(text));
+    }
+    // Verifying a large backup takes a long time.
+    node.check_reachable()?;
+    // A node that does not report its limits still enforces them.
+    let limits = node.get_json::<Databases>("/v1/databases").ok();
+    for (name, _) in &keyspaces {
+        let (_, required) = verify(global, &dir, name)?;
+        if let Some(limits) = &limits {
+            restorable::check_node(name, required, limits)?;
+        }
+    }
+    let to = |name: &String| args.name.clone().unwrap_or_else(|| name.clone());
+    let catalog: Keyspaces = node.get_json("/v1/keyspaces")?;
+    let mut kept = Vec::new();
+    if let Some(index) = keyspaces.iter().position(|(name, _)| name == USERS_NAME)
+        && args.keyspace.is_none()
+        && args.name.is_none()
+    {
+        let has_users = catalog.keyspaces.iter().any(|it| it.name == USERS_NAME)
+            && !ExportStream::from(&node, USERS_NAME, 0).has_no_key()?;
+        let is_same_cluster = keyspaces[index].1.cluster() == Some(cluster_id(&node)?.as_str());
+        if server_state::keeps_users(has_users, is_same_cluster) {
+            kept.push(keyspaces.remove(index).0);
+        }
+    }
+    for (name, _) in &keyspaces {
+        ensure_not_importing(&node, &catalog, &to(name))?;
+    }
+    // Nothing is created before all user state has passed its checks.
+    for (name, stored) in keyspaces.iter().filter(|(_, it)| is_user_state(it)) {
+        let to = to(name);
+        user_state::check(&node, &catalog, &dir, (&to, stored))?;
+        if catalog.exports(&to) && !args.overwrite {
+            ensure_empty(&node, &to)?;
+        }
+    }
+    for (name, stored) in keyspaces.iter().filter(|(_, it)| !is_user_state(it)) {
+        prepare(&node, &to(name), stored, args.overwrite)?;
+    }
+    for (name, stored) in &keyspaces {
+        user_state::register(&node, &catalog, (&to(name), stored))?;
+    }
+    let (mut rate, mut results, mut text) = (RateLimiter::of(args.rate), Vec::new(), String::new());
+    let mut changes = Vec::new();
+    let mut scheduled = Vec::new();
+    let evictions = EvictionCounters::read(&node)?;
+    for (name, stored) in &keyspaces {
+        let (to, taken_at_ms) = (to(name), stored.taken_at_ms().unwrap_or(0));
+        let before = (to == FUNCTIONS_KEYSPACE)
+            .then(|| ServerState::read(&node))
+            .transpose()?;
+        let (mut sent, held) = restore_keyspace(global, &node, &dir, stored, &to, &mut rate)?;
+        sent.keys += held.count;
+        scheduled.push((to.clone(), held));
+        if let Some(before) = before {
+            changes.extend(ServerState::read(&node)?.changes_since(&before));
+        }
+        changes.extend(restore_properties(&node, &to, &stored.properties)?);
+        if sent.keys > 0 && catalog.keyspaces.iter().all(|it| it.name != to) {
+            user_state::restore_policy(&node, &to, stored)?;
+        }
+        text.push_str(&format!(
+            "{to}: {} keys as of {} UTC{}\n",
+            sent.keys,
+            time_format::timestamp(taken_at_ms),
+            sent.losses()
+        ));
+        results.push(
+            json!({"name": to, "keys": sent.keys, "ended": sent.expired, "evicted": sent.evicted, "taken_at_ms": taken_at_ms}),
+        );
+    }
+    // A message may be addressed to any service.
+    for (to, held) in scheduled.into_iter().filter(|(_, held)| held.count > 0) {
+        let mut sender = Sender::to(&node, &to);
+        held.release(&mut sender)?;
+        sender.finish()?;
+    }
+    let restored = Vec::from_iter(keyspaces.iter().map(|(name, _)| to(name)));
+    evictions.check(global.output(), &node, &restored, args.accept_data_loss)?;
+    let omitted = dir.omitted(args.keyspace.as_ref());
+    text += &server_state::describe(&changes);
+    if !kept.is_empty() {
+        text += &server_state::describe_kept_users("--overwrite");
+    }
+    let document = json!({
+        "keyspaces": results,
+        "kept": kept,
+        "server_state": changes,
+        "generation": number,
+        "generations": generations.to_json(),
+    });
+    report(global, location, (document, text), omitted)
+}
+
+/// Writes the keys of a keyspace, except for timers and messages, which it returns.
+fn restore_keyspace(
+    global: &Global,
+    node: &Node,
+    dir: &BackupDir,
+    stored: &KeyspaceBackup,
+    to: &str,
+    rate: &mut RateLimiter,
+) -> Result<(ImportTotals, HeldLines), Failure> {
+    let mut progress = Progress::of(global, format!("restored {to}"));
+    let mut layers = Layers::open(dir, &stored.layers, 0, KeyOrder::of(&stored.rule))?;
+    let mut sender = Sender::to(node, to);
+    sender.held = (stored.rule == SERVICE_RULE).then(HeldLines::default);
+    while layers.next_sort_key().is_some() {
+        layers.take(&mut |line| {
+            rate.spend(line.len());
+            sender.push(None, line)
+        })?;
+        progress.at(sender.sent().keys, sender.sent().bytes);
+    }
+    let held = sender.held.take().unwrap_or_default();
+    Ok((sender.finish()?, held))
+}
