@@ -44,6 +44,12 @@ impl Shards {
         self.first_slots.len()
     }
 
+    /// Returns their half-open slot ranges, according to the last replies.
+    pub(crate) fn slot_ranges(&self) -> impl Iterator<Item = (u16, u16)> {
+        let ends = self.first_slots.iter().copied().skip(1).chain([SLOTS]);
+        self.first_slots.iter().copied().zip(ends)
+    }
+
     pub(crate) async fn call(&self, slot: u16, request: &LogRequest) -> Result<LogReply, Error> {
         decode(
             &self

@@ -15,7 +15,7 @@
 //! - `transport` and `error`: the way to a keyspace's shards.
 //! - [`protocol`]: the requests to one shard.
 //! - `fan_out`: sends a request to all shards while they split and merge.
-//! - `reader`: merges their replies.
+//! - `reader`: merges their replies; `peek` waits for a record without merging them.
 //! - `query`: the Redis commands that read the log.
 //! - `status`: retention and the consumers' lag.
 //! - [`mirror`]: applies a base and records to another keyspace.
@@ -30,6 +30,7 @@ mod fan_out;
 #[doc(hidden)]
 pub mod history;
 pub mod mirror;
+mod peek;
 mod position;
 pub mod protocol;
 mod query;

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::fan_out::{Cut, MAX_ATTEMPTS, Shards};
 use crate::history::BaseProof;
 use crate::protocol::{LogReply, LogRequest, Op, Output, Read, cursor_slot};
-use crate::{Change, Error, KeyFilter, Position, Record, Status, Transport};
+use crate::{Change, Error, KeyFilter, Position, Record, Status, Transport, peek};
 
 /// Interval at which a waiting reader probes a keyspace with several shards.
 const PROBE_INTERVAL_MS: u64 = 50;
@@ -224,6 +224,19 @@ impl Reader {
         wait_ms: u64,
     ) -> Result<Page<Record>, Error> {
         self.read(after, None, wait_ms).await
+    }
+
+    /// Completes when [`Reader::read_records`] may have a wanted record after a position. With
+    /// several shards, this costs far less than reading each record when it is written.
+    #[doc(hidden)]
+    pub async fn peek(&self, after: Position, is_wanted: impl Fn(&Record) -> bool + Sync) {
+        peek::until_wanted(&self.shards, after, &is_wanted).await;
+    }
+
+    /// Returns whether the keyspace had several shards at the last call.
+    #[doc(hidden)]
+    pub fn is_sharded(&self) -> bool {
+        self.shards.count() > 1
     }
 
     /// Returns the next matching changes after a position, waiting up to `wait_ms` for one.

@@ -1,11 +1,13 @@
 //! Reads a keyspace's changes for one watch of a Redis or HTTP client.
 //!
 //! - `tail`: lets the watches of a node wait without polling.
-//! - `idle`: lets many watches sleep while nothing is written.
+//! - `idle`: lets many watches sleep while little is written.
+//! - `skipping`: lets the tail of several shards lag while no record matches.
 //! - `large_pages`: divides large transactions.
 
 mod idle;
 mod large_pages;
+mod skipping;
 mod tail;
 
 use std::sync::Arc;

@@ -1,7 +1,7 @@
-//! Postpones the progress of many watches while their log has no new record.
+//! Postpones the progress of many watches while few records are added to their log.
 //!
-//! A client's position expires through time, or through later records that fill the log. Without
-//! such records, it needs renewing only a few times per retention period.
+//! A client's position expires through time, or through later records that fill the log. With
+//! few such records, it needs renewing only a few times per retention period.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,15 +12,18 @@ use tokio::time::{sleep, timeout};
 
 /// This many watches cost too little to postpone, and their clients may use progress as a heartbeat.
 const FEW_WATCHES: usize = 200;
-/// After a record, this many watches resume per interval, so that they do not delay requests.
+/// The size of the records that end a period: a quarter of the lowest `limits.change_log_bytes`.
+const MAX_PERIOD_BYTES: usize = 256 << 10;
+/// After a period, this many watches resume per interval, so that they do not delay requests.
 const RESUME_BATCH: usize = 16;
 const RESUME_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The time since the last record of a log.
+/// A span of a log that has few records.
 #[derive(Default)]
 pub(super) struct IdlePeriod {
-    /// No record follows this position.
     start: Position,
+    /// The size of the records after `start`.
+    bytes: usize,
     /// The age at which a client's position is renewed.
     max_age_ms: u64,
     /// Has permits once the period has ended.
@@ -31,14 +34,19 @@ impl IdlePeriod {
     pub(super) fn new(start: Position, retention_s: u32) -> IdlePeriod {
         IdlePeriod {
             start,
+            bytes: 0,
             max_age_ms: u64::from(retention_s) * 1_000 / 4,
             gate: None,
         }
     }
 
-    /// Ends the period at a record, and starts the next.
-    pub(super) fn restart(&mut self, record: Position) {
-        self.start = record;
+    /// Counts a record. If the period is then full, ends it and starts the next.
+    pub(super) fn add_record(&mut self, record: Position, bytes: usize) {
+        self.bytes = self.bytes.saturating_add(bytes);
+        if self.bytes < MAX_PERIOD_BYTES {
+            return;
+        }
+        (self.start, self.bytes) = (record, 0);
         if let Some(gate) = self.gate.take() {
             gate.add_permits(RESUME_BATCH);
         }
@@ -74,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_many_watches_with_a_recent_position_after_the_last_record_are_postponed() {
+    fn only_many_watches_with_a_recent_position_in_the_period_are_postponed() {
         let at = Position::at_ms;
         let mut idle = IdlePeriod::new(at(1_000), 600);
         for (client, through, watches, is_postponed) in [

@@ -18,6 +18,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::idle::IdlePeriod;
+use super::skipping::Skipping;
 use crate::task;
 
 /// The pause after records that woke no watch.
@@ -102,6 +103,7 @@ struct State {
     /// `through` includes all records that were committed before this time.
     complete_at: Option<Instant>,
     idle: IdlePeriod,
+    skipping: Skipping,
     keys: HashMap<Bytes, Interest>,
     prefixes: HashMap<Bytes, Interest>,
     prefix_lengths: BTreeSet<usize>,
@@ -128,16 +130,26 @@ impl State {
             };
             // The key may be a slice of a connection's buffer.
             all.insert(Bytes::copy_from_slice(key), interest);
+            self.skipping.interrupt();
         }
         let interest = all.get_mut(key)?;
         interest.is_used = true;
         Some(interest)
     }
 
+    /// Returns whether a filter matches a record with these keys, or a flush.
+    fn matches(&self, keys: Option<&[Bytes]>) -> bool {
+        let matches_key = |key: &Bytes| {
+            let mut lengths = self.prefix_lengths.range(..=key.len());
+            self.keys.contains_key(key)
+                || lengths.any(|length| self.prefixes.contains_key(&key[..*length]))
+        };
+        keys.is_none_or(|keys| keys.iter().any(matches_key))
+    }
+
     /// Passes a record with these keys, or a flush. Returns whether it woke a watch.
     fn pass(&mut self, record: Position, keys: Option<&[Bytes]>) -> bool {
         let (before, mut has_woken) = (std::mem::replace(&mut self.through, record), false);
-        self.idle.restart(record);
         let mut wake = |it: &mut Interest| has_woken |= it.wake(before, record);
         if keys.is_none() {
             self.keys
@@ -226,12 +238,16 @@ impl Tail {
         let (mut after, mut swept_at) = (self.0.lock().through, Instant::now());
         // A busy keyspace with several shards always has more, so a fixed position ends each round.
         let mut round: Option<(Instant, Position)> = None;
+        let mut wait_ms = MAX_WAIT_MS;
         while is_current() {
             let (started, mut has_woken) = (Instant::now(), false);
-            let page = reader.read_records(after, MAX_WAIT_MS).await?;
+            let page = reader.read_records(after, wait_ms).await?;
+            wait_ms = MAX_WAIT_MS;
             for record in &page.items {
                 let keys = changed_keys(record, is_quorum)?;
-                has_woken |= self.0.lock().pass(record.position, keys.as_deref());
+                let mut state = self.0.lock();
+                state.idle.add_record(record.position, record.body.len());
+                has_woken |= state.pass(record.position, keys.as_deref());
             }
             after = page.through;
             let completed = round
@@ -255,11 +271,33 @@ impl Tail {
             }
             if completed.is_none() && round.is_none() {
                 round = Some((Instant::now(), reader.latest().await?));
-            } else if completed.is_some() && !has_woken && !page.items.is_empty() {
-                sleep(PAUSE).await;
+            } else if completed.is_some() && !has_woken {
+                if !page.items.is_empty() {
+                    sleep(PAUSE).await;
+                }
+                if reader.is_sharded() && self.skip(&reader, after, is_quorum).await {
+                    wait_ms = 0;
+                }
             }
         }
         Ok(())
+    }
+
+    /// Waits until the records after a position need an ordered read. Returns `false` at once if
+    /// the tail must stay current.
+    async fn skip(&self, reader: &Reader, after: Position, is_quorum: bool) -> bool {
+        let Some(end) = self.0.lock().skipping.begin(Instant::now()) else {
+            return false;
+        };
+        let is_wanted = |record: &Record| match changed_keys(record, is_quorum) {
+            Ok(keys) => self.0.lock().matches(keys.as_deref()),
+            Err(_) => true,
+        };
+        tokio::select! {
+            () = end => {}
+            () = reader.peek(after, is_wanted) => {}
+        }
+        true
     }
 
     /// Returns whether a position is known to be in the tail's history.
@@ -307,6 +345,7 @@ impl Tail {
             Some(it) => it.wake.subscribe(),
         };
         if Instant::now() < deadline {
+            self.0.lock().skipping.watch_waits(since, deadline);
             drop(timeout_at(deadline, wake.changed()).await);
         }
         if let Some(extension) = extension.filter(|it| it.deadline > deadline)
@@ -370,6 +409,7 @@ mod tests {
             (3, "ac", false),
             (4, "a", true),
         ] {
+            assert_eq!(tail.0.lock().matches(Some(&[key.into()])), key != "b");
             assert_eq!(tail.0.lock().pass(at(ms), Some(&[key.into()])), wakes);
         }
         assert!(
@@ -385,7 +425,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn many_watches_of_an_idle_log_sleep_until_a_record_or_their_renewal() {
+    async fn many_watches_of_an_idle_log_sleep_until_a_match_many_records_or_their_renewal() {
         let (tail, now) = (Arc::<Tail>::default(), Instant::now());
         let _others = vec![tail.clone(); 1_000];
         *tail.0.lock() = State {
@@ -411,6 +451,8 @@ mod tests {
         tail.0.lock().pass(at(900_001), Some(&["a".into()]));
         let matched = waits.pop().unwrap().now_or_never();
         assert_eq!(matched, Some(Waited::ReadAfter(at(900_000))));
+        assert!(waits.iter_mut().all(|it| it.now_or_never().is_none()));
+        tail.0.lock().idle.add_record(at(900_001), usize::MAX);
         for waited in futures::future::join_all(waits).await {
             assert!(matches!(waited, Waited::Quiet(page) if page.through == at(900_001)));
         }
