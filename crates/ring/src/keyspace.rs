@@ -19,6 +19,7 @@ use crate::ring::{
 mod eviction;
 pub mod floors;
 pub mod group;
+mod limit;
 mod low_n;
 mod machine;
 mod members;

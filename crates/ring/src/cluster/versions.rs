@@ -79,6 +79,7 @@ impl Cluster {
         ring.change_log.check_writable(&ring.keyspaces, change)?;
         let mut proposed = ring.clone();
         proposed.keyspaces = ring.keyspaces.after(change, ring.replicas)?;
+        proposed.keyspaces.check_limit(&ring.keyspaces)?;
         // A single node holds every position, so all of its quorums intersect.
         if !ring.has_sole_member() {
             proposed
