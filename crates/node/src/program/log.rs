@@ -10,6 +10,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 
 use rkv_config::{Log, LogFormat};
 
+use crate::program::log_limit::LogLimit;
 use crate::program::log_queue::LogQueue;
 
 /// How long an exit or a panic waits for stderr to accept the queued lines.
@@ -51,7 +52,9 @@ pub(crate) fn init(log: &Log) -> std::io::Result<()> {
         true => which,
         false => which.with_targets([("fjall", LevelFilter::OFF), ("lsm_tree", LevelFilter::OFF)]),
     };
-    let registry = tracing_subscriber::registry().with(which);
+    let registry = tracing_subscriber::registry()
+        .with(which)
+        .with(LogLimit::default());
     // This fails only if a subscriber is already installed, which is harmless.
     let _ = match log.format {
         LogFormat::Text => registry.with(lines).try_init(),
