@@ -13,6 +13,7 @@ use rkv_ring::{AdminError, Epoch, Plan};
 use rkv_server::membership::retry_while_unreachable;
 use tokio::sync::oneshot;
 
+use super::caller;
 use super::error::ApiError;
 
 /// Timeout of admin requests. Well above the time after which the ring state machine reports
@@ -57,7 +58,8 @@ fn unexpected_reply() -> ApiError {
 /// Sends a request to the ring state machine, and again while a node that it needs is unreachable.
 async fn admin(node_core: &NodeCore, request: AdminRequest) -> Result<AdminReply, ApiError> {
     let attempt = || async {
-        let reply = await_callback(|done| node_core.admin(request.clone(), done));
+        let reply =
+            await_callback(|done| node_core.admin_for(caller::current(), request.clone(), done));
         tokio::time::timeout(ADMIN_TIMEOUT, reply)
             .await
             .map_err(|_| {

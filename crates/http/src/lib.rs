@@ -23,6 +23,7 @@
 
 mod awaited;
 mod bulk;
+mod caller;
 mod cluster;
 mod dashboard;
 mod error;

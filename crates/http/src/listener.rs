@@ -10,6 +10,7 @@ pub(crate) mod hosts;
 pub(crate) mod stream;
 
 use std::future::Future;
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,6 +24,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::JoinSet;
 
+use super::caller;
 use super::error::ApiError;
 use super::listener::stream::Stream;
 use rkv_tls::gate::{Accepted, TlsGate};
@@ -73,9 +75,10 @@ pub async fn serve(
         tokio::select! {
             () = &mut shutdown => break,
             Some(_) = connections.join_next() => {}
-            (stream, permit) = accept(&listener, &permits) => {
+            (stream, address, permit) = accept(&listener, &permits) => {
                 let (tls, router) = (tls.clone(), router.clone());
-                connections.spawn(serve_connection(stream, permit, tls, router, timeouts, stopped.clone()));
+                let connection = serve_connection(stream, permit, tls, router, timeouts, stopped.clone());
+                connections.spawn(caller::scope(address, connection));
             }
         }
     }
@@ -87,12 +90,12 @@ pub async fn serve(
 async fn accept(
     listener: &TcpListener,
     permits: &Arc<Semaphore>,
-) -> (TcpStream, OwnedSemaphorePermit) {
+) -> (TcpStream, SocketAddr, OwnedSemaphorePermit) {
     let permit = permits.clone().acquire_owned().await;
     let permit = permit.expect("the semaphore is never closed");
     loop {
         match listener.accept().await {
-            Ok((stream, _)) => return (stream, permit),
+            Ok((stream, address)) => return (stream, address, permit),
             Err(error) => {
                 tracing::warn!(target: "rkv_node::http::listener", "failed to accept an HTTP connection: {error}; retrying");
                 tokio::time::sleep(ACCEPT_RETRY_DELAY).await;

@@ -11,6 +11,7 @@ use rkv_ring::NodeName;
 use rkv_server::raft::control::RaftControl;
 
 use super::Http;
+use super::caller;
 use super::error::ApiError;
 use super::input::Body;
 
@@ -84,7 +85,7 @@ fn control(http: &Http, keyspace: String) -> Result<RaftControl, ApiError> {
     http.node_core.join_gate().check_joined()?;
     let missing = || ApiError::refused("not_strong", "this node runs no Raft groups");
     let strong = http.parts.strong.clone().ok_or_else(missing)?;
-    Ok(RaftControl::new(http.node_core.clone(), strong, keyspace))
+    Ok(RaftControl::new(http.node_core.clone(), strong, keyspace).for_caller(caller::current()))
 }
 
 fn respond(result: ControlResult) -> Response {

@@ -1,6 +1,6 @@
 //! Operations on the cluster as a whole, as opposed to those on a key.
 //!
-//! - `ring_requests`: submits operator requests to the ring's state machine.
+//! - `ring_requests`: submits operator requests to the ring's state machine; `audit` logs them.
 //! - `queries`: queries all members, using `gather` to collect the replies.
 //! - [`repair`]: anti-entropy requests and their status.
 //! - `joining`: restricts requests while this node joins another cluster.
@@ -9,6 +9,7 @@
 //! - [`flush`]: the FLUSHALL command.
 //! - `replica_change`: ends the stages of a change of n.
 
+mod audit;
 pub mod flush;
 mod gather;
 mod joining;
@@ -19,6 +20,8 @@ mod replica_change;
 mod ring_requests;
 mod role_gate;
 
+#[doc(hidden)]
+pub use audit::Caller;
 pub use flush::Flusher;
 pub use joining::JoinGate;
 pub use queries::ClusterQueries;

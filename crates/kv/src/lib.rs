@@ -53,6 +53,8 @@ pub mod test_node;
 mod trampoline;
 
 pub use clock::ClockGuard;
+#[doc(hidden)]
+pub use cluster::Caller;
 pub use cluster::JoinGate;
 #[doc(hidden)]
 pub use cluster::RoleGate;

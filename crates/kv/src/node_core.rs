@@ -33,7 +33,8 @@ use rkv_vnode::{Delivery, Host, HostEvents, Router, View};
 use crate::clock::ClockGuard;
 use crate::cluster::repair::RepairStatus;
 use crate::cluster::{
-    ClusterQueries, Flusher, JoinGate, Readiness, ReplicaChangeDriver, RingRequests, RoleGate,
+    Caller, ClusterQueries, Flusher, JoinGate, Readiness, ReplicaChangeDriver, RingRequests,
+    RoleGate,
 };
 use crate::collections::{CollectionReader, CollectionWriter, CounterStore, SiblingStore};
 use crate::coordinate::Coordinator;
@@ -434,10 +435,21 @@ impl NodeCore {
 
     /// Submits an operator request to the ring state machine, on this node or on the claimant.
     pub fn admin(&self, request: AdminRequest, done: Done<Result<AdminReply, AdminError>>) {
+        self.admin_for(Caller::Node, request, done);
+    }
+
+    /// Like [`NodeCore::admin`], and names `caller` in the log.
+    #[doc(hidden)]
+    pub fn admin_for(
+        &self,
+        caller: Caller,
+        request: AdminRequest,
+        done: Done<Result<AdminReply, AdminError>>,
+    ) {
         if matches!(request, AdminRequest::Join { .. }) && self.view().ring().members.len() == 1 {
-            return self.join_gate.join(request, done);
+            return self.join_gate.join(caller, request, done);
         }
-        self.ring_requests.submit(request, done);
+        self.ring_requests.submit(caller, request, done);
     }
 
     /// Runs timers and periodic work. Call it about twenty times per second.

@@ -181,7 +181,10 @@ pub(crate) fn set(scope: &Arc<Scope>, settings: &[(Bytes, Bytes)], handle: Reply
     let scope = scope.clone();
     task::spawn(async move {
         if let Some((name, keyspace)) = eviction
-            && let Err(reason) = scope.cluster.set_eviction(&keyspace, properties).await
+            && let Err(reason) = scope
+                .cluster
+                .set_eviction(handle.caller(), &keyspace, properties)
+                .await
         {
             return handle.reply(failed(name, &reason));
         }

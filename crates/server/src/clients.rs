@@ -37,7 +37,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rkv_kv::NodeCore;
+use rkv_kv::{Caller, NodeCore};
 use rkv_messages::batch::{BATCH_SERVICE, SCAN_SERVICE};
 use rkv_messages::message::{Message, RequestId};
 use rkv_messages::request::{Remedy, Reply, Request, STRONG_SERVICE, keyspace_command_args};
@@ -274,9 +274,14 @@ impl Clients {
             STRONG_SERVICE => {
                 let keyspace = String::from_utf8_lossy(&command);
                 if let Some(args) = keyspace_command_args(&body) {
+                    let caller = Caller::Rust {
+                        connection: from.name.clone(),
+                        user: from.user.as_deref().map(str::to_owned),
+                    };
                     return keyspace_command::begin(
                         node_core,
                         &self.env,
+                        caller,
                         keyspace.into(),
                         &args,
                         done,

@@ -6,6 +6,7 @@
 mod actors;
 mod addresses;
 mod alone;
+mod audit;
 mod backup;
 mod backup_failures;
 mod backup_generations;

@@ -24,6 +24,7 @@ use rkv_ring::plan::AdminError;
 use rkv_ring::{NodeName, RingId};
 use rkv_vnode::Fault;
 
+use super::audit::Caller;
 use super::joining::JoinGate;
 use super::queries::ClusterQueries;
 use super::ring_requests::RingRequests;
@@ -44,6 +45,7 @@ const RETRY_DELAY_MS: u64 = 100;
 
 /// A flush in progress.
 struct Flush {
+    caller: Caller,
     keyspace: u32,
     /// The keyspace's write quorum.
     w: u8,
@@ -79,6 +81,17 @@ impl Flusher {
     /// Deletes everything in `keyspace` that was acknowledged before this call. Calls `done` with
     /// the new watermark.
     pub fn flush(self: &Arc<Self>, keyspace: &Keyspace, done: Done<Result<u64, KvError>>) {
+        self.flush_for(Caller::Node, keyspace, done);
+    }
+
+    /// Like [`Flusher::flush`], and names `caller` in the log.
+    #[doc(hidden)]
+    pub fn flush_for(
+        self: &Arc<Self>,
+        caller: Caller,
+        keyspace: &Keyspace,
+        done: Done<Result<u64, KvError>>,
+    ) {
         if !self.node.view().serves() {
             return done(Err(KvError::NotServing));
         }
@@ -102,6 +115,7 @@ impl Flusher {
             Err(error) => return done(Err(error)),
         };
         self.request_reports(Flush {
+            caller,
             keyspace: keyspace.id,
             w,
             until_ms: self.node.now_ms() + FLUSH_TIMEOUT_MS,
@@ -116,6 +130,12 @@ impl Flusher {
     /// Flushes all eventual keyspaces. When all flushes have completed, calls `done` with the first
     /// error, if any.
     pub fn flush_all(self: &Arc<Self>, done: Done<Result<(), KvError>>) {
+        self.flush_all_for(&Caller::Node, done);
+    }
+
+    /// Like [`Flusher::flush_all`], and names `caller` in the log.
+    #[doc(hidden)]
+    pub fn flush_all_for(self: &Arc<Self>, caller: &Caller, done: Done<Result<(), KvError>>) {
         if self.node.role_gate().is_read_only(self.node.view().ring()) {
             return done(Err(KvError::ReadOnly));
         }
@@ -143,7 +163,7 @@ impl Flusher {
                     done(result);
                 }
             };
-            self.flush(keyspace, Box::new(on_flushed));
+            self.flush_for(caller.clone(), keyspace, Box::new(on_flushed));
         }
     }
 
@@ -220,6 +240,7 @@ impl Flusher {
         // An earlier flush may have left a higher watermark, which stays in effect.
         let floor = floor.max(self.node.view().floors().of(flush.keyspace));
         let flusher = Arc::downgrade(self);
+        let caller = flush.caller.clone();
         let chosen = move |result: Result<AdminReply, AdminError>| {
             let Some(flusher) = flusher.upgrade() else {
                 return;
@@ -241,7 +262,7 @@ impl Flusher {
                 }
             }
         };
-        self.ring_requests.submit(request, Box::new(chosen));
+        self.ring_requests.submit(caller, request, Box::new(chosen));
     }
 
     /// Advances the waiting flushes.

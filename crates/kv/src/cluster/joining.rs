@@ -21,6 +21,7 @@ use rkv_ring::discovery::{Action, Discovery, LocalState, Seed};
 use rkv_ring::plan::AdminError;
 use rkv_vnode::View;
 
+use super::audit::Caller;
 use super::ring_requests::{AdminDone, RingRequests};
 use crate::error::KvError;
 use crate::keyspace::{Keyspace, KeyspaceCatalog};
@@ -234,13 +235,13 @@ impl JoinGate {
     }
 
     /// Requests to join another cluster, unless that would lose keys or mix them with others.
-    pub(crate) fn join(self: &Arc<Self>, request: AdminRequest, done: AdminDone) {
+    pub(crate) fn join(self: &Arc<Self>, caller: Caller, request: AdminRequest, done: AdminDone) {
         // Stop the writes first, so that the check below cannot miss one.
         self.update(|state| state.in_flight += 1);
         let gate = Arc::downgrade(self);
         let on_strong_keys = move |strong| {
             if let Some(gate) = gate.upgrade() {
-                gate.check_and_join(request, strong, done);
+                gate.check_and_join(caller, request, strong, done);
             }
         };
         self.node.env().strong_keys(Box::new(on_strong_keys));
@@ -249,6 +250,7 @@ impl JoinGate {
     /// `strong` lists the Raft keyspaces in which this node has keys.
     fn check_and_join(
         self: &Arc<Self>,
+        caller: Caller,
         request: AdminRequest,
         strong: Vec<String>,
         done: AdminDone,
@@ -278,7 +280,7 @@ impl JoinGate {
         let is_empty = !self.has_entries();
         self.update(|state| state.is_empty = is_empty);
         self.node.send_ring_event(Event::DataChecked { is_empty });
-        self.ring_requests.submit(request, Box::new(done));
+        self.ring_requests.submit(caller, request, Box::new(done));
     }
 
     fn update(&self, change: impl FnOnce(&mut JoinState)) {

@@ -12,6 +12,7 @@ use rkv_ring::cluster::AdminRequest;
 use rkv_ring::{KeyspaceChange, NodeName, Ring, Status};
 use rkv_vnode::View;
 
+use super::audit::Caller;
 use super::queries::ClusterQueries;
 use super::ring_requests::RingRequests;
 
@@ -55,7 +56,7 @@ impl ReplicaChangeDriver {
             };
             for change in completed_stages(&ring, &reports) {
                 // After a failure, the next poll repeats the request if it is still needed.
-                ring_requests.submit(AdminRequest::Keyspace(change), Box::new(drop));
+                ring_requests.submit(Caller::Node, AdminRequest::Keyspace(change), Box::new(drop));
             }
         };
         queries.reports(REPORT_TIMEOUT_MS, Box::new(on_reports));

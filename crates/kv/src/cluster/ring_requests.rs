@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use rkv_ring::cluster::{AdminReply, AdminRequest, Event};
 use rkv_ring::plan::AdminError;
 
+use super::audit::{AuditRecord, Caller};
 use crate::coordinate::Coordinator;
 use crate::environment::Done;
 use crate::local_node::LocalNode;
@@ -35,7 +36,14 @@ component! {
 
 impl RingRequests {
     /// Passes a request to the ring's state machine, which forwards it to the claimant if needed.
-    pub(crate) fn submit(&self, request: AdminRequest, done: AdminDone) {
+    pub(crate) fn submit(&self, caller: Caller, request: AdminRequest, done: AdminDone) {
+        let record = AuditRecord::of(caller, &request, self.node.view().ring());
+        let done: AdminDone = Box::new(move |result| {
+            if let Some(record) = record {
+                record.log(&result);
+            }
+            done(result);
+        });
         let id = self.coordinator.fresh_id().0;
         let until_ms = self.node.now_ms() + TIMEOUT_MS;
         self.pending.lock().insert(id, (until_ms, done));
@@ -78,7 +86,7 @@ mod tests {
         let requests = RingRequests::new(&base.node, &base.coordinator);
         let submit = || {
             let ((done, result), (keyspace, floor)) = (callback(), (0, 1));
-            requests.submit(AdminRequest::Flush { keyspace, floor }, done);
+            requests.submit(Caller::Node, AdminRequest::Flush { keyspace, floor }, done);
             let Ok(Event::Admin { id, .. }) = base.ring_events.try_recv() else {
                 panic!("the ring driver must get the request");
             };

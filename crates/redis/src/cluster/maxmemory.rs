@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::RwLock;
 use rkv_groups::{Failure, MemoryStatus, OUT_OF_MEMORY};
+use rkv_kv::Caller;
 use rkv_ring::cluster::AdminRequest;
 use rkv_ring::keyspace::{Eviction, Settings};
 use rkv_ring::{AdminError, KeyspaceChange};
@@ -100,6 +101,7 @@ impl ClusterAccess {
     /// the reason.
     pub(crate) async fn set_eviction(
         &self,
+        caller: Caller,
         keyspace: &Arc<str>,
         settings: Settings,
     ) -> Result<(), String> {
@@ -115,7 +117,9 @@ impl ClusterAccess {
             // The first request creates a built-in keyspace.
             self.memory_status(keyspace, SET_TIMEOUT).await;
         }
-        let epoch = self.change_properties(keyspace, settings, deadline).await?;
+        let epoch = self
+            .change_properties(caller, keyspace, settings, deadline)
+            .await?;
         let mut settled_by = None;
         loop {
             let view = self.node_core.view();
@@ -145,6 +149,7 @@ impl ClusterAccess {
     /// Returns the epoch of a ring that has the change.
     async fn change_properties(
         &self,
+        caller: Caller,
         keyspace: &str,
         settings: Settings,
         deadline: Instant,
@@ -154,7 +159,8 @@ impl ClusterAccess {
         loop {
             let (sender, receiver) = oneshot::channel();
             let done = Box::new(move |result| drop(sender.send(result)));
-            self.node_core.admin(request.clone(), done);
+            self.node_core
+                .admin_for(caller.clone(), request.clone(), done);
             let error = match receiver.await.unwrap_or(Err(AdminError::NoMajority)) {
                 Ok(rkv_ring::cluster::AdminReply::Done { ring }) => return Ok(ring.epoch),
                 Ok(_) => AdminError::NoMajority,

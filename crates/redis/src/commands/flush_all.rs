@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rkv_groups::{EncodedRequest, Replies};
-use rkv_kv::KvError;
+use rkv_kv::{Caller, KvError};
 use rkv_resp::{Protocol, Reply};
 use rkv_server::access::internal_keyspaces::is_internal;
 
@@ -25,6 +25,7 @@ pub(crate) fn operation(except: Option<Arc<str>>) -> KeyOp {
         if except.is_none() && scope.node_core.view().ring().is_read_only() {
             return handle.reply(Reply::error(KvError::ReadOnly.redis_text()));
         }
+        let caller = handle.caller();
         let outcome = Arc::new(Outcome {
             handle: Some(handle),
             error: Mutex::default(),
@@ -32,13 +33,13 @@ pub(crate) fn operation(except: Option<Arc<str>>) -> KeyOp {
         let names = BTreeSet::from_iter(scope.config.databases.iter().map(String::as_str));
         for name in names {
             if except.as_deref() != Some(name) && !is_internal(name) {
-                flush(scope, name, outcome.clone());
+                flush(scope, caller.clone(), name, outcome.clone());
             }
         }
     })
 }
 
-fn flush(scope: &Scope, keyspace: &str, outcome: Arc<Outcome>) {
+fn flush(scope: &Scope, caller: Caller, keyspace: &str, outcome: Arc<Outcome>) {
     let name = keyspace.to_owned();
     let Some(strong_keyspace) = scope.cluster.strong(keyspace) else {
         // A keyspace that an operator has yet to create has no keys.
@@ -48,7 +49,10 @@ fn flush(scope: &Scope, keyspace: &str, outcome: Arc<Outcome>) {
                     outcome.fail(&name, &error.redis_text());
                 }
             };
-            scope.node_core.flusher().flush(&keyspace, Box::new(done));
+            scope
+                .node_core
+                .flusher()
+                .flush_for(caller, &keyspace, Box::new(done));
         }
         return;
     };

@@ -54,10 +54,14 @@ pub(super) fn flush(_: &Scope, args: &mut Arguments) -> CommandResult<Work> {
     Ok(Work::Exclusive(KeyOp::run(
         Access::Write,
         |scope, _, handle| {
+            let caller = handle.caller();
             let done = Box::new(move |flushed: Result<u64, KvError>| {
                 handle.reply(flushed.map_or_else(|error| failed(&error), |_| Reply::OK));
             });
-            scope.node_core.flusher().flush(&scope.keyspace, done);
+            scope
+                .node_core
+                .flusher()
+                .flush_for(caller, &scope.keyspace, done);
         },
     )))
 }
@@ -71,10 +75,11 @@ pub(super) fn flush_all(scope: &Scope, args: &mut Arguments) -> CommandResult<Wo
     Ok(Work::Exclusive(KeyOp::run(
         Access::Write,
         |scope, _, handle| {
+            let caller = handle.caller();
             let done = Box::new(move |flushed: Result<(), KvError>| {
                 handle.reply(flushed.map_or_else(|error| failed(&error), |()| Reply::OK));
             });
-            scope.node_core.flusher().flush_all(done);
+            scope.node_core.flusher().flush_all_for(&caller, done);
         },
     )))
 }

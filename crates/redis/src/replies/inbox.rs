@@ -4,6 +4,7 @@
 //! returns. Its result goes into the inbox. The connection checks the inbox after each call and is
 //! woken only if it is waiting, so an inline result needs no task and no channel.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
@@ -11,7 +12,7 @@ use std::task::{Context, Poll, Waker};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rkv_groups::Failure;
-use rkv_kv::KvError;
+use rkv_kv::{Caller, KvError};
 use rkv_resp::Reply;
 
 use super::list::ListReply;
@@ -76,6 +77,8 @@ pub(crate) enum OpResult {
 pub(crate) struct Inbox {
     state: Mutex<InboxState>,
     read_steps: AtomicU64,
+    /// The address of the connection's client. `None` for the commands of a script.
+    client: Option<SocketAddr>,
 }
 
 #[derive(Debug, Default)]
@@ -86,6 +89,13 @@ struct InboxState {
 }
 
 impl Inbox {
+    pub(crate) fn of_client(address: SocketAddr) -> Inbox {
+        Inbox {
+            client: Some(address),
+            ..Inbox::default()
+        }
+    }
+
     fn put(&self, ticket: Ticket, result: OpResult) {
         let mut state = self.state.lock();
         state.results.push((ticket, result));
@@ -141,6 +151,11 @@ impl ReplyHandle {
             ticket,
             is_completed: false,
         }
+    }
+
+    /// Returns the origin of the request, for the log of the ring's changes.
+    pub(crate) fn caller(&self) -> Caller {
+        self.inbox.client.map_or(Caller::Node, Caller::Redis)
     }
 
     pub(crate) fn inbox(&self) -> &Arc<Inbox> {

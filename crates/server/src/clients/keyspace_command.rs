@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use rkv_kv::NodeCore;
+use rkv_kv::{Caller, NodeCore};
 use rkv_messages::raft_control::STATUS_VERB;
 use rkv_resp::{Protocol, Reply as RespReply};
 use rkv_ring::cluster::AdminRequest;
@@ -26,6 +26,7 @@ const REPORT_TIMEOUT_MS: u64 = 1_000;
 pub(super) fn begin(
     node_core: &Arc<NodeCore>,
     env: &Arc<NodeEnv>,
+    caller: Caller,
     name: String,
     args: &[Bytes],
     done: Done,
@@ -41,7 +42,7 @@ pub(super) fn begin(
     let view = node_core.view();
     let action = match verb {
         Some(verb) if raft_control::handles(verb) => {
-            return raft_control::begin(node_core, env, (name, &args[1..]), done);
+            return raft_control::begin(node_core, env, caller, (name, &args[1..]), done);
         }
         Some(b"shards") => return shards(node_core, env, name, done),
         // Older nodes know only `create`, and ignore the rule that it names.
@@ -62,7 +63,7 @@ pub(super) fn begin(
     };
     match action {
         Ok(Action::Respond(value)) => respond(node_core, &value, done),
-        Ok(Action::Submit(change)) => submit(node_core, env.clone(), change, done),
+        Ok(Action::Submit(change)) => submit(node_core, env.clone(), caller, change, done),
         Err(rejection) => done(*rejection, Bytes::new()),
     }
 }
@@ -73,7 +74,13 @@ fn respond(node_core: &NodeCore, value: &RespReply, done: Done) {
     done(reply::executed_here(node_core), body.freeze());
 }
 
-fn submit(node_core: &Arc<NodeCore>, env: Arc<NodeEnv>, change: KeyspaceChange, done: Done) {
+fn submit(
+    node_core: &Arc<NodeCore>,
+    env: Arc<NodeEnv>,
+    caller: Caller,
+    change: KeyspaceChange,
+    done: Done,
+) {
     let is_creation = matches!(change, KeyspaceChange::Create { .. });
     let responder = node_core.clone();
     let then = move |result| match result {
@@ -84,7 +91,7 @@ fn submit(node_core: &Arc<NodeCore>, env: Arc<NodeEnv>, change: KeyspaceChange, 
         Err(error) if is_creation => done(repeatable_error(&error), Bytes::new()),
         Err(error) => done(change_error(&error), Bytes::new()),
     };
-    node_core.admin(AdminRequest::Keyspace(change), Box::new(then));
+    node_core.admin_for(caller, AdminRequest::Keyspace(change), Box::new(then));
 }
 
 /// Replies with the first slot, last slot, key count and leader of each shard.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rkv_kv::NodeCore;
+use rkv_kv::{Caller, NodeCore};
 use rkv_messages::raft_control::{CHANGE_VERB, ControlRequest, STATUS_VERB};
 use rkv_messages::request::{Remedy, Reply};
 
@@ -21,6 +21,7 @@ pub(super) fn handles(verb: &[u8]) -> bool {
 pub(super) fn begin(
     node_core: &Arc<NodeCore>,
     env: &Arc<NodeEnv>,
+    caller: Caller,
     (keyspace, args): (String, &[Bytes]),
     done: Done,
 ) {
@@ -39,7 +40,7 @@ pub(super) fn begin(
         return done(reply::draining(), Bytes::new());
     };
     let reply = reply::executed_here(node_core);
-    let control = RaftControl::new(node_core.clone(), strong, keyspace);
+    let control = RaftControl::new(node_core.clone(), strong, keyspace).for_caller(caller);
     env.spawn(async move {
         let result = match request {
             Some(ControlRequest { change, timeout_ms }) => {

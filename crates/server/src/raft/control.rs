@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rkv_kv::NodeCore;
+use rkv_kv::{Caller, NodeCore};
 use rkv_messages::message::Report;
 use rkv_messages::raft_control::{ControlError, ControlResult, RaftChange};
 use rkv_messages::raft_status::{GroupStatus, RaftStatus};
@@ -53,6 +53,7 @@ pub struct RaftControl {
     node_core: Arc<NodeCore>,
     strong: Arc<Strong>,
     keyspace: String,
+    caller: Caller,
 }
 
 /// Returns the nodes that should host the shard of `keyspace` with this home slot.
@@ -68,7 +69,14 @@ impl RaftControl {
             node_core,
             strong,
             keyspace,
+            caller: Caller::Node,
         }
+    }
+
+    /// Names `caller` in the log of the ring's changes.
+    #[doc(hidden)]
+    pub fn for_caller(self, caller: Caller) -> RaftControl {
+        RaftControl { caller, ..self }
     }
 
     /// Returns the status of the groups. It needs no leader, and waits at most a second for slow
@@ -188,7 +196,7 @@ impl RaftControl {
     /// Changes the ring and returns the version that has the change.
     async fn submit(&self, change: KeyspaceChange) -> Result<RingVersion, ControlError> {
         let request = AdminRequest::Keyspace(change);
-        let reply = callback(|done| self.node_core.admin(request, done));
+        let reply = callback(|done| self.node_core.admin_for(self.caller.clone(), request, done));
         let reply = timeout(CALLBACK_TIMEOUT, reply)
             .await
             .map_err(|_| stopping())??;

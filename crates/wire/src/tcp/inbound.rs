@@ -175,7 +175,8 @@ impl Inbound {
                 handler.appeared(&established.peer);
             }
             Role::Client => {
-                established.peer.name = format!("client-{number}-{}", established.peer.name).into();
+                established.peer.name =
+                    format!("client-{number}-{}@{from}", established.peer.name).into();
                 established.peer.address.clear();
             }
         }

@@ -12,6 +12,7 @@ use rkv_ring::keyspace::Settings;
 use rkv_ring::{AdminError, KeyspaceChange, Slot};
 
 use super::{ChangeOutcome, CollectionWriter};
+use crate::Caller;
 use crate::collections::fan_out::fan_out;
 use crate::collections::plan::Plan;
 use crate::collections::{element_location, key_location};
@@ -89,7 +90,7 @@ impl CollectionWriter {
             }
         });
         self.ring_requests
-            .submit(AdminRequest::Keyspace(change), then);
+            .submit(Caller::Node, AdminRequest::Keyspace(change), then);
     }
 
     /// Counts and fails puts that were not started.
