@@ -17,6 +17,7 @@ const REPLYING_CRATES: [&str; 8] = [
 /// Upper-case words that start a string in those crates, and are neither error codes nor commands.
 const OTHER_WORDS: &[&str] = &[
     "BCAST",
+    "HTTP",
     "IDLE",
     "IMPORT",
     "OPTIN",
