@@ -1,10 +1,9 @@
-//! The volume of a node's log: a stderr that nobody reads, and lines that other hosts cause.
+//! A node whose stderr is a pipe that nobody reads.
 
 use std::fs::{File, OpenOptions};
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader};
 use std::net::TcpStream;
 use std::process::Command;
-use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use rkv_ct::processes::{Node, Processes, eventually};
@@ -62,24 +61,5 @@ fn dropped_lines_are_reported_once_stderr_is_read() -> Result<()> {
     });
     eventually("the loss is logged", || reader.is_finished())?;
     ensure!(reader.join().is_ok_and(|line| line.is_some()));
-    Ok(())
-}
-
-#[test]
-fn repeated_failures_of_a_peer_are_logged_at_a_limited_rate() -> Result<()> {
-    let cluster = Processes::start(1, "memory", "batch")?;
-    let node = &cluster.nodes[0];
-    let started = Instant::now();
-    for _ in 0..300 {
-        let mut stream = TcpStream::connect(node.peer_address())?;
-        stream.write_all(b"GET /health/ready HTTP/1.1\r\nHost: load-balancer.example\r\n\r\n")?;
-        // The node closes the connection, or resets it.
-        let _ = stream.read_to_end(&mut Vec::new());
-    }
-    let log = || std::fs::read_to_string(node.log()).unwrap_or_default();
-    eventually("the limit is reported", || log().contains("suppressing it"))?;
-    let minutes = started.elapsed().as_secs() as usize / 60 + 1;
-    let lines = log().matches("rejected incoming connection").count();
-    ensure!((1..=30 * minutes).contains(&lines), "{lines} lines");
     Ok(())
 }

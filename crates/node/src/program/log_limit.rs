@@ -107,7 +107,49 @@ impl<S: Subscriber> Layer<S> for LogLimit {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicU64, Ordering};
+
+    use tracing_subscriber::layer::SubscriberExt;
+
     use super::*;
+
+    /// Counts the lines that pass the limit, without its own reports.
+    struct Counter(Arc<AtomicU64>);
+
+    impl<S: Subscriber> Layer<S> for Counter {
+        fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
+            if event.metadata().target() != LOG_TARGET {
+                self.0.fetch_add(1, Ordering::Relaxed);
+            }
+        }
+    }
+
+    /// Returns the number of lines that 100 calls of `log` leave.
+    fn lines_of(log: impl Fn()) -> u64 {
+        let lines = Arc::new(AtomicU64::new(0));
+        let registry = tracing_subscriber::registry().with(LogLimit::default());
+        let subscriber = registry.with(Counter(lines.clone()));
+        tracing::subscriber::with_default(subscriber, || (0..100).for_each(|_| log()));
+        lines.load(Ordering::Relaxed)
+    }
+
+    #[test]
+    fn each_statement_of_a_listener_has_its_own_limit() {
+        let two_statements = || {
+            tracing::warn!(target: "rkv_wire::tcp::inbound", "handshake failed");
+            tracing::info!(target: "rkv_wire::tcp::inbound", "too many connections");
+        };
+        assert_eq!(lines_of(two_statements), 2 * MAX_LINES);
+        assert_eq!(
+            lines_of(|| tracing::debug!(target: "rkv_wire", "closed")),
+            100
+        );
+        assert_eq!(
+            lines_of(|| tracing::info!(target: "rkv_audit", "changed")),
+            100
+        );
+    }
 
     #[test]
     fn excess_lines_are_counted_and_reported_in_the_next_window() {
