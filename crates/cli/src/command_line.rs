@@ -1,24 +1,26 @@
 //! The commands and flags of `rkv`, and their dispatch.
 //!
-//! Doc comments on the clap types are the text of `--help`.
+//! Doc comments on the clap types are the text of `--help`. `cluster` has the subcommands of
+//! `rkv cluster`.
 
+mod cluster;
 mod completions;
 mod paths;
+#[cfg(test)]
+mod tests;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::time::Duration;
 
 use clap::error::ErrorKind;
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
-use rkv_api::documents::HandoffRequest;
 use rkv_config::{Config, Sources};
 use rkv_server::Services;
 use rkv_storage::BackendKind;
 
-use crate::admin::{cluster, keyspace, maintenance, raft, repair, show, standby, top};
+use crate::admin::{keyspace, raft, repair, show, standby, top};
 use crate::api::target::Target;
 use crate::failure::Failure;
 use crate::output::Output;
@@ -107,7 +109,7 @@ Examples:
     },
     /// Inspect or change the cluster
     #[command(subcommand)]
-    Cluster(Cluster),
+    Cluster(cluster::Cluster),
     /// Read a key and print its value
     #[command(after_help = "\
 A missing key prints `not found` to stderr. Text values get a trailing newline if they lack one,
@@ -276,251 +278,6 @@ Examples:
 }
 
 #[derive(Debug, Subcommand)]
-enum Cluster {
-    /// Join this node to the cluster of PEER (staged until commit)
-    #[command(
-        after_help = "Example:\n  rkv --node http://127.0.0.1:8298 cluster join 127.0.0.1:8199"
-    )]
-    Join {
-        /// Peer address (`host:port`) of a member of that cluster
-        peer: String,
-    },
-    /// Hand off a node's data and remove it from the cluster (staged until commit)
-    Leave {
-        /// Name of the leaving node [default: the contacted node]
-        #[arg(value_name = "NODE")]
-        name: Option<String>,
-    },
-    /// Force-remove a node without handoff (staged until commit)
-    ///
-    /// The node's replicas are discarded and rebuilt from the other nodes.
-    Remove {
-        /// Name of the node to remove
-        #[arg(value_name = "NODE")]
-        name: String,
-    },
-    /// Transfer all replicas of OLD to the joining node NEW (staged until commit)
-    #[command(after_help = "\
-Example:
-  rkv --node http://127.0.0.1:8498 cluster join 127.0.0.1:8199
-  rkv cluster replace node2 node4")]
-    Replace {
-        /// Name of the node to replace
-        old: String,
-        /// Name of the replacement, whose join must be staged but not yet committed
-        new: String,
-        /// Skip handoff because OLD is lost, and rebuild NEW from the surviving replicas
-        #[arg(long)]
-        force: bool,
-    },
-    /// Mark an unreachable node as down, effective immediately
-    ///
-    /// Until the node rejoins, it has no vote and the cluster does not wait for it.
-    Down {
-        /// Name of the node to mark as down
-        #[arg(value_name = "NODE")]
-        name: String,
-    },
-    /// Change a node's share of the replicas (staged until commit)
-    #[command(
-        after_help = "Example:\n  rkv cluster weight node1 2.0      Twice the share of a node with weight 1"
-    )]
-    Weight {
-        /// Name of the node
-        #[arg(value_name = "NODE")]
-        name: String,
-        /// Positive weight, relative to the other nodes; nodes start with 1.0 unless configured
-        #[arg(value_name = "W")]
-        weight: f64,
-    },
-    /// Assign a node to a failure domain (staged until commit)
-    ///
-    /// The replicas of each partition are spread across zones.
-    #[command(after_help = "Example:\n  rkv cluster zone node1 rack-a")]
-    Zone {
-        /// Name of the node
-        #[arg(value_name = "NODE")]
-        name: String,
-        /// Name of the zone, such as a rack
-        #[arg(required_unless_present = "none", conflicts_with = "none")]
-        zone: Option<String>,
-        /// Clear the zone; all nodes without one count as a single zone
-        #[arg(long)]
-        none: bool,
-    },
-    /// Choose whether zones or weights decide the placement (staged until commit)
-    ///
-    /// With `zones`, the replicas of each partition are spread evenly over the zones, even if the
-    /// nodes of a small zone then hold more than their share. Three replicas in at least three
-    /// zones survive the loss of any zone. With `balanced`, each node holds its weighted share.
-    ///
-    /// Commit the current rule again to restore it after cancelled transfers, or after a commit
-    /// while a member was marked as down.
-    #[command(after_help = "Example:\n  rkv cluster placement zones")]
-    Placement {
-        /// Placement rule
-        #[arg(value_parser = ["zones", "balanced"])]
-        rule: String,
-    },
-    /// Change the number of partitions (staged until commit)
-    ///
-    /// More partitions spread evenly over more nodes; use at least four per node. To grow the ring,
-    /// partitions are split in place and then rebalanced. To shrink it, partitions are first moved
-    /// to the same nodes and then merged.
-    #[command(after_help = "Example:\n  rkv cluster resize 256")]
-    Resize {
-        /// New number of partitions: a power of two from 8 to 16384
-        partitions: u16,
-    },
-    /// Recover from the permanent loss of a majority of the nodes
-    ///
-    /// The contacted node continues without the lost nodes, and other survivors follow
-    /// automatically. If a lost node turns out to be alive, it hands off its data and exits. Raft
-    /// keyspaces that lost a majority of their replicas continue from the most up-to-date one.
-    ///
-    /// If --without is omitted, only Raft keyspaces are recovered; use this after nodes have
-    /// restarted with empty stores. Nothing changes unless --accept-data-loss is given.
-    #[command(after_help = "\
-Example:
-  rkv cluster recover --without node2 node3                      Report what may be lost
-  rkv cluster recover --without node2 node3 --accept-data-loss")]
-    Recover {
-        /// Names of the permanently lost nodes
-        #[arg(long, value_name = "NODE", num_args = 1..)]
-        without: Vec<String>,
-        /// Perform the recovery, losing any data that only the lost nodes had
-        #[arg(long)]
-        accept_data_loss: bool,
-    },
-    /// Cancel pending and active transfers; replicas and leaving nodes stay where they are
-    Cancel,
-    /// Show the plan for the staged changes: its ID, membership, transfers and warnings
-    Plan,
-    /// Apply the staged changes
-    #[command(after_help = "\
-Example:
-  rkv cluster commit --plan 1a2b3c4d      Fails if the plan has changed since")]
-    Commit {
-        /// ID of the reviewed plan, from `rkv cluster plan`
-        #[arg(long, value_name = "ID")]
-        plan: Option<String>,
-    },
-    /// Discard the staged changes; a joining node remains a cluster of its own
-    Clear,
-    /// Make a node that waits for its seeds serve as a new cluster without them
-    Bootstrap,
-    /// List the members and their shares of all replicas
-    Members,
-    /// Show each node's share of all replicas, and the first owner of each partition
-    Ring {
-        /// Show only the partition and preference list of this key
-        #[arg(long, value_name = "KEY")]
-        key: Option<String>,
-    },
-    /// Show whether the cluster is settled
-    Status,
-    /// Show the progress of transfers and what blocks them
-    Transfers {
-        /// Refresh every second until no transfers remain
-        #[arg(long)]
-        watch: bool,
-    },
-    /// Pause, resume or limit transfers, or show the current settings
-    #[command(after_help = "\
-The settings apply to the whole cluster and survive restarts. Pausing stops ownership handoff,
-hinted handoff and anti-entropy. Requests continue, and so does replica catch-up, which reads
-depend on.
-
-Examples:
-  rkv cluster handoff
-  rkv cluster handoff pause
-  rkv cluster handoff limit 4          Allow 4 incoming and 4 outgoing transfers per node
-  rkv cluster handoff limit default    Use each node's transfers.limit again")]
-    Handoff {
-        #[command(subcommand)]
-        change: Option<Handoff>,
-    },
-    /// Wait until the cluster is settled: one ring, no transfers, no hints for reachable members
-    #[command(after_help = "Example:\n  rkv cluster wait --timeout 2m")]
-    Wait {
-        /// Maximum time to wait, such as 30s or 2m; a bare number is seconds
-        #[arg(long, value_name = "T", default_value = "60", value_parser = rkv_config::duration::parse_seconds)]
-        timeout: Duration,
-    },
-    /// Start anti-entropy repair now, without waiting for it to finish
-    #[command(after_help = "\
-Examples:
-  rkv cluster repair                      Repair all replicas
-  rkv cluster repair --partition 3        Repair the replicas of one partition
-  rkv cluster repair --node node2         Repair the replicas on one member
-  rkv cluster repair --status             Show the last exchange of each replica and its result")]
-    Repair {
-        #[command(flatten)]
-        args: repair::RepairArgs,
-    },
-    /// Switch to data format 2; afterwards no node can be downgraded
-    #[command(after_help = "\
-Run this once all members run the new version and you no longer need to downgrade. Every member
-must be up. The members then migrate their data while they serve requests, and `rkv status` shows
-the progress. A change log that ring version 11 started also gains the detection of rollbacks,
-and new TTLs of collections last through a network partition. The placement stays as it is.
-Running the command again changes nothing.")]
-    Upgrade,
-    /// Compact the members' stores one at a time, and report the space freed
-    #[command(after_help = "\
-A compaction rewrites the member's data, so it needs free disk space and slows requests down. If
-you interrupt the command, the current member finishes and the others are left alone.")]
-    Compact {
-        /// Name of the only member to compact [default: all members]
-        #[arg(value_name = "NODE")]
-        name: Option<String>,
-    },
-    /// Verify all members' data now, and compare the replicas of Raft keyspaces
-    #[command(after_help = "\
-Damage is repaired from healthy replicas. The command exits with 1 if it finds any, or if a member
-or a shard could not be checked. If you interrupt it, the members finish the scrub; running it again
-starts over.")]
-    Scrub {
-        /// Bytes that each member reads per second, such as 20MB [default: 128MiB]
-        #[arg(long, value_name = "SIZE", value_parser = rkv_config::parse_size)]
-        rate: Option<u64>,
-    },
-    /// Check that every partition keeps a quorum, and every Raft keyspace a majority, without NODE
-    ///
-    /// Exits with 0 if so. Otherwise lists the affected partitions and exits with 4.
-    CanStop {
-        /// Name of the node to check [default: the contacted node]
-        #[arg(value_name = "NODE")]
-        name: Option<String>,
-    },
-}
-
-/// The subcommands of `rkv cluster handoff`.
-#[derive(Debug, Subcommand)]
-enum Handoff {
-    /// Pause ownership handoff, hinted handoff and anti-entropy
-    Pause,
-    /// Resume transfers immediately
-    Resume,
-    /// Limit the concurrent transfers per node, in each direction
-    Limit {
-        /// 1 to 1024, or `default` to use each node's transfers.limit
-        #[arg(value_name = "N", value_parser = cluster::limit)]
-        limit: cluster::Limit,
-    },
-}
-
-impl Handoff {
-    fn request(self) -> HandoffRequest {
-        match self {
-            Handoff::Pause => HandoffRequest::Pause,
-            Handoff::Resume => HandoffRequest::Resume,
-            Handoff::Limit { limit } => HandoffRequest::Limit { limit: limit.0 },
-        }
-    }
-}
-
-#[derive(Debug, Subcommand)]
 enum Configuration {
     /// Validate the configuration and suggest corrections for unknown keys
     #[command(after_help = "Example:\n  rkv config check --config config/node1.toml")]
@@ -655,7 +412,7 @@ fn run(cli: Cli, program: Program<'_>, run_node: RunNode) -> Result<Outcome, Fai
         Command::Status => show::status(global),
         Command::Top { once } => top::top(global, once),
         Command::Ping { value } => show::ping(global, value),
-        Command::Cluster(command) => run_cluster(global, command),
+        Command::Cluster(command) => cluster::run(global, command),
         Command::Get { key, args } => kv::get(global, key, &args),
         Command::Put { key, value, args } => kv::put(global, key, value, &args),
         Command::Delete { key, args } => kv::delete(global, key, &args),
@@ -700,40 +457,6 @@ fn run(cli: Cli, program: Program<'_>, run_node: RunNode) -> Result<Outcome, Fai
     }
 }
 
-fn run_cluster(global: &Global, command: Cluster) -> Result<Outcome, Failure> {
-    match command {
-        Cluster::Join { peer } => cluster::join(global, &peer),
-        Cluster::Leave { name } => cluster::leave(global, name),
-        Cluster::Remove { name } => cluster::remove(global, name),
-        Cluster::Replace { old, new, force } => cluster::replace(global, old, new, force),
-        Cluster::Down { name } => cluster::down(global, name),
-        Cluster::Weight { name, weight } => cluster::weight(global, name, weight),
-        Cluster::Zone { name, zone, .. } => cluster::zone(global, name, zone),
-        Cluster::Placement { rule } => cluster::placement(global, rule),
-        Cluster::Resize { partitions } => cluster::resize(global, partitions),
-        Cluster::Recover {
-            without,
-            accept_data_loss,
-        } => cluster::recover(global, without, accept_data_loss),
-        Cluster::Cancel => cluster::cancel(global),
-        Cluster::Plan => show::plan(global),
-        Cluster::Commit { plan } => cluster::commit(global, plan),
-        Cluster::Bootstrap => cluster::bootstrap(global),
-        Cluster::Clear => cluster::clear(global),
-        Cluster::Members => show::members(global),
-        Cluster::Ring { key } => show::ring(global, key.as_deref()),
-        Cluster::Status => show::cluster_status(global),
-        Cluster::Transfers { watch } => show::transfers(global, watch),
-        Cluster::Handoff { change } => cluster::handoff(global, change.map(Handoff::request)),
-        Cluster::Wait { timeout } => show::wait(global, timeout),
-        Cluster::Repair { args } => repair::repair(global, args),
-        Cluster::Upgrade => maintenance::upgrade(global),
-        Cluster::Compact { name } => maintenance::compact(global, name),
-        Cluster::Scrub { rate } => crate::admin::scrub::scrub(global, rate),
-        Cluster::CanStop { name } => show::can_stop(global, name.as_deref()),
-    }
-}
-
 fn start_node(
     layers: Layers,
     faults: bool,
@@ -758,117 +481,5 @@ fn start_node(
             Ok(failure) => failure,
             Err(error) => Failure::internal(format!("{error:#}")),
         }),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn clap_definition_is_consistent() {
-        Cli::command().debug_assert();
-    }
-
-    #[test]
-    fn documented_commands_parse_and_malformed_ones_do_not() {
-        for line in [
-            "start --config f --set a.b=c --set d.e=f --faults",
-            "demo --backend memory --keep",
-            "status --json",
-            "--json status",
-            "top",
-            "top --once",
-            "ping",
-            "ping -3",
-            "cluster join 127.0.0.1:8199 --node http://x:1 --token-file f",
-            "cluster leave",
-            "cluster leave node2",
-            "cluster remove node2",
-            "cluster replace node2 node4 --force",
-            "cluster down node2",
-            "cluster weight node2 0.5",
-            "cluster zone node2 rack-a",
-            "cluster zone node2 --none",
-            "cluster placement zones",
-            "cluster resize 256",
-            "cluster cancel",
-            "cluster recover --without node2 node3 --accept-data-loss",
-            "cluster plan",
-            "cluster commit --plan 1a2b",
-            "cluster clear",
-            "cluster bootstrap",
-            "cluster members --json -q",
-            "cluster ring --key k",
-            "cluster status",
-            "cluster transfers --watch",
-            "cluster wait --timeout 5",
-            "cluster handoff",
-            "cluster handoff pause",
-            "cluster handoff resume --json",
-            "cluster handoff limit 4",
-            "cluster handoff limit default",
-            "cluster can-stop node2",
-            "cluster repair --partition 3 --node node2 --json",
-            "cluster repair --status",
-            "cluster scrub --rate 20MB --json",
-            "get k --exit-code",
-            "get k --keyspace d --n 3 --r 2 --pr 1 --timeout 5s --context c -v",
-            "put k v --n 3 --w 2 --pw 1 --timeout 250 --context c",
-            "put k -5",
-            "put k -",
-            "put k -- --v",
-            "delete k --w 3",
-            "config check --config f",
-            "config show",
-            "completions zsh",
-            "keyspace list",
-            "keyspace create orders ttl_ms=60000 n=3 w=2",
-            "keyspace set orders w=default",
-            "keyspace drop orders --yes",
-            "backup f --keyspace k --rate 20M",
-            "backup f --check",
-            "restore f --keyspace k --as l --overwrite",
-            "export",
-            "export --keyspace k f",
-            "export --rdb f --for Valkey",
-            "import --keyspace k -",
-            "import --rdb - --check --skip-unsupported --overwrite --database 2 --keyspace k",
-            "import --redis redis://u:p@h:1/2",
-            "import --redis rediss://h --redis-ca-file a --redis-cert-file c --redis-key-file k",
-            "bench --driver redis --target 127.0.0.1:6379 --mode rate:500 --duration 1s --workload b",
-        ] {
-            let words = std::iter::once("rkv").chain(line.split(' '));
-            let words = repair::rewrite_member_flag(words.map(OsString::from));
-            assert!(Cli::try_parse_from(words).is_ok(), "{line}");
-        }
-        for line in [
-            "cluster remove",
-            "cluster zone node2",
-            "cluster weight node2 heavy",
-            "cluster placement racks",
-            "cluster resize many",
-            "cluster handoff limit",
-            "cluster handoff limit 0",
-            "cluster handoff limit many",
-            "keyspace create orders w",
-            "keyspace set orders",
-            "bench --workload e",
-            "demo --backend dets",
-            "put k",
-            "backup",
-            "export f --rdb g",
-            "export --for redis",
-            "import",
-            "import f --rdb g",
-            "import f --check",
-            "import --rdb f --redis-password-file p",
-            "import f --redis redis://h",
-            "import f --redis-ca-file a",
-            "import --redis rediss://h --redis-cert-file c",
-        ] {
-            let words = std::iter::once("rkv").chain(line.split(' '));
-            assert!(Cli::try_parse_from(words).is_err(), "{line}");
-        }
     }
 }

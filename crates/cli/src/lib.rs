@@ -76,6 +76,9 @@ impl Outcome {
     }
 }
 
+/// The heading of the flags that every command accepts. Help pages list them after their own.
+const GLOBAL_HEADING: &str = "Global options";
+
 /// The flags that every command accepts.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Global {
@@ -87,22 +90,22 @@ pub(crate) struct Global {
         global = true,
         env = "RKV_NODE",
         default_value = "http://127.0.0.1:8098",
-        display_order = 100
+        help_heading = GLOBAL_HEADING
     )]
     pub(crate) node_url: String,
     /// File containing the node's http.token [env: RKV_TOKEN, the token itself]
-    #[arg(long, value_name = "F", global = true, display_order = 101)]
+    #[arg(long, value_name = "F", global = true, help_heading = GLOBAL_HEADING)]
     pub(crate) token_file: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) trust: Trust,
     /// Print only the JSON result or error to stdout
-    #[arg(long, global = true, display_order = 102)]
+    #[arg(long, global = true, help_heading = GLOBAL_HEADING)]
     pub(crate) json: bool,
     /// Suppress progress messages on stderr
-    #[arg(short, long, global = true, display_order = 103)]
+    #[arg(short, long, global = true, help_heading = GLOBAL_HEADING)]
     pub(crate) quiet: bool,
     /// Print more detail
-    #[arg(short, long, global = true, display_order = 104)]
+    #[arg(short, long, global = true, help_heading = GLOBAL_HEADING)]
     pub(crate) verbose: bool,
 }
 
@@ -116,7 +119,7 @@ pub(crate) struct Trust {
         global = true,
         env = "RKV_CA_FILE",
         hide_env_values = true,
-        display_order = 101
+        help_heading = GLOBAL_HEADING
     )]
     ca_file: Option<PathBuf>,
     /// Client certificate, if nodes require one (tls.auth_clients)
@@ -126,7 +129,7 @@ pub(crate) struct Trust {
         global = true,
         env = "RKV_CERT_FILE",
         hide_env_values = true,
-        display_order = 101
+        help_heading = GLOBAL_HEADING
     )]
     cert_file: Option<PathBuf>,
     /// Private key of the client certificate
@@ -136,7 +139,7 @@ pub(crate) struct Trust {
         global = true,
         env = "RKV_KEY_FILE",
         hide_env_values = true,
-        display_order = 101
+        help_heading = GLOBAL_HEADING
     )]
     key_file: Option<PathBuf>,
 }
