@@ -315,6 +315,12 @@ impl Driver {
         self.tell(Event::AwaitsRebuild(awaits_rebuild));
     }
 
+    /// See [`Event::MeasureShards`].
+    #[doc(hidden)]
+    pub fn measure_shards(&self, is_on: bool) {
+        self.tell(Event::MeasureShards(is_on));
+    }
+
     /// Starts or stops rejecting client writes.
     pub fn hold_writes(&self, hold: bool) {
         self.tell(Event::HoldWrites(hold));

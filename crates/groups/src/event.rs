@@ -187,6 +187,10 @@ pub enum Event {
     /// Starts or stops rejecting client writes. They are rejected while this node is joining
     /// another cluster, where its keys would be lost.
     HoldWrites(bool),
+    /// Starts or stops measuring the size of all shards that this node leads, for the plan of a
+    /// membership change.
+    #[doc(hidden)]
+    MeasureShards(bool),
     /// Compare all states of the state machines that this node leads, without the usual pauses. The
     /// request's number must be higher than that of any earlier one; repeating it is harmless.
     CompareStates(u64),

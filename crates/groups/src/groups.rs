@@ -11,6 +11,7 @@
 //! - `removed_nodes`: force-removed nodes that still run.
 //! - `stale_generation`: replicas of superseded generations and of abandoned branches.
 //! - `shards` and `policy`: how and when shards are split and merged.
+//! - `shard_sizes`: measures the shards for the plan of a membership change.
 //! - `force_recovery` and `recovery`: groups that have permanently lost their majority.
 //! - `local_reads`: the routes of reads on other threads.
 //! - `relay`: detours around broken links.
@@ -45,6 +46,7 @@ mod replicas;
 mod rounds;
 mod schedule;
 mod settle;
+mod shard_sizes;
 mod shards;
 mod space;
 mod stale_generation;

@@ -78,6 +78,8 @@ pub use machine::stop::Stop;
 pub use machine::{Machine, Machines};
 pub use placement::from_ring::listed;
 pub use placement::view::replica_set;
+#[doc(hidden)]
+pub use replica::TransferBudget;
 pub use replica::{Comparison, ReplicaStatus, ScrubRequest, ShardScrub, ShardScrubState};
 pub use request::client_writes::NO_SESSION_CODE;
 pub use request::keyspace_commands::limited;

@@ -133,6 +133,7 @@ use timeline::Timeline;
 pub use digests::{Comparison, ScrubRequest, ShardScrub, ShardScrubState};
 pub(crate) use shard_changes::merge::SealedState;
 pub(crate) use shard_changes::split::WrittenChild;
+pub use snapshot::pacing::TransferBudget;
 pub use status::ReplicaStatus;
 
 /// One replica. The groups may query the visible components, and change their settings.

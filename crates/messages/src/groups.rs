@@ -489,6 +489,9 @@ pub struct LeaderReport {
     /// The voters that are up and lack entries, and have acknowledged none for some seconds.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub lagging: BTreeSet<NodeName>,
+    /// The voters that are unresponsive or have not caught up. Older releases report none.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub behind: BTreeSet<NodeName>,
     /// Whether the replicas are on the nodes that the ring assigns.
     pub is_placed: bool,
     /// Number of keys with an expiry time. In format 1, as of the last full scan.
@@ -503,6 +506,10 @@ pub struct LeaderReport {
     /// Usage statistics, if the shard can be split. `None` while they are being computed.
     #[serde(default)]
     pub usage: Option<Usage>,
+    /// The estimated size of the shard. Unless it can be split, it is measured only while
+    /// membership changes are staged.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bytes: Option<u64>,
     /// Why the shard is not split or merged although it is too large or too small.
     #[serde(default)]
     pub waits_for: Option<String>,

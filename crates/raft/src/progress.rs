@@ -52,6 +52,45 @@ impl StallTimer {
     }
 }
 
+/// Measures whether a follower keeps pace with the commit index, in rounds as in section 4.2.1 of
+/// the Raft dissertation. A number of entries says little, because they differ in size.
+#[derive(Debug)]
+pub(crate) struct CatchUpRounds {
+    /// The commit index when the current round began.
+    goal: u64,
+    /// When the current round becomes too long.
+    deadline: u64,
+    /// Whether the previous round was short enough.
+    was_short: bool,
+}
+
+impl CatchUpRounds {
+    /// Returns the rounds of a follower that must first reach `goal`.
+    pub(crate) fn awaiting(goal: u64) -> CatchUpRounds {
+        CatchUpRounds {
+            goal,
+            deadline: 0,
+            was_short: false,
+        }
+    }
+
+    /// Begins the next round if the follower has reached the goal of the current one.
+    pub(crate) fn observe(&mut self, now: u64, matched: u64, commit: u64, round_ms: u64) {
+        if matched >= self.goal {
+            let has_all = matched >= commit;
+            self.was_short = has_all || now <= self.deadline;
+            self.goal = commit;
+            // The leader may quiesce before it observes the follower again.
+            self.deadline = if has_all { u64::MAX } else { now + round_ms };
+        }
+    }
+
+    /// Returns whether the previous round was short, and the current one is so far.
+    pub(crate) fn keeps_pace(&self, now: u64, matched: u64) -> bool {
+        self.was_short && (matched >= self.goal || now <= self.deadline)
+    }
+}
+
 /// A reply below the match index. Either it was delayed, or the follower has lost entries.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Regression {
@@ -99,6 +138,7 @@ pub(crate) struct Progress {
     pub(crate) regression: Option<Regression>,
     /// Follows the match index.
     pub(crate) matches: StallTimer,
+    pub(crate) rounds: CatchUpRounds,
 }
 
 impl Progress {
@@ -124,6 +164,7 @@ impl Progress {
             supply_state_at: 0,
             regression: None,
             matches: StallTimer::default(),
+            rounds: CatchUpRounds::awaiting(next),
         }
     }
 

@@ -724,6 +724,12 @@ impl Host {
         self.status.alarms()
     }
 
+    /// Returns the bandwidth budget of this node's transfers.
+    #[doc(hidden)]
+    pub fn transfer_budget(&self) -> &Budget {
+        &self.budget
+    }
+
     /// Returns the store that holds all replicas.
     pub fn store(&self) -> &Arc<dyn Store> {
         &self.store

@@ -134,6 +134,7 @@ impl Groups {
                 self.send_hellos(true);
             }
             Event::HoldWrites(hold) => self.coordinator.hold_writes(hold),
+            Event::MeasureShards(is_on) => self.set_measures_shards(is_on),
             Event::CompareStates(request) => {
                 self.with_each(now, |replica, env| replica.compare_states(request, env))
             }

@@ -5,11 +5,13 @@
 //! space for the archives of compacted entries is shared in the same way.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use rkv_raft::GroupId;
 use rkv_storage::Store;
 
 use super::Groups;
+use crate::replica::TransferBudget;
 
 /// The sizes of the replicas' logs and the limit on their sum, in bytes.
 pub(super) struct LogMemory {
@@ -106,6 +108,12 @@ impl Groups {
     /// Initially there is no limit.
     pub fn limit_snapshots(&mut self, bytes: usize) {
         self.storage.lock().frozen.max_bytes = bytes;
+    }
+
+    /// Limits the rate of the snapshots for new replicas. Initially there is no limit.
+    #[doc(hidden)]
+    pub fn limit_transfers(&mut self, budget: Arc<dyn TransferBudget>) {
+        self.settings.transfer_budget = Some(budget);
     }
 
     /// Returns the number of open snapshots, and the memory of their old values.

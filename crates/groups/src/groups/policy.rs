@@ -12,6 +12,7 @@ use rkv_raft::GroupId;
 use rkv_ring::keyspace::{ShardChange, Usage};
 
 use super::Groups;
+use super::shard_sizes::is_measured_by_policy;
 use crate::event::{Effect, ListedGroup, View};
 use crate::placement::number_of;
 
@@ -36,6 +37,8 @@ pub(super) struct Policies {
     waits: BTreeMap<GroupId, String>,
     /// Whether any shard needs a change, is still being counted, or has recent load.
     is_busy: bool,
+    /// Whether the shards that cannot change are measured too.
+    pub(super) measures_all: bool,
 }
 
 /// The change that a shard needs.
@@ -88,8 +91,11 @@ impl Groups {
         let mut waits = std::mem::take(&mut self.policy.waits);
         let checks_at = std::mem::take(&mut self.policy.checks_at);
         self.policy.is_busy = false;
+        if self.policy.measures_all {
+            self.measure_other_shards();
+        }
         for ring_group in &view.groups {
-            let may_change = ring_group.policy.most() > 1 || ring_group.shards.0 > 1;
+            let may_change = is_measured_by_policy(ring_group);
             let is_scheduled = !self.is_paused_mirror(ring_group.group);
             let interval_ms = |seconds: Option<u32>| interval_ms(seconds.filter(|_| is_scheduled));
             let replica = self.replicas.get_mut(&ring_group.group);

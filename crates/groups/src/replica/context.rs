@@ -12,6 +12,7 @@ use rkv_storage::fetch::Read;
 use rkv_types::{EventClasses, Limits};
 
 use super::TaskOutput;
+use super::snapshot::pacing::TransferBudget;
 use super::timeline::Timeline;
 use crate::coordinator::Coordinator;
 use crate::evaluate::notifications::Subscribers;
@@ -126,7 +127,7 @@ impl LocalRequests for Mutex<Coordinator> {
     }
 }
 
-/// The settings of evaluations. Replicas only read them.
+/// The settings of evaluations and snapshots. Replicas only read them.
 #[derive(Default)]
 pub(crate) struct NodeSettings {
     /// The number of changes of the view and of `classes`.
@@ -134,6 +135,7 @@ pub(crate) struct NodeSettings {
     pub(crate) limits: Limits,
     pub(crate) classes: EventClasses,
     pub(crate) subscribers: Option<Arc<dyn Subscribers>>,
+    pub(crate) transfer_budget: Option<Arc<dyn TransferBudget>>,
 }
 
 /// The bookkeeping of the store that a node's replicas share.

@@ -170,6 +170,21 @@ impl Replica {
         })
     }
 
+    /// Has a leader's keys counted, unless the count is current. Returns whether a step is due.
+    pub(crate) fn measure_size(&mut self) -> bool {
+        let last_index = self.raft.last();
+        let is_due = (self.leader.as_ref()).is_some_and(|it| it.stats.needs_step(last_index));
+        self.apply_queue.request_count(is_due);
+        is_due
+    }
+
+    /// Discards a leader's count, which would become outdated.
+    pub(crate) fn discard_size(&mut self) {
+        if let Some(leader) = &mut self.leader {
+            leader.stats.reset();
+        }
+    }
+
     /// Proposes to move the slots from `at` onwards to `group`, once their key count is known. The
     /// caller retries until this succeeds. With `is_new`, the group starts with these keys.
     /// Otherwise it already has its own, and uses these only if it is lost.

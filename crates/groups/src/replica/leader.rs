@@ -331,6 +331,11 @@ impl Leader {
         })
     }
 
+    /// See [`ShardStats::estimated_bytes`].
+    pub(super) fn estimated_bytes(&self) -> Option<u64> {
+        self.stats.estimated_bytes(self.tail.key_count())
+    }
+
     /// Returns the slot that divides the keys most evenly; `None` if no slot divides them.
     pub(crate) fn middle(&self) -> Option<u16> {
         self.stats.middle().filter(|_| self.tail.keys() != 0)

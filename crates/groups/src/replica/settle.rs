@@ -33,6 +33,7 @@ impl Replica {
             self.frozen_reads.due(),
             self.timeline.defers_until().filter(|_| self.leads()),
             self.write_queue.due(),
+            self.snapshot_sender.due(),
         ];
         timers.into_iter().flatten().min()
     }
@@ -68,6 +69,7 @@ impl Replica {
             }
         }
         self.with_leader(env, Leader::serve_blocked);
+        self.snapshot_sender.send_waiting(&mut self.raft, env);
 
         while !self.raft.has_ended() {
             self.check_reads(env);

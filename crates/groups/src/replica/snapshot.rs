@@ -7,9 +7,10 @@
 //! An unacknowledged page is followed by loss probes on the same connection, and is retransmitted
 //! only if the receiver reports it missing. Receivers that do not reply to probes get a timeout.
 //!
-//! - `sender`: the leader's side. `progress` measures it.
+//! - `sender`: the leader's side. `pacing` limits its rate, and `progress` measures it.
 //! - `receiver`: the follower's side.
 
+pub(crate) mod pacing;
 mod progress;
 pub(super) mod receiver;
 pub(super) mod sender;

@@ -73,10 +73,13 @@ impl Replica {
                 .voters
                 .iter()
                 .filter(|id| raft.is_member_stalled(id));
+            let all_voters = members.voters.union(&members.incoming);
+            let behind = all_voters.filter(|id| !raft.is_keeping_up(id));
             let offset = self.timeline.clock_offset(self.state.shard.clock);
             LeaderReport {
                 needs: voters.iter().filter(is_needed).cloned().collect(),
                 lagging: lagging.map(node).collect(),
+                behind: behind.map(node).collect(),
                 learners: members.learners.iter().map(node).collect(),
                 voters,
                 is_placed: raft.is_placed(),
@@ -84,6 +87,7 @@ impl Replica {
                 mean_expiry_ms: mean_expiry_ms.map(|ms| offset.to_unix(ms)),
                 indexed_percent: leader.tail.indexed_percent(),
                 usage: leader.usage(),
+                bytes: leader.estimated_bytes(),
                 waits_for,
                 hot_keys: leader.hot_keys(now),
                 snapshots: self.snapshot_sender.reports(now),

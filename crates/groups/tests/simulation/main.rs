@@ -32,6 +32,7 @@ mod sessions;
 mod sites;
 mod stalls;
 mod tracking;
+mod transfer_limit;
 mod unlogged;
 mod world;
 

@@ -85,6 +85,28 @@ fn voter_that_stores_nothing_is_reported_and_not_relied_on() {
 }
 
 #[test]
+fn voter_that_lacks_few_large_entries_is_not_relied_on() {
+    let (mut world, [leader, slow, other]) = World::idle(1, [1 << 40; 3]);
+    let led = |world: &World| world.leader_reports().remove(0).led.unwrap();
+    world.crash(slow);
+    for key in 0..10 {
+        let set = format!("set key{key} {}", "x".repeat(400_000));
+        assert_eq!(world.call(leader, &set), "+OK");
+    }
+    world.run(1_000 * MS);
+    world.stall_bulk(leader, slow);
+    world.start(slow);
+    for _ in 0..20 {
+        world.run(100 * MS);
+        assert_eq!(led(&world).needs, [leader.into(), other.into()].into());
+        assert_eq!(led(&world).behind, [slow.into()].into());
+    }
+    world.resume_links();
+    world.run(1_000 * MS);
+    assert!(led(&world).needs.is_empty() && led(&world).behind.is_empty());
+}
+
+#[test]
 fn leader_that_commits_nothing_is_reported() {
     let (mut world, [leader, followers @ ..]) = World::idle(1, [1 << 40; 3]);
     followers

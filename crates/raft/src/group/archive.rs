@@ -130,7 +130,8 @@ impl Group {
     }
 
     /// Returns the lowest index that can be sent to a follower.
-    pub(super) fn first_retained(&self) -> u64 {
+    #[doc(hidden)]
+    pub fn first_retained(&self) -> u64 {
         let oldest = self.archive.segments.front();
         oldest.map_or(self.log.base().at.index + 1, |(it, _)| *it.start())
     }

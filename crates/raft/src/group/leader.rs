@@ -11,7 +11,7 @@ use crate::event::{Effect, Rejection};
 use crate::fault::Fault;
 use crate::id::{Position, ReplicaId, RequestId};
 use crate::message::{Append, Message};
-use crate::progress::{Progress, ProgressState, StallTimer};
+use crate::progress::{CatchUpRounds, Progress, ProgressState, StallTimer};
 
 /// Maximum time for which a leadership transfer blocks proposals, however long elections take.
 const MAX_TRANSFER_MS: u64 = 3_000;
@@ -123,6 +123,7 @@ impl Group {
     pub(super) fn tick_leader(&mut self) {
         let (now, heartbeat_at) = (self.now, self.next_heartbeat());
         let timeout = 2 * self.options.election_ms;
+        let round_ms = self.round_ms();
         let leading = self.leading.as_mut().expect("this replica is the leader");
         leading.heartbeat_at = heartbeat_at;
         leading.must_review = true;
@@ -141,6 +142,11 @@ impl Group {
             progress.is_due = true;
             progress.check_overdue(now, self.options.resend_ms, matched);
             progress.matches.observe(now, matched, last);
+            let commit = self.core.commit();
+            match self.down.contains(&id.site.node) {
+                true => progress.rounds = CatchUpRounds::awaiting(commit),
+                false => progress.rounds.observe(now, matched, commit, round_ms),
+            }
         }
         let followers = &leading.followers;
 

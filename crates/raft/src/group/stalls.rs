@@ -3,6 +3,7 @@
 use super::Group;
 use crate::id::ReplicaId;
 use crate::message::transfer_allowance_ms;
+use crate::progress::Progress;
 
 /// A replica is stalled after this long without progress, plus the time for large entries.
 const STALL_MS: u64 = 5_000;
@@ -10,10 +11,24 @@ const STALL_MS: u64 = 5_000;
 const DOUBT_MS: u64 = 1_000;
 
 impl Group {
-    /// Returns whether a member [has caught up](Group::has_caught_up) and still stores new entries.
+    /// Returns whether a member [has caught up](Group::has_caught_up), and stores new entries soon
+    /// after they are committed.
     #[doc(hidden)]
     pub fn is_keeping_up(&self, id: &ReplicaId) -> bool {
-        self.has_caught_up(id) && !self.has_stood_still(id, DOUBT_MS)
+        self.has_caught_up(id) && !self.has_stood_still(id, DOUBT_MS) && !self.is_trailing(id)
+    }
+
+    /// Returns whether a follower lacks entries that were committed some time ago.
+    fn is_trailing(&self, id: &ReplicaId) -> bool {
+        let progress = self.leading.as_ref().and_then(|it| it.followers.get(id));
+        let matched = self.core.matched(id.number);
+        let keeps_pace = |it: &Progress| it.rounds.keeps_pace(self.now, matched);
+        matched < self.core.commit() && progress.is_some_and(|it| !keeps_pace(it))
+    }
+
+    /// Returns the longest round of a follower that keeps pace. Rounds end at heartbeats.
+    pub(super) fn round_ms(&self) -> u64 {
+        self.stall_limit_ms(DOUBT_MS, 0) + self.options.heartbeat_ms
     }
 
     /// Returns whether this replica leads, and a member that is up lacks entries and stores none.

@@ -4,9 +4,11 @@
 //! bucket; nothing more is sent until the debt is repaid. More urgent transfers may run a larger
 //! debt, so hints take priority over repair, and repair over handoff. Writes forwarded during a
 //! handoff are client traffic and are not counted. Handoffs also yield to requests: see
-//! [`crate::transfer::throttle`].
+//! [`crate::transfer::throttle`]. The snapshots for new Raft replicas share the bucket, with the
+//! priority of repair.
 
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
@@ -42,7 +44,7 @@ const BURST_DIVISOR: u64 = 4;
 #[derive(Debug)]
 pub struct Budget {
     /// 0 means unlimited.
-    bytes_per_s: u64,
+    bytes_per_s: AtomicU64,
     bucket: Mutex<Bucket>,
     /// Slows handoffs down while the node serves requests.
     pub courtesy: Throttle,
@@ -78,7 +80,7 @@ impl Budget {
     /// Creates a budget of `bytes_per_s` bytes per second. 0 means unlimited.
     pub fn new(bytes_per_s: u64) -> Budget {
         Budget {
-            bytes_per_s: bytes_per_s.min(MAX_BYTES_PER_S),
+            bytes_per_s: AtomicU64::new(bytes_per_s.min(MAX_BYTES_PER_S)),
             bucket: Mutex::default(),
             courtesy: Throttle::default(),
             scans: ScanBudget::default(),
@@ -86,15 +88,31 @@ impl Budget {
         }
     }
 
+    /// Returns the limit in bytes per second. 0 means unlimited.
+    #[doc(hidden)]
+    pub fn rate(&self) -> u64 {
+        self.bytes_per_s.load(Ordering::Relaxed)
+    }
+
+    /// Changes the limit, also for the transfers in progress. 0 means unlimited.
+    #[doc(hidden)]
+    pub fn set_rate(&self, bytes_per_s: u64) {
+        let bucket = &mut *self.bucket.lock();
+        self.bytes_per_s
+            .store(bytes_per_s.min(MAX_BYTES_PER_S), Ordering::Relaxed);
+        // A debt from a high rate would stop all transfers for long under a low one.
+        bucket.left = bucket.left.max(-self.full());
+    }
+
     /// Returns whether a transfer of this class may send now.
     pub fn allows(&self, urgency: Urgency, now_ms: u64) -> bool {
-        let flows = self.bytes_per_s == 0 || self.left(now_ms) > -urgency.debt() * self.full();
+        let flows = self.rate() == 0 || self.left(now_ms) > -urgency.debt() * self.full();
         flows && (urgency != Urgency::Move || self.courtesy.allows(now_ms))
     }
 
     /// Charges `bytes` that were sent to the budget.
     pub fn spend(&self, now_ms: u64, bytes: usize) {
-        if self.bytes_per_s > 0 {
+        if self.rate() > 0 {
             self.left(now_ms);
             let spent = i64::try_from(bytes).unwrap_or(i64::MAX);
             let bucket = &mut *self.bucket.lock();
@@ -104,8 +122,9 @@ impl Budget {
 
     /// Returns the message size to use: `max_bytes`, capped at the bucket's capacity.
     pub fn message_bytes(&self, max_bytes: usize) -> usize {
-        match usize::try_from(self.bytes_per_s / BURST_DIVISOR) {
-            Ok(burst) if self.bytes_per_s > 0 => max_bytes.min(burst.max(1)),
+        let bytes_per_s = self.rate();
+        match usize::try_from(bytes_per_s / BURST_DIVISOR) {
+            Ok(burst) if bytes_per_s > 0 => max_bytes.min(burst.max(1)),
             _ => max_bytes,
         }
     }
@@ -116,7 +135,7 @@ impl Budget {
 
     /// Returns the bucket's capacity in thousandths of a byte.
     fn full(&self) -> i64 {
-        (self.bytes_per_s * 1_000 / BURST_DIVISOR) as i64
+        (self.rate() * 1_000 / BURST_DIVISOR) as i64
     }
 
     /// Refills the bucket up to `now_ms` and returns its balance.
@@ -124,7 +143,7 @@ impl Budget {
         let bucket = &mut *self.bucket.lock();
         let passed_ms = now_ms.saturating_sub(bucket.at_ms).min(MAX_ELAPSED_MS);
         bucket.at_ms = bucket.at_ms.max(now_ms);
-        let filled = (passed_ms * self.bytes_per_s) as i64;
+        let filled = (passed_ms * self.rate()) as i64;
         bucket.left = bucket.left.saturating_add(filled).min(self.full());
         bucket.left
     }
@@ -165,6 +184,16 @@ mod tests {
             );
         }
         assert_eq!(sent(&Budget::new(0), Urgency::Move, 1 << 20), 1 << 30);
+    }
+
+    #[test]
+    fn changed_rate_applies_at_once() {
+        let budget = Budget::new(1 << 30);
+        budget.spend(5_000, 1 << 30);
+        budget.set_rate(1_000);
+        assert!((9_000..=10_500).contains(&sent(&budget, Urgency::Move, 10)));
+        budget.set_rate(0);
+        assert_eq!(sent(&budget, Urgency::Move, 1 << 20), 1 << 30);
     }
 
     #[test]

@@ -80,8 +80,8 @@ impl ShardStats {
         self.changes = None;
     }
 
-    /// Discards the statistics after a merge.
-    pub(super) fn reset(&mut self) {
+    /// Discards the statistics.
+    pub(crate) fn reset(&mut self) {
         *self = ShardStats::default();
     }
 
@@ -151,6 +151,17 @@ impl ShardStats {
     pub(super) fn bytes(&self) -> Option<u64> {
         let bytes = self.slots.values().map(|(_, bytes)| bytes);
         self.is_complete.then(|| bytes.sum())
+    }
+
+    /// Returns the size of a shard with `keys` keys. During the first scan, it is extrapolated from
+    /// the slots so far; `None` if they have no key.
+    pub(super) fn estimated_bytes(&self, keys: u64) -> Option<u64> {
+        self.bytes().or_else(|| {
+            let sampled_keys: i64 = self.slots.values().map(|(keys, _)| keys).sum();
+            let sampled_bytes: u64 = self.slots.values().map(|(_, bytes)| bytes).sum();
+            let bytes_per_key = sampled_bytes.checked_div(u64::try_from(sampled_keys).ok()?)?;
+            Some(bytes_per_key.saturating_mul(keys))
+        })
     }
 
     pub(super) fn reported_bytes(&self) -> Option<u64> {

@@ -11,6 +11,7 @@ use rkv_raft::{Event, ReplicaId, SnapshotMeta};
 use rkv_storage::{Error, Scan};
 use rkv_types::store::key_layout::replot;
 
+use super::pacing::Pacing;
 use super::progress::SnapshotProgress;
 use super::{PAGE_NUMBER_BITS, PROBE_FLAG};
 use crate::replica::TaskOutput;
@@ -27,6 +28,10 @@ const RETRY_MS: u64 = 1_000;
 const MAX_TRIES: u32 = 15;
 /// How long probes may go unanswered, in addition to the page's transfer allowance.
 const PROBE_TIMEOUT_MS: u64 = 60_000;
+/// Interval at which a page that waits for the transfer budget is tried again.
+const BUDGET_POLL_MS: u64 = 50;
+/// A snapshot up to this size does not wait for the transfer budget.
+const SMALL_SNAPSHOT_BYTES: usize = 16 << 10;
 
 /// A leader's outgoing snapshots.
 #[derive(Default)]
@@ -35,6 +40,9 @@ pub(crate) struct SnapshotSender {
     transfers: BTreeMap<ReplicaId, Option<Sending>>,
     /// The number of tasks that have read a page.
     reads: u64,
+    pacing: Pacing,
+    /// When to try the pages that wait for the transfer budget again.
+    poll_at: Option<u64>,
 }
 
 struct Sending {
@@ -63,6 +71,16 @@ pub(crate) struct PageRead {
 }
 
 impl Sending {
+    /// Returns whether the current page has been read, and waits for the transfer budget.
+    fn awaits_budget(&self) -> bool {
+        self.rest.is_some() && self.tries == 0
+    }
+
+    /// Returns whether the current page has been sent, and is not acknowledged yet.
+    fn is_in_flight(&self) -> bool {
+        self.rest.is_some() && self.tries > 0
+    }
+
     /// Returns the number of a loss probe for the latest transmission of the current page.
     fn probe_number(&self) -> u64 {
         PROBE_FLAG | u64::from(self.tries) << PAGE_NUMBER_BITS | self.number
@@ -91,14 +109,18 @@ impl Sending {
 }
 
 /// Reads the next page of a state, and returns it with whether it is the last.
-fn read_page(rest: &mut Scan, prefix_map: &PrefixMap) -> Result<(Bytes, bool), Error> {
+fn read_page(
+    rest: &mut Scan,
+    prefix_map: &PrefixMap,
+    page_bytes: usize,
+) -> Result<(Bytes, bool), Error> {
     let mut items = ItemsWriter::new();
     for entry in rest {
         let (key, value) = entry?;
         if prefix_map.holds(&key) {
             items.push(&replot(&key, 0), &value);
         }
-        if items.bytes() >= PAGE_BYTES {
+        if items.bytes() >= page_bytes {
             return Ok((items.finish(), false));
         }
     }
@@ -118,6 +140,13 @@ impl SnapshotSender {
     /// Drops all transfers, because the leadership has ended.
     pub(crate) fn clear(&mut self) {
         self.transfers.clear();
+        self.pacing = Pacing::default();
+        self.poll_at = None;
+    }
+
+    /// Returns when [`SnapshotSender::send_waiting`] must be called.
+    pub(crate) fn due(&self) -> Option<u64> {
+        self.poll_at
     }
 
     /// Returns the progress of the transfers.
@@ -189,6 +218,8 @@ impl SnapshotSender {
     ) {
         self.reads += 1;
         let task = self.reads;
+        let budget = self.pacing.budget(to, raft, env);
+        let page_bytes = budget.map_or(PAGE_BYTES, |it| it.page_bytes(PAGE_BYTES));
         let Some(sending) = self.sending(to) else {
             return;
         };
@@ -198,7 +229,7 @@ impl SnapshotSender {
         sending.reading = Some(task);
         let (to, prefix_map) = (to.clone(), sending.prefix_map.clone());
         env.spawn(TaskLength::Long, move |_| {
-            let page = read_page(&mut rest, &prefix_map);
+            let page = read_page(&mut rest, &prefix_map, page_bytes);
             TaskOutput::SnapshotPage(PageRead {
                 to,
                 task,
@@ -229,16 +260,53 @@ impl SnapshotSender {
         self.send_page(&read.to, raft, env);
     }
 
+    /// Sends the pages that have waited for the transfer budget, as far as it allows.
+    pub(crate) fn send_waiting(&mut self, raft: &mut RaftNode, env: &mut ReplicaContext<'_>) {
+        if self.poll_at.take_if(|at| *at <= env.now).is_none() {
+            return;
+        }
+        let transfers = self.transfers.iter();
+        let waiting = transfers.filter(|(_, it)| it.as_ref().is_some_and(Sending::awaits_budget));
+        for to in Vec::from_iter(waiting.map(|(to, _)| to.clone())) {
+            self.send_page(&to, raft, env);
+        }
+    }
+
+    /// Transmits the current page, unless it must wait for the transfer budget.
     fn send_page(&mut self, to: &ReplicaId, raft: &mut RaftNode, env: &mut ReplicaContext<'_>) {
+        let budget = self.pacing.budget(to, raft, env);
         let Some(sending) = self.sending(to) else {
             return;
         };
         if sending.tries >= MAX_TRIES {
             return self.end(env.now, to, raft);
         }
+        if let Some(budget) = budget {
+            if raft.first_retained() > sending.base.at.index + 1 {
+                return self.end_overtaken(env.now, to, raft);
+            }
+            let bytes = sending.page.len();
+            let is_small = sending.number == 0 && sending.is_last && bytes <= SMALL_SNAPSHOT_BYTES;
+            if sending.awaits_budget() && !is_small && !budget.allows(env.now) {
+                self.poll_at.get_or_insert(env.now + BUDGET_POLL_MS);
+                return;
+            }
+            budget.spend(env.now, bytes);
+        }
         sending.sent_at = env.now;
         sending.tries += 1;
         sending.send(to, sending.number, sending.page.clone(), raft, env);
+    }
+
+    /// Ends a limited transfer that the log no longer continues. Raft then requests another.
+    fn end_overtaken(&mut self, now: u64, to: &ReplicaId, raft: &mut RaftNode) {
+        tracing::warn!(
+            node = %to.site.node,
+            "writes outpace the snapshot for a new Raft replica; sending it again without the \
+             limit of transfers.bytes_per_s"
+        );
+        self.pacing.record_overtaken(to);
+        self.end(now, to, raft);
     }
 
     /// Ends a transfer, whether or not it succeeded.
@@ -251,7 +319,7 @@ impl SnapshotSender {
     pub(crate) fn retransmit(&mut self, raft: &mut RaftNode, env: &mut ReplicaContext<'_>) {
         let mut timed_out = Vec::new();
         for (to, transfer) in &self.transfers {
-            let is_overdue = |it: &&Sending| it.rest.is_some() && env.now >= it.sent_at + RETRY_MS;
+            let is_overdue = |it: &&Sending| it.is_in_flight() && env.now >= it.sent_at + RETRY_MS;
             let Some(sending) = transfer.as_ref().filter(is_overdue) else {
                 continue;
             };
@@ -283,7 +351,7 @@ impl SnapshotSender {
         raft: &mut RaftNode,
         env: &mut ReplicaContext<'_>,
     ) {
-        let is_awaited = |it: &&mut Sending| it.rest.is_some() && it.base.at.index == index;
+        let is_awaited = |it: &&mut Sending| it.is_in_flight() && it.base.at.index == index;
         let Some(sending) = self.sending(from).filter(is_awaited) else {
             return;
         };

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rkv_groups::{EncodedRequest, Event, Failure, Groups, Replies, Request, RequestId};
+use rkv_groups::{
+    EncodedRequest, Event, Failure, Groups, Replies, Request, RequestId, TransferBudget,
+};
 use rkv_messages::Lane;
 use rkv_messages::groups::{GroupMessage, GroupReply, GroupReport, LARGE_BODY_BYTES};
 use rkv_storage::Faults;
@@ -125,6 +127,12 @@ impl World {
     pub(crate) fn limit_logs(&mut self, name: &str, bytes: usize) {
         let groups = self.nodes.get_mut(name).unwrap().groups.as_mut();
         groups.unwrap().limit_logs(bytes);
+    }
+
+    /// Limits the rate of a running node's snapshots.
+    pub(crate) fn limit_transfers(&mut self, name: &str, budget: Arc<dyn TransferBudget>) {
+        let groups = self.nodes.get_mut(name).unwrap().groups.as_mut();
+        groups.unwrap().limit_transfers(budget);
     }
 
     /// Sets the minimum limit on log archives of all running nodes.
