@@ -18,7 +18,7 @@
 //!   `engines` (15), `node_failure` (16), `latency` (17), `thousand` (18), `ageing` (19),
 //!   `on_disk` (20 to 22), `scale_out` (23, 31), `distant` (24), `scrub` (25), `goals` (26),
 //!   `tail_latency` (27), `beyond_memory` (28, 35), `change_log` (29), `quorum_cost` (30),
-//!   `watches` (32), `cores` (33), `serial_time` (34), `quorum_types` (36)
+//!   `watches` (32, 37), `cores` (33), `serial_time` (34), `quorum_types` (36)
 //! - [`commands`]: compares every data command with Valkey instead
 //! - [`before`]: compares with an older rkv binary instead
 
@@ -119,12 +119,13 @@ pub fn run(case: u8, extent: RunSize) -> Result<Vec<Line>> {
         34 => serial_time::against_valkey(case, extent),
         35 => beyond_memory::against_kvrocks(case, beyond_memory::BULK, extent),
         36 => quorum_types::against_valkey(case, extent),
+        37 => watches::rare_writes(case, extent),
         _ => anyhow::bail!("there is no case {case}"),
     }
 }
 
 /// The cases, in the order in which they run. The first three make up the main table.
-pub const CASES: [Case; 34] = [
+pub const CASES: [Case; 35] = [
     Case {
         number: 20,
         what: "one node, database 0, against Valkey and Kvrocks without syncs",
@@ -260,6 +261,10 @@ pub const CASES: [Case; 34] = [
     Case {
         number: 36,
         what: "CPU per command by type in a quorum keyspace, three nodes, on disk, against Valkey",
+    },
+    Case {
+        number: 37,
+        what: "CPU per write at 20 a second beside idle watches, three nodes, one and four shards",
     },
 ];
 

@@ -76,3 +76,78 @@ async fn peek_at_shard(
         after = after.max(through);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use bytes::Bytes;
+    use futures::FutureExt;
+    use futures::future::{BoxFuture, pending, ready};
+    use rkv_ring::slot::SLOTS;
+
+    use crate::protocol::{ShardView, decode, encode_log_reply};
+    use crate::{Endpoint, Error, Transport};
+
+    use super::*;
+
+    /// A shard that returns its records one at a time, and then waits.
+    struct Shard {
+        end_slot: u16,
+        records: Vec<&'static str>,
+    }
+
+    impl Transport for Shard {
+        fn call(&self, _: Endpoint, _: u16, body: Bytes) -> BoxFuture<'_, Result<Bytes, Error>> {
+            let request: LogRequest = decode(&body).unwrap();
+            assert_eq!((request.close_ms, request.max_age_ms), (0, u64::MAX));
+            let Op::Read(read) = request.op else {
+                panic!("{request:?}");
+            };
+            let Some(body) = self.records.get(read.after.ms as usize) else {
+                return pending().boxed();
+            };
+            let through = Position::at_ms(read.after.ms + 1);
+            let view = ShardView {
+                slots: (0, self.end_slot),
+                changed_ms: 0,
+                timeline_share: 0,
+                floor: Position::default(),
+                last: through,
+                frontier: through,
+                clock_offset_ms: 0,
+                last_id: 0,
+            };
+            let page = Output::Page {
+                records: vec![Record::from((through, Bytes::from(*body)))],
+                changes: Vec::new(),
+                through,
+            };
+            ready(Ok(encode_log_reply(&Ok(LogReply(view, page, None))))).boxed()
+        }
+
+        fn sleep(&self, _: u64) -> BoxFuture<'_, ()> {
+            pending().boxed()
+        }
+
+        fn now_ms(&self) -> u64 {
+            0
+        }
+    }
+
+    fn ends(end_slot: u16, records: Vec<&'static str>) -> bool {
+        let shards = Shards::new(Arc::new(Shard { end_slot, records }));
+        let is_wanted = |record: &Record| record.body == "wanted";
+        until_wanted(&shards, Position::at_ms(0), &is_wanted)
+            .now_or_never()
+            .is_some()
+    }
+
+    #[test]
+    fn peek_closes_no_time_and_ends_at_a_wanted_record_a_split_or_a_busy_log() {
+        assert!(!ends(SLOTS, vec!["other"; 10]));
+        assert!(ends(SLOTS, vec!["other", "wanted"]));
+        assert!(ends(SLOTS / 2, vec!["other"]));
+        assert!(ends(SLOTS, vec!["other"; MAX_STEPS]));
+    }
+}

@@ -1,8 +1,8 @@
-//! Case 32: the cost and the lag of a quorum keyspace's log, and the cost of idle watches.
+//! Cases 32 and 37: the cost and the lag of a quorum keyspace's log, and the cost of idle watches.
 //!
-//! It takes about two minutes with any number of rounds, which divide the time of the first part.
+//! Case 32 takes about two minutes with any number of rounds, which divide the time of the first part.
 
-use std::thread;
+use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
@@ -196,32 +196,7 @@ fn idle_watches(case: u8, label: &str, shards: usize, size: RunSize) -> Result<V
     let [_, without] = system.measure(&row, duration / 3)?;
 
     let count = size.of(10_000, 200);
-    let block = |redis: &mut Redis, index: usize, after: &str| {
-        redis.send(&[
-            "XREAD",
-            "BLOCK",
-            "0",
-            "STREAMS",
-            &format!("__changes__:key:idle:{index}"),
-            after,
-        ])
-    };
-    let mut watchers = Vec::new();
-    for index in 0..count {
-        let mut redis = node.database(database)?;
-        let after = latest(&mut redis)?;
-        block(&mut redis, index, &after)?;
-        watchers.push(redis);
-    }
-    // It ends with the node.
-    let renewal = thread::spawn(move || -> Result<()> {
-        loop {
-            for (index, redis) in watchers.iter_mut().enumerate() {
-                let (_, after) = entries(&redis.reply()?)?;
-                block(redis, index, &after)?;
-            }
-        }
-    });
+    let renewal = start_idle_watches(std::slice::from_ref(node), database, count)?;
     let idle_with = idle_ms(duration, duration)?;
     let [_, with] = system.measure(&row, duration)?;
     let name = format!("SET beside {count} idle watches, {label} (goal 1.2)");
@@ -239,5 +214,71 @@ fn idle_watches(case: u8, label: &str, shards: usize, size: RunSize) -> Result<V
         "a watch failed: {:?}",
         renewal.join()
     );
+    Ok(all)
+}
+
+/// Starts `count` watches of keys that nobody writes, spread over `nodes`. The returned thread
+/// renews them after each progress entry, and ends with the nodes.
+fn start_idle_watches(
+    nodes: &[Node],
+    database: u8,
+    count: usize,
+) -> Result<JoinHandle<Result<()>>> {
+    let block = |redis: &mut Redis, index: usize, after: &str| {
+        let feed = format!("__changes__:key:idle:{index}");
+        redis.send(&["XREAD", "BLOCK", "0", "STREAMS", &feed, after])
+    };
+    let mut watchers = Vec::new();
+    for (index, node) in nodes.iter().cycle().take(count).enumerate() {
+        let mut redis = node.database(database)?;
+        let after = latest(&mut redis)?;
+        block(&mut redis, index, &after)?;
+        watchers.push(redis);
+    }
+    Ok(thread::spawn(move || {
+        loop {
+            for (index, redis) in watchers.iter_mut().enumerate() {
+                let (_, after) = entries(&redis.reply()?)?;
+                block(redis, index, &after)?;
+            }
+        }
+    }))
+}
+
+/// Case 37: measures 20 SETs a second on three nodes, without and with idle watches.
+pub(super) fn rare_writes(case: u8, size: RunSize) -> Result<Vec<Line>> {
+    const INTERVAL: Duration = Duration::from_millis(50);
+    const WATCHES: usize = 200;
+    let writes = size.of(400, 200) as u32;
+    let mut all = Vec::new();
+    for shards in [1, 4] {
+        let nodes = servers::three_nodes_with(binary(), &["redis.databases=default,watched"])?;
+        servers::create_sharded(&nodes, "watched", shards)?;
+        nodes.settle()?;
+        retain_changes(&nodes.nodes[0], "watched", 600)?;
+        let cpu_seconds =
+            || -> Result<f64> { nodes.nodes.iter().map(Node::processor_seconds).sum() };
+        let mut writer = nodes.nodes[0].database(1)?;
+        let mut cpu_us_per_write = || -> Result<[f64; 1]> {
+            let (before, started) = (cpu_seconds()?, Instant::now());
+            for write in 0..writes {
+                thread::sleep((INTERVAL * write).saturating_sub(started.elapsed()));
+                writer.call(&["SET", &format!("other:{write}"), "value"])?;
+            }
+            Ok([1e6 * (cpu_seconds()? - before) / f64::from(writes)])
+        };
+        let without = cpu_us_per_write()?;
+        let renewal = start_idle_watches(&nodes.nodes, 1, WATCHES)?;
+        // The first progress entries are part of starting the watches.
+        cpu_us_per_write()?;
+        let with = cpu_us_per_write()?;
+        ensure!(
+            !renewal.is_finished(),
+            "a watch failed: {:?}",
+            renewal.join()
+        );
+        let name = format!("SET beside {WATCHES} idle watches, shards={shards} (goal 1.5)");
+        all.extend(lines(case, [(&name, "no watch", "µs")], &[(with, without)]));
+    }
     Ok(all)
 }
