@@ -242,6 +242,7 @@ impl Driver {
     /// Reports a change of the ring or of node liveness.
     pub fn sees(&self, view: View) {
         self.shared.reads.expect_settings();
+        crate::log_names::record(&view.groups);
         self.tell(Event::View(view));
     }
 

@@ -72,6 +72,7 @@ use rkv_types::Limits;
 use crate::changes::space::ChangeSpace;
 use crate::coordinator::Coordinator;
 use crate::event::{ListedGroup, View, Writer};
+use crate::log_names::log_shard;
 use crate::machine::Machines;
 use crate::outbox::Outbox;
 use crate::replica::context::{NodeActivity, NodeSettings, ReplicaContext, SharedStorage};
@@ -352,7 +353,7 @@ impl Groups {
         match Replica::create(self.store.clone(), opening, now) {
             Ok(replica) => self.add(replica, now),
             Err(error) => {
-                tracing::error!(group = group_id.number, %error, "failed to create a replica");
+                log_shard!(error, group_id, %error, "failed to create a replica");
                 return false;
             }
         }

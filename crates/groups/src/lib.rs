@@ -27,7 +27,7 @@
 //! - [`tracking`]: client-side caching.
 //! - [`export`]: snapshots for backups, and the data of a stale generation.
 //! - [`salvage`]: reads the replicas in a damaged store.
-//! - `stats`: statistics for operators.
+//! - `stats`, `log_names`: statistics for operators, and the names of groups in the log.
 //! - `outbox`: collects effects and batches messages.
 //! - [`driver`]: the driver.
 
@@ -43,6 +43,7 @@ pub mod groups;
 pub mod job;
 #[doc(hidden)]
 pub mod local_reads;
+mod log_names;
 pub mod machine;
 mod outbox;
 mod placement;

@@ -394,8 +394,8 @@ impl Environment for NodeEnv {
         tracing::info!(
             target: "rkv_server::world",
             epoch = ring.epoch.0,
-            moves = ring.moves.len(),
-            "ring adopted"
+            handoffs = ring.moves.len(),
+            "adopted a new ring"
         );
     }
 

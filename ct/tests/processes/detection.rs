@@ -24,7 +24,7 @@ fn wait_for_unreachable(nodes: &[Node], gone: &[&str]) -> Result<()> {
 /// Returns how many times `node` has reported a peer as down.
 fn suspicions(node: &Node) -> Result<usize> {
     let log = std::fs::read_to_string(node.data().with_extension("log"))?;
-    Ok(log.matches("seems to be down").count() + log.matches("is gone:").count())
+    Ok(log.matches("seems to be down").count() + log.matches("nobody listens").count())
 }
 
 /// Also verifies that requests do not wait for a paused replica once they have their quorum.

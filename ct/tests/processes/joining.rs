@@ -300,7 +300,7 @@ fn commit_waits_for_a_suspected_joiner() -> Result<()> {
     let (member, joiner) = (&cluster.nodes[0], &cluster.nodes[1]);
     joiner.cli(&["cluster", "join", &peer(member)])?;
     let is_logged = |text| std::fs::read_to_string(member.log()).is_ok_and(|it| it.contains(text));
-    eventually("gossip from the joiner", || is_logged("seems to be up"))?;
+    eventually("gossip from the joiner", || is_logged("peer is up"))?;
     joiner.pause()?;
     eventually("a suspicion", || is_logged("seems to be down"))?;
     std::thread::scope(|scope| {

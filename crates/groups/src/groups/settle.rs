@@ -8,6 +8,7 @@ use rkv_raft::GroupId;
 use super::Groups;
 use super::step::Executor;
 use crate::event::{Effect, Writer};
+use crate::log_names::log_shard;
 use crate::replica::Replica;
 use crate::store::layout;
 
@@ -154,8 +155,8 @@ impl Groups {
             && let Some(next) = self.recovery.successions.remove(&group_id)
         {
             if let Err(error) = self.succeed(group_id, next, now) {
-                tracing::error!(
-                    target: "rkv_groups::groups", group = group_id.number, %error,
+                log_shard!(
+                    error, target: "rkv_groups::groups", group_id, %error,
                     "failed to start the group's next generation"
                 );
             }

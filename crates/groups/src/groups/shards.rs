@@ -14,6 +14,7 @@ use rkv_ring::keyspace::ShardChange;
 use super::Groups;
 use super::missed_resharding::{has_missed_merge, unsplit};
 use crate::event::{Effect, ListedGroup, ShardPlan, View};
+use crate::log_names::log_shard;
 use crate::placement::{number_of, same_keyspace};
 use crate::replica::timeline::Timeline;
 use crate::replica::{Opening, Replica, SealedState, WrittenChild};
@@ -140,7 +141,7 @@ impl Groups {
         let is_any = !ready.is_empty();
         for (group_id, timeline) in ready {
             if let Err(error) = self.open_one(group_id, timeline, now) {
-                tracing::error!(group = group_id.number, %error, "failed to open a new shard");
+                log_shard!(error, group_id, %error, "failed to open a new shard");
                 if self.loss_watch.give_up_on(&error) {
                     // An empty replica must not take its place, because it may have voted.
                     continue;
@@ -165,8 +166,8 @@ impl Groups {
         let written = self.shards.written.remove(&group_id);
         let (state, mut opening) = match (self.read_child(group_id), written) {
             (Err(error), Some(child)) => {
-                tracing::warn!(
-                    group = group_id.number, %error,
+                log_shard!(
+                    warn, group_id, %error,
                     "failed to read a new shard; opening it from memory"
                 );
                 // Only the empty replica that the split has stopped can have voted.

@@ -11,6 +11,7 @@ use super::Groups;
 use super::missed_resharding::Disposal;
 use crate::event::View;
 use crate::export::diverged::{DivergedExport, ExportSink};
+use crate::log_names::log_shard;
 use crate::placement::same_keyspace;
 use crate::replica::Replica;
 
@@ -101,8 +102,9 @@ impl Groups {
         let diverged = replicas.filter(|(_, it)| it.raft.has_diverged() && !it.raft.has_left());
         for group_id in Vec::from_iter(diverged.map(|(group_id, _)| *group_id)) {
             if !self.replicas[&group_id].raft.has_ended() {
-                tracing::error!(
-                    group = group_id.number,
+                log_shard!(
+                    error,
+                    group_id,
                     "a replica has committed entries that its leader lacks, because another node \
                      ran on an older copy of its data directory; exporting and rebuilding it"
                 );

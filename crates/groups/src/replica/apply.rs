@@ -16,6 +16,7 @@ use super::digests::Window;
 use super::shard_changes::merge::{Head, SealedState};
 use crate::evaluate::notifications;
 use crate::evaluate::outcome::Outcome;
+use crate::log_names::log_shard;
 use crate::request::client_writes;
 use crate::shard::entry::ShardEntry;
 use crate::state::Anchor;
@@ -262,8 +263,9 @@ impl Replica {
     fn apply_clock(&mut self, now: u64, clock: LoggedClock, batch: &mut Batch) {
         let before = std::mem::replace(&mut self.state.shard.clock, clock);
         if before.offset_ms != clock.offset_ms {
-            tracing::info!(
-                group = self.raft.group_id().number,
+            log_shard!(
+                info,
+                self.raft.group_id(),
                 offset_ms = clock.offset_ms,
                 "the wall clocks have moved against the log time; TTLs are unaffected"
             );
@@ -286,9 +288,9 @@ impl Replica {
         if !is_routine {
             self.frozen_reads.record_change(self.state.applied.index);
             self.apply_queue.reject_calls(&mut self.pending, env);
-            tracing::info!(
-                target: "rkv_groups::replica::split",
-                group = self.raft.group_id().number,
+            log_shard!(
+                info, target: "rkv_groups::replica::split",
+                self.raft.group_id(),
                 step = ?change,
                 "applying a shard change of a Raft keyspace"
             );

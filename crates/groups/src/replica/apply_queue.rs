@@ -19,6 +19,7 @@ use rkv_raft::{Effect, GroupId, Role};
 use super::context::ReplicaContext;
 use super::pending::PendingRequests;
 use super::{ExclusiveOutput, TaskOutput};
+use crate::log_names::log_shard;
 use crate::machine::calls::Call;
 use crate::task::{ShouldYield, TaskLength};
 use large_entries::Prepared;
@@ -193,8 +194,9 @@ impl ApplyQueue {
         if let Some(task) = &mut self.task
             && !std::mem::replace(&mut task.is_reported, true)
         {
-            tracing::warn!(
-                group = group_id.number,
+            log_shard!(
+                warn,
+                group_id,
                 applied,
                 "a call of the state machine or a read of the store has not returned for {} s; \
                  this replica applies no entries until it does",

@@ -13,6 +13,7 @@ use rkv_storage::{Batch, Loss, Op};
 use super::Replica;
 use super::context::ReplicaContext;
 use super::log_writer::Predecessor;
+use crate::log_names::log_shard;
 use crate::machine::lifecycle::ReplicaStop;
 use crate::machine::stop::Stop;
 use crate::state::{Condition, DROPPED_FOR_SPACE};
@@ -81,8 +82,8 @@ impl Replica {
         if self.has_lost_state() || self.raft.has_left() || is_installing {
             return;
         }
-        tracing::warn!(
-            group = self.raft.group_id().number, %cause,
+        log_shard!(
+            warn, self.raft.group_id(), %cause,
             "a replica of a Raft keyspace has lost its state; waiting for a snapshot"
         );
         self.state.guard.trip(&cause);
@@ -131,10 +132,9 @@ impl Replica {
         self.state.release(&mut self.write_queue);
         self.apply_queue.reset(&mut self.pending, env);
         if self.has_lost_state() {
-            let group = self.raft.group_id().number;
-            tracing::info!(
-                target: "rkv_groups::replica::snapshot",
-                group, "replaced a lost state with a snapshot"
+            log_shard!(
+                info, target: "rkv_groups::replica::snapshot",
+                self.raft.group_id(), "replaced a lost state with a snapshot"
             );
         }
         self.raft.set_guard(received.guard.clone());
@@ -206,9 +206,9 @@ impl Replica {
         self.raft.leave();
         self.leader = None;
         self.pending.abandon_all(env);
-        tracing::info!(
-            target: "rkv_groups::replica",
-            group = self.raft.group_id().number, replica = %self.raft.id(),
+        log_shard!(
+            info, target: "rkv_groups::replica",
+            self.raft.group_id(), replica = %self.raft.id(),
             "removing a replica of a Raft keyspace"
         );
     }

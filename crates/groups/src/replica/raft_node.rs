@@ -24,6 +24,7 @@ use rkv_ring::NodeName;
 use rkv_storage::{Error, Op};
 
 use super::context::ReplicaContext;
+use crate::log_names::log_shard;
 use crate::placement::raft_options::election_allowance_ms;
 use crate::state::{Condition, State};
 use crate::stats::raft::ReplicaObserver;
@@ -197,8 +198,8 @@ impl RaftNode {
         self.group.settle(env.now, effects);
         self.review_placement(env);
         if let Some(follower) = self.group.take_outdated_follower() {
-            tracing::warn!(
-                group = self.group_id.number, node = %follower.site.node,
+            log_shard!(
+                warn, self.group_id, node = %follower.site.node,
                 "a replica has lost acknowledged entries, as on an older copy of its data \
                  directory; sending them again"
             );
@@ -323,18 +324,17 @@ impl RaftNode {
         };
         self.leader_node = self.new_leader.clone();
         let Status { term, last, .. } = self.status();
-        let group = self.group_id.number;
         if let Some(reason) = self.group.take_step_down() {
-            tracing::info!(
-                target: "rkv_groups::replica::status",
-                group, %reason, "stepped down as the leader of a Raft group"
+            log_shard!(
+                info, target: "rkv_groups::replica::status",
+                self.group_id, %reason, "stepped down as the leader of a Raft group"
             );
         }
         match role {
             Role::Leader => {
-                tracing::info!(
-                    target: "rkv_groups::replica::status",
-                    group, "became the leader of a Raft group"
+                log_shard!(
+                    info, target: "rkv_groups::replica::status",
+                    self.group_id, "became the leader of a Raft group"
                 );
                 self.observer.lead(term, last, &env.activity.recorder);
             }

@@ -23,6 +23,7 @@ use serde::de::DeserializeOwned;
 use super::layout::{self, Note, Row};
 use super::opening::{PAGE_BYTES, ReplicaRecord, parse};
 use super::{corrupt, entry_chunks, to_msgpack};
+use crate::log_names::log_shard;
 use crate::state::{Anchor, Applied};
 
 /// Describes a replica that waits for its lost entries.
@@ -95,8 +96,9 @@ fn close(store: &dyn Store, group_id: GroupId, lost: &[Range<Bytes>]) -> Result<
             candidate: 0,
         };
         batch.put(row(Row::Vote), to_msgpack(&vote));
-        tracing::warn!(
-            group = group_id.number,
+        log_shard!(
+            warn,
+            group_id,
             first = gap,
             "{LOST_ENTRIES}; fetching them from the leader"
         );

@@ -23,6 +23,7 @@ use rkv_types::store::key_layout::{put_replotted, slot_of};
 
 use super::prefix_map::{PrefixMap, PrefixRange};
 use super::prefixes::Prefixes;
+use crate::log_names::log_shard;
 
 /// Delay before a failed batch is retried.
 const RETRY_MS: u64 = 200;
@@ -297,9 +298,9 @@ pub(crate) fn store_ops<'a>(
     let mut keys = Vec::with_capacity(bytes);
     writes.retain(|(key, _)| {
         let Some(prefix) = prefix_map.prefix_at(slot_of(key).0) else {
-            tracing::error!(
-                target: "rkv_groups::replica::apply",
-                group = group.number,
+            log_shard!(
+                error, target: "rkv_groups::replica::apply",
+                group,
                 "ignored a write to another group's slots"
             );
             return false;

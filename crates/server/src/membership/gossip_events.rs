@@ -111,12 +111,21 @@ pub(crate) fn start(
                 }
             }
             GossipEvent::Up(node) => {
-                tracing::info!(target: LOG_TARGET, %node, "seems to be up");
+                tracing::info!(target: LOG_TARGET, %node, "peer is up");
                 env.liveness
                     .heard(&node, true, |up| node_core.suspect(&node, up));
             }
             GossipEvent::Down(node) => {
-                tracing::info!(target: LOG_TARGET, %node, "seems to be down");
+                match node_core.view().ring().members.contains_key(&node) {
+                    true => tracing::warn!(
+                        target: LOG_TARGET,
+                        %node, "peer seems to be down: its gossip has stopped"
+                    ),
+                    false => tracing::info!(
+                        target: LOG_TARGET,
+                        %node, "a node that is not a member has stopped gossiping"
+                    ),
+                }
                 env.liveness
                     .heard(&node, false, |up| node_core.suspect(&node, up));
             }

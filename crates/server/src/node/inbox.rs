@@ -198,14 +198,21 @@ impl Handler for Inbox {
         let node_core = self.node_core.upgrade();
         let is_member =
             |node_core: &Arc<NodeCore>| node_core.view().ring().members.contains_key(name);
-        if !node_core.as_ref().is_some_and(is_member) && !self.env.liveness.is_heard(name) {
+        let is_member = node_core.as_ref().is_some_and(is_member);
+        if !is_member && !self.env.liveness.is_heard(name) {
             return;
         }
         self.env.liveness.refused(name, |up| {
-            tracing::info!(
-                target: "rkv_server::inbox",
-                node = %name, "is gone: nobody listens at its address"
-            );
+            match is_member {
+                true => tracing::warn!(
+                    target: "rkv_server::inbox",
+                    node = %name, "peer is down: nobody listens at its address"
+                ),
+                false => tracing::info!(
+                    target: "rkv_server::inbox",
+                    node = %name, "a node that is not a member has exited: nobody listens at its address"
+                ),
+            }
             if let Some(node_core) = node_core {
                 node_core.suspect(name, up);
             }
@@ -225,9 +232,10 @@ impl Handler for Inbox {
         // Gossip clears the mark when it reports the new incarnation, so it must not have done so.
         if is_replaced && self.env.seed_state(peer).is_none() {
             self.env.liveness.refused(&peer.name, |up| {
-                tracing::info!(
+                tracing::warn!(
                     target: "rkv_server::inbox",
-                    node = %peer.name, "is down: another incarnation listens at its address"
+                    node = %peer.name,
+                    "peer is down: a node with its name but another data directory has its address"
                 );
                 node_core.suspect(&peer.name, up);
             });
@@ -248,7 +256,7 @@ impl Handler for Inbox {
             node_core.connected(&peer.name);
         }
         self.env.liveness.appeared(&peer.name, |up| {
-            tracing::info!(target: "rkv_server::inbox", node = %peer.name, "is reachable again");
+            tracing::info!(target: "rkv_server::inbox", node = %peer.name, "peer is reachable again");
             if let Some(node_core) = node_core {
                 node_core.suspect(&peer.name, up);
             }

@@ -17,6 +17,7 @@ use crate::changes::retention::{Consumer, Demand, Mark, Retain};
 use crate::changes::trim::{self, MAX_TRIMMED_ROWS};
 use crate::evaluate::outcome::Outcome;
 use crate::event::View;
+use crate::log_names::log_shard;
 use crate::replica::request_context::RequestContext;
 use crate::replica::timeline::MAX_SKEW_MS;
 use crate::shard::entry::ShardEntry;
@@ -210,7 +211,7 @@ impl ChangeRetention {
             _ => trim::released(&retain.demand, cx.change_time_ms()),
         };
         if let Err(error) = trim::trim(&mut retain, &rows, released, max_bytes) {
-            tracing::warn!(group = group_id.number, %error, "failed to read the change log to trim it");
+            log_shard!(warn, group_id, %error, "failed to read the change log to trim it");
             if matches!(error, rkv_storage::Error::Corrupt(_)) {
                 self.record_damage(cx);
             }

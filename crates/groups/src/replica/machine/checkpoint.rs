@@ -12,6 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rkv_storage::{Batch, Op};
 
+use crate::log_names::log_shard;
 use crate::replica::ExclusiveOutput;
 use crate::replica::apply_queue::ApplyQueue;
 use crate::replica::context::ReplicaContext;
@@ -95,9 +96,9 @@ impl Checkpointer {
             Ok(serialized) => serialized,
             // The log is kept and will be replayed after a restart.
             Err(reason) => {
-                return tracing::error!(
-                    target: "rkv_groups::replica::checkpoint",
-                    group = raft.group_id().number, why = %reason,
+                return log_shard!(
+                    error, target: "rkv_groups::replica::checkpoint",
+                    raft.group_id(), why = %reason,
                     "failed to serialize a state machine for a checkpoint; keeping its log"
                 );
             }

@@ -6,6 +6,7 @@ use rkv_storage::{Error, Store};
 use rkv_types::Format;
 
 use super::RaftNode;
+use crate::log_names::log_shard;
 use crate::replica::TaskOutput;
 use crate::replica::context::ReplicaContext;
 use crate::store::{entry_chunks, layout};
@@ -62,9 +63,9 @@ impl RaftNode {
         entries: Result<Vec<Bytes>, Error>,
     ) {
         let entries = entries.unwrap_or_else(|error| {
-            tracing::warn!(
-                target: "rkv_groups::replica::archive",
-                group = self.group_id.number, %error,
+            log_shard!(
+                warn, target: "rkv_groups::replica::archive",
+                self.group_id, %error,
                 "failed to read archived log entries; sending a snapshot instead"
             );
             Vec::new()

@@ -7,6 +7,7 @@
 use rkv_raft::{Content, Entry, PersistentState, Proposal};
 
 use super::RaftNode;
+use crate::log_names::log_shard;
 use crate::machine::command::{Command, check_command};
 use crate::machine::stop::Stop;
 use crate::state::State;
@@ -50,10 +51,10 @@ impl Progress {
 impl RaftNode {
     /// Stops the replica. It takes no more events until the node restarts.
     pub(in crate::replica) fn stop(&mut self, stop: Stop) {
-        let (group, reason) = (self.group_id.number, &stop.reason);
-        tracing::error!(
-            target: "rkv_groups::replica::stop",
-            group, %reason, "a replica of a Raft keyspace stops here"
+        let reason = &stop.reason;
+        log_shard!(
+            error, target: "rkv_groups::replica::stop",
+            self.group_id, %reason, "stopped a replica of a Raft keyspace"
         );
         self.has_ended = true;
         self.progress = Progress::Stopped(stop);

@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use super::ShardChanges;
 use crate::changes::retention::SealedLog;
 use crate::evaluate::outcome::Outcome;
+use crate::log_names::log_shard;
 use crate::replica::TaskOutput;
 use crate::replica::context::ReplicaContext;
 use crate::replica::raft_node::RaftNode;
@@ -194,9 +195,9 @@ fn read_entries(
             entries.push(&replot(&key, 0), &value);
         }
         if entries.bytes() > MAX_BYTES {
-            tracing::warn!(
-                target: "rkv_groups::replica::merge",
-                group = group.number,
+            log_shard!(
+                warn, target: "rkv_groups::replica::merge",
+                group,
                 "cannot merge a shard: it is too large"
             );
             return None;
