@@ -331,6 +331,20 @@ pub struct ClusterStatus {
     /// Which members the cluster waits for, and why.
     #[serde(default)]
     pub waits_for: Vec<String>,
+    /// The number of changes that are staged, but not committed.
+    #[serde(default)]
+    pub staged: usize,
+}
+
+/// `GET /v1/cluster/join`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct PendingJoin {
+    /// The name of a member of the cluster that the node joins, on which to commit.
+    pub member: String,
+    /// That member's HTTP address.
+    pub http: String,
+    /// That cluster's plan, without the parts that need the members' reports.
+    pub plan: Plan,
 }
 
 /// `GET /v1/cluster/ring`.
@@ -898,6 +912,9 @@ pub struct Alarm {
     /// When the problem started, in Unix milliseconds.
     #[serde(default)]
     pub since_ms: Option<u64>,
+    /// The `cause` of another listed alarm, if this one only follows from it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub consequence_of: Option<String>,
 }
 
 /// A partition with a high request rate.

@@ -2,7 +2,7 @@
 //!
 //! - [`show`]: the read-only commands; [`status`] and [`watch`] render two of them
 //! - [`top`]: the full-screen view
-//! - [`cluster`]: stages and commits membership changes
+//! - [`cluster`], [`join`]: stage and commit membership changes; [`wait`] waits for their end
 //! - [`keyspace`], [`raft`]: manage keyspaces and their Raft groups
 //! - [`standby`]: follows another cluster, and changes roles
 //! - [`repair`], [`scrub`]: check and repair replicas
@@ -10,6 +10,7 @@
 
 mod change_logs;
 pub(crate) mod cluster;
+pub(crate) mod join;
 pub(crate) mod keyspace;
 pub(crate) mod maintenance;
 pub(crate) mod raft;
@@ -19,4 +20,5 @@ pub(crate) mod show;
 pub(crate) mod standby;
 mod status;
 pub(crate) mod top;
+pub(crate) mod wait;
 mod watch;

@@ -42,7 +42,7 @@ Examples:
   rkv start                       Start one node with its data in ./data
   rkv put greeting hello          Write a key
   rkv get greeting                Read it
-  rkv cluster join 10.0.0.1:7379  Stage a join of this node to that node's cluster
+  rkv cluster join 10.0.0.1       Stage a join of this node to that node's cluster
   rkv cluster plan                Review staged changes before `rkv cluster commit`
 
 Exit codes: 0 success, 1 failure, 2 usage error, 3 node unreachable, 4 rejected, 5 timeout."
@@ -89,7 +89,14 @@ Examples:
         keep: bool,
     },
     /// Show the health of the cluster as seen by one node
-    Status,
+    #[command(after_help = "\
+The first line is the verdict: ok, degraded, or no-quorum if requests fail. Each cause of alarms
+follows with its remedy.")]
+    Status {
+        /// Exit with 1 if the health is degraded, and with 4 if it is no-quorum
+        #[arg(long)]
+        exit_code: bool,
+    },
     /// Monitor members, request rates, transfers, keyspaces and busy partitions
     ///
     /// Refreshes every second. Press s to change the sort column, r to reverse the order and q to
@@ -108,7 +115,7 @@ Examples:
         value: i64,
     },
     /// Inspect or change the cluster
-    #[command(subcommand)]
+    #[command(subcommand, after_help = cluster::HELP)]
     Cluster(cluster::Cluster),
     /// Read a key and print its value
     #[command(after_help = "\
@@ -409,7 +416,7 @@ fn run(cli: Cli, program: Program<'_>, run_node: RunNode) -> Result<Outcome, Fai
             small_cluster,
         } => start_node(layers, faults, small_cluster, run_node),
         Command::Demo { backend, keep } => demo::run(&global.output(), backend, keep),
-        Command::Status => show::status(global),
+        Command::Status { exit_code } => show::status(global, exit_code),
         Command::Top { once } => top::top(global, once),
         Command::Ping { value } => show::ping(global, value),
         Command::Cluster(command) => cluster::run(global, command),

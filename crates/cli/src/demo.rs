@@ -24,10 +24,10 @@ use rkv_storage::{BackendKind, stall_factor};
 use serde_json::{Value, json};
 
 use crate::Outcome;
-use crate::admin::show;
+use crate::admin::wait;
 use crate::api::{Node, RESPONSE_TIMEOUT};
 use crate::failure::{Failure, Kind};
-use crate::output::{Output, table};
+use crate::output::{Output, cluster, table};
 use load::{Load, LoadResults};
 use nodes::{COUNT, Nodes};
 
@@ -251,7 +251,7 @@ impl Demo<'_> {
         let committed: Committed = response.read()?;
         self.check("committed", format!("epoch {}", committed.epoch), true)?;
         let begun = Instant::now();
-        let (status, _) = show::settled(&api, SETTLE_TIMEOUT, self.output)?;
+        let status = wait::settled(&api, SETTLE_TIMEOUT, self.output)?;
         let observed = format!(
             "epoch {} after {:.1} s",
             status.epoch,
@@ -263,7 +263,7 @@ impl Demo<'_> {
     fn check_ring(&mut self) -> Result<(), Failure> {
         let members: Members = self.nodes.api(0).get_json("/v1/cluster/members")?;
         let ring: RingTable = self.nodes.api(0).get_json("/v1/cluster/ring")?;
-        let tables = table::membership(&members.members) + &table::ring(&ring);
+        let tables = cluster::members(&members.members) + &cluster::ring(&ring);
         self.output.report(tables.trim_end());
         let valid = members
             .members
@@ -474,7 +474,7 @@ impl Demo<'_> {
         std::thread::sleep(AFTER);
         let results = load.stop()?;
         self.check_load(&results, killed)?;
-        let (status, _) = show::settled(&api, SETTLE_TIMEOUT, self.output)?;
+        let status = wait::settled(&api, SETTLE_TIMEOUT, self.output)?;
         self.check("hints remaining", status.hints, status.hints == 0)?;
         let health = self
             .poll_until(

@@ -76,6 +76,9 @@ impl Outcome {
     }
 }
 
+/// The node to contact without `--node` and `RKV_NODE`.
+const DEFAULT_NODE: &str = "http://127.0.0.1:8098";
+
 /// The heading of the flags that every command accepts. Help pages list them after their own.
 const GLOBAL_HEADING: &str = "Global options";
 
@@ -89,7 +92,7 @@ pub(crate) struct Global {
         value_name = "URL",
         global = true,
         env = "RKV_NODE",
-        default_value = "http://127.0.0.1:8098",
+        default_value = DEFAULT_NODE,
         help_heading = GLOBAL_HEADING
     )]
     pub(crate) node_url: String,
@@ -163,6 +166,11 @@ impl Trust {
 impl Global {
     /// Returns a client for the node given by `--node`.
     pub(crate) fn node(&self) -> Result<Node, Failure> {
+        self.node_at(&self.node_url)
+    }
+
+    /// Returns a client for the node at `url`, with the credentials of the command line.
+    pub(crate) fn node_at(&self, url: &str) -> Result<Node, Failure> {
         let token = match &self.token_file {
             Some(path) => {
                 let text = rkv_config::text::read(path).map_err(|error| {
@@ -174,7 +182,16 @@ impl Global {
                 .ok()
                 .filter(|token| !token.is_empty()),
         };
-        Node::at(&self.node_url, token, &self.trust.files())
+        Node::at(url, token, &self.trust.files())
+    }
+
+    /// Returns the command line that sends `arguments` to the same node, for a hint.
+    pub(crate) fn command(&self, arguments: &str) -> String {
+        let implied = std::env::var("RKV_NODE").unwrap_or_else(|_| DEFAULT_NODE.to_owned());
+        match self.node_url == implied {
+            true => format!("rkv {arguments}"),
+            false => format!("rkv --node {} {arguments}", self.node_url),
+        }
     }
 
     /// Returns the output configured by `--json`, `--quiet` and `--verbose`.

@@ -2,9 +2,10 @@
 //!
 //! With `--json`, stdout contains only the JSON document.
 //!
-//! - [`table`], [`time_format`]: render responses and times as text
+//! - [`table`], [`cluster`], [`time_format`]: render responses and times as text
 //! - [`progress`]: reports on long transfers
 
+pub(crate) mod cluster;
 pub(crate) mod progress;
 pub(crate) mod table;
 pub(crate) mod time_format;
@@ -144,6 +145,7 @@ pub(crate) fn failure_text(failure: &Failure) -> String {
     if !failure.replicas.is_empty() {
         text.push('\n');
         text.push_str(table::replicas(&failure.replicas).trim_end());
+        text.push_str("\nfor the state of these nodes and a remedy, run `rkv status`");
     }
     if failure.maybe_applied {
         text.push_str("\nthe operation may have been applied: check before retrying");

@@ -120,6 +120,14 @@ impl ApiError {
         self.document.reason == "data_loss"
     }
 
+    /// Replaces the message with the one that `advise` returns for the `reason`, if any.
+    pub(crate) fn advised(mut self, advise: impl FnOnce(&str) -> Option<String>) -> ApiError {
+        if let Some(message) = advise(&self.document.reason) {
+            self.document.message = message;
+        }
+        self
+    }
+
     /// Puts the failed operation before the message.
     pub(crate) fn during(mut self, operation: &str) -> ApiError {
         self.document.message = format!("{operation}: {}", self.document.message);

@@ -65,8 +65,8 @@ pub use telemetry::run_telemetry;
 
 use bulk::{backup, databases, export, import, live_import};
 use cluster::{
-    bootstrap, can_stop, change, compact, handoff, members, plan, repair, ring, scrub, settled,
-    transfers, upgrade,
+    bootstrap, can_stop, change, compact, handoff, joiner, members, plan, repair, ring, scrub,
+    settled, transfers, upgrade,
 };
 use error::ApiError;
 use health::readiness::ReadinessCache;
@@ -144,7 +144,7 @@ pub fn router(http: Arc<Http>, hosts: AllowedHosts) -> Router {
         .route("/cluster/transfers", get(transfers::show))
         .route("/cluster/can-stop", get(can_stop::show))
         .route("/cluster/repair", get(repair::show).post(repair::begin))
-        .route("/cluster/join", post(change::join))
+        .route("/cluster/join", get(joiner::show).post(change::join))
         .route("/cluster/leave", post(change::leave))
         .route("/cluster/remove", post(change::remove))
         .route("/cluster/replace", post(change::replace))

@@ -204,12 +204,17 @@ fn overview(cluster_report: &ClusterReport) -> Overview {
 pub(crate) async fn show(State(http): State<Arc<Http>>) -> Result<Json<Overview>, ApiError> {
     let cluster_report = ClusterReport::take(&http).await?;
     let overview = overview(&cluster_report);
+    let awaits_join = http.node_core.join_gate().awaits_join();
     Ok(Json(Overview {
+        health: match awaits_join {
+            true => Health::NoQuorum,
+            false => overview.health,
+        },
         busiest: http
             .busiest
             .sample(&cluster_report, http.node_core.now_ms()),
         joining: http.node_core.join_gate().contact(),
-        awaits_join: http.node_core.join_gate().awaits_join(),
+        awaits_join,
         ..overview
     }))
 }

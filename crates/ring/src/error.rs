@@ -329,7 +329,7 @@ impl AdminError {
             ),
             AdminError::TooOld { node } => format!(
                 "{node} runs a version that is too old for this: upgrade it first; `rkv \
-                 cluster members` shows each member's version"
+                 status` shows each member's version"
             ),
             AdminError::HasKeyspaceData { keyspaces } if *keyspaces == [crate::keyspace::DEFAULT_NAME] => {
                 "this node has keys in database 0, which it cannot bring along after a restore, \

@@ -37,7 +37,7 @@ fn is_healthy(node: &Node) -> bool {
     status(node)["health"] == "ok" && ready(node).is_ok_and(|(code, _)| code == 200)
 }
 
-/// Returns the first three lines of `rkv status`, after checking the size of the output.
+/// Returns the verdict of `rkv status` and the next three lines, after checking the size of the output.
 fn first_lines(node: &Node) -> Result<String> {
     let url = format!("http://127.0.0.1:{}", node.http);
     let shown = Command::new(binary())
@@ -51,7 +51,7 @@ fn first_lines(node: &Node) -> Result<String> {
         "colour codes without a terminal: {text}"
     );
     ensure!(text.lines().count() <= 40, "the output is too long: {text}");
-    Ok(text.lines().take(3).collect::<Vec<_>>().join("\n"))
+    Ok(text.lines().take(4).collect::<Vec<_>>().join("\n"))
 }
 
 /// Returns the status code and the body of `/health/ready`.
@@ -239,7 +239,7 @@ fn cut_links_and_a_lost_majority_are_reported() -> Result<()> {
     logs_stay_short(&cluster.nodes)?;
 
     three.set_faults(&json!({"drop": ["node1", "node2"]}))?;
-    wait_for_status(&[three], &["node3: no majority", "start the others"])?;
+    wait_for_status(&[three], &["node1, node2: unreachable", "start them"])?;
     wait_for_status(&[one, two], &["node3: unreachable (for ", "->"])?;
     eventually("it is not ready", || is_unready(three, "no_majority"))?;
     ensure!(is_ready(one) && is_ready(two), "others are ready");

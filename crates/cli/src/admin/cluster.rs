@@ -1,11 +1,10 @@
 //! The commands that change the cluster.
 
 use rkv_api::documents::{
-    Bootstrapped, Cancelled, Change, Cleared, CommitRequest, Committed, HandoffRequest,
-    JoinRequest, LeaveRequest, MarkedDown, NodeRequest, PlacementRequest, RecoverRequest,
+    Bootstrapped, Cancelled, Change, Cleared, ClusterStatus, CommitRequest, Committed,
+    HandoffRequest, LeaveRequest, MarkedDown, NodeRequest, PlacementRequest, RecoverRequest,
     Recovered, ReplaceRequest, ResizeRequest, Staged, WeightRequest, ZoneRequest,
 };
-use rkv_config::keys;
 use serde::Serialize;
 use serde_json::json;
 
@@ -13,23 +12,6 @@ use crate::api::RESPONSE_TIMEOUT;
 use crate::failure::Failure;
 use crate::output::table;
 use crate::{Global, Outcome};
-
-const JOIN_PATH: &str = "/v1/cluster/join";
-
-/// `rkv cluster join PEER`.
-pub(crate) fn join(global: &Global, peer: &str) -> Result<Outcome, Failure> {
-    keys::address(peer).map_err(|problem| {
-        Failure::usage(format!(
-            "PEER {problem}: use the node's peer address, not its HTTP address"
-        ))
-    })?;
-    let request = JoinRequest {
-        peer: peer.to_owned(),
-    };
-    stage(global, JOIN_PATH, &request, |staged| {
-        format!("join request for {} to {peer}", staged.node)
-    })
-}
 
 /// Stages a change and prints the result, using `describe` to summarize the change.
 fn stage(
@@ -43,20 +25,37 @@ fn stage(
     response.print(output, |staged: &Staged| {
         format!("Success: staged {}\n", describe(&staged.staged))
     })?;
-    // A joining node is not a member yet, so it does not know the cluster's plan.
-    output.inform(match path {
-        JOIN_PATH => "review the plan on a member of that cluster: rkv cluster plan",
-        _ => "review the plan: rkv cluster plan",
-    });
+    output.inform(&format!(
+        "review the plan: {}",
+        global.command("cluster plan")
+    ));
     Ok(Outcome::Done)
 }
 
 /// `rkv cluster leave [NODE]`.
 pub(crate) fn leave(global: &Global, leaver: Option<String>) -> Result<Outcome, Failure> {
     let request = LeaveRequest { node: leaver };
-    stage(global, "/v1/cluster/leave", &request, |staged| {
+    let outcome = stage(global, "/v1/cluster/leave", &request, |staged| {
         format!("leave request for {}", staged.node)
-    })
+    })?;
+    if let Some(node) = &request.node {
+        warn_if_unreachable(global, node, &format!("cluster remove {node}"));
+    }
+    Ok(outcome)
+}
+
+/// Warns if `node`, which is to hand off its replicas, cannot. `alternative` does without it.
+fn warn_if_unreachable(global: &Global, node: &str, alternative: &str) {
+    // The change is staged already, so a failure here must not fail the command.
+    let client = global.node();
+    let status = client.and_then(|it| it.get_json::<ClusterStatus>("/v1/cluster/status"));
+    if status.is_ok_and(|status| status.unreachable.iter().any(|name| name == node)) {
+        global.output().warn(&format!(
+            "{node} is unreachable, so its handoffs would wait until it returns; if it is lost, \
+             run this instead: {}",
+            global.command(alternative)
+        ));
+    }
 }
 
 /// `rkv cluster remove NODE`.
@@ -86,7 +85,12 @@ pub(crate) fn replace(
         }
     };
     let request = ReplaceRequest { node, with, force };
-    stage(global, "/v1/cluster/replace", &request, describe)
+    let outcome = stage(global, "/v1/cluster/replace", &request, describe)?;
+    if !force {
+        let forced = format!("cluster replace {} {} --force", request.node, request.with);
+        warn_if_unreachable(global, &request.node, &forced);
+    }
+    Ok(outcome)
 }
 
 /// `rkv cluster weight NODE W`.
@@ -177,7 +181,8 @@ pub(crate) fn recover(
             ),
         }
     })?;
-    output.inform("wait for the replicas to be rebuilt: rkv cluster wait");
+    let command = global.command("cluster wait");
+    output.inform(&format!("wait for the replicas to be rebuilt: {command}"));
     Ok(Outcome::Done)
 }
 
@@ -195,7 +200,8 @@ pub(crate) fn commit(global: &Global, plan: Option<String>) -> Result<Outcome, F
             committed.plan, committed.epoch
         )
     })?;
-    output.inform("wait for the transfers to complete: rkv cluster wait");
+    let command = global.command("cluster wait");
+    output.inform(&format!("wait for the transfers to complete: {command}"));
     Ok(Outcome::Done)
 }
 

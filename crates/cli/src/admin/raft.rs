@@ -11,10 +11,14 @@ use rkv_api::raft::{
 use rkv_ring::NodeName;
 use serde::Serialize;
 
-use crate::api::RESPONSE_TIMEOUT;
+use super::wait;
+use crate::api::{Node, RESPONSE_TIMEOUT, Response};
 use crate::failure::Failure;
-use crate::output::table;
+use crate::output::{Output, table};
 use crate::{Global, Outcome};
+
+/// Time for which the node waits for a change, without `--timeout`.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Shown for a value that no replica has reported.
 const UNKNOWN: &str = "?";
@@ -83,14 +87,16 @@ pub(crate) enum Command {
 pub(crate) struct Target {
     /// Name of the Raft keyspace or state machine
     keyspace: String,
-    /// Maximum time to wait, such as 30s or 2m; a bare number is seconds
-    #[arg(long, value_name = "T", default_value = "60", value_parser = rkv_config::duration::parse_seconds)]
-    timeout: Duration,
+    /// Maximum time to wait, such as 30s or 2m; a bare number is seconds [default: a minute, and
+    /// then as long as replicas are being copied]
+    #[arg(long, value_name = "T", value_parser = rkv_config::duration::parse_seconds)]
+    timeout: Option<Duration>,
 }
 
 impl Target {
     fn timeout(&self) -> Duration {
-        self.timeout.min(rkv_server::raft::control::MAX_TIMEOUT)
+        let timeout = self.timeout.unwrap_or(DEFAULT_TIMEOUT);
+        timeout.min(rkv_server::raft::control::MAX_TIMEOUT)
     }
 
     fn timeout_ms(&self) -> Option<u64> {
@@ -178,9 +184,26 @@ fn post(
     text: impl FnOnce(&RaftStatus) -> String,
 ) -> Result<Outcome, Failure> {
     let timeout = target.timeout() + RESPONSE_TIMEOUT;
-    let response = global.node()?.post(path, request, timeout)?;
-    response.print(global.output(), text)?;
+    let (node, output) = (global.node()?, global.output());
+    let response = match node.post(path, request, timeout) {
+        Err(failure) if failure.has_reason("still_moving") && target.timeout.is_none() => {
+            await_placement(&node, output, &target.keyspace).ok_or(failure)?
+        }
+        response => response?,
+    };
+    response.print(output, text)?;
     Ok(Outcome::Done)
+}
+
+/// Waits while replicas are being copied. Returns the status of `keyspace` if its groups are then
+/// on their members.
+fn await_placement(node: &Node, output: Output, keyspace: &str) -> Option<Response> {
+    // Something else may keep the cluster from settling, so only the keyspace's status counts.
+    let _ = wait::while_progressing(node, &output);
+    let response = node.get(&format!("/v1/raft/status/{keyspace}"), &[]).ok()?;
+    let status: RaftStatus = response.read().ok()?;
+    let is_placed = status.groups.iter().all(|group| group.is_placed);
+    is_placed.then_some(response)
 }
 
 fn render(keyspace: &str, status: &RaftStatus) -> String {

@@ -1,5 +1,6 @@
-//! Renders `rkv status`: first the alarms with their remedies, then a summary and one line per
-//! node.
+//! Renders `rkv status`: first the `verdict` with the alarms, then a summary and one line per node.
+
+pub(super) mod verdict;
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -10,11 +11,10 @@ use rkv_storage::BackendKind;
 
 use super::maintenance::format_rows;
 use super::{change_logs, scrub};
+use crate::output::cluster::has_replied;
 use crate::output::table::{WIDTH, bytes, rule, title, wrapped};
 use crate::output::time_format::{span, timestamp};
 
-/// Maximum number of alarms shown in full. The rest are only counted.
-const MAX_ALARMS: usize = 6;
 /// Maximum number of snapshot transfers shown. The line of all transfers counts the rest.
 const MAX_SNAPSHOTS: usize = 4;
 /// Smaller clock offsets are shown as `ok`, because they are within the network delay of the
@@ -24,20 +24,20 @@ const MIN_CLOCK_OFFSET_MS: u64 = 100;
 /// Renders the status screen. `health` is the possibly coloured health state, and `alarm`
 /// highlights a line.
 pub(crate) fn status(status: &Status, health: &str, alarm: impl Fn(&str) -> String) -> String {
-    let mut text = alarms(status, alarm);
+    let mut text = verdict::render(status, health, alarm);
     text += &title("Status");
     let mut row = |name: &str, value: String| {
         let _ = writeln!(text, "{:<14}{value}", format!("{name}:"));
     };
-    row("Health", health.to_owned());
-    let parts = &status.partitions;
-    row(
-        "Partitions",
-        format!(
-            "{} ok, {} degraded, {} no-quorum",
-            parts.ok, parts.degraded, parts.no_quorum
-        ),
-    );
+    // The partitions of a node that awaits its join are not those of its clients.
+    if !status.awaits_join {
+        let parts = &status.partitions;
+        let (ok, degraded, no_quorum) = (parts.ok, parts.degraded, parts.no_quorum);
+        row(
+            "Partitions",
+            format!("{ok} ok, {degraded} degraded, {no_quorum} no-quorum"),
+        );
+    }
     let shards = &status.shards;
     if shards.all > 0 {
         let counts = [
@@ -119,38 +119,10 @@ pub(crate) fn status(status: &Status, health: &str, alarm: impl Fn(&str) -> Stri
         };
         row("Keyspaces", text.to_owned());
     }
-    if let Some(member) = &status.joining {
-        let text = format!("join request sent to {member}: run `rkv cluster commit` there");
-        row("Joining", text);
-    }
-    if status.awaits_join {
-        let text = "rejected until this node has joined its cluster";
-        row("Requests", text.to_owned());
-    }
     for warning in &status.warnings {
         text += &wrapped("WARNING: ", "  ", warning);
     }
     text + &nodes(status)
-}
-
-fn alarms(status: &Status, alarm: impl Fn(&str) -> String) -> String {
-    let mut text = String::new();
-    for trouble in status.troubles.iter().take(MAX_ALARMS) {
-        let Alarm {
-            node, what, remedy, ..
-        } = trouble;
-        let lasts = trouble.since_ms.filter(|_| status.now_ms > 0);
-        let lasts = lasts.map(|since_ms| span(status.now_ms.saturating_sub(since_ms)));
-        let lasts = lasts.map_or(String::new(), |span| format!(" (for {span})"));
-        for line in wrapped("", "  ", &format!("{node}: {what}{lasts}")).lines() {
-            let _ = writeln!(text, "{}", alarm(line));
-        }
-        text += &wrapped("  -> ", "     ", remedy);
-    }
-    if let Some(more @ 1..) = status.troubles.len().checked_sub(MAX_ALARMS) {
-        let _ = writeln!(text, "and {more} more: rkv --json status lists all");
-    }
-    text
 }
 
 /// Describes each version that members run, unless the `Nodes` table says it all.
@@ -243,7 +215,7 @@ fn nodes(status: &Status) -> String {
     for member in &status.members {
         line(name_of(member), address_of(member), &state(status, member));
     }
-    text + &rule() + "All times are in UTC. Ring ownership: rkv cluster members\n"
+    text + &rule() + "All times are in UTC. Zones and shares: rkv cluster members\n"
 }
 
 fn name_of(member: &Member) -> &str {
@@ -267,6 +239,9 @@ fn state(status: &Status, member: &Member) -> String {
         let since = member.unreachable_since_ms.map(timestamp);
         let since = since.map_or(String::new(), |since| format!(" since {since}"));
         return format!("unreachable{since}{marked}");
+    }
+    if !has_replied(member) {
+        return format!("not responding{marked}");
     }
     let version = member.version.as_deref().unwrap_or("--");
     let (version, _commit) = version.split_once('+').unwrap_or((version, ""));
@@ -367,16 +342,16 @@ mod tests {
     }
 
     #[test]
-    fn alarms_are_shown_first() {
+    fn verdict_and_alarms_are_shown_first() {
         assert_eq!(
             status(&degraded_status(), "degraded", plain),
             "\
+Health:       degraded (2 of 3 nodes reachable)
 node3: unreachable (for 12 min)
   -> start it, or fix its network; if it is lost: rkv cluster remove node3
 node2: its clock is 3600 s ahead of its peers'
   -> set its clock and keep it right (NTP)
 =================================== Status ====================================
-Health:       degraded
 Partitions:   0 ok, 16 degraded, 0 no-quorum
 Cluster:      rkv, as seen by node1
 Epoch:        7, claimant node1
@@ -389,7 +364,7 @@ node2  127.0.0.1:8299  0.1.0    Dec 18 03:08    12.3 GB  +3600 s
 node3  127.0.0.1:8399  unreachable since Dec 18 04:08
 node4  127.0.0.1:8499  joining: rkv cluster plan
 -------------------------------------------------------------------------------
-All times are in UTC. Ring ownership: rkv cluster members
+All times are in UTC. Zones and shares: rkv cluster members
 "
         );
     }
@@ -401,6 +376,9 @@ All times are in UTC. Ring ownership: rkv cluster members
             trouble.what = "a reason of many words ".repeat(9);
         }
         long.troubles = vec![long.troubles[0].clone(); 9];
+        for (number, trouble) in long.troubles.iter_mut().enumerate() {
+            trouble.cause = format!("cause {number}");
+        }
         long.warnings = vec!["a long warning ".repeat(20)];
         for member in &mut long.members {
             member.name = format!("{}.machines.example.com", member.name);

@@ -1,4 +1,4 @@
-//! Detects when `--node` points to the Redis or peer listener instead of the HTTP listener.
+//! Detects when an address is that of the Redis or peer listener instead of the HTTP listener.
 //!
 //! An inline PING distinguishes them: the Redis listener replies in RESP, the HTTP listener returns
 //! an HTTP error, and the peer listener closes the connection without a reply.
@@ -6,6 +6,8 @@
 use std::io::{Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::time::Duration;
+
+use super::{CONNECT_TIMEOUT, Node};
 
 /// Timeout for connecting, and for the reply.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -16,6 +18,25 @@ pub(crate) enum Listener {
     Redis,
     /// The peer listener, another program, or a proxy whose node is down.
     Unknown,
+}
+
+impl Node {
+    /// Returns whether the HTTP listener of an rkv node answers. Does not send the token.
+    pub(crate) fn is_http_listener(&self) -> bool {
+        let anonymous = Node {
+            token: None,
+            ..self.clone()
+        };
+        match anonymous.get_within("/health/live", CONNECT_TIMEOUT) {
+            Ok(response) => response.0.contains(r#""live""#),
+            Err(failure) => failure.has_reason("unknown_host"),
+        }
+    }
+
+    /// Returns whether a Redis listener answers.
+    pub(crate) fn is_redis_listener(&self) -> bool {
+        probe(&self.base) == Some(Listener::Redis)
+    }
 }
 
 /// Identifies the listener at the URL `base`. Returns `None` if it is an HTTP listener or
@@ -53,7 +74,6 @@ mod tests {
     use std::net::TcpListener;
 
     use super::*;
-    use crate::api::Node;
 
     /// Identifies a silent listener that closes as soon as it has accepted `connections`.
     fn identified(connections: usize) -> Option<Listener> {

@@ -5,20 +5,37 @@ use std::time::Duration;
 use clap::Subcommand;
 use rkv_api::documents::HandoffRequest;
 
-use crate::admin::{cluster, maintenance, repair, scrub, show};
+use crate::admin::{cluster, join, maintenance, repair, scrub, show, wait};
 use crate::failure::Failure;
 use crate::{Global, Outcome};
+
+/// The end of `rkv cluster --help`.
+pub(super) const HELP: &str = "\
+A change is staged first. Review it with `plan`, apply it with `commit`, and then `wait`.
+
+To stage a change:
+  Add a node           On the new node: rkv cluster join MEMBER
+  Retire a node        rkv cluster leave NODE
+  Drop a dead node     rkv cluster remove NODE
+  Replace a dead node  Join the new node, then: rkv cluster replace DEAD NEW --force
+
+To upgrade, restart one node at a time with the new program, each after `can-stop NODE` succeeds.
+Once you no longer need to downgrade, run `upgrade`.";
 
 /// The subcommands of `rkv cluster`.
 #[derive(Debug, Subcommand)]
 pub(super) enum Cluster {
-    /// Join this node to the cluster of PEER (staged until commit)
-    #[command(
-        after_help = "Example:\n  rkv --node http://127.0.0.1:8298 cluster join 127.0.0.1:8199"
-    )]
+    /// Join the contacted node to the cluster of MEMBER (staged until commit)
+    #[command(after_help = "\
+Run this on the new node, or point --node at it.
+
+Examples:
+  rkv cluster join 10.0.0.1                Uses the default peer port, 7379
+  rkv cluster join http://10.0.0.1:8098    Asks the member for its peer address
+  rkv --node http://127.0.0.1:8298 cluster join 127.0.0.1:8199")]
     Join {
-        /// Peer address (`host:port`) of a member of that cluster
-        peer: String,
+        /// Host, peer address or HTTP address of a member of that cluster
+        member: String,
     },
     /// Hand off a node's data and remove it from the cluster (staged until commit)
     Leave {
@@ -144,9 +161,10 @@ Example:
     Clear,
     /// Make a node that waits for its seeds serve as a new cluster without them
     Bootstrap,
-    /// List the members and their shares of all replicas
+    /// List the members with their shares of all replicas, reachability, zones and addresses
     Members,
-    /// Show each node's share of all replicas, and the first owner of each partition
+    /// Show the replica sets: which nodes store which partitions
+    #[command(after_help = "With --verbose, lists the owners of every partition in order.")]
     Ring {
         /// Show only the partition and preference list of this key
         #[arg(long, value_name = "KEY")]
@@ -176,11 +194,17 @@ Examples:
         change: Option<Handoff>,
     },
     /// Wait until the cluster is settled: one ring, no transfers, no hints for reachable members
-    #[command(after_help = "Example:\n  rkv cluster wait --timeout 2m")]
+    #[command(after_help = "\
+Shows what is left while it waits, and exits with 5 if it gives up. The transfers continue anyway.
+
+Examples:
+  rkv cluster wait
+  rkv cluster wait --timeout 2m")]
     Wait {
-        /// Maximum time to wait, such as 30s or 2m; a bare number is seconds
-        #[arg(long, value_name = "T", default_value = "60", value_parser = rkv_config::duration::parse_seconds)]
-        timeout: Duration,
+        /// Maximum time to wait, such as 30s or 2m; a bare number is seconds [default: until there
+        /// has been no progress for a minute]
+        #[arg(long, value_name = "T", value_parser = rkv_config::duration::parse_seconds)]
+        timeout: Option<Duration>,
     },
     /// Start anti-entropy repair now, without waiting for it to finish
     #[command(after_help = "\
@@ -258,7 +282,7 @@ impl Handoff {
 /// Executes a subcommand of `rkv cluster`.
 pub(super) fn run(global: &Global, command: Cluster) -> Result<Outcome, Failure> {
     match command {
-        Cluster::Join { peer } => cluster::join(global, &peer),
+        Cluster::Join { member } => join::join(global, &member),
         Cluster::Leave { name } => cluster::leave(global, name),
         Cluster::Remove { name } => cluster::remove(global, name),
         Cluster::Replace { old, new, force } => cluster::replace(global, old, new, force),
@@ -281,7 +305,7 @@ pub(super) fn run(global: &Global, command: Cluster) -> Result<Outcome, Failure>
         Cluster::Status => show::cluster_status(global),
         Cluster::Transfers { watch } => show::transfers(global, watch),
         Cluster::Handoff { change } => cluster::handoff(global, change.map(Handoff::request)),
-        Cluster::Wait { timeout } => show::wait(global, timeout),
+        Cluster::Wait { timeout } => wait::wait(global, timeout),
         Cluster::Repair { args } => repair::repair(global, args),
         Cluster::Upgrade => maintenance::upgrade(global),
         Cluster::Compact { name } => maintenance::compact(global, name),

@@ -2,26 +2,20 @@
 //!
 //! The layout follows Riak's console and is 79 columns wide.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use rkv_api::documents::{
-    CanStop, Change, ClusterStatus, HandoffSetting, KeyLocation, Keyspace, Member, Plan,
-    PlannedTransfer, Replica, RingTable, Shard, Transfer,
+    CanStop, Change, HandoffSetting, KeyLocation, Keyspace, Member, Plan, PlannedTransfer, Replica,
+    Shard, Transfer,
 };
 use rkv_ring::handoff::PAUSED;
 
 /// The width of every table, in columns.
 pub(crate) const WIDTH: usize = 79;
 
-/// The number of partitions per line of the ring.
-const RING_LINE: usize = 32;
-
 /// Maximum number of partitions that `can-stop` lists. The rest are only counted.
 const MAX_LISTED_PARTITIONS: usize = 8;
-
-/// The letters that represent nodes in the ring. Any further nodes are shown as `?`.
-const LETTERS: &str = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789";
 
 /// Renders the title line of a table.
 pub(crate) fn title(text: &str) -> String {
@@ -53,11 +47,11 @@ pub(crate) fn wrapped(first: &str, next: &str, words: &str) -> String {
 }
 
 /// Rounds to one decimal, with halves rounded up as in Riak's console: 31.25 becomes 31.3.
-fn percent(share: f64) -> f64 {
+pub(super) fn percent(share: f64) -> f64 {
     (share * 10.0).round() / 10.0
 }
 
-/// Renders the `Membership` table.
+/// Renders the `Membership` table of a plan.
 pub(crate) fn membership(members: &[Member]) -> String {
     let mut text = title("Membership") + "Status     Ring    Pending    Node\n" + &rule();
     let mut sorted: Vec<&Member> = members.iter().collect();
@@ -84,58 +78,19 @@ pub(crate) fn membership(members: &[Member]) -> String {
             "{status:<8}  {ring:5.1}%    {pending}    {name}{zone}{away}"
         );
     }
-    text += &rule();
+    text + &rule() + &status_counts(members)
+}
+
+/// Counts the members by status, in one line.
+pub(super) fn status_counts(members: &[Member]) -> String {
     let counts = ["valid", "leaving", "exiting", "joining", "down"].map(|status| {
-        let count = sorted
+        let count = members
             .iter()
             .filter(|member| member.status == status)
             .count();
         format!("{}{}:{count}", status[..1].to_uppercase(), &status[1..])
     });
-    text + &counts.join(" / ") + "\n"
-}
-
-/// Renders each node's share of all replicas, then the owner of each partition's first replica.
-pub(crate) fn ring(ring: &RingTable) -> String {
-    let firsts: Vec<&str> = ring
-        .owners
-        .iter()
-        .filter_map(|row| row.first().map(String::as_str))
-        .collect();
-    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-    for row in &ring.owners {
-        // In a cluster of fewer than n nodes, one replica serves several positions.
-        for node in BTreeSet::from_iter(row) {
-            *counts.entry(node).or_default() += 1;
-        }
-    }
-    let replicas: usize = counts.values().sum();
-    let letter = |node: &str| {
-        let index = counts
-            .keys()
-            .position(|name| *name == node)
-            .unwrap_or(usize::MAX);
-        LETTERS.chars().nth(index).unwrap_or('?')
-    };
-    let mut text = title("Nodes");
-    for (node, count) in &counts {
-        let share = percent(100.0 * *count as f64 / replicas as f64);
-        let first = firsts.iter().filter(|first| *first == node).count();
-        let _ = writeln!(
-            text,
-            "Node {}: {count} ({share:5.1}%) {node}, first replica of {first}",
-            letter(node)
-        );
-    }
-    text += &title("Ring");
-    for line in firsts.chunks(RING_LINE) {
-        for group in line.chunks(4) {
-            text.extend(group.iter().map(|node| letter(node)));
-            text.push('|');
-        }
-        text.push('\n');
-    }
-    text
+    counts.join(" / ") + "\n"
 }
 
 /// Renders the slot, partition and preference list of a key.
@@ -202,11 +157,7 @@ pub(crate) fn plan(plan: &Plan) -> String {
         plan.transfers.len()
     );
     text += &planned(&plan.transfers);
-    let _ = write!(
-        text,
-        "\nPlan {id}\nCommit it with: rkv cluster commit --plan {id}\n"
-    );
-    text
+    text + &format!("\nPlan {id}\n")
 }
 
 /// Returns the node that a change applies to, and the change's arguments.
@@ -418,68 +369,6 @@ pub(crate) fn shards(all: &[Shard]) -> String {
     text
 }
 
-/// Renders `rkv cluster status`.
-pub(crate) fn cluster_status(status: &ClusterStatus) -> String {
-    let yes = |it| if it { "yes" } else { "no" };
-    let unreachable = match status.unreachable.as_slice() {
-        [] => "none".to_owned(),
-        names => names.join(", "),
-    };
-    let digest: String = status.ring_digest.chars().take(16).collect();
-    let mut text = title("Cluster Status");
-    let rows = [
-        ("Settled", yes(status.settled).to_owned()),
-        ("Ring ready", yes(status.ring_ready).to_owned()),
-        ("Epoch", format!("{} ({digest})", status.epoch)),
-        (
-            "Transfers",
-            format!(
-                "{} pending, {} active",
-                status.transfers_pending, status.transfers_active
-            ),
-        ),
-        ("Hints", status.hints.to_string()),
-        ("Unreachable", unreachable),
-    ];
-    let paused = status
-        .handoff_paused
-        .then(|| ("Handoff", PAUSED.to_owned()));
-    let waits = status.waits_for.iter();
-    let waits = waits.map(|reason| ("Waits for", reason.clone()));
-    for (name, value) in rows.into_iter().chain(paused).chain(waits) {
-        let _ = writeln!(text, "{:<14}{value}", format!("{name}:"));
-    }
-    text
-}
-
-/// Summarizes in one line why the cluster is not settled.
-pub(crate) fn unsettled(status: &ClusterStatus) -> String {
-    let mut reasons = Vec::new();
-    reasons.extend(status.waits_for.iter().cloned());
-    if !status.ring_ready && reasons.is_empty() {
-        reasons.push("members disagree on the ring".to_owned());
-    }
-    if status.transfers_pending + status.transfers_active > 0 {
-        reasons.push(format!(
-            "{} transfers pending, {} active",
-            status.transfers_pending, status.transfers_active
-        ));
-    }
-    if status.handoff_paused {
-        reasons.push(format!("transfers are {PAUSED}"));
-    }
-    if status.hints > 0 {
-        reasons.push(format!("{} hints", status.hints));
-    }
-    if !status.unreachable.is_empty() {
-        reasons.push(format!("unreachable: {}", status.unreachable.join(", ")));
-    }
-    if reasons.is_empty() {
-        reasons.push("not settled".to_owned());
-    }
-    format!("epoch {}: {}", status.epoch, reasons.join("; "))
-}
-
 /// Renders whether a node can be stopped safely.
 pub(crate) fn can_stop(verdict: &CanStop) -> String {
     let node = &verdict.node;
@@ -578,45 +467,6 @@ Valid:3 / Leaving:0 / Exiting:0 / Joining:0 / Down:0
     }
 
     #[test]
-    fn ring_shares_count_all_replicas() {
-        let owners: Vec<Vec<String>> = "abcabcabcabcabca"
-            .chars()
-            .map(|first| {
-                vec![
-                    format!("node{}", first as u8 - b'a' + 1),
-                    "node2".into(),
-                    "node3".into(),
-                ]
-            })
-            .collect();
-        let first_partitions = ring(&RingTable {
-            epoch: 7,
-            partitions: 16,
-            replicas: 3,
-            owners,
-        });
-        assert_eq!(
-            first_partitions,
-            "\
-==================================== Nodes ====================================
-Node a: 6 ( 15.8%) node1, first replica of 6
-Node b: 16 ( 42.1%) node2, first replica of 5
-Node c: 16 ( 42.1%) node3, first replica of 5
-==================================== Ring =====================================
-abca|bcab|cabc|abca|
-"
-        );
-        let large = RingTable {
-            epoch: 1,
-            partitions: 64,
-            replicas: 1,
-            owners: vec![vec!["n".into()]; 64],
-        };
-        assert_eq!(ring(&large).lines().count(), 5);
-        assert!(ring(&large).lines().all(|line| line.len() <= WIDTH));
-    }
-
-    #[test]
     fn unknown_key_counts_are_not_shown_as_zero() {
         let shard = json!({"first_slot": 0, "last_slot": 16383, "nodes": [], "keys": 0});
         let all: Vec<Keyspace> = serde_json::from_value(json!([
@@ -641,7 +491,7 @@ abca|bcab|cabc|abca|
     }
 
     #[test]
-    fn plan_shows_transfers_and_commit_command() {
+    fn plan_shows_transfers_and_its_id() {
         let transfer = |partition, to: &str| json!({"kind": "ownership", "partition": partition, "from": "node1", "to": to, "keys": 60, "bytes": 4500});
         let it = json!({
             "plan": "1a2b", "epoch": 3, "changes": [{"action": "join", "node": "node2"}],
@@ -682,7 +532,6 @@ Transfers resulting from cluster changes: 2
   2 transfers from node1 to node2: 120 keys, 9.0 kB
 
 Plan 1a2b
-Commit it with: rkv cluster commit --plan 1a2b
 "
         );
         let empty: Plan = serde_json::from_value(json!({"plan": null})).unwrap();

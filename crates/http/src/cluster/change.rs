@@ -11,6 +11,7 @@ use rkv_ring::member::{MAX_WEIGHT, is_weight};
 use rkv_ring::{AdminError, Change, NodeName, PartitionCount, Placement};
 use rkv_server::GroupId;
 
+use super::advice::Situation;
 use super::unix_ms;
 use crate::Http;
 use crate::awaited::{change, staged};
@@ -68,6 +69,21 @@ pub(crate) fn documents(changes: &[Change]) -> Vec<ChangeDocument> {
     changes.iter().map(document).collect()
 }
 
+/// Executes `request`, and returns the epoch that has the change.
+async fn execute(http: &Http, request: AdminRequest) -> Result<u64, ApiError> {
+    let node_core = &http.node_core;
+    let result = change(node_core, request.clone()).await;
+    result.map(|epoch| epoch.0).map_err(|error| {
+        let (view, target) = (node_core.view(), node_core.join_gate().target_ring());
+        let situation = Situation {
+            me: node_core.me(),
+            ring: view.ring(),
+            target: target.as_deref(),
+        };
+        error.advised(|reason| situation.advise(&request, reason))
+    })
+}
+
 /// Executes `request`, which stages the change `staged`.
 async fn stage(
     http: &Http,
@@ -76,7 +92,7 @@ async fn stage(
 ) -> Result<Json<Staged>, ApiError> {
     Ok(Json(Staged {
         ok: true,
-        epoch: change(&http.node_core, request).await?.0,
+        epoch: execute(http, request).await?,
         staged: document(&staged),
     }))
 }
@@ -213,7 +229,7 @@ pub(crate) async fn down(
     };
     Ok(Json(MarkedDown {
         ok: true,
-        epoch: change(&http.node_core, request).await?.0,
+        epoch: execute(&http, request).await?,
         down: node,
     }))
 }
@@ -341,7 +357,7 @@ pub(crate) async fn commit(
     };
     Ok(Json(Committed {
         ok: true,
-        epoch: change(node_core, request).await?.0,
+        epoch: execute(&http, request).await?,
         plan: plan.unwrap_or_default(),
         transfers: transfers as u64,
     }))

@@ -52,7 +52,7 @@ pub(crate) struct PlannedTransfer {
     bytes_known: bool,
 }
 
-fn document(cluster_report: &ClusterReport, plan: Option<Plan>) -> PlanDocument {
+pub(super) fn document(cluster_report: &ClusterReport, plan: Option<Plan>) -> PlanDocument {
     let epoch = cluster_report.ring().epoch;
     let Some(plan) = plan else {
         return PlanDocument {

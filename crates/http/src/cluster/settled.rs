@@ -35,6 +35,8 @@ pub(crate) struct Settled {
     handoff_paused: bool,
     /// One sentence for each member or keyspace that the cluster is waiting for.
     waits_for: Vec<String>,
+    /// The number of changes that are staged, but not committed.
+    staged: usize,
 }
 
 /// Returns the reasons why the cluster has not settled that concern a specific member, shard or
@@ -42,17 +44,25 @@ pub(crate) struct Settled {
 fn waits_for(cluster_report: &ClusterReport) -> Vec<String> {
     let (ring, view) = (cluster_report.ring(), &cluster_report.view);
     let mut waits = Vec::new();
+    let silent = view
+        .peers_up()
+        .filter(|node| !cluster_report.reports.contains_key(*node));
+    waits.extend(silent.map(|node| format!("{node} is not responding")));
+    let mut outdated = Vec::new();
     for (node, report) in &cluster_report.reports {
         let mut troubles = report.troubles.iter();
         let not_saved = troubles.find(|trouble| trouble.cause == AlarmKind::RingNotSaved);
         match (not_saved, report.ring) {
             (Some(trouble), _) => waits.push(format!("{node}: {}", trouble.what)),
-            (None, Some(id)) if id != view.id() => {
-                let (theirs, ours) = (id.epoch, ring.epoch);
-                waits.push(format!("{node} holds ring {theirs}, not {ours}"));
-            }
+            (None, Some(id)) if id != view.id() => outdated.push(node.as_str()),
             _ => {}
         }
+    }
+    if !outdated.is_empty() {
+        let (epoch, nodes) = (ring.epoch, outdated.join(", "));
+        waits.push(format!(
+            "epoch {epoch} of the ring is not in use on {nodes}"
+        ));
     }
     let voters: BTreeSet<NodeName> = ring
         .electorate()
@@ -113,6 +123,7 @@ pub(crate) fn document(cluster_report: &ClusterReport) -> Settled {
         unreachable: unreachable.cloned().collect(),
         handoff_paused: ring.handoff.paused,
         waits_for: waits_for(cluster_report),
+        staged: ring.staged.len(),
     }
 }
 
@@ -163,7 +174,7 @@ mod tests {
             json!({
                 "settled": true, "ring_ready": true, "epoch": 1, "ring_digest": digest,
                 "transfers_pending": 0, "transfers_active": 0, "hints": 0, "unreachable": ["node3"],
-                "handoff_paused": false, "waits_for": [],
+                "handoff_paused": false, "waits_for": [], "staged": 0,
             })
         );
     }

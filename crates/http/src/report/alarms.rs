@@ -1,4 +1,8 @@
-//! Lists the cluster's alarms: those that members report, and one for each unreachable member.
+//! Lists the cluster's alarms: those that members report, and one for each `unreachable` member.
+//!
+//! An alarm that only follows from another is marked, so that readers can show each cause once.
+
+mod unreachable;
 
 use std::fmt;
 
@@ -7,6 +11,7 @@ use rkv_messages::message::NodeHealth;
 use rkv_ring::{NodeName, Status};
 use serde::Serialize;
 
+pub(crate) use self::unreachable::unreachable_since;
 use super::ClusterReport;
 
 /// One alarm.
@@ -21,6 +26,9 @@ pub(crate) struct NodeAlarm {
     remedy: String,
     /// Unix time in milliseconds at which the alarm began; null if unknown.
     since_ms: Option<u64>,
+    /// The `cause` of another listed alarm, if this one only follows from it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    consequence_of: Option<&'static str>,
 }
 
 impl NodeAlarm {
@@ -34,7 +42,7 @@ impl NodeAlarm {
             AlarmKind::NoMajority,
             AlarmKind::CutLinks,
         ];
-        self.cause == "unreachable" || kinds.into_iter().any(|kind| self.is(kind))
+        self.cause == unreachable::CAUSE || kinds.into_iter().any(|kind| self.is(kind))
     }
 }
 
@@ -81,7 +89,8 @@ pub(crate) fn alarms(cluster_report: &ClusterReport) -> Vec<NodeAlarm> {
                 }));
             }
             false => {
-                all.extend(unreachable(cluster_report, node).map(|alarm| (UNREACHABLE_RANK, alarm)))
+                let alarm = unreachable::alarm(cluster_report, node);
+                all.extend(alarm.map(|alarm| (UNREACHABLE_RANK, alarm)));
             }
         }
     }
@@ -102,13 +111,27 @@ pub(crate) fn alarms(cluster_report: &ClusterReport) -> Vec<NodeAlarm> {
     let mut local_alarms = cluster_report.alarms_of(cluster_report.view.me());
     let root =
         local_alarms.find(|it| it.cause == AlarmKind::RingForked || it.what == AWAITS_REJOIN);
+    let has_unreachable = all.iter().any(|(_, it)| it.cause == unreachable::CAUSE);
+    let has_failing_disk = all.iter().any(|(_, it)| it.is(AlarmKind::DiskFailing));
     for (_, alarm) in &mut all {
         if let Some(root) = root.filter(|_| alarm.is_about_contact()) {
             alarm.remedy = format!("resolve the alarm `{}` first", root.cause.as_str());
+            alarm.consequence_of = Some(root.cause.as_str());
+        } else if has_unreachable && unreachable::explain(cluster_report, alarm) {
+            alarm.consequence_of = Some(unreachable::CAUSE);
+        } else if has_failing_disk && lacks_voters(cluster_report, alarm) {
+            alarm.consequence_of = Some(AlarmKind::DiskFailing.as_str());
         }
         alarm.remedy = with_manual_entry(&alarm.remedy, alarm.cause);
     }
     all.into_iter().map(|(_, alarm)| alarm).collect()
+}
+
+/// Returns whether `alarm` is about a missing leader, which will be elected as soon as enough of the
+/// voters work again.
+fn lacks_voters(cluster_report: &ClusterReport, alarm: &NodeAlarm) -> bool {
+    let mut replicas = cluster_report.reports.values().flat_map(|it| &it.groups);
+    alarm.is(AlarmKind::NoLeader) && !replicas.any(|replica| replica.is_lost || replica.is_stopped)
 }
 
 /// Appends the location of the alarm's entry in the manual. The reporting node does this, so that
@@ -138,6 +161,7 @@ fn reported(cluster_report: &ClusterReport, node: &NodeName, trouble: &Alarm) ->
         description: trouble.what.clone(),
         remedy: trouble.remedy.clone(),
         since_ms: Some(cluster_report.wall_ms.saturating_sub(age_ms)),
+        consequence_of: None,
     }
 }
 
@@ -151,6 +175,7 @@ fn halted_shard(cluster_report: &ClusterReport) -> Option<NodeAlarm> {
         description: format!("keyspace {} has no leader", shard.label),
         remedy: "recover its stopped replicas; see their alarms for instructions".to_owned(),
         since_ms: None,
+        consequence_of: None,
     })
 }
 
@@ -172,70 +197,8 @@ fn stalled_voter(cluster_report: &ClusterReport) -> Option<NodeAlarm> {
         description: format!("the replica of keyspace {label} is behind and makes no progress"),
         remedy: "check its disk, its log and its link to the leader".to_owned(),
         since_ms: None,
+        consequence_of: None,
     })
-}
-
-/// Returns the alarm for a member that did not report. `None` if other members reach it and this
-/// node already reports a broken link.
-fn unreachable(cluster_report: &ClusterReport, node: &NodeName) -> Option<NodeAlarm> {
-    let me = cluster_report.view.me();
-    let others = cluster_report.reports.keys().filter(|other| *other != me);
-    let reaches_node = |other: &&NodeName| {
-        // Older versions do not report which peers they cannot reach, so ignore them.
-        cluster_report.vitals(other).is_some() && cluster_report.reaches(other, node)
-    };
-    let reached_by: Vec<&str> = others.filter(reaches_node).map(NodeName::as_str).collect();
-    let knows_cut = cluster_report
-        .alarms_of(me)
-        .any(|t| t.cause == AlarmKind::CutLinks);
-    if knows_cut && !reached_by.is_empty() {
-        return None;
-    }
-    let is_marked = cluster_report
-        .ring()
-        .members
-        .get(node)
-        .map(|member| member.status);
-    let is_isolated = cluster_report.ring().members.len() > 2
-        && cluster_report.reports.keys().all(|other| other == me);
-    let (description, remedy) = match reached_by.as_slice() {
-        [] if is_marked == Some(Status::Down) => (
-            "unreachable, and marked as down".to_owned(),
-            format!("start it, or remove it: rkv cluster remove {node}"),
-        ),
-        [] if is_isolated => (
-            "unreachable".to_owned(),
-            format!(
-                "ask another member: {me} reaches none, so it may be cut off or have been paused; \
-                 otherwise start {node}; if lost forever: rkv cluster remove {node}, or without a \
-                 majority, rkv cluster recover"
-            ),
-        ),
-        [] => (
-            "unreachable".to_owned(),
-            format!("start it or fix its network; if lost forever: rkv cluster remove {node}"),
-        ),
-        names => (
-            format!(
-                "unreachable from {me}, but reachable from {}",
-                names.join(", ")
-            ),
-            format!("if this lasts for ten seconds, check the network between {me} and {node}"),
-        ),
-    };
-    Some(NodeAlarm {
-        node: node.clone(),
-        cause: "unreachable",
-        description,
-        remedy,
-        since_ms: unreachable_since(cluster_report, node),
-    })
-}
-
-/// Returns the Unix time in milliseconds since which this node cannot reach `node`.
-pub(crate) fn unreachable_since(cluster_report: &ClusterReport, node: &NodeName) -> Option<u64> {
-    let missing = &cluster_report.vitals(cluster_report.view.me())?.missing_ms;
-    Some(cluster_report.wall_ms.saturating_sub(*missing.get(node)?))
 }
 
 #[cfg(test)]
@@ -284,14 +247,19 @@ mod tests {
     }
 
     #[test]
-    fn node_that_reaches_no_member_suspects_itself() {
-        let suspects_itself = |missing: &[&str]| {
-            let alarms = alarms(&healthy_report(cluster(3), missing));
-            let alarm = alarms.iter().find(|alarm| alarm.cause == "unreachable");
-            alarm.unwrap().remedy.contains("node1 reaches none")
-        };
-        assert!(suspects_itself(&["node2", "node3"]));
-        assert!(!suspects_itself(&["node3"]));
+    fn missing_leader_follows_from_a_failing_disk() {
+        let report = with_alarm(
+            healthy_report(bootstrapped(), &[]),
+            "node1",
+            AlarmKind::NoLeader,
+        );
+        let shown = json(&alarms(&with_alarm(
+            report,
+            "node1",
+            AlarmKind::DiskFailing,
+        )));
+        assert_eq!(shown[0]["consequence_of"], "disk_failing");
+        assert!(shown[1]["consequence_of"].is_null());
     }
 
     #[test]

@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use rkv_messages::alarm::AlarmKind;
 use rkv_messages::message::VnodeId;
+use rkv_ring::Ring;
 use rkv_ring::cluster::{AdminReply, AdminRequest, Conflict, Event};
 use rkv_ring::discovery::{Action, Discovery, LocalState, Seed};
 use rkv_ring::plan::AdminError;
@@ -68,6 +69,7 @@ component! {
     }
     state {
         state: Mutex<JoinState>,
+        target_ring: Mutex<Option<Arc<Ring>>>,
         is_requested: AtomicBool,
         rejects_requests: AtomicBool,
         has_conflict: AtomicBool,
@@ -93,6 +95,18 @@ impl JoinGate {
     /// Returns the member of another cluster through which this node's join is staged.
     pub fn contact(&self) -> Option<String> {
         self.state.lock().contact.clone()
+    }
+
+    /// Returns the latest known ring of the cluster in which this node's join is staged.
+    #[doc(hidden)]
+    pub fn target_ring(&self) -> Option<Arc<Ring>> {
+        self.target_ring.lock().clone()
+    }
+
+    /// Records the result of [`JoinGate::target_ring`].
+    #[doc(hidden)]
+    pub fn set_target_ring(&self, ring: Option<Arc<Ring>>) {
+        *self.target_ring.lock() = ring;
     }
 
     /// Restores the state of a join at startup. Call it before the node accepts clients.

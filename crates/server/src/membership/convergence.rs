@@ -78,7 +78,7 @@ pub fn pending_joins(node_core: &NodeCore) -> Vec<String> {
         .collect();
     if node_core.join_gate().awaits_join() || node_core.join_gate().contact().is_some() {
         waits.push(format!(
-            "the join of {} is not committed yet",
+            "the join of {} is not committed yet: see `rkv cluster plan`",
             node_core.me()
         ));
     }
@@ -224,6 +224,12 @@ pub fn shard_obstacle(
         let names: Vec<&str> = nodes.iter().map(|node| node.as_str()).collect();
         names.join(", ")
     };
+    if voters == targets {
+        return Some(format!(
+            "keyspace {shard_name} is confirming its replicas on {}",
+            list(&voters)
+        ));
+    }
     Some(format!(
         "keyspace {shard_name} is moving from {} to {}",
         list(&voters),

@@ -70,6 +70,9 @@ pub(crate) fn spawn_ring_driver(
             {
                 strong.refresh(&node_core);
             }
+            let joining = ring_driver.machine().joining();
+            let target_ring = joining.and_then(|joining| joining.proposal.clone());
+            node_core.join_gate().set_target_ring(target_ring);
             node_core
                 .join_gate()
                 .set_contact(ring_driver.machine().asks());

@@ -287,7 +287,8 @@ fn head(snapshot: &Snapshot, width: usize) -> Vec<Cell> {
 
 fn alarms(status: &Status, width: usize, max_lines: usize) -> Vec<Cell> {
     let mut lines = Vec::new();
-    for trouble in &status.troubles {
+    let causes = status.troubles.iter();
+    for trouble in causes.filter(|alarm| alarm.consequence_of.is_none()) {
         let since = trouble
             .since_ms
             .map(|since| status.now_ms.saturating_sub(since));
