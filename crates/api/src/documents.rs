@@ -454,9 +454,29 @@ pub struct Plan {
     /// The lost replicas, each with the node that will rebuild it from the other owners.
     #[serde(default)]
     pub refills: Vec<PlannedTransfer>,
+    /// The disks of the members that report one.
+    #[serde(default)]
+    pub disks: Vec<PlannedDisk>,
     /// Warnings to review before committing.
     #[serde(default)]
     pub warnings: Vec<String>,
+}
+
+/// A member's disk before and after the transfers of a [`Plan`].
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct PlannedDisk {
+    /// The member.
+    pub node: String,
+    /// The size of its file system.
+    pub total_bytes: u64,
+    /// The usage at which it rejects writes.
+    pub usable_bytes: u64,
+    /// The current usage, including the files of other programs.
+    pub used_bytes: u64,
+    /// The estimated usage after the transfers.
+    pub used_after_bytes: u64,
+    /// Whether it has room for the data that it gains.
+    pub fits: bool,
 }
 
 /// The response to a request that stages a change.
@@ -885,6 +905,27 @@ pub struct CanStop {
     /// The reason why it cannot be stopped.
     #[serde(default)]
     pub reason: Option<String>,
+    /// The requests that would fail while it is stopped.
+    #[serde(default)]
+    pub failures: Vec<FailingRequests>,
+    /// Whether it cannot be stopped only because of failures that no waiting would avoid.
+    #[serde(default)]
+    pub unavoidable: bool,
+}
+
+/// The requests to one keyspace, state machine or service that fail, in a [`CanStop`].
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct FailingRequests {
+    /// `keyspace`, `machine` or `service`.
+    pub kind: String,
+    /// Its name.
+    pub name: String,
+    /// `reads`, `writes` or `all`.
+    pub requests: String,
+    /// Whether they fail even if all other members are healthy.
+    pub unavoidable: bool,
+    /// A description of the requests and the replicas that they need.
+    pub message: String,
 }
 
 /// Partitions by health.

@@ -12,6 +12,7 @@
 //! - `input`, `error`: request parsing and the error format
 //! - `awaited`: waits for the node core's callbacks
 //! - `report`: collects the members' reports, and derives shard status and alarms from them
+//! - `availability`: the requests that fail now, or would fail without a node
 //! - `cluster`: membership, the ring, transfers and maintenance
 //! - `status`, `health`: the summary of the cluster, and the health checks
 //! - `kv`, `watch`, `keyspaces`, `raft`, `standby`, `ping`, `faults`: the routes of those names
@@ -21,6 +22,7 @@
 //!
 //! This crate is part of `rkv-node` and has no stable API of its own.
 
+mod availability;
 mod awaited;
 mod bulk;
 mod caller;

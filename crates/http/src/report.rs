@@ -28,6 +28,7 @@ use std::time::Duration;
 use rkv_kv::replica::KV;
 use rkv_messages::alarm::Alarm;
 use rkv_messages::message::{NodeHealth, ReplicaState, Report, Totals};
+use rkv_quorum::policy::Defaults;
 use rkv_ring::{NodeName, Partition, Ring, Status};
 use rkv_server::membership::convergence;
 use rkv_vnode::View;
@@ -52,6 +53,8 @@ pub(crate) struct ClusterReport {
     /// The cluster's Unix time in milliseconds: the local clock, corrected by its offset from the
     /// peers.
     pub(crate) wall_ms: u64,
+    /// This node's `default.*` settings, which apply where a keyspace has no property.
+    pub(crate) defaults: Defaults,
 }
 
 impl ClusterReport {
@@ -78,6 +81,7 @@ impl ClusterReport {
         let mut cluster_report = ClusterReport::new(node_core.view(), reports);
         let ahead_ms = cluster_report.clock_ahead_ms(node_core.me());
         cluster_report.wall_ms = node_core.wall_ms().saturating_add_signed(-ahead_ms);
+        cluster_report.defaults = node_core.catalog().default_keyspace().defaults;
         Ok(cluster_report)
     }
 
@@ -91,6 +95,7 @@ impl ClusterReport {
             reports,
             serving,
             wall_ms: 0,
+            defaults: Defaults::default(),
         }
     }
 

@@ -12,12 +12,13 @@ use rkv_api::maintenance::FormatStatus;
 use rkv_api::scrub::{NodeScrub, Rebuilding};
 use rkv_messages::alarm::AlarmKind;
 use rkv_messages::change_report::ChangeLogReport;
-use rkv_quorum::policy::majority;
 use rkv_ring::claim::placement::zone_warnings;
-use rkv_ring::{Epoch, NodeName, Partition, Placement};
+use rkv_ring::{Epoch, NodeName, Placement};
+use rkv_server::membership::availability::ShardQuorum;
 use serde::Serialize;
 
 use super::Http;
+use super::availability::Outage;
 use super::cluster::members::{Member, members};
 use super::cluster::scrub;
 use super::cluster::transfers::{Transfer, transfers};
@@ -34,9 +35,9 @@ use super::report::{ClusterReport, change_logs, hot_keys, redis_settings, settin
 pub(crate) enum Health {
     /// All N replicas serve reads and writes, and no hints are pending.
     Ok,
-    /// A majority of the replicas serves.
+    /// All keyspaces and services have their quorums.
     Degraded,
-    /// No majority serves.
+    /// No majority serves, or a keyspace or service lacks one of its quorums.
     NoQuorum,
 }
 
@@ -56,14 +57,13 @@ pub(crate) fn health(
     troubles: &[NodeAlarm],
 ) -> Health {
     let mut replicas = cluster_report.reports.values().flat_map(|it| &it.groups);
-    let mut leaders = replicas.clone().filter(|it| it.led.is_some());
-    let commits_nothing = leaders.any(|it| it.raft.as_ref().is_some_and(|raft| raft.is_stalled));
+    let shards = ShardQuorum::all(&cluster_report.view, &cluster_report.reports);
     let is_rebuilding = replicas
         .any(|it| it.has_lost_state || it.led.as_ref().is_some_and(|led| !led.lagging.is_empty()));
     match partitions {
         Partitions { no_quorum: 1.., .. } => Health::NoQuorum,
         _ if troubles.iter().any(|alarm| alarm.is(AlarmKind::NoLeader)) => Health::NoQuorum,
-        _ if commits_nothing => Health::NoQuorum,
+        _ if shards.iter().any(ShardQuorum::is_unavailable) => Health::NoQuorum,
         Partitions { degraded: 1.., .. } => Health::Degraded,
         _ if is_rebuilding || !troubles.is_empty() => Health::Degraded,
         _ => Health::Ok,
@@ -72,31 +72,31 @@ pub(crate) fn health(
 
 /// Counts the partitions by health.
 pub(crate) fn partitions(cluster_report: &ClusterReport) -> Partitions {
-    let hinted = cluster_report.hinted();
+    let (ring, hinted) = (cluster_report.ring(), cluster_report.hinted());
+    let failing = Outage::now(cluster_report).partitions;
     let mut partitions = Partitions::default();
-    for partition in cluster_report.ring().partitions.partitions() {
-        match of_one(cluster_report, partition, hinted.contains(&partition)) {
-            Health::Ok => partitions.ok += 1,
-            Health::Degraded => partitions.degraded += 1,
-            Health::NoQuorum => partitions.no_quorum += 1,
+    for partition in ring.partitions.partitions() {
+        let mut owners = ring.row(partition).iter();
+        let is_complete = owners.all(|node| cluster_report.is_storing(node, partition));
+        if failing.contains(&partition) {
+            partitions.no_quorum += 1;
+        } else if is_complete && !hinted.contains(&partition) {
+            partitions.ok += 1;
+        } else {
+            partitions.degraded += 1;
         }
     }
     partitions
 }
 
-fn of_one(cluster_report: &ClusterReport, partition: Partition, hinted: bool) -> Health {
-    let row = cluster_report.ring().row(partition);
-    let served = row
-        .iter()
-        .filter(|node| cluster_report.is_storing(node, partition));
-    let served = served.count();
-    if served == row.len() && !hinted {
-        Health::Ok
-    } else if served >= usize::from(majority(cluster_report.ring().replicas)) {
-        Health::Degraded
-    } else {
-        Health::NoQuorum
-    }
+/// Returns a warning for each kind of request that fails although every partition has a majority
+/// of its owners. No alarm explains those.
+fn failing_requests(cluster_report: &ClusterReport, health: Health) -> Vec<String> {
+    let outage = (health == Health::NoQuorum).then(|| Outage::now(cluster_report));
+    let outage = outage.filter(|outage| outage.without_majority.is_empty());
+    let failures = outage.into_iter().flat_map(|outage| outage.failures);
+    let warnings = failures.map(|failure| format!("failing: {}", failure.message));
+    warnings.collect()
 }
 
 /// The response of `rkv status`.
@@ -155,12 +155,13 @@ pub(crate) struct Overview {
 fn overview(cluster_report: &ClusterReport) -> Overview {
     let ring = cluster_report.ring();
     let (partitions, troubles) = (partitions(cluster_report), alarms(cluster_report));
+    let health = health(cluster_report, &partitions, &troubles);
     let (traces, reaping_waits_for) = cluster_report.traces();
     let scrubs = scrub::latest(cluster_report);
     Overview {
         traces,
         reaping_waits_for,
-        health: health(cluster_report, &partitions, &troubles),
+        health,
         troubles,
         now_ms: cluster_report.wall_ms,
         node: cluster_report.view.me().clone(),
@@ -187,6 +188,7 @@ fn overview(cluster_report: &ClusterReport) -> Overview {
                 let alarm = report.warnings.iter();
                 alarm.map(move |warning| format!("{node}: {warning}"))
             })
+            .chain(failing_requests(cluster_report, health))
             .chain(alarms::warnings(cluster_report))
             .chain(redis_settings::disagreement(cluster_report))
             .chain(settings_drift::warnings(cluster_report))

@@ -5,6 +5,7 @@
 //! - [`repair`]: anti-entropy requests and their status.
 //! - `joining`: restricts requests while this node joins another cluster.
 //! - `role_gate`: restricts requests on a standby or a deposed primary.
+//! - `quorums`: the replicas that each kind of request needs.
 //! - `readiness`: the end of startup, and whether a keyspace is writable.
 //! - [`flush`]: the FLUSHALL command.
 //! - `replica_change`: ends the stages of a change of n.
@@ -14,6 +15,8 @@ pub mod flush;
 mod gather;
 mod joining;
 mod queries;
+#[doc(hidden)]
+pub mod quorums;
 mod readiness;
 pub mod repair;
 mod replica_change;

@@ -281,7 +281,7 @@ fn build_table(keyspaces: &Keyspaces, defaults: &Defaults, fault: Fault) -> Keys
 }
 
 /// Returns `defaults`, overridden by the properties that are set.
-fn with(properties: &Properties, defaults: &Defaults) -> Defaults {
+pub(crate) fn with(properties: &Properties, defaults: &Defaults) -> Defaults {
     Defaults {
         n: properties.n.or(defaults.n),
         r: properties.r.or(defaults.r),

@@ -7,10 +7,13 @@
 //! - `gossip_events`: passes the output of gossip to the node core.
 //! - `confirmation`: confirms that the cluster still recognises this node.
 //! - `reachability`: diagnoses wrong addresses and blocked UDP.
+//! - `availability`: the replicas that each keyspace, state machine and service needs.
 //! - [`convergence`]: decides whether the cluster has settled.
 //! - `admin_retry`: repeats an operator's request while a node does not answer.
 
 mod admin_retry;
+#[doc(hidden)]
+pub mod availability;
 pub(crate) mod clone_detection;
 pub(crate) mod confirmation;
 pub mod convergence;

@@ -14,11 +14,15 @@
 //! - [`redis_masters`]: the nodes to which Sentinels send clients, here and on the primary.
 //! - [`control`]: inspects the groups, chooses their members and forces elections.
 //! - `shard_placement`, `local_roles`: where the shards and their leaders are.
+//! - `shard_quorum`: the replicas that a shard needs, and which of them count.
+//! - `catch_up`: keeps a starting node unready until its replicas count.
+//! - `transfer_budget`: limits the rate of snapshots.
 //! - `join_data`: the data that keeps a node from joining a cluster.
 //! - `diverged_export`: saves the writes that a forced recovery has superseded.
 
 pub(crate) mod admission;
 mod alarms;
+pub(crate) mod catch_up;
 pub mod consumer_health;
 pub mod control;
 mod deferred_read;
@@ -31,11 +35,13 @@ pub(crate) mod local_roles;
 pub mod redis_masters;
 pub mod request_metrics;
 pub(crate) mod shard_placement;
+pub(crate) mod shard_quorum;
+mod transfer_budget;
 pub(crate) mod view_feed;
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -57,10 +63,12 @@ use tokio::runtime::Handle;
 
 use crate::clock::{MonotonicClock, TICK};
 use crate::maintenance::loss_alarm;
+use crate::raft::catch_up::CatchUp;
 use crate::raft::consumer_health::ConsumerHealth;
 use crate::raft::environment::GroupsEnvironment;
 use crate::raft::gateway::run_inline;
 use crate::raft::redis_masters::RedisMasters;
+use crate::raft::transfer_budget::SharedBudget;
 use crate::raft::view_feed::ViewFeed;
 use crate::services::led;
 use crate::settings::memory_budget::MemoryBudget;
@@ -84,6 +92,9 @@ pub struct Strong {
     /// The last clock reading that was passed to the groups.
     clock: Mutex<Option<ClockReading>>,
     alarms_updated_at: AtomicU64,
+    /// Whether the groups were last told that membership changes are staged.
+    measures_shards: AtomicBool,
+    catch_up: Arc<CatchUp>,
     pub(crate) watches: crate::watch::SharedWatches,
     listener: OnceLock<Listener>,
     consumer_health: ConsumerHealth,
@@ -128,6 +139,7 @@ impl Strong {
         )?;
         groups.limit_logs(memory.raft_log_bytes);
         groups.limit_snapshots(memory.snapshot_bytes());
+        groups.limit_transfers(Arc::new(SharedBudget(Arc::downgrade(node_core))));
         if !store.is_volatile() {
             groups.archive_logs(MIN_ARCHIVE_BYTES);
         }
@@ -163,6 +175,8 @@ impl Strong {
             role_gate: node_core.role_gate().clone(),
             clock: Mutex::new(None),
             alarms_updated_at: AtomicU64::new(0),
+            measures_shards: AtomicBool::new(false),
+            catch_up: Arc::default(),
             watches: crate::watch::SharedWatches::default(),
             listener: OnceLock::new(),
             consumer_health: ConsumerHealth::default(),
@@ -203,6 +217,22 @@ impl Strong {
             alarms::report_diverged(node_core.host(), &self.driver.told().comparisons);
         }
         self.pass_view(node_core);
+    }
+
+    /// Follows the catch-up of this node's replicas, and has the shards measured while a plan needs
+    /// their sizes. Call it from one thread, about twenty times per second.
+    pub(crate) fn tick(&self, node_core: &Arc<NodeCore>) {
+        self.catch_up.tick(node_core);
+        let is_staged = !node_core.view().ring().staged.is_empty();
+        if self.measures_shards.swap(is_staged, Ordering::Relaxed) != is_staged {
+            self.driver.measure_shards(is_staged);
+        }
+    }
+
+    /// Returns the progress of this node's replicas since it started.
+    #[doc(hidden)]
+    pub fn catch_up(&self) -> &CatchUp {
+        &self.catch_up
     }
 
     /// Passes a changed view to the groups, which apply it before any later request.

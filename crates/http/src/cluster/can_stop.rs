@@ -1,19 +1,20 @@
-//! Determines whether a node can be stopped without losing a quorum.
+//! Determines whether a node can be stopped without failing requests.
 //!
-//! Counts distinct nodes, not replica positions: a node with two positions in a preference list has
-//! one replica. A replica does not count if it is catching up, if its node has not reported, if the
-//! node has corrupt data or a disk or clock alarm that affects quorums, or if it is behind a broken
-//! link.
+//! Every keyspace, state machine and service must keep its own quorums, and every partition a
+//! majority of its distinct owners. A replica does not count if it is catching up, if its node has
+//! not reported, if the node has corrupt data or a disk or clock alarm that affects quorums, or if
+//! it is behind a broken link.
 
 use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
-use rkv_messages::alarm::AlarmKind;
+use rkv_api::documents::FailingRequests;
 use rkv_ring::{AdminError, NodeName, Partition};
 use serde::{Deserialize, Serialize};
 
 use crate::Http;
+use crate::availability::Outage;
 use crate::error::ApiError;
 use crate::input::Params;
 use crate::report::ClusterReport;
@@ -24,59 +25,61 @@ use crate::report::alarms::alarms;
 pub(crate) struct CanStop {
     can_stop: bool,
     node: NodeName,
-    /// Partitions that have no majority of their owners if the node stops.
+    /// Partitions that have no majority of their owners, or lack a quorum, if the node stops.
     partitions: Vec<Partition>,
     /// Raft keyspaces that would have no majority.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     keyspaces: Vec<String>,
     /// Why the node must not stop; null if it may.
     reason: Option<String>,
+    failures: Vec<FailingRequests>,
+    /// Whether it must not stop only because of failures that no waiting would avoid.
+    unavoidable: bool,
 }
 
 pub(crate) fn document(cluster_report: &ClusterReport, node: NodeName) -> CanStop {
-    let all = cluster_report.ring().partitions;
-    let loses = |partition: &Partition| {
-        let owners = cluster_report.view.owners(*partition);
-        let is_left =
-            |owner: &&NodeName| **owner != node && counts(cluster_report, owner, *partition);
-        let left: Vec<&NodeName> = owners.iter().filter(is_left).collect();
-        let reached = |from: &&NodeName| {
-            left.iter()
-                .filter(|to| cluster_report.reaches(from, to))
-                .count()
-        };
-        left.iter().map(reached).max().unwrap_or(0) <= owners.len() / 2
-    };
-    let partitions: Vec<Partition> = all.partitions().filter(loses).collect();
-    let strong = cluster_report.strong().filter(|strong| strong.needs(&node));
-    let mut keyspaces: Vec<String> = strong.map(|strong| strong.name.to_owned()).collect();
-    keyspaces.dedup();
-    let lacking = (!keyspaces.is_empty()).then(|| {
-        format!(
-            "without {node}, keyspace {} has too few current replicas for a majority or its \
-             min_majority; try again when the others are up and have caught up",
-            keyspaces.join(", ")
-        )
-    });
-    let reason = (!partitions.is_empty()).then(|| {
-        let troubles = alarms(cluster_report).into_iter();
-        let others = troubles.filter(|alarm| alarm.node != node);
-        let others: Vec<String> = others.map(|alarm| format!("; {alarm}")).collect();
-        format!(
-            "without {node} {} of {} partitions have no majority of their owners up and caught up{}",
-            partitions.len(),
-            all.get(),
-            others.concat()
-        )
-    });
-    let reason = reason.or(lacking).or_else(|| outdated_ring(cluster_report));
+    let outage = Outage::without(cluster_report, &node);
+    let outdated_ring = outdated_ring(cluster_report);
+    let lost_quorum = lost_quorum(cluster_report, &node, &outage);
+    let unavoidable = lost_quorum.is_some() && !outage.is_temporary && outdated_ring.is_none();
+    let reason = lost_quorum.or(outdated_ring);
     CanStop {
         can_stop: reason.is_none(),
         node,
-        partitions,
-        keyspaces,
+        partitions: outage.partitions.into_iter().collect(),
+        keyspaces: outage.raft_keyspaces,
         reason,
+        failures: outage.failures,
+        unavoidable,
     }
+}
+
+/// Describes the most severe part of `outage`; `None` if no quorum is lost.
+fn lost_quorum(cluster_report: &ClusterReport, node: &NodeName, outage: &Outage) -> Option<String> {
+    if !outage.without_majority.is_empty() {
+        let others = alarms(cluster_report).into_iter();
+        let others = others.filter(|alarm| alarm.node != *node);
+        let others: Vec<String> = others.map(|alarm| format!("; {alarm}")).collect();
+        return Some(format!(
+            "without {node} {} of {} partitions have no majority of their owners up and caught up{}",
+            outage.without_majority.len(),
+            cluster_report.ring().partitions.get(),
+            others.concat()
+        ));
+    }
+    let mut failures = outage.failures.iter();
+    if let Some(failure) = failures.find(|it| !it.unavoidable) {
+        return Some(format!(
+            "without {node}, {} {} has too few current replicas; try again when the others are up \
+             and have caught up",
+            failure.kind, failure.name
+        ));
+    }
+    let failure = outage.failures.first()?;
+    Some(format!(
+        "{} {} needs {node} even when all other members are healthy",
+        failure.kind, failure.name
+    ))
 }
 
 /// Returns a reason to refuse if a member has a newer ring, which may list further shards.
@@ -86,22 +89,6 @@ fn outdated_ring(cluster_report: &ClusterReport) -> Option<String> {
         let is_newer = report.ring?.supersedes(&local);
         is_newer.then(|| format!("{node} has a newer ring than {me}: try again"))
     })
-}
-
-/// Returns whether the replica on `owner` can contribute to a quorum.
-fn counts(cluster_report: &ClusterReport, owner: &NodeName, partition: Partition) -> bool {
-    // A node with clock skew rejects writes, and a slow disk delays every quorum that needs it.
-    // A node with corrupt data may have more damage than it has found.
-    let impairs_quorum = |cause| {
-        matches!(
-            cause,
-            AlarmKind::ClockOff | AlarmKind::DiskSlow | AlarmKind::DataCorrupt
-        )
-    };
-    cluster_report.is_storing(owner, partition)
-        && !cluster_report
-            .alarms_of(owner)
-            .any(|t| impairs_quorum(t.cause))
 }
 
 /// Query parameters. `node` defaults to this node.
@@ -126,6 +113,7 @@ pub(crate) async fn show(
 
 #[cfg(test)]
 mod tests {
+    use rkv_messages::alarm::AlarmKind;
     use rkv_messages::message::ReplicaState;
     use serde_json::json;
 
@@ -150,10 +138,15 @@ mod tests {
         let shown = json(&document(&catching_up, "node2".into()));
         let reason =
             "without node2 1 of 16 partitions have no majority of their owners up and caught up";
-        assert_eq!(
-            shown,
-            json!({"can_stop": false, "node": "node2", "partitions": [3], "reason": reason})
-        );
+        let failures = json!([{
+            "kind": "keyspace", "name": "default", "requests": "reads", "unavoidable": false,
+            "message": "reads of keyspace default in 1 of 16 partitions (they need 2 of 3 replicas)",
+        }]);
+        let expected = json!({
+            "can_stop": false, "node": "node2", "partitions": [3], "reason": reason,
+            "failures": failures, "unavoidable": false,
+        });
+        assert_eq!(shown, expected);
         assert_eq!(lost(&catching_up, "node3"), 0);
     }
 

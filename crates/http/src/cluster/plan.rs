@@ -1,4 +1,12 @@
 //! Describes the effect of committing the staged changes.
+//!
+//! - `estimates`: collects the reports for the following two, and adds their results
+//! - `shard_moves`: the Raft replicas that move
+//! - `disks`: each member's disk usage afterwards
+
+mod disks;
+mod estimates;
+mod shard_moves;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,13 +18,14 @@ use rkv_ring::{Epoch, NodeName, Partition, PartitionCount, Plan};
 use rkv_vnode::View;
 use serde::Serialize;
 
+use self::estimates::Evidence;
 use super::change::documents;
 use super::members::{Member, describe};
 use crate::Http;
 use crate::awaited::staged;
 use crate::error::ApiError;
 use crate::report::ClusterReport;
-use rkv_api::documents::Change;
+use rkv_api::documents::{Change, PlannedDisk};
 
 /// The response of `rkv cluster plan`.
 #[derive(Debug, Serialize)]
@@ -30,6 +39,7 @@ pub(crate) struct PlanDocument {
     transfers: Vec<PlannedTransfer>,
     /// Replicas that the commit loses, with the nodes that rebuild them from the other owners.
     refills: Vec<PlannedTransfer>,
+    disks: Vec<PlannedDisk>,
     warnings: Vec<String>,
 }
 
@@ -48,7 +58,7 @@ pub(crate) struct PlannedTransfer {
     bytes: u64,
     /// Whether the source has reported `keys`.
     keys_known: bool,
-    /// The same for `bytes`, which Raft keyspaces do not report.
+    /// The same for `bytes`.
     bytes_known: bool,
 }
 
@@ -62,11 +72,12 @@ pub(super) fn document(cluster_report: &ClusterReport, plan: Option<Plan>) -> Pl
             members: Vec::new(),
             transfers: Vec::new(),
             refills: Vec::new(),
+            disks: Vec::new(),
             warnings: Vec::new(),
         };
     };
-    // The partition count after the commit, and the factor by which each partition splits.
-    let (partitions, parts) = split(cluster_report.ring().partitions, &plan.changes);
+    let parts = split_factor(cluster_report.ring().partitions, &plan.changes);
+    let partition_bytes = disks::partition_bytes(cluster_report);
     let planned = |kind: TransferKind, transfer: rkv_ring::Transfer| {
         let parent = Partition(transfer.partition.0 / parts);
         let totals = match kind {
@@ -76,6 +87,7 @@ pub(super) fn document(cluster_report: &ClusterReport, plan: Option<Plan>) -> Pl
         };
         let is_known = totals.is_some();
         let totals = totals.unwrap_or_default();
+        let bytes = partition_bytes.get(&parent).filter(|_| is_known);
         PlannedTransfer {
             keys_known: is_known,
             bytes_known: is_known,
@@ -85,7 +97,7 @@ pub(super) fn document(cluster_report: &ClusterReport, plan: Option<Plan>) -> Pl
             from: transfer.from,
             to: transfer.to,
             keys: totals.entries / u64::from(parts),
-            bytes: totals.bytes / u64::from(parts),
+            bytes: bytes.map_or(0, |bytes| bytes / u64::from(parts)),
         }
     };
     let members: Vec<&NodeName> = plan.members.iter().map(|share| &share.name).collect();
@@ -99,27 +111,6 @@ pub(super) fn document(cluster_report: &ClusterReport, plan: Option<Plan>) -> Pl
             .filter_map(|strong| strong.loses(&gone)),
     );
     warnings.extend(chosen_members_that_leave(cluster_report, &plan.changes));
-    // Unless its members are chosen, a shard's replicas move with those of its home partition.
-    let automatic = cluster_report
-        .strong()
-        .filter(|it| it.chosen_members().is_empty());
-    let strong = automatic.flat_map(|strong| {
-        let transfers = plan.transfers.iter();
-        let home = partitions.partition_of(strong.home_slot);
-        let at_home = transfers.filter(move |it| it.partition == home);
-        at_home.map(move |transfer| PlannedTransfer {
-            kind: TransferKind::Ownership,
-            keyspace: Some(strong.name.to_owned()),
-            partition: home,
-            from: transfer.from.clone(),
-            to: transfer.to.clone(),
-            keys: strong.leader.map_or(0, |(_, report, _)| report.keys),
-            bytes: 0,
-            keys_known: strong.leader.is_some(),
-            bytes_known: false,
-        })
-    });
-    let strong: Vec<PlannedTransfer> = strong.collect();
     PlanDocument {
         plan: Some(plan.id),
         epoch,
@@ -129,26 +120,24 @@ pub(super) fn document(cluster_report: &ClusterReport, plan: Option<Plan>) -> Pl
             .transfers
             .into_iter()
             .map(|transfer| planned(TransferKind::Ownership, transfer))
-            .chain(strong)
             .collect(),
         refills: plan
             .refills
             .into_iter()
             .map(|refill| planned(TransferKind::Repair, refill))
             .collect(),
+        disks: Vec::new(),
         warnings,
     }
 }
 
-/// Returns the partition count and split factor if `changes` add partitions, else `(now, 1)`.
-fn split(now: PartitionCount, changes: &[rkv_ring::Change]) -> (PartitionCount, u16) {
+/// Returns the number of partitions into which `changes` split each one.
+fn split_factor(now: PartitionCount, changes: &[rkv_ring::Change]) -> u16 {
     let more = changes.iter().find_map(|change| match change {
-        rkv_ring::Change::Resize { partitions } => {
-            Some((*partitions, now.splits_into(*partitions)?))
-        }
+        rkv_ring::Change::Resize { partitions } => now.splits_into(*partitions),
         _ => None,
     });
-    more.unwrap_or((now, 1))
+    more.unwrap_or(1)
 }
 
 /// Returns one warning for each member whose program lacks a service that others run.
@@ -235,8 +224,8 @@ fn cannot_leave(view: &View, changes: &[rkv_ring::Change], members: &[&NodeName]
 /// `GET /v1/cluster/plan`
 pub(crate) async fn show(State(http): State<Arc<Http>>) -> Result<Json<PlanDocument>, ApiError> {
     let plan = staged(&http.node_core).await?;
-    let cluster_report = ClusterReport::take(&http).await?;
-    Ok(Json(document(&cluster_report, plan)))
+    let evidence = Evidence::collect(&http, plan.as_ref()).await?;
+    Ok(Json(evidence.into_document(plan)))
 }
 
 #[cfg(test)]

@@ -4,14 +4,16 @@
 //! none. If all nodes have the same alarm they all stay ready: a load balancer without a ready node
 //! rejects everything, including reads that would succeed.
 //!
+//! After its start, a node is also not ready until its Raft replicas have caught up.
+//!
 //! A probe for one quorum keyspace instead checks only that this node can write all of its keys.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rkv_messages::alarm::AlarmKind;
-use rkv_quorum::policy::majority;
 use rkv_ring::{NodeName, Partition, Status};
+use rkv_server::membership::availability::{Ability, Quorum};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
@@ -26,8 +28,8 @@ const CACHE_TTL: Duration = Duration::from_millis(500);
 /// The reason why this node is not ready.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NotReady {
-    /// `no_quorum`, `not_member`, `loading_users`, the name of an [`AlarmKind`], or the reason of
-    /// the error that a write would get.
+    /// `no_quorum`, `not_member`, `loading_users`, `catching_up`, the name of an [`AlarmKind`], or
+    /// the reason of the error that a write would get.
     pub(crate) reason: &'static str,
     /// The problem and its remedy.
     pub(crate) message: String,
@@ -59,7 +61,9 @@ pub(crate) async fn check(http: &Http, keyspace: Option<&str>) -> Option<NotRead
             not_ready => not_ready,
         };
     }
-    if is_healthy(http) {
+    let strong = http.parts.strong.as_ref();
+    let has_caught_up = strong.is_none_or(|it| it.catch_up().is_complete(&http.node_core.view()));
+    if has_caught_up && is_healthy(http) {
         return None;
     }
     let mut readiness = http.readiness.node.lock().await;
@@ -71,9 +75,14 @@ pub(crate) async fn check(http: &Http, keyspace: Option<&str>) -> Option<NotRead
     let cluster_report = ClusterReport::take_within(http, REPORT_TIMEOUT_MS)
         .await
         .ok()?;
-    let strong = http.parts.strong.as_ref();
     let only_logs_fail = strong.is_some_and(|it| it.only_logs_are_failing(&http.node_core));
-    let why_not_ready = why_not_ready(&cluster_report, only_logs_fail);
+    let (view, reports) = (&cluster_report.view, &cluster_report.reports);
+    let catching_up = strong.and_then(|it| it.catch_up().review(view, reports));
+    let why_not_ready = match is_healthy(http) {
+        true => None,
+        false => why_not_ready(&cluster_report, only_logs_fail),
+    };
+    let why_not_ready = why_not_ready.or(catching_up.map(|it| because("catching_up", it)));
     *readiness = Some((Instant::now(), why_not_ready.clone()));
     why_not_ready
 }
@@ -118,12 +127,13 @@ fn check_keyspace(http: &Http, name: &str, failing: &[NodeName]) -> Option<NotRe
 fn is_healthy(http: &Http) -> bool {
     let (view, host) = (http.node_core.view(), http.node_core.host());
     let missing = host.status().health().unwrap_or_default().missing_ms;
-    let enough = usize::from(majority(view.ring().replicas));
-    let is_reached = |node: &&NodeName| view.is_up(node) && !missing.contains_key(*node);
+    let majority = Quorum::majority(view.ring().replicas);
+    let ability =
+        |node: &NodeName| Ability::all_if(view.is_up(node) && !missing.contains_key(node));
     let mut rows = view.ring().rows.iter();
     view.serves()
         && host.alarms().active().is_empty()
-        && rows.all(|row| row.iter().filter(is_reached).count() >= enough)
+        && rows.all(|row| majority.is_met(&view, row, ability))
 }
 
 /// Returns whether a node with this alarm fails some of the requests that it coordinates. Disk
@@ -227,10 +237,10 @@ fn served_among(cluster_report: &ClusterReport, nodes: &BTreeSet<&NodeName>) -> 
 
 fn count(cluster_report: &ClusterReport, counts: impl Fn(&NodeName, Partition) -> bool) -> usize {
     let ring = cluster_report.ring();
-    let enough = usize::from(majority(ring.replicas));
+    let majority = Quorum::majority(ring.replicas);
     let has_quorum = |partition: &Partition| {
-        let row = ring.row(*partition).iter();
-        row.filter(|owner| counts(owner, *partition)).count() >= enough
+        let ability = |owner: &NodeName| Ability::all_if(counts(owner, *partition));
+        majority.is_met(&cluster_report.view, ring.row(*partition), ability)
     };
     ring.partitions.partitions().filter(has_quorum).count()
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rkv_messages::message::{Message, Report, RequestId};
-use rkv_ring::NodeName;
+use rkv_ring::{NodeName, Status};
 use rkv_storage::stall_factor;
 
 use super::gather::{Gatherer, Suffices};
@@ -32,7 +32,24 @@ impl ClusterQueries {
     /// Requests a report from every reachable member. Calls `done` when all have replied or the
     /// timeout expires.
     pub fn reports(&self, timeout_ms: u64, done: Done<BTreeMap<NodeName, Report>>) {
-        self.gather_reports(timeout_ms, None, done);
+        self.gather_reports(self.peers_up(), timeout_ms, None, done);
+    }
+
+    /// Like [`ClusterQueries::reports`], but queries the nodes whose join is staged. Their reports
+    /// describe the clusters that they still belong to.
+    #[doc(hidden)]
+    pub fn joiners_reports(&self, timeout_ms: u64, done: Done<BTreeMap<NodeName, Report>>) {
+        let view = self.node.view();
+        let members = view.ring().members.iter();
+        let joiners = members.filter(|(node, member)| {
+            member.status == Status::Joining && *node != view.me() && !view.is_down(node)
+        });
+        let joiners = joiners.map(|(node, _)| node.clone()).collect();
+        self.gather_reports(joiners, timeout_ms, None, done);
+    }
+
+    fn peers_up(&self) -> BTreeSet<NodeName> {
+        self.node.view().peers_up().cloned().collect()
     }
 
     /// Like [`ClusterQueries::reports`], but does not wait for distant, slow or overdue members if
@@ -52,16 +69,16 @@ impl ClusterQueries {
             };
             missing.iter().all(is_late) && are_enough(reports)
         });
-        self.gather_reports(timeout_ms, Some(suffices), done);
+        self.gather_reports(self.peers_up(), timeout_ms, Some(suffices), done);
     }
 
     fn gather_reports(
         &self,
+        peers: BTreeSet<NodeName>,
         timeout_ms: u64,
         suffices: Option<Suffices<Report>>,
         done: Done<BTreeMap<NodeName, Report>>,
     ) {
-        let peers: BTreeSet<NodeName> = self.node.view().peers_up().cloned().collect();
         let local = BTreeMap::from([(self.node.me().clone(), self.node.host().report())]);
         let id = self.coordinator.fresh_id();
         let until_ms = self.node.now_ms() + stall_factor::scale_ms(timeout_ms);

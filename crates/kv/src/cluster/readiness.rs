@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use rkv_quorum::policy::{GetOptions, GetPolicy, PutOptions, PutPolicy, majority};
+use rkv_quorum::policy::PutOptions;
 use rkv_ring::{ClusterId, NodeName, Partition};
 
+use super::quorums::{Ability, Quorum};
 use crate::error::KvError;
-use crate::keyspace::{Keyspace, KeyspaceCatalog, StringMode};
+use crate::keyspace::{Keyspace, KeyspaceCatalog};
 use crate::local_node::LocalNode;
 use crate::store::RecordStore;
 
@@ -65,41 +66,28 @@ impl Readiness {
         self.records
             .put_policy(&view, keyspace, b"", 0, &PutOptions::default())?;
         let ring = view.ring();
-        let quorums = self
-            .catalog
-            .table()
-            .write_quorums(keyspace.id, ring.replicas);
+        let defaults = &self.catalog.default_keyspace().defaults;
+        let definition = ring.keyspaces.0.get(&keyspace.id);
+        let quorums = definition.map(|it| Quorum::of_writes(it, defaults, ring.replicas));
+        let quorums = quorums.unwrap_or_default();
         let missing = host.status().health().unwrap_or_default().missing_ms;
-        let refuses_writes = host
-            .alarms()
-            .active()
-            .iter()
-            .any(|it| it.cause.refuses_writes());
-        // Every write of an element starts with a read, and increments need a majority.
-        let read = GetPolicy::new(&GetOptions::default(), &keyspace.defaults, ring.replicas)?;
-        let has_counters = keyspace.strings == StringMode::Counted;
-        let replies = |node: &&NodeName| {
-            *node == view.me() || (view.is_up(node) && !missing.contains_key(*node))
-        };
-        let stores = |node: &&NodeName| match *node == view.me() {
-            true => !refuses_writes,
-            false => replies(node) && !failing.contains(node),
+        let alarms = host.alarms().active();
+        let refuses_writes = alarms.iter().any(|it| it.cause.refuses_writes());
+        let ability = |node: &NodeName| {
+            let is_local = node == view.me();
+            let replies = is_local || view.is_up(node) && !missing.contains_key(node);
+            let refuses = match is_local {
+                true => refuses_writes,
+                false => failing.contains(node),
+            };
+            Ability {
+                replies,
+                stores: replies && !refuses,
+            }
         };
         let is_unwritable = |partition: &Partition| {
-            let fallbacks = view
-                .preflist(*partition)
-                .fallbacks
-                .iter()
-                .filter(stores)
-                .count();
-            quorums.iter().any(|&PutPolicy { n, w, pw, .. }| {
-                let w = if has_counters { w.max(majority(n)) } else { w };
-                let row = || ring.row(*partition).iter().take(usize::from(n));
-                let owners = row().filter(stores).count();
-                owners < usize::from(pw)
-                    || owners + fallbacks < usize::from(w)
-                    || row().filter(replies).count() < usize::from(read.pr.min(n))
-            })
+            let replica_set = ring.row(*partition);
+            !(quorums.iter()).all(|quorum| quorum.is_met(&view, replica_set, ability))
         };
         Ok(ring.partitions.partitions().filter(is_unwritable).count())
     }

@@ -218,6 +218,9 @@ impl NodeHandle {
         if !node_core.has_arrived() {
             let name = self.name();
             reasons.push(format!("{name} is catching up or reaches no majority"));
+        } else {
+            let (_, strong) = self.supervisor.state.borrow().parts()?;
+            reasons.extend(strong.catch_up().review(&node_core.view(), &reports));
         }
         reasons.sort();
         reasons.dedup();

@@ -101,7 +101,8 @@ impl NodeStatus {
         Ok(NodeStatus {
             is_ready: view.serves()
                 && !node_core.join_gate().awaits_join()
-                && node_core.has_arrived(),
+                && node_core.has_arrived()
+                && !strong.catch_up().is_waiting(&view),
             epoch: view.ring().epoch.0,
             members: members.collect(),
             replicas: replicas.collect(),

@@ -7,17 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use rkv_kv::NodeCore;
 use rkv_messages::groups::{GroupReport, LeaderReport};
 use rkv_messages::message::{HintReport, Report, TransferKind, TransferReport};
-use rkv_messages::raft_status::ReplicaRole;
 use rkv_ring::keyspace::Keyspace;
-use rkv_ring::slot::SLOTS;
 use rkv_ring::{NodeName, Status};
 use rkv_vnode::View;
 use rkv_vnode::service::ping::PING;
 
 use crate::raft::control::placement;
 
-/// The reports of the members that replied.
-pub type Reports = BTreeMap<NodeName, Report>;
+pub use crate::raft::shard_quorum::{Reports, is_replacing_a_voter, rebuilding_nodes, shard_name};
 
 /// Returns one sentence for each reason why the cluster has not settled. It has settled when:
 ///
@@ -149,47 +146,9 @@ fn shard_obstacles(view: &View, reports: &Reports) -> Vec<String> {
     reasons
 }
 
-/// Returns the nodes on which a shard is being rebuilt, given the reports of its `replicas`.
-///
-/// A leader counts a voter that has restarted with an empty store until it learns of the new store.
-/// Each voter that has replied must therefore confirm its replica itself.
-pub fn rebuilding_nodes<'a>(
-    reports: &Reports,
-    replicas: impl Iterator<Item = (&'a NodeName, &'a GroupReport)>,
-) -> BTreeSet<&'a NodeName> {
-    let replicas = BTreeMap::from_iter(replicas);
-    let leader = replicas.values().find_map(|replica| replica.led.as_ref());
-    let voters = leader.into_iter().flat_map(|led| &led.voters);
-    let unconfirmed = voters.filter(|node| match replicas.get(node) {
-        Some(replica) => is_replacing_a_voter(node, replica),
-        None => reports.contains_key(*node),
-    });
-    let stateless = replicas.iter().filter(|(_, it)| it.has_lost_state);
-    unconfirmed
-        .chain(stateless.map(|(node, _)| *node))
-        .collect()
-}
-
-/// Returns whether the replica on a voter's `node` is still a learner, or shares the configuration
-/// with the replica of the node's previous store.
-pub fn is_replacing_a_voter(node: &NodeName, replica: &GroupReport) -> bool {
-    replica.raft.as_ref().is_some_and(|raft| {
-        let on_node = raft.members.iter().filter(|member| member.node == *node);
-        raft.role == ReplicaRole::Learner || on_node.count() > 1
-    })
-}
-
 /// Describes the wait for the replica of `shard_name` on `node`, which has lost its state.
 pub fn rebuild_obstacle(shard_name: &str, node: &NodeName) -> String {
     format!("keyspace {shard_name} is being rebuilt on {node}")
-}
-
-/// Returns a shard's name in messages: the keyspace, plus the slots if it has several shards.
-pub fn shard_name(keyspace: &str, slots: (u16, u16)) -> String {
-    match slots {
-        (0, SLOTS) => keyspace.to_owned(),
-        (first, end) => format!("{keyspace}, slots {first} to {},", end - 1),
-    }
 }
 
 /// Returns why the shard `shard_name` has not settled. `None` if its replicas are on the nodes of

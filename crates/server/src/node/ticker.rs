@@ -131,6 +131,7 @@ pub(crate) async fn tick(
         }
         if let Some(strong) = strong.upgrade() {
             strong.refresh(&node_core);
+            strong.tick(&node_core);
         }
         watchdog.check(&node_core);
     }
