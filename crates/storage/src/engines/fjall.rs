@@ -421,7 +421,9 @@ impl Backend for Fjall {
 
     fn stats(&self) -> Stats {
         Stats {
-            bytes: self.database.disk_space().unwrap_or(0),
+            // `Database::disk_space` would count a journal's preallocated 64 MiB. The memtables
+            // hold the entries that are only in the journals.
+            bytes: self.entries.disk_space() + self.database.write_buffer_size(),
             entries: Some(self.approximate_len()),
             damaged: 0,
             compaction: Some(CompactionStats {

@@ -99,6 +99,22 @@ fn directory_keeps_the_released_format_until_upgraded() {
 }
 
 #[test]
+fn size_follows_the_data_in_both_layouts() {
+    for upgrades in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        let backend = open(dir.path());
+        if upgrades {
+            backend.upgrade_layout().unwrap();
+        }
+        let empty_bytes = backend.stats().bytes;
+        assert!(empty_bytes < 16 << 10, "{empty_bytes}, {upgrades}");
+        // These entries fill more than one WAL segment, so some of them reach the engine.
+        load(&*backend, 1, 12_000);
+        eventually(|| (64 << 10..8 << 20).contains(&backend.stats().bytes));
+    }
+}
+
+#[test]
 #[ignore = "system tier: slow"]
 fn migration_keeps_concurrent_writes_and_resumes_after_restart() {
     let dir = tempfile::tempdir().unwrap();
