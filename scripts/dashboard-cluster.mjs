@@ -5,6 +5,8 @@ import { connect, createServer } from 'node:net'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { promisify } from 'node:util'
 
+const { RKV_BIN = 'rkv', RKV_OLD_BIN, NODES = '3', PARTITIONS = '64', KEYSPACES: keyspaceCount = '5' } = process.env
+
 export const TOKEN = 'dashboard-test-token'
 const AUTH = ['AUTH', 'dashboard-test-password']
 const SECRETS = {
@@ -15,6 +17,8 @@ const SECRETS = {
   RKV_CLUSTER__CLIENT_SECRET: 'dashboard-test-client-secret',
 }
 const KEYSPACES = [['sessions', 'ttl_ms=3600000'], ['orders', 'rule=strong', 'shards=4..8'], ['accounts', 'rule=strong']]
+/** Low enough that the handoff of a few megabytes can be watched. */
+const TRANSFER_BYTES_PER_S = 65_536
 
 /** Returns three free ports. */
 async function freePorts() {
@@ -46,7 +50,7 @@ export class Node {
     this.url = `http://127.0.0.1:${http}`
     this.environment = { ...process.env, ...SECRETS, RKV_NODE: this.url }
     this.settings = [
-      `node.name=${name}`, `node.data_dir=${directory}/${name}`, 'ring.partitions=64',
+      `node.name=${name}`, `node.data_dir=${directory}/${name}`, `ring.partitions=${PARTITIONS}`, `transfers.bytes_per_s=${TRANSFER_BYTES_PER_S}`,
       `listen.redis=127.0.0.1:${redis}`, `listen.peer=${this.peer}`, `listen.http=127.0.0.1:${http}`,
     ]
   }
@@ -80,15 +84,17 @@ export class Node {
   }
 
   /**
-   * Reads and writes a keyspace at a varying rate, for as long as the test runs.
+   * Reads and writes a keyspace at a varying rate, until `signal` is aborted.
    * @param {string} keyspace
+   * @param {AbortSignal} signal
    */
-  async load(keyspace) {
-    for (const phase = Math.random() * 6; ; await sleep(1000, null, { ref: false })) {
+  async load(keyspace, signal) {
+    for (const phase = Math.random() * 6; !signal.aborted; await sleep(1000, null, { ref: false })) {
       const socket = connect(this.redisPort, '127.0.0.1').unref()
       try {
         socket.write(encode(AUTH) + encode(['RKV.USE', keyspace]))
         for await (const reply of socket) {
+          if (signal.aborted) return
           const pauseMs = String(reply).startsWith('-') ? 500 : 70 + 40 * Math.sin(phase + Date.now() / 20_000)
           await sleep(pauseMs, null, { ref: false })
           const key = `user:${Math.floor(Math.random() * 5000)}`
@@ -101,27 +107,43 @@ export class Node {
   }
 }
 
+/** @type {Node[]} */
+const started = []
+process.on('exit', () => started.forEach(node => node.signal('SIGKILL')))
+for (const signal of ['SIGINT', 'SIGTERM']) process.on(signal, () => process.exit(1))
+
+/**
+ * Starts the next node, and stages its join unless it is the first.
+ * @param {string} directory
+ * @param {string} program
+ */
+export async function addNode(directory, program = RKV_BIN) {
+  const node = new Node(`node${started.length + 1}`, program, directory, await freePorts())
+  if (RKV_OLD_BIN && program === RKV_BIN) node.settings.push('ring.format=1')
+  started.push(node)
+  await node.start()
+  if (node !== started[0]) await node.cli('cluster', 'join', started[0].peer)
+  return node
+}
+
+/** @param {Node} node */
+export async function commitPlan(node) {
+  const { plan } = JSON.parse(await node.cli('--json', 'cluster', 'plan'))
+  await node.cli('cluster', 'commit', '--plan', plan)
+}
+
 /**
  * Starts a cluster as the environment variables of scripts/dashboard describe it.
  * @param {string} directory
  */
 export async function startCluster(directory) {
-  const { RKV_BIN = 'rkv', RKV_OLD_BIN, NODES = '3', KEYSPACES: keyspaceCount = '5' } = process.env
   /** @type {Node[]} */
   const nodes = []
-  process.on('exit', () => nodes.forEach(node => node.signal('SIGKILL')))
-  for (const signal of ['SIGINT', 'SIGTERM']) process.on(signal, () => process.exit(1))
   for (let number = 1; number <= Number(NODES); number++) {
-    const program = (number === Number(NODES) && RKV_OLD_BIN) || RKV_BIN
-    const node = new Node(`node${number}`, program, directory, await freePorts())
-    if (RKV_OLD_BIN && program === RKV_BIN) node.settings.push('ring.format=1')
-    nodes.push(node)
-    await node.start()
-    if (number > 1) await node.cli('cluster', 'join', nodes[0].peer)
+    nodes.push(await addNode(directory, (number === Number(NODES) && RKV_OLD_BIN) || RKV_BIN))
   }
   const [first] = nodes
-  const { plan } = JSON.parse(await first.cli('--json', 'cluster', 'plan'))
-  await first.cli('cluster', 'commit', '--plan', plan)
+  await commitPlan(first)
   await first.cli('cluster', 'wait', '--timeout', '280s')
   // `default` and `strong` always exist.
   for (let index = 0; index < Number(keyspaceCount) - 2; index++) {
@@ -129,7 +151,16 @@ export async function startCluster(directory) {
     await first.cli('keyspace', 'create', name, ...properties)
     await first.send(['RKV.USE', name], ['SET', 'key', 'value'])
   }
-  const loaded = ['default', 'strong', ...KEYSPACES.map(([name]) => name)]
-  nodes.forEach((node, index) => [0, 1].forEach(offset => node.load(loaded[(2 * index + offset) % loaded.length])))
   return nodes
+}
+
+/**
+ * Sends requests to all `nodes`, and returns a function that stops them.
+ * @param {Node[]} nodes
+ */
+export function startLoad(nodes) {
+  const controller = new AbortController()
+  const loaded = ['default', 'strong', ...KEYSPACES.map(([name]) => name)]
+  nodes.forEach((node, index) => [0, 1].forEach(offset => node.load(loaded[(2 * index + offset) % loaded.length], controller.signal)))
+  return () => controller.abort()
 }

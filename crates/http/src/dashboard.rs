@@ -12,7 +12,7 @@ use super::error::ApiError;
 const PAGE: &str = include_str!("dashboard/index.html");
 
 /// The files under `/dashboard/`, by name.
-const ASSETS: [(&str, &str); 13] = [
+const ASSETS: [(&str, &str); 15] = [
     ("style.css", include_str!("dashboard/style.css")),
     ("activity.js", include_str!("dashboard/activity.js")),
     ("api.js", include_str!("dashboard/api.js")),
@@ -24,8 +24,10 @@ const ASSETS: [(&str, &str); 13] = [
     ("main.js", include_str!("dashboard/main.js")),
     ("nodes.js", include_str!("dashboard/nodes.js")),
     ("overview.js", include_str!("dashboard/overview.js")),
+    ("ring-canvas.js", include_str!("dashboard/ring-canvas.js")),
     ("ring.js", include_str!("dashboard/ring.js")),
     ("services.js", include_str!("dashboard/services.js")),
+    ("transfers.js", include_str!("dashboard/transfers.js")),
 ];
 
 /// Forbids external resources, inline scripts and styles, and framing.

@@ -1,9 +1,8 @@
-// Shows the lists of events, slow commands and transfers.
+// Shows the lists of events and slow commands.
 
-/** @import { Transfer } from './api.js' */
 /** @import { State } from './main.js' */
 import { find, html, update } from './dom.js'
-import { clock, count, duration, latency, plural } from './format.js'
+import { clock, latency } from './format.js'
 import { nodeLabel } from './nodes.js'
 
 /** @type {Record<string, {label: string, colour: string, filter?: string} | undefined>} */
@@ -18,10 +17,7 @@ const EVENT_STYLES = {
   alarm: { label: 'alarm', colour: 'is-warn', filter: 'alarms' },
   alarm_cleared: { label: 'cleared', colour: 'is-ok', filter: 'alarms' },
 }
-/** @type {Record<string, string | undefined>} */
-const TRANSFER_KINDS = { ownership: 'ownership handoff', hinted: 'hinted handoff' }
 const MAX_SLOW_COMMANDS = 100
-const MAX_TRANSFER_LINES = 40
 
 /** @param {string} kind */
 export const eventStyle = kind => EVENT_STYLES[kind] ?? { label: 'event', colour: 'is-plain' }
@@ -80,48 +76,4 @@ export function renderSlowLog(state) {
   update(find('#slowlog .note'), missing.length > 0
     ? html('span', { class: 'warn' }, `Unknown for ${missing.join(', ')}`)
     : slowLog && `Newest commands of ${selectedNode ?? 'all nodes'}`)
-}
-
-/**
- * Renders transfers that differ only in their partition and progress as one line.
- * @param {Transfer[]} group
- */
-function transferLine(group) {
-  const [{ kind, keyspace, partition, from, to, state, waiting_for, last_error }] = group
-  /** @param {'keys_done' | 'keys_total' | 'keys_per_s'} field */
-  const sum = field => group.reduce((sum, transfer) => sum + transfer[field], 0)
-  const [done, total, perSecond] = [sum('keys_done'), sum('keys_total'), sum('keys_per_s')]
-  const remaining = group.flatMap(transfer => transfer.eta_s ?? [])
-  // Raft replicas report only the progress of snapshots, and a source that has not reported has no total.
-  const hasProgress = (!keyspace || group.some(transfer => transfer.bytes_done > 0)) && total > 0
-  const facts = [
-    group.length === 1 ? `partition ${partition}` : `${group.length} partitions`,
-    hasProgress ? `${count(done)} of ${plural(total, 'key')}` : total > 0 && plural(total, 'key'),
-    perSecond > 0 && `${count(perSecond)}/s`,
-    remaining.length > 0 && `${duration(1000 * Math.max(...remaining))} left`,
-  ]
-  return html('li', {},
-    html('b', {}, `${from} → ${to}`), ` ${TRANSFER_KINDS[kind] ?? kind}`, keyspace && ` of ${keyspace}`,
-    state === 'active' && html('progress', { max: hasProgress && total, value: hasProgress && done, 'aria-label': 'keys' }),
-    html('div', { class: 'small dim' }, facts.filter(Boolean).join(' · ')),
-    waiting_for && html('div', { class: 'small warn' }, `waiting for ${waiting_for}`),
-    last_error && html('div', { class: 'small bad' }, last_error))
-}
-
-/** @param {State} state */
-export function renderTransfers({ status }) {
-  if (!status) return
-  /** @type {Map<string, Transfer[]>} */
-  const groups = new Map()
-  for (const transfer of status.transfers) {
-    const { kind, keyspace, from, to, state, waiting_for, last_error } = transfer
-    const key = JSON.stringify([kind, keyspace, from, to, state, waiting_for, last_error])
-    if (!groups.has(key)) groups.set(key, [])
-    groups.get(key)?.push(transfer)
-  }
-  const lines = [...groups.values()].slice(0, MAX_TRANSFER_LINES).map(transferLine)
-  if (groups.size > lines.length) lines.push(placeholder(`${groups.size - lines.length} more: rkv cluster transfers`))
-  const active = status.transfers.filter(transfer => transfer.state === 'active').length
-  update(find('#transfers .note'), lines.length > 0 && `${active} active, ${status.transfers.length - active} waiting`)
-  update(find('#transfers ul'), lines.length > 0 ? lines : placeholder('No transfers.'))
 }

@@ -30,6 +30,7 @@
  * @property {number} keys_done
  * @property {number} keys_total
  * @property {number} bytes_done
+ * @property {number} bytes_total
  * @property {number} keys_per_s
  * @property {number | null} eta_s
  * @property {string | null} waiting_for

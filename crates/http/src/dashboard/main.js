@@ -1,13 +1,13 @@
 // The dashboard: a read-only view of the HTTP API. This file holds the state, polls the node and
 // handles input.
 //
-// `api` sends the requests, and `history` keeps the samples current. `overview`, `charts`, `nodes`,
-// `ring`, `services`, `keyspaces` and `activity` each render a part of the state, with `dom` and
-// `format`.
+// `api` sends the requests, and `history` keeps the samples current. `overview`, `transfers`,
+// `charts`, `ring` (with `ring-canvas`), `nodes`, `services`, `keyspaces` and `activity` each render a
+// part of the state, with `dom` and `format`.
 
 /** @import { History, KeyLocation, Keyspace, Ring, SlowLog, Status } from './api.js' */
 /** @import { ServiceReadings } from './services.js' */
-import { renderEvents, renderSlowLog, renderTransfers } from './activity.js'
+import { renderEvents, renderSlowLog } from './activity.js'
 import * as api from './api.js'
 import { renderCharts } from './charts.js'
 import { choice, find, update } from './dom.js'
@@ -15,8 +15,10 @@ import { refreshHistory } from './history.js'
 import { renderKeyspaces } from './keyspaces.js'
 import { renderNodes } from './nodes.js'
 import { renderOverview } from './overview.js'
+import { partitionAt } from './ring-canvas.js'
 import { renderRing } from './ring.js'
 import { refreshServices, renderServices } from './services.js'
+import { renderTransfers } from './transfers.js'
 
 /**
  * A document is null until it has been loaded, and while it is unknown.
@@ -31,6 +33,8 @@ import { refreshServices, renderServices } from './services.js'
  * @property {KeyLocation | null} keyLocation
  * @property {Record<string, string | undefined>} errors Why the last request for a document failed.
  * @property {string | null} selectedNode
+ * @property {number | null} pointedPartition The partition under the pointer.
+ * @property {boolean} coloursRingByOwner Otherwise the colours show the states of the replicas.
  * @property {number} minutes The time range of the charts.
  * @property {string} eventFilter
  */
@@ -38,6 +42,7 @@ import { refreshServices, renderServices } from './services.js'
 /** @typedef {'status' | 'history' | 'keyspaces' | 'services' | 'slowLog'} Source */
 
 const RANGE_KEY = 'rkv-minutes'
+const RING_COLOURS_KEY = 'rkv-ring-colours'
 const byName = new Intl.Collator('en', { numeric: true })
 
 /** @type {State} */
@@ -52,11 +57,13 @@ const state = {
   keyLocation: null,
   errors: {},
   selectedNode: null,
+  pointedPartition: null,
+  coloursRingByOwner: true,
   minutes: 0,
   eventFilter: 'all',
 }
 
-const PARTS = [renderOverview, renderNodes, renderRing, renderCharts, renderServices, renderKeyspaces, renderEvents, renderSlowLog, renderTransfers]
+const PARTS = [renderOverview, renderTransfers, renderNodes, renderRing, renderCharts, renderServices, renderKeyspaces, renderEvents, renderSlowLog]
 
 /** @param {((state: State) => void)[]} parts */
 function render(parts = PARTS) {
@@ -151,16 +158,33 @@ find('#logout').addEventListener('click', () => {
   location.reload()
 })
 
-find('#nodes').addEventListener('click', ({ target }) => {
+/** @param {Event} event */
+function toggleNode({ target }) {
   const node = target instanceof Element && target.closest('[data-node]')?.getAttribute('data-node')
   if (!node) return
   state.selectedNode = state.selectedNode === node ? null : node
   state.keyLocation = null
   render()
-})
+}
+
+find('#nodes').addEventListener('click', toggleNode)
+find('#ring-owners').addEventListener('click', toggleNode)
+
+/** @param {PointerEvent} event */
+function pointAtRing(event) {
+  const partition = state.ring && partitionAt(state.ring, event)
+  if (partition === state.pointedPartition) return
+  state.pointedPartition = partition
+  renderRing(state)
+}
+
+find('#ring').addEventListener('pointermove', pointAtRing)
+find('#ring').addEventListener('pointerdown', pointAtRing)
+find('#ring').addEventListener('pointerleave', pointAtRing)
 
 find('#ring form').addEventListener('submit', async event => {
   event.preventDefault()
+  state.pointedPartition = null
   try {
     state.keyLocation = await api.locateKey(input('#ring input').value)
     state.errors.key = undefined
@@ -182,12 +206,19 @@ choice(find('#ranges'), localStorage.getItem(RANGE_KEY) ?? '15', minutes => {
   renderCharts(state)
 })
 
+choice(find('#ring .choice'), localStorage.getItem(RING_COLOURS_KEY) ?? 'owner', colours => {
+  localStorage.setItem(RING_COLOURS_KEY, colours)
+  state.coloursRingByOwner = colours === 'owner'
+  renderRing(state)
+})
+
 choice(find('#events .choice'), state.eventFilter, filter => {
   state.eventFilter = filter
   renderEvents(state)
 })
 
 addEventListener('resize', () => render([renderRing, renderCharts]))
+matchMedia('(prefers-color-scheme: dark)').addEventListener('change', () => renderRing(state))
 document.addEventListener('visibilitychange', loadAll)
 showLogin(false)
 loadAll()

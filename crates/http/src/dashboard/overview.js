@@ -51,36 +51,31 @@ const fact = (title, ...value) => html('div', {}, html('dt', {}, title), html('d
 const share = (part, all, colour = 'bad') => [html('span', { class: part < all && colour }, count(part)), html('small', {}, ` / ${count(all)}`)]
 
 /**
- * Formats a sum that lacks the values of `missing` nodes as a lower bound.
- * @param {number} sum
- * @param {number} missing
- * @param {(value: number) => string} format
- */
-function atLeast(sum, missing, format) {
-  if (missing === 0) return format(sum)
-  const title = `${plural(missing, 'node')} did not report`
-  return sum === 0 ? unknown(title) : html('span', { title }, html('small', {}, '≥ '), format(sum))
-}
-
-/**
  * @param {State} state
  * @param {Status} status
  */
 function facts({ history }, { members, partitions, shards, hints }) {
-  /** @type {(fields: Field[], format: (value: number) => string) => Child} */
+  const responding = members.filter(member => member.version !== null).length
+  /**
+   * Names the nodes that a total covers, unless it covers all.
+   * @param {number} reporting
+   */
+  const coverage = reporting => reporting < members.length &&
+    html('span', { class: 'coverage' }, reporting === responding ? 'reachable nodes' : `${reporting} of ${members.length} nodes`)
+  /** @type {(fields: Field[], format: (value: number) => string) => Child[]} */
   const total = (fields, format) => {
     const values = members.flatMap(member => currentValue(history, member, fields) ?? [])
-    return atLeast(values.reduce((sum, value) => sum + value, 0), members.length - values.length, format)
+    if (values.length === 0) return [unknown('No node has a recent sample')]
+    return [format(values.reduce((sum, value) => sum + value)), coverage(values.length)]
   }
-  const responding = members.filter(member => member.version !== null).length
   return [
     fact('Nodes up', ...share(responding, members.length)),
     fact('Partitions ok', ...share(partitions.ok, partitions.ok + partitions.degraded + partitions.no_quorum,
       partitions.no_quorum > 0 ? 'bad' : 'warn')),
     fact('Raft leaders', ...share(shards.all - shards.without_leader, shards.all)),
-    fact('Requests/s', total(['reads_per_s', 'writes_per_s'], rate)),
-    fact('Data size', total(['data_bytes'], bytes)),
-    fact('Hints', atLeast(hints, members.length - responding, count)),
+    fact('Requests/s', ...total(['reads_per_s', 'writes_per_s'], rate)),
+    fact('Data size', ...total(['data_bytes'], bytes)),
+    fact('Hints', count(hints), coverage(responding)),
   ]
 }
 

@@ -1,20 +1,30 @@
-// Draws the ring: one circle per replica position, and one arc per partition.
+// Shows the ring with its legends, coloured by the owners or by the states of the replicas.
 
-/** @import { KeyLocation, Ring, Status } from './api.js' */
+/** @import { Ring, Status } from './api.js' */
 /** @import { State } from './main.js' */
 import { find, html, update } from './dom.js'
 import { count, plural } from './format.js'
+import { nodeColour } from './nodes.js'
+import { drawRing } from './ring-canvas.js'
 
 /** @typedef {{owner: string, partition: number, position: number}} Replica */
 
 /** The states of replicas and their colours, in drawing order. */
 const STATES = { reachable: 'ok', 'in transfer': 'warn', unreachable: 'bad' }
-/** With more members, the table beside the ring leaves room for a large one. */
-const MAX_MEMBERS_OF_SMALL_RING = 6
 
-const canvas = /** @type {HTMLCanvasElement} */ (find('#ring canvas'))
 /** The inputs of the last drawing. A ring can have 50,000 arcs, so it is drawn only on a change. */
 let drawnInputs = ''
+
+/**
+ * Returns the letters of the member at `index`: A to Z, then AA, AB and so on.
+ * @param {number} index
+ * @returns {string}
+ */
+const lettersOf = index => (index < 0 ? '' : lettersOf(Math.floor(index / 26) - 1) + String.fromCharCode(65 + (index % 26)))
+
+/** @param {Status} status */
+const movingReplicas = ({ transfers }) =>
+  transfers.flatMap(({ settled, partition, from, to }) => (settled ? [] : [`${partition} ${from}`, `${partition} ${to}`]))
 
 /**
  * @param {Ring} ring
@@ -24,7 +34,7 @@ let drawnInputs = ''
 function replicasByState(ring, unreachable, moving) {
   /** @type {Record<string, Replica[]>} */
   const replicas = { reachable: [], 'in transfer': [], unreachable: [] }
-  ring.owners.forEach((row, partition) => row.forEach((owner, position) => {
+  ring.owners.forEach((replicaSet, partition) => replicaSet.forEach((owner, position) => {
     const state = unreachable.has(owner) ? 'unreachable' : moving.has(`${partition} ${owner}`) ? 'in transfer' : 'reachable'
     replicas[state].push({ owner, partition, position })
   }))
@@ -32,61 +42,97 @@ function replicasByState(ring, unreachable, moving) {
 }
 
 /**
+ * Returns a button for each member, with its letter, its colour and its number of replicas.
+ * @param {State} state
  * @param {Ring} ring
- * @param {Record<string, Replica[]>} replicas
- * @param {(replica: Replica) => boolean} isHighlighted
+ * @param {Status} status
  */
-function draw(ring, replicas, isHighlighted) {
-  const pen = canvas.getContext('2d')
-  if (!pen) return
-  const size = canvas.width
-  const width = Math.min(size / 13, size / 3 / ring.replicas)
-  const angle = (2 * Math.PI) / ring.partitions
-  const gap = ring.partitions <= 256 ? Math.min(angle * 0.12, 0.02) : 0
-  pen.lineWidth = width * 0.8
-  for (const [state, colour] of Object.entries(STATES)) {
-    pen.strokeStyle = getComputedStyle(canvas).getPropertyValue(`--${colour}`)
-    // A large ring must not hide an unhealthy replica.
-    const minPixels = colour === 'ok' ? 0.5 : 2
-    for (const replica of replicas[state]) {
-      const radius = size / 2 - width * (replica.position + 0.5)
-      const from = replica.partition * angle - Math.PI / 2 + gap
-      pen.globalAlpha = isHighlighted(replica) ? 0.9 : 0.15
-      pen.beginPath()
-      pen.arc(size / 2, size / 2, radius, from, from + Math.max(angle - 2 * gap, minPixels / radius))
-      pen.stroke()
-    }
+function ownerLegend(state, ring, { members }) {
+  /** @type {Map<string, number>} */
+  const counts = new Map()
+  for (const owner of ring.owners.flat()) counts.set(owner, (counts.get(owner) ?? 0) + 1)
+  return members.map(({ name, version }, index) => {
+    const replicas = counts.get(name) ?? 0
+    const isSelected = name === state.selectedNode
+    return html('li', {}, html('button', { 'data-node': name, 'aria-pressed': String(isSelected), title: plural(replicas, 'replica') },
+      html('span', { class: `letter ${nodeColour(state, name)}` }, lettersOf(index)),
+      ` ${name} `,
+      html('span', { class: 'dim' }, `×${count(replicas)}`),
+      version === null && html('span', { class: 'bad' }, ' unreachable')))
+  })
+}
+
+/**
+ * Returns the number of replicas in each state. Beside the owners, only problems are listed.
+ * @param {State} state
+ * @param {Record<string, Replica[]>} replicas
+ */
+const stateLegend = ({ coloursRingByOwner }, replicas) => Object.entries(STATES)
+  .filter(([name]) => replicas[name].length > 0 && !(coloursRingByOwner && name === 'reachable'))
+  .map(([name, colour]) => html('li', { 'data-state': name, class: `is-${colour}` }, `${plural(replicas[name].length, 'replica')} ${name}`))
+
+/** Returns the colour and the letter of each owner in the legend, as the style sheet has set them. */
+function ownerStyles() {
+  return new Map([...find('#ring-owners').querySelectorAll('.letter')].map(letter => {
+    const { backgroundColor, color } = getComputedStyle(letter)
+    const style = { colour: backgroundColor, letter: { text: letter.textContent, colour: color } }
+    return [letter.parentElement?.dataset.node, style]
+  }))
+}
+
+/**
+ * @param {State} state
+ * @param {Record<string, Replica[]>} replicas
+ */
+function arcsOf({ keyLocation, selectedNode }, replicas) {
+  const styles = ownerStyles()
+  return Object.entries(STATES).flatMap(([name, colour]) => {
+    const stateStyle = { colour: getComputedStyle(document.body).getPropertyValue(`--${colour}`), letter: null }
+    return replicas[name].map(({ owner, partition, position }) => ({
+      partition,
+      position,
+      ...(name === 'unreachable' ? stateStyle : styles.get(owner) ?? stateStyle),
+      isUnreachable: name === 'unreachable',
+      isInTransfer: name === 'in transfer',
+      isDimmed: keyLocation ? partition !== keyLocation.partition : selectedNode !== null && owner !== selectedNode,
+    }))
+  })
+}
+
+/**
+ * Returns the title and the explanation in the centre of the ring.
+ * @param {State} state
+ * @param {Ring} ring
+ */
+function caption({ pointedPartition, keyLocation, selectedNode, errors }, { owners, partitions, replicas }) {
+  if (pointedPartition !== null) return [`Partition ${pointedPartition}`, owners[pointedPartition]?.join(', ')]
+  if (errors.key) return ['Unknown', errors.key]
+  if (keyLocation) {
+    const nodes = keyLocation.preflist.map(({ node, role }) => (role === 'fallback' ? `${node} (fallback)` : node))
+    return [`Partition ${keyLocation.partition}`, `slot ${keyLocation.slot}: ${nodes.join(', ')}`]
   }
+  if (selectedNode) return [selectedNode, 'Only its replicas are shown']
+  return [plural(partitions, 'partition'), `${plural(replicas, 'replica')} each`]
 }
-
-/** @param {KeyLocation} location */
-function describe({ partition, slot, preflist }) {
-  const owners = preflist.map(({ node, role }) => (role === 'fallback' ? `${node} (fallback)` : node))
-  return `Partition ${partition}, slot ${slot}: ${owners.join(', ')}`
-}
-
-/** @param {Status} status */
-const movingReplicas = ({ transfers }) =>
-  transfers.flatMap(({ settled, partition, from, to }) => (settled ? [] : [`${partition} ${from}`, `${partition} ${to}`]))
 
 /** @param {State} state */
-export function renderRing({ ring, status, selectedNode, keyLocation, errors }) {
-  if (!ring || !status) return
-  find('#ring').classList.toggle('large', status.members.length > MAX_MEMBERS_OF_SMALL_RING)
+export function renderRing(state) {
+  const { ring, status, selectedNode, keyLocation, coloursRingByOwner } = state
+  const width = find('#ring canvas').clientWidth
+  if (!ring || !status || width === 0) return
+  const [title, explanation] = caption(state, ring)
+  update(find('#ring-text'), html('b', {}, title), ' ', html('span', {}, explanation))
+  update(find('#ring .note'), `epoch ${ring.epoch}`)
+
+  const members = status.members.map(member => member.name)
   const unreachable = status.members.filter(member => member.version === null).map(member => member.name)
   const moving = movingReplicas(status)
-  const size = Math.round(canvas.clientWidth * devicePixelRatio)
-  const theme = getComputedStyle(canvas).getPropertyValue('--page')
-  const inputs = JSON.stringify([ring.epoch, unreachable, moving, size, selectedNode, keyLocation, errors.key, theme])
-  if (inputs === drawnInputs || size === 0) return
+  const theme = getComputedStyle(document.body).getPropertyValue('--page')
+  const inputs = JSON.stringify([ring.epoch, members, unreachable, moving, selectedNode, keyLocation, coloursRingByOwner, width, devicePixelRatio, theme])
+  if (inputs === drawnInputs) return
   drawnInputs = inputs
-  canvas.width = canvas.height = size
   const replicas = replicasByState(ring, new Set(unreachable), new Set(moving))
-  draw(ring, replicas, ({ owner, partition }) =>
-    keyLocation ? partition === keyLocation.partition : selectedNode === null || owner === selectedNode)
-  const subject = keyLocation ? describe(keyLocation)
-    : selectedNode ? `The replicas on ${selectedNode}` : `${plural(ring.partitions, 'partition')} × ${plural(ring.replicas, 'replica')}`
-  update(find('#ring .note'), `epoch ${ring.epoch}`)
-  update(find('#ring-text'), errors.key ?? subject, Object.entries(STATES).map(([state, colour]) =>
-    replicas[state].length > 0 && html('span', { class: `dot is-${colour}` }, `${count(replicas[state].length)} ${state}`)))
+  update(find('#ring-owners'), coloursRingByOwner && ownerLegend(state, ring, status))
+  update(find('#ring-states'), stateLegend(state, replicas))
+  drawRing(ring, arcsOf(state, replicas))
 }
