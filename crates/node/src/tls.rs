@@ -25,7 +25,8 @@ pub(crate) fn load(config: &Config) -> Result<Option<Arc<Certificates>>, NodeErr
     Ok(certificates.map(Arc::new))
 }
 
-/// Fails if the certificate is unusable. Returns a warning if it has expired or expires soon.
+/// Fails if the certificate is unusable. Returns a warning if other nodes would reject it, or if it
+/// has expired or expires soon.
 pub(crate) fn check(config: &Config) -> Result<Option<String>, NodeError> {
     config.judge_certificate().map_err(NodeError::config)
 }
@@ -78,12 +79,8 @@ pub(crate) async fn renew(certificates: Arc<Certificates>, node_core: Weak<NodeC
             }
             Reload::Same => None,
         };
-        let ends = || {
-            certificates
-                .ends_soon()
-                .map(|end| (end.to_string(), RENEW_REMEDY))
-        };
-        match trouble.or_else(ends) {
+        let warning = || Some((certificates.warning()?.to_string(), RENEW_REMEDY));
+        match trouble.or_else(warning) {
             Some((problem, remedy)) => {
                 if node_core
                     .host()
@@ -98,5 +95,4 @@ pub(crate) async fn renew(certificates: Arc<Certificates>, node_core: Weak<NodeC
     }
 }
 
-const RENEW_REMEDY: &str =
-    "replace the certificate and key files: they are reloaded without a restart";
+const RENEW_REMEDY: &str = "replace the files: they are reloaded without a restart";

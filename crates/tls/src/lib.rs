@@ -6,15 +6,18 @@
 //! In reading order:
 //!
 //! - `pem`: parses certificates and keys
+//! - `chain`, `usage`: verify a node's own certificate, and whether new files are safe to use
 //! - [`server`]: the certificate of a node's listeners
 //! - [`gate`]: accepts TLS and plaintext on one port
 //! - [`client`]: the TLS configuration of clients
 
+mod chain;
 pub mod client;
 mod compat;
 pub mod gate;
 mod pem;
 pub mod server;
+mod usage;
 
 use std::fmt;
 use std::path::PathBuf;
@@ -90,7 +93,8 @@ pub fn why(error: &Error) -> String {
             "its certificate is not valid until {}: check the clock",
             day(*not_before)
         ),
-        CertificateError::UnknownIssuer => {
+        // A bad signature usually comes from another CA with the same name.
+        CertificateError::UnknownIssuer | CertificateError::BadSignature => {
             "its certificate is signed by no authority in the trust store".to_owned()
         }
         CertificateError::NotValidForNameContext {

@@ -9,14 +9,16 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use rustls::pki_types::{CertificateDer, UnixTime};
-use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use rustls::pki_types::UnixTime;
+use rustls::server::WebPkiClientVerifier;
 use rustls::sign::CertifiedKey;
-use rustls::{
-    CertificateError, ClientConfig, Error, InconsistentKeys, RootCertStore, ServerConfig,
-};
+use rustls::{ClientConfig, Error, InconsistentKeys, ServerConfig};
 
+use crate::chain::{Chain, expiry};
+use crate::usage::Credentials;
 use crate::{Source, TlsFileError, client, day, now, pem, provider};
+
+pub use crate::usage::Usage;
 
 #[doc(hidden)]
 pub use crate::compat::server_names::*;
@@ -54,11 +56,15 @@ struct Active {
     peers: Arc<ClientConfig>,
     /// The expiry time of the certificate.
     expiry: Option<UnixTime>,
+    intermediate_expiry: Option<UnixTime>,
+    authority_expiry: Option<UnixTime>,
+    credentials: Credentials,
 }
 
 /// The certificate of this node's listeners.
 pub struct Certificates {
     files: Files,
+    usage: Usage,
     active: ArcSwap<Active>,
     /// The result of the last poll, if it differed from the contents in use.
     last_poll: Mutex<Option<Result<Contents, TlsFileError>>>,
@@ -83,9 +89,15 @@ impl Certificates {
         let active = files.build(contents)?;
         Ok(Certificates {
             files,
+            usage: Usage::default(),
             active: ArcSwap::from_pointee(active),
             last_poll: Mutex::new(None),
         })
+    }
+
+    /// Makes reloads refuse files that do not suit `usage`.
+    pub fn with_usage(self, usage: Usage) -> Certificates {
+        Certificates { usage, ..self }
     }
 
     /// Returns the configuration for a new incoming connection.
@@ -113,15 +125,35 @@ impl Certificates {
             *last_poll = Some(read);
             return Reload::Same;
         }
-        let active = read.and_then(|read| self.files.build(read));
-        match active.and_then(|new| self.reject_expired(new)) {
-            Ok(new) => {
-                self.active.store(Arc::new(new));
+        match read.and_then(|read| self.activate(read)) {
+            Ok(()) => {
                 *last_poll = None;
                 Reload::Renewed
             }
             Err(error) => Reload::Refused(error),
         }
+    }
+
+    /// Reloads the files at once, for a caller that knows them to be completely written. Returns
+    /// whether they had changed. On failure, the previous certificate stays in use.
+    pub fn reload(&self) -> Result<bool, TlsFileError> {
+        // Serialises this with polls.
+        let _last_poll = self.last_poll.lock();
+        let contents = self.files.read()?;
+        if contents == self.active.load().contents {
+            return Ok(false);
+        }
+        self.activate(contents).map(|()| true)
+    }
+
+    /// Puts new contents into use, unless they are invalid or would make the node unreachable.
+    fn activate(&self, contents: Contents) -> Result<(), TlsFileError> {
+        let new = self.reject_expired(self.files.build(contents)?)?;
+        let old = self.active.load();
+        self.usage
+            .check_renewal(&self.files, &old.credentials, &new.credentials)?;
+        self.active.store(Arc::new(new));
+        Ok(())
     }
 
     /// Fails if the new certificate has expired.
@@ -140,22 +172,51 @@ impl Certificates {
         self.active.load().expiry.map(|expiry| expiry.as_secs())
     }
 
-    /// Returns a warning if the certificate in use has expired or expires within 14 days.
+    /// Returns a warning if the certificate in use, an intermediate or its CA has expired or
+    /// expires within 14 days.
     pub fn ends_soon(&self) -> Option<TlsFileError> {
-        self.expiry_warning_at(now())
-    }
-
-    fn expiry_warning_at(&self, now: UnixTime) -> Option<TlsFileError> {
-        let expiry = self.active.load().expiry?;
-        let left = expiry.as_secs().checked_sub(now.as_secs());
-        let problem = match left {
-            None => format!("expired on {}: clients will reject it", day(expiry)),
+        let (active, now) = (self.active.load(), now());
+        let certificate = Some(&self.files.certificate);
+        let authorities = self.files.authorities.as_ref();
+        let candidates = [
+            (active.expiry, certificate, ""),
+            (
+                active.intermediate_expiry,
+                certificate,
+                "an intermediate certificate ",
+            ),
+            (
+                active.authority_expiry,
+                authorities,
+                "the CA of this node's certificate ",
+            ),
+        ];
+        let (expiry, file, subject) = candidates
+            .into_iter()
+            .filter_map(|(expiry, file, subject)| Some((expiry?, file?, subject)))
+            .min_by_key(|(expiry, ..)| *expiry)?;
+        let problem = match expiry.as_secs().checked_sub(now.as_secs()) {
+            None => format!(
+                "{subject}expired on {}: clients will reject it",
+                day(expiry)
+            ),
             Some(left) if left < EXPIRY_WARNING_PERIOD.as_secs() => {
-                format!("expires on {}", day(expiry))
+                format!("{subject}expires on {}", day(expiry))
             }
             Some(_) => return None,
         };
-        Some(TlsFileError::new(&self.files.certificate, problem))
+        Some(TlsFileError::new(file, problem))
+    }
+
+    /// Returns a warning if other nodes would reject the certificate in use, or else that of
+    /// [`ends_soon`](Self::ends_soon).
+    pub fn warning(&self) -> Option<TlsFileError> {
+        let active = self.active.load();
+        let has_expired = active.expiry.is_some_and(|expiry| expiry < now());
+        let rejection = self.usage.check(&self.files, &active.credentials).err();
+        rejection
+            .filter(|_| !has_expired)
+            .or_else(|| self.ends_soon())
     }
 }
 
@@ -169,11 +230,12 @@ impl Files {
     }
 
     fn build(&self, contents: Contents) -> Result<Active, TlsFileError> {
-        let chain = pem::certificates(&self.certificate, &contents.certificate)?;
+        let certificates = pem::certificates(&self.certificate, &contents.certificate)?;
         let key = pem::key(&self.key, &contents.key)?;
         let provider = provider();
-        let expiry = expiry(&chain);
-        let certified = CertifiedKey::from_der(chain, key, &provider);
+        let chain = Chain::new(&certificates);
+        let chain = chain.ok_or_else(|| TlsFileError::new(&self.certificate, "is empty"))?;
+        let certified = CertifiedKey::from_der(certificates, key, &provider);
         let certified = certified.map_err(|error| self.attribute_error(&error))?;
         let builder = ServerConfig::builder_with_provider(provider.clone())
             .with_safe_default_protocol_versions()
@@ -182,6 +244,10 @@ impl Files {
         let roots = match authorities {
             Some((file, bytes)) => Arc::new(pem::authorities(file, bytes)?),
             None => Arc::new(client::system()),
+        };
+        let authority_expiry = match authorities {
+            Some((file, bytes)) => chain.authority_expiry(&pem::certificates(file, bytes)?),
+            None => None,
         };
         let builder = match authorities.filter(|_| self.asks_clients) {
             None => builder.with_no_client_auth(),
@@ -198,13 +264,16 @@ impl Files {
         let peers = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .expect("the provider supports the default TLS versions")
-            .with_root_certificates(roots)
+            .with_root_certificates(roots.clone())
             .with_client_cert_resolver(resolver.clone());
         Ok(Active {
             contents,
             config: Arc::new(builder.with_cert_resolver(resolver)),
             peers: Arc::new(peers),
-            expiry,
+            expiry: expiry(&chain.leaf),
+            intermediate_expiry: chain.intermediate_expiry(),
+            authority_expiry,
+            credentials: Credentials { chain, roots },
         })
     }
 
@@ -220,28 +289,5 @@ impl Files {
             }
             other => TlsFileError::new(&self.key, format!("cannot be used: {other}")),
         }
-    }
-}
-
-/// Returns the expiry time of the first certificate of a chain.
-///
-/// rustls does not expose it, so this verifies the certificate in the year 10000 and reads the time
-/// from the resulting error.
-fn expiry(chain: &[CertificateDer<'_>]) -> Option<UnixTime> {
-    let first = chain.first()?;
-    let mut roots = RootCertStore::empty();
-    roots.add(first.clone().into_owned()).ok()?;
-    let result = rustls::client::verify_server_cert_signed_by_trust_anchor(
-        &ParsedCertificate::try_from(first).ok()?,
-        &roots,
-        &[],
-        UnixTime::since_unix_epoch(Duration::from_secs(253_402_300_800)),
-        provider().signature_verification_algorithms.all,
-    );
-    match result {
-        Err(Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. })) => {
-            Some(not_after)
-        }
-        _ => None,
     }
 }

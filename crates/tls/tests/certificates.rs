@@ -8,7 +8,7 @@ use std::sync::Arc;
 use made::{Authority, Made, file};
 use rkv_tls::rustls::pki_types::ServerName;
 use rkv_tls::rustls::{ClientConfig, ClientConnection, ServerConfig, ServerConnection};
-use rkv_tls::server::{Certificates, Reload};
+use rkv_tls::server::{Certificates, Reload, Usage};
 use rkv_tls::{Source, client, server, why};
 
 fn source(name: &'static str, path: &Path) -> Source {
@@ -281,4 +281,147 @@ fn expired_certificate_is_reported() {
     let node = Certificates::open(files(dir, false)).unwrap();
     let message = node.ends_soon().unwrap().to_string();
     assert!(message.contains("expired on 2021-12-31"), "{message}");
+}
+
+/// Opens the files in `dir` for a node that its peers dial as `db1`.
+fn open_peer(dir: &Path) -> Certificates {
+    let usage = Usage {
+        peer_host: Some("db1".to_owned()),
+        ..Usage::default()
+    };
+    Certificates::open(files(dir, true))
+        .unwrap()
+        .with_usage(usage)
+}
+
+#[test]
+fn renewal_that_other_nodes_would_reject_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let (ours, other) = (Authority::new("ours"), Authority::new("other"));
+    let namesake = Authority::new("ours");
+    let both = format!("{}{}", ours.pem, other.pem);
+    let first = ours.make("db1", 2100);
+    file(dir, "ca.pem", &ours.pem);
+    install(dir, &first);
+    let node = open_peer(dir);
+    let peer = node.peers();
+    for (made, authorities, words) in [
+        (&ours.make("db2", 2100), &ours.pem, "is for db2, not db1"),
+        (&other.make("db1", 2100), &ours.pem, "no authority"),
+        (&namesake.make("db1", 2100), &ours.pem, "no authority"),
+        (&first, &other.pem, "no authority"),
+        (&other.make("db1", 2100), &other.pem, "first add the new"),
+        (&other.make("db1", 2100), &both, "first add the new"),
+    ] {
+        install(dir, made);
+        file(dir, "ca.pem", authorities);
+        assert_eq!(node.look(), Reload::Same);
+        let Reload::Refused(error) = node.look() else {
+            panic!("{words}");
+        };
+        assert!(error.to_string().contains(words), "{error}");
+        assert_eq!(node.reload(), Err(error));
+        assert_eq!(handshake(peer.clone(), node.config(), "db1"), Ok(()));
+    }
+}
+
+#[test]
+fn ca_is_replaced_one_node_at_a_time() {
+    let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let (old, new) = (Authority::new("rkv"), Authority::new("rkv"));
+    let nodes = dirs.each_ref().map(|dir| {
+        file(dir.path(), "ca.pem", &old.pem);
+        install(dir.path(), &old.make("db1", 2100));
+        open_peer(dir.path())
+    });
+    let steps: [&dyn Fn(&Path); 3] = [
+        &|dir| drop(file(dir, "ca.pem", format!("{}{}", old.pem, new.pem))),
+        &|dir| install(dir, &new.make("db1", 2100)),
+        &|dir| drop(file(dir, "ca.pem", &new.pem)),
+    ];
+    for step in steps {
+        for (dir, node) in dirs.iter().zip(&nodes) {
+            step(dir.path());
+            assert_eq!((node.reload(), node.reload()), (Ok(true), Ok(false)));
+            assert_eq!(node.warning(), None);
+            let [a, b] = &nodes;
+            assert_eq!(handshake(a.peers(), b.config(), "db1"), Ok(()));
+            assert_eq!(handshake(b.peers(), a.config(), "db1"), Ok(()));
+        }
+    }
+}
+
+#[test]
+fn node_that_starts_with_a_wrong_certificate_warns_and_accepts_a_correct_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let (ours, other) = (Authority::new("ours"), Authority::new("other"));
+    file(dir, "ca.pem", &other.pem);
+    install(dir, &other.make("db2", 2100));
+    let node = open_peer(dir);
+    let warning = node.warning().unwrap().to_string();
+    assert!(warning.contains("is for db2, not db1"), "{warning}");
+    file(dir, "ca.pem", &ours.pem);
+    install(dir, &ours.make("db1", 2100));
+    assert_eq!((node.reload(), node.warning()), (Ok(true), None));
+}
+
+#[test]
+fn renewal_must_keep_an_advertised_name_that_clients_could_use() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let ours = Authority::new("ours");
+    file(dir, "ca.pem", &ours.pem);
+    install(dir, &ours.make("db1", 2100));
+    let usage = Usage {
+        peer_host: None,
+        client_hosts: vec!["10.0.0.1".to_owned(), "db1".to_owned()],
+    };
+    let node = Certificates::open(files(dir, false))
+        .unwrap()
+        .with_usage(usage);
+    install(dir, &ours.make("db2", 2100));
+    let error = node.reload().unwrap_err().to_string();
+    assert!(error.contains("clients would reject"), "{error}");
+    install(dir, &ours.make("db1", 2100));
+    assert_eq!(node.reload(), Ok(true));
+}
+
+#[test]
+fn expiry_of_the_ca_or_an_intermediate_is_reported() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let unused = Authority::until("unused", 2020, None);
+    for (root_year, intermediate_year, expected) in [
+        (2100, 2100, None),
+        (
+            2021,
+            2100,
+            Some((
+                "tls.ca_file",
+                "CA of this node's certificate expired on 2021",
+            )),
+        ),
+        (
+            2100,
+            2022,
+            Some(("tls.cert_file", "intermediate certificate expired on 2022")),
+        ),
+    ] {
+        let root = Authority::until("root", root_year, None);
+        let intermediate = Authority::until("intermediate", intermediate_year, Some(&root));
+        let mut made = intermediate.make("db1", 2100);
+        made.certificate += &intermediate.pem;
+        install(dir, &made);
+        file(dir, "ca.pem", format!("{}{}", unused.pem, root.pem));
+        let warning = Certificates::open(files(dir, false)).unwrap().ends_soon();
+        assert_eq!(warning.is_some(), expected.is_some(), "{warning:?}");
+        if let Some((warning, (key, words))) = warning.zip(expected) {
+            assert!(
+                warning.file.name == key && warning.why.contains(words),
+                "{warning}"
+            );
+        }
+    }
 }

@@ -30,15 +30,24 @@ pub struct Made {
 impl Authority {
     /// Creates a self-signed root CA.
     pub fn new(name: &str) -> Authority {
+        Authority::until(name, 4000, None)
+    }
+
+    /// Creates a CA that is valid until the end of `year`: an intermediate of `parent`, or a root.
+    pub fn until(name: &str, year: i32, parent: Option<&Authority>) -> Authority {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+        params.not_after = date_time_ymd(year, 12, 31);
         let key = KeyPair::generate().unwrap();
-        let pem = params.self_signed(&key).unwrap().pem();
+        let certificate = match parent {
+            Some(parent) => params.signed_by(&key, &parent.issuer),
+            None => params.self_signed(&key),
+        };
         Authority {
+            pem: certificate.unwrap().pem(),
             issuer: Issuer::new(params, key),
-            pem,
         }
     }
 
