@@ -89,6 +89,8 @@ pub struct Node {
     pub secret: Option<String>,
     /// Further configuration as `KEY=VALUE`, from its next start on.
     pub sets: Vec<String>,
+    /// The configuration file. Default: `config/ct.toml`.
+    pub config: PathBuf,
     /// A program to run instead of the one under test, from its next start on.
     pub program: Option<PathBuf>,
     shape: NodeOptions,
@@ -207,6 +209,7 @@ impl Processes {
             http,
             secret: None,
             sets: Vec::new(),
+            config: concat!(env!("CARGO_MANIFEST_DIR"), "/../config/ct.toml").into(),
             program: None,
             shape: self.shape.clone(),
             child: None,
@@ -319,7 +322,6 @@ impl Node {
 
     /// Starts the process without waiting for it to become ready. Returns its stdout.
     pub fn launch(&mut self) -> Result<ChildStdout> {
-        let config = concat!(env!("CARGO_MANIFEST_DIR"), "/../config/ct.toml");
         let address = |port: u16| format!("{}:{port}", self.host);
         let sets = [
             format!("node.name={}", self.name),
@@ -339,7 +341,7 @@ impl Node {
             command = Command::new("ip");
             command.args(["netns", "exec", namespace]).arg(program);
         }
-        command.args(["start", "--config", config]);
+        command.args(["start", "--config"]).arg(&self.config);
         if self.shape.faults {
             command.arg("--faults");
         }

@@ -3,6 +3,7 @@
 //! - [`documents`]: JSON requests and responses
 //! - [`databases`]: those that describe Redis databases and function libraries
 //! - [`maintenance`]: those of format upgrades and compactions
+//! - [`configuration`]: that of a reload
 //! - [`scrub`]: those of scrubs and rebuilds
 //! - [`live_import`]: those that mirror a running Redis server
 //! - [`watch`]: those of `rkv watch`
@@ -14,6 +15,7 @@
 
 pub mod backup;
 mod compat;
+pub mod configuration;
 pub mod databases;
 #[cfg(feature = "json")]
 pub mod documents;

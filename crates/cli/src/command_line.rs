@@ -59,7 +59,7 @@ enum Command {
     /// Run a node in the foreground until SIGTERM or SIGINT
     ///
     /// Prints `ready redis=ADDR peer=ADDR http=ADDR` to stdout and logs to stderr. A second Ctrl-C
-    /// exits immediately. SIGHUP is ignored: the configuration is read only at startup.
+    /// exits immediately. SIGHUP reloads the configuration, like `rkv config reload`.
     #[command(after_help = "\
 Examples:
   rkv start
@@ -263,7 +263,7 @@ Examples:
         #[command(flatten)]
         args: Box<bench::BenchArgs>,
     },
-    /// Validate or show the configuration, or convert that of Redis
+    /// Validate, show or reload the configuration, or convert that of Redis
     #[command(subcommand, name = "config")]
     Configuration(Configuration),
     /// Create a Rust project with a state machine, a vnode service and Redis commands
@@ -300,6 +300,15 @@ enum Configuration {
         #[command(flatten)]
         layers: Layers,
     },
+    /// Make the contacted node read its configuration again, as SIGHUP does
+    #[command(after_help = "\
+Applies log.level, transfers.bytes_per_s, limits.connections, the users, the secrets and the
+contents of the TLS files, and lists the changed keys that need a restart. The node's environment
+and --set keep their precedence. If a file is invalid, nothing changes and the exit code is 4.
+
+Example:
+  rkv --node http://10.0.0.2:8098 config reload")]
+    Reload,
     /// Convert a redis.conf, and list the directives that have no equivalent
     #[command(after_help = "\
 Prints the configuration, including its passwords and generated secrets, to stdout. The list and the
@@ -334,6 +343,8 @@ impl Layers {
 pub struct StartOptions {
     /// The validated configuration.
     pub config: Config,
+    /// Where it came from, for reloads.
+    pub sources: Sources,
     /// Warnings about the configuration, to be logged once logging is set up.
     pub warnings: Vec<String>,
     /// Whether `--faults` enabled fault injection.
@@ -456,6 +467,7 @@ fn run(cli: Cli, program: Program<'_>, run_node: RunNode) -> Result<Outcome, Fai
         Command::Configuration(Configuration::Show { layers }) => {
             configuration::show(global, &layers.sources())
         }
+        Command::Configuration(Configuration::Reload) => configuration::reload(global),
         Command::Configuration(Configuration::FromRedis { file }) => {
             configuration::from_redis(global, &file)
         }
@@ -470,7 +482,8 @@ fn start_node(
     small_cluster: Option<usize>,
     run_node: RunNode,
 ) -> Result<Outcome, Failure> {
-    let mut loaded = Config::load(&layers.sources())?;
+    let sources = layers.sources();
+    let mut loaded = Config::load(&sources)?;
     if let Some(members) = small_cluster {
         loaded.config.cluster.small = members;
     }
@@ -479,6 +492,7 @@ fn start_node(
     let expiry = expiry.map_err(|error| Failure::usage(error.to_string()))?;
     let options = StartOptions {
         config: loaded.config,
+        sources,
         warnings: loaded.notes.into_iter().chain(weak).chain(expiry).collect(),
         faults,
     };

@@ -1,14 +1,19 @@
-//! The commands `rkv config check`, `show` and `from-redis`.
+//! The commands `rkv config check`, `show`, `reload` and `from-redis`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::time::Duration;
 
+use rkv_api::configuration::Reloaded;
 use rkv_config::redis_conf::{self, Conversion};
 use rkv_config::{Config, Loaded, Sources};
 use serde_json::json;
 
 use crate::failure::Failure;
 use crate::{Global, Outcome};
+
+/// Timeout of a reload, which exceeds that of the node for reading its files.
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// `rkv config check`.
 pub(crate) fn check(global: &Global, sources: &Sources) -> Result<Outcome, Failure> {
@@ -40,6 +45,32 @@ pub(crate) fn show(global: &Global, sources: &Sources) -> Result<Outcome, Failur
         .output()
         .result(&loaded.document().to_string(), || loaded.text())?;
     Ok(Outcome::Done)
+}
+
+/// `rkv config reload`.
+pub(crate) fn reload(global: &Global) -> Result<Outcome, Failure> {
+    let response = global
+        .node()?
+        .post("/v1/config/reload", &json!({}), RELOAD_TIMEOUT)?;
+    let reloaded = response.print(global.output(), describe_reload)?;
+    for warning in &reloaded.warnings {
+        global.output().inform(&format!("note: {warning}"));
+    }
+    Ok(Outcome::Done)
+}
+
+fn describe_reload(reloaded: &Reloaded) -> String {
+    let mut applied = reloaded.applied.clone();
+    applied.extend(reloaded.certificates.then(|| "the TLS files".to_owned()));
+    let mut text = format!("Reloaded the configuration of {}\n", reloaded.node);
+    text += &match applied.is_empty() {
+        true => "Nothing to apply\n".to_owned(),
+        false => format!("Applied: {}\n", applied.join(", ")),
+    };
+    if !reloaded.needs_restart.is_empty() {
+        text += &format!("Needs a restart: {}\n", reloaded.needs_restart.join(", "));
+    }
+    text
 }
 
 /// `rkv config from-redis FILE`.

@@ -14,6 +14,7 @@ impl Config {
     pub fn security_warnings(&self) -> Vec<String> {
         let mut warnings = self.missing_secrets();
         warnings.extend(self.unchecked_certificates());
+        warnings.extend(self.unfinished_rotations());
         let default = self.redis.users.get("default").map(User::account);
         let has_own_login = |it: Account| it.is_off || !it.needs_no_password;
         if self.redis.password.is_some() && default.is_some_and(has_own_login) {
@@ -102,7 +103,12 @@ impl Config {
         let mut accounts: BTreeMap<_, _> = users
             .map(|(name, user)| (name.clone(), user.account()))
             .collect();
-        if let Some(password) = &self.redis.password {
+        for password in self
+            .redis
+            .password
+            .iter()
+            .chain(&self.redis.secondary_password)
+        {
             let account = Account::from(password.expose());
             let default = accounts.entry("default".to_owned()).or_default();
             default.passwords.extend(account.passwords);

@@ -440,36 +440,9 @@ fn read_secrets(config: &mut Config, errors: &mut Vec<String>, notes: &mut Vec<S
         errors.push(message);
         None
     };
-    let pairs = [
-        (
-            "cluster.secret_file",
-            &config.cluster.secret_file,
-            &mut config.cluster.secret,
-        ),
-        (
-            "cluster.client_secret_file",
-            &config.cluster.client_secret_file,
-            &mut config.cluster.client_secret,
-        ),
-        (
-            "cluster.standby_secret_file",
-            &config.cluster.standby_secret_file,
-            &mut config.cluster.standby_secret,
-        ),
-        (
-            "redis.password_file",
-            &config.redis.password_file,
-            &mut config.redis.password,
-        ),
-        (
-            "http.token_file",
-            &config.http.token_file,
-            &mut config.http.token,
-        ),
-    ];
-    for (key, path, secret) in pairs {
-        if let Some(text) = read(key, path) {
-            *secret = Some(Secret::from(text.as_str()));
+    for secret in config.secret_fields().into_iter().flatten() {
+        if let Some(text) = read(&format!("{}_file", secret.key), secret.file) {
+            *secret.value = Some(Secret::from(text.as_str()));
         }
     }
     if let Some(text) = read("redis.users_file", &config.redis.users_file) {

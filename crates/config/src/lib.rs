@@ -1,8 +1,8 @@
 //! The configuration of a node: every key with its meaning and default.
 //!
-//! [`Config::load`] fills one struct at startup, validating each value and then the combination. No
-//! other part of the program reads configuration from the environment; each component is passed the
-//! settings that it needs.
+//! [`Config::load`] fills one struct, validating each value and then the combination. No other part
+//! of the program reads configuration from the environment; each component is passed the settings
+//! that it needs.
 //!
 //! In reading order:
 //!
@@ -11,7 +11,8 @@
 //! - `coerce`, [`duration`], [`text`]: accepted spellings of values, and file encodings
 //! - [`url`]: URLs in place of paths
 //! - [`backup`]: continuous backup, and the locations of backups
-//! - [`secret`], `user`: secrets and Redis users
+//! - [`secret`], `rotation`, `user`: secrets, their secondary keys, and Redis users
+//! - [`reload`]: the keys that change without a restart
 //! - [`listener_auth`], `strength`, `exposure`, `tls`, `certificates`: security checks of the
 //!   listeners
 //! - `sentinel`: the addresses of the Sentinel listener
@@ -34,6 +35,8 @@ mod memory;
 #[cfg(test)]
 mod property;
 pub mod redis_conf;
+pub mod reload;
+mod rotation;
 pub mod secret;
 mod sentinel;
 #[cfg(feature = "show")]
@@ -151,15 +154,27 @@ pub struct Cluster {
     pub secret: Option<Secret>,
     /// A file containing `secret`, which keeps it out of command lines and unit files.
     pub secret_file: Option<PathBuf>,
+    /// A secret of nodes that is also accepted, during a rotation. Default none.
+    pub secondary_secret: Option<Secret>,
+    /// A file containing `secondary_secret`.
+    pub secondary_secret_file: Option<PathBuf>,
     /// The secret with which clients authenticate to the peer listener. It grants only data
     /// requests and reading the ring. Default none, which admits clients from loopback only.
     pub client_secret: Option<Secret>,
     /// A file containing `client_secret`.
     pub client_secret_file: Option<PathBuf>,
+    /// A secret of clients that is also accepted, during a rotation. Default none.
+    pub secondary_client_secret: Option<Secret>,
+    /// A file containing `secondary_client_secret`.
+    pub secondary_client_secret_file: Option<PathBuf>,
     /// The secret that a primary and its standby share. `None` means `secret`.
     pub standby_secret: Option<Secret>,
     /// A file containing `standby_secret`.
     pub standby_secret_file: Option<PathBuf>,
+    /// A secret of the other site that is also accepted, during a rotation. Default none.
+    pub secondary_standby_secret: Option<Secret>,
+    /// A file containing `secondary_standby_secret`.
+    pub secondary_standby_secret_file: Option<PathBuf>,
     /// Peer addresses for discovery. Among new nodes, the first in the list bootstraps the cluster
     /// and the others request to join it. A member uses them only to rediscover the other members.
     /// Default empty: no node joins automatically.
@@ -182,10 +197,16 @@ impl Default for Cluster {
             name: "rkv".to_owned(),
             secret: None,
             secret_file: None,
+            secondary_secret: None,
+            secondary_secret_file: None,
             client_secret: None,
             client_secret_file: None,
+            secondary_client_secret: None,
+            secondary_client_secret_file: None,
             standby_secret: None,
             standby_secret_file: None,
+            secondary_standby_secret: None,
+            secondary_standby_secret_file: None,
             seeds: Vec::new(),
             expect: None,
             gossip_interval_ms: 100,
@@ -354,6 +375,10 @@ pub struct Redis {
     pub password: Option<Secret>,
     /// A file containing `password`.
     pub password_file: Option<PathBuf>,
+    /// A password that is also accepted, during a rotation. Default none.
+    pub secondary_password: Option<Secret>,
+    /// A file containing `secondary_password`.
+    pub secondary_password_file: Option<PathBuf>,
     /// Users for `AUTH user password`, each optionally with ACL rules and a keyspace as its
     /// database 0. Default none.
     pub users: BTreeMap<String, User>,
@@ -371,6 +396,8 @@ impl Default for Redis {
             notify_keyspace_events: None,
             password: None,
             password_file: None,
+            secondary_password: None,
+            secondary_password_file: None,
             users: BTreeMap::new(),
             users_file: None,
             stored_users: StoredUsers::Enforce,
@@ -414,6 +441,10 @@ pub struct Http {
     pub token: Option<Secret>,
     /// A file containing `token`.
     pub token_file: Option<PathBuf>,
+    /// A token that is also accepted, during a rotation. Default none.
+    pub secondary_token: Option<Secret>,
+    /// A file containing `secondary_token`.
+    pub secondary_token_file: Option<PathBuf>,
     /// DNS names accepted in the `Host` header, besides `localhost`, IP literals and the hosts of
     /// `listen.http` and `advertise.http`. Default empty, which with a token accepts every name.
     pub allowed_hosts: Vec<String>,
@@ -637,6 +668,7 @@ impl Config {
         if self.cluster.expect.is_some_and(|nodes| nodes > 1) && self.cluster.seeds.is_empty() {
             problems.push("cluster.expect needs cluster.seeds: set both".to_owned());
         }
+        problems.extend(self.secondaries_without_primary());
         problems.extend(self.tls.contradiction());
         problems.extend(self.sentinel_contradiction());
         let listen = &self.listen;

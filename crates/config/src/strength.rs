@@ -20,6 +20,15 @@ impl Config {
             ("cluster.secret", &self.cluster.secret),
             ("cluster.client_secret", &self.cluster.client_secret),
             ("cluster.standby_secret", &self.cluster.standby_secret),
+            ("cluster.secondary_secret", &self.cluster.secondary_secret),
+            (
+                "cluster.secondary_client_secret",
+                &self.cluster.secondary_client_secret,
+            ),
+            (
+                "cluster.secondary_standby_secret",
+                &self.cluster.secondary_standby_secret,
+            ),
         ];
         let mut secrets = secrets
             .into_iter()
@@ -41,8 +50,8 @@ impl Config {
     /// Runs the security checks for startup. Returns an optional warning, or an error that prevents
     /// startup.
     ///
-    /// A short secret is only a warning for an existing node, because all nodes of a cluster have
-    /// to change it together.
+    /// A short secret is only a warning for an existing node, which must keep running until the
+    /// secret has been rotated.
     pub fn judge(&self) -> Result<Option<String>, String> {
         self.check_doors().map_err(|error| error.to_string())?;
         match self.weak_secret() {

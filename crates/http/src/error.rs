@@ -179,6 +179,13 @@ impl ApiError {
         ApiError::refused("token", message).with_status(StatusCode::UNAUTHORIZED)
     }
 
+    /// The client's address has sent too many wrong tokens. This one may be correct or not.
+    pub(crate) fn too_many_logins() -> ApiError {
+        let message =
+            "too many requests with a wrong token came from this address; try again later";
+        ApiError::busy("too_many_logins", message).with_status(StatusCode::TOO_MANY_REQUESTS)
+    }
+
     /// A browser sent a cross-origin request.
     pub(crate) fn foreign_origin() -> ApiError {
         let message = "cross-origin requests are not allowed";

@@ -130,7 +130,10 @@ pub(crate) async fn ready(
                 None => readiness::check(&http, keyspace).await,
             };
             let (reason, message) = why_not_ready.map(|it| (it.reason, it.message)).unzip();
-            (reason, message.filter(|_| http.token.is_none()))
+            (
+                reason,
+                message.filter(|_| http.authenticator.token().is_none()),
+            )
         }
     };
     let ready = reason.is_none();

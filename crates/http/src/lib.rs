@@ -15,7 +15,8 @@
 //! - `availability`: the requests that fail now, or would fail without a node
 //! - `cluster`: membership, the ring, transfers and maintenance
 //! - `status`, `health`: the summary of the cluster, and the health checks
-//! - `kv`, `watch`, `keyspaces`, `raft`, `standby`, `ping`, `faults`: the routes of those names
+//! - `kv`, `watch`, `keyspaces`, `raft`, `standby`, `ping`, `faults`, `reload`: the routes of those
+//!   names
 //! - `bulk`: export and import, through `records`
 //! - `telemetry`: the last hour and the slow commands of all members
 //! - `metrics`, `dashboard`: Prometheus metrics and the web page
@@ -41,6 +42,7 @@ mod metrics;
 mod ping;
 mod raft;
 mod records;
+mod reload;
 mod report;
 mod standby;
 mod status;
@@ -49,7 +51,7 @@ mod telemetry;
 mod tests;
 mod watch;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use axum::Router;
 use axum::middleware::from_fn_with_state;
@@ -63,6 +65,7 @@ pub use health::NodeState;
 pub use listener::hosts::AllowedHosts;
 pub use listener::{Timeouts, serve};
 pub use metrics::NodeParts;
+pub use reload::{ReloadHandler, Reloaded};
 pub use telemetry::run_telemetry;
 
 use bulk::{backup, databases, export, import, live_import};
@@ -83,8 +86,8 @@ const MAX_CONCURRENT_REPORTS: usize = 4;
 /// The state that all handlers share.
 pub struct Http {
     node_core: Arc<NodeCore>,
-    /// `http.token`; `None` disables authentication.
-    token: Option<String>,
+    authenticator: auth::Authenticator,
+    reload: OnceLock<ReloadHandler>,
     /// Set only with `--faults`.
     faults: Option<FaultsHandle>,
     state: Arc<NodeState>,
@@ -99,10 +102,10 @@ pub struct Http {
 }
 
 impl Http {
-    /// Creates the handler state of one node.
+    /// Creates the handler state of one node. Requests need one of `tokens`, if there are any.
     pub fn new(
         node_core: Arc<NodeCore>,
-        token: Option<String>,
+        tokens: Vec<String>,
         faults: Option<FaultsHandle>,
         state: Arc<NodeState>,
         parts: NodeParts,
@@ -112,7 +115,8 @@ impl Http {
             imports: Admission::new("imports", parts.memory.bulk_requests),
             exports: Admission::new("exports", parts.memory.bulk_requests),
             node_core,
-            token,
+            authenticator: auth::Authenticator::new(tokens),
+            reload: OnceLock::new(),
             faults,
             state,
             parts,
@@ -167,6 +171,7 @@ pub fn router(http: Arc<Http>, hosts: AllowedHosts) -> Router {
             "/cluster/handoff",
             get(handoff::show).post(handoff::replace),
         )
+        .route("/config/reload", post(reload::reload))
         .route("/keyspaces", get(keyspaces::list))
         .route("/keyspaces/{name}", get(keyspaces::show))
         .route(

@@ -48,7 +48,7 @@ pub async fn call(http: Arc<Http>, path: &str, body: Option<String>) -> Result<S
     let is_post = body.is_some();
     let method = if is_post { Method::POST } else { Method::GET };
     let mut request = Request::builder().method(method).uri(path);
-    if let Some(token) = &http.token {
+    if let Some(token) = http.authenticator.token() {
         request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
     }
     let request = request.body(Body::from(body.unwrap_or_default()));

@@ -78,11 +78,11 @@ async fn start_node_with(token: Option<&str>, with_faults: bool, patience: Timeo
     let engine = engine(dir.path(), disk.clone());
     let faults = with_faults.then(|| FaultsHandle::new(Arc::new(FaultSwitch::new()), disk));
     let state = Arc::new(NodeState::default());
-    let token = token.map(str::to_owned);
+    let tokens = Vec::from_iter(token.map(str::to_owned));
     let watched = NodeParts::default();
     let http = Http::new(
         engine.clone(),
-        token,
+        tokens,
         faults,
         state.clone(),
         watched,

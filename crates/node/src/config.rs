@@ -2,10 +2,12 @@
 
 use std::fmt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use rkv_config::{Sources, keys};
+use rkv_config::{ConfigError, Loaded, Sources, keys};
 
 use crate::error::NodeError;
+use crate::start::ConfigSource;
 use crate::{features, tls};
 
 /// The settings of an embedded node, from code, a file or both.
@@ -114,14 +116,27 @@ impl Config {
         self
     }
 
-    /// Reads and validates the settings, and logs the warnings about them.
-    pub(crate) fn load(self) -> Result<rkv_config::Config, NodeError> {
-        let mut sources = Sources::here(self.file, Vec::new());
+    /// Returns the source from which a reload reads these settings again.
+    pub(crate) fn source(&self) -> ConfigSource {
+        let config = self.clone();
+        ConfigSource {
+            load: Arc::new(move || config.read()),
+            apply_to_process: None,
+        }
+    }
+
+    fn read(&self) -> Result<Loaded, ConfigError> {
+        let mut sources = Sources::here(self.file.clone(), Vec::new());
         if !self.reads_environment {
             // Paths may start with `~`.
             sources.environment.retain(|(name, _)| name == "HOME");
         }
-        let loaded = match rkv_config::Config::load_embedded(&sources, &self.values) {
+        rkv_config::Config::load_embedded(&sources, &self.values)
+    }
+
+    /// Reads and validates the settings, and logs the warnings about them.
+    pub(crate) fn load(self) -> Result<rkv_config::Config, NodeError> {
+        let loaded = match self.read() {
             Ok(loaded) if self.errors.is_empty() => loaded,
             Ok(_) => return Err(NodeError::Config(self.errors)),
             Err(error) => return Err(NodeError::Config([self.errors, error.0].concat())),

@@ -57,9 +57,10 @@ impl Node {
     pub async fn start(self, config: Config) -> Result<NodeHandle, NodeError> {
         let runtime = Handle::try_current()
             .map_err(|error| NodeError::Internal(format!("failed to start the node: {error}")))?;
+        let source = config.source();
         let config = runtime.spawn_blocking(move || config.load()).await;
         let config = config.map_err(NodeError::from_task)??;
-        let running = Launch::new(self, config, &runtime).start().await?;
+        let running = Launch::new(self, config, source, &runtime).start().await?;
         let local = running.launch.local.clone();
         let stop_flag = running.launch.stop_flag.clone();
         let builder = Builder::local(local.clone()).stop_flag(stop_flag.clone());

@@ -9,6 +9,7 @@
 //! - `program`: [`Node::main`], with logging and signals
 //! - `supervisor`: the task that restarts or stops a node
 //! - `start`: starts and stops one run of a node
+//! - `reload`: applies a changed configuration
 //! - `listeners`: binds its sockets, and serves Redis and HTTP on them; `tls` secures them
 //! - `features`: rejects the settings of parts that the program has left out
 //! - `machines`: hosts user-defined state machines and services
@@ -38,6 +39,8 @@ mod made;
 pub mod prelude;
 #[cfg(feature = "cli")]
 mod program;
+#[cfg_attr(not(feature = "http"), path = "features/reload.rs")]
+mod reload;
 mod start;
 pub mod storage;
 mod supervisor;

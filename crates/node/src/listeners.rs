@@ -22,6 +22,8 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 pub(crate) use self::http::Http;
+#[cfg(feature = "http")]
+pub(crate) use self::redis::redis_config;
 use crate::error::NodeError;
 use crate::listeners::unix_socket::SocketFile;
 use crate::tls::Certificates;

@@ -12,6 +12,7 @@ mod signals;
 use std::ffi::OsString;
 use std::io::Write as _;
 use std::process::ExitCode;
+use std::sync::Arc;
 
 use anyhow::Context as _;
 use rkv_cli::{DEBUG_BUILD_WARNING, StartOptions};
@@ -22,8 +23,8 @@ use tokio::runtime::Runtime;
 
 use crate::Node;
 use crate::machines::binding::bind;
-use crate::program::signals::{Signals, ignore_sighup};
-use crate::start::Launch;
+use crate::program::signals::{Signals, reload_on_sighup};
+use crate::start::{ConfigSource, Launch};
 use crate::supervisor::{LOG_TARGET, supervise};
 
 impl Node {
@@ -81,10 +82,14 @@ fn run(program: Node, options: StartOptions) -> anyhow::Result<()> {
     let node = runtime("rkv", cores.div_ceil(2))?;
     let pipelines = (0..cores).map(|_| runtime("rkv-pipelines", 1));
     let pipelines: Vec<Runtime> = pipelines.collect::<anyhow::Result<_>>()?;
+    let source = ConfigSource {
+        load: Arc::new(move || options.sources.reload()),
+        apply_to_process: Some(apply_to_process),
+    };
     let launch = Launch {
         faults: options.faults,
         pipelines: pipelines.iter().map(|it| it.handle().clone()).collect(),
-        ..Launch::new(program, options.config, node.handle())
+        ..Launch::new(program, options.config, source, node.handle())
     };
     let served = node.block_on(serve(launch));
     if served.is_err() {
@@ -92,6 +97,12 @@ fn run(program: Node, options: StartOptions) -> anyhow::Result<()> {
         node.shutdown_background();
     }
     served
+}
+
+/// Applies the reloaded keys that affect the whole process.
+fn apply_to_process(config: &Config) {
+    log::set_level(&config.log.level);
+    process::raise_open_files(u64::from(config.limits.connections));
 }
 
 /// Returns the number of cores to use, and disables huge pages unless the budget has room for them.
@@ -125,7 +136,7 @@ fn runtime(name: &str, threads: usize) -> anyhow::Result<Runtime> {
 }
 
 async fn serve(launch: Launch) -> anyhow::Result<()> {
-    ignore_sighup()?;
+    reload_on_sighup(launch.reloader.clone())?;
     // The message of a `NodeError` includes its source, which must not be printed twice.
     let running = launch.start().await.map_err(anyhow::Error::msg)?;
     // Install the handlers first: a script may send a signal as soon as the node is ready.

@@ -9,11 +9,10 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use rkv_config::{Config, Secret, TlsMode};
-use rkv_kv::NodeLimits;
+use rkv_config::{Config, ConfigError, Loaded, Secret, TlsMode};
+use rkv_kv::{NodeCore, NodeLimits};
 use rkv_quorum::policy::Defaults;
 use rkv_ring::{Addresses, NodeName, PartitionCount};
-use rkv_server::access::users::Users;
 use rkv_server::shutdown::Phase;
 use rkv_server::task;
 use rkv_server::{FaultSwitches, Services, Settings, process};
@@ -23,6 +22,7 @@ use tokio::runtime::Handle;
 use crate::error::NodeError;
 use crate::listeners::{Embedding, Listeners, Serving};
 use crate::machines::binding::bind;
+use crate::reload::Reloader;
 use crate::{Node, tls};
 
 /// Maximum wait for the threads of a killed node.
@@ -30,12 +30,23 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(6);
 /// Maximum wait for client connections to close when the node cannot shut down gracefully.
 const ABORT_TIMEOUT: Duration = Duration::from_millis(200);
 
+/// Where a node's configuration comes from, for reloads.
+#[cfg_attr(not(feature = "http"), expect(dead_code))]
+pub(crate) struct ConfigSource {
+    /// Reads all layers again. This may block.
+    pub(crate) load: Arc<dyn Fn() -> Result<Loaded, ConfigError> + Send + Sync>,
+    /// Applies the keys that affect the whole process. `None` for an embedded node.
+    pub(crate) apply_to_process: Option<fn(&Config)>,
+}
+
 /// Everything that is needed to start a node, and to restart it within the process.
 pub(crate) struct Launch {
     /// The program: its services and whatever else the builder holds.
     pub(crate) program: Node,
     /// The validated configuration.
     pub(crate) config: Config,
+    /// Keeps the changes of the configuration since then.
+    pub(crate) reloader: Arc<Reloader>,
     /// Whether the HTTP listener allows fault injection.
     pub(crate) faults: bool,
     /// The runtimes for pipelining Redis clients.
@@ -48,10 +59,16 @@ pub(crate) struct Launch {
 
 impl Launch {
     /// Prepares a node that runs entirely on `runtime`.
-    pub(crate) fn new(program: Node, config: Config, runtime: &Handle) -> Launch {
+    pub(crate) fn new(
+        program: Node,
+        config: Config,
+        source: ConfigSource,
+        runtime: &Handle,
+    ) -> Launch {
         Launch {
             local: LocalListener::new(config.node.name.as_str().into(), runtime.clone()),
             stop_flag: Arc::default(),
+            reloader: Reloader::new(&config, source),
             program,
             config,
             faults: false,
@@ -70,6 +87,8 @@ impl Launch {
     async fn open(mut self) -> Result<Running, NodeError> {
         #[cfg(feature = "redis")]
         self.program.commands.check()?;
+        let reloads = self.reloader.clone().pause(&mut self.config).await;
+        let keyring = self.config.keyring();
         let certificates = tls::load(&self.config)?;
         let (peer, listeners) = Listeners::bind(&mut self.config).await?;
         let (config, addresses) = (&self.config, listeners.addresses.clone());
@@ -85,6 +104,7 @@ impl Launch {
                 certificates.as_ref(),
                 config.tls.peer.unwrap_or(TlsMode::Off),
             ),
+            keyring: Some(keyring.clone()),
             ..settings(config, addresses.clone()).map_err(NodeError::config)?
         };
         let node = rkv_server::Node::start(&settings, peer, switches.clone()).await;
@@ -101,8 +121,8 @@ impl Launch {
             .set_disk_source(Box::new(space));
         for warning in config.security_warnings() {
             tracing::warn!("{warning}");
-            node.node_core().host().status().add_warning(warning);
         }
+        report_security_warnings(config, node.node_core());
         settings_report::publish(config, &settings, node.node_core());
         node.serve_local(&self.local);
         let faults = self.faults.then_some(switches);
@@ -117,6 +137,12 @@ impl Launch {
                 local: &self.local,
                 pipelines: &self.pipelines,
             },
+        );
+        reloads.resume(
+            node.node_core(),
+            &serving.api,
+            keyring,
+            certificates.clone(),
         );
         if let Some(certificates) = certificates {
             let node_core = Arc::downgrade(node.node_core());
@@ -220,6 +246,12 @@ impl Drop for KillOnDrop {
     }
 }
 
+/// Makes the node's status show the security warnings about `config`, instead of earlier ones.
+pub(crate) fn report_security_warnings(config: &Config, node_core: &NodeCore) {
+    let status = node_core.host().status();
+    status.set_warnings("security", config.security_warnings());
+}
+
 /// Converts the configuration to the settings of [`rkv_server::Node`].
 fn settings(config: &Config, addresses: Addresses) -> anyhow::Result<Settings> {
     let expose = |secret: &Secret| secret.expose().to_owned();
@@ -233,10 +265,8 @@ fn settings(config: &Config, addresses: Addresses) -> anyhow::Result<Settings> {
         secret: config.cluster.secret.as_ref().map(expose),
         client_secret: config.cluster.client_secret.as_ref().map(expose),
         standby_secret: config.cluster.standby_secret.as_ref().map(expose),
-        users: Users {
-            accounts: config.login_accounts(),
-            scope: config.login_scope(),
-        },
+        users: config.login_users(),
+        keyring: None,
         tls: None,
         seeds: config.cluster.seeds.clone(),
         expect: config.cluster.expect.map(usize::from),

@@ -18,7 +18,7 @@ pub(crate) mod unblock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 
@@ -32,6 +32,8 @@ use crate::stats::Stats;
 pub(crate) struct Clients {
     by_id: Mutex<BTreeMap<u64, Arc<Client>>>,
     ids: ClientIds,
+    /// `limits.connections`
+    limit: AtomicUsize,
     output_limit: Arc<OutputLimit>,
     /// The parameter `timeout` in seconds; 0 if idle clients stay connected.
     idle_timeout_s: AtomicU64,
@@ -44,6 +46,7 @@ impl Clients {
         Arc::new_cyclic(|clients| Clients {
             by_id: Mutex::default(),
             ids: ClientIds::default(),
+            limit: AtomicUsize::new(usize::MAX),
             output_limit: Arc::new(OutputLimit::new(clients.clone(), stats, budget_bytes)),
             idle_timeout_s: AtomicU64::new(0),
             is_stopping: AtomicBool::new(false),
@@ -55,6 +58,16 @@ impl Clients {
         Client::with_output_limit(0, addr, client::NO_SOCKET, self.output_limit.clone())
     }
 
+    /// Returns the maximum number of connections.
+    pub(crate) fn limit(&self) -> usize {
+        self.limit.load(Ordering::Relaxed)
+    }
+
+    /// Sets the maximum number of connections. Those that exceed it stay open.
+    pub(crate) fn set_limit(&self, limit: usize) {
+        self.limit.store(limit, Ordering::Relaxed);
+    }
+
     /// Adds a client. Returns `None` at the connection limit.
     pub(crate) fn register(
         &self,
@@ -63,7 +76,7 @@ impl Clients {
         fd: i32,
     ) -> Option<Arc<Client>> {
         let mut by_id = self.by_id.lock();
-        if by_id.len() >= cluster.config.connections {
+        if by_id.len() >= self.limit() {
             return None;
         }
         let id = match cluster.config.is_standalone {

@@ -37,7 +37,6 @@ pub(crate) struct ClusterConfig {
     pub(crate) databases: Vec<String>,
     pub(crate) first_database: String,
     pub(crate) event_classes: EventClasses,
-    pub(crate) connections: usize,
     pub(crate) announced: String,
 }
 

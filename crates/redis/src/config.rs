@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use rkv_kv::NodeCore;
 use rkv_resp::acl::{Account, Rules, event_channel_suffix};
 use rkv_ring::keyspace::DEFAULT_NAME;
 use rkv_server::settings::memory_budget::MemoryBudget;
@@ -10,7 +11,7 @@ use rkv_server::{RedisPeers, Strong};
 use rkv_tls::gate::TlsGate;
 use rkv_types::EventClasses;
 
-use crate::acl::users::Users;
+use crate::acl::users::{Configured, Users};
 use crate::clients::client::DEFAULT_USER;
 use crate::cluster::ClusterConfig;
 use crate::custom::CustomCommands;
@@ -19,11 +20,14 @@ use crate::net::slow_clients::ClientTimeouts;
 use crate::sentinel::Sentinel;
 use crate::stats::metrics::RedisMetrics;
 
-/// The configuration of the Redis listener.
+/// The configuration of the Redis listener. The users, their passwords and `connections` are
+/// initial values, which [`RedisHandle::reconfigure`] replaces.
 #[derive(Clone)]
 pub struct RedisConfig {
     /// `redis.password`: the password of the user `default`.
     pub password: Option<String>,
+    /// `redis.secondary_password`: another password of that user.
+    pub secondary_password: Option<String>,
     /// `redis.users`, by name. Stored users take precedence.
     pub users: BTreeMap<String, Account>,
     /// Whether `redis.stored_users` is `ignore`.
@@ -64,6 +68,7 @@ impl Default for RedisConfig {
     fn default() -> RedisConfig {
         RedisConfig {
             password: None,
+            secondary_password: None,
             users: BTreeMap::new(),
             ignores_stored_users: false,
             is_standalone: false,
@@ -95,15 +100,35 @@ impl RedisConfig {
             databases: self.databases.clone(),
             first_database: self.first_database().to_owned(),
             event_classes: self.event_classes,
-            connections: self.connections,
             announced: self.announced.clone(),
         }
     }
 
     /// Creates the table of the configured users.
     pub(crate) fn initial_users(&self, allows_nopass: bool) -> Users {
-        let (accounts, password) = (self.users.clone(), self.password.clone());
-        Users::new(accounts, password, self.peers.clone(), allows_nopass)
+        Users::new(self.configured_users(), self.peers.clone(), allows_nopass)
+    }
+
+    pub(crate) fn configured_users(&self) -> Configured {
+        let passwords = self.password.iter().chain(&self.secondary_password);
+        Configured::new(self.users.clone(), passwords.cloned().collect())
+    }
+
+    /// Warns of the users whose rules name a custom command that the program lacks.
+    pub fn report_unknown_commands(&self, commands: &CustomCommands, node_core: &NodeCore) {
+        let warning = |(user, account): (&String, &Account)| {
+            let rules = account.rules.as_ref()?.text();
+            let name = commands.unknown_in_rules(&rules)?;
+            Some(format!(
+                "redis.users.{user}: the rule for the unknown command '{name}' has no effect"
+            ))
+        };
+        let warnings: Vec<String> = self.users.iter().filter_map(warning).collect();
+        for warning in &warnings {
+            tracing::warn!(target: "rkv_node::listeners::redis", "{warning}");
+        }
+        let status = node_core.host().status();
+        status.set_warnings("redis.users", warnings);
     }
 
     /// Returns whether `channel` carries the events of a keyspace that `rules` do not allow. The
@@ -121,14 +146,6 @@ impl RedisConfig {
         name.is_some_and(|name| rules.check_keyspace(name).is_err())
     }
 
-    /// Returns the keyspace that database `index` maps to for `user`.
-    pub(crate) fn database(&self, index: usize, user: &str) -> Option<&str> {
-        let user = self.users.get(user).filter(|_| index == 0);
-        let home = user.and_then(|user| user.keyspace.as_ref());
-        home.or_else(|| self.databases.get(index))
-            .map(String::as_str)
-    }
-
     /// Returns `redis.mode`, as INFO and HELLO report it.
     pub(crate) fn mode(&self) -> &'static str {
         match self.is_standalone {
@@ -139,6 +156,9 @@ impl RedisConfig {
 
     /// Returns the initial keyspace of a connection.
     pub(crate) fn first_database(&self) -> &str {
-        self.database(0, DEFAULT_USER).unwrap_or(DEFAULT_NAME)
+        let default = self.users.get(DEFAULT_USER);
+        let home = default.and_then(|user| user.keyspace.as_ref());
+        home.or(self.databases.first())
+            .map_or(DEFAULT_NAME, String::as_str)
     }
 }

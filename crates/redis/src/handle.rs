@@ -1,20 +1,31 @@
-//! Access to a front end from outside its connections, for imports and exports over HTTP.
+//! Access to a front end from outside its connections, for imports, exports and reloads.
 
+use std::fmt;
 use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
+use crate::RedisConfig;
 use crate::replication::rdb_transfer::{RdbContents, RdbExport, RdbExporter};
 use crate::scripting::functions::{Catalog, Update};
 use crate::server::Server;
 
 /// A handle to the front end that is started with the [`RedisConfig`](crate::RedisConfig) which
 /// contains it. It does not keep that front end alive.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 pub struct RedisHandle {
     server: Arc<OnceLock<Weak<Server>>>,
     rdb_exporter: Arc<OnceLock<RdbExporter>>,
+    /// A configuration that has arrived before the front end started.
+    pending_config: Arc<Mutex<Option<RedisConfig>>>,
+}
+
+impl fmt::Debug for RedisHandle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RedisHandle").finish_non_exhaustive()
+    }
 }
 
 /// The databases and function libraries of a running front end. Fallible methods fail with the
@@ -34,7 +45,21 @@ pub enum LibraryState {
 
 impl RedisHandle {
     pub(crate) fn attach(&self, server: &Arc<Server>) {
+        let mut pending_config = self.pending_config.lock();
         self.server.get_or_init(|| Arc::downgrade(server));
+        if let Some(config) = pending_config.take() {
+            server.reconfigure(&config);
+        }
+    }
+
+    /// Applies the users, their passwords and the connection limit of `config`, and ignores the
+    /// rest. The keyspace of the user `default` must not change.
+    pub fn reconfigure(&self, config: RedisConfig) {
+        let mut pending_config = self.pending_config.lock();
+        match self.data() {
+            Some(RedisData(server)) => server.reconfigure(&config),
+            None => *pending_config = Some(config),
+        }
     }
 
     /// Returns `None` before the front end starts, and after it stops.

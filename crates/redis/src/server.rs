@@ -23,6 +23,7 @@ use rkv_kv::NodeCore;
 use rkv_resp::acl::hex;
 use rkv_resp::{Limits, Spec};
 use rkv_scripts::Flags;
+use rkv_wire::login_throttle::LoginThrottle;
 use tokio::sync::Semaphore;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -78,6 +79,8 @@ pub(crate) struct Server {
     pub(crate) users: Arc<Users>,
     pub(crate) user_replication: Arc<UserReplication>,
     pub(crate) acl_log: AclLog,
+    /// Shared with the Sentinel listener, which accepts the same passwords.
+    pub(crate) logins: LoginThrottle,
 
     pub(crate) pubsub: Arc<ClusterPubSub>,
     pub(crate) events: Arc<KeyspaceEvents>,
@@ -119,6 +122,7 @@ impl Server {
         let users = Arc::new(config.initial_users(is_local));
         let stats = config.figures.stats.clone();
         let clients = Clients::new(stats.clone(), config.memory.client_buffer_bytes);
+        clients.set_limit(config.connections);
         let functions = Arc::new(Functions::new(cluster.clone()));
         let pubsub = Arc::new(ClusterPubSub::new(cluster.peers.clone(), seed));
         let user_replication = UserReplication::new(
@@ -139,6 +143,7 @@ impl Server {
             database_agreement: DatabaseAgreement::default(),
             user_replication: Arc::new(user_replication),
             acl_log: AclLog::default(),
+            logins: LoginThrottle::new("listen.redis"),
             events: Arc::new(events),
             tracking: Arc::new(tracking),
             loaded_scripts: Arc::new(LoadedScripts::new(cluster.clone(), scripts.clone())),
@@ -163,6 +168,14 @@ impl Server {
             functions,
             stats,
         }
+    }
+
+    /// Applies the users, their passwords and the connection limit of `config`.
+    pub(crate) fn reconfigure(&self, config: &RedisConfig) {
+        self.users.reconfigure(config.configured_users());
+        self.clients.set_limit(config.connections);
+        self.clients.wake_all();
+        config.report_unknown_commands(&self.config.custom_commands, &self.node_core);
     }
 
     /// Returns the line of `client` in CLIENT LIST.

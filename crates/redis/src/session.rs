@@ -12,6 +12,7 @@ use rkv_server::task;
 
 use crate::acl::isolation::check_not_internal;
 use crate::acl::log::Denial;
+use crate::acl::login::{FailedLogin, log_in};
 use crate::acl::users::Identity;
 use crate::clients::client::{Client, ClientInfo, DEFAULT_USER};
 use crate::pubsub::subscription::Subscription;
@@ -136,7 +137,8 @@ impl Session {
     pub(crate) fn select(&mut self, index: usize) -> Result<Reply, CommandError> {
         let server = self.server.clone();
         let user = self.client.info.lock().user.clone();
-        let name = server.config.database(index, &user);
+        let users = server.users.configured();
+        let name = users.database(&server.config.databases, index, &user);
         let reply = self.switch_keyspace(name.ok_or(CommandError::DbIndex)?);
         if reply == Reply::OK {
             self.client.info.lock().database = index;
@@ -333,24 +335,22 @@ impl Session {
         self.end();
     }
 
-    /// Authenticates the client. On failure, it keeps its current user.
-    pub(crate) fn authenticate(&mut self, credentials: &Credentials) -> Result<(), CommandError> {
-        let identity = self
-            .server
-            .users
-            .authenticate(credentials)
-            .inspect_err(|_| {
-                let tried = self.server.users.loggable_user(credentials);
-                let object = Bytes::from_static(b"AUTH");
-                self.log("auth", object, tried, false);
-            })?;
+    /// Authenticates the client. On failure, it keeps its current user, and the handler must return
+    /// the reply in the error.
+    pub(crate) fn authenticate(&mut self, credentials: &Credentials) -> Result<(), Reply> {
+        let log = |user| self.log("auth", Bytes::from_static(b"AUTH"), user, false);
+        let login = log_in(&self.server, self.client.addr.ip(), credentials, log);
+        let identity = login.map_err(|failure| self.reject_login(failure))?;
         self.is_authenticated = true;
         let user = identity.name.clone();
         let client = self.client.clone();
         let mut info = client.info.lock();
         // Changing users resets the keyspace only if their home keyspaces differ.
-        let config = &self.server.config;
-        let [before, now] = [&info.user, &user].map(|it| config.database(0, it));
+        let (users, databases) = (
+            self.server.users.configured(),
+            &self.server.config.databases,
+        );
+        let [before, now] = [&info.user, &user].map(|it| users.database(databases, 0, it));
         let new_keyspace = now.filter(|_| before != now).map(str::to_owned);
         info.user = user;
         if let Some(keyspace) = new_keyspace {
@@ -360,6 +360,15 @@ impl Session {
         }
         self.set_identity(identity);
         Ok(())
+    }
+
+    /// Returns the reply to a failed login, or a placeholder if the reply is deferred.
+    fn reject_login(&mut self, failure: FailedLogin) -> Reply {
+        failure.immediate_reply().unwrap_or_else(|| {
+            let server = self.server.clone();
+            self.reply_later(|| async move { Err(failure.reply(&server).await) });
+            Reply::Null
+        })
     }
 
     /// Takes over the login of a Rust client, and selects `keyspace`. A client without a user has

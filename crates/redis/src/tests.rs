@@ -27,6 +27,7 @@ mod counters;
 mod isolation;
 mod keyspaces;
 mod large_reads;
+mod logins;
 mod migration;
 mod nesting;
 mod ordering;

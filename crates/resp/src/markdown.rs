@@ -47,7 +47,7 @@ rkv has no modules, and therefore no JSON or search commands. These subcommands 
 
 | subcommand | reason |
 |---|---|
-| `ACL LOAD`, `ACL SAVE` | Users are read when a node starts, and rkv never rewrites its configuration. |
+| `ACL LOAD`, `ACL SAVE` | `rkv config reload` reads the configured users again, and rkv never rewrites its configuration. |
 | `LATENCY DOCTOR`, `LATENCY GRAPH` | No latency events are monitored. |
 | `MEMORY PURGE` | It is specific to jemalloc. |
 | `MODULE LOAD`, `MODULE LOADEX`, `MODULE UNLOAD` | There are no modules. |

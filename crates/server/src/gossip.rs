@@ -41,7 +41,7 @@ mod swim;
 mod swim_driver;
 mod transport;
 
-pub use encryption::{Blocked, Direction};
+pub use encryption::{Blocked, Direction, GossipKeys};
 pub use runner::{Gossip, GossipConfig, GossipError, MAX_CHITCHAT_MEMBERS};
 
 #[doc(hidden)]

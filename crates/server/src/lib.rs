@@ -24,6 +24,7 @@
 //! - `env`: the sockets and clocks behind the state machines.
 //! - [`raft`]: the Raft keyspaces, and the one entry for requests to them.
 //! - [`settings`]: a node's settings and its memory budget.
+//! - `keyring`: the keys that are derived from the secrets.
 //! - `services`: the services that run on the ring, and their numbers.
 //! - [`access`]: ACL users and internal keyspaces.
 //! - [`gossip`]: spreads node state and detects failures.
@@ -43,6 +44,8 @@ pub mod data_dir;
 mod env;
 mod feed;
 pub mod gossip;
+#[doc(hidden)]
+pub mod keyring;
 mod maintenance;
 pub mod membership;
 pub mod node;

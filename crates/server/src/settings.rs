@@ -22,6 +22,7 @@ use rkv_wire::tcp::Tls;
 
 use crate::access::users::Users;
 use crate::gossip::MAX_CHITCHAT_MEMBERS;
+use crate::keyring::{Keyring, NodeSecrets};
 use crate::services::Services;
 use crate::settings::memory_budget::MemoryBudget;
 
@@ -51,6 +52,9 @@ pub struct Settings {
     pub standby_secret: Option<String>,
     /// The ACL users that Rust clients may log in as.
     pub users: Users,
+    /// Replaces the three secrets and the users' passwords with keys that can be rotated.
+    #[doc(hidden)]
+    pub keyring: Option<Keyring>,
     /// The TLS configuration for connections between nodes. `None` disables TLS.
     pub tls: Option<Tls>,
     /// `cluster.seeds`
@@ -101,10 +105,15 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// Returns the secret of the link between a primary and its standby.
-    pub(crate) fn site_secret(&self) -> Option<&str> {
-        let dedicated = self.standby_secret.as_deref().filter(|it| !it.is_empty());
-        dedicated.or(self.secret.as_deref())
+    /// Returns the node's keys: `keyring`, or else those of the fixed secrets.
+    pub(crate) fn effective_keyring(&self) -> Keyring {
+        self.keyring.clone().unwrap_or_else(|| {
+            let mut secrets = NodeSecrets::default();
+            secrets.cluster.primary = self.secret.as_deref();
+            secrets.client.primary = self.client_secret.as_deref();
+            secrets.standby.primary = self.standby_secret.as_deref();
+            Keyring::new(&secrets, &self.users)
+        })
     }
 
     /// Returns the name of the storage backend, which is the program's own if it has one.
@@ -131,6 +140,7 @@ impl Settings {
             client_secret: None,
             standby_secret: None,
             users: Users::default(),
+            keyring: None,
             tls: None,
             seeds: Vec::new(),
             expect: None,

@@ -34,6 +34,8 @@ pub struct NodeStatus {
     clocks: Arc<dyn World>,
     alarms: Alarms,
     warnings: Mutex<Vec<String>>,
+    /// The warnings that may be withdrawn, by topic.
+    topic_warnings: Mutex<BTreeMap<&'static str, Vec<String>>>,
     health: Mutex<Option<NodeHealth>>,
     certificate_expiry_s: Mutex<Option<u64>>,
     store: Mutex<Option<StoreReport>>,
@@ -51,6 +53,7 @@ impl NodeStatus {
             alarms: Alarms::new(clocks.clone()),
             clocks,
             warnings: Mutex::default(),
+            topic_warnings: Mutex::default(),
             health: Mutex::default(),
             certificate_expiry_s: Mutex::default(),
             store: Mutex::default(),
@@ -67,7 +70,8 @@ impl NodeStatus {
     pub(crate) fn report(&self) -> Report {
         let version = env!("CARGO_PKG_VERSION");
         let commit = self.commit();
-        let warnings = self.warnings.lock().clone();
+        let mut warnings = self.warnings.lock().clone();
+        warnings.extend(self.topic_warnings.lock().values().flatten().cloned());
         Report {
             version: commit.map_or(version.to_owned(), |it| format!("{version}+{it}")),
             warnings,
@@ -90,6 +94,12 @@ impl NodeStatus {
     /// Adds a warning that is reported until the process exits.
     pub fn add_warning(&self, text: String) {
         self.warnings.lock().push(text);
+    }
+
+    /// Replaces the warnings about `topic`.
+    #[doc(hidden)]
+    pub fn set_warnings(&self, topic: &'static str, warnings: Vec<String>) {
+        self.topic_warnings.lock().insert(topic, warnings);
     }
 
     /// Sets the health data, except for the disk space and the certificate's expiry.

@@ -18,7 +18,8 @@
 //!
 //! Nodes prove `cluster.secret` and clients prove `cluster.client_secret`; the derived keys differ
 //! even if the secrets are equal. Without a secret, both ends use a well-known key and require a
-//! loopback address.
+//! loopback address. During a rotation the acceptor has two keys, and uses the one that the dialler
+//! has proved.
 //!
 //! With a secret, both opening messages also carry a public key, and the rest of the connection is
 //! encrypted ([`crate::encryption`]). A version without encryption omits its key, and the
@@ -44,6 +45,8 @@ use crate::login::STANDBY_USER;
 use rkv_messages::codec::read_header;
 use rkv_messages::message::Lane;
 
+use secrets::KeySet;
+pub(crate) use secrets::ProvenKey;
 pub use secrets::Secrets;
 
 /// The oldest protocol version that this build supports.
@@ -271,7 +274,9 @@ enum Rejection {
 #[derive(Debug)]
 pub struct Handshake {
     identity: Identity,
-    secrets: Secrets,
+    secrets: Arc<KeySet>,
+    /// Set on success, except on a client that has logged in as a user.
+    proven: Option<ProvenKey>,
     nonce: [u8; 32],
     /// This end's ephemeral key pair, if the connection is to be encrypted. Consumed by the key
     /// agreement.
@@ -335,6 +340,7 @@ impl Handshake {
         exchange: Option<Exchange>,
         remote: Remote,
     ) -> Result<(Handshake, Vec<u8>), HandshakeError> {
+        let secrets = secrets.current();
         let user = secrets.credentials.as_ref().map(|it| it.user().to_owned());
         match user.as_deref() {
             None => secrets.allow(identity.role, remote)?,
@@ -351,6 +357,7 @@ impl Handshake {
         let handshake = Handshake {
             identity,
             secrets,
+            proven: None,
             nonce,
             exchange,
             remote,
@@ -369,12 +376,18 @@ impl Handshake {
     ) -> Handshake {
         Handshake {
             identity,
-            secrets,
+            secrets: secrets.current(),
+            proven: None,
             nonce,
             exchange,
             remote,
             state: State::AwaitHello,
         }
+    }
+
+    /// Returns the secret or password that has authenticated the other end.
+    pub(crate) fn proven_key(&self) -> Option<ProvenKey> {
+        self.proven.clone()
     }
 
     /// Processes a message from the other end and returns the next action.
@@ -462,7 +475,8 @@ impl Handshake {
             theirs.user.ok_or(HandshakeError::LoginUnsupported)?;
             return self.log_in(openings, &credentials);
         }
-        let proof = self.mac(Direction::FromDialler, &openings);
+        let key = &self.secrets.key(openings.role).primary;
+        let proof = openings.mac(key, Direction::FromDialler);
         self.state = State::AwaitVerdict { openings };
         Ok(Step::Send(HandshakeMessage::Proof(proof.into()).bytes()))
     }
@@ -472,12 +486,14 @@ impl Handshake {
         openings: Openings,
         mac: [u8; 32],
     ) -> Result<Step, HandshakeError> {
-        self.check(Direction::FromDialler, &openings, mac)?;
-        let accept =
-            HandshakeMessage::Accept(self.mac(Direction::FromAcceptor, &openings).into()).bytes();
+        let accepted = self.secrets.key(openings.role).accepted();
+        let key = openings.find_key(accepted, Direction::FromDialler, mac)?;
+        self.proven = Some(ProvenKey::Secret(openings.role, key));
+        let accept = openings.mac(&key, Direction::FromAcceptor);
+        let accept = HandshakeMessage::Accept(accept.into()).bytes();
         Ok(Step::Done {
             send: Some(accept),
-            keys: self.keys(&openings, End::Acceptor)?,
+            keys: self.keys(&key, &openings, End::Acceptor)?,
             peer: openings.peer,
             purpose: openings.purpose,
         })
@@ -488,10 +504,12 @@ impl Handshake {
         openings: Openings,
         mac: [u8; 32],
     ) -> Result<Step, HandshakeError> {
-        self.check(Direction::FromAcceptor, &openings, mac)?;
+        let primary = [self.secrets.key(openings.role).primary];
+        let key = openings.find_key(primary, Direction::FromAcceptor, mac)?;
+        self.proven = Some(ProvenKey::Secret(openings.role, key));
         Ok(Step::Done {
             send: None,
-            keys: self.keys(&openings, End::Dialler)?,
+            keys: self.keys(&key, &openings, End::Dialler)?,
             peer: openings.peer,
             purpose: openings.purpose,
         })
@@ -499,11 +517,15 @@ impl Handshake {
 
     /// Derives the encryption keys if both ends sent a public key. Call this only after the other
     /// end is authenticated.
-    fn keys(&mut self, openings: &Openings, end: End) -> Result<Option<Keys>, HandshakeError> {
+    fn keys(
+        &mut self,
+        secret: &[u8; 32],
+        openings: &Openings,
+        end: End,
+    ) -> Result<Option<Keys>, HandshakeError> {
         let (Some(exchange), Some(theirs)) = (self.exchange.take(), &openings.key) else {
             return Ok(None);
         };
-        let secret = &self.secrets.key(openings.role).bytes;
         let keys = exchange.agree(theirs, secret, &openings.transcript, end);
         let keys = keys.ok_or(HandshakeError::Malformed("invalid public key"))?;
         Ok(Some(keys))
@@ -547,33 +569,6 @@ impl Handshake {
         }
     }
 
-    fn mac(&self, direction: Direction, openings: &Openings) -> blake3::Hash {
-        let label: &[u8] = match direction {
-            Direction::FromDialler => b"dialler ",
-            Direction::FromAcceptor => b"acceptor",
-        };
-        blake3::Hasher::new_keyed(&self.secrets.key(openings.role).bytes)
-            .update(label)
-            .update(&openings.transcript)
-            .finalize()
-    }
-
-    fn check(
-        &self,
-        direction: Direction,
-        openings: &Openings,
-        mac: [u8; 32],
-    ) -> Result<(), HandshakeError> {
-        let expected = self.mac(direction, openings);
-        // `blake3::Hash` compares in constant time.
-        match expected == mac {
-            true => Ok(()),
-            false => Err(HandshakeError::WrongSecret {
-                role: openings.role,
-            }),
-        }
-    }
-
     /// Converts the other end's rejection into a local error.
     fn rejection_error(&self, state: &State, rejection: Rejection) -> HandshakeError {
         let role = match state {
@@ -597,6 +592,31 @@ impl Handshake {
                 HandshakeError::Malformed("rejected as malformed by the other end")
             }
         }
+    }
+}
+
+impl Openings {
+    fn mac(&self, key: &[u8; 32], direction: Direction) -> blake3::Hash {
+        let label: &[u8] = match direction {
+            Direction::FromDialler => b"dialler ",
+            Direction::FromAcceptor => b"acceptor",
+        };
+        blake3::Hasher::new_keyed(key)
+            .update(label)
+            .update(&self.transcript)
+            .finalize()
+    }
+
+    /// Returns the one of `keys` that has produced `mac`.
+    fn find_key(
+        &self,
+        keys: impl IntoIterator<Item = [u8; 32]>,
+        direction: Direction,
+        mac: [u8; 32],
+    ) -> Result<[u8; 32], HandshakeError> {
+        // `blake3::Hash` compares in constant time.
+        let key = keys.into_iter().find(|key| self.mac(key, direction) == mac);
+        key.ok_or(HandshakeError::WrongSecret { role: self.role })
     }
 }
 

@@ -8,6 +8,7 @@
 //! In reading order:
 //!
 //! - [`handshake`]: mutual authentication; [`login`]: its variant for ACL users
+//! - `login_throttle`: slows down failed logins, on any listener
 //! - [`encryption`]: encryption of the connection after the handshake
 //! - [`transport`]: the interface between a node and its transport; `connect_error`: why a
 //!   connection failed
@@ -22,6 +23,8 @@ pub mod faults;
 pub mod handshake;
 pub mod local;
 pub mod login;
+#[doc(hidden)]
+pub mod login_throttle;
 pub mod tcp;
 pub mod transport;
 

@@ -125,16 +125,22 @@ pub struct Verifier {
 }
 
 impl Verifier {
-    /// Also accepts [`Credentials::of_standby`], from wherever nodes may connect.
+    /// Also accepts [`Credentials::of_standby`], from wherever nodes may connect. Each call adds
+    /// a secret.
     pub fn with_standby(mut self, secret: Option<&str>) -> Verifier {
         let Credentials { user, password } = Credentials::of_standby(secret);
-        self.digests
-            .insert(user, vec![password_digest(password.as_bytes())]);
+        let digests = self.digests.entry(user).or_default();
+        digests.push(password_digest(password.as_bytes()));
         self
     }
 
-    /// Returns the connection key, or `None` unless `proof` holds one of the user's passwords.
-    pub(crate) fn verify(&self, user: &str, binding: &Binding, proof: &[u8]) -> Option<[u8; 32]> {
+    /// Returns the digest of the password in `proof`, or `None` unless it is one of the user's.
+    pub(crate) fn verify(
+        &self,
+        user: &str,
+        binding: &Binding,
+        proof: &[u8],
+    ) -> Option<PasswordDigest> {
         let proof: [u8; PROOF_BYTES] = proof.try_into().ok()?;
         self.digests.get(user)?.iter().find_map(|expected| {
             let (key, mut plain) = (binding.key(expected), proof);
@@ -145,7 +151,7 @@ impl Verifier {
             let is_padded = padding.iter().all(|byte| *byte == 0);
             // `blake3::Hash` compares in constant time.
             let matches = blake3::Hash::from_bytes(password_digest(password)) == *expected;
-            (is_padded && matches).then_some(key)
+            (is_padded && matches).then_some(*expected)
         })
     }
 }
@@ -165,7 +171,8 @@ pub(crate) struct Binding {
 }
 
 impl Binding {
-    fn key(&self, digest: &PasswordDigest) -> [u8; 32] {
+    /// Returns the connection key for a password.
+    pub(crate) fn key(&self, digest: &PasswordDigest) -> [u8; 32] {
         let material = [*digest, self.transcript, self.shared];
         blake3::derive_key(
             "rkv 2026 login key of a connection",
@@ -210,7 +217,8 @@ mod tests {
     fn any_password_of_the_user_is_accepted_and_no_other() {
         for password in ["old", "new"] {
             let (key, proof) = prove(password);
-            assert_eq!(verifier().verify("ann", &BINDING, &proof), Some(key));
+            let digest = verifier().verify("ann", &BINDING, &proof).unwrap();
+            assert_eq!(BINDING.key(&digest), key);
             assert_eq!(verifier().verify("bob", &BINDING, &proof), None);
         }
         for password in ["", "ne", "new\0"] {

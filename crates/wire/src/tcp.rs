@@ -270,9 +270,7 @@ impl TcpTransport {
         loop {
             match listener.accept().await {
                 Ok((stream, from)) => {
-                    let config = self.config.clone();
-                    handshakes
-                        .spawn(async move { drop(handshake::accept(&config, stream, from).await) });
+                    handshakes.spawn(self.inbound.clone().introduce(stream, from));
                 }
                 Err(_) => tokio::time::sleep(self.config.timings.backoff_start).await,
             }

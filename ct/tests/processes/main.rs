@@ -81,6 +81,7 @@ mod redis_states;
 mod redis_users;
 mod refusals;
 mod released;
+mod reload;
 mod replica_count;
 mod replies;
 mod resize;

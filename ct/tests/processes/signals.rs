@@ -10,7 +10,7 @@ use rkv_ct::processes::{Processes, eventually, run_alone};
 
 /// Closing the terminal that started a node must not stop the node.
 #[test]
-fn sighup_is_ignored() -> Result<()> {
+fn sighup_does_not_stop_the_node() -> Result<()> {
     let mut cluster = Processes::start(1, "memory", "batch")?;
     let node = &mut cluster.nodes[0];
     node.signal(Signal::SIGHUP)?;

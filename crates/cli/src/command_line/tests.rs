@@ -57,6 +57,7 @@ fn documented_commands_parse_and_malformed_ones_do_not() {
         "put k -- --v",
         "delete k --w 3",
         "config check --config f",
+        "config reload",
         "config show",
         "completions zsh",
         "keyspace list",

@@ -55,7 +55,7 @@ pub(crate) fn serve(
     };
     let http = Http::new(
         node.node_core().clone(),
-        config.http.token.as_ref().map(|t| t.expose().to_owned()),
+        config.http_tokens(),
         faults.map(|switches| FaultsHandle::new(switches.links, switches.disk)),
         state.clone(),
         parts,

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use rkv_config::{Config, Secret, SentinelAuth, StoredUsers};
 pub(crate) use rkv_redis::CustomCommands;
 use rkv_redis::{FrontEnd, RedisConfig, RedisHandle, RedisMetrics, Runtimes, SentinelConfig};
-use rkv_ring::Addresses;
 use tokio::net::{TcpListener, UnixListener};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
@@ -64,17 +63,15 @@ pub(crate) fn serve(
     tasks: &mut JoinSet<()>,
 ) -> (RedisMetrics, RedisHandle) {
     let (config, node) = (context.config, context.node);
-    let mut redis_config = redis_config(config, &context.settings.addresses);
+    let mut redis_config = redis_config(config);
+    redis_config.announced = context.settings.addresses.redis.clone();
     redis_config.door = tls::gate(context.certificates, config.tls.speaks(config.tls.redis));
     redis_config.strong = Some(node.strong().clone());
     redis_config.peers = Some(node.redis_peers().clone());
     redis_config.sentinel = sentinel.0.clone();
     let embedding = &context.embedding;
     redis_config.custom_commands = commands.clone();
-    for warning in rule_warnings(&redis_config) {
-        tracing::warn!("{warning}");
-        node.node_core().host().status().add_warning(warning);
-    }
+    redis_config.report_unknown_commands(commands, node.node_core());
     let handles = (redis_config.figures.clone(), redis_config.handle.clone());
     if listener.is_none() && socket.is_none() {
         // Rust clients send Redis commands over their own connections.
@@ -102,18 +99,8 @@ pub(crate) fn serve(
     handles
 }
 
-/// Reports the configured users whose rules name a custom command that the program lacks.
-fn rule_warnings(config: &RedisConfig) -> impl Iterator<Item = String> {
-    config.users.iter().filter_map(|(user, account)| {
-        let rules = account.rules.as_ref()?.text();
-        let name = config.custom_commands.unknown_in_rules(&rules)?;
-        Some(format!(
-            "redis.users.{user}: the rule for the unknown command '{name}' has no effect"
-        ))
-    })
-}
-
-fn redis_config(config: &Config, addresses: &Addresses) -> RedisConfig {
+/// Returns the settings of the front end that follow from the configuration alone.
+pub(crate) fn redis_config(config: &Config) -> RedisConfig {
     let expose = |secret: &Secret| secret.expose().to_owned();
     let users = config.redis.users.iter();
     let events = config.redis.notify_keyspace_events.as_ref();
@@ -121,6 +108,7 @@ fn redis_config(config: &Config, addresses: &Addresses) -> RedisConfig {
     RedisConfig {
         event_classes: events.unwrap_or_default(),
         password: config.redis.password.as_ref().map(expose),
+        secondary_password: config.redis.secondary_password.as_ref().map(expose),
         users: users
             .map(|(name, user)| (name.clone(), user.account()))
             .collect(),
@@ -130,7 +118,6 @@ fn redis_config(config: &Config, addresses: &Addresses) -> RedisConfig {
         connections: config.limits.connections as usize,
         memory_bytes: config.memory_bytes(),
         memory: config.memory_budget(),
-        announced: addresses.redis.clone(),
         ..RedisConfig::default()
     }
 }

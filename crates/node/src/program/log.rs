@@ -7,6 +7,7 @@ use std::time::Duration;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
+use tracing_subscriber::{Registry, reload};
 
 use rkv_config::{Log, LogFormat};
 
@@ -17,6 +18,7 @@ use crate::program::log_queue::LogQueue;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 static STDERR: OnceLock<Arc<LogQueue>> = OnceLock::new();
+static FILTER: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::new();
 
 /// Waits until the queued lines are written. Returns `false` if stderr is blocked.
 pub(crate) fn drain() -> bool {
@@ -43,17 +45,10 @@ pub(crate) fn init(log: &Log) -> std::io::Result<()> {
     let lines = tracing_subscriber::fmt::layer()
         .with_writer(queue)
         .with_ansi(!is_unwanted && std::io::stderr().is_terminal());
-    // The configuration has already been validated.
-    let which = log.level.replace(char::is_whitespace, "").parse();
-    let which: Targets = which.unwrap_or_else(|_| Targets::new().with_default(LevelFilter::INFO));
-    // The storage engine logs several lines for each attempt on a failing disk, which rkv reports
-    // once. Silence it unless `log.level` names it.
-    let which = match log.level.contains("fjall") || log.level.contains("lsm_tree") {
-        true => which,
-        false => which.with_targets([("fjall", LevelFilter::OFF), ("lsm_tree", LevelFilter::OFF)]),
-    };
+    let (filter, handle) = reload::Layer::new(parse_level(&log.level));
+    FILTER.get_or_init(|| handle);
     let registry = tracing_subscriber::registry()
-        .with(which)
+        .with(filter)
         .with(LogLimit::default());
     // This fails only if a subscriber is already installed, which is harmless.
     let _ = match log.format {
@@ -61,4 +56,24 @@ pub(crate) fn init(log: &Log) -> std::io::Result<()> {
         LogFormat::Json => registry.with(lines.json()).try_init(),
     };
     Ok(())
+}
+
+/// Changes `log.level`.
+pub(crate) fn set_level(level: &str) {
+    if let Some(filter) = FILTER.get() {
+        // This fails only if the program has installed a subscriber of its own.
+        let _ = filter.reload(parse_level(level));
+    }
+}
+
+/// Converts a value of `log.level`, which the configuration has already validated.
+fn parse_level(level: &str) -> Targets {
+    let filter = level.replace(char::is_whitespace, "").parse();
+    let filter: Targets = filter.unwrap_or_else(|_| Targets::new().with_default(LevelFilter::INFO));
+    // The storage engine logs several lines for each attempt on a failing disk, which rkv reports
+    // once. Silence it unless `log.level` names it.
+    match level.contains("fjall") || level.contains("lsm_tree") {
+        true => filter,
+        false => filter.with_targets([("fjall", LevelFilter::OFF), ("lsm_tree", LevelFilter::OFF)]),
+    }
 }

@@ -1,22 +1,22 @@
 //! Signal handling.
 //!
 //! SIGTERM and SIGINT start a graceful shutdown. A SIGINT during the shutdown exits immediately,
-//! like a crash. SIGHUP is ignored: the configuration is read only at startup, and a node must
-//! outlive the terminal that started it.
+//! like a crash. SIGHUP reloads the configuration, so a node outlives the terminal that started it.
+
+use std::sync::Arc;
 
 use rkv_server::task;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// Installs a handler that logs SIGHUP instead of exiting.
-pub(crate) fn ignore_sighup() -> std::io::Result<()> {
+use crate::reload::Reloader;
+
+/// Installs the handler of SIGHUP. A signal during a reload causes another one.
+pub(crate) fn reload_on_sighup(reloader: Arc<Reloader>) -> std::io::Result<()> {
     let mut hangup = signal(SignalKind::hangup())?;
     task::spawn(async move {
         while hangup.recv().await.is_some() {
-            tracing::info!(
-                target: "rkv_node::signals",
-                "ignoring SIGHUP: the configuration is read only at startup; restart the node to \
-                 change it"
-            );
+            // The reloader logs the result.
+            let _ = reloader.clone().reload("SIGHUP").await;
         }
     });
     Ok(())

@@ -10,12 +10,14 @@
 //! A connection keeps a copy of its user's rules in an [`Identity`]. Each change increments the
 //! table's version and wakes all connections, which compare the version once per request.
 //!
+//! - `configured`: the users of the configuration.
 //! - `record`: the stored form of the users.
 //! - `change`: the effect of a command on either layer.
 //! - `store`: reads and writes the records.
 //! - `replication`: keeps the table current on all nodes.
 
 mod change;
+mod configured;
 pub(crate) mod credentials;
 mod record;
 mod replication;
@@ -25,8 +27,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use arc_swap::ArcSwap;
 use parking_lot::{Mutex, RwLock};
-use rkv_resp::acl::{Account, PasswordHash, Rules, User};
+use rkv_resp::acl::{Account, Rules, User};
 use rkv_server::RedisPeers;
 use tokio::sync::watch;
 
@@ -35,6 +38,7 @@ use self::record::{Record, Records};
 use crate::clients::client::{DEFAULT_USER, RUST_CLIENT_USER};
 
 pub(crate) use self::change::Change;
+pub(crate) use self::configured::Configured;
 pub(crate) use self::replication::UserReplication;
 
 const NEEDS_PASSWORD: &str =
@@ -49,10 +53,8 @@ pub(crate) struct Users {
     /// The number of changes.
     version: AtomicU64,
     changes: watch::Sender<()>,
-    /// The hashes of the configured passwords, by user name.
-    configured: BTreeMap<String, Vec<PasswordHash>>,
-    /// Whether the configuration has a password or any user.
-    pub(crate) is_configured: bool,
+    /// Replaced only while `layers` and `entries` are locked.
+    configured: ArcSwap<Configured>,
     /// Whether only this host can reach the listeners that accept these users.
     allows_nopass: bool,
     /// The link to the peer listener, which checks the requests of Rust clients.
@@ -137,30 +139,15 @@ impl Entry {
 }
 
 impl Users {
-    /// Creates the configured users. `default` exists implicitly if no user is configured or
-    /// `redis.password` is set.
+    /// Creates a table with only the configured users.
     pub(crate) fn new(
-        mut accounts: BTreeMap<String, Account>,
-        password: Option<String>,
+        configured: Configured,
         peers: Option<Arc<RedisPeers>>,
         allows_nopass: bool,
     ) -> Users {
-        let is_configured = password.is_some() || !accounts.is_empty();
-        if password.is_some() || !is_configured {
-            let default = accounts.entry(DEFAULT_USER.to_owned()).or_default();
-            // `redis.password` overrides `off` and `nopass`, which Redis writes for this user.
-            if std::mem::take(&mut default.is_off) {
-                (default.passwords, default.password_hashes) = Default::default();
-            }
-            default.needs_no_password = !is_configured;
-            default.passwords.extend(password);
-        }
-        let entry = |(name, account)| (name, Entry::configured(&account));
-        let entries = BTreeMap::from_iter(accounts.into_iter().map(entry));
-        let hashes =
-            |(name, it): (&String, &Entry)| (name.clone(), it.user.password_hashes.clone());
+        let entries = configured.entries.clone();
         Users {
-            configured: entries.iter().map(hashes).collect(),
+            configured: ArcSwap::from_pointee(configured),
             entries: RwLock::new(entries.clone()),
             layers: Mutex::new(Layers {
                 local: entries,
@@ -169,7 +156,6 @@ impl Users {
             }),
             version: AtomicU64::new(0),
             changes: watch::Sender::default(),
-            is_configured,
             allows_nopass,
             peers,
         }
@@ -194,9 +180,11 @@ impl Users {
     /// Returns a user as ACL GETUSER shows it. The hashes of configured passwords are omitted,
     /// because such a password may also be valid on other nodes and listeners.
     pub(crate) fn describe(&self, name: &str) -> Option<User> {
-        let mut user = self.entries.read().get(name)?.user.clone();
-        let configured = self.configured_hashes(name);
-        user.password_hashes.retain(|it| !configured.contains(it));
+        let entries = self.entries.read();
+        let mut user = entries.get(name)?.user.clone();
+        let configured = self.configured();
+        user.password_hashes
+            .retain(|it| !configured.hashes(name).contains(it));
         Some(user)
     }
 
@@ -231,15 +219,12 @@ impl Users {
     /// The peer listener knows only the configured passwords, and not which one a client has used.
     /// Removing any of them must therefore lock out all Rust clients of the user.
     fn keeps_login(&self, name: &str, entry: &Entry) -> bool {
-        let (configured, user) = (self.configured_hashes(name), &entry.user);
+        let users = self.configured();
+        let (configured, user) = (users.hashes(name), &entry.user);
         let has_all = configured
             .iter()
             .all(|it| user.password_hashes.contains(it));
         !user.is_off && !configured.is_empty() && has_all
-    }
-
-    fn configured_hashes(&self, name: &str) -> &[PasswordHash] {
-        self.configured.get(name).map_or(&[], |it| it)
     }
 
     /// Returns whether the table reflects the stored users of this version.
@@ -260,9 +245,10 @@ impl Users {
                 .cloned()
                 .collect(),
         };
+        let configured = self.configured();
         let is_overridden = |name: &&String| {
-            self.is_configured
-                && self.configured.contains_key(*name)
+            configured.has_users
+                && configured.entries.contains_key(*name)
                 && records.get(name).is_some_and(Record::overrides_passwords)
         };
         for name in changed.iter().filter(is_overridden) {
@@ -291,7 +277,15 @@ impl Users {
     fn update_entries<'a>(&self, layers: &Layers, names: impl IntoIterator<Item = &'a String>) {
         let resolve = |name: &'a String| (name, self.resolve(layers, name));
         let resolved = Vec::from_iter(names.into_iter().map(resolve));
-        let mut entries = self.entries.write();
+        self.publish(&mut self.entries.write(), resolved);
+    }
+
+    /// Replaces or removes users in the locked table, and announces the change.
+    fn publish<'a>(
+        &self,
+        entries: &mut BTreeMap<String, Entry>,
+        resolved: impl IntoIterator<Item = (&'a String, Option<Entry>)>,
+    ) {
         for (name, entry) in resolved {
             self.update_account(name, entry.as_ref());
             match entry {
@@ -315,7 +309,7 @@ impl Users {
         // The change may have come from a node that only its own host can reach.
         if user.needs_no_password && !user.is_off && !self.allows_nopass {
             user.needs_no_password = false;
-            user.password_hashes = self.configured_hashes(name).to_vec();
+            user.password_hashes = self.configured().hashes(name).to_vec();
         }
         let id = stored.id.or(local.map(|it| it.id));
         Some(Entry::new(id.unwrap_or(0), user))
@@ -324,7 +318,7 @@ impl Users {
     /// Passes a change to the peer listener.
     fn update_account(&self, name: &str, entry: Option<&Entry>) {
         if let Some(peers) = &self.peers
-            && self.configured.contains_key(name)
+            && self.configured().entries.contains_key(name)
         {
             let account = entry.filter(|it| self.keeps_login(name, it));
             let account = account.map(|it| Account {

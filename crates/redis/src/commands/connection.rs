@@ -22,9 +22,8 @@ pub(super) fn echo(_: &mut Session, args: &mut Arguments) -> CommandResult {
 }
 
 pub(super) fn auth_command(session: &mut Session, args: &mut Arguments) -> CommandResult {
-    session
-        .authenticate(&auth(args.from(1))?)
-        .map(|()| Reply::OK)
+    let result = session.authenticate(&auth(args.from(1))?);
+    Ok(result.err().unwrap_or(Reply::OK))
 }
 
 pub(super) fn select_command(session: &mut Session, args: &mut Arguments) -> CommandResult {
@@ -71,8 +70,10 @@ pub(super) fn quit(session: &mut Session, _: &mut Arguments) -> CommandResult {
 /// HELLO
 pub(super) fn hello_command(session: &mut Session, args: &mut Arguments) -> CommandResult {
     let hello = hello(args.from(1))?;
-    if let Some(credentials) = &hello.credentials {
-        session.authenticate(credentials)?;
+    if let Some(credentials) = &hello.credentials
+        && let Err(reply) = session.authenticate(credentials)
+    {
+        return Ok(reply);
     }
     if !session.is_authenticated() {
         return Err(CommandError::HelloNoAuth);

@@ -137,7 +137,7 @@ fn client_fields(server: &Server, counts: &ClientCounts) -> Fields {
     let [blocking_keys, on_missing_key] = counts.blocking_keys.each_ref().map(|it| it.len());
     vec![
         field("connected_clients", server.clients.count()),
-        field("maxclients", server.config.connections),
+        field("maxclients", server.clients.limit()),
         field("blocked_clients", counts.blocked),
         field("tracking_clients", counts.tracking),
         field("pubsub_clients", counts.subscribed),

@@ -15,7 +15,7 @@ use bytes::{Bytes, BytesMut};
 use rkv_resp::arguments::connection::{hello, select};
 use rkv_resp::{CommandError, Name, Request};
 
-use crate::config::RedisConfig;
+use crate::acl::users::Configured;
 use crate::raft::request::PartialReplies;
 
 /// Approximate overhead per command.
@@ -180,7 +180,8 @@ impl Transaction {
 /// Returns whether a queued command may switch the connection of `user` to a keyspace for which
 /// `matches` returns true.
 pub(crate) fn may_select(
-    config: &RedisConfig,
+    users: &Configured,
+    databases: &[String],
     user: impl FnOnce() -> String,
     name: Name,
     args: &[Bytes],
@@ -188,19 +189,15 @@ pub(crate) fn may_select(
 ) -> bool {
     // Considers all users, so that the reply reveals nothing about the named one.
     let by_login = || {
-        let mut homes = config
-            .users
-            .values()
-            .filter_map(|it| it.keyspace.as_deref())
-            .peekable();
-        let shared = homes.peek().and(config.databases.first());
+        let mut homes = users.home_keyspaces().peekable();
+        let shared = homes.peek().and(databases.first());
         homes.chain(shared.map(String::as_str)).any(&matches)
     };
     match (name.spec().text, args) {
         ("select", [_, index]) => {
             let keyspace = select(index)
                 .ok()
-                .and_then(|index| config.database(index, &user()));
+                .and_then(|index| users.database(databases, index, &user()));
             keyspace.is_some_and(&matches)
         }
         ("rkv.use", [_, keyspace]) => matches(&String::from_utf8_lossy(keyspace)),
@@ -249,13 +246,16 @@ mod tests {
                 keyspace: home.map(str::to_owned),
                 .."pw".into()
             };
-            let config = RedisConfig {
-                users: [("ann".to_owned(), ann)].into(),
-                ..RedisConfig::default()
-            };
-            may_select(&config, String::new, name, &request(words).args, |it| {
-                it == "strong"
-            })
+            let users = Configured::new([("ann".to_owned(), ann)].into(), Vec::new());
+            let databases = ["default".to_owned()];
+            may_select(
+                &users,
+                &databases,
+                String::new,
+                name,
+                &request(words).args,
+                |it| it == "strong",
+            )
         };
         let (auth, hello) = (["AUTH", "bob", "pw"], ["HELLO", "3", "AUTH", "ann", "pw"]);
         assert!(may_select_strong(Some("strong"), Name::AUTH, &auth));

@@ -180,9 +180,12 @@ impl Connection {
                 "ERR {name} is not allowed inside MULTI on a Raft keyspace"
             )));
         }
-        let config = &self.admitted.server.config;
+        let server = &self.admitted.server;
+        let (users, databases) = (server.users.configured(), &server.config.databases);
         let user = || self.session.client.info.lock().user.clone();
-        if may_select(config, user, spec.name, &request.args, |it| it != keyspace) {
+        if may_select(&users, databases, user, spec.name, &request.args, |it| {
+            it != keyspace
+        }) {
             return Err(Reply::error(format!(
                 "ERR {} inside MULTI must not switch databases, because each is replicated separately; send it before MULTI",
                 name.to_ascii_uppercase()
@@ -211,7 +214,8 @@ impl Connection {
         let server = &self.admitted.server;
         let user = || self.session.client.info.lock().user.clone();
         let is_strong = |keyspace: &str| server.cluster.strong(keyspace).is_some();
-        if may_select(&server.config, user, name, &request.args, is_strong) {
+        let (users, databases) = (server.users.configured(), &server.config.databases);
+        if may_select(&users, databases, user, name, &request.args, is_strong) {
             return Err(Reply::error(format!(
                 "ERR {} inside MULTI must not switch to a Raft keyspace; send it before MULTI",
                 spec.text.to_ascii_uppercase()

@@ -49,7 +49,7 @@ pub(super) async fn serve(server: &Arc<Server>, sentinel: &Arc<Sentinel>) {
             Some(_) = connections.join_next() => {}
             accepted = server.user_replication.after_users(listener.accept()) => match accepted {
                 Ok(_) if *is_cut_off.borrow() || !server.user_replication.has_users() => {}
-                Ok((stream, _)) if connections.len() >= server.config.connections => {
+                Ok((stream, _)) if connections.len() >= server.clients.limit() => {
                     reject(stream, server.rejection());
                 }
                 Ok((stream, _)) => {
@@ -77,7 +77,12 @@ async fn open(
     let connection = Connection {
         auth_deadline: Instant::now() + timeouts.auth,
         write_timeout: timeouts.slow,
-        session: Session::new(server.clone(), sentinel.clone(), id),
+        session: Session::new(
+            server.clone(),
+            sentinel.clone(),
+            id,
+            stream.peer_addr()?.ip(),
+        ),
         sentinel,
     };
     let accepted = match &server.config.door {

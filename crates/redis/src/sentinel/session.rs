@@ -1,5 +1,6 @@
 //! Executes the commands of one Sentinel connection.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +16,7 @@ use super::master::Topology;
 use super::subscriptions::{Kind, Message, Subscriptions};
 use super::{Sentinel, replies};
 use crate::acl::log::Denial;
+use crate::acl::login::log_in;
 use crate::acl::users::Identity;
 use crate::net::address::split;
 use crate::replication::table::ListedReplica;
@@ -60,6 +62,8 @@ pub(super) struct Session {
     server: Arc<Server>,
     sentinel: Arc<Sentinel>,
     id: i64,
+    /// The address of the client.
+    from: IpAddr,
     pub(super) protocol: Protocol,
     /// `None` until the client has authenticated.
     user: Option<Identity>,
@@ -92,13 +96,19 @@ fn resolve(request: &[Bytes]) -> Result<(&'static str, &[Bytes]), CommandError> 
 }
 
 impl Session {
-    pub(super) fn new(server: Arc<Server>, sentinel: Arc<Sentinel>, id: i64) -> Session {
+    pub(super) fn new(
+        server: Arc<Server>,
+        sentinel: Arc<Sentinel>,
+        id: i64,
+        from: IpAddr,
+    ) -> Session {
         let (default, is_open) = server.users.initial_identity();
         let needs_auth = sentinel.config.checks_passwords && !is_open;
         Session {
             server,
             sentinel,
             id,
+            from,
             protocol: Protocol::Resp2,
             user: (!needs_auth).then_some(default),
             name: Bytes::new(),
@@ -154,8 +164,12 @@ impl Session {
                  / RESET are allowed in this context"
             )),
             ("ping", _) => args.first().cloned().map_or(Reply::PONG, Reply::Bulk),
-            ("auth", _) => self.authenticate(&auth(args)?).map(|()| Reply::OK)?,
-            ("hello", _) => self.hello(args)?,
+            ("auth", _) => self
+                .authenticate(&auth(args)?)
+                .await
+                .err()
+                .unwrap_or(Reply::OK),
+            ("hello", _) => self.hello(args).await?,
             ("client|id", _) => Reply::Integer(self.id),
             ("client|getname", _) if self.name.is_empty() => Reply::Null,
             ("client|getname", _) => Reply::Bulk(self.name.clone()),
@@ -270,19 +284,23 @@ impl Session {
     }
 
     /// Without a check, any password is accepted: some clients always send that of the master.
-    fn authenticate(&mut self, credentials: &Credentials) -> Result<(), CommandError> {
+    async fn authenticate(&mut self, credentials: &Credentials) -> Result<(), Reply> {
         if self.sentinel.config.checks_passwords {
-            let users = &self.server.users;
-            let log = |_: &_| self.log(("auth", "AUTH".into()), users.loggable_user(credentials));
-            self.user = Some(users.authenticate(credentials).inspect_err(log)?);
+            let log = |user| self.log(("auth", "AUTH".into()), user);
+            match log_in(&self.server, self.from, credentials, log) {
+                Ok(user) => self.user = Some(user),
+                Err(failure) => return Err(failure.reply(&self.server).await),
+            }
         }
         Ok(())
     }
 
-    fn hello(&mut self, args: &[Bytes]) -> Result<Reply, CommandError> {
+    async fn hello(&mut self, args: &[Bytes]) -> Result<Reply, CommandError> {
         let hello = hello(args)?;
-        if let Some(credentials) = &hello.credentials {
-            self.authenticate(credentials)?;
+        if let Some(credentials) = &hello.credentials
+            && let Err(reply) = self.authenticate(credentials).await
+        {
+            return Ok(reply);
         }
         if !self.is_authenticated() {
             return Err(CommandError::HelloNoAuth);

@@ -86,7 +86,12 @@ impl VisibleClients {
     async fn lines_of(&self, node: &NodeName, args: &[Bytes]) -> Result<Lines, Reply> {
         let mut lines = Lines::new();
         // The limit ends the loop even if clients connect all the time.
-        while lines.len() < self.server.config.connections {
+        let max_lines = self
+            .server
+            .clients
+            .limit()
+            .max(self.server.config.connections);
+        while lines.len() < max_lines {
             let after = lines.last_key_value().map_or(0, |(id, _)| *id);
             let page = self.query(node, ClientOp::List { after }, args).await?;
             let count_before = lines.len();

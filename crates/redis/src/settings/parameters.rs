@@ -62,7 +62,7 @@ pub(super) static PARAMETERS: &[Parameter] = &[
     fixed("daemonize", Syntax::Bool, |_| yes_or_no(false)),
     fixed("databases", SMALL_COUNT, |scope| scope.config.databases.len().to_string()),
     fixed("latency-monitor-threshold", COUNT, |_| "0".to_owned()),
-    fixed("maxclients", COUNT, |scope| scope.config.connections.to_string()),
+    fixed("maxclients", COUNT, |scope| scope.clients.limit().to_string()),
     fixed("maxmemory-clients", Syntax::Custom(syntax::memory_or_percent), |_| "0".to_owned()),
     fixed("min-replicas-to-write", SMALL_COUNT, |_| "0".to_owned()).alias("min-slaves-to-write"),
     fixed("port", SMALL_COUNT, |scope| scope.local.port().to_string()),

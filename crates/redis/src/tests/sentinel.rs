@@ -14,7 +14,7 @@ async fn sentinel(config: RedisConfig, checks_passwords: bool) -> Running {
 }
 
 /// Starts a server, and also returns the address of its Sentinel listener.
-async fn start_both(
+pub(super) async fn start_both(
     config: RedisConfig,
     checks_passwords: bool,
 ) -> (Running, std::net::SocketAddr) {

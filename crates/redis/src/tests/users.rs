@@ -12,7 +12,7 @@ async fn log_in(running: &Running, rules: &str) -> Client {
     client
 }
 
-async fn is_closed(client: &mut Client) -> bool {
+pub(super) async fn is_closed(client: &mut Client) -> bool {
     let reply = tokio::time::timeout(Duration::from_secs(60), client.reply());
     reply.await == Ok(None)
 }

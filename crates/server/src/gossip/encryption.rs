@@ -2,7 +2,8 @@
 //!
 //! A datagram consists of a protocol byte, a nonce and the message, encrypted with
 //! ChaCha20-Poly1305 under a key derived from the cluster secret. Datagrams that fail
-//! authentication are dropped and counted.
+//! authentication are dropped and counted. During a rotation, a node also decrypts with the key of
+//! its secondary secret.
 //!
 //! Without a secret the key is publicly known. The format stays the same, and the configuration
 //! restricts such listeners to loopback.
@@ -11,6 +12,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use arc_swap::ArcSwap;
 use chitchat::{ChitchatMessage, Deserializable};
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 
@@ -122,9 +124,38 @@ fn read((protocol, plain): (Protocol, Vec<u8>)) -> Option<Datagram> {
     }
 }
 
-/// The cipher with the cluster's key.
+/// The keys of gossip. Clones share them, and follow a rotation.
+#[doc(hidden)]
+#[derive(Clone)]
+pub struct GossipKeys(Arc<ArcSwap<KeyPair>>);
+
+struct KeyPair {
+    primary: LessSafeKey,
+    /// Only decrypts.
+    secondary: Option<LessSafeKey>,
+}
+
+impl GossipKeys {
+    pub(crate) fn new(primary: Option<&str>, secondary: Option<&str>) -> GossipKeys {
+        let derive = |secret: &str| {
+            let key = blake3::derive_key("rkv 2026 gossip datagrams", secret.as_bytes());
+            LessSafeKey::new(UnboundKey::new(&CHACHA20_POLY1305, &key).expect("a key of 32 bytes"))
+        };
+        GossipKeys(Arc::new(ArcSwap::from_pointee(KeyPair {
+            primary: derive(primary.unwrap_or_default()),
+            secondary: secondary.filter(|secret| !secret.is_empty()).map(derive),
+        })))
+    }
+
+    /// Puts the keys of `new` into force in all clones.
+    pub(crate) fn replace(&self, new: &GossipKeys) {
+        self.0.store(new.0.load_full());
+    }
+}
+
+/// The cipher with the cluster's keys.
 pub(super) struct Cipher {
-    cipher: LessSafeKey,
+    keys: GossipKeys,
     /// `cluster.name`. Chitchat messages contain it; SWIM packets authenticate it as associated
     /// data.
     cluster: String,
@@ -132,13 +163,16 @@ pub(super) struct Cipher {
 
 impl Cipher {
     pub(super) fn new(secret: Option<&str>, cluster: &str) -> Cipher {
-        let secret = secret.unwrap_or_default();
-        let key = blake3::derive_key("rkv 2026 gossip datagrams", secret.as_bytes());
-        let key = UnboundKey::new(&CHACHA20_POLY1305, &key).expect("a key of 32 bytes");
         Cipher {
-            cipher: LessSafeKey::new(key),
+            keys: GossipKeys::new(secret, None),
             cluster: cluster.to_owned(),
         }
+    }
+
+    /// Uses `keys`, if given, instead of the fixed secret.
+    pub(super) fn with_keys(self, keys: Option<GossipKeys>) -> Cipher {
+        let keys = keys.unwrap_or(self.keys);
+        Cipher { keys, ..self }
     }
 
     /// Returns the associated data, which is not sent but must match on both ends.
@@ -155,8 +189,9 @@ impl Cipher {
         let mut datagram = [&[protocol as u8][..], &nonce, plain].concat();
         let nonce = Nonce::assume_unique_for_key(nonce);
         let (associated, body) = (self.associated(protocol), &mut datagram[1 + NONCE_LEN..]);
-        let tag = self
-            .cipher
+        let keys = self.keys.0.load();
+        let tag = keys
+            .primary
             .seal_in_place_separate_tag(nonce, associated, body);
         datagram.extend_from_slice(tag.ok()?.as_ref());
         (datagram.len() <= MAX_DATAGRAM).then_some(datagram)
@@ -167,13 +202,16 @@ impl Cipher {
         let protocols = [Protocol::Chitchat, Protocol::Swim];
         let protocol = protocols.into_iter().find(|it| *it as u8 == *protocol)?;
         let (nonce, sealed) = rest.split_first_chunk::<NONCE_LEN>()?;
-        let (nonce, mut body) = (Nonce::assume_unique_for_key(*nonce), sealed.to_vec());
-        let plain = self
-            .cipher
-            .open_in_place(nonce, self.associated(protocol), &mut body);
-        let length = plain.ok()?.len();
-        body.truncate(length);
-        Some((protocol, body))
+        let keys = self.keys.0.load();
+        let mut accepted = std::iter::once(&keys.primary).chain(&keys.secondary);
+        accepted.find_map(|key| {
+            // A failed attempt overwrites its buffer.
+            let (nonce, mut body) = (Nonce::assume_unique_for_key(*nonce), sealed.to_vec());
+            let plain = key.open_in_place(nonce, self.associated(protocol), &mut body);
+            let length = plain.ok()?.len();
+            body.truncate(length);
+            Some((protocol, body))
+        })
     }
 }
 
@@ -197,6 +235,21 @@ mod tests {
                 assert_eq!(open(&datagram[..at]), None);
             }
         }
+    }
+
+    #[test]
+    fn secondary_secret_only_decrypts_until_it_is_retired() {
+        let keys = GossipKeys::new(Some("new"), Some("old"));
+        let rotating = Cipher::new(None, "c").with_keys(Some(keys.clone()));
+        let [old, new] = ["old", "new"].map(|secret| Cipher::new(Some(secret), "c"));
+        let reaches = |from: &Cipher, to: &Cipher| {
+            let datagram = from.close(Protocol::Swim, b"hello").unwrap();
+            to.open(&datagram) == Some((Protocol::Swim, b"hello".to_vec()))
+        };
+        assert!(reaches(&old, &rotating) && reaches(&new, &rotating));
+        assert!(reaches(&rotating, &new) && !reaches(&rotating, &old));
+        keys.replace(&GossipKeys::new(Some("new"), None));
+        assert!(reaches(&new, &rotating) && !reaches(&old, &rotating));
     }
 
     /// The test vectors were generated with OpenSSL.

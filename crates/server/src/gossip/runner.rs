@@ -42,6 +42,9 @@ pub struct GossipConfig {
     pub cluster_name: String,
     /// `cluster.secret`.
     pub secret: Option<String>,
+    /// Replaces `secret` with keys that can be rotated.
+    #[doc(hidden)]
+    pub keys: Option<super::GossipKeys>,
     /// The address of the UDP socket: `listen.peer`.
     pub listen: SocketAddr,
     /// The addresses to publish: `advertise.*`.
@@ -212,7 +215,7 @@ async fn run(
     // address.
     let advertise = resolve(&config.addresses.peer, config.listen).await;
     let advertise = advertise.first().copied().unwrap_or(config.listen);
-    let seal = Cipher::new(config.secret.as_deref(), &config.cluster_name);
+    let seal = Cipher::new(config.secret.as_deref(), &config.cluster_name).with_keys(config.keys);
     let sockets = Sockets::beside(socket).await;
     let link = Arc::new(Link::new(seal, sockets, config.blocked, traffic));
     let mut gossip = GossipTransport {
@@ -316,6 +319,7 @@ mod tests {
             generation: 1,
             cluster_name: "test".to_owned(),
             secret: None,
+            keys: None,
             listen: "127.0.0.1:0".parse().unwrap(),
             addresses: Addresses::default(),
             interval: Duration::from_millis(10),

@@ -53,6 +53,7 @@ pub(crate) fn start(
         generation: from.generation,
         cluster_name: settings.cluster.clone(),
         secret: settings.secret.clone(),
+        keys: Some(settings.effective_keyring().gossip),
         listen: from.listen,
         addresses: settings.addresses.clone(),
         interval: settings.gossip_interval,

@@ -18,7 +18,7 @@ use rkv_storage::engines::memory::Memory;
 use rkv_storage::stall_factor;
 use rkv_storage::{Durability, OnDamage, OpenError, Store};
 use rkv_vnode::{BootKind, Fault, Host, World};
-use rkv_wire::handshake::{self, Role, Secrets};
+use rkv_wire::handshake::{self, Role};
 use rkv_wire::tcp::{TcpConfig, TcpTransport, Timings};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -201,16 +201,7 @@ pub(crate) async fn open(
             cluster: settings.cluster.clone(),
             protocol: (handshake::PROTOCOL_MIN, handshake::PROTOCOL_MAX),
         },
-        secrets: Secrets::new(
-            settings.secret.as_deref(),
-            settings.client_secret.as_deref(),
-        )
-        .with_verifier(
-            settings
-                .users
-                .verifier()
-                .with_standby(settings.site_secret()),
-        ),
+        secrets: settings.effective_keyring().transport,
         tls: settings.tls.clone(),
         timings: Timings::default().with_stall_factor(stall_factor::get()),
         faults: switches.links.clone(),

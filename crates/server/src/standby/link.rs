@@ -13,10 +13,7 @@ use rkv_changes::{Endpoint, Error, Transport};
 use rkv_messages::message::{Envelope, Message, RequestId};
 use rkv_messages::request::{Reply, Request};
 use rkv_ring::{ClusterId, Incarnation, NodeName};
-use rkv_wire::handshake::{
-    HandshakeError, Identity, PROTOCOL_MAX, PROTOCOL_MIN, PeerInfo, Role, Secrets,
-};
-use rkv_wire::login::Credentials;
+use rkv_wire::handshake::{HandshakeError, Identity, PROTOCOL_MAX, PROTOCOL_MIN, PeerInfo, Role};
 use rkv_wire::tcp::{ConnectError, TcpConfig, TcpTransport, Timings};
 use rkv_wire::transport::{Handler, Peer};
 use tokio::sync::oneshot;
@@ -33,7 +30,6 @@ const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the settings with which this node connects to another site.
 fn config(settings: &Settings) -> TcpConfig {
-    let secret = settings.site_secret();
     TcpConfig {
         identity: Identity {
             name: "standby".into(),
@@ -44,7 +40,7 @@ fn config(settings: &Settings) -> TcpConfig {
             cluster: settings.cluster.clone(),
             protocol: (PROTOCOL_MIN, PROTOCOL_MAX),
         },
-        secrets: Secrets::new(secret, None).with_credentials(Credentials::of_standby(secret)),
+        secrets: settings.effective_keyring().other_site,
         tls: settings.tls.clone(),
         timings: Timings::default(),
         faults: Arc::default(),

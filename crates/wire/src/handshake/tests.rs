@@ -76,8 +76,8 @@ impl Ends {
     fn is_encrypted(&self) -> bool {
         let role = self.dialler.role;
         let secrets = [&self.dialler_secrets, &self.acceptor_secrets];
-        let have_secret = secrets.iter().all(|it| it.key(role).configured)
-            || self.dialler_secrets.credentials.is_some();
+        let have_secret = secrets.iter().all(|it| it.current().key(role).configured)
+            || self.dialler_secrets.current().credentials.is_some();
         self.encrypts == (true, true) && have_secret
     }
 
@@ -169,8 +169,33 @@ fn client_and_peer_keys_are_independent() {
     assert!(dialled.is_ok());
     assert_eq!(accepted.unwrap().0.role, Role::Client);
 
-    let keys = secrets("same", "same");
-    assert_ne!(keys.key(Role::Peer).bytes, keys.key(Role::Client).bytes);
+    let keys = secrets("same", "same").current();
+    assert_ne!(keys.key(Role::Peer).primary, keys.key(Role::Client).primary);
+}
+
+#[test]
+fn secondary_secret_is_accepted_but_not_proved() {
+    let rotating = || secrets("s", "c").with_secondary(Some("t"), Some("d"));
+    for (dialler, acceptor, is_accepted) in [
+        (secrets("s", "c"), rotating(), true),
+        (secrets("t", "d"), rotating(), true),
+        (secrets("d", "t"), rotating(), false),
+        (rotating(), secrets("s", "c"), true),
+        (rotating(), secrets("t", "d"), false),
+        (
+            Secrets::none(),
+            secrets("s", "c").with_secondary(Some(""), Some("")),
+            false,
+        ),
+    ] {
+        let ends = || Ends::new(dialler.clone(), acceptor.clone()).loopback();
+        for (dialled, accepted) in [ends().run(), ends().client().run()] {
+            assert_eq!(
+                (dialled.is_ok(), accepted.is_ok()),
+                (is_accepted, is_accepted)
+            );
+        }
+    }
 }
 
 #[test]

@@ -1,8 +1,11 @@
 //! The steps of a handshake in which the client logs in as a user. [`crate::login`] describes the
 //! protocol.
 
+use std::sync::Arc;
+
 use super::{
-    Handshake, HandshakeError, HandshakeMessage, Hello, MAX_TEXT, Openings, Role, State, Step,
+    Handshake, HandshakeError, HandshakeMessage, Hello, MAX_TEXT, Openings, ProvenKey, Role, State,
+    Step,
 };
 use crate::encryption::{End, Keys};
 use crate::login::{Binding, Credentials, STANDBY_USER};
@@ -67,10 +70,12 @@ impl Handshake {
         proof: &[u8],
     ) -> Result<Step, HandshakeError> {
         let (binding, is_encrypted) = self.binding(&openings)?;
-        let key = self.secrets.verifier.verify(&user, &binding, proof);
-        let key = key.ok_or(HandshakeError::WrongPassword)?;
-        let session = Session::new(&key, &binding, is_encrypted, End::Acceptor);
-        openings.peer.user = Some(user.into());
+        let digest = self.secrets.verifier.verify(&user, &binding, proof);
+        let digest = digest.ok_or(HandshakeError::WrongPassword)?;
+        let session = Session::new(&binding.key(&digest), &binding, is_encrypted, End::Acceptor);
+        let user = Arc::<str>::from(user);
+        self.proven = Some(ProvenKey::Password(user.clone(), digest));
+        openings.peer.user = Some(user);
         Ok(Step::Done {
             send: Some(HandshakeMessage::Accept(session.accept.into()).bytes()),
             keys: session.keys,

@@ -51,6 +51,19 @@ pub(super) enum CloseReason {
     Replaced(&'static str),
     #[error("cut by an injected fault")]
     Cut,
+    #[error("closed after all messages were received, to be opened again")]
+    Paused,
+}
+
+impl CloseReason {
+    /// Returns whether the other end has closed its socket. TLS reports that as an error.
+    fn is_end_of_input(&self) -> bool {
+        match self {
+            CloseReason::Eof => true,
+            CloseReason::Io(error) => error.kind() == io::ErrorKind::UnexpectedEof,
+            _ => false,
+        }
+    }
 }
 
 /// The context of a connection's task.
@@ -123,6 +136,9 @@ impl Connection<'_> {
                 Box::pin(drive).await
             }
         };
+        if self.queue.resume() && ending.is_end_of_input() {
+            return (CloseReason::Paused, Vec::new());
+        }
         let mut undelivered = outgoing.unwritten();
         undelivered.append(&mut self.queue.drain());
         (ending, undelivered)

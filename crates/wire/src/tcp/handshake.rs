@@ -7,11 +7,15 @@ use std::net::SocketAddr;
 use bytes::BytesMut;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 
 use crate::connect_error::ConnectError;
 use crate::encryption::{Exchange, Keys};
-use crate::handshake::{Handshake, PeerInfo, Purpose, Remote, Role, Step};
+use crate::handshake::{
+    Handshake, HandshakeError, PeerInfo, ProvenKey, Purpose, Remote, Role, Step,
+};
+use crate::login_throttle::{LoginThrottle, Verdict};
 use crate::tcp::TcpConfig;
 use crate::tcp::dial::connect;
 use crate::tcp::stream::Stream;
@@ -28,6 +32,8 @@ pub(super) struct Established {
     pub(super) purpose: Purpose,
     /// The encryption keys. `None` for plaintext and for TLS.
     pub(super) keys: Option<Keys>,
+    /// `None` on a client that has logged in as a user.
+    pub(super) proven: Option<ProvenKey>,
 }
 
 impl Established {
@@ -56,9 +62,9 @@ pub(super) async fn dial(
     let within = config.timings.dial_handshake;
     timeout(within, async {
         driver.send_frame(&hello).await?;
-        driver
-            .run(|peer| !config.faults.stalls_handshake(&peer.name))
-            .await
+        let conclusion = driver.run().await?;
+        let is_link_up = |peer: &PeerInfo| !config.faults.stalls_handshake(&peer.name);
+        driver.conclude(conclusion, is_link_up).await
     })
     .await
     .map_err(|_| ConnectError::Timeout(within))?
@@ -91,10 +97,14 @@ async fn open_stream(config: &TcpConfig, address: &str) -> Result<(Stream, Remot
 
 /// Runs the handshake as the acceptor. A node whose link is cut by fault injection gets no final
 /// reply.
+///
+/// `permit` is released before a reply is delayed, so that failed logins keep no node out.
 pub(super) async fn accept(
     config: &TcpConfig,
     stream: TcpStream,
     from: SocketAddr,
+    logins: &LoginThrottle,
+    permit: Option<OwnedSemaphorePermit>,
 ) -> Result<Established, ConnectError> {
     stream.set_nodelay(true)?;
     let within = config.timings.accept_handshake;
@@ -113,10 +123,23 @@ pub(super) async fn accept(
         Remote::from(from.ip()),
     );
     let mut driver = HandshakeDriver::new(stream, handshake);
+    let conclusion = timeout(within, driver.run()).await;
+    let conclusion = conclusion.map_err(|_| ConnectError::Timeout(within))??;
+    if let Some(is_correct) = conclusion.client_login() {
+        let verdict = logins.record(from.ip(), is_correct);
+        if verdict != Verdict::Reply {
+            drop(permit);
+            logins.delay(verdict).await;
+        }
+        if verdict == Verdict::Refuse {
+            // Released clients would give up on an unknown rejection, but retry after a close.
+            return Err(io::Error::other("too many failed logins from this address").into());
+        }
+    }
     // Link faults never apply to clients, whose names are arbitrary.
     let is_link_up =
         |peer: &PeerInfo| peer.role == Role::Client || !config.faults.stalls_handshake(&peer.name);
-    let outcome = timeout(within, driver.run(is_link_up))
+    let outcome = timeout(within, driver.conclude(conclusion, is_link_up))
         .await
         .map_err(|_| ConnectError::Timeout(within))??;
     Ok(driver.establish(outcome))
@@ -140,6 +163,26 @@ fn exchange(stream: &Stream) -> io::Result<Option<Exchange>> {
 /// The result of a successful handshake.
 type Outcome = (PeerInfo, Purpose, Option<Keys>);
 
+/// The result of a handshake, of which the other end has yet to be told.
+struct Conclusion {
+    /// The final message, if this end sends it.
+    send: Option<Vec<u8>>,
+    result: Result<Outcome, HandshakeError>,
+}
+
+impl Conclusion {
+    /// Returns whether a client has given the correct secret or password. `None` if the other end
+    /// is a node, or has given neither.
+    fn client_login(&self) -> Option<bool> {
+        match &self.result {
+            Ok((peer, ..)) => (peer.role == Role::Client).then_some(true),
+            Err(HandshakeError::WrongSecret { role }) => (*role == Role::Client).then_some(false),
+            Err(HandshakeError::WrongPassword) => Some(false),
+            Err(_) => None,
+        }
+    }
+}
+
 struct HandshakeDriver {
     stream: Stream,
     handshake: Handshake,
@@ -157,12 +200,8 @@ impl HandshakeDriver {
         }
     }
 
-    /// Runs the handshake until it succeeds or fails. Hangs before the final message if
-    /// `is_link_up` returns `false` for the peer.
-    async fn run(
-        &mut self,
-        is_link_up: impl Fn(&PeerInfo) -> bool,
-    ) -> Result<Outcome, ConnectError> {
+    /// Runs the handshake until it succeeds or fails, without sending the final message.
+    async fn run(&mut self) -> Result<Conclusion, ConnectError> {
         loop {
             let frame = self.read_frame().await?;
             if frame.kind() != Kind::Handshake {
@@ -176,23 +215,40 @@ impl HandshakeDriver {
                     purpose,
                     keys,
                 } => {
-                    if !is_link_up(&peer) {
-                        pending::<()>().await;
-                    }
-                    if let Some(message) = send {
-                        self.send_frame(&message).await?;
-                    }
-                    return Ok((peer, purpose, keys));
+                    let result = Ok((peer, purpose, keys));
+                    return Ok(Conclusion { send, result });
                 }
                 Step::Failed { send, error } => {
-                    if let Some(message) = send {
-                        // Sending the rejection is best effort. The local error is returned either
-                        // way.
-                        let _ = self.send_frame(&message).await;
-                        let _ = self.stream.shutdown().await;
-                    }
-                    return Err(error.into());
+                    let result = Err(error);
+                    return Ok(Conclusion { send, result });
                 }
+            }
+        }
+    }
+
+    /// Sends the final message. Hangs instead if `is_link_up` returns `false` for the peer.
+    async fn conclude(
+        &mut self,
+        Conclusion { send, result }: Conclusion,
+        is_link_up: impl Fn(&PeerInfo) -> bool,
+    ) -> Result<Outcome, ConnectError> {
+        match result {
+            Ok((peer, purpose, keys)) => {
+                if !is_link_up(&peer) {
+                    pending::<()>().await;
+                }
+                if let Some(message) = send {
+                    self.send_frame(&message).await?;
+                }
+                Ok((peer, purpose, keys))
+            }
+            Err(error) => {
+                if let Some(message) = send {
+                    // Sending the rejection is best effort. The local error is returned either way.
+                    let _ = self.send_frame(&message).await;
+                    let _ = self.stream.shutdown().await;
+                }
+                Err(error.into())
             }
         }
     }
@@ -230,6 +286,7 @@ impl HandshakeDriver {
             peer,
             purpose,
             keys,
+            proven: self.handshake.proven_key(),
         }
     }
 }

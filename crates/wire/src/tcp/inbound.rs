@@ -21,6 +21,7 @@ use tokio::time::sleep;
 
 use crate::connect_error::ConnectError;
 use crate::handshake::{PeerInfo, Purpose, Role};
+use crate::login_throttle::LoginThrottle;
 use crate::tcp::connection::{CloseReason, Connection};
 use crate::tcp::handshake::accept;
 use crate::tcp::queue::Queue;
@@ -53,6 +54,9 @@ pub(super) struct Inbound {
     /// Serialises updates of `reply_queues`.
     changes: Mutex<()>,
     next_number: AtomicU64,
+    /// Slows down clients with wrong credentials. Nodes are exempt, so that no other process on a
+    /// node's host can keep it out of the cluster.
+    logins: LoginThrottle,
 }
 
 /// Identifies the source of a connection: one boot of a node, and a purpose. Another boot may be a
@@ -81,6 +85,7 @@ impl Inbound {
             reply_queues: ArcSwap::default(),
             changes: Mutex::default(),
             next_number: AtomicU64::default(),
+            logins: LoginThrottle::new("listen.peer"),
         }
     }
 
@@ -127,6 +132,11 @@ impl Inbound {
         while tasks.join_next().await.is_some() {}
     }
 
+    /// Completes the handshake of a connection, and closes it.
+    pub(super) async fn introduce(self: Arc<Inbound>, stream: TcpStream, from: SocketAddr) {
+        drop(accept(&self.config, stream, from, &self.logins, None).await);
+    }
+
     /// Returns whether `peer` is another process with this node's identity.
     fn is_clone(&self, peer: &PeerInfo) -> bool {
         let me = &self.config.identity;
@@ -143,11 +153,11 @@ impl Inbound {
         handler: Arc<dyn Handler>,
         mut closing: watch::Receiver<bool>,
     ) {
-        let mut established = match accept(&self.config, stream, from).await {
+        let accepted = accept(&self.config, stream, from, &self.logins, Some(permit));
+        let mut established = match accepted.await {
             Ok(established) => established,
             Err(error) => return report_failed_handshake(from, &error, &handler),
         };
-        drop(permit);
         if self.is_clone(&established.peer) {
             return handler.twin_called(&established.peer, from);
         }
@@ -193,8 +203,16 @@ impl Inbound {
             queue: &queue,
         };
         let _reading = registration.turn.reading.lock().await;
+        let proven = established.proven.take();
+        let retired = async {
+            match &proven {
+                Some(proven) => self.config.secrets.retired(proven).await,
+                None => pending().await,
+            }
+        };
         let replaced = async {
             tokio::select! {
+                () = retired => "its secret or password was retired",
                 () = registration.turn.replaced.notified() => "the node has reconnected",
                 _ = closing.changed() => {
                     queue.close();

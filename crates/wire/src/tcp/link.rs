@@ -8,7 +8,11 @@
 //!
 //! Messages that are queued when a connection is lost are returned as undelivered, so those meant
 //! for one boot of a node never reach the next.
+//!
+//! When the secret is rotated, the link waits until the node has received what was written, and
+//! then sends the queued messages on a new connection. The handler sees no failure.
 
+use std::future::pending;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
@@ -20,9 +24,9 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::connect_error::ConnectError;
-use crate::handshake::{PeerInfo, Purpose};
+use crate::handshake::{PeerInfo, ProvenKey, Purpose};
 use crate::tcp::TcpConfig;
-use crate::tcp::connection::Connection;
+use crate::tcp::connection::{CloseReason, Connection};
 use crate::tcp::handshake::{Established, dial};
 use crate::tcp::queue::Queue;
 use crate::transport::Handler;
@@ -104,7 +108,11 @@ impl Link {
                     handler.dialled(&address, &established.peer);
                     handler.appeared(&established.peer);
                     let since = Instant::now();
-                    let undelivered = self.run_connection(established, &config, &handler).await;
+                    let closed = self.run_connection(established, &config, &handler).await;
+                    let Some(undelivered) = closed else {
+                        should_probe = true;
+                        continue;
+                    };
                     backoff.on_closed(since.elapsed());
                     undelivered
                 }
@@ -145,13 +153,14 @@ impl Link {
         }
     }
 
-    /// Runs the connection until it closes. Returns the messages that were not sent.
+    /// Runs the connection until it closes. Returns the messages that were not sent, or `None` if
+    /// it was closed to change the secret and they are still queued.
     async fn run_connection(
         &self,
         established: Established,
         config: &TcpConfig,
         handler: &Arc<dyn Handler>,
-    ) -> Vec<Envelope> {
+    ) -> Option<Vec<Envelope>> {
         let process = (established.peer.incarnation, established.peer.boot);
         let is_encrypted = established.is_encrypted();
         tracing::debug!(node = %self.name, lane = ?self.purpose, encrypted = is_encrypted, "connected");
@@ -165,14 +174,34 @@ impl Link {
         };
         self.version
             .store(established.peer.version, Ordering::Relaxed);
-        let (ending, undelivered) = connection
-            .run(established, self.wait_for_restart(process))
-            .await;
+        let proven = established.proven.clone();
+        let replaced = async {
+            tokio::select! {
+                reason = self.wait_for_restart(process) => reason,
+                reason = self.follow_rotation(config, proven) => reason,
+            }
+        };
+        let (ending, undelivered) = connection.run(established, replaced).await;
         self.version.store(0, Ordering::Relaxed);
+        if matches!(ending, CloseReason::Paused) {
+            return None;
+        }
         if !self.queue.is_closing() {
             tracing::info!(node = %self.name, lane = ?self.purpose, %ending, "connection lost");
         }
-        undelivered
+        Some(undelivered)
+    }
+
+    /// Pauses the queue once `proven` is no longer the primary key, so that the connection closes
+    /// cleanly. Completes if it is still open when the key is retired.
+    async fn follow_rotation(&self, config: &TcpConfig, proven: Option<ProvenKey>) -> &'static str {
+        let Some(proven) = proven else {
+            return pending().await;
+        };
+        config.secrets.superseded(&proven).await;
+        self.queue.pause();
+        config.secrets.retired(&proven).await;
+        "its secret was retired"
     }
 
     /// Completes when a later boot than `process` appears with the same incarnation.

@@ -56,8 +56,19 @@ struct Inner {
     /// Rejected messages that the connection's task has yet to report.
     rejected: Vec<Envelope>,
     closing: bool,
+    pause: Pause,
     /// The destination address of the most recent message.
     address: String,
+}
+
+/// The progress of [`Queue::pause`].
+#[derive(Debug, Default, PartialEq)]
+enum Pause {
+    #[default]
+    None,
+    Requested,
+    /// The writer has written all messages that it took, and takes no more.
+    Reached,
 }
 
 #[derive(Debug)]
@@ -76,7 +87,7 @@ pub(super) enum Taken {
     NotBefore(Instant),
     /// The queue is empty.
     Nothing,
-    /// The queue is empty and closed.
+    /// The queue is empty and closed, or it is paused.
     Closed,
 }
 
@@ -138,6 +149,10 @@ impl Queue {
     pub(super) fn take(&self, batch: &mut Vec<Envelope>) -> Taken {
         let mut inner = self.inner.lock();
         inner.writing = 0;
+        if inner.pause != Pause::None {
+            inner.pause = Pause::Reached;
+            return Taken::Closed;
+        }
         let (mut count, mut bytes, mut large_bytes) = (0, 0, 0);
         for queued in inner.queued.iter().take(MAX_BATCH_MESSAGES) {
             let due = queued.due.filter(|due| *due > Instant::now());
@@ -219,6 +234,17 @@ impl Queue {
     pub(super) fn close(&self) {
         self.inner.lock().closing = true;
         self.writer.notify_one();
+    }
+
+    /// Makes the writer end its connection cleanly, and keeps the messages for the next one.
+    pub(super) fn pause(&self) {
+        self.inner.lock().pause = Pause::Requested;
+        self.writer.notify_one();
+    }
+
+    /// Ends a pause. Returns whether the writer had stopped for it.
+    pub(super) fn resume(&self) -> bool {
+        std::mem::take(&mut self.inner.lock().pause) == Pause::Reached
     }
 
     /// Wakes the writer without a message.

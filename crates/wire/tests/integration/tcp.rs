@@ -21,6 +21,7 @@ mod control;
 mod encryption;
 #[path = "../../../tls/tests/made/mod.rs"]
 mod made;
+mod rotation;
 mod tls;
 
 const TIMEOUT: Duration = Duration::from_secs(30);

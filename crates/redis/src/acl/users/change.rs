@@ -111,8 +111,8 @@ impl Users {
 
     /// Returns whether the user existed.
     fn delete_record(&self, records: &mut Records, name: &str) -> bool {
-        let is_local =
-            self.configured.contains_key(name) || self.layers.lock().local.contains_key(name);
+        let is_local = self.configured().entries.contains_key(name)
+            || self.layers.lock().local.contains_key(name);
         let needs_tombstone = match records.get(name) {
             Some(Record::Deleted) => return false,
             Some(Record::User(user)) => is_local || user.origin != Origin::Created,
@@ -125,7 +125,8 @@ impl Users {
 
     /// Returns whether a local user will have the same passwords after a restart.
     fn has_configured_passwords(&self, name: &str, user: &User) -> bool {
-        (self.configured.get(name)).is_some_and(|hashes| *hashes == user.password_hashes)
+        let configured = self.configured();
+        configured.entries.contains_key(name) && configured.hashes(name) == user.password_hashes
     }
 
     /// Applies modifiers to a user, or to a new one. `count` is the number of existing users.

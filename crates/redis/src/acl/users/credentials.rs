@@ -45,7 +45,7 @@ impl Users {
         let given_hash = hash(&given.password);
         let entries = self.entries.read();
         let is_open = entries.get(DEFAULT_USER).is_some_and(Entry::is_open);
-        if given.user.is_none() && is_open && !self.is_configured {
+        if given.user.is_none() && is_open && !self.configured().has_users {
             return Err(CommandError::NoPasswordConfigured);
         }
         let mut matched = None;

@@ -14,7 +14,7 @@ fn source(dir: &Path, name: &'static str) -> Source {
 }
 
 /// Returns the settings of a node that has a certificate from `authority` and trusts that CA.
-fn node(authority: &Authority, is_required: bool) -> Tls {
+pub(super) fn node(authority: &Authority, is_required: bool) -> Tls {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let made = authority.make("127.0.0.1", 2100);

@@ -1,0 +1,54 @@
+//! AUTH and the credentials of HELLO, on the Redis and Sentinel listeners.
+
+use std::net::IpAddr;
+
+use rkv_resp::arguments::connection::Credentials;
+use rkv_resp::{CommandError, Reply};
+use rkv_wire::login_throttle::Verdict;
+
+use super::users::Identity;
+use crate::server::Server;
+
+const REFUSED: &str = "ERR too many failed logins from this address; try again later";
+
+/// A login that has failed or was refused.
+pub(crate) struct FailedLogin {
+    reply: Reply,
+    verdict: Verdict,
+}
+
+impl FailedLogin {
+    /// Returns the error reply, unless it must be delayed.
+    pub(crate) fn immediate_reply(&self) -> Option<Reply> {
+        (self.verdict == Verdict::Reply).then(|| self.reply.clone())
+    }
+
+    /// Returns the error reply once it is due.
+    pub(crate) async fn reply(self, server: &Server) -> Reply {
+        server.logins.delay(self.verdict).await;
+        self.reply
+    }
+}
+
+/// Verifies the credentials of a client at `from`, and returns their user. If they are wrong, calls
+/// `log` with the user name for ACL LOG.
+pub(crate) fn log_in(
+    server: &Server,
+    from: IpAddr,
+    credentials: &Credentials,
+    log: impl FnOnce(String),
+) -> Result<Identity, FailedLogin> {
+    let result = server.users.authenticate(credentials);
+    // Many clients send a password although the server has none. That is no guess.
+    let is_guess = matches!(result, Err(CommandError::WrongPassword));
+    let verdict = server.logins.record(from, !is_guess);
+    if verdict == Verdict::Refuse {
+        let reply = Reply::error(REFUSED);
+        return Err(FailedLogin { reply, verdict });
+    }
+    result.map_err(|error| {
+        log(server.users.loggable_user(credentials));
+        let reply = error.into();
+        FailedLogin { reply, verdict }
+    })
+}

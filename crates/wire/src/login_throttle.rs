@@ -1,0 +1,230 @@
+//! Slows down failed logins, by source address.
+//!
+//! Each failure adds 100 ms to the debt of its address, and the debt shrinks in real time. What a
+//! login gets depends on that debt:
+//!
+//! | debt | correct login | failed login |
+//! |---|---|---|
+//! | up to 2 s | succeeds at once | fails at once |
+//! | up to 7 s | succeeds at once | fails when the debt is back at 2 s |
+//! | more | is refused | is refused |
+//!
+//! The delay paces a misconfigured client, so that it does not lock out the others on its host. It
+//! cannot stop an attacker, who need not wait for replies. The refusal does: it is the same for
+//! correct and wrong passwords, so an address learns about at most ten guesses per second after its
+//! first 70, however many connections it uses.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv6Addr};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+
+/// The debt that one failure adds.
+const FAILURE_COST: Duration = Duration::from_millis(100);
+/// The debt up to which failures are not delayed.
+const FREE_DEBT: Duration = Duration::from_secs(2);
+/// The debt beyond which all logins are refused.
+const MAX_DEBT: Duration = Duration::from_secs(7);
+/// The delay of a refusal.
+const REFUSAL_DELAY: Duration = Duration::from_secs(1);
+/// Maximum number of addresses with a debt. Beyond it, the smallest debt is forgotten.
+const MAX_SOURCES: usize = 10_000;
+/// Maximum number of delayed replies, each of which occupies a connection. Others are sent at once.
+const MAX_DELAYED_REPLIES: usize = 256;
+
+/// How to answer a login.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[must_use]
+pub enum Verdict {
+    /// Report the result at once.
+    Reply,
+    /// The login has failed. Report that after this time.
+    Delay(Duration),
+    /// Refuse the login, and do not reveal whether it was correct.
+    Refuse,
+}
+
+/// The recent failed logins of one listener.
+#[derive(Debug)]
+pub struct LoginThrottle {
+    /// The configuration key of the listener, for the log.
+    listener: &'static str,
+    debts: Mutex<Debts>,
+    delayed_replies: Semaphore,
+}
+
+impl LoginThrottle {
+    /// Creates the throttle of the listener with this configuration key.
+    pub fn new(listener: &'static str) -> LoginThrottle {
+        LoginThrottle {
+            listener,
+            debts: Mutex::default(),
+            delayed_replies: Semaphore::new(MAX_DELAYED_REPLIES),
+        }
+    }
+
+    /// Records a login whose credentials have been checked. Call this before the result has any
+    /// effect that the client can observe.
+    pub fn record(&self, from: IpAddr, is_correct: bool) -> Verdict {
+        let verdict = self.debts.lock().record(Instant::now(), from, is_correct);
+        let action = match verdict {
+            Verdict::Reply => return verdict,
+            Verdict::Delay(_) => "delaying its failed logins",
+            Verdict::Refuse => "refusing all its logins for a moment",
+        };
+        let listener = self.listener;
+        tracing::warn!("too many failed logins from {from} on {listener}; {action}");
+        verdict
+    }
+
+    /// Waits until the reply to a login is due.
+    pub async fn delay(&self, verdict: Verdict) {
+        let delay = match verdict {
+            Verdict::Reply => return,
+            Verdict::Delay(delay) => delay,
+            Verdict::Refuse => REFUSAL_DELAY,
+        };
+        if let Ok(_permit) = self.delayed_replies.try_acquire() {
+            tokio::time::sleep(delay).await;
+        }
+    }
+}
+
+/// The time at which the debt of each source is paid off.
+#[derive(Debug, Default)]
+struct Debts {
+    by_source: BTreeMap<IpAddr, Instant>,
+    by_time: BTreeSet<(Instant, IpAddr)>,
+}
+
+impl Debts {
+    fn record(&mut self, now: Instant, from: IpAddr, is_correct: bool) -> Verdict {
+        let source = source_of(from);
+        let paid_at = self.by_source.get(&source).map_or(now, |at| now.max(*at));
+        let debt = paid_at - now + FAILURE_COST;
+        if debt > MAX_DEBT {
+            return Verdict::Refuse;
+        }
+        if is_correct {
+            // This forgives nothing, or one valid account would allow guessing at the others.
+            return Verdict::Reply;
+        }
+        self.insert(source, now + debt);
+        self.evict(now);
+        match debt > FREE_DEBT {
+            true => Verdict::Delay(debt - FREE_DEBT),
+            false => Verdict::Reply,
+        }
+    }
+
+    fn insert(&mut self, source: IpAddr, paid_at: Instant) {
+        if let Some(before) = self.by_source.insert(source, paid_at) {
+            self.by_time.remove(&(before, source));
+        }
+        self.by_time.insert((paid_at, source));
+    }
+
+    /// Removes the debts that are paid off, and the smallest ones beyond the limit.
+    fn evict(&mut self, now: Instant) {
+        while let Some(&(paid_at, source)) = self.by_time.first()
+            && (paid_at <= now || self.by_time.len() > MAX_SOURCES)
+        {
+            self.by_time.pop_first();
+            self.by_source.remove(&source);
+        }
+    }
+}
+
+/// Returns an IPv4 address itself, and the /64 of an IPv6 address, which one host can use entirely.
+fn source_of(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
+        address => address,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use super::*;
+
+    fn ip(text: &str) -> IpAddr {
+        text.parse().unwrap()
+    }
+
+    /// Returns the debts after `from` has failed until it is refused.
+    fn locked_out(now: Instant, from: &str) -> Debts {
+        let mut debts = Debts::default();
+        while debts.record(now, ip(from), false) != Verdict::Refuse {}
+        debts
+    }
+
+    #[test]
+    fn guesses_are_limited_even_if_the_client_never_waits_and_has_a_valid_account() {
+        let (mut debts, start) = (Debts::default(), Instant::now());
+        let mut answered = 0;
+        for ms in 0..60_000 {
+            let now = start + Duration::from_millis(ms);
+            let _ = debts.record(now, ip("192.0.2.1"), true);
+            answered += u32::from(debts.record(now, ip("192.0.2.1"), false) != Verdict::Refuse);
+        }
+        assert!((660..=670).contains(&answered), "{answered}");
+    }
+
+    #[test]
+    fn refusal_hides_a_correct_login_and_ends_by_itself() {
+        let now = Instant::now();
+        let mut debts = locked_out(now, "192.0.2.1");
+        assert_eq!(debts.record(now, ip("192.0.2.1"), true), Verdict::Refuse);
+        assert_eq!(debts.record(now, ip("192.0.2.2"), true), Verdict::Reply);
+        assert_eq!(debts.record(now, ip("192.0.2.2"), false), Verdict::Reply);
+        let later = now + FAILURE_COST;
+        assert_eq!(debts.record(later, ip("192.0.2.1"), true), Verdict::Reply);
+    }
+
+    #[test]
+    fn client_that_waits_for_its_replies_does_not_lock_out_its_host() {
+        let (mut debts, start) = (Debts::default(), Instant::now());
+        let mut now = start;
+        for attempt in 0..120 {
+            match debts.record(now, ip("192.0.2.1"), false) {
+                Verdict::Reply => assert!(attempt < 20),
+                Verdict::Delay(delay) => now += delay,
+                Verdict::Refuse => panic!("refused at attempt {attempt}"),
+            }
+            assert_eq!(debts.record(now, ip("192.0.2.1"), true), Verdict::Reply);
+        }
+        assert_eq!(now - start, FAILURE_COST * 100);
+    }
+
+    #[test]
+    fn addresses_of_one_host_share_a_debt() {
+        let now = Instant::now();
+        for (first, second, expected) in [
+            ("192.0.2.1", "::ffff:192.0.2.1", Verdict::Refuse),
+            ("::ffff:192.0.2.1", "::ffff:192.0.2.2", Verdict::Reply),
+            ("2001:db8::1", "2001:db8::2:1", Verdict::Refuse),
+            ("2001:db8::1", "2001:db8:0:1::1", Verdict::Reply),
+        ] {
+            let verdict = locked_out(now, first).record(now, ip(second), true);
+            assert_eq!(verdict, expected, "{second}");
+        }
+    }
+
+    #[test]
+    fn many_sources_take_bounded_memory_and_do_not_clear_a_large_debt() {
+        let now = Instant::now();
+        let mut debts = locked_out(now, "192.0.2.1");
+        for number in 0..2 * MAX_SOURCES as u32 {
+            let _ = debts.record(now, Ipv4Addr::from_bits(number).into(), false);
+        }
+        assert_eq!(debts.by_source.len(), MAX_SOURCES);
+        assert_eq!(debts.by_time.len(), MAX_SOURCES);
+        assert_eq!(debts.record(now, ip("192.0.2.1"), true), Verdict::Refuse);
+        let _ = debts.record(now + MAX_DEBT, ip("192.0.2.2"), false);
+        assert_eq!(debts.by_source.len(), 1);
+    }
+}
