@@ -2,9 +2,10 @@
 //!
 //! With `--json`, stdout contains only the JSON document.
 //!
-//! - [`table`], [`cluster`], [`time_format`]: render responses and times as text
+//! - [`table`], [`cluster`], [`can_stop`], [`time_format`]: render responses and times as text
 //! - [`progress`]: reports on long transfers
 
+pub(crate) mod can_stop;
 pub(crate) mod cluster;
 pub(crate) mod progress;
 pub(crate) mod table;

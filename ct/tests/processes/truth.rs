@@ -1,5 +1,7 @@
 //! Status, readiness and alarms of real nodes while one of them has a fault.
 
+mod stop_checks;
+
 use std::process::Command;
 use std::time::{Duration, Instant};
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rkv_api::documents::{Members, PingRequest, Plan, Pong, Status, Transfers};
+use rkv_api::documents::{CanStop, Members, PingRequest, Plan, Pong, Status, Transfers};
 
 use super::join;
 use super::status::{self, verdict};
@@ -119,12 +119,20 @@ pub(crate) fn transfers(global: &Global, watch: bool) -> Result<Outcome, Failure
     }
 }
 
-/// `rkv cluster can-stop [NODE]`. Exits with 4 if the node cannot stop.
-pub(crate) fn can_stop(global: &Global, node: Option<&str>) -> Result<Outcome, Failure> {
+/// `rkv cluster can-stop [NODE] [--allow-unavailable]`. Exits with 4 if the node cannot stop.
+pub(crate) fn can_stop(
+    global: &Global,
+    node: Option<&str>,
+    allow_unavailable: bool,
+) -> Result<Outcome, Failure> {
     let query: Vec<(&str, &str)> = node.map(|node| ("node", node)).into_iter().collect();
     let response = global.node()?.get("/v1/cluster/can-stop", &query)?;
-    let verdict = response.print(global.output(), table::can_stop)?;
-    Ok(if verdict.can_stop {
+    // The override is applied here, because an older node rejects unknown parameters.
+    let is_overridden = |verdict: &CanStop| allow_unavailable && verdict.unavoidable;
+    let verdict = response.print(global.output(), |verdict: &CanStop| {
+        crate::output::can_stop::verdict(verdict, is_overridden(verdict))
+    })?;
+    Ok(if verdict.can_stop || is_overridden(&verdict) {
         Outcome::Done
     } else {
         Outcome::No

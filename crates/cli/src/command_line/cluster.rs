@@ -244,13 +244,16 @@ starts over.")]
         #[arg(long, value_name = "SIZE", value_parser = rkv_config::parse_size)]
         rate: Option<u64>,
     },
-    /// Check that every partition keeps a quorum, and every Raft keyspace a majority, without NODE
+    /// Check that every keyspace, state machine and service keeps its quorums without NODE
     ///
-    /// Exits with 0 if so. Otherwise lists the affected partitions and exits with 4.
+    /// Exits with 0 if so. Otherwise lists the requests that will fail and exits with 4.
     CanStop {
         /// Name of the node to check [default: the contacted node]
         #[arg(value_name = "NODE")]
         name: Option<String>,
+        /// Accept the failures that no waiting avoids, as in a keyspace with n=2 or w=3
+        #[arg(long)]
+        allow_unavailable: bool,
     },
 }
 
@@ -310,6 +313,9 @@ pub(super) fn run(global: &Global, command: Cluster) -> Result<Outcome, Failure>
         Cluster::Upgrade => maintenance::upgrade(global),
         Cluster::Compact { name } => maintenance::compact(global, name),
         Cluster::Scrub { rate } => scrub::scrub(global, rate),
-        Cluster::CanStop { name } => show::can_stop(global, name.as_deref()),
+        Cluster::CanStop {
+            name,
+            allow_unavailable,
+        } => show::can_stop(global, name.as_deref(), allow_unavailable),
     }
 }

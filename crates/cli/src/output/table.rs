@@ -6,16 +6,13 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use rkv_api::documents::{
-    CanStop, Change, HandoffSetting, KeyLocation, Keyspace, Member, Plan, PlannedTransfer, Replica,
-    Shard, Transfer,
+    Change, HandoffSetting, KeyLocation, Keyspace, Member, Plan, PlannedDisk, PlannedTransfer,
+    Replica, Shard, Transfer,
 };
 use rkv_ring::handoff::PAUSED;
 
 /// The width of every table, in columns.
 pub(crate) const WIDTH: usize = 79;
-
-/// Maximum number of partitions that `can-stop` lists. The rest are only counted.
-const MAX_LISTED_PARTITIONS: usize = 8;
 
 /// Renders the title line of a table.
 pub(crate) fn title(text: &str) -> String {
@@ -140,6 +137,7 @@ pub(crate) fn plan(plan: &Plan) -> String {
         ""
     );
     text += &membership(&plan.members);
+    text += &disks(&plan.disks);
     for warning in &plan.warnings {
         let _ = write!(text, "\nWARNING: {warning}\n");
     }
@@ -158,6 +156,27 @@ pub(crate) fn plan(plan: &Plan) -> String {
     );
     text += &planned(&plan.transfers);
     text + &format!("\nPlan {id}\n")
+}
+
+/// Renders each member's disk usage before and after a plan's transfers.
+fn disks(disks: &[PlannedDisk]) -> String {
+    if disks.is_empty() {
+        return String::new();
+    }
+    let mut text = format!("\n{}", title("Disks (estimated)"));
+    let _ = writeln!(
+        text,
+        "{:>10}{:>12}{:>12}    Node",
+        "Used", "Afterwards", "Size"
+    );
+    text += &rule();
+    for disk in disks {
+        let (used, size) = (bytes(disk.used_bytes), bytes(disk.total_bytes));
+        let (after, node) = (bytes(disk.used_after_bytes), &disk.node);
+        let remark = if disk.fits { "" } else { " (does not fit)" };
+        let _ = writeln!(text, "{used:>10}{after:>12}{size:>12}    {node}{remark}");
+    }
+    text + &rule()
 }
 
 /// Returns the node that a change applies to, and the change's arguments.
@@ -369,34 +388,6 @@ pub(crate) fn shards(all: &[Shard]) -> String {
     text
 }
 
-/// Renders whether a node can be stopped safely.
-pub(crate) fn can_stop(verdict: &CanStop) -> String {
-    let node = &verdict.node;
-    if verdict.can_stop {
-        return format!("{node} can stop: every partition keeps a quorum without it\n");
-    }
-    let reason = verdict
-        .reason
-        .as_deref()
-        .unwrap_or("partitions would lose their quorum");
-    let mut text = wrapped("", "  ", &format!("{node} cannot stop: {reason}"));
-    if !verdict.partitions.is_empty() {
-        let first_partitions = verdict.partitions.iter().take(MAX_LISTED_PARTITIONS);
-        let list: Vec<String> = first_partitions.map(u16::to_string).collect();
-        let more = match verdict
-            .partitions
-            .len()
-            .saturating_sub(MAX_LISTED_PARTITIONS)
-        {
-            0 => String::new(),
-            more => format!(" and {more} more (--json lists all)"),
-        };
-        let list = list.join(", ");
-        let _ = writeln!(text, "partitions without a quorum: {list}{more}");
-    }
-    text
-}
-
 /// Formats a size in B, kB, MB or GB.
 pub(crate) fn bytes(size: u64) -> String {
     let units = [(1_000_000_000, "GB"), (1_000_000, "MB"), (1_000, "kB")];
@@ -536,6 +527,18 @@ Plan 1a2b
         );
         let empty: Plan = serde_json::from_value(json!({"plan": null})).unwrap();
         assert_eq!(plan(&empty), "There are no staged changes\n");
+    }
+
+    #[test]
+    fn plan_shows_each_disk_afterwards() {
+        let disk = json!({
+            "node": "node2", "total_bytes": 64_000_000, "usable_bytes": 60_000_000,
+            "used_bytes": 1_000_000, "used_after_bytes": 101_000_000, "fits": false,
+        });
+        let document = json!({"plan": "1a2b", "disks": [disk]});
+        let text = plan(&serde_json::from_value(document).unwrap());
+        let line = "    1.0 MB    101.0 MB     64.0 MB    node2 (does not fit)\n";
+        assert!(text.contains(line), "{text}");
     }
 
     #[test]

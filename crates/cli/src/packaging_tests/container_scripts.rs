@@ -102,11 +102,32 @@ fn before_stop_does_not_take_a_tls_error_for_a_stopped_node() {
     assert_eq!(container.run("rkv-before-stop", &["9999"]).code, RETRIES);
     let gave_up = container.run("rkv-before-stop", &["0"]);
     assert_eq!(gave_up.code, Some(1));
-    assert_eq!(gave_up.calls, ["--token-file /token cluster can-stop"]);
+    assert_eq!(
+        gave_up.calls,
+        ["--token-file /token cluster can-stop --allow-unavailable"]
+    );
     let target = "https://node1:9000 /ca /cert /key";
     assert!(gave_up.text.contains(target), "{}", gave_up.text);
 
     container.curl = "false";
+    assert_eq!(container.run("rkv-before-stop", &["9999"]).code, Some(0));
+}
+
+#[test]
+fn before_stop_says_what_will_fail_without_waiting_for_it() {
+    let mut container = Container {
+        rkv: "echo 'Requests that will fail: writes to keyspace orders'",
+        curl: "false",
+        ..Container::default()
+    };
+    for (arguments, code) in [(&["9999"][..], 1), (&["--allow-unavailable", "9999"], 0)] {
+        let finished = container.run("rkv-before-stop", arguments);
+        assert_eq!(finished.code, Some(code));
+        assert!(finished.text.contains("writes to keyspace orders"));
+    }
+    container.rkv = "return 4";
+    assert_eq!(container.run("rkv-before-stop", &["9999"]).code, RETRIES);
+    container.rkv = "echo 'node1 can stop'";
     assert_eq!(container.run("rkv-before-stop", &["9999"]).code, Some(0));
 }
 
