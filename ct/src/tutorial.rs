@@ -1,4 +1,4 @@
-//! Runs the `console` blocks of `rel/TUTORIAL.md` in bash, and compares their output.
+//! Runs the `console` blocks of the tutorial and the README in bash, and compares their output.
 //!
 //! The commands run as written, except that they get free ports and a temporary directory. One with
 //! the comment `# repeat` is repeated until its output matches, and any other must exit with 0.
@@ -18,7 +18,7 @@ use tempfile::TempDir;
 use crate::processes::{DEFAULT_TIMEOUT, binary, eventually, free_ports, timing_environment};
 
 /// The title of the section that cuts a node off, and so needs production timings.
-pub const RING_SECTION: &str = "Use the ring";
+pub const PARTITION_SECTION: &str = "Cut a node off";
 
 /// The ports of `config/node1.toml` to `node3.toml`.
 const PORTS: [[u16; 3]; 3] = [[6379, 8199, 8198], [6479, 8299, 8298], [6579, 8399, 8398]];
@@ -117,8 +117,10 @@ fn matches(expected: &str, output: &str) -> bool {
     rest.is_some_and(|it| it.ends_with(last))
 }
 
-/// Runs the sections whose titles are selected. Fails at the first unexpected output.
-pub fn run(is_selected: impl Fn(&str) -> bool) -> Result<()> {
+/// Runs the sections of `page` whose titles are selected. Fails at the first unexpected output.
+///
+/// `page` is relative to the root of the repository.
+pub fn run(page: &str, is_selected: impl Fn(&str) -> bool) -> Result<()> {
     let mut ports = Vec::new();
     for documented in PORTS {
         ports.extend(documented.into_iter().zip(free_ports()?));
@@ -133,11 +135,11 @@ pub fn run(is_selected: impl Fn(&str) -> bool) -> Result<()> {
         fs::write(shell.directory.path().join(&file), read(&file)?)?;
     }
 
-    let page = read("rel/TUTORIAL.md")?;
+    let page = read(page)?;
     let sections = page.split("\n## ").filter_map(|it| it.split_once('\n'));
     let selected = sections.filter(|(title, _)| is_selected(title));
     let steps = Vec::from_iter(selected.flat_map(|(_, text)| steps(text)));
-    ensure!(steps.len() > 20, "only {} commands were found", steps.len());
+    ensure!(steps.len() > 10, "only {} commands were found", steps.len());
     for (command, expected) in steps {
         let may_repeat = command.contains("# repeat");
         let deadline = Instant::now() + DEFAULT_TIMEOUT;

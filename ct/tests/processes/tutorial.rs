@@ -1,11 +1,19 @@
-//! Runs the tutorial's section on the ring. The smoke tests run the others.
+//! Runs the README, and the tutorial's network partition. The smoke tests run its other sections.
 
 use rkv_ct::processes::run_alone;
-use rkv_ct::tutorial::{RING_SECTION, run};
+use rkv_ct::tutorial::{PARTITION_SECTION, run};
 
 #[test]
 #[cfg_attr(not(has_redis), ignore = "needs redis-cli")]
-fn ring_commands_print_the_documented_output() -> anyhow::Result<()> {
+fn partition_commands_print_the_documented_output() -> anyhow::Result<()> {
     run_alone();
-    run(|title| ["Start three nodes", "Join them", RING_SECTION].contains(&title))
+    let sections = ["Start three nodes", "Join them", PARTITION_SECTION];
+    run("rel/TUTORIAL.md", |title| sections.contains(&title))
+}
+
+#[test]
+#[cfg_attr(not(has_redis), ignore = "needs redis-cli")]
+fn readme_commands_print_the_documented_output() -> anyhow::Result<()> {
+    run_alone();
+    run("README.md", |_| true)
 }

@@ -18,6 +18,7 @@ mod leadership;
 mod local_redis;
 mod names;
 mod raft_control;
+mod readme;
 mod reply_memory;
 mod rolling_upgrade;
 mod standalone;
