@@ -32,7 +32,8 @@ pub fn parse(text: &str, bare: Unit) -> Result<Duration, String> {
     let number: f64 = number.parse().map_err(|_| not_a_duration(text))?;
     // Round to microseconds, because 0.001 has no exact binary representation.
     let micros = (number * seconds * 1e6).round();
-    if micros <= 1e15 {
+    // That is 126 years, above the longest duration that any key allows.
+    if micros <= 4e15 {
         Ok(Duration::from_micros(micros as u64))
     } else {
         Err(not_a_duration(text))
@@ -66,6 +67,17 @@ pub fn parse_seconds(text: &str) -> Result<Duration, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::keys::Kind;
+
+    #[test]
+    fn bounds_of_every_duration_can_be_given_as_text() {
+        for key in crate::keys::KEYS {
+            if let Kind::Millis(min, max) | Kind::Seconds(min, max) = key.kind {
+                assert_eq!(key.parse(&min.to_string()), Ok(Some(min.into())));
+                assert_eq!(key.parse(&max.to_string()), Ok(Some(max.into())));
+            }
+        }
+    }
 
     #[test]
     fn parses_suffixes_and_applies_the_default_unit() {

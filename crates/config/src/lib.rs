@@ -15,6 +15,7 @@
 //! - [`reload`]: the keys that change without a restart
 //! - [`listener_auth`], `strength`, `exposure`, `tls`, `certificates`: security checks of the
 //!   listeners
+//! - `handshake_limits`: the lengths that other nodes accept
 //! - `sentinel`: the addresses of the Sentinel listener
 //! - `memory`: the defaults that depend on the machine's memory
 //! - [`show`]: the output of `rkv config show`
@@ -28,6 +29,7 @@ mod certificates;
 mod coerce;
 pub mod duration;
 mod exposure;
+mod handshake_limits;
 pub mod keys;
 pub mod layers;
 pub mod listener_auth;
@@ -669,6 +671,7 @@ impl Config {
             problems.push("cluster.expect needs cluster.seeds: set both".to_owned());
         }
         problems.extend(self.secondaries_without_primary());
+        problems.extend(self.handshake_problems());
         problems.extend(self.tls.contradiction());
         problems.extend(self.sentinel_contradiction());
         let listen = &self.listen;

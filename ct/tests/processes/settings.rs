@@ -104,3 +104,34 @@ fn node_refuses_to_start_under_another_cluster_name() -> Result<()> {
     node.start()?;
     Ok(())
 }
+
+/// Verifies that the code copes with the highest values that the configuration accepts.
+#[test]
+fn node_serves_with_extreme_settings() -> Result<()> {
+    let cluster = Processes::start(0, "fjall", "batch")?;
+    let mut node = cluster.unstarted("node1")?;
+    let sets = [
+        "ring.replicas=255",
+        "default.n=255",
+        "node.weight=1000",
+        "storage.scrub_bytes_per_s=8000TiB",
+        "limits.change_log_bytes=8000TiB",
+        "limits.request_ms=3600000",
+        "request.timeout_ms=3600000",
+        "transfers.limit=1024",
+        "transfers.bytes_per_s=8000TiB",
+        "transfers.grace_s=31536000",
+        "clock.max_drift_ms=86400000",
+        "delete.grace_s=3153600000",
+    ];
+    node.sets = sets.map(str::to_owned).into();
+    node.start()?;
+    for database in [0, 1] {
+        let mut redis = node.database(database)?;
+        ensure!(redis.call(&["HSET", "hash", "field", "value"])?.text() == "1");
+        ensure!(redis.call(&["HGET", "hash", "field"])?.text() == "value");
+        ensure!(redis.call(&["DEL", "hash"])?.text() == "1");
+    }
+    ensure!(node.stop()?.success());
+    Ok(())
+}

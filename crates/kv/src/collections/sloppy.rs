@@ -27,8 +27,8 @@ pub(super) fn for_write(
     let usual = keyspace.defaults.r.unwrap_or(majority(n));
     let mut defaults = keyspace.defaults;
     defaults.notfound_ok = true;
-    if w >= majority(n) && usual + w <= n {
-        defaults.r = Some(n + 1 - w);
+    if w >= majority(n) && usual <= n - w {
+        defaults.r = Some(n - w + 1);
     } else if !reachable.has_replicas(usual) {
         (defaults.r, defaults.w) = (Some(usual.min(w)), Some(w));
     }
