@@ -23,6 +23,7 @@ mod backup;
 mod bench;
 mod command_line;
 mod configuration;
+mod default_node;
 mod demo;
 #[cfg(test)]
 mod docs_tests;
@@ -166,7 +167,7 @@ impl Trust {
 impl Global {
     /// Returns a client for the node given by `--node`.
     pub(crate) fn node(&self) -> Result<Node, Failure> {
-        self.node_at(&self.node_url)
+        self.node_at(&default_node::locate(&self.node_url))
     }
 
     /// Returns a client for the node at `url`, with the credentials of the command line.

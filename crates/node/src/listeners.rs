@@ -15,8 +15,9 @@ use std::time::Duration;
 use rkv_config::Config;
 use rkv_ring::Addresses;
 use rkv_server::{FaultSwitches, Settings};
+use rkv_wire::bind;
 use rkv_wire::local::LocalListener;
-use tokio::net::{TcpListener, UdpSocket, UnixListener};
+use tokio::net::{TcpListener, UnixListener};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -195,7 +196,7 @@ async fn bind_if_enabled(
         return Ok(None);
     }
     let failed = |error| NodeError::listen(key, address, error);
-    let listener = TcpListener::bind(&*address).await.map_err(failed)?;
+    let listener = bind::tcp(address).await.map_err(failed)?;
     let bound = listener.local_addr().map_err(failed)?;
     *address = bound.to_string();
     Ok(Some(listener))
@@ -234,10 +235,10 @@ async fn bind_peer(address: &mut String) -> Result<TcpListener, NodeError> {
     let is_any_port = rkv_config::keys::address(address).is_ok_and(|(_, port)| port == 0);
     let mut attempts = if is_any_port { MAX_PORT_ATTEMPTS } else { 1 };
     loop {
-        let listener = TcpListener::bind(&*address).await.map_err(failed)?;
+        let listener = bind::tcp(address).await.map_err(failed)?;
         let bound = listener.local_addr().map_err(failed)?;
         attempts -= 1;
-        match UdpSocket::bind(bound).await {
+        match bind::udp(bound) {
             Ok(_) => {
                 *address = bound.to_string();
                 return Ok(listener);

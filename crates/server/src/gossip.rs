@@ -23,7 +23,11 @@
 //! - `swim`: the SWIM state machine.
 //! - `swim_driver` and `chitchat_driver`: the I/O around each protocol.
 //! - `listener`: turns changes into events.
-//! - `encryption`, `sockets` and `dns`: datagrams and addresses.
+//! - `encryption` and `sockets`: datagrams.
+//! - `dns`: the addresses of seeds; `routes`: those of live nodes, for TCP connections.
+//! - `own_address`: this node's address; `handover`: what happens when it changes.
+
+use std::net::SocketAddr;
 
 use rkv_ring::cluster::GossipState;
 use rkv_ring::{Addresses, NodeName};
@@ -33,8 +37,11 @@ use serde::{Deserialize, Serialize};
 mod chitchat_driver;
 mod dns;
 mod encryption;
+mod handover;
 mod listener;
+mod own_address;
 mod protocol_choice;
+mod routes;
 mod runner;
 mod sockets;
 mod swim;
@@ -42,6 +49,7 @@ mod swim_driver;
 mod transport;
 
 pub use encryption::{Blocked, Direction, GossipKeys};
+pub(crate) use own_address::is_local;
 pub use runner::{Gossip, GossipConfig, GossipError, MAX_CHITCHAT_MEMBERS};
 
 #[doc(hidden)]
@@ -72,6 +80,9 @@ pub struct Published {
     /// versions.
     #[serde(default)]
     pub is_serving: Option<bool>,
+    /// The address from which it sends, if its name resolves to an address of another host.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub local_address: Option<SocketAddr>,
 }
 
 impl Published {
@@ -85,6 +96,35 @@ impl Published {
 
     fn supports_swim(&self) -> bool {
         self.number > 0
+    }
+
+    /// Returns whether this state is a later publication of the process that published `earlier`.
+    fn continues(&self, earlier: &Published) -> bool {
+        let process = |state: &Published| (state.facts.incarnation, state.facts.boot);
+        process(self) == process(earlier) && self.number > earlier.number
+    }
+
+    #[cfg(test)]
+    fn for_test(number: u64) -> Published {
+        Published {
+            facts: GossipState {
+                incarnation: rkv_ring::Incarnation(7),
+                boot: 1,
+                cluster: rkv_ring::ClusterId(1),
+                lineage: 0,
+                epoch: rkv_ring::Epoch(1),
+                digest: rkv_ring::RingDigest([0; 16]),
+                reads: 1,
+                is_asked: false,
+            },
+            peer: String::new(),
+            addresses: Some(Addresses::default()),
+            stopping: false,
+            services: ServiceNames::new(),
+            number,
+            is_serving: None,
+            local_address: None,
+        }
     }
 }
 

@@ -13,9 +13,12 @@
 //! - [`transport`]: the interface between a node and its transport; `connect_error`: why a
 //!   connection failed
 //! - [`tcp`]: the TCP transport
+//! - `resolver`: the addresses of host names; `bind`: sockets for both IP versions
 //! - [`local`]: connections of clients in the node's own process
 //! - [`faults`]: fault injection on links
 
+#[doc(hidden)]
+pub mod bind;
 mod compat;
 mod connect_error;
 pub mod encryption;
@@ -25,6 +28,8 @@ pub mod local;
 pub mod login;
 #[doc(hidden)]
 pub mod login_throttle;
+#[doc(hidden)]
+pub mod resolver;
 pub mod tcp;
 pub mod transport;
 

@@ -30,6 +30,7 @@ mod tls;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::fmt;
+use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -254,7 +255,21 @@ impl TcpTransport {
     /// The connection is closed after the handshake; a later [`send`](TcpTransport::send) dials a
     /// new one.
     pub async fn connect(&self, address: &str) -> Result<PeerInfo, ConnectError> {
-        let peer = handshake::dial(&self.config, address, Purpose::Probe)
+        self.probe(address, address).await
+    }
+
+    /// Like [`connect`](Self::connect), but to one of the addresses of the host name in `address`.
+    #[doc(hidden)]
+    pub async fn connect_at(
+        &self,
+        address: &str,
+        resolved: SocketAddr,
+    ) -> Result<PeerInfo, ConnectError> {
+        self.probe(address, &resolved.to_string()).await
+    }
+
+    async fn probe(&self, address: &str, route: &str) -> Result<PeerInfo, ConnectError> {
+        let peer = handshake::dial(&self.config, address, route, Purpose::Probe)
             .await?
             .peer;
         if let Some(peer_links) = self.links.load().get(&peer.name) {

@@ -137,7 +137,12 @@ async fn after_loading<T>(server: &Server, accept: impl Future<Output = T>) -> T
 /// Never completes if there is no listener.
 async fn accept_tcp(listener: Option<&TcpListener>) -> io::Result<(TcpStream, SocketAddr)> {
     match listener {
-        Some(listener) => listener.accept().await,
+        Some(listener) => {
+            let (stream, mut address) = listener.accept().await?;
+            // A listener on `[::]` reports IPv4 clients as `::ffff:a.b.c.d`.
+            address.set_ip(address.ip().to_canonical());
+            Ok((stream, address))
+        }
         None => std::future::pending().await,
     }
 }

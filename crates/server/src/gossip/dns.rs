@@ -1,53 +1,37 @@
-//! Resolves the names of seeds and members.
+//! Resolves the names of seeds and members, and selects the addresses to contact.
 //!
 //! A name may have several addresses or none yet, and they may change. It is therefore resolved
-//! again for as long as no live node is at any of its addresses. Lookups run in background tasks,
-//! so an unresponsive DNS server does not stall gossip.
+//! again for as long as no live node is at any of its addresses. A seed's name may stand for many
+//! nodes, so it is also resolved again afterwards, less often. Lookups run in background tasks, so
+//! an unresponsive name server does not stall gossip.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::time::Duration;
 
-use tokio::net::lookup_host;
+use rkv_wire::resolver::Resolver;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
-use tokio::time::timeout;
 
-/// Timeout for one lookup.
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of lookups started at once.
 const MAX_LOOKUPS: usize = 64;
-
-/// Resolves `address`; empty on failure. Addresses of the same family as `listen` come first,
-/// because only those reach the listener.
-pub(super) async fn resolve(address: &str, listen: SocketAddr) -> Vec<SocketAddr> {
-    if let Ok(address) = address.parse() {
-        return vec![address];
-    }
-    let resolved = timeout(LOOKUP_TIMEOUT, lookup_host(address)).await;
-    match resolved {
-        Ok(Ok(resolved)) => same_family_first(resolved.collect(), listen),
-        _ => Vec::new(),
-    }
-}
-
-fn same_family_first(mut resolved: Vec<SocketAddr>, listen: SocketAddr) -> Vec<SocketAddr> {
-    resolved.sort_by_key(|address| address.is_ipv4() != listen.is_ipv4());
-    resolved
-}
+/// Number of passes between lookups of a seed that leads to a live node, once this node serves.
+const SEED_REFRESH_PASSES: usize = 20;
+/// Maximum number of a seed's addresses that are contacted after one lookup.
+const MAX_CONTACTS: usize = 16;
 
 /// The names and addresses at which peers may be found.
 pub(super) struct Seeds {
-    listen: SocketAddr,
     names: BTreeMap<String, Seed>,
-    /// Number of lookup passes so far, used to rotate through the names.
-    turns: usize,
+    /// Number of lookup passes so far, used to rotate through the names and addresses.
+    passes: usize,
     tx: mpsc::UnboundedSender<(String, Vec<SocketAddr>)>,
     rx: mpsc::UnboundedReceiver<(String, Vec<SocketAddr>)>,
 }
 
 #[derive(Default)]
 struct Seed {
+    /// Whether the name is in `cluster.seeds`. Otherwise it is the address of one member.
+    is_configured: bool,
     /// The most recent lookup task.
     lookup: Option<JoinHandle<()>>,
     /// The result of the most recent lookup.
@@ -55,58 +39,79 @@ struct Seed {
 }
 
 impl Seeds {
-    pub(super) fn new(listen: SocketAddr, seeds: Vec<String>) -> Seeds {
+    pub(super) fn new(seeds: Vec<String>) -> Seeds {
         let (tx, rx) = mpsc::unbounded_channel();
-        let names = seeds.into_iter().map(|seed| (seed, Seed::default()));
+        let configured = || Seed {
+            is_configured: true,
+            ..Seed::default()
+        };
         Seeds {
-            listen,
-            names: names.collect(),
-            turns: 0,
+            names: seeds.into_iter().map(|name| (name, configured())).collect(),
+            passes: 0,
             tx,
             rx,
         }
     }
 
-    /// Adds seeds. Returns whether any of them is new.
-    pub(super) fn add(&mut self, seeds: Vec<String>) -> bool {
+    /// Adds the addresses of members. Returns whether any of them is new.
+    pub(super) fn add(&mut self, members: Vec<String>) -> bool {
         let before = self.names.len();
-        for seed in seeds {
-            self.names.entry(seed).or_default();
+        for name in members {
+            self.names.entry(name).or_default();
         }
         self.names.len() > before
     }
 
-    /// Starts lookups for a batch of the names that do not lead to a live node.
-    pub(super) fn look_up(&mut self, is_live: impl Fn(&SocketAddr) -> bool) {
+    /// Starts lookups for a batch of the names that are due.
+    pub(super) fn look_up(&mut self, is_serving: bool, is_live: impl Fn(&SocketAddr) -> bool) {
+        let refreshes_seeds = !is_serving || self.passes.is_multiple_of(SEED_REFRESH_PASSES);
         let is_due = |seed: &Seed| {
-            let last = seed.lookup.as_ref();
-            last.is_none_or(JoinHandle::is_finished) && !seed.addresses.iter().any(&is_live)
+            seed.lookup.as_ref().is_none_or(JoinHandle::is_finished)
+                && (seed.is_configured && refreshes_seeds || !seed.addresses.iter().any(&is_live))
         };
         let due = self.names.iter_mut().filter(|(_, seed)| is_due(seed));
         let mut due: Vec<_> = due.collect();
         if due.len() > MAX_LOOKUPS {
-            let from = self.turns * MAX_LOOKUPS % due.len();
+            let from = self.passes * MAX_LOOKUPS % due.len();
             due.rotate_left(from);
         }
-        self.turns = self.turns.wrapping_add(1);
+        self.passes = self.passes.wrapping_add(1);
         for (name, seed) in due.into_iter().take(MAX_LOOKUPS) {
-            let (name, listen, tx) = (name.clone(), self.listen, self.tx.clone());
+            let (name, tx) = (name.clone(), self.tx.clone());
             seed.lookup = Some(tokio::spawn(async move {
-                let resolved = resolve(&name, listen).await;
-                let _ = tx.send((name, resolved));
+                let resolved = Resolver::shared().resolve(&name).await;
+                let _ = tx.send((name, resolved.unwrap_or_default()));
             }));
         }
     }
 
-    /// Waits for the next lookup to complete and returns its addresses.
-    pub(super) async fn next_resolved(&mut self) -> Vec<SocketAddr> {
-        let Some((name, resolved)) = self.rx.recv().await else {
+    /// Waits for the next lookup to complete, and returns its name and addresses.
+    pub(super) async fn next_resolved(&mut self) -> (String, Vec<SocketAddr>) {
+        self.rx.recv().await.unwrap_or_default()
+    }
+
+    /// Records the result of a lookup, and returns the addresses to contact.
+    pub(super) fn record(
+        &mut self,
+        name: &str,
+        addresses: Vec<SocketAddr>,
+        is_live: impl Fn(&SocketAddr) -> bool,
+    ) -> Vec<SocketAddr> {
+        let Some(seed) = self.names.get_mut(name) else {
             return Vec::new();
         };
-        if let Some(seed) = self.names.get_mut(&name) {
-            seed.addresses.clone_from(&resolved);
+        seed.addresses = addresses;
+        if !seed.is_configured && seed.addresses.iter().any(&is_live) {
+            return Vec::new();
         }
-        resolved
+        let mut contacts = seed.addresses.clone();
+        contacts.retain(|address| !is_live(address));
+        if contacts.len() > MAX_CONTACTS {
+            let from = self.passes * MAX_CONTACTS % contacts.len();
+            contacts.rotate_left(from);
+            contacts.truncate(MAX_CONTACTS);
+        }
+        contacts
     }
 }
 
@@ -114,16 +119,17 @@ impl Seeds {
 mod tests {
     use super::*;
 
-    /// Otherwise a node that listens on IPv4 could advertise the IPv6 address of its name.
+    /// Otherwise two groups of nodes behind one name would never hear of each other.
     #[test]
-    fn addresses_of_the_listeners_family_come_first() {
-        let address = |text: &str| text.parse::<SocketAddr>().unwrap();
-        let resolved = vec![address("[::1]:1"), address("127.0.0.1:1")];
-        let four = same_family_first(resolved.clone(), address("10.0.0.1:1"));
-        assert_eq!(four[0], address("127.0.0.1:1"));
-        assert_eq!(
-            same_family_first(resolved.clone(), address("[::]:1")),
-            resolved
-        );
+    fn live_node_covers_the_name_of_a_member_but_not_that_of_a_seed() {
+        let addresses = [1, 2].map(|host| SocketAddr::from(([10, 0, 0, host], 1)));
+        let mut seeds = Seeds::new(vec!["nodes:1".to_owned()]);
+        seeds.add(vec!["member:1".to_owned()]);
+        let mut record = |name, live: &[SocketAddr]| {
+            seeds.record(name, addresses.to_vec(), |address| live.contains(address))
+        };
+        assert_eq!(record("nodes:1", &addresses[..1]), addresses[1..]);
+        assert_eq!(record("member:1", &addresses[..1]), []);
+        assert_eq!(record("member:1", &[]), addresses);
     }
 }

@@ -66,7 +66,10 @@ impl Listener {
         for (name, (generation, published, up)) in &seen {
             let before = self.previous.get(name);
             if before.is_none_or(|(g, p, _)| (g, p) != (generation, published)) {
-                let restarted = before.is_some_and(|(g, _, up)| g != generation && *up);
+                // A process also takes a new generation when its address changes.
+                let restarted = before.is_some_and(|(former, earlier, was_up)| {
+                    former != generation && *was_up && !published.continues(earlier)
+                });
                 if restarted {
                     hear(GossipEvent::Down(name.clone()));
                 }

@@ -13,8 +13,9 @@ use rkv_ring::{Addresses, NodeName, Ring};
 use rkv_vnode::ServiceNames;
 use tokio::sync::mpsc;
 
-use super::dns::{Seeds, resolve};
+use super::dns::Seeds;
 use super::encryption::{Blocked, Cipher, Link, MAX_DATAGRAM, Traffic};
+use super::own_address::OwnAddress;
 use super::protocol_choice::ProtocolChoice;
 use super::sockets::Sockets;
 use super::swim::NodeBoot;
@@ -112,7 +113,7 @@ impl Gossip {
             address: config.listen,
             error,
         };
-        let socket = std::net::UdpSocket::bind(config.listen).map_err(bind)?;
+        let socket = rkv_wire::bind::udp(config.listen).map_err(bind)?;
         socket.set_nonblocking(true).map_err(bind)?;
         let (controls, inbox) = mpsc::unbounded_channel();
         let traffic = Arc::new(Traffic::default());
@@ -132,8 +133,6 @@ impl Gossip {
                     is_other_incarnation,
                     hear,
                 ));
-                // Do not wait for DNS lookups that are still running.
-                runtime.shutdown_background();
                 if let Err(error) = result {
                     tracing::error!(target: LOG_TARGET, %error, "gossip failed");
                 }
@@ -211,10 +210,7 @@ async fn run(
     hear: impl Fn(GossipEvent),
 ) -> anyhow::Result<()> {
     let socket = tokio::net::UdpSocket::from_std(socket)?;
-    // Even if peers cannot use this address, this node contacts them, and they reply to the source
-    // address.
-    let advertise = resolve(&config.addresses.peer, config.listen).await;
-    let advertise = advertise.first().copied().unwrap_or(config.listen);
+    let mut own_address = OwnAddress::new(config.addresses.peer.clone(), config.listen).await;
     let seal = Cipher::new(config.secret.as_deref(), &config.cluster_name).with_keys(config.keys);
     let sockets = Sockets::beside(socket).await;
     let link = Arc::new(Link::new(seal, sockets, config.blocked, traffic));
@@ -222,7 +218,7 @@ async fn run(
         me: NodeBoot {
             name: config.node,
             generation: config.generation,
-            address: advertise,
+            address: own_address.choice().address,
         },
         cluster: config.cluster_name,
         interval: config.interval,
@@ -235,14 +231,15 @@ async fn run(
             services: config.services,
             number: 1,
             is_serving: Some(false),
+            local_address: own_address.choice().local,
         },
         members: config.members,
         protocols: ProtocolChoice::new(config.small, config.interval.as_millis() as u64),
         state: TransportState::default(),
     };
     gossip.round(&is_other_incarnation, &hear).await?;
-    let mut seeds = Seeds::new(config.listen, config.seeds);
-    seeds.look_up(|_| false);
+    let mut seeds = Seeds::new(config.seeds);
+    look_up(&mut seeds, &gossip);
     let mut buffer = vec![0; MAX_DATAGRAM].into_boxed_slice();
     let mut rounds = 0u32;
     let mut round = tokio::time::interval(config.interval);
@@ -250,15 +247,24 @@ async fn run(
     loop {
         tokio::select! {
             error = gossip.chitchat_ended() => return Err(error),
-            (from, arrived) = link.receive(&mut buffer) => gossip.hear(from, arrived).await?,
+            (from, arrived) = link.receive(&mut buffer) => {
+                learn_local_address(&mut own_address, &mut gossip, &[from]).await?;
+                gossip.hear(from, arrived).await?;
+            }
             _ = round.tick() => {
                 gossip.round(&is_other_incarnation, &hear).await?;
                 rounds = rounds.wrapping_add(1);
                 if rounds.is_multiple_of(SEED_ROUNDS) {
-                    seeds.look_up(|address| gossip.is_live(address));
+                    own_address.tick();
+                    gossip.set_address(own_address.choice()).await?;
+                    look_up(&mut seeds, &gossip);
                 }
             }
-            addresses = seeds.next_resolved() => gossip.greet(&addresses).await,
+            (name, addresses) = seeds.next_resolved() => {
+                learn_local_address(&mut own_address, &mut gossip, &addresses).await?;
+                let contacts = seeds.record(&name, addresses, |address| gossip.is_live(address));
+                gossip.greet(&contacts).await;
+            }
             control = controls.recv() => match control {
                 None => return Ok(()),
                 Some(Control::Publish(ring_state)) => {
@@ -278,7 +284,7 @@ async fn run(
                 Some(Control::Ring(members, others)) => {
                     gossip.members = members;
                     if seeds.add(others) {
-                        seeds.look_up(|address| gossip.is_live(address));
+                        look_up(&mut seeds, &gossip);
                     }
                 }
                 #[cfg(test)]
@@ -286,6 +292,24 @@ async fn run(
             },
         }
     }
+}
+
+fn look_up(seeds: &mut Seeds, gossip: &GossipTransport) {
+    let is_serving = gossip.published.is_serving == Some(true);
+    seeds.look_up(is_serving, |address| gossip.is_live(address));
+}
+
+/// Call this before any exchange with `peers`, so that none of them learns a wildcard address.
+async fn learn_local_address(
+    own_address: &mut OwnAddress,
+    gossip: &mut GossipTransport,
+    peers: &[SocketAddr],
+) -> anyhow::Result<()> {
+    if peers.iter().any(|peer| own_address.record_peer(*peer)) {
+        own_address.review();
+        gossip.set_address(own_address.choice()).await?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use rkv_wire::bind::canonical;
 use tokio::net::UdpSocket;
 
 pub(super) struct Sockets {
@@ -58,7 +59,7 @@ impl Sockets {
             };
             match ready?.try_recv_from(buffer) {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-                received => return received,
+                received => return received.map(|(length, from)| (length, canonical(from))),
             }
         }
     }

@@ -7,11 +7,15 @@ use std::time::{Duration, Instant};
 
 use chitchat::ChitchatMessage;
 use rkv_ring::NodeName;
+use rkv_storage::stall_factor;
 
 use super::chitchat_driver::ChitchatDriver;
 use super::encryption::{Datagram, Link};
+use super::handover::Handover;
 use super::listener::{Listener, NodeState};
+use super::own_address::Choice;
 use super::protocol_choice::{ActiveProtocols, Alive, ProtocolChoice, Seen};
+use super::routes::Routes;
 use super::swim::NodeBoot;
 use super::swim_driver::SwimDriver;
 use super::{GossipEvent, Published};
@@ -24,8 +28,10 @@ const LOG_TARGET: &str = "rkv_server::gossip::talk";
 const SWIM_PROBE_ROUNDS: u32 = 30;
 /// How long a peer's protocol support is remembered.
 const PROBE_RETENTION_MS: u64 = 10 * 60 * 1_000;
-/// Number of peers contacted per round while the cluster switches to SWIM.
+/// Number of peers contacted per round that the active protocol does not reach by itself.
 const INTRODUCTIONS_PER_ROUND: usize = 3;
+/// Number of rounds for which peers count as up after this node has changed its address.
+const HANDOVER_ROUNDS: u32 = 50;
 /// Maximum interval between polls while nothing changes. Polling must continue, because
 /// `is_other_incarnation` may judge the same state differently later.
 const POLL_INTERVAL_MS: u64 = 1_000;
@@ -50,6 +56,8 @@ pub(super) struct TransportState {
     chitchat: Option<ChitchatDriver>,
     swim: Option<SwimDriver>,
     listener: Listener,
+    routes: Routes,
+    handover: Handover,
     /// Peers that sent chitchat while it was inactive here: since when, and whether they support
     /// SWIM.
     chitchat_senders: BTreeMap<SocketAddr, (u64, bool)>,
@@ -67,6 +75,8 @@ impl Default for TransportState {
             chitchat: None,
             swim: None,
             listener: Listener::default(),
+            routes: Routes::default(),
+            handover: Handover::default(),
             chitchat_senders: BTreeMap::new(),
             old: None,
             looked: (0, 0),
@@ -109,6 +119,7 @@ impl GossipTransport {
         if let Some(swim) = &mut self.state.swim {
             swim.round(now).await;
         }
+        self.contact_unreached_peers().await;
         let revision = self.state.swim.as_ref().map_or(0, SwimDriver::revision);
         let has_looked =
             self.state.looked.1 == revision && now < self.state.looked.0 + POLL_INTERVAL_MS;
@@ -117,6 +128,8 @@ impl GossipTransport {
         }
         self.state.looked = (now, revision);
         let (heard, alive) = self.heard().await;
+        // The events may cause connections, which need the routes.
+        self.state.routes.update(now, &heard);
         let listener = &mut self.state.listener;
         listener.look(&heard, &self.me, is_other_incarnation, hear);
 
@@ -176,7 +189,45 @@ impl GossipTransport {
             }
             heard.insert(start, it);
         }
+        let now = self.now();
+        self.state.handover.complete(now, &mut heard);
         (heard, alive)
+    }
+
+    /// Publishes the addresses in `choice`. A new gossip address restarts the protocols.
+    pub(super) async fn set_address(&mut self, choice: Choice) -> anyhow::Result<()> {
+        let has_moved = choice.address != self.me.address;
+        if !has_moved && choice.local == self.published.local_address {
+            return Ok(());
+        }
+        self.published.local_address = choice.local;
+        if !has_moved {
+            return self.publish().await;
+        }
+        tracing::info!(
+            target: LOG_TARGET,
+            name = self.published.peer, from = %self.me.address, to = %choice.address,
+            "this node's gossip address has changed"
+        );
+        let (now, (nodes, _)) = (self.now(), self.heard().await);
+        let grace = self.interval * HANDOVER_ROUNDS * stall_factor::get();
+        let until = now + grace.as_millis() as u64;
+        self.state.handover.begin(self.me.clone(), nodes, until);
+        self.me.address = choice.address;
+        self.me.generation += 1;
+        self.published.number += 1;
+        (self.state.chitchat, self.state.swim) = (None, None);
+        self.set_active(now, self.protocols.active).await
+    }
+
+    /// Contacts a few of the live peers that the protocols do not know, or know at a stale address.
+    async fn contact_unreached_peers(&mut self) {
+        let mut addresses = self.state.routes.detours.clone();
+        addresses.extend(self.state.handover.awaited());
+        let from = (self.state.rounds * INTRODUCTIONS_PER_ROUND).checked_rem(addresses.len());
+        addresses.rotate_left(from.unwrap_or(0));
+        addresses.truncate(INTRODUCTIONS_PER_ROUND);
+        self.greet(&addresses).await;
     }
 
     async fn set_active(&mut self, now: u64, active: ActiveProtocols) -> anyhow::Result<()> {
@@ -220,6 +271,7 @@ impl GossipTransport {
     /// Handles a datagram from `from`.
     pub(super) async fn hear(&mut self, from: SocketAddr, arrived: Datagram) -> anyhow::Result<()> {
         let now = self.now();
+        self.state.routes.record_source(now, from);
         match arrived {
             Datagram::Chitchat(message) => self.hear_chitchat(now, from, message).await,
             Datagram::Swim(packet) => {
@@ -259,12 +311,8 @@ impl GossipTransport {
         }
     }
 
-    /// Contacts a seed at all of its addresses, unless a live node is at one of them.
+    /// Contacts the nodes that may be at `addresses`.
     pub(super) async fn greet(&mut self, addresses: &[SocketAddr]) {
-        let live = &self.state.listener.live;
-        if addresses.iter().any(|address| live.contains(address)) {
-            return;
-        }
         let now = self.now();
         for address in addresses {
             if let Some(chitchat) = self.chitchat() {
@@ -278,9 +326,9 @@ impl GossipTransport {
         }
     }
 
-    /// Returns whether a live node is at `address`.
+    /// Returns whether a live peer is at `address`.
     pub(super) fn is_live(&self, address: &SocketAddr) -> bool {
-        self.state.listener.live.contains(address)
+        self.state.listener.live.contains(address) || self.state.routes.detours.contains(address)
     }
 
     /// Publishes the current value of `published`.
@@ -305,35 +353,11 @@ impl GossipTransport {
 mod tests {
     use std::cell::RefCell;
 
-    use rkv_ring::cluster::GossipState;
-    use rkv_ring::{Addresses, ClusterId, Epoch, Incarnation, RingDigest};
-
     use super::*;
     use crate::gossip::encryption::{Cipher, MAX_DATAGRAM, Traffic};
     use crate::gossip::sockets::Sockets;
 
     const INTERVAL: Duration = Duration::from_millis(50);
-
-    fn published(number: u64) -> Published {
-        Published {
-            is_serving: None,
-            facts: GossipState {
-                incarnation: Incarnation(7),
-                boot: 1,
-                cluster: ClusterId(1),
-                lineage: 0,
-                epoch: Epoch(1),
-                digest: RingDigest([0; 16]),
-                reads: 1,
-                is_asked: false,
-            },
-            peer: String::new(),
-            addresses: Some(Addresses::default()),
-            stopping: false,
-            services: Default::default(),
-            number,
-        }
-    }
 
     async fn bound() -> (Arc<Link>, SocketAddr) {
         let socket = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
@@ -343,6 +367,75 @@ mod tests {
         let seal = Cipher::new(None, "test");
         let link = Link::new(seal, sockets, Arc::new(|_, _| false), traffic);
         (Arc::new(link), at)
+    }
+
+    /// Runs rounds of all nodes until `is_done` holds for the events of each.
+    async fn run_until(
+        nodes: &mut [(GossipTransport, RefCell<Vec<GossipEvent>>)],
+        mut is_done: impl FnMut(&[GossipEvent]) -> bool,
+    ) {
+        let mut buffer = vec![0; MAX_DATAGRAM];
+        let until = Instant::now() + Duration::from_secs(60);
+        while !nodes.iter().all(|(_, events)| is_done(&events.borrow())) {
+            assert!(Instant::now() < until, "timed out");
+            for (gossip, events) in nodes.iter_mut() {
+                let link = gossip.link.clone();
+                while let Ok((from, arrived)) =
+                    tokio::time::timeout(INTERVAL / 10, link.receive(&mut buffer)).await
+                {
+                    gossip.hear(from, arrived).await.unwrap();
+                }
+                let hear = |event| events.borrow_mut().push(event);
+                gossip.round(&|_, _| false, &hear).await.unwrap();
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn change_of_address_is_neither_a_restart_nor_a_clone() {
+        for max_chitchat_members in [2, 0] {
+            let (mut nodes, mut addresses) = (Vec::new(), Vec::new());
+            for name in ["a", "b"] {
+                let (link, address) = bound().await;
+                let gossip = GossipTransport {
+                    me: NodeBoot {
+                        name: name.into(),
+                        generation: 1,
+                        address: SocketAddr::from(([0, 0, 0, 0], address.port())),
+                    },
+                    cluster: "test".to_owned(),
+                    // The failure detector must tolerate a busy host.
+                    interval: INTERVAL * 4,
+                    link,
+                    published: Published::for_test(1),
+                    members: 2,
+                    protocols: ProtocolChoice::new(max_chitchat_members, 200),
+                    state: TransportState::default(),
+                };
+                nodes.push((gossip, RefCell::default()));
+                addresses.push(address);
+            }
+            for (gossip, _) in &mut nodes {
+                gossip.round(&|_, _| false, &drop).await.unwrap();
+            }
+            nodes[0].0.greet(&addresses[1..]).await;
+            let is_up = |event: &GossipEvent| matches!(event, GossipEvent::Up(_));
+            run_until(&mut nodes, |events| events.iter().any(is_up)).await;
+
+            for ((gossip, events), address) in nodes.iter_mut().zip(&addresses) {
+                events.take();
+                gossip.set_address(Choice::of(*address)).await.unwrap();
+            }
+            run_until(&mut nodes, |events| !events.is_empty()).await;
+            for ((gossip, events), peer) in nodes.iter().zip(addresses.iter().rev()) {
+                let events = events.take();
+                assert!(
+                    matches!(events[..], [GossipEvent::Facts { .. }]),
+                    "{events:?}"
+                );
+                assert!(gossip.is_live(peer));
+            }
+        }
     }
 
     #[tokio::test]
@@ -357,7 +450,7 @@ mod tests {
             cluster: "test".to_owned(),
             interval: INTERVAL,
             link: link.clone(),
-            published: published(1),
+            published: Published::for_test(1),
             members: 2,
             protocols: ProtocolChoice::new(1, INTERVAL.as_millis() as u64),
             state: TransportState::default(),
@@ -373,7 +466,7 @@ mod tests {
             generation: 1,
             address: old_at,
         };
-        let published = published(0);
+        let published = Published::for_test(0);
         let old = ChitchatDriver::start(&old, "test", INTERVAL, &published, &old_link);
         let old = old.await.unwrap();
         let mut buffers = [vec![0; MAX_DATAGRAM], vec![0; MAX_DATAGRAM]];

@@ -7,7 +7,7 @@
 //! replies. The same connection informs the original, which raises an alarm.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -16,10 +16,12 @@ use rkv_kv::NodeCore;
 use rkv_messages::alarm::AlarmKind;
 use rkv_ring::Incarnation;
 use rkv_wire::handshake::PeerInfo;
+use rkv_wire::resolver::Resolver;
 use rkv_wire::tcp::{ConnectError, TcpTransport};
 use tokio::net::TcpListener;
 
 use crate::env::NodeEnv;
+use crate::gossip::is_local;
 use crate::shutdown::reason::{CloneDetected, StopReason};
 
 /// Log filters refer to this target, so it does not follow the module name.
@@ -30,6 +32,8 @@ const LOG_TARGET: &str = "rkv_server::twins";
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay before an address is dialled again.
 const REDIAL_DELAY: Duration = Duration::from_millis(250);
+/// How long to wait for the name server before an address is probed instead.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 /// The silence after which a clone is considered gone.
 const CLONE_SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -124,23 +128,15 @@ pub(crate) async fn await_exit(
 
 /// Returns whether `address` refers to `listener`, whose port no other process can hold.
 async fn leads_to(address: &str, listener: &TcpListener) -> bool {
-    let (Ok(mine), Ok(resolved)) = (
-        listener.local_addr(),
-        tokio::net::lookup_host(address).await,
-    ) else {
+    let resolved = tokio::time::timeout(LOOKUP_TIMEOUT, Resolver::shared().resolve(address)).await;
+    let (Ok(mine), Ok(Ok(resolved))) = (listener.local_addr(), resolved) else {
         return false;
     };
-    let resolved: Vec<SocketAddr> = resolved.collect();
     let is_mine = |it: &SocketAddr| {
         let is_heard = mine.ip().is_unspecified() && is_local(it.ip());
         it.port() == mine.port() && (it.ip() == mine.ip() || is_heard)
     };
     !resolved.is_empty() && resolved.iter().all(is_mine)
-}
-
-/// Returns whether `ip` is an address of this host.
-fn is_local(ip: IpAddr) -> bool {
-    UdpSocket::bind((ip, 0)).is_ok()
 }
 
 /// Tracks other processes with this node's identity while the node runs.

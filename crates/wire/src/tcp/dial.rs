@@ -7,9 +7,11 @@ use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
+
+use crate::resolver::Resolver;
 
 /// The delay before the next address is tried, as recommended by RFC 8305.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
@@ -19,10 +21,7 @@ pub(super) async fn connect(address: &str) -> io::Result<TcpStream> {
     if let Ok(address) = address.parse::<SocketAddr>() {
         return TcpStream::connect(address).await;
     }
-    let resolved = lookup_host(address).await;
-    let resolved =
-        resolved.map_err(|error| io::Error::new(ErrorKind::NotFound, error.to_string()))?;
-    first_of(resolved.collect()).await
+    first_of(Resolver::shared().resolve(address).await?).await
 }
 
 async fn first_of(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {

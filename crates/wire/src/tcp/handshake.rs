@@ -43,13 +43,15 @@ impl Established {
     }
 }
 
-/// Connects to `address` and runs the handshake as the dialler.
+/// Connects to `route` and runs the handshake as the dialler. `route` is `address`, which a TLS
+/// certificate must cover, or one of its IP addresses.
 pub(super) async fn dial(
     config: &TcpConfig,
     address: &str,
+    route: &str,
     purpose: Purpose,
 ) -> Result<Established, ConnectError> {
-    let (stream, remote) = open_stream(config, address).await?;
+    let (stream, remote) = open_stream(config, address, route).await?;
     let (handshake, hello) = Handshake::dial(
         config.identity.clone(),
         config.secrets.clone(),
@@ -71,12 +73,16 @@ pub(super) async fn dial(
     .map(|outcome| driver.establish(outcome))
 }
 
-/// Connects to `address`, with TLS if configured. Falls back to a new connection without TLS if it
+/// Connects to `route`, with TLS if configured. Falls back to a new connection without TLS if it
 /// is optional and the peer does not support it.
-async fn open_stream(config: &TcpConfig, address: &str) -> Result<(Stream, Remote), ConnectError> {
+async fn open_stream(
+    config: &TcpConfig,
+    address: &str,
+    route: &str,
+) -> Result<(Stream, Remote), ConnectError> {
     let connected = async || {
         let within = config.timings.connect;
-        let stream = timeout(within, connect(address)).await;
+        let stream = timeout(within, connect(route)).await;
         let stream = stream.map_err(|_| ConnectError::Timeout(within))??;
         stream.set_nodelay(true)?;
         Ok::<TcpStream, ConnectError>(stream)

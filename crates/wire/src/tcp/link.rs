@@ -25,6 +25,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::connect_error::ConnectError;
 use crate::handshake::{PeerInfo, ProvenKey, Purpose};
+use crate::resolver::Resolver;
 use crate::tcp::TcpConfig;
 use crate::tcp::connection::{CloseReason, Connection};
 use crate::tcp::handshake::{Established, dial};
@@ -142,15 +143,19 @@ impl Link {
             sleep(config.timings.connect).await;
             return Err(ConnectError::Timeout(config.timings.connect));
         }
-        let established = dial(config, address, self.purpose).await?;
+        let established = dial(config, address, address, self.purpose).await?;
         let peer = &established.peer;
-        match peer.name == self.name || peer.life() == self.name {
-            true => Ok(established),
-            false => Err(ConnectError::WrongName {
-                expected: self.name.clone(),
-                found: established.peer.name,
-            }),
+        if peer.name == self.name || peer.life() == self.name {
+            return Ok(established);
         }
+        // The name may be stale, and another node may have been given its former address.
+        if let Ok(resolved) = established.stream.peer_addr() {
+            Resolver::shared().demote(address, resolved);
+        }
+        Err(ConnectError::WrongName {
+            expected: self.name.clone(),
+            found: established.peer.name,
+        })
     }
 
     /// Runs the connection until it closes. Returns the messages that were not sent, or `None` if

@@ -1,6 +1,7 @@
 //! The socket of a peer or client connection, with or without TLS.
 
 use std::io::{self, IoSlice};
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -19,6 +20,18 @@ pub(super) enum Stream {
     Plain(TcpStream),
     #[cfg_attr(not(feature = "tls"), allow(dead_code))]
     Tls(Box<TlsStream>),
+}
+
+impl Stream {
+    pub(super) fn peer_addr(&self) -> io::Result<SocketAddr> {
+        match self {
+            Stream::Plain(stream) => stream.peer_addr(),
+            #[cfg(feature = "tls")]
+            Stream::Tls(stream) => stream.get_ref().0.peer_addr(),
+            #[cfg(not(feature = "tls"))]
+            Stream::Tls(stream) => stream.peer_addr(),
+        }
+    }
 }
 
 impl AsyncRead for Stream {
