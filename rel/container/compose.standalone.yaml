@@ -3,7 +3,7 @@
 
 x-standalone: &standalone
   RKV_REDIS__MODE: standalone
-  RKV_LISTEN__SENTINEL: 0.0.0.0:26379
+  RKV_LISTEN__SENTINEL: "[::]:26379"
 
 services:
   node1:

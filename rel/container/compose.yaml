@@ -25,9 +25,9 @@ x-settings: &settings
   RKV_CLUSTER__CLIENT_SECRET_FILE: /run/secrets/client
   RKV_REDIS__PASSWORD_FILE: /run/secrets/redis
   RKV_HTTP__TOKEN_FILE: /run/secrets/http
-  RKV_LISTEN__REDIS: 0.0.0.0:6379
-  RKV_LISTEN__PEER: 0.0.0.0:7379
-  RKV_LISTEN__HTTP: 0.0.0.0:8098
+  RKV_LISTEN__REDIS: "[::]:6379"
+  RKV_LISTEN__PEER: "[::]:7379"
+  RKV_LISTEN__HTTP: "[::]:8098"
   RKV_LIMITS__MEMORY_BUDGET_BYTES: 1GiB
 
 services:

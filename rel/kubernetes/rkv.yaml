@@ -8,6 +8,7 @@ metadata:
   labels: { app: rkv }
 spec:
   clusterIP: None
+  ipFamilyPolicy: PreferDualStack
   publishNotReadyAddresses: true
   selector: { app: rkv }
   ports:
@@ -23,6 +24,7 @@ metadata:
   name: rkv
   labels: { app: rkv }
 spec:
+  ipFamilyPolicy: PreferDualStack
   selector: { app: rkv }
   ports:
     - { name: redis, port: 6379, targetPort: redis }
@@ -95,17 +97,18 @@ spec:
             - name: NAMESPACE
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
             - { name: RKV_NODE__NAME, value: $(POD) }
-            - name: RKV_CLUSTER__SEEDS
-              value: "rkv-0.rkv-nodes:7379,rkv-1.rkv-nodes:7379,rkv-2.rkv-nodes:7379"
-            # The first three pods form the cluster at their first start.
+            - { name: RKV_CLUSTER__SEEDS, value: "rkv-nodes:7379" }
+            # The first three pods form the cluster at their first start. This number must be more
+            # than half of the pods that start empty, or two groups could each form a cluster.
             - { name: RKV_CLUSTER__EXPECT, value: "3" }
             - { name: RKV_CLUSTER__SECRET_FILE, value: /etc/rkv/secrets/cluster }
             - { name: RKV_CLUSTER__CLIENT_SECRET_FILE, value: /etc/rkv/secrets/client }
             - { name: RKV_REDIS__PASSWORD_FILE, value: /etc/rkv/secrets/redis }
             - { name: RKV_HTTP__TOKEN_FILE, value: /etc/rkv/secrets/http }
-            - { name: RKV_LISTEN__REDIS, value: "0.0.0.0:6379" }
-            - { name: RKV_LISTEN__PEER, value: "0.0.0.0:7379" }
-            - { name: RKV_LISTEN__HTTP, value: "0.0.0.0:8098" }
+            # These addresses cover both IPv4 and IPv6.
+            - { name: RKV_LISTEN__REDIS, value: "[::]:6379" }
+            - { name: RKV_LISTEN__PEER, value: "[::]:7379" }
+            - { name: RKV_LISTEN__HTTP, value: "[::]:8098" }
             - { name: RKV_ADVERTISE__REDIS, value: "$(POD).rkv-nodes.$(NAMESPACE).svc:6379" }
             - { name: RKV_ADVERTISE__PEER, value: "$(POD).rkv-nodes.$(NAMESPACE).svc:7379" }
             - { name: RKV_ADVERTISE__HTTP, value: "$(POD).rkv-nodes.$(NAMESPACE).svc:8098" }

@@ -155,19 +155,16 @@ fn container_probes_and_scripts_exist() {
 }
 
 #[test]
-fn nodes_expect_as_many_nodes_as_they_have_seeds() {
-    for file in [COMPOSE, KUBERNETES] {
-        let text = read(file);
-        let seeds = text.lines().find(|line| line.contains(":7379,"));
-        let seeds = seeds.expect(file).split(',').count();
-        let expect = text
-            .lines()
-            .find(|line| line.contains("RKV_CLUSTER__EXPECT"));
-        assert!(
-            expect.expect(file).contains(&format!("\"{seeds}\"")),
-            "{file}"
-        );
-    }
+fn nodes_expect_as_many_nodes_as_the_deployment_starts() {
+    let (compose, kubernetes) = (read(COMPOSE), read(KUBERNETES));
+    let seeds = compose.lines().find(|line| line.contains(":7379,"));
+    let seeds = seeds.unwrap().split(',').count();
+    assert!(compose.contains(&format!("RKV_CLUSTER__EXPECT: \"{seeds}\"")));
+
+    let mut lines = kubernetes.lines();
+    let replicas = lines.find_map(|line| line.strip_prefix("  replicas: "));
+    let replicas = replicas.unwrap();
+    assert!(kubernetes.contains(&format!("RKV_CLUSTER__EXPECT, value: \"{replicas}\"")));
 }
 
 /// The API server rejects a new image for these kinds.

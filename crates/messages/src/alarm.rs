@@ -81,6 +81,8 @@ pub enum AlarmKind {
     ServiceFailing,
     /// Acknowledged writes may be lost, and no operator has confirmed the report yet.
     DataLoss,
+    /// Another cluster with the same name and secret serves requests.
+    DuplicateCluster,
     /// A cause that was added in a newer version.
     #[serde(other)]
     Other,
@@ -88,7 +90,7 @@ pub enum AlarmKind {
 
 impl AlarmKind {
     /// All causes known to this version, most urgent first.
-    pub const ALL: [AlarmKind; 34] = [
+    pub const ALL: [AlarmKind; 35] = [
         AlarmKind::RingForked,
         AlarmKind::NoLeader,
         AlarmKind::NoMajority,
@@ -105,6 +107,7 @@ impl AlarmKind {
         AlarmKind::Cloned,
         AlarmKind::NameTaken,
         AlarmKind::OtherCluster,
+        AlarmKind::DuplicateCluster,
         AlarmKind::NotJoined,
         AlarmKind::ClockOff,
         AlarmKind::LogTimeAhead,
@@ -141,6 +144,7 @@ impl AlarmKind {
             AlarmKind::Cloned => "cloned",
             AlarmKind::NameTaken => "name_taken",
             AlarmKind::OtherCluster => "other_cluster",
+            AlarmKind::DuplicateCluster => "duplicate_cluster",
             AlarmKind::NotJoined => "not_joined",
             AlarmKind::NoMajority => "no_majority",
             AlarmKind::NoLeader => "no_leader",

@@ -14,6 +14,21 @@
 //!
 //! Among equals, the first in the seed list wins. With `cluster.expect` the lowest name wins, so
 //! that the order of the list does not matter, and that node commits the joins itself.
+//!
+//! # Open seed lists
+//!
+//! A name such as that of a headless Service stands for a set of nodes, of which a name server may
+//! return any subset. Such a list is *open*: "every other seed" proves nothing, because two groups
+//! of nodes may each see only themselves. The invariant then rests on counting instead:
+//!
+//! - With `cluster.expect`, a cluster needs that many nodes. A node stages its join at one node
+//!   only, so there is at most one cluster if `cluster.expect` is more than half of all nodes.
+//! - Without it, no node decides. The joins are staged at the lowest name, which serves only after
+//!   an operator has committed them.
+//!
+//! `view` turns the probes of all addresses into the list of seeds, and determines if it is open.
+
+mod view;
 
 use std::cmp::Reverse;
 
@@ -21,6 +36,9 @@ use crate::change::Change;
 use crate::member::{Incarnation, NodeName};
 use crate::plan;
 use crate::ring::{ClusterId, Ring};
+
+#[doc(hidden)]
+pub use self::view::{Contact, SeedProbes, SeedView};
 
 /// How long to wait for all seeds before choosing among those that have answered.
 pub const SEED_TIMEOUT_MS: u64 = 10_000;
@@ -79,7 +97,7 @@ pub enum Action {
     /// Probe again soon, because gossip is about to describe a seed.
     AwaitGossip,
     /// The seeds at these indexes have not answered or have not staged their joins. If there are
-    /// none, the node waits for more nodes to reach `cluster.expect`.
+    /// none, the node waits for more nodes to reach `cluster.expect`, or without it for an operator.
     AwaitSeeds(Vec<usize>),
     /// Stage a join through the seed at this index.
     Join(usize),
@@ -157,6 +175,8 @@ pub struct Discovery {
     expect: Option<usize>,
     started_ms: u64,
     fault: Fault,
+    /// Whether the seeds may stand for more nodes than this node sees.
+    is_open: bool,
     /// The serving cluster to which the latest join request went.
     requested: Option<ClusterId>,
     /// The serving cluster that has staged this node's join. If the join is gone, an operator has
@@ -172,6 +192,7 @@ impl Discovery {
             expect,
             started_ms: now_ms,
             fault,
+            is_open: false,
             requested: None,
             staged_in: None,
         }
@@ -187,6 +208,39 @@ impl Discovery {
         self.staged_in = self.requested;
     }
 
+    /// Returns the seeds for the next [`step`](Discovery::step), and records whether they are open.
+    ///
+    /// `probes` has the order of `cluster.seeds`, `gossiped` has the other nodes that gossip reports
+    /// as up, and `ring` is this node's.
+    #[doc(hidden)]
+    pub fn observe(
+        &mut self,
+        ring: &Ring,
+        probes: &[SeedProbes],
+        gossiped: Vec<Contact>,
+    ) -> SeedView {
+        let mut view = SeedView::of(probes);
+        self.is_open = view.is_open;
+        if self.is_open {
+            // Without `cluster.expect`, an operator looks for the joins at a node that the name has.
+            let is_candidate = |has_rank| has_rank || self.expect.is_some();
+            let has_rank = |state: &SeedState| state.has_peers || state.is_serving != Some(false);
+            for contact in gossiped {
+                if is_candidate(contact.seed.state().is_some_and(has_rank)) {
+                    view.add(contact);
+                }
+            }
+            if is_candidate(ring.members.len() > 1) {
+                view.add(Contact {
+                    seed: Seed::Itself,
+                    name: ring.claimant.clone(),
+                    address: String::new(),
+                });
+            }
+        }
+        view
+    }
+
     /// Returns the action for a round of probes. `seeds` has the order of `cluster.seeds`.
     pub fn step(&mut self, now_ms: u64, local: LocalState<'_>, seeds: &[Seed]) -> Action {
         let has_joiners = local.ring.members.len() > 1;
@@ -194,7 +248,11 @@ impl Discovery {
             return Action::Done;
         }
         if local.is_joining {
-            return Action::Idle;
+            // Its own join and another node's have crossed, and each prevents the other's commit.
+            return match self.is_open && has_joiners {
+                true => Action::ClearJoins,
+                false => Action::Idle,
+            };
         }
         let is_awaited = |seed: &Seed| match seed {
             Seed::Unreachable => self.fault.active() != Fault::SilentSeedsIgnored,
@@ -219,10 +277,14 @@ impl Discovery {
             return wait;
         };
         let may_be_outranked = match self.expect {
-            Some(_) => seeds.contains(&Seed::Unreachable),
-            None => seeds.contains(&Seed::Itself) && seeds[..leader].contains(&Seed::Unreachable),
+            None if !self.is_open => {
+                seeds.contains(&Seed::Itself) && seeds[..leader].contains(&Seed::Unreachable)
+            }
+            _ => seeds.contains(&Seed::Unreachable),
         };
-        if rank == Rank::New && may_be_outranked && !is_late {
+        // Joins within a partial view would only have to be discarded again.
+        let is_partial = self.is_open && self.expect.is_some_and(|expect| seeds.len() < expect);
+        if rank == Rank::New && (is_partial || may_be_outranked && !is_late) {
             return wait;
         }
         if has_joiners {
@@ -243,7 +305,10 @@ impl Discovery {
             return Action::Idle;
         }
         let Some(expect) = self.expect else {
-            return Action::Bootstrap;
+            return match self.is_open {
+                true => Action::AwaitSeeds(Vec::new()),
+                false => Action::Bootstrap,
+            };
         };
         let ring = local.ring;
         if ring.members.len() < expect {
@@ -263,6 +328,7 @@ impl Discovery {
         let mut states = seeds.iter().filter_map(Seed::state);
         let is_mixed = states.any(|state| state.is_serving.is_none());
         let own_rank = Rank::of(local.ring.members.len() > 1, local.is_serving, is_mixed);
+        let is_by_name = (self.expect.is_some() || self.is_open) && !is_mixed;
         let candidates = seeds.iter().enumerate().filter_map(|(index, seed)| {
             let (rank, name) = match seed {
                 Seed::Itself => (own_rank, local.name),
@@ -274,7 +340,7 @@ impl Discovery {
                 }
                 Seed::Node { .. } | Seed::Unreachable => return None,
             };
-            let name = Some(name).filter(|_| self.expect.is_some() && !is_mixed);
+            let name = Some(name).filter(|_| is_by_name);
             Some((Reverse(rank), name, index))
         });
         match candidates.min() {
@@ -286,5 +352,7 @@ impl Discovery {
     }
 }
 
+#[cfg(test)]
+mod partial_views;
 #[cfg(test)]
 mod tests;

@@ -19,7 +19,7 @@ use rkv_kv::{Done, Environment};
 use rkv_messages::message::{Envelope, Message};
 use rkv_quorum::clock::Clock;
 use rkv_ring::cluster::{ClusterMessage, Event, GossipState, Target};
-use rkv_ring::discovery::SeedState;
+use rkv_ring::discovery::{Contact, Seed, SeedState};
 use rkv_ring::{AdminError, Incarnation, NodeName, Ring};
 use rkv_storage::DeferredWakeup;
 use rkv_vnode::World;
@@ -214,6 +214,26 @@ impl NodeEnv {
         let mut others = clusters.iter().filter(|(name, _)| **name != peer.name);
         state.has_peers |= others.any(|(_, (_, other))| other.cluster == state.cluster);
         (incarnation == peer.incarnation).then_some(state)
+    }
+
+    /// Returns the other nodes that gossip reports as up, whichever cluster they belong to.
+    pub(crate) fn gossiped_nodes(&self) -> Vec<Contact> {
+        let clusters = self.clusters.lock().clone();
+        let live = clusters
+            .into_iter()
+            .filter(|(name, _)| self.liveness.is_heard(name));
+        let contacts = live.filter_map(|(name, (incarnation, state))| {
+            Some(Contact {
+                seed: Seed::Node {
+                    name: name.clone(),
+                    incarnation,
+                    state: Some(state),
+                },
+                address: self.address_of(&name)?,
+                name,
+            })
+        });
+        contacts.collect()
     }
 
     /// Returns the peer transport.

@@ -1,7 +1,9 @@
 //! Empty and recreated nodes: they form one cluster, or join the one that exists.
 
 use anyhow::{Context, Result, ensure};
-use rkv_ct::processes::{Node, Processes, Reply, entries, eventually, expect_all, set_all};
+use rkv_ct::processes::{
+    Node, Processes, Reply, entries, eventually, expect_all, run_alone, set_all,
+};
 use rkv_ct::transient::expect_once_served;
 use serde_json::Value;
 
@@ -110,6 +112,27 @@ fn node_that_another_cluster_lists_stops_serving() -> Result<()> {
     expect_no_service(node)?;
     ensure!(node.cli(&["cluster", "bootstrap"])?["changed"] == true);
     expect_once_served("mine", || call(node, "1", "GET lock"))
+}
+
+#[test]
+fn clusters_that_share_their_seeds_raise_an_alarm() -> Result<()> {
+    run_alone();
+    let mut cluster = Processes::start(2, "fjall", "batch")?;
+    let seeds = seeds(&cluster.nodes);
+    for node in &mut cluster.nodes {
+        // A node with keys in a Raft keyspace cannot join another.
+        write_key(node)?;
+        node.stop()?;
+        node.sets = vec![seeds.clone()];
+        node.start()?;
+    }
+    for node in &cluster.nodes {
+        await_alarm(node, "duplicate_cluster")?;
+    }
+    cluster.nodes[1].stop()?;
+    eventually("the alarm has cleared", || {
+        status(&cluster.nodes[0])["troubles"] == serde_json::json!([])
+    })
 }
 
 #[test]

@@ -17,7 +17,8 @@ url() { [[ $1 == *://* ]] && echo "$1" || echo "$scheme://$1"; }
 
 listener=${RKV_LISTEN__HTTP:-127.0.0.1:8098}
 listener=${listener/#0.0.0.0:/127.0.0.1:}
-listener=${listener/#\[::\]:/[::1]:}
+# This wildcard includes IPv4, and a container may lack [::1].
+listener=${listener/#\[::\]:/127.0.0.1:}
 # Probes use no DNS name, so that an outage of DNS does not restart the nodes.
 probe_url=$(url "${RKV_NODE:-$listener}")
 # A certificate usually covers the advertised name, but not the loopback address.

@@ -15,7 +15,7 @@ patches:
         value: { name: RKV_REDIS__MODE, value: standalone }
       - op: add
         path: /spec/template/spec/containers/0/env/-
-        value: { name: RKV_LISTEN__SENTINEL, value: "0.0.0.0:26379" }
+        value: { name: RKV_LISTEN__SENTINEL, value: "[::]:26379" }
       - op: add
         path: /spec/template/spec/containers/0/env/-
         value: { name: RKV_ADVERTISE__SENTINEL, value: "$(POD).rkv-nodes.$(NAMESPACE).svc:26379" }

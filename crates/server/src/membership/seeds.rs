@@ -1,15 +1,21 @@
 //! The driver of [`Discovery`]: probes the seeds and performs the resulting actions.
 
+mod duplicate_cluster;
+
+use std::net::SocketAddr;
 use std::sync::Weak;
 use std::time::Duration;
 
+use futures::future::join_all;
 use rkv_kv::NodeCore;
 use rkv_messages::alarm::AlarmKind;
 use rkv_ring::AdminError;
 use rkv_ring::cluster::AdminRequest;
-use rkv_ring::discovery::{Action, Discovery, Fault, Seed};
+use rkv_ring::discovery::{Action, Contact, Discovery, Fault, Seed, SeedProbes, SeedView};
+use rkv_wire::PeerInfo;
+use rkv_wire::resolver::Resolver;
 use tokio::sync::oneshot;
-use tokio::task::JoinSet;
+use tokio::time::timeout;
 
 use crate::env::NodeEnv;
 
@@ -17,6 +23,8 @@ use crate::env::NodeEnv;
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval while a seed is up but gossip has not described it yet.
 const GOSSIP_PROBE_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a round waits for a name that has never resolved. A slower answer serves a later round.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The settings and handles of the discovery task.
 pub(crate) struct SeedDriver {
@@ -32,9 +40,16 @@ pub(crate) struct SeedDriver {
 type Problem = (String, String);
 
 impl SeedDriver {
-    /// Probes the seeds until this node's cluster has formed. `has_chosen` is dropped after the
-    /// first round that gives a definite result.
+    /// Finds this node's cluster, and watches for another one until the node stops. `has_chosen` is
+    /// dropped after the first round of probes that gives a definite result.
     pub(crate) async fn run(self, has_chosen: oneshot::Sender<()>) -> Option<()> {
+        let has_seeds = !self.seeds.is_empty();
+        let monitor = duplicate_cluster::monitor(&self.node_core, &self.env, has_seeds);
+        tokio::join!(self.discover(has_chosen), monitor).0
+    }
+
+    /// Probes the seeds until this node's cluster has formed.
+    async fn discover(&self, has_chosen: oneshot::Sender<()>) -> Option<()> {
         if self.seeds.is_empty() || !self.node_core.upgrade()?.view().ring().has_sole_member() {
             return None;
         }
@@ -43,10 +58,10 @@ impl SeedDriver {
         let mut discovery = Discovery::new(self.expect, Fault::None, started_ms);
         let mut reported = None;
         loop {
-            let seeds = self.probe_all().await?;
+            let view = self.probe_all(&mut discovery).await?;
             let (action, is_late) = {
                 let node_core = self.node_core.upgrade()?;
-                let action = node_core.join_gate().discover(&mut discovery, &seeds);
+                let action = node_core.join_gate().discover(&mut discovery, &view.seeds);
                 (action, discovery.is_late(node_core.now_ms()))
             };
             if action == Action::AwaitGossip {
@@ -54,7 +69,9 @@ impl SeedDriver {
                 continue;
             }
             drop(has_chosen.take());
-            let problem = self.perform(&action, &mut discovery, is_late).await?;
+            let problem = self
+                .perform(&action, &view, &mut discovery, is_late)
+                .await?;
             if problem != reported {
                 self.report(problem.as_ref())?;
                 reported = problem;
@@ -70,15 +87,19 @@ impl SeedDriver {
     async fn perform(
         &self,
         action: &Action,
+        view: &SeedView,
         discovery: &mut Discovery,
         is_late: bool,
     ) -> Option<Option<Problem>> {
         let (operation, result) = match action {
             Action::Done | Action::Idle | Action::AwaitGossip => return Some(None),
-            Action::AwaitSeeds(indexes) => return Some(is_late.then(|| self.awaiting(indexes))),
+            Action::AwaitSeeds(indexes) => {
+                return Some(is_late.then(|| self.awaiting(view, indexes)));
+            }
             Action::JoinDiscarded(index) => {
                 let description = "the cluster has discarded this node's join".to_owned();
-                let remedy = format!("run `rkv cluster join {}` on this node", self.seeds[*index]);
+                let peer = &view.addresses[*index];
+                let remedy = format!("run `rkv cluster join {peer}` on this node");
                 return Some(Some((description, remedy)));
             }
             Action::Bootstrap => {
@@ -89,7 +110,7 @@ impl SeedDriver {
                 return Some(None);
             }
             Action::Join(index) => {
-                let peer = self.seeds[*index].clone();
+                let peer = view.addresses[*index].clone();
                 let operation = format!("stage a join through {peer}");
                 let result = self
                     .request(AdminRequest::Join { peer: peer.clone() })
@@ -135,14 +156,26 @@ impl SeedDriver {
         Some(error.map(|error| (format!("failed to {operation}"), error.message())))
     }
 
-    fn awaiting(&self, indexes: &[usize]) -> Problem {
-        let seeds: Vec<&str> = indexes.iter().map(|it| self.seeds[*it].as_str()).collect();
+    /// Describes the wait for the seeds at `indexes`.
+    fn awaiting(&self, view: &SeedView, indexes: &[usize]) -> Problem {
+        let seeds = indexes.iter().map(|index| view.addresses[*index].as_str());
+        let seeds = Vec::from_iter(seeds).join(", ");
+        let mut remedy = "start those nodes with the same `cluster.seeds`; to create a new \
+                          cluster without them, run `rkv cluster bootstrap` on one node";
+        let is_too_few = |expect| view.is_open && view.seeds.len() < expect;
         let awaited = match self.expect {
-            Some(expect) if seeds.is_empty() => format!("{expect} nodes (`cluster.expect`)"),
-            _ => format!("the seeds {}", seeds.join(", ")),
+            Some(expect) if indexes.is_empty() || is_too_few(expect) => {
+                format!("{expect} nodes (`cluster.expect`)")
+            }
+            None if indexes.is_empty() => {
+                remedy = "to create a new cluster, run `rkv cluster commit` on this node once the \
+                          others have staged their joins, or `rkv cluster bootstrap` if there are \
+                          no others; `cluster.expect` does this automatically";
+                "an operator, because `cluster.seeds` may stand for more nodes than it has found"
+                    .to_owned()
+            }
+            _ => format!("the seeds {seeds}"),
         };
-        let remedy = "start those nodes with the same `cluster.seeds`; to create a new cluster \
-                      without them, run `rkv cluster bootstrap` on one node";
         let description =
             format!("this node has no data and rejects requests while it waits for {awaited}");
         (description, remedy.to_owned())
@@ -164,30 +197,40 @@ impl SeedDriver {
     }
 
     /// Probes all seeds concurrently, so that silent ones cost one timeout in total.
-    async fn probe_all(&self) -> Option<Vec<Seed>> {
+    async fn probe_all(&self, discovery: &mut Discovery) -> Option<SeedView> {
+        let probes = join_all(self.seeds.iter().map(|seed| self.probe(seed))).await;
+        let probes: Vec<SeedProbes> = probes.into_iter().collect::<Option<_>>()?;
+        let gossiped = self.env.upgrade()?.gossiped_nodes();
+        let view = self.node_core.upgrade()?.view();
+        Some(discovery.observe(view.ring(), &probes, gossiped))
+    }
+
+    /// Probes every address of `seed`. `None` if the node is stopping.
+    async fn probe(&self, seed: &str) -> Option<SeedProbes> {
+        let resolved = timeout(LOOKUP_TIMEOUT, Resolver::shared().resolve(seed)).await;
+        let addresses = resolved.ok().and_then(Result::ok).unwrap_or_default();
         let transport = self.env.upgrade()?.transport();
-        let mut probes = JoinSet::new();
-        for (index, address) in self.seeds.iter().cloned().enumerate() {
-            let transport = transport.clone();
-            probes.spawn(async move { (index, transport.connect(&address).await) });
-        }
-        let mut seeds = vec![Seed::Unreachable; self.seeds.len()];
-        while let Some(probe) = probes.join_next().await {
-            let Ok((index, Ok(peer))) = probe else {
-                continue;
-            };
-            let view = self.node_core.upgrade()?.view();
-            let me = view.ring().members.get(view.me());
-            seeds[index] = match me.is_some_and(|me| me.incarnation == peer.incarnation) {
+        let connect = |address: &SocketAddr| transport.connect_at(seed, *address);
+        let peers = join_all(addresses.iter().map(connect)).await;
+        let (view, env) = (self.node_core.upgrade()?.view(), self.env.upgrade()?);
+        let me = view.ring().members.get(view.me());
+        let describe = |peer: PeerInfo| Contact {
+            seed: match me.is_some_and(|me| me.incarnation == peer.incarnation) {
                 true => Seed::Itself,
                 false => Seed::Node {
-                    state: self.env.upgrade()?.seed_state(&peer),
-                    name: peer.name,
+                    state: env.seed_state(&peer),
+                    name: peer.name.clone(),
                     incarnation: peer.incarnation,
                 },
-            };
-        }
-        Some(seeds)
+            },
+            name: peer.name,
+            address: peer.address,
+        };
+        let contacts = peers.into_iter().map(|peer| peer.ok().map(describe));
+        Some(SeedProbes {
+            seed: seed.to_owned(),
+            addresses: addresses.into_iter().zip(contacts).collect(),
+        })
     }
 
     /// Executes an operator request. `None` if the node is stopping.
