@@ -49,7 +49,7 @@ class Project:
         if name in self.running:
             self.engine.remove_host(self.running[name].host)
         self.running[name] = self.create(name)
-        self.engine.publish({name: container.host.address for name, container in self.running.items()})
+        self.engine.publish({name: container.host.addresses for name, container in self.running.items()})
         self.running[name].start(self.command(name), f"{self.directory.name}-{name}")
 
     def up(self) -> None:

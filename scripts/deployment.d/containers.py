@@ -18,6 +18,8 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 GATEWAY = "10.77.0.1"
+# The addresses of the bridge, by IP version.
+GATEWAYS = {4: GATEWAY, 6: "fd77::1"}
 USER = 10001
 
 
@@ -44,6 +46,7 @@ def wait_for(subject: str, condition: Callable[[], object], timeout_s: float = 1
         try:
             if condition():
                 return
+            failure = ""
         except Failed as error:
             failure = f": {error}"
         time.sleep(0.5)
@@ -64,11 +67,15 @@ def image_command(entrypoint: list[str] | None, arguments: list[str] | None) -> 
 
 @dataclasses.dataclass
 class Host:
-    """A network namespace with a new address."""
+    """A network namespace with new addresses. Its link to the bridge has the name of the namespace."""
 
     name: str
     namespace: str
-    address: str
+    addresses: list[str]
+
+    @property
+    def address(self) -> str:
+        return self.addresses[0]
 
 
 class Engine:
@@ -81,31 +88,36 @@ class Engine:
         (directory / "bin/rkv").touch()
         (directory / "nsswitch.conf").write_text("hosts: files\n")
         (directory / "hosts").touch()
+        (directory / "host.conf").write_text("multi on\n")
         (directory / "logs").mkdir()
         Path("/run/netns").mkdir(exist_ok=True)
         run("mount", "-t", "tmpfs", "tmpfs", "/run/netns")
         run("ip", "-batch", "-", stdin=f"""link set lo up
-            link add bridge0 type bridge
-            address add {GATEWAY}/24 dev bridge0
+            link add bridge0 address 02:77:00:00:00:01 type bridge mcast_snooping 0
+            address add {GATEWAYS[4]}/16 dev bridge0
+            address add {GATEWAYS[6]}/64 dev bridge0 nodad
             link set bridge0 up""")
 
-    def add_host(self, name: str) -> Host:
+    def add_host(self, name: str, ip_versions: Sequence[int] = (4,)) -> Host:
         number = next(self.numbers)
-        host = Host(name, f"host{number}", f"10.77.0.{number}")
+        addresses = {4: f"10.77.{number // 256}.{number % 256}", 6: f"fd77::{number:x}"}
+        host = Host(name, f"host{number}", [addresses[version] for version in ip_versions])
         run("ip", "-batch", "-", stdin=f"""netns add {host.namespace}
             link add {host.namespace} type veth peer name eth0 netns {host.namespace}
             link set {host.namespace} master bridge0 up""")
-        run("ip", "-netns", host.namespace, "-batch", "-", stdin=f"""link set lo up
-            address add {host.address}/24 dev eth0
-            link set eth0 up""")
+        suffixes = {4: "/16 dev eth0", 6: "/64 dev eth0 nodad"}
+        commands = [f"address add {addresses[version]}{suffixes[version]}" for version in ip_versions]
+        commands += ["link set lo up", "link set eth0 up"]
+        run("ip", "-netns", host.namespace, "-batch", "-", stdin="\n".join(commands))
         return host
 
     def remove_host(self, host: Host) -> None:
         run("ip", "netns", "delete", host.namespace)
 
-    def publish(self, addresses: dict[str, str]) -> None:
+    def publish(self, addresses: dict[str, list[str]]) -> None:
         """Replaces the DNS records. The file keeps its size, so that readers never see it empty."""
-        lines = "".join(f"{address} {name}\n" for name, address in {"localhost": "127.0.0.1", **addresses}.items())
+        records = {"localhost": ["127.0.0.1"], **addresses}
+        lines = "".join(f"{address} {name}\n" for name in records for address in records[name])
         with open(self.directory / "hosts", "r+") as file:
             file.write(lines.ljust(4000))
 
@@ -126,7 +138,7 @@ class Container:
         files = self.engine.directory
         mounts = [(Path("/usr"), "/usr", True), (files / "bin", "/usr/local/bin", True)]
         mounts += [(self.engine.rkv, "/usr/local/bin/rkv", True)]
-        mounts += [(files / name, f"/etc/{name}", True) for name in ("hosts", "nsswitch.conf")]
+        mounts += [(files / name, f"/etc/{name}", True) for name in ("hosts", "host.conf", "nsswitch.conf")]
         words = ["ip", "netns", "exec", self.host.namespace, "bwrap", "--unshare-pid", "--as-pid-1", "--unshare-uts"]
         words += ["--hostname", self.host.name, "--proc", "/proc", "--dev", "/dev", "--dir", instruction("WORKDIR")]
         for name in ("bin", "lib", "lib64"):
@@ -155,11 +167,16 @@ class Container:
     def exit_code(self) -> int | None:
         return self.process.poll() if self.process else None
 
+    def pids(self) -> list[int]:
+        """Returns the ID of the container's process 1, if it is running."""
+        if not self.process or self.process.poll() is not None:
+            return []
+        children = Path(f"/proc/{self.process.pid}/task/{self.process.pid}/children").read_text()
+        return [int(child) for child in children.split()]
+
     def send(self, number: signal.Signals) -> None:
-        """Signals the container's process 1, if it is running."""
-        if self.process and self.process.poll() is None:
-            for child in Path(f"/proc/{self.process.pid}/task/{self.process.pid}/children").read_text().split():
-                os.kill(int(child), number)
+        for pid in self.pids():
+            os.kill(pid, number)
 
     def stop(self, number: signal.Signals = signal.SIGTERM) -> int | None:
         """Returns the exit code. Fails if the process ignores the signal."""

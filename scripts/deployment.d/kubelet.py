@@ -149,13 +149,16 @@ class Kubelet:
             self.publish_endpoints()
 
     def publish_endpoints(self) -> None:
-        """Resolves a service to its first ready endpoint, in place of a virtual address."""
-        addresses: dict[str, str] = {}
+        """Resolves a headless service to all ready endpoints, and another to the first, in place of its address."""
+        addresses: dict[str, list[str]] = {}
         for part in self.api.request("GET", "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices")["items"]:
             service = part["metadata"]["labels"]["kubernetes.io/service-name"]
             for endpoint in part.get("endpoints") or []:
                 if endpoint["conditions"]["ready"]:
-                    name = f"{endpoint['hostname']}.{service}" if "hostname" in endpoint else service
                     for suffix in ("", ".default.svc"):
-                        addresses.setdefault(name + suffix, endpoint["addresses"][0])
+                        if "hostname" in endpoint:
+                            addresses[f"{endpoint['hostname']}.{service}{suffix}"] = endpoint["addresses"]
+                            addresses.setdefault(service + suffix, []).extend(endpoint["addresses"])
+                        else:
+                            addresses.setdefault(service + suffix, endpoint["addresses"])
         self.engine.publish(addresses)
