@@ -61,7 +61,7 @@
 /**
  * @typedef {object} Status
  * @property {string} health
- * @property {{node: string, what: string, remedy: string, since_ms: number | null}[]} troubles
+ * @property {{node: string, what: string, remedy: string, since_ms: number | null, consequence_of?: string}[]} troubles
  * @property {number} now_ms
  * @property {string} node
  * @property {string} cluster

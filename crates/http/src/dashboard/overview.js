@@ -109,7 +109,7 @@ function groupWarnings({ warnings, members }) {
 function alarms(status) {
   const joining = status.members.filter(member => member.status === 'joining').map(member => member.name)
   const all = [
-    ...status.troubles.map(({ node, what, remedy, since_ms }) =>
+    ...status.troubles.filter(it => !it.consequence_of).map(({ node, what, remedy, since_ms }) =>
       alarm('is-bad', `${node}: ${what}${since_ms ? `, for ${duration(status.now_ms - since_ms)}` : ''}`, remedy)),
     ...status.rebuilding.map(({ node, partitions, raft_replicas }) => {
       const left = [partitions > 0 && plural(partitions, 'partition'), raft_replicas > 0 && plural(raft_replicas, 'Raft replica')]
