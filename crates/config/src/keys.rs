@@ -321,7 +321,7 @@ impl Kind {
             Kind::Text => "a non-empty string".into(),
             Kind::Path => "a path".into(),
             Kind::BackupUrl => backup::ALLOWED_URLS.into(),
-            Kind::Address => "`host:port`, such as \"127.0.0.1:6379\"".into(),
+            Kind::Address => "`host:port`, with an IPv6 host in brackets".into(),
             Kind::AddressOrOff => "`host:port` or `off`".into(),
             Kind::Addresses => "a list of `host:port`, such as [\"10.0.0.1:7379\"]".into(),
             Kind::Hosts => "a list of DNS names without scheme or wildcard, such as [\"db1.example.com\"]".into(),
