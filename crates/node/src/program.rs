@@ -1,10 +1,11 @@
 //! Runs a node as a program of its own, with the `rkv` command line.
 //!
 //! Everything that affects the whole process is here: arguments, logging, signals, the umask, the
-//! open file limit, huge pages, the runtimes and stdout. `log`, `log_limit`, `log_queue` and
-//! `signals` support it.
+//! open file limit, huge pages, the runtimes and stdout. `log`, `log_format`, `log_limit`,
+//! `log_queue` and `signals` support it.
 
 mod log;
+mod log_format;
 mod log_limit;
 mod log_queue;
 mod signals;

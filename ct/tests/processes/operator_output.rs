@@ -80,7 +80,7 @@ fn dead_member_shows_in_every_view_and_is_a_warning_in_the_log() -> Result<()> {
         ring.contains("\nnode1, node2, node3: 16 of 16 partitions"),
         "{ring}"
     );
-    let warning = ["WARN", "down", "node=node3"];
+    let warning = ["WARN", "failure_detector", "down", "node=node3"];
     ensure!(has_log_line(node, &warning));
     let leave = run(node, "cluster leave node3")?;
     ensure!(leave.stderr.contains("cluster remove node3"), "{leave:?}");

@@ -11,6 +11,7 @@ use tracing_subscriber::{Registry, reload};
 
 use rkv_config::{Log, LogFormat};
 
+use crate::program::log_format::{TextFormat, with_component_names};
 use crate::program::log_limit::LogLimit;
 use crate::program::log_queue::LogQueue;
 
@@ -52,7 +53,7 @@ pub(crate) fn init(log: &Log) -> std::io::Result<()> {
         .with(LogLimit::default());
     // This fails only if a subscriber is already installed, which is harmless.
     let _ = match log.format {
-        LogFormat::Text => registry.with(lines).try_init(),
+        LogFormat::Text => registry.with(lines.event_format(TextFormat)).try_init(),
         LogFormat::Json => registry.with(lines.json()).try_init(),
     };
     Ok(())
@@ -70,6 +71,7 @@ pub(crate) fn set_level(level: &str) {
 fn parse_level(level: &str) -> Targets {
     let filter = level.replace(char::is_whitespace, "").parse();
     let filter: Targets = filter.unwrap_or_else(|_| Targets::new().with_default(LevelFilter::INFO));
+    let filter = with_component_names(filter);
     // The storage engine logs several lines for each attempt on a failing disk, which rkv reports
     // once. Silence it unless `log.level` names it.
     match level.contains("fjall") || level.contains("lsm_tree") {
