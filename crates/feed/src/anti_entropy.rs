@@ -2,30 +2,39 @@
 //!
 //! The standby works through the keyspace in [steps](step). A first comparison of some key ranges
 //! gives *suspects*. Most are writes that have not been replicated yet, so the standby waits for the
-//! log and compares those ranges again.
+//! log and compares those entries again.
 //!
 //! **Invariant:** an entry counts as different only if it has changed in neither site while the log
 //! caught up. No repair deletes an entry merely because the other site lacks it.
 //!
+//! - `items`: the entries of either kind of keyspace.
+//! - `exchange`: the requests and replies.
 //! - `ranges`: finds the differing entries of a key range by exchanging hashes.
+//! - `suspects`: reads those entries again.
 //! - `quorum_contents`: the part of a quorum keyspace that clients can read.
 //! - `quorum`: confirms and repairs the differences of a quorum keyspace.
 //! - `raft`: confirms those of a Raft keyspace.
 
+pub(crate) mod exchange;
+mod items;
 mod quorum;
 mod quorum_contents;
 mod raft;
-pub(crate) mod ranges;
+mod ranges;
+mod suspects;
+#[cfg(test)]
+mod tests;
 
 use bytes::Bytes;
 use rkv_changes::Error;
 
 use crate::Pending;
+pub use exchange::{Remote, serve};
+pub use items::{Contents, Item, ItemPage};
 pub use quorum::QuorumMirror;
 pub use quorum_contents::QuorumContents;
 pub use raft::{RaftContents, RaftMirror};
-pub use ranges::{Contents, Item, ItemPage, Remote, serve};
-use ranges::{Differences, Range};
+pub use suspects::Suspects;
 
 /// The time after which a step takes no further range.
 const STEP_MS: u64 = 3_000;
@@ -51,13 +60,6 @@ pub trait Mirror: Send + Sync {
 
     /// Determines which suspects really differ, and repairs those that it can.
     fn resolve<'a>(&'a self, remote: Remote<'a>, suspects: Suspects) -> Pending<'a, Findings>;
-}
-
-/// Entries that differed when they were last compared.
-#[derive(Default)]
-pub struct Suspects {
-    ranges: Vec<Range>,
-    differences: Differences,
 }
 
 /// The result of comparing some or all of a keyspace.
@@ -102,53 +104,24 @@ pub async fn step(
     let mut suspect_bytes = 0;
     let mut next = Some(cursor);
     while let Some(from) = next {
-        let compared = ranges::compare(mirror.contents(), remote, Range { from, to: None }).await?;
-        next = compared.range.to.clone();
+        let compared = ranges::compare(mirror.contents(), remote, from).await?;
+        next = compared.next;
         findings.entries += compared.entries;
-        if !compared.differences.is_empty() {
-            // A suspect keeps its whole page in memory.
-            suspect_bytes += compared.bytes;
-            suspects.ranges.push(compared.range);
-            suspects.differences.extend(compared.differences);
-        }
+        suspect_bytes += compared.suspects.size_bytes();
+        suspects.0.extend(compared.suspects.0);
         if suspect_bytes >= STEP_BYTES || mirror.now_ms() >= until_ms {
             break;
         }
     }
-    if !suspects.differences.is_empty() {
+    if !suspects.0.is_empty() {
         findings.add(mirror.resolve(remote, suspects).await?);
     }
     Ok((findings, next))
 }
 
-impl Suspects {
-    /// Compares the suspects again, and keeps those that read as before in both sites.
-    async fn retain_unchanged(
-        &mut self,
-        local: &dyn Contents,
-        remote: Remote<'_>,
-    ) -> Result<(), Error> {
-        let mut unchanged = Differences::new();
-        for range in &self.ranges {
-            let first_suspect = self.differences.range(range.from.clone()..).next();
-            if !first_suspect.is_some_and(|(key, _)| range.contains(key)) {
-                continue;
-            }
-            let mut next = Some(range.from.clone());
-            while let Some(from) = next.filter(|from| range.contains(from)) {
-                let to = range.to.clone();
-                let mut compared = ranges::compare(local, remote, Range { from, to }).await?;
-                compared.differences.retain(|key, now| {
-                    let before = self.differences.get(key);
-                    before.is_some_and(|before| now.is_same_as(before))
-                });
-                unchanged.extend(compared.differences);
-                next = compared.range.to;
-            }
-        }
-        self.differences = unchanged;
-        Ok(())
-    }
+/// Returns whether a step has failed only because the keyspace is being copied or has diverged.
+pub fn is_not_ready(error: &Error) -> bool {
+    *error == not_ready()
 }
 
 fn not_ready() -> Error {

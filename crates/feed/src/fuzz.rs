@@ -4,7 +4,7 @@ use rkv_changes::protocol::{decode, encode};
 use rkv_changes::quorum::{Append, Batch, LogState};
 use rkv_changes::{Position, Record};
 
-use crate::anti_entropy::ranges::{Reply, Request};
+use crate::anti_entropy::exchange::{Reply, Request};
 use crate::protocol::Frame;
 use crate::quorums::{combine, renumbered};
 

@@ -36,7 +36,7 @@ use std::sync::Arc;
 use futures::future::{AbortHandle, BoxFuture, Either, abortable, join, select};
 use futures::stream::{FuturesUnordered, StreamExt};
 use rkv_changes::quorum::{self, Action};
-use rkv_changes::{Error, Position, Reader};
+use rkv_changes::{Error, Position, Reader, Transport};
 use rkv_kv::NodeCore;
 
 use crate::Cluster;
@@ -141,4 +141,34 @@ pub async fn has_reached(
             && it.base_start.is_none()
             && it.position.offset() >= fence.offset()
     }))
+}
+
+/// Waits until the site of the log `to` has all writes that the site of the log `from` has now.
+/// Returns `false` if that takes longer than `timeout_ms` and the permitted clock drift. The result
+/// holds only if the sites have not [diverged](Comparison::has_diverged).
+pub async fn await_applied(
+    cluster: &dyn Cluster,
+    from: &Arc<dyn Transport>,
+    to: &dyn Transport,
+    timeout_ms: u64,
+) -> Result<bool, Error> {
+    let node = cluster.node();
+    let drift_ms = node.host().vnode_settings().max_drift_ms;
+    let time_ms = node.wall_ms() + drift_ms;
+    let until_ms = node.now_ms() + drift_ms + timeout_ms;
+    let mut fence = None;
+    while node.now_ms() < until_ms {
+        if fence.is_none() && quorum::state(&**from).await?.complete_ms >= time_ms {
+            fence = Some(Reader::new(from.clone()).status().await?.last);
+        }
+        if let Some(fence) = fence
+            && let Some(checkpoint) = Checkpoint::of(&quorum::state(to).await?)?
+            && checkpoint.base_start.is_none()
+            && checkpoint.position.offset() >= fence.offset()
+        {
+            return Ok(true);
+        }
+        cluster.env().sleep(2 * POLL_INTERVAL_MS).await;
+    }
+    Ok(false)
 }

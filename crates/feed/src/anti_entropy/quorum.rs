@@ -10,16 +10,17 @@
 use std::sync::Arc;
 
 use futures::future::try_join;
-use rkv_changes::quorum::{self, Action, Entry, LogState};
-use rkv_changes::{Error, Reader, Transport};
+use rkv_changes::quorum::{Action, Entry, LogState};
+use rkv_changes::{Error, Transport};
 
 use super::quorum_contents::{QuorumContents, affects_clients, user_key, with_number};
+use super::suspects::Differences;
 use super::{
-    CATCH_UP_TIMEOUT_MS, Contents, Findings, Item, MAX_EXAMPLES, Mirror, POLL_INTERVAL_MS, Remote,
-    Suspects, lags, not_ready,
+    CATCH_UP_TIMEOUT_MS, Contents, Findings, Item, MAX_EXAMPLES, Mirror, Remote, Suspects, lags,
+    not_ready,
 };
 use crate::quorums::PAGE_BYTES;
-use crate::sites::{Checkpoint, Comparison, Partner, Side, SiteView, append};
+use crate::sites::{Comparison, Partner, Side, SiteView, append, await_applied};
 use crate::{Fault, Pending};
 
 /// A standby's quorum keyspace.
@@ -62,53 +63,24 @@ impl QuorumMirror {
         Ok(sites.local.state)
     }
 
-    /// Waits until the site of the log `to` has all writes that the site of `from` has now.
-    async fn await_applied(
-        &self,
-        from: &Arc<dyn Transport>,
-        to: &dyn Transport,
-    ) -> Result<(), Error> {
-        let (node, env) = (self.contents.cluster.node(), self.contents.cluster.env());
-        let drift_ms = node.host().vnode_settings().max_drift_ms;
-        let time_ms = node.wall_ms() + drift_ms;
-        let until_ms = node.now_ms() + drift_ms + CATCH_UP_TIMEOUT_MS;
-        let mut fence = None;
-        while node.now_ms() < until_ms {
-            if fence.is_none() && quorum::state(&**from).await?.complete_ms >= time_ms {
-                fence = Some(Reader::new(from.clone()).status().await?.last);
-            }
-            if let Some(fence) = fence
-                && let Some(checkpoint) = Checkpoint::of(&quorum::state(to).await?)?
-                && checkpoint.base_start.is_none()
-                && checkpoint.position.offset() >= fence.offset()
-            {
-                return Ok(());
-            }
-            env.sleep(2 * POLL_INTERVAL_MS).await;
-        }
-        Err(lags())
-    }
-
     /// Waits until each site has the other's writes.
     async fn catch_up(&self) -> Result<(), Error> {
         if self.contents.cluster.fault() == Fault::ComparedWithoutCatchUp {
             return Ok(());
         }
         let [local, source] = self.logs()?;
-        let inbound = self.await_applied(&source, &*local);
-        let outbound = self.await_applied(&local, &*source);
-        try_join(inbound, outbound).await.map(drop)
+        let cluster = &*self.contents.cluster;
+        let inbound = await_applied(cluster, &source, &*local, CATCH_UP_TIMEOUT_MS);
+        let outbound = await_applied(cluster, &local, &*source, CATCH_UP_TIMEOUT_MS);
+        match try_join(inbound, outbound).await? {
+            (true, true) => Ok(()),
+            _ => Err(lags()),
+        }
     }
 
     /// Logs local entries again. The log must have had `generation` before they were read.
     async fn log_again(&self, entries: Vec<Entry>, generation: u64) -> Result<(), Error> {
-        let mut rest = entries.into_iter().peekable();
-        while rest.peek().is_some() {
-            let (mut entries, mut bytes) = (Vec::new(), 0);
-            while let Some((key, value)) = rest.next_if(|_| bytes < PAGE_BYTES) {
-                bytes += key.len() + value.len();
-                entries.push((key, value));
-            }
+        for entries in pages(entries) {
             let action = Action::Entries {
                 generation,
                 entries,
@@ -120,23 +92,41 @@ impl QuorumMirror {
 
     /// Gives the entries to the site that may lack them. `before` is a state from before they were
     /// read, with which the log and the replicas reject them if a tombstone can be gone since.
-    async fn repair(&self, suspects: &Suspects, before: &LogState) -> Result<(), Error> {
+    async fn repair(&self, differences: &Differences, before: &LogState) -> Result<(), Error> {
         let QuorumContents { cluster, keyspace } = &self.contents;
         let entry = |item: &Item| (with_number(&item.key, *keyspace), item.value.clone());
         let (mut inbound, mut outbound) = (Vec::new(), Vec::new());
-        for difference in suspects.differences.values() {
+        for difference in differences.values() {
             inbound.extend(difference.source.as_ref().map(entry));
             outbound.extend(difference.local.as_ref().map(entry));
         }
-        cluster
-            .merge(*keyspace, inbound, Some(before.revision))
-            .await?;
+        // A merge does not divide the elements of a collection, however many they are.
+        for entries in pages(inbound) {
+            cluster
+                .merge(*keyspace, entries, Some(before.revision))
+                .await?;
+        }
         if !outbound.is_empty() && cluster.node().view().ring().is_shared(*keyspace) {
             self.log_again(outbound, before.generation).await?;
             self.catch_up().await?;
         }
         Ok(())
     }
+}
+
+/// Divides entries into parts of about [`PAGE_BYTES`].
+fn pages(entries: Vec<Entry>) -> Vec<Vec<Entry>> {
+    let mut pages = Vec::new();
+    let mut rest = entries.into_iter().peekable();
+    while rest.peek().is_some() {
+        let (mut page, mut bytes) = (Vec::new(), 0);
+        while let Some((key, value)) = rest.next_if(|_| bytes < PAGE_BYTES) {
+            bytes += key.len() + value.len();
+            page.push((key, value));
+        }
+        pages.push(page);
+    }
+    pages
 }
 
 impl Mirror for QuorumMirror {
@@ -152,23 +142,23 @@ impl Mirror for QuorumMirror {
         Box::pin(async { self.verified_state().await.map(drop) })
     }
 
-    fn resolve<'a>(&'a self, remote: Remote<'a>, mut suspects: Suspects) -> Pending<'a, Findings> {
+    fn resolve<'a>(&'a self, remote: Remote<'a>, suspects: Suspects) -> Pending<'a, Findings> {
         Box::pin(async move {
             self.catch_up().await?;
             let before = self.verified_state().await?;
-            suspects.retain_unchanged(&self.contents, remote).await?;
-            if suspects.differences.is_empty() {
+            let mut confirmed = suspects.unchanged(&self.contents, remote).await?;
+            if confirmed.is_empty() {
                 return Ok(Findings::default());
             }
             // Either site may have been rolled back before its entries were read.
             self.check_ready().await?;
-            self.repair(&suspects, &before).await?;
-            (suspects.differences).retain(|_, difference| affects_clients(difference));
-            let confirmed = suspects.differences.len();
-            suspects.retain_unchanged(&self.contents, remote).await?;
-            let remaining = suspects.differences.keys();
+            self.repair(&confirmed, &before).await?;
+            confirmed.retain(|_, difference| affects_clients(difference));
+            let suspects = Suspects::of(&confirmed);
+            let remaining = suspects.unchanged(&self.contents, remote).await?;
+            let remaining = remaining.keys();
             Ok(Findings {
-                repaired: (confirmed - remaining.len()) as u64,
+                repaired: (confirmed.len() - remaining.len()) as u64,
                 remaining: remaining.len() as u64,
                 examples: remaining.take(MAX_EXAMPLES).map(user_key).collect(),
                 ..Findings::default()

@@ -14,7 +14,9 @@ use rkv_quorum::object::{Kind, Object, Version};
 use rkv_storage::StoreKey;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::ranges::{Contents, Difference, Item, ItemPage};
+use super::items::{Contents, Item, ItemPage};
+use super::suspects::Difference;
+use crate::quorums::renumbered;
 use crate::{Cluster, Pending};
 
 /// The keyspace number in the keys that the sites exchange.
@@ -67,6 +69,25 @@ impl QuorumContents {
         let version = |record: &Entry| Ok((record.0.clone(), *decode(record)?.version()));
         records.iter().map(version).collect()
     }
+
+    async fn items(&self, entries: Vec<Entry>, wall_ms: u64) -> Result<Vec<Item>, Error> {
+        let records = self.records(&entries).await?;
+        let mut items = Vec::with_capacity(entries.len());
+        for entry in entries {
+            let object = decode(&entry)?;
+            let version = object.version();
+            let is_readable = match record_key(&entry.0) {
+                Some(key) => (records.get(&key)).is_some_and(|it| it.holds(version, wall_ms)),
+                None => version.is_live(wall_ms) || version.collection_at(wall_ms).is_some(),
+            };
+            items.push(Item {
+                key: with_number(&entry.0, COMMON_NUMBER),
+                value: entry.1,
+                digest: is_readable.then(|| xxh3_64_with_seed(object.body(), version.digest())),
+            });
+        }
+        Ok(items)
+    }
 }
 
 impl Contents for QuorumContents {
@@ -79,23 +100,19 @@ impl Contents for QuorumContents {
             let mut reader = Reader::new(self.cluster.log(self.keyspace)?);
             let page = reader.scan(with_number(&from, self.keyspace)).await?;
             let entries = Batch::of_items(page.entries)?.entries;
-            let records = self.records(&entries).await?;
-            let mut items = Vec::with_capacity(entries.len());
-            for entry in entries {
-                let object = decode(&entry)?;
-                let version = object.version();
-                let is_readable = match record_key(&entry.0) {
-                    Some(key) => (records.get(&key)).is_some_and(|it| it.holds(version, wall_ms)),
-                    None => version.is_live(wall_ms) || version.collection_at(wall_ms).is_some(),
-                };
-                items.push(Item {
-                    key: with_number(&entry.0, COMMON_NUMBER),
-                    value: entry.1,
-                    digest: is_readable.then(|| xxh3_64_with_seed(object.body(), version.digest())),
-                });
-            }
+            let items = self.items(entries, wall_ms).await?;
             let next = page.next.map(|key| with_number(&key, COMMON_NUMBER));
             Ok(ItemPage { items, next })
+        })
+    }
+
+    fn read(&self, keys: Vec<Bytes>, wall_ms: u64) -> Pending<'_, Vec<Item>> {
+        Box::pin(async move {
+            let keys = keys.iter().map(|key| renumbered(key, self.keyspace));
+            let keys = keys.collect::<Option<_>>();
+            let keys = keys.ok_or_else(|| Error::Failed("malformed key of an entry".to_owned()))?;
+            let entries = self.cluster.read(self.keyspace, keys).await?;
+            self.items(entries, wall_ms).await
         })
     }
 }

@@ -16,6 +16,7 @@ use rkv_changes::protocol::{Op, Output, ShardReply, ShardRequest, cursor_slot, d
 use rkv_changes::{Endpoint, Error, Position, Reader, Transport};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::suspects::Differences;
 use super::{
     CATCH_UP_TIMEOUT_MS, Contents, Findings, Item, ItemPage, Mirror, POLL_INTERVAL_MS, Remote,
     Suspects, lags, not_ready,
@@ -139,8 +140,8 @@ impl RaftMirror {
     async fn compare_again(
         &self,
         remote: Remote<'_>,
-        suspects: &mut Suspects,
-    ) -> Result<(), Error> {
+        suspects: &Suspects,
+    ) -> Result<Differences, Error> {
         let last = Reader::new(self.source.clone()).status().await?.last;
         let until_ms = self.now_ms() + CATCH_UP_TIMEOUT_MS;
         while self
@@ -155,7 +156,7 @@ impl RaftMirror {
             }
             self.source.sleep(POLL_INTERVAL_MS).await;
         }
-        suspects.retain_unchanged(&self.contents, remote).await
+        suspects.unchanged(&self.contents, remote).await
     }
 }
 
@@ -172,24 +173,24 @@ impl Mirror for RaftMirror {
         Box::pin(async { self.verified_status().await.map(drop) })
     }
 
-    fn resolve<'a>(&'a self, remote: Remote<'a>, mut suspects: Suspects) -> Pending<'a, Findings> {
+    fn resolve<'a>(&'a self, remote: Remote<'a>, suspects: Suspects) -> Pending<'a, Findings> {
         Box::pin(async move {
             let mut reader = Reader::new(self.source.clone()).with_page_bytes(RECORDS_PAGE_BYTES);
             let mut unwritten = UnwrittenKeys {
-                keys: suspects.differences.keys().cloned().collect(),
+                keys: suspects.0.keys().cloned().collect(),
                 position: reader.latest().await?,
                 reader,
             };
-            {
-                let comparison = pin!(self.compare_again(remote, &mut suspects));
+            let mut differences = {
+                let comparison = pin!(self.compare_again(remote, &suspects));
                 match select(comparison, pin!(unwritten.follow())).await {
                     Either::Left((result, _)) => result?,
                     Either::Right((Err(error), _)) => return Err(error),
                 }
-            }
+            };
             let keys = unwritten.finish().await?;
-            suspects.differences.retain(|key, _| keys.contains(key));
-            let confirmed = suspects.differences.values();
+            differences.retain(|key, _| keys.contains(key));
+            let confirmed = differences.values();
             self.check_ready().await?;
             Ok(Findings {
                 remaining: confirmed.len() as u64,
