@@ -32,7 +32,7 @@ pub struct Progress {
     pub is_loading: bool,
     /// The share of the slots that has been copied, while a base is.
     pub copied_percent: Option<u8>,
-    /// An estimate of how long ago the source was at `position`.
+    /// An upper bound of how long ago the source was at `position`.
     pub lag_ms: u64,
 }
 
@@ -60,11 +60,11 @@ struct Session {
     mirror: Mirror,
     /// `None` once the base has ended.
     scan: Option<BaseScan>,
-    /// The source's shards, and when they were read.
+    /// The source's shards, and when they were requested. A slow link delays the reply.
     source: (Status, u64),
     /// Whether the last read has left records behind.
     has_more: bool,
-    /// When the source was last at the mirror's position.
+    /// When the last records were requested. Unless it has more, the source had no later one then.
     current_at: u64,
     /// Converts positions to Unix time; `None` before the first page of records.
     clock_offset_ms: Option<i64>,
@@ -200,7 +200,8 @@ impl Session {
         source: &Arc<dyn Transport>,
         target: &Arc<dyn Transport>,
     ) -> Result<Session, MirrorError> {
-        let source = (status(source).await?, target.now_ms());
+        let requested_at = target.now_ms();
+        let source = (status(source).await?, requested_at);
         let status = status(target).await?;
         let resumed = Mirror::resume(owner, &status).filter(|it| Some(it.position()) != stuck_at);
         let (mirror, scan) = match resumed {
@@ -259,7 +260,8 @@ impl Session {
         let may_span_slots = self.source.0.shards.iter().any(|it| it.spans_slots)
             || self.position_unix_ms() < Some(self.source_unix_ms());
         let before = self.mirror.status.read_again(target).await?;
-        self.source = (self.source.0.read_again(source).await?, target.now_ms());
+        let requested_at = target.now_ms();
+        self.source = (self.source.0.read_again(source).await?, requested_at);
         self.mirror.status.refresh(target).await?;
         let (source, after) = (Source::of(&self.source.0)?, &self.mirror.status.shards);
         let mut shifts = Vec::new();
@@ -335,6 +337,7 @@ impl Session {
         } else {
             wait_ms
         };
+        let requested_at = target.now_ms();
         let page = reader.read_records(after, wait_ms).await?;
         let read_at = target.now_ms();
         if self.realigned_after != Some(after) && self.suggests_merge(&page.items) {
@@ -346,7 +349,7 @@ impl Session {
         self.mirror
             .apply(target, after, &page.items, page.through)
             .await?;
-        (self.has_more, self.current_at) = (page.has_more, read_at);
+        (self.has_more, self.current_at) = (page.has_more, requested_at);
         self.clock_offset_ms = Some(page.clock_offset_ms);
         if read_at >= self.acknowledge_at {
             self.acknowledge_at = read_at + ACKNOWLEDGE_INTERVAL_MS;
