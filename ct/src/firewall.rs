@@ -1,5 +1,5 @@
 //! A relay in front of a node's peer port, which can drop incoming TCP while UDP still passes.
-//! It can also delay or drop only the connections of a primary or a standby.
+//! It can also delay, limit or drop only the connections of a primary or a standby.
 
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::io::{ErrorKind, Read, Write};
@@ -32,6 +32,8 @@ struct State {
     drops_tcp: AtomicBool,
     is_site_cut: AtomicBool,
     site_delay: Mutex<Duration>,
+    /// The time that each byte occupies the link of the other site.
+    site_byte_time: Mutex<Duration>,
     is_closed: AtomicBool,
 }
 
@@ -51,6 +53,11 @@ impl Firewall {
     /// Delays each direction of the other site's connections.
     pub fn delay_other_site(&self, delay: Duration) {
         *self.state.site_delay.lock() = delay;
+    }
+
+    /// Limits each direction of each of the other site's connections. The excess is queued.
+    pub fn limit_other_site(&self, bytes_per_s: u32) {
+        *self.state.site_byte_time.lock() = Duration::from_secs(1) / bytes_per_s;
     }
 
     /// Like [`Firewall::drop_tcp`], for the other site's connections.
@@ -102,8 +109,14 @@ type Chunk = (Instant, Vec<u8>);
 /// Reads one direction of a connection. It is closed instead of being resumed after a gap.
 fn read_chunks(mut from: &TcpStream, to: mpsc::SyncSender<Chunk>, state: &State, is_site: bool) {
     let (mut buffer, mut has_gap) = ([0; 16 << 10], false);
+    let mut busy_until = Instant::now();
     while let Ok(length @ 1..) = from.read(&mut buffer) {
-        let due = Instant::now() + *state.site_delay.lock() * u32::from(is_site);
+        busy_until = busy_until.max(Instant::now());
+        let mut due = busy_until;
+        if is_site {
+            busy_until += *state.site_byte_time.lock() * length as u32;
+            due = busy_until + *state.site_delay.lock();
+        }
         if state.drops_tcp.load(Ordering::Relaxed)
             || is_site && state.is_site_cut.load(Ordering::Relaxed)
         {

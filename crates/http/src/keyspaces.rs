@@ -412,6 +412,7 @@ pub(crate) async fn drop(
     State(http): State<Arc<Http>>,
     Body(DropRequest { name }): Body<DropRequest>,
 ) -> Result<Json<Dropped>, ApiError> {
+    crate::standby::prepare_keyspace_drop(&http, &name).await?;
     let request = KeyspaceChange::Drop { name: name.clone() };
     Ok(Json(Dropped {
         ok: true,

@@ -43,6 +43,13 @@ pub(crate) struct EmptyRequest {}
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+pub(crate) struct DropRequest {
+    #[serde(default)]
+    accept_data_loss: bool,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 pub(crate) struct SwitchoverRequest {
     #[serde(default)]
     leave_unmirrored: bool,
@@ -142,16 +149,14 @@ pub(crate) async fn follow(
             format!("expected a node's peer address, such as 10.0.0.1:7379, not {address:?}");
         return Err(ApiError::usage("bad_address", text));
     }
-    // A client that disconnects must not stop the command between two of its ring changes.
-    let command = tokio::spawn({
+    let command = {
         let (http, address) = (http.clone(), address.to_owned());
         async move {
             let merging = standby(&http)?.follow_or_merge(&address, request.discard_data);
             merging.await.map_err(convert)
         }
-    });
-    let stopped = |_| ApiError::timeout("the node is stopping".to_owned(), true);
-    let merging = command.await.map_err(stopped)??;
+    };
+    let merging = run_to_completion(command).await?;
     let mut response = accepted(&http, Ok(())).await?;
     response.0["merging"] = json!(merging);
     Ok(response)
@@ -221,8 +226,35 @@ pub(crate) async fn promote(
 }
 
 /// `POST /v1/standby/drop`
-pub(crate) async fn drop(State(http): State<Arc<Http>>, _: Body<EmptyRequest>) -> Accepted {
-    accepted(&http, standby(&http)?.drop_standby().await).await
+pub(crate) async fn drop(
+    State(http): State<Arc<Http>>,
+    Body(request): Body<DropRequest>,
+) -> Accepted {
+    run_to_completion(async move {
+        let result = standby(&http)?
+            .drop_standby_with(request.accept_data_loss)
+            .await;
+        accepted(&http, result).await
+    })
+    .await
+}
+
+/// Makes a standby reject writes to a keyspace that is about to be dropped.
+pub(crate) async fn prepare_keyspace_drop(http: &Http, name: &str) -> Result<(), ApiError> {
+    let Some(standby) = http.parts.standby.clone() else {
+        return Ok(());
+    };
+    let name = name.to_owned();
+    run_to_completion(async move { standby.prepare_keyspace_drop(&name).await.map_err(convert) })
+        .await
+}
+
+/// Runs a command that a client's disconnection must not stop between two of its ring changes.
+async fn run_to_completion<T: Send + 'static>(
+    command: impl Future<Output = Result<T, ApiError>> + Send + 'static,
+) -> Result<T, ApiError> {
+    let stopped = |_| ApiError::timeout("the node is stopping".to_owned(), true);
+    tokio::spawn(command).await.map_err(stopped)?
 }
 
 fn standby(http: &Http) -> Result<&Standby, ApiError> {

@@ -7,7 +7,7 @@ use rkv_resp::acl::{Denied, Rules};
 use rkv_resp::arguments::connection::{Credentials, ReplyMode};
 use rkv_resp::frame::detach;
 use rkv_resp::{CommandError, Limits, Protocol, Reply};
-use rkv_ring::ClusterId;
+use rkv_ring::RingId;
 use rkv_server::task;
 
 use crate::acl::isolation::check_not_internal;
@@ -44,8 +44,8 @@ pub(crate) struct Session {
     identity: Identity,
     /// The version of the node's users that `identity` is known to reflect.
     pub(crate) users_version: u64,
-    /// The cluster to which the node belonged when the users were last checked.
-    cluster: ClusterId,
+    /// The node's ring when the users were last checked.
+    ring: RingId,
     /// The client has sent ACL DELUSER for its own user, and gets the reply before it is closed.
     pub(crate) deletes_own_user: bool,
     /// CLIENT REPLY OFF.
@@ -80,7 +80,7 @@ impl Session {
             scope: scope.for_user(identity.rules.clone()),
             identity,
             users_version,
-            cluster: server.node_core.view().id().cluster,
+            ring: server.node_core.view().id(),
             deletes_own_user: false,
             server,
             client,
@@ -124,11 +124,11 @@ impl Session {
         }
     }
 
-    /// Revokes all logins if the node has joined a cluster that has its own users.
+    /// Revokes all logins if the node has joined a cluster, or follows a primary, with its own users.
     #[inline]
     pub(crate) fn follow_cluster(&mut self) {
-        let cluster = self.server.node_core.view().id().cluster;
-        if std::mem::replace(&mut self.cluster, cluster) != cluster {
+        let ring = self.server.node_core.view().id();
+        if std::mem::replace(&mut self.ring, ring) != ring {
             self.server.user_replication.has_users();
         }
     }

@@ -15,7 +15,10 @@
 //! - `coordinator`: executes the decisions.
 //! - `followers`: runs the mirror of each Raft keyspace.
 //! - `quorum`, `pairing`: replicate the quorum keyspaces, and compare, repair and fence them.
+//! - `shared_writes`: ends the standby's writes before a keyspace or the standby is dropped.
+//! - `users`: copies the stored users before any other keyspace.
 //! - `comparisons`, `verifier`: schedule and run the comparisons of the sites' contents.
+//! - `losses`, `failures`: the events that start a comparison, and the errors that it reports.
 //! - `partner_watch`: passes the other site's time and lag to each node.
 //! - `first_contact`: asks the partner before a restarted primary serves.
 //! - `unmirrored`: the settings and the data that a standby does not receive.
@@ -26,9 +29,11 @@ mod comparisons;
 mod coordinator;
 mod definitions;
 mod divergence;
+mod failures;
 mod first_contact;
 mod followers;
 mod link;
+mod losses;
 mod pairing;
 mod partner_watch;
 mod phase;
@@ -36,18 +41,21 @@ mod progress;
 mod protocol;
 mod quorum;
 pub(crate) mod service;
+mod shared_writes;
 mod site;
 mod status;
 mod unmirrored;
+mod users;
 mod verifier;
 
 pub use commands::Standby;
-pub(crate) use comparisons::DIFFERENCE_REMEDY;
 #[doc(hidden)]
 pub use comparisons::{ComparisonStatus, LastComparison, RunningComparison};
+pub(crate) use comparisons::{DIFFERENCE_REMEDY, FAILURE_REMEDY};
 pub(crate) use first_contact::FirstContact;
 pub(crate) use pairing::FORKED;
 pub(crate) use protocol::is_standby;
 #[doc(hidden)]
 pub use status::role_of;
 pub use status::{MirrorStatus, Role, StandbyStatus};
+pub(crate) use users::users_copy;

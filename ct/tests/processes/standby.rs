@@ -3,14 +3,19 @@
 //! The slow scenarios run with `scripts/system --ignored standby::slow`.
 
 mod clients;
+mod drops;
 mod lag;
+mod lost_partition;
 mod quorum;
 mod rollback;
+mod saturated_link;
 mod second_copy;
 mod slow;
 mod switchover;
 mod two_sites;
+mod users;
 mod verify;
+mod verify_faults;
 
 use anyhow::{Context, Result, ensure};
 use rkv_ct::processes::{Node, Processes, Reply, entries, eventually, expect_all, set_all};

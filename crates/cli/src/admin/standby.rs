@@ -76,7 +76,13 @@ Example:
         wait: Wait,
     },
     /// Make this primary forget its standby and stop retaining changes for it
-    Drop(Wait),
+    Drop {
+        /// Accept the loss of the standby's unreplicated writes to keyspaces with sites=both
+        #[arg(long)]
+        accept_data_loss: bool,
+        #[command(flatten)]
+        wait: Wait,
+    },
 }
 
 /// The arguments that the changes of role share.
@@ -167,8 +173,16 @@ pub(crate) fn run(global: &Global, command: Command) -> Result<Outcome, Failure>
             post("promote", body)?;
             (Role::Primary, wait.timeout)
         }
-        Command::Drop(wait) => {
-            post("drop", json!({}))?;
+        Command::Drop {
+            accept_data_loss,
+            wait,
+        } => {
+            // Older nodes reject the field.
+            let body = match accept_data_loss {
+                true => json!({ "accept_data_loss": true }),
+                false => json!({}),
+            };
+            post("drop", body)?;
             (Role::Primary, wait.timeout)
         }
     };
@@ -192,10 +206,16 @@ fn await_role(global: &Global, role: Role, timeout: Duration) -> Result<Outcome,
     let (mut reported_at, mut healthy_at) = (started, started);
     loop {
         let response = node.get_within(PATH, REQUEST_TIMEOUT)?;
-        let status: StandbyStatus = response.read()?;
+        let mut status: StandbyStatus = response.read()?;
+        // No wait ends a difference that a comparison has left.
+        let has_difference = status.keyspaces.iter().any(MirrorStatus::has_difference);
+        status.keyspaces.retain(|it| !it.has_difference());
         if is_complete(&status, role)? {
             response.print(global.output(), render)?;
-            return Ok(Outcome::Done);
+            return Ok(match has_difference && role == Role::Standby {
+                true => Outcome::Failed,
+                false => Outcome::Done,
+            });
         }
         let error = first_error(&status);
         if error.is_none() {

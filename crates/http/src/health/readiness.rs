@@ -52,7 +52,8 @@ pub(crate) async fn check(http: &Http, keyspace: Option<&str>) -> Option<NotRead
     }
     if http.parts.redis.awaits_users() {
         let message = "this node has not loaded the stored users, and rejects Redis clients: \
-                       start a majority of the replicas of the keyspace redis:users";
+                       start a majority of the replicas of the keyspace redis:users, or see \
+                       `rkv standby status` on a new standby";
         return Some(because("loading_users", message.to_owned()));
     }
     if let Some(name) = keyspace {

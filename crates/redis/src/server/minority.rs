@@ -67,6 +67,11 @@ impl Server {
             true => {
                 b"-LOADING this node cannot reach a majority of its cluster; use another node\r\n"
             }
+            false
+                if !self.user_replication.has_users() && self.user_replication.awaits_primary() =>
+            {
+                b"-LOADING this standby has not copied the stored users of its primary yet\r\n"
+            }
             false if !self.user_replication.has_users() => {
                 b"-LOADING this node cannot read the stored users; use another node\r\n"
             }

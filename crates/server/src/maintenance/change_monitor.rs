@@ -32,6 +32,8 @@ const TRUNCATED_MS: u64 = 300_000;
 const STANDBY: &str = "standby";
 /// The name under which a difference between the sites' contents is reported, as an error.
 pub(crate) const COMPARISON: &str = "comparison";
+/// The same for a comparison that keeps failing or is overdue.
+pub(crate) const FAILED_COMPARISON: &str = "failed comparison";
 
 /// Returns the name and `change_retention_s` of each keyspace that keeps or follows a change log.
 pub fn logged_keyspaces(ring: &Ring) -> impl Iterator<Item = (&str, u64)> {
@@ -128,11 +130,17 @@ async fn measure_all(
     }
     // Only a node with reports is sure to run again, and so to clear the alarm.
     let is_deposed = !reports.is_empty() && role_of(ring) == Some(Role::Deposed);
-    let difference = reports.iter().find_map(|log| {
-        let problem = health.get(COMPARISON, &log.keyspace).error?;
-        Some(format!("in keyspace {}, {problem}", log.keyspace))
-    });
-    alarms::update(node_core.host(), &reports, is_deposed, difference);
+    let first_problem = |reporter| {
+        reports.iter().find_map(|log| {
+            let problem = health.get(reporter, &log.keyspace).error?;
+            Some(format!("in keyspace {}, {problem}", log.keyspace))
+        })
+    };
+    let comparison = alarms::ComparisonProblems {
+        difference: first_problem(COMPARISON),
+        failure: first_problem(FAILED_COMPARISON),
+    };
+    alarms::update(node_core.host(), &reports, is_deposed, comparison);
     (node_core.host())
         .status()
         .update_store_report(|it| it.change_logs = reports);

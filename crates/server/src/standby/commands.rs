@@ -9,7 +9,7 @@ use rkv_kv::NodeCore;
 use rkv_ring::keyspace::{Settings as KeyspaceSettings, USERS_NAME};
 use rkv_ring::quorum_log::Pairing;
 use rkv_ring::ring::WITH_STAGING;
-use rkv_ring::{ChangeLogChange, ClusterId};
+use rkv_ring::{ChangeLogChange, ClusterId, KeyspaceChange};
 
 use super::comparisons::{ComparisonStatus, Fingerprint};
 use super::coordinator::Coordinator;
@@ -20,8 +20,11 @@ use super::phase::{ByKeyspace, Partner, Phase};
 use super::protocol::{Description, SiteRequest, State, consumer_name, decode};
 use super::site::{LocalSite, Snapshot, wall_ms};
 use super::status::{self, StandbyStatus};
-use super::verifier::{NEEDS_UPGRADE, Verifier, report_revived_keys};
-use super::{definitions, divergence, followers, partner_watch, quorum, unmirrored};
+use super::verifier::{NEEDS_UPGRADE, Verifier};
+use super::{
+    definitions, divergence, followers, losses, partner_watch, quorum, shared_writes, unmirrored,
+    users,
+};
 use crate::env::NodeEnv;
 use crate::membership::await_ring_adoption;
 use crate::raft::Strong;
@@ -69,7 +72,9 @@ impl Standby {
             Coordinator::run(site, links, first_contact),
             followers::run(site, links),
             quorum::run(site, links),
-            report_revived_keys(site),
+            Box::pin(shared_writes::run(site, links)),
+            losses::report_revived_keys(site),
+            losses::report_data_loss(site),
             partner_watch::run(site, links),
             Box::pin(self.verifier.run(site, links))
         );
@@ -104,8 +109,8 @@ impl Standby {
     /// Unix time at or after which it starts.
     #[doc(hidden)]
     pub async fn verify(&self) -> Result<u64, Error> {
-        let Snapshot { ring, state } = self.site.snapshot()?;
-        let primary = match (&state.phase, &state.partner) {
+        let snapshot = self.site.snapshot()?;
+        let primary = match (&snapshot.state.phase, &snapshot.state.partner) {
             (Phase::Following, Some(primary)) => primary,
             (Phase::Primary, Some(_)) => {
                 return refuse("this cluster is the primary: run the command on the standby");
@@ -114,7 +119,12 @@ impl Standby {
             _ => return refuse(IS_CHANGING),
         };
         match self.links.to(primary).describe().await {
-            Ok(primary) if primary.fingerprint.and(Fingerprint::of(&ring)).is_none() => {
+            Ok(primary)
+                if primary
+                    .fingerprint
+                    .and(Fingerprint::of(&snapshot))
+                    .is_none() =>
+            {
                 return refuse(NEEDS_UPGRADE);
             }
             Ok(_) => {}
@@ -186,7 +196,7 @@ impl Standby {
             self.check_empty(&before, is_joining, replaces_quorum)
                 .await?;
             if replaces_quorum && !is_joining {
-                self.unlink_if_empty(&before).await?;
+                self.stop_writes_if_empty(&before).await?;
             }
         }
         if is_joining {
@@ -200,6 +210,7 @@ impl Standby {
                 wall_ms(),
             );
             (next.partner_ring, next.term) = (primary.ring, primary.state.term);
+            users::await_copy(&mut next, &primary);
             if discards_data {
                 for (name, (number, source)) in self.replaceable(&before, &primary).await? {
                     next.outdated.insert(number);
@@ -288,6 +299,12 @@ impl Standby {
             next.partner = Some(partner.clone());
             next.lacks_room.clear();
             next.comparisons.expect_repairs();
+            // A standby that has diverged adopts no keyspace, and would wait for ever.
+            let may_adopt =
+                discards_data || !next.has_diverged && !primary.has_lost_source_of(&next);
+            if may_adopt && !next.sources.contains_key(USERS_NAME) {
+                users::await_copy(&mut next, primary);
+            }
             if discards_data {
                 let plan = self.site.plan(now, primary);
                 changes = [
@@ -318,15 +335,15 @@ impl Standby {
             && divergence::examine(&self.site, &self.links, &self.site.snapshot()?).await
                 == Ok(true)
         {
+            let diverged = divergence::message_for(&self.site.snapshot()?.state);
             if !repair.merging.is_empty() {
                 return refuse(format!(
-                    "began to merge both clusters' writes to {}. Other keyspaces cannot be merged: {}",
-                    repair.merging.join(", "),
-                    divergence::message()
+                    "began to merge both clusters' writes to {}. Other keyspaces cannot be merged: {diverged}",
+                    repair.merging.join(", ")
                 ));
             }
             let merge = repair.merge_obstacle.map(|it| format!(", and {it}"));
-            return refuse(divergence::message() + &merge.unwrap_or_default());
+            return refuse(diverged + &merge.unwrap_or_default());
         }
         repair.merge_obstacle.map_or(Ok(repair.merging), refuse)
     }
@@ -352,37 +369,25 @@ impl Standby {
         self.site.on_keyspaces(&before.ring, check).await
     }
 
-    /// Stops the writes to shared keyspaces by removing their links, and restores those unless the
-    /// quorum keyspaces are still empty.
+    /// Stops the writes of a standby whose pairing has ended, and fails unless its quorum keyspaces
+    /// are still empty. They stay readable, and a dropped standby is read-only in any case.
     ///
     /// **Invariant:** without consent, a copy replaces only a keyspace that was found empty after
     /// it stopped admitting writes.
-    async fn unlink_if_empty(&self, before: &Snapshot) -> Result<(), Error> {
-        let Some(linked) = before.pairing() else {
+    async fn stop_writes_if_empty(&self, before: &Snapshot) -> Result<(), Error> {
+        if before.pairing().is_none() {
             return Ok(());
-        };
-        let mut unlinked = linked.clone();
-        unlinked.links.retain(|it, _| !before.ring.is_shared(*it));
-        self.replace_pairing(&linked, &unlinked).await?;
-        await_ring_adoption(&self.site.node_core).await;
-        let is_adopted = self.site.node_core.view().all_reachable_agree();
-        let result = match is_adopted {
-            true => self.check_empty(before, false, true).await,
-            false => refuse("not all members have stopped accepting writes yet: try again"),
-        };
-        if result.is_err() {
-            self.replace_pairing(&unlinked, &linked).await?;
         }
-        result
-    }
-
-    /// Stores `next`. Fails unless this is a standby with the pairing `expected`.
-    async fn replace_pairing(&self, expected: &Pairing, next: &Pairing) -> Result<(), Error> {
-        let change = |now: &Snapshot| {
-            (now.state.phase.follows() && now.pairing().as_ref() == Some(expected))
-                .then(|| (now.state.clone(), Vec::new(), Some(next.clone())))
+        let stop = |now: &Snapshot| {
+            let changes = shared_writes::stop_writes(&now.ring);
+            (now.state.phase.follows()).then(|| (now.state.clone(), changes, now.pairing()))
         };
-        self.site.update(change).await
+        self.site.update(stop).await?;
+        await_ring_adoption(&self.site.node_core).await;
+        if !self.site.node_core.view().all_reachable_agree() {
+            return refuse("not all members have stopped accepting writes yet: try again");
+        }
+        self.check_empty(before, false, true).await
     }
 
     /// Fails if the Raft or the quorum keyspaces, as selected, have data.
@@ -535,24 +540,25 @@ impl Standby {
             deposed: Some(partner.cluster),
             ..state.pair(Phase::Promoting, None, wall_ms())
         };
-        self.separate(&before, &next).await
+        self.separate(&before, &next, Vec::new()).await
     }
 
     /// Returns whether a promotion would now discard the primary's stored users, because their
     /// first copy is incomplete.
     #[doc(hidden)]
     pub async fn promotion_resets_users(&self) -> Result<bool, Error> {
-        let state = self.site.snapshot()?.state;
-        if !state.phase.follows() || !state.sources.contains_key(USERS_NAME) {
-            return Ok(false);
-        }
-        let users = mirror::status(&self.site.keyspace(USERS_NAME)).await;
-        let users = users.map_err(|error| Error::Unavailable(format!("{USERS_NAME}: {error}")))?;
-        Ok(!users.has_complete_copy() && (users.is_mirror() || users.keys() == 0))
+        users::are_reset_by_promotion(&self.site).await
     }
 
-    /// Makes this primary forget its standby, and accept writes if it did not.
+    /// Makes this primary forget its standby, and accept writes if it did not. Fails unless it can
+    /// first stop and receive the standby's writes to keyspaces with `sites=both`.
     pub async fn drop_standby(&self) -> Result<(), Error> {
+        self.drop_standby_with(false).await
+    }
+
+    /// Like [`Standby::drop_standby`]. With `accepts_loss`, it does not wait for those writes.
+    #[doc(hidden)]
+    pub async fn drop_standby_with(&self, accepts_loss: bool) -> Result<(), Error> {
         let before = self.site.snapshot()?;
         let phase = match before.state.phase {
             _ if before.state.partner.is_none() => return Ok(()),
@@ -562,16 +568,57 @@ impl Standby {
             }
             _ => return refuse("this cluster is the standby: run the command on the primary"),
         };
+        let undrained = shared_writes::undrained(&before);
+        let mut stopped = BTreeSet::new();
+        if !accepts_loss && !undrained.is_empty() {
+            let drained = shared_writes::drain(&self.site, &self.links, &undrained).await;
+            stopped = drained.map_err(|cause| {
+                Error::Failed(format!(
+                    "the standby may have writes to {} that this cluster lacks: {cause}. Repair \
+                     that and retry, or give those writes up with --accept-data-loss",
+                    Vec::from_iter(undrained).join(", ")
+                ))
+            })?;
+        }
         let next = before.state.pair(phase, None, wall_ms());
-        self.separate(&before, &next).await
+        // The property is for the next standby. This one no longer adopts it.
+        let changes = shared_writes::set_sites(&stopped, "both");
+        self.separate(&before, &next, changes).await
+    }
+
+    /// Makes the standby reject writes to a keyspace that this primary is about to drop. Fails if it
+    /// may keep acknowledging them.
+    #[doc(hidden)]
+    pub async fn prepare_keyspace_drop(&self, name: &str) -> Result<(), Error> {
+        let before = self.site.snapshot()?;
+        let (ring, name) = (&before.ring, name.to_owned());
+        let change = KeyspaceChange::Drop { name: name.clone() };
+        // The drop itself reports why it is not possible.
+        let is_possible =
+            !ring.is_read_only() && ring.keyspaces.after(&change, ring.replicas).is_ok();
+        if !is_possible || !shared_writes::undrained(&before).contains(&name) {
+            return Ok(());
+        }
+        match shared_writes::drain(&self.site, &self.links, &[name.clone()].into()).await {
+            Ok(_) => Ok(()),
+            Err(cause) => refuse(format!(
+                "the standby may keep acknowledging writes to {name}, which it would later discard: \
+                 {cause}. Repair that and retry, or first run `rkv standby drop --accept-data-loss`"
+            )),
+        }
     }
 
     /// Stores a state without a partner, unless the phase has changed since `before`. A copy that
     /// completes meanwhile changes the pairing, but is no conflict.
-    async fn separate(&self, before: &Snapshot, next: &State) -> Result<(), Error> {
+    async fn separate(
+        &self,
+        before: &Snapshot,
+        next: &State,
+        changes: Vec<KeyspaceChange>,
+    ) -> Result<(), Error> {
         let change = |now: &Snapshot| {
             (now.state.stamp == before.state.stamp)
-                .then(|| (next.clone(), Vec::new(), now.pairing()))
+                .then(|| (next.clone(), changes.clone(), now.pairing()))
         };
         self.site.update(change).await
     }

@@ -3,16 +3,21 @@
 use std::collections::BTreeMap;
 
 use rkv_feed::anti_entropy::Findings;
-use rkv_ring::{Ring, WITH_TIMESTAMP_ORDER};
+use rkv_ring::WITH_TIMESTAMP_ORDER;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::protocol::encode;
+use super::site::Snapshot;
 
 /// The pause between routine comparisons.
 const INTERVAL_MS: u64 = 24 * 3_600_000;
 /// The same while a difference awaits an operator, who may have rewritten the keys.
 const DIFFERING_INTERVAL_MS: u64 = 3_600_000;
+/// The age of the last comparison from which the next one no longer pauses.
+const LATE_MS: u64 = 2 * INTERVAL_MS;
+/// The age from which the next one counts as stuck, whatever the cause.
+const OVERDUE_MS: u64 = 3 * INTERVAL_MS;
 /// Maximum length of a key that is named as an example.
 const MAX_EXAMPLE_BYTES: usize = 64;
 
@@ -23,12 +28,15 @@ pub(super) struct Fingerprint {
     lineage: u64,
     /// A hash of the members' data directories, and of the recovered Raft groups.
     stores: u64,
+    /// See [`SiteState::last_loss_ms`](super::phase::SiteState::last_loss_ms).
+    #[serde(default)]
+    last_loss_ms: u64,
 }
 
 impl Fingerprint {
     /// Returns `None` while the ring admits members that know no comparisons. Those would forget the
     /// results, and accept repairs that bring deleted keys back.
-    pub(super) fn of(ring: &Ring) -> Option<Fingerprint> {
+    pub(super) fn of(Snapshot { ring, state }: &Snapshot) -> Option<Fingerprint> {
         if ring.version() < WITH_TIMESTAMP_ORDER {
             return None;
         }
@@ -42,6 +50,7 @@ impl Fingerprint {
             .map(|shard| (shard.number, shard.generation));
         Some(Fingerprint {
             lineage: ring.lineage,
+            last_loss_ms: state.last_loss_ms,
             stores: xxh3_64(&encode(&(
                 Vec::from_iter(members),
                 Vec::from_iter(recovered),
@@ -114,13 +123,20 @@ impl Differing {
         let Differing::Remaining { entries, examples } = self else {
             return None;
         };
-        let mut text = format!("the clusters differ (entries: {entries}");
+        let mut text = format!("{DIFFERENCE} (entries: {entries}");
         if !examples.is_empty() {
             text += &format!("; keys such as {}", examples.join(", "));
         }
         Some(text + "): one has lost them, or they have returned in the other after a delete")
     }
 }
+
+/// The start of a [problem](Differing::problem).
+pub(super) const DIFFERENCE: &str = "the clusters differ";
+
+/// The remedy for a [failure](Comparisons::failure).
+pub(crate) const FAILURE_REMEDY: &str = "repair what `rkv status` reports in both clusters, and run \
+    `rkv standby verify` on the standby";
 
 /// The remedy for a [problem](Differing::problem).
 pub(crate) const DIFFERENCE_REMEDY: &str = "save the standby's data with `rkv export`. Then write or \
@@ -147,6 +163,8 @@ pub(super) struct Comparisons {
     pub(super) restarts: u64,
     /// The keyspaces that are known or likely to differ, by name.
     pub(super) differing: BTreeMap<String, Differing>,
+    /// The error of each keyspace whose comparison keeps failing.
+    pub(super) failing: BTreeMap<String, String>,
 }
 
 impl Comparisons {
@@ -154,9 +172,29 @@ impl Comparisons {
         *self == Comparisons::default()
     }
 
-    /// Returns whether a site has been recovered by force since the last comparison began.
-    pub(super) fn precedes_recovery(&self, sites: [Fingerprint; 2]) -> bool {
-        self.sites.map(|site| site.lineage) != sites.map(|site| site.lineage)
+    /// Returns whether a site has been recovered by force, or has reported a loss, since the last
+    /// comparison began.
+    pub(super) fn precedes_loss(&self, sites: [Fingerprint; 2]) -> bool {
+        let losses = |site: Fingerprint| (site.lineage, site.last_loss_ms);
+        self.sites.map(losses) != sites.map(losses)
+    }
+
+    fn age_ms(&self, wall_ms: u64) -> Option<u64> {
+        Some(wall_ms.saturating_sub(self.last?.finished_ms))
+    }
+
+    /// Describes why a keyspace is not being compared as it should be.
+    pub(super) fn failure(&self, keyspace: &str, wall_ms: u64) -> Option<String> {
+        if let Some(error) = self.failing.get(keyspace) {
+            return Some(format!(
+                "the comparison of the clusters keeps failing: {error}"
+            ));
+        }
+        let age_ms = self.age_ms(wall_ms).filter(|ms| *ms >= OVERDUE_MS)?;
+        let hours = age_ms / 3_600_000;
+        Some(format!(
+            "no comparison of the clusters has ended for {hours} hours"
+        ))
     }
 
     /// Returns `None` unless a comparison is due.
@@ -165,7 +203,8 @@ impl Comparisons {
             .differing
             .values()
             .any(|it| *it == Differing::Repairing);
-        if is_repairing || self.precedes_recovery(sites) {
+        let is_late = !self.failing.is_empty() || self.age_ms(wall_ms) >= Some(LATE_MS);
+        if is_repairing || is_late || self.precedes_loss(sites) {
             return Some(Urgency::Urgent);
         }
         let interval_ms = match self.differing.is_empty() {
@@ -201,7 +240,12 @@ mod tests {
     use super::*;
 
     fn sites(lineage: u64, stores: u64) -> [Fingerprint; 2] {
-        [Fingerprint::default(), Fingerprint { lineage, stores }]
+        let primary = Fingerprint {
+            lineage,
+            stores,
+            last_loss_ms: 0,
+        };
+        [Fingerprint::default(), primary]
     }
 
     #[test]
@@ -213,7 +257,32 @@ mod tests {
         assert_eq!(known.due(sites(0, 7), INTERVAL_MS - 1), None);
         assert_eq!(known.due(sites(0, 7), INTERVAL_MS), Some(Urgency::Routine));
         assert_eq!(known.due(sites(0, 8), 0), Some(Urgency::Urgent));
-        assert!(known.precedes_recovery(sites(1, 7)) && !known.precedes_recovery(sites(0, 8)));
+        assert!(known.precedes_loss(sites(1, 7)) && !known.precedes_loss(sites(0, 8)));
+        for site in 0..2 {
+            let mut after_alarm = sites(0, 7);
+            after_alarm[site].last_loss_ms = 1;
+            assert!(known.precedes_loss(after_alarm));
+            assert_eq!(known.due(after_alarm, 0), Some(Urgency::Urgent));
+        }
+    }
+
+    #[test]
+    fn failing_or_overdue_comparison_is_urgent_and_reported() {
+        let mut known = Comparisons::default();
+        assert_eq!(known.failure("a", OVERDUE_MS), None);
+        known.last = Some(LastComparison::default());
+        assert_eq!(known.due(sites(0, 0), LATE_MS), Some(Urgency::Urgent));
+        assert_eq!(known.failure("a", OVERDUE_MS - 1), None);
+        assert!(
+            known
+                .failure("a", OVERDUE_MS)
+                .unwrap()
+                .ends_with("72 hours")
+        );
+        known.failing.insert("a".to_owned(), "no leader".to_owned());
+        assert_eq!(known.due(sites(0, 0), 0), Some(Urgency::Urgent));
+        assert!(known.failure("a", 0).unwrap().ends_with("no leader"));
+        assert_eq!(known.failure("b", 0), None);
     }
 
     #[test]
@@ -228,8 +297,8 @@ mod tests {
         let mut known = Comparisons {
             last: Some(LastComparison::default()),
             sites: sites(0, 0),
-            restarts: 0,
             differing: [("default".to_owned(), differing)].into(),
+            ..Comparisons::default()
         };
         assert_eq!(known.due(sites(0, 0), 0), None);
         assert!(known.due(sites(0, 0), DIFFERING_INTERVAL_MS).is_some());

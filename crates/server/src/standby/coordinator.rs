@@ -18,7 +18,7 @@ use super::link::LinkCache;
 use super::phase::{ByKeyspace, Phase, Step};
 use super::protocol::{Description, State};
 use super::site::{LocalSite, Snapshot, wall_ms};
-use super::{definitions, divergence, pairing, unmirrored};
+use super::{definitions, divergence, pairing, shared_writes, unmirrored, users};
 use crate::membership::await_ring_adoption;
 
 /// Interval between rounds while the phase is steady.
@@ -126,7 +126,7 @@ impl Coordinator<'_> {
         if !self.site.is_coordinator() {
             return Ok(());
         }
-        let needs_verdict = partner.is_some_and(|it| divergence::is_in_question(state, it));
+        let in_question = partner.filter(|it| divergence::is_in_question(state, it));
         let partner = partner.filter(|it| it.ring >= state.partner_ring);
         let step = state.decide(
             before.ring.cluster,
@@ -134,20 +134,22 @@ impl Coordinator<'_> {
             attempt.1.elapsed().as_millis() as u64,
         );
         let may_adopt = matches!(step, Step::Wait | Step::Drain { .. });
-        if may_adopt && needs_verdict {
-            let has_diverged = divergence::examine(self.site, self.links, &before).await?;
-            if has_diverged != state.has_diverged {
-                let next = State {
-                    has_diverged,
-                    ..state.clone()
-                };
-                return self.site.store(&before, &next, Vec::new()).await;
-            }
+        if may_adopt
+            && let Some(primary) = in_question
+            && let Some(next) = self.judge_divergence(&before, primary).await?
+        {
+            return self.site.store(&before, &next, Vec::new()).await;
         }
         if may_adopt
             && let Some((next, changes)) = partner.and_then(|it| adoption(self.site, &before, it))
         {
             return self.site.store(&before, &next, changes).await;
+        }
+        if may_adopt
+            && let Some(primary) = partner.filter(|it| is_followed(&before, it))
+            && let Some(next) = users::after_copy(self.site, &before, primary).await?
+        {
+            return self.site.store(&before, &next, Vec::new()).await;
         }
         let is_fencing = matches!(step, Step::Fence { .. } | Step::VerifyEmpty);
         let mut quorum_fences = ByKeyspace::new();
@@ -191,6 +193,25 @@ impl Coordinator<'_> {
             "the cluster's standby phase has changed"
         );
         Ok(())
+    }
+
+    /// Returns the next state if the standby must begin or cease to keep its copies.
+    async fn judge_divergence(
+        &self,
+        before: &Snapshot,
+        primary: &Description,
+    ) -> Result<Option<State>, Error> {
+        let (site, links, state) = (self.site, self.links, &before.state);
+        let has_diverged = divergence::examine(site, links, before).await?;
+        let has_unverified_drop = !has_diverged
+            && !state.has_diverged
+            && divergence::has_unverified_drop(site, links, before, primary).await?;
+        let has_diverged = has_diverged || has_unverified_drop;
+        Ok((has_diverged != state.has_diverged).then(|| State {
+            has_diverged,
+            has_unverified_drop,
+            ..state.clone()
+        }))
     }
 
     /// Returns once the phase has changed since `before`, or its next step is no longer to fence.
@@ -338,6 +359,13 @@ fn timed_out() -> Error {
     Error::Unavailable("a keyspace did not respond in time".to_owned())
 }
 
+/// Returns whether the site is the standby of `partner`, according to both.
+fn is_followed(Snapshot { ring, state }: &Snapshot, partner: &Description) -> bool {
+    state.phase.follows()
+        && partner.state.phase.is_source()
+        && partner.state.is_paired_with(ring.cluster)
+}
+
 /// Returns the update that adopts the partner's addresses and definitions, if they have changed.
 fn adoption(
     site: &LocalSite,
@@ -350,13 +378,17 @@ fn adoption(
         .as_mut()?
         .members
         .clone_from(&partner.site.members);
-    if state.has_diverged || partner.has_lost_source_of(state) {
-        return (next.partner != state.partner).then_some((next, changes));
+    if state.phase.follows() && before.pairing().map(|it| it.id) != partner.pairing_id() {
+        changes = shared_writes::stop_writes(ring);
     }
-    if state.phase.follows()
-        && partner.state.phase.is_source()
-        && partner.state.is_paired_with(ring.cluster)
-    {
+    if !changes.is_empty() || state.has_diverged || partner.has_lost_source_of(state) {
+        return (next.partner != state.partner || !changes.is_empty()).then_some((next, changes));
+    }
+    if is_followed(before, partner) {
+        // The primary may have stored its first user since `follow`.
+        if state.sources.is_empty() {
+            users::await_copy(&mut next, partner);
+        }
         let plan = site.plan(before, partner);
         (next.sources, changes) = (plan.sources, plan.changes);
         next.outdated.extend(plan.outdated);

@@ -7,6 +7,7 @@ use std::time::Duration;
 use rkv_changes::mirror::{Follower, MirrorError, Progress, Round, StagingFollower, Target};
 use rkv_changes::{Error, Transport};
 use rkv_ring::KeyspaceChange;
+use rkv_ring::keyspace::USERS_NAME;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep;
 
@@ -108,7 +109,8 @@ fn assignments(site: &LocalSite, snapshot: &Snapshot) -> BTreeMap<String, Assign
         Some((_, keyspace)) if keyspace.group.is_none() => site.is_coordinator(),
         _ => roles.iter().any(|it| it.keyspace == name),
     };
-    let local = state.sources.keys().filter(|name| is_local(name));
+    let is_due = |name: &str| name == USERS_NAME || !state.awaits_users();
+    let local = (state.sources.keys()).filter(|name| is_due(name) && is_local(name));
     local
         .filter_map(|name| Some((name.clone(), Assignment::of(snapshot, name)?)))
         .collect()

@@ -1,7 +1,7 @@
 //! Tells every node what only the other site knows: its time, and the true state of its copies.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rkv_changes::Error;
 use tokio::time::sleep;
@@ -12,7 +12,9 @@ use super::progress;
 use super::protocol::{Description, State, consumer_name};
 use super::site::{LocalSite, Snapshot};
 use super::status::{MAX_LAG_MS, MirrorStatus};
-use crate::maintenance::change_monitor::{COMPARISON, logged_keyspaces, monitored_keyspaces};
+use crate::maintenance::change_monitor::{
+    COMPARISON, FAILED_COMPARISON, logged_keyspaces, monitored_keyspaces,
+};
 
 /// Less than the time that a restarted node waits before it purges expired values.
 const INTERVAL: Duration = Duration::from_secs(3);
@@ -37,6 +39,7 @@ async fn poll(site: &LocalSite, links: &LinkCache) -> Result<(), Error> {
         return Ok(());
     };
     let (link, requested_ms) = (links.to(partner), node_core.wall_ms());
+    let requested_at = Instant::now();
     let other = link.describe().await?;
     let clocks = other
         .paired()
@@ -46,7 +49,7 @@ async fn poll(site: &LocalSite, links: &LinkCache) -> Result<(), Error> {
         report_differences(site, &snapshot, &other.state);
     }
     if state.phase.is_source() && other.state.phase.follows() && !other.is_of_older_release() {
-        report_lags(site, &snapshot, &link, &other).await;
+        report_lags(site, &snapshot, &link, &other, requested_at).await;
     } else {
         let (health, consumer) = (
             site.strong.consumer_health(),
@@ -65,12 +68,20 @@ fn report_differences(site: &LocalSite, local: &Snapshot, standby: &State) {
         let differing = standby.comparisons.differing.get(name);
         let problem = differing.and_then(Differing::problem);
         health.update(COMPARISON, name, |state| state.error = problem);
+        let failure = standby.comparisons.failure(name, site.node_core.wall_ms());
+        health.update(FAILED_COMPARISON, name, |state| state.error = failure);
     }
 }
 
 /// Corrects the lags that the primary's logs show. A standby also acknowledges records during a
 /// copy, when it lacks earlier ones.
-async fn report_lags(site: &LocalSite, local: &Snapshot, link: &Arc<Link>, standby: &Description) {
+async fn report_lags(
+    site: &LocalSite,
+    local: &Snapshot,
+    link: &Arc<Link>,
+    standby: &Description,
+    described_at: Instant,
+) {
     let monitored = monitored_keyspaces(&local.ring, &site.node_core, &site.strong);
     let mut primary = site.describe(local);
     (primary.keyspaces).retain(|name, _| monitored.contains_key(name.as_str()));
@@ -79,7 +90,8 @@ async fn report_lags(site: &LocalSite, local: &Snapshot, link: &Arc<Link>, stand
     }
     let here = |name: &str, _| site.keyspace(name);
     let there = |name: &str, number| link.keyspace(local.ring.cluster, name, number);
-    let mirrors = progress::of_mirrors((standby, &there), (Some(&primary), &here)).await;
+    let mirrors =
+        progress::of_mirrors((standby, &there), (Some(&primary), &here), described_at).await;
     let (now_ms, wall_ms) = (site.node_core.now_ms(), site.node_core.wall_ms());
     let (health, consumer) = (
         site.strong.consumer_health(),

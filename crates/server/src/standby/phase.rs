@@ -20,6 +20,7 @@ use rkv_ring::ClusterId;
 use serde::{Deserialize, Serialize};
 
 use super::comparisons::Comparisons;
+use super::users::UsersCopy;
 
 /// How long a primary stays in `Fencing`, and then in `Fenced`, before it gives up.
 const FENCE_TIMEOUT_MS: u64 = 20_000;
@@ -177,6 +178,19 @@ pub(super) struct SiteState<F> {
     /// replaces them, unless the primary is rolled back first.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) needs_copy: BTreeSet<u32>,
+    /// A standby's first copy of the stored users, if the primary had any when it began to follow.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) users_copy: Option<UsersCopy>,
+    /// The Unix time at which a member last reported the alarm `data_loss`, or 0.
+    #[serde(default)]
+    pub(super) last_loss_ms: u64,
+    /// A primary's keyspaces that have `sites=both`, or had it and may lack writes of the standby.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) undrained: BTreeSet<String>,
+    /// Whether `has_diverged` is only a suspicion: the primary has restarted, and then dropped or
+    /// replaced a keyspace before this standby could verify its history.
+    #[serde(default)]
+    pub(super) has_unverified_drop: bool,
 }
 
 /// The next action of a site's coordinator. Work on the keyspaces is idempotent.
@@ -225,7 +239,16 @@ impl<F: Clone> SiteState<F> {
             quorum_fences: BTreeMap::new(),
             comparisons: Comparisons::default(),
             needs_copy: BTreeSet::new(),
+            users_copy: None,
+            last_loss_ms: 0,
+            undrained: BTreeSet::new(),
+            has_unverified_drop: false,
         }
+    }
+
+    /// Returns whether this standby copies only the stored users, and admits no user meanwhile.
+    pub(super) fn awaits_users(&self) -> bool {
+        self.phase.is_standby() && self.users_copy.is_some_and(|copy| !copy.is_complete)
     }
 
     pub(super) fn is_paired_with(&self, cluster: ClusterId) -> bool {
@@ -266,13 +289,20 @@ impl<F: Clone> SiteState<F> {
                 next.term = self.term.max(observed.map_or(0, |it| it.term)) + 1;
                 let numbers = positions.iter().map(|(name, it)| (name.clone(), it.0));
                 next.sources = numbers.collect();
+                // A comparison follows every switchover.
+                next.last_loss_ms = 0;
+                next.undrained.clear();
             }
             Phase::Promoting => {
                 next.epoch = next.stamp;
+                next.last_loss_ms = 0;
                 next.term = observed.map_or(0, |it| it.term).max(self.term + 1);
                 next.predecessor = self.partner.as_ref().map(|it| it.cluster);
             }
-            Phase::Primary => next.sources.clear(),
+            Phase::Primary => {
+                next.sources.clear();
+                next.users_copy = None;
+            }
             Phase::Fenced { .. } | Phase::Requesting { .. } | Phase::Ready { .. } => {}
             _ => next.epoch = next.stamp,
         }
@@ -292,6 +322,11 @@ impl<F: Clone> SiteState<F> {
         // A deposed primary may return after this site has found another standby.
         let is_partner = |cluster| partner.as_ref().is_some_and(|it| it.0.cluster == cluster);
         let deposed = self.deposed.filter(|cluster| !is_partner(*cluster));
+        // A repeated `follow` must not make the primary forget what the standby still needs to know.
+        let (last_loss_ms, undrained) = match &self.partner {
+            Some(old) if is_partner(old.cluster) => (self.last_loss_ms, self.undrained.clone()),
+            _ => (0, BTreeSet::new()),
+        };
         let (partner, partner_stamp) = partner.unzip();
         let stamp = self.next_stamp(wall_ms);
         SiteState {
@@ -303,6 +338,8 @@ impl<F: Clone> SiteState<F> {
             deposed,
             term: self.term,
             predecessor: self.predecessor,
+            last_loss_ms,
+            undrained,
             ..Self::initial()
         }
     }

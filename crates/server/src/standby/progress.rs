@@ -1,6 +1,7 @@
 //! Compares each mirror with its source. Either site can do so, and gets the same result.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use futures::{StreamExt, stream};
 use rkv_changes::mirror::{self, MirrorError};
@@ -19,14 +20,20 @@ pub(super) const NO_ROOM: &str = "the standby needs a new copy, and has no room 
     old one, which it keeps. Free space there and repeat `rkv standby follow ADDRESS`, or add \
     --discard-data to delete the old copy first";
 const NEEDS_COPY: &str = "needs a new copy";
+/// A mirror that has all changes is reported without a lag, unless finding that out takes longer.
+const PROMPT_MS: u64 = 1_000;
 
 /// Returns the transport to the keyspace with a name and a number.
 pub(super) type Connect<'a> = &'a (dyn Fn(&str, u32) -> Arc<dyn Transport> + Sync);
 
 /// Returns the progress of each keyspace of the primary, or without one of those last known.
+///
+/// The descriptions were requested at `described_at` or later. The lags include the time that the
+/// requests take, so that a slow link never makes them too low.
 pub(super) async fn of_mirrors(
     (standby, to_mirror): (&Description, Connect<'_>),
     (primary, to_source): (Option<&Description>, Connect<'_>),
+    described_at: Instant,
 ) -> Vec<MirrorStatus> {
     let (state, mut tasks) = (&standby.state, Vec::new());
     let mut sources = match primary {
@@ -52,6 +59,7 @@ pub(super) async fn of_mirrors(
                     .and_then(Description::paired)
                     .map(|it| (it, to_source(&name, source_number)));
                 let result = keyspace.compare_quorum((local, to_mirror), source).await;
+                keyspace.lag_ms = keyspace.lag_ms.map(|ms| ms + elapsed_ms(described_at));
                 keyspace.error = result.err().map(|it| it.to_string());
                 return keyspace;
             }
@@ -107,6 +115,18 @@ pub(super) async fn acknowledged(
     Ok(keyspaces.into_values().map(|(_, it)| it).collect())
 }
 
+fn elapsed_ms(since: Instant) -> u64 {
+    since.elapsed().as_millis() as u64
+}
+
+/// Returns the most that a lag can be now, which was measured `age_ms` ago.
+fn aged(lag_ms: u64, age_ms: u64) -> u64 {
+    match (lag_ms, age_ms) {
+        (0, ..=PROMPT_MS) => 0,
+        _ => lag_ms + age_ms,
+    }
+}
+
 impl MirrorStatus {
     async fn compare(
         &mut self,
@@ -115,6 +135,7 @@ impl MirrorStatus {
         standby: ClusterId,
     ) -> Result<(), MirrorError> {
         // The log is read first, because its floor may soon pass the mirror's present position.
+        let requested_at = Instant::now();
         let source = match source.map(Reader::new) {
             Some(mut reader) => Some((reader.status().await, reader)),
             None => None,
@@ -128,6 +149,7 @@ impl MirrorStatus {
                 return Err(MirrorError::Diverged);
             } else if applied.is_some() {
                 self.add_lag(&log, standby, applied);
+                self.lag_ms = self.lag_ms.map(|ms| aged(ms, elapsed_ms(requested_at)));
             }
         }
         Ok(())

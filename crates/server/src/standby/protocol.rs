@@ -37,6 +37,8 @@ pub(super) enum SiteRequest {
     },
     /// Returns a text for each part of the data that is not mirrored.
     Unmirrored,
+    /// Returns the Unix time since which some member has been running.
+    RunningSince,
     /// Passes the body to a shard. A primary sends its own ID, and reads only a mirror's state
     /// and the logs of quorum keyspaces.
     Read {
@@ -84,7 +86,7 @@ pub(super) struct Description {
     /// Why the site cannot fence its quorum keyspaces now.
     #[serde(default)]
     pub(super) fence_obstacle: Option<String>,
-    /// `None` unless all members support [`SiteRequest::Compare`].
+    /// `None` unless all members support [`SiteRequest::Compare`] and [`SiteRequest::RunningSince`].
     #[serde(default)]
     pub(super) fingerprint: Option<Fingerprint>,
 }
@@ -101,7 +103,7 @@ impl Description {
     }
 
     /// Returns the number of a Raft or quorum keyspace.
-    fn number(&self, name: &str) -> Option<u32> {
+    pub(super) fn number(&self, name: &str) -> Option<u32> {
         let raft = self.keyspaces.get(name).map(|it| it.0);
         raft.or_else(|| self.quorum.as_ref()?.number(name))
     }

@@ -108,7 +108,7 @@ impl sites::Partner for OtherSite {
     }
 
     fn is_source(&self) -> bool {
-        let copies = |it: State| it.phase.follows() && !it.has_diverged;
+        let copies = |it: State| it.phase.follows() && !it.has_diverged && !it.awaits_users();
         self.site.snapshot().is_ok_and(|it| copies(it.state))
     }
 

@@ -14,7 +14,7 @@ use rkv_wire::login::STANDBY_USER;
 
 use super::phase::{Partner, Phase};
 use super::protocol::{Description, SERVICE, SiteRequest, consumer_name, decode, encode};
-use super::site::{LocalSite, Snapshot, wall_ms};
+use super::site::{LocalSite, Snapshot, retry_on_conflict, wall_ms};
 use super::{definitions, pairing, unmirrored};
 use crate::env::NodeEnv;
 use crate::membership::await_ring_adoption;
@@ -81,6 +81,7 @@ async fn execute(
         SiteRequest::Unmirrored => unmirrored::data(&site.node_core)
             .await
             .map(|it| encode(&it)),
+        SiteRequest::RunningSince => site.running_since_ms().await.map(|it| encode(&it)),
         SiteRequest::Register {
             standby,
             stamp,
@@ -91,7 +92,7 @@ async fn execute(
             if can_pair && !reads_timestamp_order && ring.writes_in_timestamp_order() {
                 return Err(Error::Failed(STANDBY_TOO_OLD.to_owned()));
             }
-            let id = register(site, standby, stamp, can_pair).await?;
+            let id = retry_on_conflict(|| register(site, standby.clone(), stamp, can_pair)).await?;
             Ok(id.map(|it| encode(&it)).unwrap_or_default())
         }
         SiteRequest::Compare {

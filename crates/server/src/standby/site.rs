@@ -20,6 +20,7 @@ use tokio::time::{sleep, timeout};
 use super::comparisons::{Comparisons, Fingerprint};
 use super::phase::{ByKeyspace, Partner, Phase};
 use super::protocol::{Description, State, consumer_name, encode, state_of};
+use super::shared_writes::SITES;
 use super::{definitions, unmirrored};
 use crate::changes::LocalTransport;
 use crate::membership::retry_while_unreachable;
@@ -31,6 +32,8 @@ const RING_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_UPDATE_ATTEMPTS: usize = 50;
 /// The pause between them, in which this node receives the competing ring.
 const UPDATE_RETRY_INTERVAL: Duration = Duration::from_millis(20);
+/// Timeout of the members' reports.
+pub(super) const REPORT_TIMEOUT_MS: u64 = 2_000;
 /// Maximum number of addresses that a site stores of its partner.
 const MAX_ADDRESSES: usize = 16;
 /// Maximum number of keyspaces that one operation works on concurrently.
@@ -98,7 +101,7 @@ impl LocalSite {
             redis_master: None,
             can_pair: false,
             fence_obstacle: None,
-            fingerprint: Fingerprint::of(ring),
+            fingerprint: Fingerprint::of(snapshot),
             settings: unmirrored::shared_settings(&self.node_core),
             highest_keyspace: Some(ring.keyspaces.highest()),
             used_numbers: ring.keyspaces.all().map(|it| it.0).collect(),
@@ -111,6 +114,12 @@ impl LocalSite {
         let mut keyspaces = primary.keyspaces.clone();
         if let Some((_, quorum)) = snapshot.pairing().zip(primary.quorum.as_ref()) {
             keyspaces.extend(quorum.keyspaces.clone());
+        }
+        // Under another pairing, the standby's writes would never be sent.
+        if snapshot.pairing().map(|it| it.id) != primary.pairing_id() {
+            for (_, settings) in keyspaces.values_mut() {
+                settings.0.remove(SITES);
+            }
         }
         let defers_users = !ring.keyspaces.has_users()
             && view.peers().any(|node| !view.is_up(node))
@@ -162,7 +171,9 @@ impl LocalSite {
             next.comparisons = Comparisons::default();
         }
         (next.comparisons.differing).retain(|name, _| next.sources.contains_key(name));
+        (next.comparisons.failing).retain(|name, _| next.sources.contains_key(name));
         next.has_diverged &= next.phase.follows();
+        next.has_unverified_drop &= next.has_diverged;
         let change = StandbyChange {
             record: StandbyRecord {
                 version: before.ring.change_log.standby.version + 1,
@@ -200,19 +211,19 @@ impl LocalSite {
         &self,
         change: impl Fn(&Snapshot) -> Option<(State, Vec<KeyspaceChange>, Option<Pairing>)>,
     ) -> Result<(), Error> {
-        let conflict = Err(Error::Failed(AdminError::RoleChanged.message()));
-        for _ in 0..MAX_UPDATE_ATTEMPTS {
+        let attempt = || async {
             let before = self.snapshot()?;
             let Some((next, keyspaces, pairing)) = change(&before) else {
-                break;
+                return Ok(false);
             };
-            let result = self.store_paired(&before, &next, keyspaces, pairing).await;
-            if result != conflict {
-                return result;
-            }
-            sleep(UPDATE_RETRY_INTERVAL).await;
-        }
-        conflict
+            self.store_paired(&before, &next, keyspaces, pairing)
+                .await?;
+            Ok(true)
+        };
+        retry_on_conflict(attempt)
+            .await?
+            .then_some(())
+            .ok_or_else(conflict)
     }
 
     pub(super) async fn change_ring(&self, change: ChangeLogChange) -> Result<(), Error> {
@@ -239,6 +250,18 @@ impl LocalSite {
 
     pub(super) fn keyspace(&self, name: &str) -> Arc<dyn Transport> {
         Arc::new(LocalTransport::new(self.strong.clone(), name))
+    }
+
+    /// Returns the Unix time since which the longest-running member that replies has been up.
+    pub(super) async fn running_since_ms(&self) -> Result<u64, Error> {
+        let (sender, reports) = oneshot::channel();
+        let done = Box::new(move |reports| drop(sender.send(reports)));
+        self.node_core.queries().reports(REPORT_TIMEOUT_MS, done);
+        let stopped = |_| Error::Unavailable("the node is stopping".to_owned());
+        let reports = reports.await.map_err(stopped)?;
+        let healths = reports.values().filter_map(|report| report.vitals.as_ref());
+        let starts = healths.map(|health| health.wall_ms.saturating_sub(health.up_ms));
+        Ok(starts.min().unwrap_or_else(wall_ms))
     }
 
     pub(super) fn quorum_contents(&self, keyspace: u32) -> Result<QuorumContents, Error> {
@@ -297,6 +320,25 @@ impl LocalSite {
             .await;
         results.into_iter().flatten().collect()
     }
+}
+
+fn conflict() -> Error {
+    Error::Failed(AdminError::RoleChanged.message())
+}
+
+/// Repeats an attempt to store a state while other updates come first.
+pub(super) async fn retry_on_conflict<T, F>(attempt: impl Fn() -> F) -> Result<T, Error>
+where
+    F: Future<Output = Result<T, Error>>,
+{
+    for _ in 0..MAX_UPDATE_ATTEMPTS {
+        match attempt().await {
+            Err(error) if error == conflict() => {}
+            result => return result,
+        }
+        sleep(UPDATE_RETRY_INTERVAL).await;
+    }
+    Err(conflict())
 }
 
 /// Returns the Unix time in milliseconds.

@@ -1,21 +1,27 @@
 //! The role of a cluster and the progress of its mirrors, from the stored state of both sites.
 
+use std::time::Instant;
+
 use rkv_changes::Error;
+use rkv_ring::keyspace::USERS_NAME;
 use rkv_ring::{ClusterId, Ring};
 use serde::{Deserialize, Serialize};
 
-use super::comparisons::{DIFFERENCE_REMEDY, Differing, LastComparison};
+use super::comparisons::{
+    DIFFERENCE, DIFFERENCE_REMEDY, Differing, FAILURE_REMEDY, LastComparison,
+};
 use super::link::LinkCache;
 use super::phase::{Phase, SiteState};
 use super::protocol::{Description, state_of};
-use super::site::{LocalSite, Snapshot};
+use super::site::{LocalSite, Snapshot, wall_ms};
 use super::{divergence, progress, unmirrored};
 
 /// Maximum lag of a standby that is in sync. In a switchover, writes fail while it catches up.
 pub(super) const MAX_LAG_MS: u64 = 10_000;
 /// The activities of a keyspace whose contents are in doubt, whatever its lag.
 const REPAIRING: &str = "repairing differences between the clusters";
-const UNVERIFIED: &str = "comparing the clusters after a forced recovery";
+const UNVERIFIED: &str = "comparing the clusters after a possible loss of data";
+const AWAITS_USERS: &str = "copying the stored users first; all users are rejected meanwhile";
 
 /// The role of a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -121,7 +127,16 @@ impl MirrorStatus {
     /// Returns whether the activity says that the contents may differ, whatever the lag.
     #[doc(hidden)]
     pub fn is_in_doubt(&self) -> bool {
-        matches!(self.activity.as_deref(), Some(REPAIRING | UNVERIFIED))
+        matches!(
+            self.activity.as_deref(),
+            Some(REPAIRING | UNVERIFIED | AWAITS_USERS)
+        )
+    }
+
+    /// Returns whether the error is a difference that a comparison could not repair.
+    #[doc(hidden)]
+    pub fn has_difference(&self) -> bool {
+        (self.error.as_ref()).is_some_and(|error| error.starts_with(DIFFERENCE))
     }
 
     fn obstacle(&self) -> Option<String> {
@@ -176,7 +191,7 @@ pub(super) async fn collect(
     site: &LocalSite,
     links: &LinkCache,
 ) -> Result<(StandbyStatus, Option<LastComparison>), Error> {
-    let snapshot = site.snapshot()?;
+    let (snapshot, started) = (site.snapshot()?, Instant::now());
     let (Snapshot { ring, state }, local) = (&snapshot, site.describe(&snapshot));
     let mut status = StandbyStatus {
         role: role(&state.phase),
@@ -206,19 +221,26 @@ pub(super) async fn collect(
     let there = |name: &str, number| link.keyspace(ring.cluster, name, number);
     status.keyspaces = match (status.role, other.as_ref()) {
         (Role::Primary, Some(standby)) if standby.state.phase.follows() => {
-            progress::of_mirrors((standby, &there), (Some(&local), &here)).await
+            progress::of_mirrors((standby, &there), (Some(&local), &here), started).await
         }
         (Role::Primary | Role::Deposed, _) => {
             progress::acknowledged(site, &snapshot, partner.cluster).await?
         }
         (_, Some(_)) if !state.phase.follows() => Vec::new(),
-        (_, primary) => progress::of_mirrors((&local, &here), (primary, &there)).await,
+        (_, primary) => progress::of_mirrors((&local, &here), (primary, &there), started).await,
     };
     let (standby, primary) = match &other {
         Some(other) if !state.phase.is_standby() => (other, Some(&local)),
         other => (&local, other.as_ref()),
     };
     add_differences(&mut status.keyspaces, standby, primary);
+    if standby.state.awaits_users() {
+        let users = status
+            .keyspaces
+            .iter_mut()
+            .filter(|it| it.name == USERS_NAME);
+        users.for_each(|users| users.activity = Some(AWAITS_USERS.to_owned()));
+    }
     let last_comparison = standby.state.comparisons.last;
     let Some(other) = other else {
         return Ok((status, last_comparison));
@@ -250,11 +272,14 @@ fn add_differences(
     let sites = standby
         .fingerprint
         .zip(primary.and_then(|it| it.fingerprint));
-    let is_unverified = sites.is_some_and(|sites| comparisons.precedes_recovery(sites.into()));
+    let is_unverified = sites.is_some_and(|sites| comparisons.precedes_loss(sites.into()));
     for keyspace in keyspaces.iter_mut().filter(|it| it.error.is_none()) {
         let differing = comparisons.differing.get(&keyspace.name);
+        let failure = comparisons.failure(&keyspace.name, wall_ms());
         if let Some(problem) = differing.and_then(Differing::problem) {
             keyspace.error = Some(format!("{problem}; {DIFFERENCE_REMEDY}"));
+        } else if let Some(failure) = failure.filter(|_| keyspace.lag_ms.is_some()) {
+            keyspace.error = Some(format!("{failure}; {FAILURE_REMEDY}"));
         } else if differing.is_some() {
             keyspace.activity.get_or_insert(REPAIRING.to_owned());
         } else if is_unverified && keyspace.applied_ms.is_some() {
@@ -267,7 +292,7 @@ fn add_differences(
 fn adoption_error(standby: &Description, primary: &Description) -> Option<String> {
     let state = &standby.state;
     if state.has_diverged {
-        return Some(divergence::message());
+        return Some(divergence::message_for(state));
     }
     let text = "the primary's ring has gone back, as after a restart on older data, so the standby \
                 adopts no keyspace definitions: repeat `rkv standby follow ADDRESS` on the standby";
@@ -278,10 +303,10 @@ fn adoption_error(standby: &Description, primary: &Description) -> Option<String
 fn pairing_error(local: &Description, other: &Description) -> Option<String> {
     if let Some(text) = disagreement(local.site.cluster, &local.state, &other.state) {
         Some(text.to_owned())
-    } else if divergence::keeps_missing_source(&local.state, other)
-        || divergence::keeps_missing_source(&other.state, local)
-    {
-        Some(divergence::message())
+    } else if divergence::keeps_missing_source(&local.state, other) {
+        Some(divergence::message_for(&local.state))
+    } else if divergence::keeps_missing_source(&other.state, local) {
+        Some(divergence::message_for(&other.state))
     } else if local.pairing_id() != other.pairing_id() {
         let text = "the replication of quorum keyspaces has ended on one cluster: repeat \
                     `rkv standby follow ADDRESS` on the standby";

@@ -8,6 +8,7 @@ use rkv_ring::keyspace::Rule;
 use tokio::sync::oneshot;
 
 use super::definitions;
+use super::site::REPORT_TIMEOUT_MS;
 use crate::settings::drift::Values;
 
 /// The settings that decide where clients find a key, and whether they can read it.
@@ -19,7 +20,6 @@ const SHARED_KEYS: [&str; 6] = [
     "limits.request_bytes",
     "sentinel.names",
 ];
-const REPORT_TIMEOUT_MS: u64 = 2_000;
 
 /// Returns this node's values of the settings that both sites must share.
 pub(super) fn shared_settings(node_core: &NodeCore) -> Values {

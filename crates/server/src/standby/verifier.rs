@@ -16,12 +16,12 @@ use rkv_changes::Error;
 use rkv_changes::protocol::cursor_slot;
 use rkv_feed::anti_entropy::{self, Findings, Mirror, QuorumMirror, RaftMirror};
 use rkv_ring::SLOTS;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::comparisons::{
     Comparisons, Differing, Fingerprint, LastComparison, RunningComparison, Urgency,
 };
-use super::definitions;
+use super::failures::FailureTimer;
 use super::link::{Link, LinkCache};
 use super::phase::Phase;
 use super::progress::NO_ROOM;
@@ -35,6 +35,10 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// After each step, a routine comparison pauses for this many times the step's duration.
 const ROUTINE_PAUSE_FACTOR: u32 = 4;
 const MAX_PAUSE: Duration = Duration::from_secs(20);
+/// Timeout of a step, which can send some tens of megabytes and wait for both logs twice.
+const STEP_TIMEOUT: Duration = Duration::from_secs(900);
+/// Maximum length of a stored error, in characters.
+const MAX_ERROR_CHARS: usize = 200;
 /// A failure is logged once it has lasted this long, and then at this interval.
 const LOG_INTERVAL: Duration = Duration::from_secs(300);
 
@@ -51,6 +55,7 @@ struct Shared {
     /// Whether an operator's request has yet to start a comparison.
     is_requested: bool,
     running: Option<RunningComparison>,
+    failure_timer: FailureTimer,
 }
 
 /// A comparison of all keyspaces.
@@ -121,6 +126,9 @@ impl Verifier {
                 None => quiet_since = Instant::now(),
             }
             self.0.lock().running = pass.as_ref().map(|pass| pass.progress(error));
+            if pass.is_none() {
+                self.0.lock().failure_timer = FailureTimer::default();
+            }
             if result != Ok(true) {
                 sleep(CHECK_INTERVAL).await;
             }
@@ -149,7 +157,7 @@ impl Verifier {
         }
         let link = links.to(partner);
         let primary = link.describe().await?.fingerprint;
-        let Some(sites) = Fingerprint::of(&snapshot.ring).zip(primary).map(Into::into) else {
+        let Some(sites) = Fingerprint::of(&snapshot).zip(primary).map(Into::into) else {
             return Err(Error::Failed(NEEDS_UPGRADE.to_owned()));
         };
 
@@ -179,6 +187,9 @@ impl Verifier {
             pass.total.repaired = outdated.findings().repaired;
             pass.urgency = Urgency::Urgent;
         }
+        if urgency == Urgency::Urgent {
+            pass.urgency = urgency;
+        }
         if pass.urgency == Urgency::Routine
             && !pass.queue.is_empty()
             && Instant::now() < pass.resume_at
@@ -196,11 +207,64 @@ impl Verifier {
             link,
             snapshot,
         };
-        let result = pass.step(&context).await;
+        let (name, started) = (pass.queue[0].name.clone(), Instant::now());
+        let result = timeout(STEP_TIMEOUT, pass.step(&context)).await;
+        let stuck = || Error::Unavailable(format!("a step took more than {STEP_TIMEOUT:?}"));
+        let result = result.unwrap_or_else(|_| Err(stuck()));
         if result != Ok(true) {
             pass.queue.rotate_left(1);
         }
-        result
+        self.record_failure(&context, &name, started, &result)
+            .await?;
+        result.map_err(|error| Error::Unavailable(format!("keyspace {name}: {error}")))
+    }
+
+    /// Stores the error of a keyspace whose steps keep failing, and deletes it after a success. The
+    /// status and the alarms of both sites show it.
+    async fn record_failure(
+        &self,
+        context: &Context<'_>,
+        name: &str,
+        started: Instant,
+        result: &Result<bool, Error>,
+    ) -> Result<(), Error> {
+        let failure = {
+            let timer = &mut self.0.lock().failure_timer;
+            match result {
+                // The status has its own report of a copy or a divergence.
+                Err(error) if !anti_entropy::is_not_ready(error) => {
+                    if !timer.fail(name, started, Instant::now()) {
+                        return Ok(());
+                    }
+                    Some(String::from_iter(
+                        error.to_string().chars().take(MAX_ERROR_CHARS),
+                    ))
+                }
+                _ => {
+                    timer.reset(name);
+                    None
+                }
+            }
+        };
+        // Later errors change no ring.
+        if failure.is_some()
+            == context
+                .snapshot
+                .state
+                .comparisons
+                .failing
+                .contains_key(name)
+        {
+            return Ok(());
+        }
+        let change = |now: &Snapshot| {
+            let mut next = now.state.clone();
+            let failing = &mut next.comparisons.failing;
+            failing.remove(name);
+            failing.extend(failure.clone().map(|error| (name.to_owned(), error)));
+            (next.phase == Phase::Following).then(|| (next, Vec::new(), now.pairing()))
+        };
+        context.site.update(change).await
     }
 
     fn take_request(&self) -> bool {
@@ -267,7 +331,7 @@ impl Pass {
             return Ok(true);
         };
         if state.lacks_room.contains(&number) {
-            return Err(Error::Failed(format!("keyspace {name}: {NO_ROOM}")));
+            return Err(Error::Failed(NO_ROOM.to_owned()));
         }
         if state.outdated.contains(&number) || state.needs_copy.contains(&number) {
             return Ok(false);
@@ -279,11 +343,7 @@ impl Pass {
         let Some(cursor) = keyspace.cursor.clone() else {
             return self.conclude(context.site, is_quorum).await.map(|()| true);
         };
-        let failed = |error| Error::Unavailable(format!("keyspace {name}: {error}"));
-        let (findings, next) = context
-            .compare(keyspace, cursor, is_quorum)
-            .await
-            .map_err(failed)?;
+        let (findings, next) = context.compare(keyspace, cursor, is_quorum).await?;
         self.resume_at = Instant::now() + MAX_PAUSE.min(started.elapsed() * ROUTINE_PAUSE_FACTOR);
 
         keyspace.findings.add(findings);
@@ -356,6 +416,7 @@ impl Pass {
             sites: self.sites,
             restarts: self.restarts,
             differing: self.known.clone(),
+            failing: BTreeMap::new(),
         };
         self.store(site, |state| state.comparisons = comparisons.clone())
             .await?;
@@ -429,25 +490,5 @@ impl Context<'_> {
             async move { link.call(&request, body).await }.boxed()
         };
         anti_entropy::step(&*mirror, &remote, cursor).await
-    }
-}
-
-/// Puts a standby's quorum keyspaces in doubt once this node may have brought deleted keys back. That
-/// changes no fingerprint. It happens at most once per boot, after which the future completes.
-pub(super) async fn report_revived_keys(site: &LocalSite) {
-    let doubt = |now: &Snapshot| {
-        let mut next = now.state.clone();
-        for (_, name) in definitions::paired(&now.ring) {
-            next.comparisons
-                .differing
-                .insert(name, Differing::Repairing);
-        }
-        // A pass may have read these keyspaces already, and starts again.
-        next.comparisons.restarts += 1;
-        (next.phase == Phase::Following && Fingerprint::of(&now.ring).is_some())
-            .then(|| (next, Vec::new(), now.pairing()))
-    };
-    while !site.node_core.host().may_have_revived_keys() || site.update(doubt).await.is_err() {
-        sleep(CHECK_INTERVAL).await;
     }
 }

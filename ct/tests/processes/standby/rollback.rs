@@ -1,5 +1,7 @@
 //! A standby whose primary returns to an older data directory, and then changes its keyspaces.
 
+use std::time::UNIX_EPOCH;
+
 use anyhow::{Result, ensure};
 use rkv_ct::processes::{Node, Processes, eventually};
 
@@ -102,6 +104,47 @@ fn other_mirror_reveals_a_rollback_until_it_is_undone() -> Result<()> {
     restart_on(primary, "newer", "older")?;
     eventually("the end of the divergence", || {
         standby.cli(&["standby", "status"]).is_ok()
+    })
+}
+
+/// The standby cannot tell this restart from one on a snapshot that lacks only the write.
+#[test]
+fn drop_after_a_restart_is_followed_only_if_the_standby_has_verified_the_keyspace() -> Result<()> {
+    let mut sites = sites()?;
+    let [primary, standby] = sites.each_mut().map(|it| &mut it.nodes[0]);
+    write(primary, standby, "2")?;
+    standby.kill()?;
+    primary.stop()?;
+    primary.start()?;
+    primary.cli(&DROP)?;
+    standby.start()?;
+    for node in [&*standby, &*primary] {
+        await_error(
+            node,
+            "before the standby could rule out a return to older data",
+        )?;
+    }
+    await_reply(standby, "2", &["GET", "k"], "lost")?;
+    standby.cli(&[
+        "standby",
+        "follow",
+        &primary.peer_address(),
+        "--discard-data",
+    ])?;
+
+    primary.cli(&CREATE)?;
+    write(primary, standby, "2")?;
+    primary.stop()?;
+    primary.start()?;
+    let restarted_ms = UNIX_EPOCH.elapsed()?.as_millis() as u64;
+    eventually("the idle mirror to advance", || {
+        let status = standby.document("standby").unwrap_or_default();
+        let mut keyspaces = status["keyspaces"].as_array().into_iter().flatten();
+        keyspaces.any(|it| it["name"] == "orders" && it["applied_ms"].as_u64() > Some(restarted_ms))
+    })?;
+    primary.cli(&DROP)?;
+    eventually("the drop", || {
+        expect_failure(standby, &["keyspace", "show", "orders"], "no_such_keyspace").is_ok()
     })
 }
 

@@ -50,7 +50,7 @@ const SIBLING_COMMANDS: [&str; 5] = [
     "DEL cart#",
 ];
 
-fn start_site(
+pub(super) fn start_site(
     nodes: usize,
     environment: &[(&str, &str)],
     firewalls: &mut Vec<Firewall>,

@@ -36,7 +36,7 @@ fn last_comparison(node: &Node) -> Value {
 }
 
 /// Runs a comparison, and fails unless it repairs `count` entries and leaves no difference.
-fn expect_repairs(standby: &Node, count: usize) -> Result<()> {
+pub(super) fn expect_repairs(standby: &Node, count: usize) -> Result<()> {
     let report = standby.cli(&VERIFY)?;
     ensure!(
         report["comparison"]["last"]["repaired"] == count,
@@ -46,7 +46,7 @@ fn expect_repairs(standby: &Node, count: usize) -> Result<()> {
 }
 
 /// Kills a node, and applies `edit` to its entries whose store keys end with `suffix`.
-fn edit_store(
+pub(super) fn edit_store(
     node: &mut Node,
     suffix: &str,
     edit: impl FnOnce(Vec<(Bytes, Bytes)>) -> Vec<Op>,
@@ -67,7 +67,7 @@ fn edit_store(
 }
 
 /// Deletes entries behind a node's back. The logs must no longer be able to restore them.
-fn lose(node: &mut Node, suffix: &str) -> Result<()> {
+pub(super) fn lose(node: &mut Node, suffix: &str) -> Result<()> {
     // A Raft replica would otherwise apply its last entries again.
     node.stop()?;
     node.start()?;
@@ -80,7 +80,7 @@ fn lose(node: &mut Node, suffix: &str) -> Result<()> {
     })
 }
 
-fn metric(node: &Node, name: &str) -> Option<f64> {
+pub(super) fn metric(node: &Node, name: &str) -> Option<f64> {
     let metrics = node.metrics().ok()?;
     let line = metrics.lines().find(|line| line.starts_with(name))?;
     line.rsplit(' ').next()?.parse().ok()
@@ -134,6 +134,31 @@ fn change_of_the_members_starts_a_repair() -> Result<()> {
 }
 
 #[test]
+fn data_loss_alarm_in_either_site_starts_a_repair() -> Result<()> {
+    let mut sites = [start("a", "shared")?, start("b", "shared")?];
+    let [primary, standby] = sites.each_ref().map(|it| &it.nodes[0]);
+    expect(primary, QUORUM, &["SET", "k-lost", "v"], "OK")?;
+    follow(standby, &primary.peer_address())?;
+    for alarmed in 0..2 {
+        lose(&mut sites[1].nodes[0], "-lost")?;
+        await_reply(&sites[1].nodes[0], QUORUM, &["EXISTS", "k-lost"], "0")?;
+        let node = &mut sites[alarmed].nodes[0];
+        node.kill()?;
+        std::fs::write(node.data().join("DATA_LOSS"), "slots were damaged\n")?;
+        node.start()?;
+        let standby = &sites[1].nodes[0];
+        let mut was_in_doubt = false;
+        eventually("the end of the comparison", || {
+            let status = standby.document("standby").unwrap_or_default();
+            was_in_doubt |= status.to_string().contains("after a possible loss");
+            was_in_doubt && status["in_sync"] == true
+        })?;
+        expect(standby, QUORUM, &["GET", "k-lost"], "v")?;
+    }
+    Ok(())
+}
+
+#[test]
 fn key_that_the_primary_lost_stays_on_the_standby_and_blocks_a_switchover() -> Result<()> {
     let mut sites = [start("a", "shared")?, start("b", "shared")?];
     let [primary, standby] = sites.each_mut().map(|it| &mut it.nodes[0]);
@@ -158,6 +183,8 @@ fn key_that_the_primary_lost_stays_on_the_standby_and_blocks_a_switchover() -> R
     await_reply(standby, QUORUM, &["SET", "other", "v"], "OK")?;
     // Only the Raft keyspace differs afterwards, and its new copy needs consent.
     expect_failure(standby, &VERIFY, "(entries: 1)")?;
+    let (code, report) = standby.cli_raw(&["standby", "follow", &primary.peer_address()])?;
+    ensure!(code == Some(1) && report["in_sync"] == false, "{report}");
     expect(standby, RAFT, &["GET", "k-lost"], "v")?;
     standby.cli(&[
         "standby",

@@ -11,6 +11,9 @@ use crate::failure::{Failure, Kind};
 use crate::output::time_format::span;
 use crate::{Global, Outcome};
 
+/// Each status costs several requests to the primary, so a long comparison polls less often.
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(2);
+
 #[derive(Deserialize)]
 struct Requested {
     requested_ms: u64,
@@ -59,7 +62,7 @@ pub(super) fn run(global: &Global, timeout: Duration) -> Result<Outcome, Failure
             reported_at = Instant::now();
             global.output().inform(&progress);
         }
-        std::thread::sleep(POLL_INTERVAL);
+        std::thread::sleep((started.elapsed() / 10).clamp(POLL_INTERVAL, MAX_POLL_INTERVAL));
     }
 }
 

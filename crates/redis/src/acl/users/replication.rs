@@ -6,14 +6,15 @@
 //!
 //! After a start or a join, a node whose ring lists the keyspace admits no user until it has read
 //! it. A ring without the keyspace proves that nothing is stored, because the first change waits
-//! until every member has a ring with it.
+//! until every member has a ring with it. The exception is a new standby, which admits no user until it
+//! has read its copy of the primary's.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use rkv_ring::{ClusterId, NodeName, RingId, Status};
-use rkv_server::access::user_gate::UserGate;
+use rkv_ring::{NodeName, RingId, Status};
+use rkv_server::access::user_gate::{UserGate, UserSource};
 use rkv_server::task;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
@@ -98,6 +99,7 @@ impl UserReplication {
             is_failing = result.is_err();
             let interval = match self.load_deadline() {
                 Some(deadline) if Instant::now() < deadline => RETRY_INTERVAL,
+                Some(_) if self.awaits_primary() => RETRY_INTERVAL,
                 _ => POLL_INTERVAL,
             };
             let _ = timeout(interval, self.suspension.notified()).await;
@@ -145,6 +147,15 @@ impl UserReplication {
         Some(self.cluster.config.peers.as_ref()?.user_gate())
     }
 
+    /// Returns whether this is a standby that has not copied its primary's stored users.
+    pub(crate) fn awaits_primary(&self) -> bool {
+        self.source().is_none()
+    }
+
+    fn source(&self) -> Option<UserSource> {
+        UserSource::of(self.cluster.node_core.view().ring())
+    }
+
     fn has_users_keyspace(&self) -> bool {
         self.cluster.node_core.view().ring().keyspaces.has_users()
     }
@@ -152,7 +163,7 @@ impl UserReplication {
     /// Puts every change into force that was stored before this call. Fails with the text of the
     /// error reply.
     pub(crate) async fn reload(&self) -> Result<(), String> {
-        if self.cluster.config.ignores_stored_users {
+        if self.cluster.config.ignores_stored_users || self.awaits_primary() {
             return Ok(());
         }
         let version = match self.has_users_keyspace() {
@@ -168,23 +179,24 @@ impl UserReplication {
             true => Store::new(&self.cluster)?.fetch().await?,
             false => Records::default(),
         };
-        self.install(view.id().cluster, records);
+        self.install(UserSource::of(view.ring()), records);
         Ok(())
     }
 
-    /// Puts the records into force that were read from `cluster`.
-    fn install(&self, cluster: ClusterId, records: Records) {
+    /// Puts the records into force that were read from `source`, unless that is no longer the cluster's.
+    fn install(&self, source: Option<UserSource>, records: Records) {
         // Logins from before a join must be revoked first.
         self.has_users();
         let mut suspended_at = self.suspended_at.lock();
-        if self.cluster.config.ignores_stored_users
-            || self.cluster.node_core.view().id().cluster != cluster
-        {
+        let Some(source) = source.filter(|source| self.source() == Some(*source)) else {
+            return;
+        };
+        if self.cluster.config.ignores_stored_users {
             return;
         }
         self.users.install(records);
         if let Some(gate) = self.user_gate() {
-            gate.open(cluster);
+            gate.record_loaded(source);
         }
         *suspended_at = None;
         self.stats.awaits_users.store(false, Ordering::Relaxed);
@@ -233,7 +245,7 @@ impl UserReplication {
 
     async fn store_change(&self, store: &Store<'_>, change: &Change) -> Result<usize, String> {
         let _updating = self.updating.lock().await;
-        let cluster = self.cluster.node_core.view().id().cluster;
+        let source = self.source();
         for _ in 0..MAX_ATTEMPTS {
             let (watch, mut records) = store.watch().await?;
             if records.version().is_empty() {
@@ -241,7 +253,7 @@ impl UserReplication {
             }
             let count = self.change_records(&mut records, change)?;
             if count == 0 || store.commit(watch, &mut records).await? {
-                self.install(cluster, records);
+                self.install(source, records);
                 return Ok(count);
             }
         }

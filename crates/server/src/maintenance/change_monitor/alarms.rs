@@ -6,7 +6,7 @@ use rkv_messages::change_report::ChangeLogReport;
 use rkv_vnode::Host;
 
 use crate::standby::service::NOT_LISTED;
-use crate::standby::{DIFFERENCE_REMEDY, FORKED};
+use crate::standby::{DIFFERENCE_REMEDY, FAILURE_REMEDY, FORKED};
 
 /// The lag from which an export, a backup or a standby raises its alarm.
 const MAX_LAG_MS: u64 = 60_000;
@@ -31,16 +31,25 @@ const TOMBSTONES_REMEDY: &str = "start or remove the members that are down in ei
     check their link; if the other cluster is gone, run `rkv standby drop` on a primary, or \
     `rkv standby promote` on a standby";
 
+/// The first problem of each kind in the comparisons of two sites.
+pub(super) struct ComparisonProblems {
+    pub(super) difference: Option<String>,
+    pub(super) failure: Option<String>,
+}
+
 pub(super) fn update(
     host: &Host,
     logs: &[ChangeLogReport],
     is_deposed: bool,
-    difference: Option<String>,
+    comparison: ComparisonProblems,
 ) {
-    let (standby, standby_remedy) = match is_deposed {
-        true => (Some(DEPOSED.to_owned()), DEPOSED_REMEDY),
-        false if difference.is_some() => (difference, DIFFERENCE_REMEDY),
-        false => (lagging(logs, false), STANDBY_REMEDY),
+    let lag = lagging(logs, false);
+    let (standby, standby_remedy) = match comparison {
+        _ if is_deposed => (Some(DEPOSED.to_owned()), DEPOSED_REMEDY),
+        problems if problems.difference.is_some() => (problems.difference, DIFFERENCE_REMEDY),
+        // A lag also makes comparisons fail.
+        _ if lag.is_some() => (lag, STANDBY_REMEDY),
+        problems => (problems.failure, FAILURE_REMEDY),
     };
     let max_horizon_ms = MAX_HORIZON_LAG_MS.max(10 * host.vnode_settings().void_after_ms);
     for (kind, problem, remedy) in [
