@@ -6,13 +6,13 @@ import { chromium } from 'playwright-core'
 import { TOKEN, addNode, commitPlan, startCluster, startLoad } from './dashboard-cluster.mjs'
 
 const [executablePath, source, directory, out] = process.argv.slice(2)
-const { RKV_OLD_BIN, FROM_SOURCE, STEPS, WARM_UP_S = '20' } = process.env
+const { RKV_OLD_BIN, FROM_SOURCE, IDLE, STEPS, WARM_UP_S = '20' } = process.env
 const SCREENS = [{ width: 390, height: 844 }, { width: 1600, height: 1000 }]
 const MARKUP = '<img src=x onerror=alert(1)>'
 
 const nodes = await startCluster(directory)
 const [first, second] = nodes
-const stopLoad = startLoad(nodes)
+const stopLoad = startLoad(IDLE ? [] : nodes)
 const args = ['--disable-background-networking', '--disable-component-update', '--disable-sync', '--no-first-run']
 const browser = await chromium.launch({ executablePath, args })
 const page = await browser.newPage({ viewport: SCREENS[1] })
@@ -119,6 +119,15 @@ async function healthy() {
     await shows('#slowlog .note', `Unknown for node${nodes.length}`)
   }
   await screenshots('healthy')
+}
+
+/** Takes the picture for the manual, which ends above the slow log. */
+async function picture() {
+  await shows('#health', 'Healthy')
+  await shows(`${row('node2')} [data-label=CPU]`, '%')
+  await shows('[data-keyspace=accounts]', /node\d/)
+  const height = await page.locator('#slowlog').evaluate(section => section.getBoundingClientRect().top + scrollY)
+  await page.screenshot({ path: `${out}/dashboard.png`, fullPage: true, clip: { x: 0, y: 0, width: SCREENS[1].width, height } })
 }
 
 async function newNodeReportsLittleData() {
@@ -298,9 +307,9 @@ async function lostMajorityMakesCountsUnknown() {
 
 await sleep(1000 * Number(WARM_UP_S))
 const steps = [
-  healthy, newNodeReportsLittleData, ringShowsOwners, ringOfThirtyMembersFits, slowLogIsText, keyboardSurvivesRefresh,
-  killedNodeKeepsItsHistory, idleClusterHasARateWhileANodeIsDown, frozenNodeDelaysNothing, frozenServerIsAnnounced,
-  transfersComeFirst, lostMajorityMakesCountsUnknown,
+  healthy, picture, newNodeReportsLittleData, ringShowsOwners, ringOfThirtyMembersFits, slowLogIsText,
+  keyboardSurvivesRefresh, killedNodeKeepsItsHistory, idleClusterHasARateWhileANodeIsDown, frozenNodeDelaysNothing,
+  frozenServerIsAnnounced, transfersComeFirst, lostMajorityMakesCountsUnknown,
 ]
 const selected = STEPS?.split(',').map(name => steps.find(step => step.name === name) ?? assert.fail(`unknown step ${name}`))
 for (const step of [logIn, ...(selected ?? steps)]) {
