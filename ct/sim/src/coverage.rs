@@ -164,6 +164,16 @@ pub const SITES: [&str; 18] = [
     "watch restarted",
 ];
 
+/// The further events of such a sweep with `--comparisons`.
+pub const COMPARISONS: [&str; 6] = [
+    "entries repaired after a forced recovery",
+    "key returned",
+    "lost entries repaired",
+    "node cloned",
+    "site cloned",
+    "site recovered by force",
+];
+
 /// The events of runs with storage faults.
 pub const STORAGE: [&str; 15] = [
     "corrupt applied entry",

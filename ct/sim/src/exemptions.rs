@@ -31,7 +31,8 @@ pub enum Exemption {
     VotesOmitted,
     /// A delete or a flush may have removed increments, so a counter has bounds but no exact value.
     CounterReset,
-    /// A whole site was rolled back, and lost the writes that it had not passed on.
+    /// A whole site was rolled back, cloned or recovered by force, and lost the writes that it had
+    /// not passed on.
     SiteRolledBack,
     /// A site purged an expired element before it was paired, and a later write replaced the TTL.
     PurgedBeforePairing,

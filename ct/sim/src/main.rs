@@ -73,6 +73,9 @@ fn main() -> ExitCode {
         true => coverage::SITES.map(|event| (event.to_owned(), 0)).into(),
         false => coverage::none_yet(),
     };
+    if first_run.sites && first_run.comparisons {
+        occurred.extend(coverage::COMPARISONS.map(|event| (event.to_owned(), 0)));
+    }
     if args.iter().any(|arg| arg == "--storage") {
         occurred.extend(coverage::STORAGE.map(|event| (event.to_owned(), 0)));
     }

@@ -10,6 +10,7 @@ use rand::RngExt;
 use super::membership_faults::Backup;
 use super::{SimEvent, World};
 use crate::disk::Crash;
+use crate::node::WALL_START_MS;
 use crate::options::Rollback;
 
 const POLL_MS: u64 = 100;
@@ -20,6 +21,8 @@ const OLD_MS: Range<u64> = 16_000..18_000;
 const LAG_MS: u64 = 500;
 /// The time between the copies of two nodes, and the downtime of a restored node.
 const PAUSE_MS: Range<u64> = 20..400;
+/// The least time for which a clone runs in place of its original.
+const CLONE_MS: Range<u64> = 1_000..6_000;
 
 /// A step of a run's rollback.
 pub(super) enum RollbackEvent {
@@ -159,6 +162,15 @@ impl World {
         }
         let after_ms = self.rng.random_range(PAUSE_MS);
         self.push(after_ms, SimEvent::Start { node });
+    }
+
+    /// Stops a node and starts its `clone` instead. The original returns once the clone is intact.
+    pub(super) fn replace_with_clone(&mut self, node: usize, clone: Backup) {
+        self.backed_up_ms = WALL_START_MS + self.now();
+        self.backup = Some(Backup::of(&self.nodes[node]));
+        self.restore(node, clone, true);
+        let after_ms = self.rng.random_range(CLONE_MS);
+        self.push(after_ms, SimEvent::RestoreBackup { node });
     }
 
     /// Restarts a node with an empty store if its own is too old to merge, as the server does.

@@ -9,6 +9,7 @@
 //! - `process`: the server's part: a feed's environment, and the link between the sites
 //! - `operator`: pairing, switchovers and the recovery from a fork
 //! - `faults`: the course of a run's faults
+//! - `lost_history`: rollbacks, clones and forced recoveries
 //! - `clients`, `consumers`: the writers; the watcher and the backup
 //! - `comparer`: the comparison of the contents, and the losses that it repairs
 //! - `verdict`: applies the checks of `check::sites`
@@ -18,6 +19,7 @@ mod comparer;
 mod consumers;
 mod driver;
 mod faults;
+mod lost_history;
 mod operator;
 mod plan;
 mod process;

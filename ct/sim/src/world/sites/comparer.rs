@@ -31,9 +31,10 @@ impl Sites {
             };
             self.count("sites compared");
             if findings.repaired > 0 {
-                self.count(match self.plan.scenario == Scenario::LostKeys {
-                    true => "lost entries repaired",
-                    false => "entries repaired without a loss",
+                self.count(match self.plan.scenario {
+                    Scenario::LostKeys => "lost entries repaired",
+                    Scenario::ForcedRecovery => "entries repaired after a forced recovery",
+                    _ => "entries repaired without a loss",
                 });
             }
             if findings.examples == [RETURNED_KEY] {

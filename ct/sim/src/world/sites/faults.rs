@@ -5,20 +5,19 @@ use std::ops::Range;
 use futures::future::join;
 use rkv_ring::Status;
 
-use super::clients::{DELETED_KEY, Moment};
-use super::plan::{Churn, DEFAULT, Scenario};
+use super::clients::Moment;
+use super::plan::{Churn, Scenario};
 use super::{SITES, Sites};
 use crate::disk::Crash;
 use crate::links::Port;
 use crate::options::Rollback;
 use crate::world::SimEvent;
 use crate::world::corruption::StorageEvent;
-use crate::world::membership_faults::Backup;
 
 /// The duration of random faults.
 const BURST_MS: Range<u64> = 4_000..9_000;
 /// Long enough to reap a tombstone, if nothing prevents that.
-const LONG_MS: Range<u64> = 12_000..20_000;
+pub(super) const LONG_MS: Range<u64> = 12_000..20_000;
 /// The time before the scenario, in which the horizons begin to advance.
 const CALM_MS: Range<u64> = 6_000..20_000;
 
@@ -44,8 +43,15 @@ impl Sites {
         let recovery = async {
             match self.plan.scenario {
                 Scenario::LatePairing => self.pair().await,
-                Scenario::SiteRollback => {
+                Scenario::SiteRollback | Scenario::SiteClone => {
                     self.end_fork(self.plan.victim).await;
+                    self.verdict.borrow_mut().end_fork(self.runtime.now_ms());
+                }
+                Scenario::ForcedRecovery => {
+                    // Without a fork, only a comparison can repair the loss.
+                    if self.has_diverged().await {
+                        self.end_fork(self.plan.victim).await;
+                    }
                     self.verdict.borrow_mut().end_fork(self.runtime.now_ms());
                 }
                 _ => {}
@@ -135,7 +141,7 @@ impl Sites {
     }
 
     /// Lets the scenario's fault last.
-    async fn last_for(&self, range_ms: Range<u64>) {
+    pub(super) async fn last_for(&self, range_ms: Range<u64>) {
         self.write_timed_keys(Moment::EarlyInScenario).await;
         self.runtime.pause(range_ms).await;
         self.write_timed_keys(Moment::LateInScenario).await;
@@ -180,6 +186,9 @@ impl Sites {
                 .await;
             }
             Scenario::SiteRollback => self.roll_back(site).await,
+            Scenario::SiteClone => self.clone_site(site).await,
+            Scenario::NodeClone => self.clone_node(site).await,
+            Scenario::ForcedRecovery => self.recover_by_force(site).await,
             Scenario::LostKeys => {
                 self.lose_keys(if self.plan.is_shared { site } else { 1 })
                     .await;
@@ -195,36 +204,5 @@ impl Sites {
                 (0..nodes).for_each(|it| self.world(site).store_clock(it, 0));
             }
         }
-    }
-
-    /// Restarts all nodes of a site on copies of their data directories from one moment.
-    async fn roll_back(&self, site: usize) {
-        let runtime = &self.runtime;
-        self.until("stable site", || self.is_stable(site)).await;
-        let copies = Vec::from_iter(self.world(site).nodes.iter().map(Backup::of));
-        let references = self.verdict.borrow().references[site].clone();
-        self.last_for(0..6_000).await;
-        // Half of the copies have a key whose tombstone the other site has reaped.
-        let until_ms = runtime.now_ms() + runtime.pick(&[0, 2 * LONG_MS.end]);
-        let deleted = (DELETED_KEY.into(), None);
-        while runtime.now_ms() < until_ms
-            && self.stored(1 - site, DEFAULT).0.0.contains_key(&deleted)
-        {
-            runtime.sleep(2_000).await;
-        }
-        self.count("site rolled back");
-        self.verdict.borrow_mut().begin_fork(site, references);
-        for (node, copy) in copies.into_iter().enumerate() {
-            let mut world = self.world(site);
-            world.crash(node, Crash::Kill);
-            world
-                .queue
-                .retain(|it| !matches!(it, SimEvent::Deliver { .. }));
-            world.push(runtime.random(20..400), SimEvent::Start { node });
-            let sim = &mut world.nodes[node];
-            sim.disk.put_back(copy.entries);
-            (*sim.ring_file.lock(), sim.folder_boot) = (copy.ring, copy.boot);
-        }
-        runtime.pause(2_000..6_000).await;
     }
 }

@@ -181,7 +181,8 @@ impl Sites {
     pub(super) async fn operate(&self) {
         let pause_ms = match self.plan.scenario {
             Scenario::Switchovers => 500..4_000,
-            Scenario::SiteRollback | Scenario::LostKeys | Scenario::ReturnedKey => return,
+            Scenario::SiteRollback | Scenario::SiteClone | Scenario::ForcedRecovery => return,
+            Scenario::LostKeys | Scenario::ReturnedKey => return,
             _ => 5_000..150_000,
         };
         while self.pause_unless_over(pause_ms.clone()).await {
@@ -231,18 +232,23 @@ impl Sites {
             .map_err(|error| format!("10 converges: no comparison: {error}"))
     }
 
+    /// Returns whether the sites refuse to exchange the entries of some keyspace.
+    pub(super) async fn has_diverged(&self) -> bool {
+        let mut has_diverged = false;
+        for name in self.plan.keyspaces {
+            let sites = self.retry(async || self.compare(name).await).await;
+            has_diverged |= sites.is_none_or(|it| it.has_diverged());
+        }
+        has_diverged
+    }
+
     /// Requests a merge. If the sites refuse it, discards the data of the one that was rolled back.
     pub(super) async fn end_fork(&self, site: usize) {
         let (request, standby) = (self.runtime.now_ms(), 1 - self.link.state.lock().primary);
         self.set_role(standby, true, |it| it.merge_request = request)
             .await;
         self.runtime.pause(2_000..4_000).await;
-        let mut is_refused = false;
-        for name in self.plan.keyspaces {
-            let sites = self.retry(async || self.compare(name).await).await;
-            is_refused |= sites.is_none_or(|it| it.has_diverged());
-        }
-        if !is_refused {
+        if !self.has_diverged().await {
             return self.count("fork merged");
         }
         let highest = self.ring(site).keyspaces.highest();

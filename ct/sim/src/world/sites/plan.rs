@@ -31,6 +31,12 @@ pub(super) enum Scenario {
     LostKeys,
     /// A node of the standby gets a key back whose tombstone both sites have reaped.
     ReturnedKey,
+    /// A clone of one node runs in its place, and then the original again.
+    NodeClone,
+    /// A clone of a whole site does.
+    SiteClone,
+    /// The standby, or either writable site, loses most of its nodes and is recovered by force.
+    ForcedRecovery,
 }
 
 /// A change of a site's members or partitions during the random faults.
@@ -79,7 +85,12 @@ impl Plan {
             LatePairing,
         ];
         let scenario = match (options.comparisons, options.seed % 5) {
-            (true, 0 | 1) => LostKeys,
+            (true, 0) => LostKeys,
+            (true, 1) => match options.seed / 5 % 4 {
+                1 => SiteClone,
+                3 => NodeClone,
+                _ => ForcedRecovery,
+            },
             (true, 2) => ReturnedKey,
             _ => scenarios[options.seed as usize % scenarios.len()],
         };
@@ -91,7 +102,7 @@ impl Plan {
             6 | 7 => Churn::Fault(runtime.pick(&[OldDisk, RemoveDead, RemoveLive])),
             _ => Churn::None,
         };
-        Plan {
+        let mut plan = Plan {
             seed: options.seed,
             trace: options.trace,
             fault: options.feed_fault,
@@ -108,13 +119,35 @@ impl Plan {
             flushes: options.seed / 8 % 4 == 3 && scenario != ReturnedKey,
             compares: options.comparisons,
             changes_n: options.comparisons && options.seed % 3 == 1,
+        };
+        if scenario == ForcedRecovery && !plan.is_shared {
+            // A comparison never repairs a primary.
+            plan.victim = 1;
         }
+        let victim_churn = &mut plan.churn[plan.victim];
+        if matches!(scenario, NodeClone | ForcedRecovery)
+            && matches!(victim_churn, Churn::Leave | Churn::Fault(_))
+        {
+            // These scenarios change the members themselves.
+            *victim_churn = Churn::None;
+        }
+        plan
+    }
+
+    /// Returns the size of the site that is recovered by force. Five nodes lose whole partitions.
+    fn recovered_nodes(&self) -> usize {
+        [5, 3][self.seed as usize / 10 % 2]
     }
 
     /// Returns whether tombstones are reaped. A writable site takes no key back that is older than
     /// a reaped tombstone.
     pub(super) fn reaps(&self) -> bool {
-        self.scenario != Scenario::LostKeys || !self.is_shared
+        let loses_old_keys = match self.scenario {
+            Scenario::LostKeys => true,
+            Scenario::ForcedRecovery => self.recovered_nodes() > 3 || self.changes_n,
+            _ => false,
+        };
+        !(loses_old_keys && self.is_shared)
     }
 
     /// Returns the options of a site before its first fault.
@@ -124,7 +157,9 @@ impl Plan {
             seed: 2 * self.seed + site as u64,
             trace: self.trace,
             format: FormatPlan::V2,
-            nodes: if keeps_owners {
+            nodes: if self.scenario == Scenario::ForcedRecovery && site == self.victim {
+                self.recovered_nodes()
+            } else if keeps_owners {
                 runtime.pick(&[3, 3, 3, 3, 4, 5])
             } else {
                 4
@@ -136,7 +171,7 @@ impl Plan {
             // With a partner, reaping takes three proofs in a row, each of which waits this long.
             delete_grace_ms: match self.scenario {
                 _ if !self.reaps() => 3_600_000,
-                Scenario::NodeRollback | Scenario::LatePairing => 3_000,
+                Scenario::NodeRollback | Scenario::NodeClone | Scenario::LatePairing => 3_000,
                 _ => 1_500,
             },
             storage_faults: self.compares && self.seed.is_multiple_of(3),
