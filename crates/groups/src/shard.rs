@@ -28,6 +28,10 @@ const MAX_MERGE_DECISIONS: usize = 1_000;
 /// created the group. It serves only as the source of a forced recovery.
 pub(crate) const UNSPLIT_GENERATION: u32 = 0;
 
+/// The generation under which a node announces that another of its replicas has absorbed a group.
+/// It prevents that group's forced recovery.
+pub(crate) const ABSORBED_GENERATION: u32 = u32::MAX;
+
 /// A group's shard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Shard {

@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use rkv_messages::groups::HostedReplica;
-use rkv_raft::{Content, Entry, GroupId, Position, Proposal, ReplicaId};
+use rkv_raft::{GroupId, Position, ReplicaId};
 use rkv_ring::NodeName;
 use rkv_ring::keyspace::ShardChange;
 use rkv_storage::Error;
@@ -27,8 +27,8 @@ use crate::event::{Effect, ListedGroup, ShardPlan, View};
 use crate::placement::number_of;
 use crate::replica::Replica;
 use crate::replica::log_writer::Predecessor;
-use crate::shard::UNSPLIT_GENERATION;
 use crate::shard::entry::ShardEntry;
+use crate::shard::{ABSORBED_GENERATION, UNSPLIT_GENERATION};
 use crate::store::corrupt;
 use crate::store::opening::{self, ReplicaRecord};
 
@@ -45,12 +45,7 @@ pub(super) enum Majority {
 
 /// Returns whether a log entry is the split that creates `child`.
 fn is_split_into(entry: &Bytes, child: GroupId) -> bool {
-    let Ok(Content::Proposal(Proposal::Command { body, .. })) =
-        Entry::decode(entry).map(|it| it.content)
-    else {
-        return false;
-    };
-    matches!(ShardEntry::decode(body), Some((ShardEntry::Split { group, .. }, _)) if group == child)
+    matches!(ShardEntry::of_log_entry(entry), Some(ShardEntry::Split { group, .. }) if group == child)
 }
 
 impl Groups {
@@ -163,7 +158,13 @@ impl Groups {
                 Some(replica) => !replica.raft.is_leaderless(),
                 None => there.contains(&group_id),
             };
-            if is_well {
+            let absorbed_id = GroupId {
+                generation: ABSORBED_GENERATION,
+                ..group_id
+            };
+            let is_absorbed =
+                || there.contains(&absorbed_id) || local.iter().any(|it| it.group == absorbed_id);
+            if is_well || is_absorbed() {
                 self.recovery.clear_suspicion(group_id);
                 continue;
             }

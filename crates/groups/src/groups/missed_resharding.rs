@@ -8,6 +8,11 @@
 //! **A missed merge.** The recovered left group takes over the slots without their keys. The right
 //! group's replica cannot be sealed without a leader, so it is exported instead of absorbed. This
 //! requires that the ring still lists the merge, which it does for a keyspace's latest 64.
+//!
+//! **A merge that the ring has forgotten** in its own forced recovery. The right group must not
+//! recover, because its writes would be discarded when the left group reports the merge again. A
+//! node whose replica has logged the merge therefore announces the right group's
+//! [`ABSORBED_GENERATION`].
 
 use std::collections::BTreeMap;
 
@@ -18,7 +23,8 @@ use super::Groups;
 use crate::event::{ListedGroup, View};
 use crate::placement::same_keyspace;
 use crate::replica::Replica;
-use crate::shard::{Shard, UNSPLIT_GENERATION};
+use crate::shard::entry::ShardEntry;
+use crate::shard::{ABSORBED_GENERATION, Shard, UNSPLIT_GENERATION};
 
 /// Returns the listed groups that start within `shard`, which belongs to `group_id`, and that it
 /// has not absorbed.
@@ -43,6 +49,45 @@ pub(super) fn has_missed_merge(ring_group: &ListedGroup, shard: &Shard, view: &V
         && neighbours.all(|it| view.retired.contains(&it.group.number))
 }
 
+/// Returns the listed groups whose slots a replica has absorbed, or will once it applies its log.
+fn absorbed_by(replica: &Replica, view: &View) -> Vec<GroupId> {
+    let state = replica.state();
+    if state.shard.is_whole() && state.shard.was.is_empty() || !replica.raft.has_data() {
+        return Vec::new();
+    }
+    let mut numbers = Vec::from_iter(state.shard.was.iter().copied());
+    let mut slots = state.shard.slots();
+    let unapplied = replica.raft.entries_after(state.applied.index);
+    for entry in unapplied.filter_map(ShardEntry::of_log_entry) {
+        if let ShardEntry::Absorb { right, shard, .. } = entry {
+            numbers.push(right);
+            slots.end = shard.end;
+        }
+    }
+    if numbers.is_empty() {
+        return Vec::new();
+    }
+    let absorbed = view.groups.iter().filter(|listed| {
+        (slots.start + 1..slots.end).contains(&listed.slots.0)
+            && numbers.contains(&listed.group.number)
+    });
+    absorbed.map(|listed| listed.group).collect()
+}
+
+/// Returns the entry of a hello for a special generation, which has no log.
+fn announcement(group: GroupId, generation: u32) -> HostedReplica {
+    HostedReplica {
+        group: GroupId {
+            generation,
+            ..group
+        },
+        last: Position::default(),
+        is_led: false,
+        committed: None,
+        term: 0,
+    }
+}
+
 /// What becomes of the keys of an obsolete replica.
 pub(super) enum Disposal {
     Delete,
@@ -53,7 +98,7 @@ pub(super) enum Disposal {
 
 impl Groups {
     /// Returns what groups can be recovered from on this node: its replicas, and the keys of splits
-    /// that they have missed.
+    /// that they have missed. The result also names the groups that they have absorbed.
     pub(super) fn recovery_sources(&self) -> Vec<HostedReplica> {
         let mut sources = Vec::from_iter(self.hosted());
         let Some(view) = &self.view else {
@@ -67,20 +112,10 @@ impl Groups {
         let missed = (self.replicas.iter().filter(has_extra_slots))
             .flat_map(|(id, replica)| unsplit(*id, &replica.state().shard, view))
             .map(|it| it.group);
-        sources.extend(
-            missed
-                .chain(self.shards.being_created())
-                .map(|group| HostedReplica {
-                    group: GroupId {
-                        generation: UNSPLIT_GENERATION,
-                        ..group
-                    },
-                    last: Position::default(),
-                    is_led: false,
-                    committed: None,
-                    term: 0,
-                }),
-        );
+        let missed = missed.chain(self.shards.being_created());
+        sources.extend(missed.map(|group| announcement(group, UNSPLIT_GENERATION)));
+        let absorbed = (self.replicas.values()).flat_map(|replica| absorbed_by(replica, view));
+        sources.extend(absorbed.map(|group| announcement(group, ABSORBED_GENERATION)));
         sources
     }
 

@@ -2,7 +2,7 @@
 //! proposes an entry, and all replicas apply it.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use rkv_raft::{GroupId, ReplicaId};
+use rkv_raft::{Content, Entry, GroupId, Proposal, ReplicaId};
 use serde::{Deserialize, Serialize};
 
 use crate::changes::retention::{Retain, SealedLog};
@@ -65,6 +65,14 @@ impl ShardEntry {
     /// Returns whether a log entry's body is a shard entry.
     pub(crate) fn is_one(body: &[u8]) -> bool {
         body.first() == Some(&MARK)
+    }
+
+    /// Decodes an entry of the Raft log; `None` if it is of another kind.
+    pub(crate) fn of_log_entry(entry: &Bytes) -> Option<ShardEntry> {
+        match Entry::decode(entry).ok()?.content {
+            Content::Proposal(Proposal::Command { body, .. }) => Some(ShardEntry::decode(body)?.0),
+            _ => None,
+        }
     }
 
     /// Decodes the output of [`ShardEntry::encode`]; `None` if it is corrupt or from a newer

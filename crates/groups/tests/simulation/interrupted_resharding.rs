@@ -175,6 +175,32 @@ fn survivor_that_missed_a_merge_serves_all_slots_and_exports_the_absorbed_keys()
     }
 }
 
+#[test]
+fn write_is_kept_after_the_ring_has_forgotten_a_merge() {
+    let mut keys = (0..).map(|number| format!("later{number}"));
+    let key = keys
+        .find(|key| Slot::of(key.as_bytes()).0 >= 8_000)
+        .unwrap();
+    for (seed, merge_ms) in [150, 300, 8_000].into_iter().enumerate() {
+        let mut world = cluster(seed as u64, &["a", "b", "c"], true);
+        let image = world.image();
+        world.merge_first();
+        world.run(merge_ms * MS);
+        world.crash("a");
+        world.empty("b");
+        world.empty("c");
+        world.recover_ring_from(&image);
+        world.start("a");
+        world.run(15_000 * MS);
+        let is_acknowledged = world.call("a", &format!("set {key} v")) == "+OK";
+        world.accept_loss("a");
+        world.run(40_000 * MS);
+        let exists = world.call("a", &format!("del {key}")) == ":1";
+        assert!(exists || !is_acknowledged, "lost after {merge_ms} ms");
+        assert_recovers(&mut world);
+    }
+}
+
 /// Nodes learn of a plan at random times, so a follower may apply the seal first.
 #[test]
 fn follower_with_an_older_ring_does_not_cancel_a_merge() {

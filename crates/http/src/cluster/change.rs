@@ -10,6 +10,7 @@ use rkv_ring::cluster::AdminRequest;
 use rkv_ring::member::{MAX_WEIGHT, is_weight};
 use rkv_ring::{AdminError, Change, NodeName, PartitionCount, Placement};
 use rkv_server::GroupId;
+use rkv_server::membership::convergence::shard_name;
 
 use super::advice::Situation;
 use super::unix_ms;
@@ -312,7 +313,8 @@ async fn recover_strong(http: &Http, is_accepted: bool) -> Result<Json<Recovered
             .strong()
             .filter(|strong| is_lost(strong.group));
         let losses = named.map(|strong| {
-            let label = strong.label.trim_end_matches(',');
+            let label = shard_name(strong.name, (strong.slots.0, strong.end_after_merge));
+            let label = label.trim_end_matches(',');
             format!(
                 "Raft keyspace {label} has lost a majority of its replicas and will continue \
                  from the most up-to-date one; the latest acknowledged writes may be lost"

@@ -22,6 +22,8 @@ pub(crate) struct ShardStatus<'a> {
     pub(crate) label: String,
     /// The slot range, end exclusive.
     pub(crate) slots: (u16, u16),
+    /// The exclusive end of the slots, including those of a neighbour that it is absorbing.
+    pub(crate) end_after_merge: u16,
     /// The number of the shard's Raft group.
     pub(crate) group: u64,
     /// The requested split or merge.
@@ -95,6 +97,7 @@ impl ClusterReport {
                 name: &keyspace.name,
                 label: shard_name(&keyspace.name, (first, end)),
                 slots: (first, end),
+                end_after_merge: keyspace.end_after_merge(&shard),
                 group: shard.number,
                 change: shard.wish.map(|(_, change)| change),
                 home: self.ring().partition_of(shard.home),

@@ -52,6 +52,12 @@ impl Group {
         }
     }
 
+    /// Returns the encoded entries after `index` that are in memory, as all unapplied ones are.
+    #[doc(hidden)]
+    pub fn entries_after(&self, index: u64) -> impl Iterator<Item = &bytes::Bytes> {
+        (index + 1..=self.log.last()).filter_map(|index| self.log.get(index))
+    }
+
     /// Returns the highest index that `member` is known to have on disk. `None` unless this replica
     /// is the leader and the member has acknowledged an entry in this term.
     pub fn match_index(&self, member: &ReplicaId) -> Option<u64> {

@@ -231,6 +231,22 @@ impl Keyspace {
         [first].into_iter().chain(others).chain(expected).collect()
     }
 
+    /// Returns the exclusive end of the slots that a shard may be serving. Its log can complete a
+    /// pending merge before the ring records that.
+    #[doc(hidden)]
+    pub fn end_after_merge(&self, shard: &ListedShard<'_>) -> u16 {
+        let Some((_, ShardRequest::Merge { right, .. })) = shard.wish else {
+            return shard.end;
+        };
+        let mut following = self.shards.beside.range(shard.end..);
+        match following.next() {
+            Some((_, next)) if next.group == *right => {
+                following.next().map_or(SLOTS, |(first, _)| *first)
+            }
+            _ => shard.end,
+        }
+    }
+
     /// Returns the number of shards now and after all pending splits and merges.
     pub fn shard_count(&self) -> (usize, usize) {
         let now = 1 + self.shards.beside.len();
@@ -407,6 +423,10 @@ mod tests {
             change(&all, ShardChange::Merge { left: 1 }).is_err(),
             "one request per shard"
         );
+        let (number, keyspace) = all.named("orders").unwrap();
+        let shards = keyspace.shards(number);
+        let ends = Vec::from_iter(shards.iter().map(|it| keyspace.end_after_merge(it)));
+        assert_eq!(ends, [20, 20, SLOTS]);
         let merged = ShardChange::IsMerged { left: 0, right: 1 };
         let all = change(&all, merged.clone()).unwrap();
         assert_eq!(ranges(&all), [(0, 0, 20), (2, 20, SLOTS)]);

@@ -67,7 +67,7 @@ impl Preview<'_> {
             let home = self.now.partition_of(shard.home);
             let owners: BTreeSet<&NodeName> = self.now.row(home).iter().collect();
             let gone = owners.intersection(&lost).count();
-            let name = match (shard.first, shard.end) {
+            let name = match (shard.first, keyspace.end_after_merge(&shard)) {
                 (0, SLOTS) => keyspace.name.clone(),
                 (first, end) => format!("{}, slots {first} to {}", keyspace.name, end - 1),
             };

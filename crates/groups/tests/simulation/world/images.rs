@@ -31,6 +31,12 @@ impl World {
         }
     }
 
+    /// Returns the ring's keyspaces to `image`, as a forced recovery from an older ring does.
+    pub(crate) fn recover_ring_from(&mut self, image: &Image) {
+        self.keyspaces = image.keyspaces.clone();
+        self.list();
+    }
+
     /// Restarts nodes on their stores in `image`. If all do, the ring's keyspaces return as well.
     pub(crate) fn restart_on(&mut self, image: &Image, names: &[&str]) {
         names.iter().for_each(|name| self.crash(name));
