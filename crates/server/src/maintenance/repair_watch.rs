@@ -5,6 +5,7 @@
 //!
 //! **Invariant:** a store that was set aside is deleted only with the consent of all other members.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -31,6 +32,8 @@ const REPAIR_REMEDY: &str = "the node repairs itself from the other nodes; keep 
     check this node's disk. If no node has an intact replica, see `rkv salvage --help`";
 const SALVAGE_REMEDY: &str = "this node has the only replica of some data, so it cannot repair \
     itself: stop it, and recover the readable data with `rkv salvage`";
+const DROP_REMEDY: &str = "stop the node, and recover the readable keys of these keyspaces with \
+    `rkv salvage`. Then start it and drop them, and it repairs all others";
 const CONSENT_REMEDY: &str = "the node replaces its store as soon as all other members are up and \
     intact: start, repair or remove those that are not, and check this node's disk";
 const REBUILD_REMEDY: &str = "the rebuild ends once all other members are up and intact: start, \
@@ -46,8 +49,9 @@ struct Observation {
     /// The cause of a loss that the replicas have not recorded.
     unresolved: Option<String>,
     is_repairable: bool,
-    /// Whether the node has sole copies, but none of them is damaged.
-    are_sole_copies_intact: bool,
+    /// The keyspaces whose sole copy may be damaged. `None` unless the node has both sole copies
+    /// and data that it can repair.
+    damaged_sole_copies: Option<BTreeSet<String>>,
     /// Whether the store waits for its replacement.
     is_store_lost: bool,
     /// Whether it does so because it is too old to merge.
@@ -120,15 +124,25 @@ impl Repair {
                 may_release: true,
             };
         }
-        let remedy = match seen.is_repairable {
-            false if !seen.awaits_rebuild && !seen.are_sole_copies_intact => SALVAGE_REMEDY,
+        let mut problem = problem.clone();
+        let has_sole_copies = !seen.is_repairable && !seen.awaits_rebuild;
+        let remedy = match &seen.damaged_sole_copies {
+            None if has_sole_copies => SALVAGE_REMEDY,
+            Some(keyspaces) if has_sole_copies && !keyspaces.is_empty() => {
+                let names = Vec::from_iter(keyspaces.iter().map(String::as_str)).join(", ");
+                problem += &format!(
+                    "; this is repaired for no keyspace, because it may affect the only replica of \
+                     {names}"
+                );
+                DROP_REMEDY
+            }
             _ if seen.awaits_rebuild && seen.groups.has_peer_set_aside => INSPECT_REMEDY,
             _ if seen.is_store_lost || seen.is_store_obsolete => CONSENT_REMEDY,
             _ if seen.awaits_rebuild => REBUILD_REMEDY,
             _ => REPAIR_REMEDY,
         };
         Verdict {
-            alarm: Some((problem.clone(), remedy)),
+            alarm: Some((problem, remedy)),
             may_release: seen.awaits_rebuild
                 && !is_unsure
                 && seen.is_repairable
@@ -183,20 +197,26 @@ impl RepairWatch {
     }
 
     /// Lets a node with sole copies repair those of the `unresolved` losses that affect none of
-    /// them. Returns whether that holds for all.
-    fn permit_repairs(&self, node_core: &NodeCore, losses: &Losses, unresolved: &[Loss]) -> bool {
+    /// them. Returns [`Observation::damaged_sole_copies`].
+    fn permit_repairs(
+        &self,
+        node_core: &NodeCore,
+        losses: &Losses,
+        unresolved: &[Loss],
+    ) -> Option<BTreeSet<String>> {
         let view = node_core.view();
         let Some(sole_copies) = SoleCopies::of(view.ring(), view.me(), self.default_n) else {
             losses.set_replicated_losses(Vec::new());
-            return false;
+            return None;
         };
         let replicated = unresolved
             .iter()
-            .filter(|loss| !sole_copies.are_affected_by(loss));
-        let ids = Vec::from_iter(replicated.map(|loss| loss.id));
-        let are_all_replicated = ids.len() == unresolved.len();
-        losses.set_replicated_losses(ids);
-        are_all_replicated
+            .filter(|loss| sole_copies.affected_by(loss).next().is_none());
+        losses.set_replicated_losses(replicated.map(|loss| loss.id).collect());
+        let affected = unresolved
+            .iter()
+            .flat_map(|loss| sole_copies.affected_by(loss));
+        Some(affected.cloned().collect())
     }
 
     /// Updates the alarm. Returns [`Verdict::may_release`], or `None` if there is nothing to watch.
@@ -233,13 +253,14 @@ impl RepairWatch {
             return Some(false);
         }
         let (host, view) = (node_core.host(), node_core.view());
-        let are_sole_copies_intact = !is_repairable
-            && !is_store_obsolete
-            && self.permit_repairs(&node_core, &losses, &all_unresolved);
+        let damaged_sole_copies = match is_repairable || is_store_obsolete {
+            true => None,
+            false => self.permit_repairs(&node_core, &losses, &all_unresolved),
+        };
         let verdict = repair.step(&Observation {
             unresolved,
             is_repairable,
-            are_sole_copies_intact,
+            damaged_sole_copies,
             awaits_rebuild,
             is_store_lost: losses.is_store_lost(),
             is_store_obsolete,
@@ -344,8 +365,12 @@ mod tests {
         let mut seen = healthy();
         (seen.is_repairable, seen.unresolved) = (false, Some("table 7".to_owned()));
         assert_eq!(remedy(&Repair::default().step(&seen)), Some(SALVAGE_REMEDY));
-        seen.are_sole_copies_intact = true;
+        seen.damaged_sole_copies = Some(BTreeSet::new());
         assert_eq!(remedy(&Repair::default().step(&seen)), Some(REPAIR_REMEDY));
+        seen.damaged_sole_copies = Some(["cache".to_owned()].into());
+        let (problem, remedy) = Repair::default().step(&seen).alarm.unwrap();
+        assert!(problem.ends_with("only replica of cache"), "{problem}");
+        assert_eq!(remedy, DROP_REMEDY);
     }
 
     #[test]

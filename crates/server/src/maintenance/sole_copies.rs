@@ -3,56 +3,62 @@
 //! Quorum keyspaces share their vnodes, and a vnode is rebuilt as a whole. A keyspace with n = 1
 //! therefore protects each partition whose first owner is this node.
 
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use rkv_kv::replica::KV;
+use rkv_ring::keyspace::Properties;
 use rkv_ring::{NodeName, Ring};
 use rkv_storage::{Loss, LossExtent, Space, StoreKey};
 use rkv_types::KeyPrefix;
 
-/// The key ranges of a store that may have data without another replica.
-pub(super) struct SoleCopies(Vec<(Bytes, Bytes)>);
+/// The key ranges of a store that may have data without another replica, by keyspace name.
+#[derive(Default)]
+pub(super) struct SoleCopies(BTreeMap<String, Vec<(Bytes, Bytes)>>);
 
 impl SoleCopies {
     /// Returns the sole copies of `me`. `default_n` applies to keyspaces that do not set `n`. `None`
     /// if any data may be one, because some partition has no other owner at all.
     pub(super) fn of(ring: &Ring, me: &NodeName, default_n: Option<u8>) -> Option<SoleCopies> {
-        let mut sole_copies = SoleCopies(Vec::new());
-        let mut lowest_n = ring.replicas;
+        let mut first_peers = Vec::new();
+        for partition in ring.partitions.partitions() {
+            let position = ring.row(partition).iter().position(|owner| owner != me)?;
+            first_peers.push((partition, position));
+        }
+        let mut sole_copies = SoleCopies::default();
         for (_, keyspace) in ring.keyspaces.all() {
             if keyspace.rule.is_eventual() {
-                for properties in [keyspace.properties, keyspace.active_properties()] {
-                    lowest_n = lowest_n.min(properties.n.or(default_n).unwrap_or(lowest_n));
+                let n_of = |properties: Properties| {
+                    usize::from(properties.n.or(default_n).unwrap_or(ring.replicas))
+                };
+                let n = n_of(keyspace.properties).min(n_of(keyspace.active_properties()));
+                for (partition, _) in first_peers.iter().filter(|(_, position)| *position >= n) {
+                    sole_copies.add(&keyspace.name, KV.0, ring.partitions.slots(*partition));
                 }
             } else if keyspace.members.len() == 1 && keyspace.members.contains(me) {
                 // The states of all Raft keyspaces are interleaved.
-                sole_copies.add(KeyPrefix::default().service, 0..=u16::MAX);
+                sole_copies.add(&keyspace.name, KeyPrefix::default().service, 0..=u16::MAX);
             }
-        }
-        for partition in ring.partitions.partitions() {
-            let first_peer = ring.row(partition).iter().position(|owner| owner != me)?;
-            if first_peer >= usize::from(lowest_n) {
-                sole_copies.add(KV.0, ring.partitions.slots(partition));
-            }
-        }
-        // The ring does not record the n with which user-defined services write.
-        for service in KeyPrefix::default().service + 1..=u8::MAX {
-            sole_copies.add(service, 0..=u16::MAX);
         }
         Some(sole_copies)
     }
 
-    fn add(&mut self, service: u8, slots: RangeInclusive<u16>) {
+    fn add(&mut self, keyspace: &str, service: u8, slots: RangeInclusive<u16>) {
+        let ranges = self.0.entry(keyspace.to_owned()).or_default();
         for space in [Space::Data, Space::Hint] {
-            self.0.push(StoreKey::range(space, service, slots.clone()));
+            ranges.push(StoreKey::range(space, service, slots.clone()));
         }
     }
 
-    /// Returns whether the repair of `loss` could discard a sole copy, or hide that it is damaged.
-    pub(super) fn are_affected_by(&self, loss: &Loss) -> bool {
-        !matches!(loss.extent, LossExtent::Range(_))
-            || self.0.iter().any(|(start, end)| loss.overlaps(start, end))
+    /// Returns the keyspaces whose sole copy the repair of `loss` could discard, or hide the damage
+    /// of.
+    pub(super) fn affected_by(&self, loss: &Loss) -> impl Iterator<Item = &String> {
+        let is_range = matches!(loss.extent, LossExtent::Range(_));
+        let affected = self.0.iter().filter(move |(_, ranges)| {
+            !is_range || ranges.iter().any(|(start, end)| loss.overlaps(start, end))
+        });
+        affected.map(|(keyspace, _)| keyspace)
     }
 }
 
@@ -77,11 +83,12 @@ mod tests {
         let sole_copies = SoleCopies::of(&ring, &me, Some(1)).unwrap();
         let is_affected = |extent| {
             let cause = String::new();
-            sole_copies.are_affected_by(&Loss {
+            let loss = Loss {
                 id: 1,
                 extent,
                 cause,
-            })
+            };
+            sole_copies.affected_by(&loss).eq(["default"])
         };
         let range = |service, slots| {
             let (start, end) = StoreKey::range(Space::Data, service, slots);
@@ -91,5 +98,7 @@ mod tests {
         assert!(is_affected(range(KV.0, 2_047..=3_000)));
         assert!(!is_affected(range(KV.0, 2_048..=3_000)));
         assert!(!is_affected(range(KeyPrefix::default().service, 0..=9)));
+        let custom_service = KeyPrefix::default().service + 1;
+        assert!(!is_affected(range(custom_service, 0..=9)));
     }
 }
