@@ -67,6 +67,8 @@ pub struct History<'a> {
     /// From the oldest to the newest, each with its segments.
     chains: Vec<(Chain, Segments)>,
     verifier: Verifier<'a>,
+    /// The keyspaces that have a log according to the heartbeat, if there is one.
+    uploaded_numbers: Option<BTreeSet<u32>>,
 }
 
 /// Returns the names of the keyspaces that have a chain, including dropped ones.
@@ -95,7 +97,9 @@ pub fn summarize(problems: &[BackupError]) -> String {
 impl<'a> History<'a> {
     /// Lists the objects of the keyspaces called `name`.
     pub async fn list(store: &'a Store, name: &str) -> Result<History<'a>> {
-        let heartbeat = Heartbeat::read(store).await?.unwrap_or_default();
+        let heartbeat = Heartbeat::read(store).await?;
+        let uploaded_numbers = (heartbeat.as_ref()).map(|it| it.logs.keys().copied().collect());
+        let heartbeat = heartbeat.unwrap_or_default();
         let mut ids = chain::list_ids(store).await?;
         ids.retain(|it| it.keyspace == name);
         let (mut outlines, mut chains) =
@@ -111,6 +115,7 @@ impl<'a> History<'a> {
             name: name.to_owned(),
             chains,
             verifier: Verifier::new(store, None),
+            uploaded_numbers,
         })
     }
 
@@ -125,6 +130,7 @@ impl<'a> History<'a> {
             name,
             chains: vec![(chain, segments)],
             verifier: Verifier::new(store, Some(sample)),
+            uploaded_numbers: None,
         })
     }
 
@@ -150,7 +156,8 @@ impl<'a> History<'a> {
     }
 
     /// Returns an error if the newest chain ends before a position that has been acknowledged.
-    fn lost_end(&self) -> Option<BackupError> {
+    #[doc(hidden)]
+    pub fn lost_end(&self) -> Option<BackupError> {
         let (chain, _) = self.chains.last()?;
         let end = chain.head.map(|it| it.through).unwrap_or_default();
         (end.offset() < chain.acknowledged.offset()).then(|| {
@@ -160,6 +167,13 @@ impl<'a> History<'a> {
                 chain.acknowledged
             ))
         })
+    }
+
+    /// Returns whether the store may once have had a chain of the keyspace with this number. Only
+    /// the heartbeat can show that it had none.
+    #[doc(hidden)]
+    pub fn may_have_uploaded(&self, number: u32) -> bool {
+        (self.uploaded_numbers.as_ref()).is_none_or(|numbers| numbers.contains(&number))
     }
 
     /// Returns the last time of the newest chain that has a base, regardless of damage.

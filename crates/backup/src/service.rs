@@ -4,6 +4,7 @@
 //! runs its uploader. The uploader of the first keyspace also does the housekeeping.
 
 mod node_host;
+mod pending_upload;
 
 use std::collections::BTreeMap;
 use std::path::Path;

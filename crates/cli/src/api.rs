@@ -38,7 +38,7 @@
 //! | `GET /v1/cluster/repair` | `?partition=P`, `?node=NODE` | `Repairs {repairs, unreachable}` |
 //! | `GET /v1/keyspaces`, `GET /v1/keyspaces/NAME` | | `Keyspaces`, `Keyspace` |
 //! | `POST /v1/keyspaces/create`, `/v1/keyspaces/set` | `KeyspaceRequest {name, properties}` | `KeyspaceChanged {ok, keyspace, epoch}` |
-//! | `POST /v1/keyspaces/drop` | `{name}` | `KeyspaceDropped {ok, dropped, epoch}` |
+//! | `POST /v1/keyspaces/drop` | `{name, accept_data_loss?}` | `KeyspaceDropped {ok, dropped, epoch}` |
 //! | `GET /v1/status` | | `Status` |
 //! | `POST /v1/ping` | `PingRequest {value}` | `Pong` |
 //! | `POST /v1/kv/get` | `KvRequest` | `GetResponse`, with status 200 even if the key is missing |

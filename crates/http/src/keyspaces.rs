@@ -24,6 +24,7 @@ use serde_json::Value;
 
 use super::Http;
 use super::awaited::change;
+use super::bulk::backup::await_upload;
 use super::error::ApiError;
 use super::input::Body;
 use super::report::ClusterReport;
@@ -397,6 +398,9 @@ async fn changed(
 #[serde(deny_unknown_fields)]
 pub(crate) struct DropRequest {
     name: String,
+    /// Whether to give up the writes that the continuous backup has not uploaded.
+    #[serde(default)]
+    accept_data_loss: bool,
 }
 
 /// The response to a drop request.
@@ -410,9 +414,14 @@ pub(crate) struct Dropped {
 /// `POST /v1/keyspaces/drop`
 pub(crate) async fn drop(
     State(http): State<Arc<Http>>,
-    Body(DropRequest { name }): Body<DropRequest>,
+    Body(body): Body<DropRequest>,
 ) -> Result<Json<Dropped>, ApiError> {
+    let name = body.name;
     crate::standby::prepare_keyspace_drop(&http, &name).await?;
+    // A read-only cluster rejects the drop for its own reason.
+    if !body.accept_data_loss && !http.node_core.view().ring().is_read_only() {
+        await_upload(&http, &name).await?;
+    }
     let request = KeyspaceChange::Drop { name: name.clone() };
     Ok(Json(Dropped {
         ok: true,

@@ -216,6 +216,8 @@ pub fn router(http: Arc<Http>, hosts: AllowedHosts) -> Router {
         .route("/restore/prepare", post(backup::prepare_restore))
         .route("/restore/step", post(backup::restore_step))
         .route("/restore/stage", post(bulk::staging::stage))
+        .route("/restore/await-upload", post(bulk::staging::await_upload))
+        .route("/restore/fence", post(bulk::staging::fence))
         .route("/restore/swap", post(bulk::staging::swap))
         .route("/restore/unstage", post(bulk::staging::unstage))
         .route("/export", get(export::show))

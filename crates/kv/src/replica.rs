@@ -57,9 +57,13 @@ impl KvVnode {
             Ok(version) => version,
             Err(error) => return failed(error.to_string()),
         };
-        let flushed = StoreKey::keyspace_of(&key).map_or(0, |keyspace| cx.floors.of(keyspace));
+        let keyspace = StoreKey::keyspace_of(&key);
+        let flushed = keyspace.map_or(0, |keyspace| cx.floors.of(keyspace));
         if flushed == DROPPED {
             return dropped();
+        }
+        if keyspace.is_some_and(|keyspace| cx.floors.is_fenced(keyspace)) {
+            return failed("a restore is replacing the keyspace".to_owned());
         }
         let is_earlier = |it: &CollectionVersion| incoming.is_part() && it.time < incoming.newest();
         if let Some(collection) = incoming.linked_collection().filter(is_earlier) {

@@ -140,7 +140,9 @@ impl ChangeLog {
             KeyspaceChange::Set { name, .. } | KeyspaceChange::Drop { name } => {
                 keyspaces.named(name).map(|(_, keyspace)| keyspace.rule)
             }
-            KeyspaceChange::Stage { .. } | KeyspaceChange::Swap { .. } => Some(Rule::Strong),
+            KeyspaceChange::Stage { .. }
+            | KeyspaceChange::Swap { .. }
+            | KeyspaceChange::Fence { .. } => Some(Rule::Strong),
             _ => None,
         };
         match rule {

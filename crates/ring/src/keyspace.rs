@@ -13,7 +13,7 @@ use crate::member::NodeName;
 use crate::ring::{
     WITH_CHANGE_LOG, WITH_COUNTERS, WITH_EVICTION, WITH_QUORUM_LOG, WITH_RAFT_CONTROL,
     WITH_REGISTERED_KEYSPACES, WITH_REPLICA_CHANGES, WITH_SERVER_STATE, WITH_STAGING,
-    WITH_STRICT_QUORUMS,
+    WITH_STRICT_QUORUMS, WITH_TIMESTAMP_ORDER,
 };
 
 mod eviction;
@@ -104,6 +104,10 @@ pub struct Keyspace {
     /// that the number is not reused.
     #[serde(default, skip_serializing_if = "is_false")]
     pub dropped: bool,
+    /// Whether this staged quorum keyspace makes the replicas of its target reject writes.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub fences_target: bool,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]
@@ -230,6 +234,14 @@ pub enum KeyspaceChange {
         /// The name of the staged keyspace.
         staged: String,
     },
+    /// Makes a quorum keyspace reject writes until its staged keyspace is swapped in or dropped.
+    /// The ring must have [`Ring::timestamp_order`](crate::Ring::timestamp_order), so that no older
+    /// release reads it.
+    #[doc(hidden)]
+    Fence {
+        /// The name of the staged keyspace.
+        staged: String,
+    },
 }
 
 impl KeyspaceChange {
@@ -247,6 +259,7 @@ impl KeyspaceChange {
                 WITH_CHANGE_LOG
             }
             KeyspaceChange::Stage { .. } | KeyspaceChange::Swap { .. } => WITH_STAGING,
+            KeyspaceChange::Fence { .. } => WITH_TIMESTAMP_ORDER,
             KeyspaceChange::EndStage { .. } => WITH_REPLICA_CHANGES,
             KeyspaceChange::Create { name, .. } if name == USERS_NAME => WITH_SERVER_STATE,
             KeyspaceChange::Members { .. } => WITH_RAFT_CONTROL,
@@ -450,6 +463,7 @@ impl Keyspaces {
             }
             KeyspaceChange::Stage { name, settings } => next.stage(name, settings, replicas)?,
             KeyspaceChange::Swap { staged } => next.swap(staged)?,
+            KeyspaceChange::Fence { staged } => next.fence(staged)?,
             KeyspaceChange::EndStage { name, change } => next.end_stage(name, *change)?,
         }
         for (_, keyspace) in next.all() {

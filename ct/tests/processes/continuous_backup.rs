@@ -1,6 +1,7 @@
 //! Continuous backup, and restores to a point in time.
 
 mod bank;
+mod last_writes;
 mod quorum;
 mod repair;
 mod s3;

@@ -32,7 +32,7 @@ const START_VALID_MS: u64 = 300_000;
 pub(super) enum Message {
     /// The sender's writer ID.
     Hello(u64),
-    /// Requests an audit of all keyspaces.
+    /// Requests an audit of all keyspaces, and a prompt upload of their logs.
     Audit,
     /// An operator has started the backup.
     Started,

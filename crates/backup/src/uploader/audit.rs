@@ -88,7 +88,7 @@ pub(super) async fn run(
         let pause_ms = interval_ms.max(findings.segments * PAUSE_PER_SEGMENT_MS);
         tokio::select! {
             biased;
-            () = destination.await_audit_request(requests) => {}
+            () = destination.await_audit_request(requests) => shipping.request_segment(),
             () = destination.pause(pause_ms, || shipping.uploads() != uploads) => {}
             () = resharding => {}
         }

@@ -97,6 +97,9 @@ Examples:
         /// Confirm the deletion
         #[arg(long)]
         yes: bool,
+        /// Do not wait until the continuous backup has the keyspace's latest writes
+        #[arg(long)]
+        accept_data_loss: bool,
     },
 }
 
@@ -114,7 +117,11 @@ pub(crate) fn run(global: &Global, command: Command) -> Result<Outcome, Failure>
         Command::Show { name } => show(global, &name),
         Command::Create { name, properties } => change(global, "create", name, properties),
         Command::Set { name, properties } => change(global, "set", name, properties),
-        Command::Drop { name, yes } => drop(global, &name, yes),
+        Command::Drop {
+            name,
+            yes,
+            accept_data_loss,
+        } => drop(global, &name, yes, accept_data_loss),
     }
 }
 
@@ -187,17 +194,23 @@ fn change(
     Ok(Outcome::Done)
 }
 
-fn drop(global: &Global, name: &str, yes: bool) -> Result<Outcome, Failure> {
+fn drop(
+    global: &Global,
+    name: &str,
+    yes: bool,
+    accept_data_loss: bool,
+) -> Result<Outcome, Failure> {
     if !yes {
         let text = format!("this deletes all keys of {name} on every node; add --yes to confirm");
         return Err(Failure::usage(text));
     }
     let (node, output) = (global.node()?, global.output());
-    let response = node.post(
-        "/v1/keyspaces/drop",
-        &json!({"name": name}),
-        RESPONSE_TIMEOUT,
-    )?;
+    let mut request = json!({"name": name});
+    if accept_data_loss {
+        // Older nodes reject this field.
+        request["accept_data_loss"] = true.into();
+    }
+    let response = node.post("/v1/keyspaces/drop", &request, RESPONSE_TIMEOUT)?;
     response.print(output, |dropped: &KeyspaceDropped| {
         format!("Success: dropped keyspace {}\n", dropped.dropped)
     })?;

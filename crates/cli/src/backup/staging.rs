@@ -1,6 +1,7 @@
 //! Replaces a keyspace through a [staged one](rkv_ring::keyspace::staging).
 
 use rkv_api::backup::{StageRequest, StagedKeyspace};
+use serde::Serialize;
 
 use crate::api::{Node, RESPONSE_TIMEOUT};
 use crate::failure::Failure;
@@ -47,6 +48,29 @@ pub(super) async fn fill_in_place<T>(
 ) -> Result<T, Failure> {
     discard(node, keyspace)?;
     fill(keyspace).await
+}
+
+/// Fails unless the cluster's continuous backup has the writes of a keyspace that is to be replaced.
+pub(super) fn await_upload(node: &Node, keyspace: &str) -> Result<(), Failure> {
+    post_if_supported(
+        node,
+        "/v1/restore/await-upload",
+        &StageRequest::of(keyspace),
+    )
+}
+
+/// Makes the target of a staged quorum keyspace reject writes until the swap.
+pub(super) fn fence(node: &Node, staged: &str) -> Result<(), Failure> {
+    let staged = staged.to_owned();
+    post_if_supported(node, "/v1/restore/fence", &StagedKeyspace { staged })
+}
+
+/// Sends a request that nodes of older releases do not have.
+fn post_if_supported(node: &Node, path: &str, body: &impl Serialize) -> Result<(), Failure> {
+    match node.post(path, body, RESPONSE_TIMEOUT) {
+        Err(failure) if failure.has_reason("unknown_path") => Ok(()),
+        response => response.map(drop),
+    }
 }
 
 /// Drops a staged keyspace, given its name or its target's. Returns whether there was one.

@@ -133,6 +133,20 @@ pub(crate) async fn stop(State(http): State<Arc<Http>>) -> Result<Json<BackupSta
     Ok(status(&http, service, false))
 }
 
+/// Fails unless the continuous backup has the writes of a keyspace that is about to be deleted.
+pub(crate) async fn await_upload(http: &Http, keyspace: &str) -> Result<(), ApiError> {
+    let Some(service) = &http.parts.backup else {
+        return Ok(());
+    };
+    service.await_upload(keyspace).await.map_err(|error| {
+        let message = format!(
+            "{error}, so the latest writes might never be restorable: see \
+             `rkv backup --continuous status`, or pass --accept-data-loss"
+        );
+        ApiError::refused("backup_lag", message)
+    })
+}
+
 /// `POST /v1/restore/prepare`
 pub(crate) async fn prepare_restore(
     State(http): State<Arc<Http>>,

@@ -1,6 +1,7 @@
 //! Creates, swaps in and drops the [staged keyspace](rkv_ring::keyspace::staging) of a restore.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
@@ -17,6 +18,9 @@ use crate::Http;
 use crate::awaited::change;
 use crate::error::ApiError;
 use crate::input::Body;
+
+/// How long a fence waits for slow members.
+const FENCE_TIMEOUT: Duration = Duration::from_secs(15);
 
 async fn change_ring(http: &Http, request: KeyspaceChange) -> Result<(), ApiError> {
     http.node_core.join_gate().check_joined()?;
@@ -46,6 +50,37 @@ pub(crate) async fn stage(
     staged_for(&http, &request.keyspace)
         .map(Json)
         .ok_or_else(missing)
+}
+
+/// `POST /v1/restore/await-upload`. Succeeds once the continuous backup has the target's writes.
+pub(crate) async fn await_upload(
+    State(http): State<Arc<Http>>,
+    Body(request): Body<StageRequest>,
+) -> Result<Json<()>, ApiError> {
+    super::backup::await_upload(&http, &request.keyspace)
+        .await
+        .map(Json)
+}
+
+/// `POST /v1/restore/fence`. Succeeds once no reachable replica of the target accepts a write.
+pub(crate) async fn fence(
+    State(http): State<Arc<Http>>,
+    Body(request): Body<StagedKeyspace>,
+) -> Result<Json<StagedKeyspace>, ApiError> {
+    // Until the upgrade, members may run or return to a release without fences.
+    if http.node_core.view().ring().timestamp_order {
+        let staged = request.staged.clone();
+        change_ring(&http, KeyspaceChange::Fence { staged }).await?;
+        let adoption = async {
+            while !http.node_core.view().all_reachable_agree() {
+                await_ring_adoption(&http.node_core).await;
+            }
+        };
+        let late = |_| ApiError::busy("unavailable", "some members are slow to adopt the ring");
+        let result = tokio::time::timeout(FENCE_TIMEOUT, adoption).await;
+        result.map_err(late)?;
+    }
+    Ok(Json(request))
 }
 
 /// `POST /v1/restore/swap`. Only the caller knows whether a quorum keyspace is complete.

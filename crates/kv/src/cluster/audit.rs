@@ -168,6 +168,7 @@ fn describe_keyspace_change(change: &KeyspaceChange) -> String {
         KeyspaceChange::EndStage { name, .. } => format!("advance the change of n of {name}"),
         KeyspaceChange::Stage { name, .. } => format!("begin a replacement of keyspace {name}"),
         KeyspaceChange::Swap { staged } => format!("replace a keyspace by {staged}"),
+        KeyspaceChange::Fence { staged } => format!("reject writes to the target of {staged}"),
     }
 }
 

@@ -4,11 +4,14 @@
 //! wherever it appears. FLUSHALL raises it. It is stored in the ring, so nodes with the same ring
 //! agree on what is deleted. A dropped keyspace permanently has the maximum watermark, so its data
 //! is freed in the same way as flushed data.
+//!
+//! The table also tells the replicas which keyspaces a restore has fenced.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::Keyspace;
+use super::staging::target_of;
 
 #[doc(hidden)]
 pub use crate::compat::keyspace_floors_names::*;
@@ -26,6 +29,7 @@ struct Raised {
     first: u32,
     last: u32,
     floor: u64,
+    is_fenced: bool,
 }
 
 impl FlushWatermarks {
@@ -35,6 +39,8 @@ impl FlushWatermarks {
     pub(super) fn of_table(table: &BTreeMap<u32, Keyspace>) -> FlushWatermarks {
         let mut all = Vec::new();
         let mut next = 0;
+        let fencing = table.values().filter(|it| it.fences_target && !it.dropped);
+        let fenced = Vec::from_iter(fencing.filter_map(|it| target_of(&it.name)));
         for (number, keyspace) in table {
             if next < *number {
                 push(&mut all, next, *number - 1, DROPPED);
@@ -44,7 +50,16 @@ impl FlushWatermarks {
             } else {
                 keyspace.floor
             };
-            push(&mut all, *number, *number, floor);
+            if !keyspace.dropped && fenced.contains(&keyspace.name.as_str()) {
+                all.push(Raised {
+                    first: *number,
+                    last: *number,
+                    floor,
+                    is_fenced: true,
+                });
+            } else {
+                push(&mut all, *number, *number, floor);
+            }
             next = number.saturating_add(1);
         }
         FlushWatermarks(all.into())
@@ -62,13 +77,20 @@ impl FlushWatermarks {
         self.of(keyspace) == DROPPED
     }
 
+    /// Returns whether `keyspace` rejects writes, because a restore is about to replace it.
+    #[doc(hidden)]
+    pub fn is_fenced(&self, keyspace: u32) -> bool {
+        let mut ranges = self.0.iter();
+        ranges.any(|range| range.is_fenced && range.first == keyspace)
+    }
+
     /// Returns the highest watermark of any keyspace that was not dropped.
     pub fn highest(&self) -> u64 {
         let floors = self.0.iter().map(|raised| raised.floor);
         floors.filter(|floor| *floor != DROPPED).max().unwrap_or(0)
     }
 
-    /// Returns whether no keyspace was ever flushed or dropped.
+    /// Returns whether no keyspace was ever flushed or dropped, and none is fenced.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -82,9 +104,18 @@ impl FlushWatermarks {
 fn push(all: &mut Vec<Raised>, first: u32, last: u32, floor: u64) {
     match all.last_mut() {
         _ if floor == 0 => {}
-        Some(before) if before.floor == floor && before.last.checked_add(1) == Some(first) => {
+        Some(before)
+            if before.floor == floor
+                && !before.is_fenced
+                && before.last.checked_add(1) == Some(first) =>
+        {
             before.last = last;
         }
-        _ => all.push(Raised { first, last, floor }),
+        _ => all.push(Raised {
+            first,
+            last,
+            floor,
+            is_fenced: false,
+        }),
     }
 }

@@ -82,6 +82,16 @@ impl Keyspaces {
         staged.map_or(Ok(()), |number| self.remove(number))
     }
 
+    pub(super) fn fence(&mut self, staged: &str) -> Result<(), AdminError> {
+        let (number, keyspace) = self.existing(staged)?;
+        if target_of(staged).is_none() || !keyspace.rule.is_eventual() {
+            return Err(bad_property("the keyspace is not a staged quorum keyspace"));
+        }
+        let keyspace = self.0.get_mut(&number).expect("the keyspace exists");
+        keyspace.fences_target = true;
+        Ok(())
+    }
+
     pub(super) fn swap(&mut self, staged: &str) -> Result<(), AdminError> {
         let name = target_of(staged).ok_or_else(|| bad_property("the keyspace is not staged"))?;
         let ((number, staged), (old_number, old)) = (self.existing(staged)?, self.existing(name)?);
@@ -153,6 +163,20 @@ mod tests {
             )
             .unwrap();
         assert_eq!((all.all().count(), all.highest()), (1, 2));
+    }
+
+    #[test]
+    fn fence_ends_with_its_staged_keyspace() {
+        let (mut all, staged) = (Keyspaces::default(), "default:staged-1");
+        all.stage("default", &Settings::default(), 3).unwrap();
+        assert!(all.fence("default").is_err());
+        all.fence(staged).unwrap();
+        assert!(all.floors().is_fenced(0) && !all.floors().is_fenced(1));
+        assert_eq!(all.floors().of(0), 0);
+        let mut abandoned = all.clone();
+        abandoned.unstage("default").unwrap();
+        all.swap(staged).unwrap();
+        assert!(!abandoned.floors().is_fenced(0) && !all.floors().is_fenced(1));
     }
 
     #[test]

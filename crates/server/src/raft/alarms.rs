@@ -155,7 +155,9 @@ pub(super) fn report_restoring(node_core: &NodeCore, reports: &[GroupReport]) {
         node_core.host().alarms().clear(AlarmKind::Restoring);
         return;
     };
+    let is_fenced = quorum.is_some_and(|it| it.name == name && it.fences_target);
     let (name, effect) = match rkv_ring::keyspace::staging::target_of(&name) {
+        Some(target) if is_fenced => (target, "rejects writes"),
         Some(target) => (target, "keeps its old keys meanwhile"),
         None => (name.as_str(), "rejects writes"),
     };

@@ -84,6 +84,8 @@ fn clone_is_refused_and_a_restore_skips_a_keyspace_and_keeps_the_users() -> Resu
         &["restore", &copy, "--at", &at, "--replace"],
         "--skip late",
     )?;
+    // A backup without its directory would refuse the replacement.
+    node.cli(&["backup", "--continuous", "stop"])?;
     let command = message.split('`').nth(1).context("no command")?;
     let words = command.split(' ').skip(1).take_while(|it| *it != "--node");
     let report = node.cli(&Vec::from_iter(words))?;
@@ -96,16 +98,28 @@ fn clone_is_refused_and_a_restore_skips_a_keyspace_and_keeps_the_users() -> Resu
 }
 
 #[test]
-fn check_reports_the_lost_chain_of_a_replaced_keyspace() -> Result<()> {
+fn lost_chain_of_a_replaced_keyspace_fails_the_check_and_the_restore() -> Result<()> {
     let mut site = Site::start(1, &[])?;
     let (node, url) = (&mut site.cluster.nodes[0], site.url.as_str());
     expect(&mut node.keyspace("strong")?, "SET a 1", "OK")?;
     eventually("a base", || base_ms(node).is_some())?;
     node.cli(&["restore", url, "--keyspace", "strong", "--replace"])?;
     await_backup(node)?;
+    let chain = last_entry(&Path::new(url).join("chains"), "_strong")?;
+    let number = &node.document("keyspaces/strong")?["number"];
+    eventually("the heartbeat to list the chain", || {
+        let heartbeat = fs::read(Path::new(url).join("heartbeat")).unwrap_or_default();
+        String::from_utf8_lossy(&heartbeat).contains(&format!(r#""{number}":{{"acknowledged""#))
+    })?;
     node.kill()?;
-    let check = ["backup", "--check", url];
-    node.cli(&check)?;
-    fs::remove_dir_all(last_entry(&Path::new(url).join("chains"), "_strong")?)?;
-    expect_refusal(node, &check, "before it was replaced").map(drop)
+    let (fresh, check) = (site.cluster.another("fresh")?, ["backup", "--check", url]);
+    let restore = ["restore", url, "--keyspace", "strong"];
+    fresh.cli(&check)?;
+    fs::remove_dir_all(chain.join("log"))?;
+    expect_refusal(&fresh, &restore, "the end of")?;
+    fs::remove_dir_all(chain)?;
+    expect_refusal(&fresh, &check, "before it was replaced")?;
+    expect_refusal(&fresh, &restore, "before it was replaced")?;
+    fresh.cli(&[&restore[..], &["--accept-data-loss"]].concat())?;
+    expect(&mut fresh.keyspace("strong")?, "GET a", "1")
 }

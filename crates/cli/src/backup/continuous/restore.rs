@@ -151,15 +151,10 @@ pub(crate) fn abandon(global: &Global, keyspace: &str) -> Result<Outcome, Failur
 impl Restore<'_> {
     async fn run(&self) -> Result<RestoreReport, Failure> {
         let RestoreOptions {
-            at_ms,
-            keyspace,
-            new_name,
-            skipped,
-            ..
+            at_ms, new_name, ..
         } = self.options;
         self.node.check_reachable()?;
-        let mut selection =
-            selection::select(self.output, self.store, at_ms, keyspace, skipped).await?;
+        let mut selection = selection::select(self.output, self.store, self.options).await?;
         if new_name.is_some() {
             selection.prefer_sole_raft_keyspace();
         }
@@ -279,6 +274,11 @@ impl Restore<'_> {
         jobs.sort_by_key(|it| !it.0.is_quorum());
         if !unrestorable.is_empty() {
             return Err(self.unrestorable_error(unrestorable, jobs.iter().any(|it| it.1.is_some())));
+        }
+        if !self.options.accepts_loss {
+            for (definition, ..) in jobs.iter().filter(|it| it.2 == Treatment::Replace) {
+                staging::await_upload(self.node, &definition.name)?;
+            }
         }
         let evictions = EvictionCounters::read(self.node)?;
         for (definition, plan, ..) in jobs.iter().filter(|it| it.2 == Treatment::Create) {
@@ -519,6 +519,9 @@ impl Restore<'_> {
     async fn plan(&self, name: &str, history: &mut History<'_>) -> Result<Plan, BackupError> {
         let mut progress = progress(self.output, format!("checked {name}"), None);
         let plan = history.plan(self.options.at_ms, &mut progress).await?;
+        if let Some(problem) = history.lost_end() {
+            selection::refuse_earlier_end(self.options, name, plan.at_ms, &problem)?;
+        }
         for problem in history.problems().into_iter().chain(history.missing_base()) {
             self.output.warn(&format!(
                 "{problem}; restoring {} without it",
@@ -526,6 +529,19 @@ impl Restore<'_> {
             ));
         }
         Ok(plan)
+    }
+
+    /// Keeps a replacement from deleting writes that the cluster's own backup has not uploaded.
+    fn await_upload(&self, name: &str) -> Result<(), Failure> {
+        match staging::await_upload(self.node, name) {
+            Err(failure) if self.options.accepts_loss && failure.has_reason("backup_lag") => {
+                self.output.warn(&format!(
+                    "replacing {name}, although the continuous backup lacks its latest writes"
+                ));
+                Ok(())
+            }
+            result => result,
+        }
     }
 
     /// Restores one keyspace, and returns its number of keys.
@@ -551,26 +567,36 @@ impl Restore<'_> {
             Some(plan) if keyspace.is_quorum() => {
                 let backup = (self.store, plan);
                 // The keyspace has accepted writes during the restore, and members may have failed.
-                let before_swap = || {
+                let before_swap = |staged: &str| {
+                    if treatment != Treatment::Create {
+                        self.await_upload(name)?;
+                    }
                     if treatment != Treatment::Create && !self.options.accepts_loss {
                         stale_writers::check(self.node, name)?;
                     }
-                    match self.options.replace {
-                        true => Ok(()),
-                        false => restore_quorum::ensure_empty(self.node, name),
+                    if self.options.replace {
+                        return Ok(());
                     }
+                    // No write can slip between this check and the swap.
+                    staging::fence(self.node, staged)?;
+                    restore_quorum::ensure_empty(self.node, name)
                 };
                 restore_quorum::write(self.node, backup, keyspace, before_swap, &mut on_progress)
                     .await?
             }
             Some(plan) => {
-                let fill = async |name: &str| {
+                let mut fill = async |name: &str| {
                     let target = transport::to(self.node, name);
-                    Ok(replay::restore(self.store, plan, &target, false, &mut on_progress).await?)
+                    let keys = replay::restore(self.store, plan, &target, false, &mut on_progress);
+                    keys.await.map_err(Failure::from)
                 };
                 let (status, single_shard) = (self.status(name).await?, plan.needs_single_shard());
+                let fill_staged = async |staged: &str| {
+                    let keys = fill(staged).await?;
+                    self.await_upload(name).map(|()| keys)
+                };
                 match replaces && (status.keys() > 0 || single_shard && status.shards.len() > 1) {
-                    true => staging::replace(self.node, name, single_shard, fill).await?,
+                    true => staging::replace(self.node, name, single_shard, fill_staged).await?,
                     false => staging::fill_in_place(self.node, name, fill).await?,
                 }
             }

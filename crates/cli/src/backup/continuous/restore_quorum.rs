@@ -80,12 +80,13 @@ pub(super) async fn choose_properties(
     Ok(())
 }
 
-/// Restores a keyspace, and returns its number of keys. It keeps its old keys if `before_swap` fails.
+/// Restores a keyspace, and returns its number of keys. It keeps its old keys if `before_swap` fails,
+/// which gets the name of the staged keyspace.
 pub(super) async fn write(
     node: &Node,
     (store, plan): (&Store, &Plan),
     keyspace: &Definition,
-    before_swap: impl FnOnce() -> Result<(), Failure>,
+    before_swap: impl FnOnce(&str) -> Result<(), Failure>,
     progress: OnProgress<'_>,
 ) -> Result<u64, Failure> {
     let (name, mut request) = (&keyspace.name, StageRequest::of(&keyspace.name));
@@ -93,7 +94,7 @@ pub(super) async fn write(
     request.properties.remove(RULE);
     let fill = async |staged: &str| {
         replay::merge(store, plan, &transport::to(node, staged), progress).await?;
-        before_swap()
+        before_swap(staged)
     };
     staging::replace_with(node, &request, fill).await?;
     let all: Keyspaces = retry(|| node.get_json("/v1/keyspaces"))?;

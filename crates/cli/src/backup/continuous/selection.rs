@@ -6,6 +6,7 @@ use rkv_backup::catalog::Catalog;
 use rkv_backup::history::{self, History};
 use rkv_backup::{BackupError, Store, time};
 
+use super::restore::RestoreOptions;
 use crate::backup::no_such_keyspace;
 use crate::failure::Failure;
 use crate::now_ms;
@@ -47,14 +48,13 @@ impl Selection<'_> {
     }
 }
 
-/// Selects the keyspace `only`, or all that existed at the time and are not `skipped`.
+/// Selects the requested keyspace, or all that existed at the time and are not skipped.
 pub(super) async fn select<'a>(
     output: Output,
     store: &'a Store,
-    at_ms: Option<u64>,
-    only: Option<&str>,
-    skipped: &[String],
+    options: RestoreOptions<'_>,
 ) -> Result<Selection<'a>, Failure> {
+    let (at_ms, only, skipped) = (options.at_ms, options.keyspace, options.skipped);
     let mut catalog = match Catalog::at(store, at_ms.unwrap_or(u64::MAX)).await {
         // A base has its keyspace's definition too.
         Err(error) if error.is_damage() && only.is_some() => {
@@ -93,6 +93,10 @@ pub(super) async fn select<'a>(
                 if at_ms.is_none()
                     && let Some(problem) = missing_chain(store, &catalog, &name, &history)
                 {
+                    let is_lost = definition.is_some_and(|it| history.may_have_uploaded(it.number));
+                    if let Some(latest_ms) = history.latest_ms().filter(|_| is_lost) {
+                        refuse_earlier_end(options, &name, latest_ms, &problem)?;
+                    }
                     output.warn(&problem.to_string());
                 }
                 keyspaces.push((name, Some(history)));
@@ -108,6 +112,24 @@ pub(super) async fn select<'a>(
         absent,
         skipped,
     })
+}
+
+/// Fails a restore to the latest time that would end at `end_ms`, because the backup has lost its
+/// later objects. The operator can choose a time, or accept the loss.
+pub(super) fn refuse_earlier_end(
+    options: RestoreOptions<'_>,
+    name: &str,
+    end_ms: u64,
+    problem: &BackupError,
+) -> Result<(), BackupError> {
+    if options.at_ms.is_some() || options.accepts_loss {
+        return Ok(());
+    }
+    Err(BackupError::Refused(format!(
+        "{name} would lack its writes after {}: {problem}; pass --accept-data-loss to restore it \
+         without them",
+        time::format(end_ms)
+    )))
 }
 
 /// Returns an error if the keyspace `name` of the newest `catalog` has no chain, and `history` has
