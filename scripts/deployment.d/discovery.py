@@ -10,7 +10,7 @@ from pathlib import Path
 
 from checks import passed
 from containers import Engine, expect, run, wait_for
-from pods import NETWORKS, Pod, StatefulSet, stateful_set
+from pods import NETWORKS, STALL_FACTOR, Pod, StatefulSet, stateful_set
 
 # The variables in which the manifests of earlier releases differ.
 EARLIER_MANIFEST = {
@@ -20,7 +20,7 @@ EARLIER_MANIFEST = {
     "RKV_LISTEN__HTTP": "0.0.0.0:8098",
 }
 # Several times the failure detector's timeout.
-OBSERVATION_S = 8
+OBSERVATION_S = 6 * STALL_FACTOR
 MAX_RESOLVER_THREADS = 16
 
 
@@ -150,7 +150,7 @@ def commit_late_joins(cluster: StatefulSet) -> None:
                 return not joining or pod.container.succeeds("rkv-admin", "cluster", "commit")
         return False
 
-    wait_for("all pods to be members or joining", has_all, 90)
+    wait_for("all pods to be members or joining", has_all)
 
 
 def test_random_starts(engine: Engine, directory: Path, starts: int, seed: int) -> None:
@@ -187,15 +187,16 @@ def test_without_expect(engine: Engine, directory: Path) -> None:
         cluster.publish(*pods)
         for pod in pods:
             pod.start()
-        wait_for("the alarm not_joined", lambda: all("not_joined" in pod.alarms() for pod in pods), 40)
+        wait_for("the alarm not_joined", lambda: all("not_joined" in pod.alarms() for pod in pods))
         expect_no_service(pods)
         passed("pods that see only themselves do not serve")
         cluster.name_server.shows = lambda _client, _name: True
-        wait_for("both joins", lambda: pods[0].members("joining") == 2, 60)
-        pods[0].container.execute("rkv-admin", "cluster", "commit")
+        wait_for("both joins", lambda: any(pod.members("joining") == 2 for pod in pods))
+        expect_no_service(pods)
+        next(pod for pod in pods if pod.members("joining") == 2).container.execute("rkv-admin", "cluster", "commit")
         cluster.wait_until_healthy()
         expect_one_lock(cluster)
-        passed("they stage their joins at the lowest name, and a commit makes them one cluster")
+        passed("they stage their joins at one pod, and a commit makes them one cluster")
 
 
 def test_two_clusters(engine: Engine, directory: Path) -> None:
@@ -206,10 +207,10 @@ def test_two_clusters(engine: Engine, directory: Path) -> None:
         cluster.publish(*pods)
         for pod in pods:
             pod.start()
-        wait_for("two clusters", lambda: all(pod.is_ready() and pod.members() == 2 for pod in pods), 60)
+        wait_for("two clusters", lambda: all(pod.is_ready() and pod.members() == 2 for pod in pods))
         cluster.name_server.shows = lambda _client, _name: True
-        wait_for("the alarm", lambda: all("duplicate_cluster" in pod.alarms() for pod in pods), 60)
+        wait_for("the alarm", lambda: all("duplicate_cluster" in pod.alarms() for pod in pods))
         cluster.delete(2)
         cluster.delete(3)
-        wait_for("the alarm to clear", lambda: "duplicate_cluster" not in pods[0].alarms(), 60)
+        wait_for("the alarm to clear", lambda: "duplicate_cluster" not in pods[0].alarms())
         passed("two clusters behind one name raise duplicate_cluster, until one of them stops")

@@ -26,6 +26,8 @@ MANIFESTS = ROOT / "rel/kubernetes"
 STATEFUL_SET = next(it for it in (MANIFESTS / "rkv.yaml").read_text().split("\n---\n") if "kind: StatefulSet" in it)
 # The IP versions of each kind of network.
 NETWORKS = {"ipv4": [4], "ipv6": [6], "dual-stack": [4, 6]}
+# On a busy host, this multiplies the time for which a node may be silent. See ct/README.md.
+STALL_FACTOR = int(os.environ.get("RKV_TEST_STALL_FACTOR", "1"))
 
 
 def variables(manifest: str) -> dict[str, str]:
@@ -124,6 +126,9 @@ class StatefulSet:
         os.chown(volume, USER, USER)
         fields = {"POD": name, "NAMESPACE": "default"}
         environment = {variable: expand(value, fields) for variable, value in self.variables.items()}
+        if STALL_FACTOR > 1:
+            # A stalled node also takes delayed messages for a clock offset, and becomes unready.
+            environment |= {"RKV_TEST_STALL_FACTOR": str(STALL_FACTOR), "RKV_CLOCK__MAX_DRIFT_MS": "5000"}
         mounts = [(volume, "/var/lib/rkv", False), (self.directory / "secrets", "/etc/rkv/secrets", True)]
         mounts += [(self.directory / file, f"/etc/{file}", True) for file in ("nsswitch.conf", "resolv.conf")]
         container = Container(self.engine, self.engine.add_host(name, self.versions), environment, mounts)
@@ -147,7 +152,7 @@ class StatefulSet:
             pod.start()
         return pods
 
-    def wait_until_healthy(self, timeout_s: float = 90) -> None:
+    def wait_until_healthy(self) -> None:
         """Waits until all pods are ready members of one cluster, and each accepts writes."""
 
         def is_healthy() -> bool:
@@ -157,7 +162,7 @@ class StatefulSet:
             self.expect_writes()
             return True
 
-        wait_for("a healthy cluster", is_healthy, timeout_s)
+        wait_for("a healthy cluster", is_healthy, 90 * STALL_FACTOR)
 
     def expect_writes(self) -> None:
         for pod in self.pods.values():
