@@ -129,6 +129,8 @@ class StatefulSet:
         if STALL_FACTOR > 1:
             # A stalled node also takes delayed messages for a clock offset, and becomes unready.
             environment |= {"RKV_TEST_STALL_FACTOR": str(STALL_FACTOR), "RKV_CLOCK__MAX_DRIFT_MS": "5000"}
+            # The handoffs of a new cluster would take most of the CPU time.
+            environment["RKV_RING__PARTITIONS"] = "8"
         mounts = [(volume, "/var/lib/rkv", False), (self.directory / "secrets", "/etc/rkv/secrets", True)]
         mounts += [(self.directory / file, f"/etc/{file}", True) for file in ("nsswitch.conf", "resolv.conf")]
         container = Container(self.engine, self.engine.add_host(name, self.versions), environment, mounts)
@@ -160,6 +162,8 @@ class StatefulSet:
                 expect(pod.is_ready(), f"{pod.host.name} is not ready")
                 expect(pod.members() == len(self.pods), f"{pod.host.name} lists {pod.members()} members")
             self.expect_writes()
+            # The first write bootstraps a Raft group, which then gains its other replicas.
+            self.pods[min(self.pods)].container.execute("rkv-admin", "cluster", "wait")
             return True
 
         wait_for("a healthy cluster", is_healthy, 90 * STALL_FACTOR)

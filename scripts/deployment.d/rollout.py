@@ -110,7 +110,6 @@ def test(engine: Engine, directory: Path, network: str, is_standalone: bool, cat
         for pod in cluster.start(range(3)):
             service.add(pod)
         cluster.wait_until_healthy()
-        cluster.pods[0].container.execute("rkv-admin", "cluster", "wait")
         wait_for("all endpoints", lambda: len(service.ready_pods()) == 3)
         with writing(service):
             for number in (2, 1, 0):
