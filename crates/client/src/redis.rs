@@ -1,6 +1,6 @@
 //! Redis commands, transactions, scripts and subscriptions over the client's own connections.
 //!
-//! A node executes them as it does for a Redis client. `crates/redis/COMMANDS.md` lists the
+//! A node executes them as it does for a Redis client. `rel/redis/COMMANDS.md` lists the
 //! commands of each kind of keyspace.
 //!
 //! ```no_run

@@ -1,7 +1,7 @@
-//! Generates `crates/redis/COMMANDS.md` from the command table.
+//! Generates `rel/redis/COMMANDS.md` from the command table.
 //!
 //! A test checks that the file is current. To regenerate it, run
-//! `cargo run -p rkv-resp --example commands > crates/redis/COMMANDS.md`.
+//! `cargo run -p rkv-resp --example commands > rel/redis/COMMANDS.md`.
 
 use crate::Spec;
 use crate::table::commands;
@@ -11,7 +11,7 @@ const HEAD: &str = "\
 
 Generated from `crates/resp/src/table/rows.rs`; do not edit. To regenerate:
 
-    cargo run -p rkv-resp --example commands > crates/redis/COMMANDS.md
+    cargo run -p rkv-resp --example commands > rel/redis/COMMANDS.md
 
 A command behaves as in Redis 7.4, apart from its notes and the
 [general differences](DIFFERENCES.md). Notes marked **Quorum** apply to quorum keyspaces, by default
