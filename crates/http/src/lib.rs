@@ -161,7 +161,7 @@ pub fn router(http: Arc<Http>, hosts: AllowedHosts) -> Router {
         .route("/cluster/resize", post(change::resize))
         .route("/cluster/cancel", post(change::cancel))
         .route("/cluster/recover", post(change::recover))
-        .route("/cluster/commit", post(change::commit))
+        .route("/cluster/commit", post(plan::commit))
         .route("/cluster/upgrade", post(upgrade::upgrade))
         .route("/cluster/compact", get(compact::show).post(compact::start))
         .route("/cluster/scrub", get(scrub::show).post(scrub::start))

@@ -186,14 +186,18 @@ pub(crate) fn recover(
     Ok(Outcome::Done)
 }
 
-/// `rkv cluster commit [--plan ID]`.
-pub(crate) fn commit(global: &Global, plan: Option<String>) -> Result<Outcome, Failure> {
+/// `rkv cluster commit [--plan ID] [--ignore-disk-space]`.
+pub(crate) fn commit(
+    global: &Global,
+    plan: Option<String>,
+    ignore_disk_space: bool,
+) -> Result<Outcome, Failure> {
     let (node, output) = (global.node()?, global.output());
-    let response = node.post(
-        "/v1/cluster/commit",
-        &CommitRequest { plan },
-        RESPONSE_TIMEOUT,
-    )?;
+    let path = match ignore_disk_space {
+        true => "/v1/cluster/commit?ignore_disk_space=true",
+        false => "/v1/cluster/commit",
+    };
+    let response = node.post(path, &CommitRequest { plan }, RESPONSE_TIMEOUT)?;
     response.print(output, |committed: &Committed| {
         format!(
             "Cluster changes committed: plan {}, epoch {}\n",

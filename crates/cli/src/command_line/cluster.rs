@@ -146,7 +146,7 @@ Example:
     },
     /// Cancel pending and active transfers; replicas and leaving nodes stay where they are
     Cancel,
-    /// Show the plan for the staged changes: its ID, membership, transfers and warnings
+    /// Show the plan for the staged changes: its ID, membership, disks, transfers and warnings
     Plan,
     /// Apply the staged changes
     #[command(after_help = "\
@@ -156,6 +156,9 @@ Example:
         /// ID of the reviewed plan, from `rkv cluster plan`
         #[arg(long, value_name = "ID")]
         plan: Option<String>,
+        /// Commit even if the plan estimates that a member's new replicas do not fit on its disk
+        #[arg(long)]
+        ignore_disk_space: bool,
     },
     /// Discard the staged changes; a joining node remains a cluster of its own
     Clear,
@@ -300,7 +303,10 @@ pub(super) fn run(global: &Global, command: Cluster) -> Result<Outcome, Failure>
         } => cluster::recover(global, without, accept_data_loss),
         Cluster::Cancel => cluster::cancel(global),
         Cluster::Plan => show::plan(global),
-        Cluster::Commit { plan } => cluster::commit(global, plan),
+        Cluster::Commit {
+            plan,
+            ignore_disk_space,
+        } => cluster::commit(global, plan, ignore_disk_space),
         Cluster::Bootstrap => cluster::bootstrap(global),
         Cluster::Clear => cluster::clear(global),
         Cluster::Members => show::members(global),

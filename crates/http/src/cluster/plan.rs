@@ -3,7 +3,9 @@
 //! - `estimates`: collects the reports for the following two, and adds their results
 //! - `shard_moves`: the Raft replicas that move
 //! - `disks`: each member's disk usage afterwards
+//! - `commit`: refuses a plan that does not fit
 
+mod commit;
 mod disks;
 mod estimates;
 mod shard_moves;
@@ -18,6 +20,7 @@ use rkv_ring::{Epoch, NodeName, Partition, PartitionCount, Plan};
 use rkv_vnode::View;
 use serde::Serialize;
 
+pub(crate) use self::commit::commit;
 use self::estimates::Evidence;
 use super::change::documents;
 use super::members::{Member, describe};
