@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 
-use rkv_messages::alarm::AlarmKind;
 use rkv_messages::groups::{GroupReport, LeaderReport};
 use rkv_ring::keyspace::{Keyspace, ShardRequest};
 use rkv_ring::{NodeName, Partition, Slot};
@@ -134,39 +133,6 @@ impl ShardStatus<'_> {
         self.cluster_report.view.is_up(node)
     }
 
-    /// Returns whether the replica on `node` has stopped, or cannot be relied on to have the data.
-    /// A node without a report may have crashed before the leader could notice.
-    fn is_impaired(&self, node: &NodeName) -> bool {
-        let mut alarms = self.cluster_report.alarms_of(node);
-        !self.cluster_report.reports.contains_key(node)
-            || self.stopped.contains(node)
-            || self.rebuilding.contains(node)
-            || alarms.any(|it| it.cause == AlarmKind::DataCorrupt)
-    }
-
-    /// Returns whether the shard needs `node` for its majority or its `min_majority`. Always true
-    /// without a leader.
-    pub(crate) fn needs(&self, node: &NodeName) -> bool {
-        let leader = self.leader.as_ref();
-        leader.is_none_or(|(_, _, led)| {
-            // The leader of an idle group does not notice that a follower has stopped.
-            let healthy = || led.voters.iter().filter(|it| !self.is_impaired(it));
-            // An impaired replica may still be part of the majority, unless it has stopped.
-            let may_vote = led.voters.contains(node) && !self.stopped.contains(node);
-            let is_last_of_majority = may_vote
-                && healthy().count() < led.voters.len()
-                && healthy().filter(|it| *it != node).count() <= led.voters.len() / 2;
-            let min_majority = self.keyspace.policy.raft.min_majority.unwrap_or(0);
-            let others = healthy().filter(|it| *it != node && self.is_up(it));
-            let is_required = led.voters.contains(node) && (others.count() as u64) < min_majority;
-            // The learners may have become voters since the leader's report.
-            let may_be_promoted = led.learners.contains(node)
-                && !self.is_impaired(node)
-                && healthy().count() <= (led.voters.len() + led.learners.len()) / 2;
-            is_last_of_majority || is_required || may_be_promoted || led.needs.contains(node)
-        })
-    }
-
     /// Returns whether the shard has no leader, and too many stopped replicas to elect one.
     pub(crate) fn is_halted(&self) -> bool {
         self.leader.is_none() && !self.stopped.is_empty() && 2 * self.stopped.len() >= self.replicas
@@ -218,12 +184,14 @@ impl ShardStatus<'_> {
 mod tests {
     use std::sync::Arc;
 
+    use rkv_messages::alarm::AlarmKind;
     use rkv_messages::groups::{MemberReport, RaftReport};
     use rkv_messages::message::ServiceId;
     use rkv_messages::raft_status::ReplicaRole;
     use rkv_ring::keyspace::{KeyspaceChange, group_number};
     use rkv_ring::slot::SLOTS;
     use rkv_server::GroupId;
+    use rkv_server::membership::availability::ShardQuorum;
     use rkv_vnode::View;
 
     use super::super::fixture::*;
@@ -270,6 +238,12 @@ mod tests {
             node_report.groups.push(replica);
         }
         ClusterReport::new(view, reports)
+    }
+
+    /// Returns whether the only shard needs `node`.
+    fn needs(report: &ClusterReport, node: &str) -> bool {
+        let shards = ShardQuorum::all(&report.view, &report.reports);
+        shards[0].needs(&node.into())
     }
 
     fn nodes(names: &[&str]) -> BTreeSet<NodeName> {
@@ -396,7 +370,7 @@ mod tests {
         let healthy = used(&[], Some(led));
         let cluster_report = with_report(healthy, "node3", |it| it.groups[0].is_stopped = true);
         let shard = cluster_report.strong().next().unwrap();
-        let needed = ["node1", "node2", "node3"].map(|node| shard.needs(&node.into()));
+        let needed = ["node1", "node2", "node3"].map(|node| needs(&cluster_report, node));
         assert_eq!(needed, [true, true, false]);
         assert!(shard.waits_for().unwrap().contains("replica on node3"));
         assert!(!shard.is_halted());
@@ -409,8 +383,7 @@ mod tests {
             ..LeaderReport::default()
         };
         let cluster_report = with_alarm(used(&[], Some(led)), "node3", AlarmKind::DataCorrupt);
-        let shard = cluster_report.strong().next().unwrap();
-        let needed = ["node1", "node2", "node3"].map(|node| shard.needs(&node.into()));
+        let needed = ["node1", "node2", "node3"].map(|node| needs(&cluster_report, node));
         assert_eq!(needed, [true, true, false]);
     }
 
@@ -429,7 +402,7 @@ mod tests {
             document["waits_for"][0],
             "keyspace strong is being rebuilt on node3"
         );
-        assert!(cluster_report.strong().all(|it| it.needs(&"node1".into())));
+        assert!(needs(&cluster_report, "node1"));
         let partitions = status::partitions(&cluster_report);
         let health = status::health(&cluster_report, &partitions, &[]);
         assert_eq!(health, status::Health::Degraded);
@@ -491,14 +464,12 @@ mod tests {
         };
         let mut cluster_report = used(&[], Some(led));
         cluster_report.reports.remove(&NodeName::from("node3"));
-        let shard = cluster_report.strong().next().unwrap();
-        let needed = all.map(|node| shard.needs(&node.into()));
+        let needed = all.map(|node| needs(&cluster_report, node));
         assert_eq!(needed, [true, true, false]);
 
         // If node1 has restarted empty, the leader has a majority only with node3.
         let cluster_report = with_report(cluster_report, "node1", |it| it.groups.clear());
-        let shard = cluster_report.strong().next().unwrap();
-        assert!(shard.needs(&"node3".into()));
+        assert!(needs(&cluster_report, "node3"));
     }
 
     #[test]
