@@ -43,9 +43,6 @@ pub struct GossipConfig {
     pub cluster_name: String,
     /// `cluster.secret`.
     pub secret: Option<String>,
-    /// Replaces `secret` with keys that can be rotated.
-    #[doc(hidden)]
-    pub keys: Option<super::GossipKeys>,
     /// The address of the UDP socket: `listen.peer`.
     pub listen: SocketAddr,
     /// The addresses to publish: `advertise.*`.
@@ -109,6 +106,16 @@ impl Gossip {
         is_other_incarnation: impl Fn(&NodeName, &Published) -> bool + Send + 'static,
         hear: impl Fn(GossipEvent) + Send + 'static,
     ) -> Result<Gossip, GossipError> {
+        Gossip::start_with_keys(config, None, is_other_incarnation, hear)
+    }
+
+    /// Like [`Gossip::start`]. `keys` replace the configured secret, and can be rotated.
+    pub(crate) fn start_with_keys(
+        config: GossipConfig,
+        keys: Option<super::GossipKeys>,
+        is_other_incarnation: impl Fn(&NodeName, &Published) -> bool + Send + 'static,
+        hear: impl Fn(GossipEvent) + Send + 'static,
+    ) -> Result<Gossip, GossipError> {
         let bind = |error| GossipError::Bind {
             address: config.listen,
             error,
@@ -127,6 +134,7 @@ impl Gossip {
             .spawn(move || {
                 let result = runtime.block_on(run(
                     config,
+                    keys,
                     socket,
                     counter,
                     inbox,
@@ -203,6 +211,7 @@ impl Drop for Gossip {
 
 async fn run(
     config: GossipConfig,
+    keys: Option<super::GossipKeys>,
     socket: std::net::UdpSocket,
     traffic: Arc<Traffic>,
     mut controls: mpsc::UnboundedReceiver<Control>,
@@ -211,7 +220,7 @@ async fn run(
 ) -> anyhow::Result<()> {
     let socket = tokio::net::UdpSocket::from_std(socket)?;
     let mut own_address = OwnAddress::new(config.addresses.peer.clone(), config.listen).await;
-    let seal = Cipher::new(config.secret.as_deref(), &config.cluster_name).with_keys(config.keys);
+    let seal = Cipher::new(config.secret.as_deref(), &config.cluster_name).with_keys(keys);
     let sockets = Sockets::beside(socket).await;
     let link = Arc::new(Link::new(seal, sockets, config.blocked, traffic));
     let mut gossip = GossipTransport {
@@ -343,7 +352,6 @@ mod tests {
             generation: 1,
             cluster_name: "test".to_owned(),
             secret: None,
-            keys: None,
             listen: "127.0.0.1:0".parse().unwrap(),
             addresses: Addresses::default(),
             interval: Duration::from_millis(10),

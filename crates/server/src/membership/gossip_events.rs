@@ -53,7 +53,6 @@ pub(crate) fn start(
         generation: from.generation,
         cluster_name: settings.cluster.clone(),
         secret: settings.secret.clone(),
-        keys: Some(settings.effective_keyring().gossip),
         listen: from.listen,
         addresses: settings.addresses.clone(),
         interval: settings.gossip_interval,
@@ -64,6 +63,7 @@ pub(crate) fn start(
         services: offered(&settings.services.on_ring),
         blocked: Arc::new(blocked),
     };
+    let keys = Some(settings.effective_keyring().gossip);
     let (weak_core, weak_env) = (Arc::downgrade(node_core), Arc::downgrade(env));
     let is_other_incarnation = move |node: &NodeName, published: &Published| {
         let (Some(node_core), Some(env)) = (weak_core.upgrade(), weak_env.upgrade()) else {
@@ -78,7 +78,7 @@ pub(crate) fn start(
     };
     let me = from.initial_state;
     let (weak_core, weak_env) = (Arc::downgrade(node_core), Arc::downgrade(env));
-    let gossip = Gossip::start(config, is_other_incarnation, move |event| {
+    let gossip = Gossip::start_with_keys(config, keys, is_other_incarnation, move |event| {
         let (Some(node_core), Some(env)) = (weak_core.upgrade(), weak_env.upgrade()) else {
             return;
         };
