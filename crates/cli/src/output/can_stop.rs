@@ -14,7 +14,7 @@ const MAX_LISTED: usize = 8;
 pub(crate) fn verdict(verdict: &CanStop, is_overridden: bool) -> String {
     let node = &verdict.node;
     if verdict.can_stop {
-        return format!("{node} can stop: every keyspace keeps its quorums without it\n");
+        return format!("{node} can stop: that takes no quorum from any keyspace\n");
     }
     if is_overridden {
         let failures = failures(verdict);

@@ -30,6 +30,14 @@ impl Situation<'_> {
             {
                 self.redirect_to_member(request)
             }
+            (AdminRequest::Replace { node, with, .. }, "not_member" | "invalid_replacement")
+                if self.is_joining(node) == Some(true) && self.is_joining(with) == Some(false) =>
+            {
+                Some(format!(
+                    "{node} is joining and {with} is a member, so name the old node first: rkv \
+                     cluster replace {with} {node}"
+                ))
+            }
             (AdminRequest::Replace { with, .. }, "not_member" | "invalid_replacement")
                 if !self.ring.members.contains_key(with) =>
             {
@@ -49,6 +57,11 @@ impl Situation<'_> {
             (_, "not_member") => self.describe_non_member(subject(request)?),
             _ => None,
         }
+    }
+
+    /// Returns `None` if the ring does not list `node`.
+    fn is_joining(&self, node: &NodeName) -> Option<bool> {
+        Some(self.ring.members.get(node)?.status == Status::Joining)
     }
 
     fn advise_on_join(&self, peer: &str, reason: &str) -> Option<String> {
