@@ -235,6 +235,13 @@ pub(super) async fn collect(
     };
     add_differences(&mut status.keyspaces, standby, primary);
     if standby.state.awaits_users() {
+        // The standby rejects users even before it has created their keyspace.
+        if status.keyspaces.iter().all(|it| it.name != USERS_NAME) {
+            status.keyspaces.push(MirrorStatus {
+                name: USERS_NAME.to_owned(),
+                ..MirrorStatus::default()
+            });
+        }
         let users = status
             .keyspaces
             .iter_mut()
