@@ -238,6 +238,7 @@ impl Comparisons {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::standby::protocol::{State, decode};
 
     fn sites(lineage: u64, stores: u64) -> [Fingerprint; 2] {
         let primary = Fingerprint {
@@ -283,6 +284,46 @@ mod tests {
         assert_eq!(known.due(sites(0, 0), 0), Some(Urgency::Urgent));
         assert!(known.failure("a", 0).unwrap().ends_with("no leader"));
         assert_eq!(known.failure("b", 0), None);
+    }
+
+    /// The sample is the stored state of a standby, as ring version 15 has it.
+    #[test]
+    fn committed_sample_opens_whole() {
+        let path = concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/../../ct/samples/standby-state-1.msgpack"
+        );
+        let site = |lineage, stores, last_loss_ms| Fingerprint {
+            lineage,
+            stores,
+            last_loss_ms,
+        };
+        let remaining = Differing::Remaining {
+            entries: 2,
+            examples: vec!["\"lost\"".to_owned()],
+        };
+        let expected = Comparisons {
+            last: Some(LastComparison {
+                started_ms: 1_798_000_000_000,
+                finished_ms: 1_798_000_019_000,
+                entries: 1_000,
+                repaired: 3,
+                remaining: 2,
+            }),
+            sites: [site(0, u64::MAX, 1_797_000_000_000), site(4, 77, 0)],
+            restarts: 1,
+            differing: [
+                ("default".to_owned(), remaining),
+                ("strong".to_owned(), Differing::Repairing),
+            ]
+            .into(),
+            failing: [("strong".to_owned(), "no leader".to_owned())].into(),
+        };
+        let state: State = decode(&std::fs::read(path).unwrap()).unwrap();
+        assert_eq!(state.comparisons, expected);
+        assert_eq!(state.needs_copy, [1].into());
+        assert_eq!(state.last_loss_ms, 1_797_000_000_000);
+        assert!(state.users_copy.unwrap().is_complete);
     }
 
     #[test]
