@@ -185,8 +185,8 @@ fn nodes_with_data_keep_serving() -> Result<()> {
     })?;
     ensure!(call(&cluster.nodes[1], "0", "GET own")?.text() == "value");
     expect_once_served("value", || call(&cluster.nodes[2], "1", "GET own"))?;
-    ensure!(cluster.nodes.iter().all(is_ready));
-    Ok(())
+    // A node is ready only once it has seen that its Raft replicas have caught up.
+    eventually("all nodes are ready", || cluster.nodes.iter().all(is_ready))
 }
 
 /// Starts a node named `name` on the ports of `former`, which has stopped.
