@@ -58,7 +58,6 @@ fn copy_from_before_the_node_had_peers_rejects_requests() -> Result<()> {
 }
 
 #[test]
-#[ignore = "waits for the membership to be recorded, and for a rejoin"]
 fn rejoining_node_keeps_the_only_replica_of_a_shard() -> Result<()> {
     let mut cluster = Processes::cluster(3, "fjall")?;
     set_all(&mut cluster.nodes[0].database(1)?, entries(0..10))?;
@@ -120,7 +119,6 @@ fn return_after_recovery(
 }
 
 #[test]
-#[ignore = "waits for a forced recovery"]
 fn node_that_returns_after_a_recovery_exports_its_raft_replicas() -> Result<()> {
     let mut cluster = Processes::cluster(3, "fjall")?;
     let write = |node: &Node, key: &str| {
@@ -168,7 +166,6 @@ fn node_on_an_older_store_catches_up_and_completes_a_majority() -> Result<()> {
 }
 
 #[test]
-#[ignore = "waits a minute for tombstones to be reaped"]
 fn store_from_before_reaped_deletes_is_set_aside() -> Result<()> {
     let mut cluster = Processes::cluster_with(3, "fjall", &[("RKV_DELETE__GRACE_S", "1")])?;
     let mut redis = cluster.nodes[0].redis()?;

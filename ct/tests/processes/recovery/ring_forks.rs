@@ -109,7 +109,6 @@ fn keyspaces_from_both_sides_of_a_rollback_stay_apart_and_are_kept() -> Result<(
 }
 
 #[test]
-#[ignore = "waits for several failure detections"]
 fn keyspaces_that_a_forced_recovery_left_out_stay_apart_and_are_kept() -> Result<()> {
     let mut cluster = Processes::cluster(3, "fjall")?;
     cluster.nodes[0].kill()?;
@@ -123,7 +122,6 @@ fn keyspaces_that_a_forced_recovery_left_out_stay_apart_and_are_kept() -> Result
 }
 
 #[test]
-#[ignore = "restarts two nodes twice"]
 fn majority_that_waits_to_rejoin_refers_to_the_current_member() -> Result<()> {
     let mut cluster = Processes::cluster(3, "fjall")?;
     let copies = [snapshot(&cluster, 1)?, snapshot(&cluster, 2)?];
