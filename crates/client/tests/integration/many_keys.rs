@@ -1,10 +1,11 @@
 //! Tests batches and scans.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
-use rkv_client::{Bytes, Policy, TestCluster, WriteOptions};
+use rkv_client::{Bytes, Error, Policy, TestCluster, WriteOptions};
 
 use crate::support::{LONG, patient_client, reason};
 
@@ -54,6 +55,51 @@ async fn scans_and_batches_cover_every_key_once_despite_a_node_failure() {
                 .into_iter()
                 .eq(keys[..300].iter().map(|key| Ok(Some(key.clone()))))
         );
+    }
+}
+
+#[tokio::test]
+#[ignore = "system tier: waits for splits in real time"]
+async fn batches_that_overlap_splits_lose_no_acknowledged_write() {
+    const SHARDS: u16 = 4;
+    let cluster = TestCluster::start(3).await.unwrap();
+    let client = patient_client(&cluster).await;
+    client.create("growing", Policy::default()).await.unwrap();
+    let (keyspace, strong) = (client.keyspace("growing"), client.strong::<()>("growing"));
+    let has_split = Cell::new(false);
+    let write = async {
+        let mut acknowledged = BTreeSet::new();
+        for round in (0..).take_while(|_| !has_split.get()) {
+            let keys = Vec::from_iter((0..200).map(|i| Bytes::from(format!("{round}:{i}"))));
+            let results = keyspace.put_many(keys.iter().zip(keys.clone())).await;
+            assert_eq!(results.len(), keys.len());
+            for (key, result) in keys.into_iter().zip(results) {
+                match result {
+                    Ok(()) => drop(acknowledged.insert(key)),
+                    // A batch has no session, so an attempt that a split interrupts is not retried.
+                    Err(Error::Unknown(_)) => {}
+                    Err(error) => panic!("{key:?}: {error}"),
+                }
+            }
+        }
+        Vec::from_iter(acknowledged)
+    };
+    let split = async {
+        let policy = Policy::default().shards(SHARDS..=SHARDS);
+        let policy = policy.cooldown(Duration::from_secs(1));
+        client.set_keyspace_policy("growing", policy).await.unwrap();
+        while strong.shards().await.unwrap().len() < usize::from(SHARDS) {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        has_split.set(true);
+    };
+    let both = tokio::time::timeout(LONG, async { tokio::join!(write, split) });
+    let (acknowledged, ()) = both.await.unwrap();
+
+    assert!(!acknowledged.is_empty());
+    let values = keyspace.get_many(&acknowledged).await;
+    for (key, value) in acknowledged.iter().zip(values) {
+        assert_eq!(value, Ok(Some(key.clone())));
     }
 }
 
