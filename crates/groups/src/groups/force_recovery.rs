@@ -24,6 +24,7 @@ use rkv_storage::Error;
 
 use super::Groups;
 use crate::event::{Effect, ListedGroup, ShardPlan, View};
+use crate::log_names::log_shard;
 use crate::placement::number_of;
 use crate::replica::Replica;
 use crate::replica::log_writer::Predecessor;
@@ -290,8 +291,9 @@ impl Groups {
         self.remove(old);
         self.add(replica, now);
         self.update_targets(now);
-        tracing::warn!(
-            group = next.number,
+        log_shard!(
+            warn,
+            next,
             generation = next.generation,
             "a Raft keyspace has permanently lost its majority; recovering from the replica \
              on this node"
