@@ -101,6 +101,7 @@ struct Shared {
     last: AtomicU64,
     may_go: AtomicBool,
     may_stop: AtomicBool,
+    has_resigned: AtomicBool,
     keys: AtomicI64,
     stats: Arc<crate::LeaderStats>,
     reads: Arc<LocalReads>,
@@ -500,6 +501,18 @@ impl Driver {
     /// Asks the groups to remove this node, because it is about to stop and lose its store.
     pub fn leave(&self) {
         self.tell(Event::Leave);
+    }
+
+    /// See [`Event::Resign`].
+    #[doc(hidden)]
+    pub fn resign(&self) {
+        self.tell(Event::Resign);
+    }
+
+    /// See [`Groups::has_resigned`].
+    #[doc(hidden)]
+    pub fn has_resigned(&self) -> bool {
+        self.shared.has_resigned.load(Ordering::Acquire)
     }
 
     /// See [`Event::Shutdown`]. [`Driver::close`] waits up to 2 seconds for the callbacks.

@@ -220,6 +220,9 @@ pub enum Event {
     },
     /// This node is about to stop and lose its store, so its groups should remove it first.
     Leave,
+    /// This node is about to stop, so it should transfer its leaderships to other voters.
+    #[doc(hidden)]
+    Resign,
     /// This node is shutting down gracefully, so its state machines are told that they stop.
     Shutdown,
     /// An operator accepts that these groups, which have permanently lost their majority, may lose

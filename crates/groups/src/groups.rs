@@ -6,6 +6,7 @@
 //! - `schedule`: which replicas to settle, and when maintenance runs.
 //! - `reconcile`: creates, moves and removes replicas to match the ring.
 //! - `balance`: spreads leaders over the nodes.
+//! - `resignation`: moves leaders off a node that is stopping or has an unfit store.
 //! - `stores`: exchanges store IDs between nodes.
 //! - `witnesses`: the peers' evidence of entries and votes that this node may have lost.
 //! - `removed_nodes`: force-removed nodes that still run.
@@ -43,6 +44,7 @@ mod recovery;
 mod relay;
 mod removed_nodes;
 mod replicas;
+mod resignation;
 mod rounds;
 mod schedule;
 mod settle;
@@ -94,6 +96,7 @@ use recovery::Recovery;
 use relay::Relays;
 use removed_nodes::RemovedNodes;
 use replicas::Replicas;
+use resignation::Shutdown;
 use schedule::Schedule;
 use shards::Shards;
 use stale_generation::Exports;
@@ -170,8 +173,7 @@ pub struct Groups {
     is_full: bool,
     /// The locally held groups that were last announced.
     announced: Vec<GroupId>,
-    /// Whether this node is about to stop and lose its store.
-    leaves: bool,
+    shutdown: Shutdown,
     /// The latest reading of the wall clock.
     clock: Option<ClockReading>,
     incarnations: u64,
@@ -241,7 +243,7 @@ impl Groups {
             change_space: ChangeSpace::default(),
             is_full: false,
             announced: Vec::new(),
-            leaves: false,
+            shutdown: Shutdown::default(),
             clock: None,
             incarnations: 0,
             seed: identity.seed,

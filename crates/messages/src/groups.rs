@@ -279,6 +279,10 @@ pub struct Hello {
     /// its replicas first.
     #[serde(default)]
     pub leaves: bool,
+    /// Whether the node is about to exit, and should not be made a leader.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub resigns: bool,
     /// Groups that have permanently lost their majority and may recover from the surviving
     /// replicas. An operator has accepted that their latest acknowledged writes may be lost.
     #[serde(default)]

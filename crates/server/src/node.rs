@@ -19,6 +19,7 @@ use rkv_kv::NodeCore;
 use rkv_ring::Status;
 use rkv_storage::{LossExtent, stall_factor};
 use rkv_wire::local::LocalListener;
+use rkv_wire::tcp::TcpTransport;
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
@@ -56,6 +57,8 @@ const HEALTH_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const FIRST_SEED_CHOICE: Duration = Duration::from_secs(1);
 /// Maximum wait for the batches and futures of services at shutdown.
 const RESIGN_TIMEOUT: Duration = Duration::from_secs(6);
+/// How long a stopping node waits for other replicas to take over its Raft leaderships.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for sending queued messages at shutdown.
 const SEND_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -231,6 +234,12 @@ impl Node {
         &self.components.env
     }
 
+    /// Returns the connections to the other nodes.
+    #[doc(hidden)]
+    pub fn transport(&self) -> &Arc<TcpTransport> {
+        &self.components.transport
+    }
+
     /// Returns the channel to the Redis listeners of other nodes.
     pub fn redis_peers(&self) -> &Arc<RedisPeers> {
         &self.redis
@@ -376,11 +385,29 @@ impl Node {
         phase.run(observe, work).await;
     }
 
-    /// Passes the partitions of user-defined services to other executors, and waits for this node's
-    /// batches and futures. Call it before [`say_goodbye`](Node::say_goodbye), after which the peers
-    /// no longer ask this node, and its futures have no client.
+    /// Passes the Raft leaderships and the partitions of user-defined services to other nodes. Call
+    /// it before [`say_goodbye`](Node::say_goodbye), after which the peers no longer ask this node,
+    /// and its futures have no client.
     #[doc(hidden)]
     pub async fn resign(&self) {
+        tokio::join!(self.resign_leaderships(), self.resign_services());
+    }
+
+    async fn resign_leaderships(&self) {
+        let resigned = self.components.strong.resign();
+        if tokio::time::timeout(TRANSFER_TIMEOUT, resigned)
+            .await
+            .is_err()
+        {
+            tracing::warn!(
+                "failed to transfer all Raft leaderships within {TRANSFER_TIMEOUT:?}; the other \
+                 replicas will hold elections"
+            );
+        }
+    }
+
+    /// Waits for other executors to take over, and for this node's batches and futures.
+    async fn resign_services(&self) {
         let host = self.components.node_core.host();
         host.resign();
         let started = tokio::time::Instant::now();

@@ -475,6 +475,15 @@ impl Strong {
         }
     }
 
+    /// Transfers the leaderships of this node, and waits until other voters have taken all that
+    /// they can.
+    pub(crate) async fn resign(&self) {
+        self.driver.resign();
+        while !self.driver.has_resigned() {
+            tokio::time::sleep(TICK).await;
+        }
+    }
+
     /// Forces the recovery of groups that have permanently lost their majority. Each continues from
     /// its most up-to-date replica, so its last acknowledged writes may be lost.
     pub fn accept_loss(&self, groups: BTreeSet<GroupId>) {

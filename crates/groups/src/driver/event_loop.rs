@@ -137,6 +137,8 @@ impl<S: Environment> EventLoop<S> {
         shared.may_go.store(groups.may_go(), Ordering::Release);
         let may_stop = groups.may_stop(now);
         shared.may_stop.store(may_stop, Ordering::Release);
+        let has_resigned = groups.has_resigned();
+        shared.has_resigned.store(has_resigned, Ordering::Release);
         shared.keys.store(groups.keys(), Ordering::Relaxed);
         let never_blocks = groups.is_alone() && self.store.is_volatile();
         shared.allows_inline.store(never_blocks, Ordering::Relaxed);

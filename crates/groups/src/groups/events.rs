@@ -105,11 +105,12 @@ impl Groups {
                 replica.task_done(result, env)
             }),
             Event::Leave => {
-                self.leaves = true;
+                self.shutdown.leaves = true;
                 self.remove_empty_replicas(now);
                 self.send_hellos(true);
                 self.update_targets(now);
             }
+            Event::Resign => self.resign(now),
             Event::Shutdown => self.with_each(now, Replica::report_shutdown),
             Event::AcceptLoss(groups) => {
                 self.recovery.accepted.extend(groups);
@@ -331,7 +332,9 @@ impl Groups {
             Delivery::Deliver => true,
             Delivery::Drop => false,
             // This node would exit before the group could remove the new replica again.
-            Delivery::Create if view.is_some_and(|view| view.lets_go) || self.leaves => false,
+            Delivery::Create if view.is_some_and(|view| view.lets_go) || self.shutdown.leaves => {
+                false
+            }
             Delivery::Create => {
                 self.deliver_mail(now);
                 let is_made = self.create(group_id, to.number, now);

@@ -33,12 +33,7 @@ impl Groups {
         self.hellos.get(node)?.repairs.as_deref()
     }
 
-    /// Returns whether a node should not lead: its store is full, or may fail to send a snapshot.
-    pub(super) fn shuns_leadership(&self, node: &NodeName) -> bool {
-        self.is_node_full(node) || self.is_store_lost_on(node)
-    }
-
-    fn is_store_lost_on(&self, node: &NodeName) -> bool {
+    pub(super) fn is_store_lost_on(&self, node: &NodeName) -> bool {
         match *node == self.me.node {
             true => self.loss_watch.is_store_lost(),
             false => self.repairs_on(node).is_some_and(|it| it.is_store_lost),

@@ -113,7 +113,7 @@ impl Groups {
 
     /// Removes the empty replicas of a departing node, which must not become a voter.
     pub(super) fn remove_empty_replicas(&mut self, now: u64) {
-        if !self.leaves && !self.view.as_ref().is_some_and(|view| view.lets_go) {
+        if !self.shutdown.leaves && !self.view.as_ref().is_some_and(|view| view.lets_go) {
             return;
         }
         let is_empty = |replica: &Replica| !replica.raft.has_data() && !replica.raft.has_left();
@@ -205,7 +205,7 @@ impl Groups {
                 address.or(is_skipped.then_some(StoreAddress { node, store }))
             };
             let leaves = |node: &NodeName| match *node == self.me.node {
-                true => self.leaves,
+                true => self.shutdown.leaves,
                 false => self.hellos.get(node).is_some_and(|hello| hello.leaves),
             };
             let stay = ring_group.row.iter().filter(|node| !leaves(node));

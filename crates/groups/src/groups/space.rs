@@ -63,7 +63,7 @@ impl Groups {
         self.change_space.review(logs.collect());
     }
 
-    fn has_space(&self, id: &ReplicaId) -> bool {
+    pub(super) fn has_space(&self, id: &ReplicaId) -> bool {
         let node = &id.site.node;
         let is_down = |view: &crate::View| view.others.get(node) == Some(&false);
         let store = self.store_on(node);
@@ -85,29 +85,6 @@ impl Groups {
             local_error: local_error.map(|error| error.to_string()),
             is_local_full: self.is_full,
             exhausted_on: if is_exhausted { full } else { Vec::new() },
-        }
-    }
-
-    /// Transfers leadership away from this node while its store is full or lost, and the group can
-    /// go on without it.
-    pub(super) fn step_down_if_unfit(&mut self, now: u64) {
-        if !self.shuns_leadership(&self.me.node) {
-            return;
-        }
-        let led = self.replicas.iter().filter(|(_, it)| it.leads());
-        let transfers = led.filter_map(|(group_id, replica)| {
-            let mut voters = replica
-                .raft
-                .members()
-                .voters
-                .iter()
-                .filter(|id| !self.shuns_leadership(&id.site.node));
-            let to = voters.find(|id| self.has_space(id) && replica.raft.has_caught_up(id))?;
-            let is_needed = !replica.space().is_exhausted();
-            is_needed.then(|| (*group_id, to.site.node.clone()))
-        });
-        for (group_id, to) in transfers.collect::<Vec<_>>() {
-            self.with(now, group_id, |it, _| it.raft.transfer_leadership(now, &to));
         }
     }
 }

@@ -47,7 +47,8 @@ impl Groups {
             ring: view.ring,
             holds: self.recovery_sources(),
             asks,
-            leaves: self.leaves,
+            leaves: self.shutdown.leaves,
+            resigns: self.shutdown.resigns,
             accepts: self.recovery.accepted.clone(),
             machines: self.machines.versions(),
             relays: true,
@@ -74,10 +75,11 @@ impl Groups {
         let others = view.others.iter().filter(|(_, is_up)| **is_up);
         let others = others.map(|(node, _)| node);
         // A hello may be lost, so a full store is announced and polled until it has space again,
-        // and a store or log that awaits its rebuild is polled until that is complete.
+        // a stopping node until it has restarted, and a store or log until it is rebuilt.
         let is_due = |node: &NodeName| {
             self.hellos.get(node).is_none_or(|hello| {
                 hello.is_full
+                    || hello.resigns
                     || hello.awaits_rebuild
                     || hello
                         .repairs
@@ -104,7 +106,7 @@ impl Groups {
             .iter()
             .map(|hosted| hosted.group)
             .eq(self.announced.iter().copied());
-        if !is_same || self.leaves {
+        if !is_same || self.shutdown.leaves {
             self.send_hellos(true);
         }
     }

@@ -229,6 +229,7 @@ impl World {
             deadline_ms: None,
             down_ms,
         });
+        self.step_groups(node, Event::Resign);
         // Its peers treat the announcement like a failure.
         for peer in (0..self.nodes.len()).filter(|peer| *peer != node) {
             self.false_suspicions.insert((peer, node), u64::MAX);

@@ -43,6 +43,12 @@ impl World {
         }
     }
 
+    /// Begins the graceful shutdown of a node.
+    #[allow(dead_code, reason = "only the quick simulations use it")]
+    pub(crate) fn resign(&mut self, name: &str) {
+        self.step(name, Event::Resign);
+    }
+
     /// Returns the state of a node's first replica.
     pub(crate) fn raft(&self, name: &str) -> RaftReport {
         self.groups(name).reports().remove(0).raft.unwrap()
