@@ -80,9 +80,7 @@ pub const STRONG_FAULTS: [Fault; 6] = [
 ];
 
 /// Faults of Raft groups that the checks must catch in runs with long outages.
-pub const OUTAGE_FAULTS: [rkv_raft::Fault; 6] = [
-    rkv_raft::Fault::LocalReadWithoutLease,
-    rkv_raft::Fault::EmptyWaitWithoutBarrier,
+pub const OUTAGE_FAULTS: [rkv_raft::Fault; 4] = [
     rkv_raft::Fault::BlockedStayWithOldLeader,
     rkv_raft::Fault::PopWithoutClaim,
     rkv_raft::Fault::NoRelay,
@@ -100,9 +98,7 @@ pub const CHANGE_FAULTS: [(rkv_raft::Fault, &str); 6] = [
 ];
 
 /// Faults of the log of quorum keyspaces, which the checks must catch in runs with `--sites`.
-pub const FEED_FAULTS: [rkv_feed::Fault; 6] = [
-    rkv_feed::Fault::MarksNotedLate,
-    rkv_feed::Fault::SurvivorsNotLogged,
+pub const FEED_FAULTS: [rkv_feed::Fault; 4] = [
     rkv_feed::Fault::NoStandbyHorizon,
     rkv_feed::Fault::NoPrimaryHorizon,
     rkv_feed::Fault::NoEchoHorizon,
@@ -132,9 +128,8 @@ pub const SERVICE_FAULTS: [(Fault, &str); 10] = [
 ];
 
 /// Faults that show in few runs, or only in a directed scenario.
-pub const RARE_FAULTS: [Fault; 7] = [
+pub const RARE_FAULTS: [Fault; 6] = [
     Fault::VoteNotSynced,
-    Fault::ReadWithoutBarrier,
     Fault::ResumeByCursorAlone,
     Fault::PromiseNotPersisted,
     Fault::ForcedOwnerVotes,

@@ -208,6 +208,12 @@ fn options(seed: u64, faults: Faults, args: &[String]) -> Options {
     if has("--elections") || options.fault == Fault::VoteNotSynced {
         options = options.with_election_faults();
     }
+    if has("--blackouts") || options.fault == Fault::EntryNotSynced {
+        options = options.with_blackouts();
+    }
+    if has("--late-clocks") {
+        options = options.with_late_clock_jumps();
+    }
     if has("--splits") {
         options = options.with_splits();
     }

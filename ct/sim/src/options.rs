@@ -124,6 +124,11 @@ pub struct Options {
     pub disks_fail: bool,
     /// Whether nodes lose power just after they have voted in a Raft election.
     pub power_cuts_after_votes: bool,
+    /// Whether all nodes lose power just after a reply of the Raft keyspace.
+    pub blackouts: bool,
+    /// Whether a second clock may go wrong at any time. That waives the check of TTLs in many long
+    /// runs.
+    pub late_clock_jumps: bool,
     /// Whether blocks are corrupted, WALs get holes, and failed syncs lose the unsynced writes.
     pub storage_faults: bool,
     /// A deliberately injected bug in the handling of those faults.
@@ -394,6 +399,8 @@ impl Options {
             reads_rely_on_purging: false,
             disks_fail: seed % 5 == 2,
             power_cuts_after_votes: false,
+            blackouts: false,
+            late_clock_jumps: false,
             storage_faults: false,
             storage_bug: None,
             long_absence,
@@ -763,9 +770,26 @@ impl Options {
         }
     }
 
+    /// Returns this run with the Raft keyspace, and with power cuts of all nodes just after replies.
+    pub fn with_blackouts(self) -> Options {
+        Options {
+            strong: true,
+            blackouts: true,
+            ..self
+        }
+    }
+
+    /// Returns this run with storage faults, the Raft keyspace, and several wrong clocks at any time.
+    pub fn with_late_clock_jumps(self) -> Options {
+        Options {
+            strong: true,
+            late_clock_jumps: true,
+            ..self.with_storage_faults()
+        }
+    }
+
     /// Returns whether this run can expose `fault`. For example, a lost promise needs a storm, a
-    /// reused identity a restored disk, trust in the local clock correct peers, and a read at a
-    /// deposed leader a storm or an outage.
+    /// reused identity a restored disk, and trust in the local clock correct peers.
     pub fn may_show(&self, fault: Fault) -> bool {
         match fault {
             Fault::PromiseNotPersisted => self.is_stormy(),
@@ -778,7 +802,6 @@ impl Options {
             Fault::OwnClockAlone => self.lone_clock,
             Fault::FirstClockTrusted => self.lone_clock && self.strong,
             Fault::ReadyByGossip => self.outages,
-            Fault::ReadWithoutBarrier => self.strong && (self.is_stormy() || self.outages),
             Fault::VoteNotSynced | Fault::EntryNotSynced => {
                 self.strong && !self.volatile && self.landing != Batching::Synced
             }

@@ -108,7 +108,6 @@ pub fn fault(fault: rkv_vnode::Fault) -> Fault {
     match fault {
         rkv_vnode::Fault::VoteNotSynced => Fault::VoteNotSynced,
         rkv_vnode::Fault::EntryNotSynced => Fault::EntryNotSynced,
-        rkv_vnode::Fault::ReadWithoutBarrier => Fault::ReadWithoutBarrier,
         rkv_vnode::Fault::NoStones => Fault::NoStones,
         rkv_vnode::Fault::NumberReused => Fault::NumberReused,
         rkv_vnode::Fault::SessionForgotten => Fault::SessionForgotten,

@@ -17,7 +17,7 @@
 //! - `batching`: the timing of disk writes
 //! - `large_stores`: slow reads, and summaries
 //! - `nemesis`, `disks`, `outages`: random faults, disk faults and long faults
-//! - `elections`: power cuts just after a Raft vote
+//! - `power_cuts`: power cuts just after a Raft vote or reply
 //! - `slow_nodes`: a distant node, and the reads that must not wait for it
 //! - `rollbacks`: restarts on older copies of the data directories
 //! - `splits`, `zones`: long network partitions; the loss of a zone
@@ -51,7 +51,6 @@ mod departures;
 mod deposed;
 mod discovery;
 mod disks;
-mod elections;
 mod exemptions;
 mod fault_overlap;
 mod isolation;
@@ -65,6 +64,7 @@ mod nemesis;
 mod network;
 mod operator;
 mod outages;
+mod power_cuts;
 mod replica_changes;
 mod retries;
 mod rollbacks;
@@ -210,6 +210,8 @@ enum SimEvent {
     PowerCutAfterVote {
         node: usize,
     },
+    /// All nodes lose power.
+    Blackout,
     /// A node probes its seeds.
     Discover {
         node: usize,
@@ -893,6 +895,7 @@ impl World {
             SimEvent::DiskWorks { node } => self.restore_disk(node),
             SimEvent::Start { node } => self.start(node),
             SimEvent::PowerCutAfterVote { node } => self.cut_power_after_vote(node),
+            SimEvent::Blackout => self.cut_power_of_all(),
             SimEvent::Discover { node, boot } => self.discover(node, boot),
             SimEvent::Resume { node } => self.resume(node),
             SimEvent::OwnKey { node, number } => self.own_key(node, number),

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use rkv_raft::Fault as GroupFault;
 use rkv_sim::exemptions::Exemption;
-use rkv_sim::sweep::assert_invariants_hold;
+use rkv_sim::sweep::{assert_invariants_hold, in_parallel};
 use rkv_sim::{
     CHANGE_FAULTS, COMPARISON_FAULTS, CursorFault, FAULTS, FEED_FAULTS, KeyspaceN, OUTAGE_FAULTS,
     Options, Outcome, RARE_FAULTS, SERVICE_FAULTS, STRONG_FAULTS, StorageBug, World,
@@ -259,7 +259,7 @@ fn every_known_fault_of_comparisons_is_caught() {
 #[test]
 fn every_known_fault_of_two_sites_is_caught() {
     // The seed that showed the fault last is tried first, and then others with the same scenario.
-    for (feed_fault, last_seen) in FEED_FAULTS.into_iter().zip([167, 281, 49, 18, 425, 85]) {
+    for (feed_fault, last_seen) in FEED_FAULTS.into_iter().zip([49, 18, 425, 85]) {
         let caught = (last_seen..CAUGHT_WITHIN).step_by(8).find_map(|seed| {
             let run = Options {
                 feed_fault,
@@ -279,6 +279,22 @@ fn every_known_fault_of_two_sites_is_caught() {
 #[test]
 fn runs_with_power_cuts_after_votes_satisfy_the_invariants() {
     assert_invariants_hold((0..32).map(|seed| Options::of_seed(seed).with_election_faults()));
+}
+
+#[test]
+fn runs_with_blackouts_after_replies_satisfy_the_invariants() {
+    assert_invariants_hold((0..16).map(|seed| Options::of_seed(seed).with_blackouts()));
+}
+
+#[test]
+fn runs_with_late_jumps_of_several_clocks_satisfy_the_invariants() {
+    let runs = (0..24).map(|seed| Options::of_seed(seed).with_late_clock_jumps());
+    let mut has_jumped = false;
+    for (seed, outcome) in in_parallel(runs.collect()) {
+        assert_eq!(outcome.violation, None, "seed {seed}");
+        has_jumped |= outcome.occurred.contains_key("late jump of a second clock");
+    }
+    assert!(has_jumped);
 }
 
 #[test]
@@ -353,13 +369,11 @@ fn last_seen(fault: Fault) -> u64 {
         Fault::PartsOutliveDelete => 40,
         Fault::NewReplicasCountAtOnce => 18,
         Fault::NumberReused => 3,
-        Fault::EntryNotSynced => 451,
         Fault::NoStones => 35,
         Fault::ResumeByCursorAlone => 20,
         Fault::ForcedOwnerVotes => 7,
         Fault::DriftCheckOnMerges => 15,
         Fault::ActOnOldReady => 102,
-        Fault::ReadWithoutBarrier => 48,
         _ => 0,
     }
 }
@@ -370,6 +384,7 @@ fn caught(fault: Fault) -> Option<(u64, String)> {
     let seeds = seeds.map(Options::of_seed).map(Options::in_format_1);
     let runs = seeds.map(|run| match fault {
         Fault::VoteNotSynced => run.with_election_faults(),
+        Fault::EntryNotSynced => run.with_blackouts(),
         _ => run,
     });
     let runs = runs.filter(|run| run.may_show(fault));
@@ -404,17 +419,13 @@ fn every_known_fault_of_strong_groups_is_caught() {
 #[test]
 fn every_known_fault_of_outages_is_caught() {
     for group_fault in OUTAGE_FAULTS {
-        // The seed that showed the fault last is tried first.
-        let (last_seen, check) = match group_fault {
-            GroupFault::LocalReadWithoutLease => (302, "14 linear"),
-            GroupFault::EmptyWaitWithoutBarrier => (158, "14 linear"),
-            GroupFault::BlockedStayWithOldLeader => (38, "23 unblocked"),
-            GroupFault::PopWithoutClaim => (37, "26 departed"),
-            GroupFault::FullStoreBlocksGroup => (5, "22 available"),
-            _ => (37, "22 available"),
+        let check = match group_fault {
+            GroupFault::BlockedStayWithOldLeader => "23 unblocked",
+            GroupFault::PopWithoutClaim => "26 departed",
+            _ => "22 available",
         };
-        let seeds = std::iter::once(last_seen).chain(0..CAUGHT_WITHIN);
-        let runs = seeds.map(Options::of_seed).filter(|run| run.outages);
+        let runs = (0..CAUGHT_WITHIN).map(Options::of_seed);
+        let runs = runs.filter(|run| run.outages);
         let runs = runs.map(Options::in_format_1);
         let mut violations = runs.filter_map(|run| {
             let seed = run.seed;

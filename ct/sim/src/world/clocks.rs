@@ -35,13 +35,16 @@ const SEVERAL_WRONG_UNTIL_MS: u64 = 14_000;
 
 impl World {
     /// Makes the clock of `node` wrong by up to `max_ms`. Wrong clocks accumulate, and two waive the
-    /// check of TTLs. So that long runs are not waived more often, a late jump
-    /// of a second clock is skipped.
+    /// check of TTLs. So that long runs are not waived more often, only those with
+    /// `late_clock_jumps` have a late jump of a second clock.
     pub(super) fn jump_clock(&mut self, node: usize, max_ms: i64) {
         let mut others = (0..self.nodes.len()).filter(|other| *other != node);
         let is_second = others.any(|other| self.nodes[other].offset_ms().abs() > DRIFT_MS);
         let would_waive = is_second && self.options.strong && !self.had_several_wrong_clocks;
         if !would_waive || self.now() <= SEVERAL_WRONG_UNTIL_MS {
+            self.set_clock(node, max_ms);
+        } else if self.options.late_clock_jumps {
+            self.count("late jump of a second clock");
             self.set_clock(node, max_ms);
         }
     }

@@ -227,7 +227,10 @@ impl World {
                 Some(site) => site.complete(ask.0, result),
                 None => self.changes.scenario.runtime.complete(ask.0, result),
             },
-            Effect::Answer { ask, result } => self.answered(ask.0 as usize, &result),
+            Effect::Answer { ask, result } => {
+                self.answered(ask.0 as usize, &result);
+                self.plan_blackout_after_reply();
+            }
             Effect::Shards { keyspace, change } => {
                 self.log(|| format!("{} reports {change:?}", self.nodes[node].name));
                 let outcome = match change {

@@ -1,7 +1,7 @@
-//! Cuts the power of a node just after it has voted in a Raft election.
+//! Cuts the power just after a Raft vote or reply.
 //!
-//! The new leader's first entry syncs a vote within milliseconds, and random crashes almost never
-//! fall into that window.
+//! Later writes sync a vote or an entry within milliseconds, and random crashes almost never fall
+//! into that window.
 
 use rand::RngExt;
 use rkv_messages::groups::{GroupMessage, RaftEnvelope};
@@ -9,6 +9,8 @@ use rkv_raft::Message;
 
 use super::{SimEvent, World};
 use crate::disk::Crash;
+
+const REPLIES_PER_BLACKOUT: u32 = 20;
 
 impl World {
     /// Schedules a power cut after half of the votes that `node` sends, in runs that have these.
@@ -30,6 +32,29 @@ impl World {
             self.crash(node, Crash::PowerCut);
             let after_ms = self.rng.random_range(1..300);
             self.push(after_ms, SimEvent::Start { node });
+        }
+    }
+
+    /// Schedules a power cut of all nodes after some of the replies, in runs that have these.
+    pub(super) fn plan_blackout_after_reply(&mut self) {
+        if self.options.blackouts && self.rng.random_range(0..REPLIES_PER_BLACKOUT) == 0 {
+            self.push(0, SimEvent::Blackout);
+        }
+    }
+
+    /// Cuts the power of all nodes, so that only synced entries survive.
+    pub(super) fn cut_power_of_all(&mut self) {
+        let is_tolerated = !self.options.volatile && !self.is_losing_entries();
+        if !(self.faults_are_active() && is_tolerated && self.all_run()) {
+            return;
+        }
+        self.count("blackout after a reply");
+        for node in 0..self.nodes.len() {
+            if self.nodes[node].running.is_some() {
+                self.crash(node, Crash::PowerCut);
+                let after_ms = self.rng.random_range(1..300);
+                self.push(after_ms, SimEvent::Start { node });
+            }
         }
     }
 }
