@@ -12,6 +12,18 @@ use crate::{Config, ConfigError, Loaded, Sources, User};
 /// unset, without a restart.
 const ENABLING_SECRETS: [&str; 3] = ["cluster.secret", "cluster.client_secret", "http.token"];
 
+/// The keys that describe what the data directory has stored. A node fails to start with another
+/// value.
+const FIXED_KEYS: [&str; 3] = ["node.name", "cluster.name", "storage.backend"];
+/// The keys that the ring stores when the node creates or joins a cluster.
+const RING_KEYS: [&str; 5] = [
+    "node.zone",
+    "node.weight",
+    "ring.partitions",
+    "ring.replicas",
+    "ring.format",
+];
+
 /// The effect of a reload.
 #[derive(Debug)]
 pub struct Reload {
@@ -52,11 +64,19 @@ impl Config {
             .check_doors()
             .map_err(|error| fail(error.to_string()))?;
         self.check_rotation(&config).map_err(fail)?;
-        let warnings = loaded.notes.into_iter().chain(weak_secret);
+        let mut warnings = Vec::from_iter(loaded.notes.into_iter().chain(weak_secret));
+        warnings.extend(config.security_warnings());
+        let mut needs_restart = Vec::new();
+        for key in config.changed_keys(&new) {
+            match stored_key_warning(key) {
+                Some(warning) => warnings.push(warning),
+                None => needs_restart.push(key),
+            }
+        }
         Ok(Reload {
             applied: self.changed_keys(&config),
-            needs_restart: config.changed_keys(&new),
-            warnings: warnings.chain(config.security_warnings()).collect(),
+            needs_restart,
+            warnings,
             config,
         })
     }
@@ -135,6 +155,21 @@ impl Config {
     }
 }
 
+/// Returns the warning for a changed key that a restart would not apply either.
+fn stored_key_warning(key: &str) -> Option<String> {
+    if FIXED_KEYS.contains(&key) {
+        return Some(format!(
+            "{key} cannot be changed: restore its value, or the node will not start again"
+        ));
+    }
+    RING_KEYS.contains(&key).then(|| {
+        format!(
+            "{key} is stored in the ring, so neither a reload nor a restart changes it: see \
+             \"Restart\" in config/README.md"
+        )
+    })
+}
+
 fn value_of<'a>(config: &'a Table, key: &str) -> Option<&'a toml::Value> {
     let (section, name) = key.split_once('.')?;
     config.get(section)?.get(name)
@@ -165,9 +200,9 @@ mod tests {
             ("redis.users=ann:a", "redis.users=ann:a", "", ""),
             (
                 "transfers.bytes_per_s=1MB",
-                "log.level=debug limits.connections=5 log.format=json node.zone=a",
+                "log.level=debug limits.connections=5 log.format=json",
                 "limits.connections transfers.bytes_per_s log.level",
-                "node.zone log.format",
+                "log.format",
             ),
             ("redis.users=ann:a", "redis.users=ann:b", "redis.users", ""),
             ("", "redis.password=a", "redis.password", ""),
@@ -198,6 +233,20 @@ mod tests {
             let reload = plan(before, after).unwrap();
             assert_eq!(reload.applied.join(" "), applied, "{after}");
             assert_eq!(reload.needs_restart.join(" "), needs_restart, "{after}");
+        }
+    }
+
+    #[test]
+    fn stored_keys_are_not_said_to_need_a_restart() {
+        for (change, words) in [
+            ("node.name=other", "node.name cannot be changed"),
+            ("ring.replicas=5", "ring.replicas is stored in the ring"),
+            ("node.zone=a", "node.zone is stored in the ring"),
+        ] {
+            let reload = plan("", change).unwrap();
+            assert!(reload.needs_restart.is_empty() && reload.applied.is_empty());
+            let mut warnings = reload.warnings.iter();
+            assert!(warnings.any(|it| it.starts_with(words)), "{change}");
         }
     }
 

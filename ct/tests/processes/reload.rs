@@ -120,14 +120,14 @@ fn invalid_file_changes_nothing_and_other_layers_keep_their_precedence() -> Resu
     }
     let reloaded = reload(
         node,
-        &format!("{valid}\nrequest.timeout_ms = 1\nnode.weight = 2"),
+        &format!("{valid}\nrequest.timeout_ms = 1\nlog.format = \"json\""),
     )?;
     ensure!(
         reloaded["applied"] == json!(["redis.password"]),
         "{reloaded}"
     );
     ensure!(
-        reloaded["needs_restart"] == json!(["node.weight"]),
+        reloaded["needs_restart"] == json!(["log.format"]),
         "{reloaded}"
     );
     let mut redis = node.redis()?;

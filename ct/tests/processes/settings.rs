@@ -59,7 +59,7 @@ fn settings_that_the_ring_overrides_are_reported_with_their_commands() -> Result
         first,
         "ring.replicas is 5, but the cluster uses 3: it cannot",
     )?;
-    await_warning(first, "ring.format is 1, but the cluster uses 2: it cannot")?;
+    await_warning(first, "ring.format is 1, but the cluster uses 2: the key")?;
 
     restart_with(&mut cluster.nodes[1], &[])?;
     await_warning(&cluster.nodes[1], "`rkv cluster zone node2 --none`").map(drop)

@@ -110,10 +110,6 @@ pub fn ignored_values(ring: &Ring, node: &NodeName, values: &Values) -> Vec<Stri
         staged(format!("resize {count}"))
     });
     compare("ring.replicas", ring.replicas.to_string(), &|_| None);
-    // The status of a cluster in format 1 already shows the pending upgrade.
-    if ring.format_2 {
-        compare("ring.format", "2".to_owned(), &|_| None);
-    }
     for (property, stored) in stored_quorums(ring) {
         let key = format!("default.{property}");
         if values.get(&key).is_some_and(|value| value != UNSET) {
@@ -121,6 +117,12 @@ pub fn ignored_values(ring: &Ring, node: &NodeName, values: &Values) -> Vec<Stri
                 Some(format!("`rkv keyspace set default {property}={value}`"))
             });
         }
+    }
+    // The status of a cluster in format 1 already shows the pending upgrade.
+    if ring.format_2 && values.get("ring.format").is_some_and(|value| value == "1") {
+        let warning = "ring.format is 1, but the cluster uses 2: the key applies only to a new \
+                       cluster, so remove it before the next restart";
+        warnings.push(warning.to_owned());
     }
     warnings
 }
