@@ -69,12 +69,16 @@ impl LoginThrottle {
     /// effect that the client can observe.
     pub fn record(&self, from: IpAddr, is_correct: bool) -> Verdict {
         let verdict = self.debts.lock().record(Instant::now(), from, is_correct);
+        let listener = self.listener;
         let action = match verdict {
-            Verdict::Reply => return verdict,
+            Verdict::Reply if is_correct => return verdict,
+            Verdict::Reply => {
+                tracing::info!("failed login from {from} on {listener}");
+                return verdict;
+            }
             Verdict::Delay(_) => "delaying its failed logins",
             Verdict::Refuse => "refusing all its logins for a moment",
         };
-        let listener = self.listener;
         tracing::warn!("too many failed logins from {from} on {listener}; {action}");
         verdict
     }
