@@ -192,6 +192,17 @@ mod tests {
     }
 
     #[test]
+    fn replacement_with_swapped_names_is_corrected() {
+        let replace = AdminRequest::Replace {
+            node: "node4".into(),
+            with: "node3".into(),
+            force: false,
+        };
+        let text = advice(&joining(cluster(3), &[4]), None, replace, "not_member");
+        assert!(text.ends_with("rkv cluster replace node3 node4"), "{text}");
+    }
+
+    #[test]
     fn unknown_names_lead_to_the_members_or_to_a_join() {
         let remove = AdminRequest::Remove { node: "n3".into() };
         assert!(advice(&cluster(3), None, remove, "not_member").ends_with("node1, node2, node3"));

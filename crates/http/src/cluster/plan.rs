@@ -114,6 +114,7 @@ pub(super) fn document(cluster_report: &ClusterReport, plan: Option<Plan>) -> Pl
             .filter_map(|strong| strong.loses(&gone)),
     );
     warnings.extend(chosen_members_that_leave(cluster_report, &plan.changes));
+    warnings.extend(unreachable_sources(cluster_report, &plan.changes));
     PlanDocument {
         plan: Some(plan.id),
         epoch,
@@ -192,6 +193,26 @@ fn chosen_members_that_leave(report: &ClusterReport, changes: &[rkv_ring::Change
     warnings
 }
 
+/// Returns a warning for each unreachable member that is to hand off all its replicas.
+fn unreachable_sources(report: &ClusterReport, changes: &[rkv_ring::Change]) -> Vec<String> {
+    let warnings = changes.iter().filter_map(|change| {
+        let (node, alternative) = match change {
+            rkv_ring::Change::Leave { node } => (node, format!("remove {node}")),
+            rkv_ring::Change::Replace { node, with } => {
+                (node, format!("replace {node} {with} --force"))
+            }
+            _ => return None,
+        };
+        report.is_unreachable(node).then(|| {
+            format!(
+                "{node} is unreachable, so its handoffs would wait until it returns; if it is \
+                 lost, run this before the commit: rkv cluster {alternative}"
+            )
+        })
+    });
+    warnings.collect()
+}
+
 /// Returns a warning for each leaving member that runs a service which no remaining member can take
 /// over.
 fn cannot_leave(view: &View, changes: &[rkv_ring::Change], members: &[&NodeName]) -> Vec<String> {
@@ -259,6 +280,18 @@ mod tests {
             "the services of node3 are unknown: {warnings:?}"
         );
         assert!(warnings[0].contains("node2 lacks the service limiter, machine store"));
+    }
+
+    #[test]
+    fn plan_warns_that_an_unreachable_member_cannot_hand_off() {
+        let (node, with) = (NodeName::from("node3"), NodeName::from("node4"));
+        let leave = rkv_ring::Change::Leave { node: node.clone() };
+        let changes = [leave, rkv_ring::Change::Replace { node, with }];
+        let warnings = |down| unreachable_sources(&healthy_report(cluster(3), down), &changes);
+        assert_eq!(warnings(&["node2"]), [""; 0]);
+        let warnings = warnings(&["node3"]);
+        assert!(warnings[0].ends_with("rkv cluster remove node3"));
+        assert!(warnings[1].ends_with("rkv cluster replace node3 node4 --force"));
     }
 
     #[test]
