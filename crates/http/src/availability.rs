@@ -179,7 +179,21 @@ impl<'a> Evaluation<'a> {
         let count = Some(unmet.partitions.len()).filter(|count| *count > 0)?;
         let all = self.report.ring().partitions.get();
         let extent = format!("{count} of {all} partitions (they need {quorum})");
-        Some(failure(requirement, &extent, !unmet.is_temporary))
+        let mut failure = failure(requirement, &extent, !unmet.is_temporary);
+        if self.finds_existing_keys(requirement, &unmet.partitions) {
+            failure.message += ", except plain gets of existing keys";
+        }
+        Some(failure)
+    }
+
+    /// Returns whether a single owner can still answer plain gets in all `partitions`.
+    fn finds_existing_keys(&self, requirement: &Requirement<'_>, partitions: &[Partition]) -> bool {
+        let (ring, defaults) = (self.report.ring(), &self.report.defaults);
+        let keyspace = ring.keyspaces.named(requirement.subject.name());
+        let keyspace = keyspace.filter(|_| requirement.requests == Requests::Reads);
+        let quorum =
+            keyspace.and_then(|(_, it)| Quorum::of_lone_owner(it, defaults, ring.replicas));
+        quorum.is_some_and(|quorum| !partitions.iter().any(|it| self.fails(&quorum, *it)))
     }
 
     fn shard_failure(

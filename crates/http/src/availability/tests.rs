@@ -136,6 +136,21 @@ fn can_stop_predicts_the_requests_that_fail_and_health_agrees() {
 }
 
 #[test]
+fn gets_of_existing_keys_are_excepted_if_a_fallback_can_join_one_owner() {
+    for (nodes, properties, is_excepted) in [
+        (4, &[("n", "2")][..], true),
+        (3, &[("n", "2")], false),
+        (4, &[("n", "1")], false),
+        (4, &[("n", "2"), ("quorum", "strict")], false),
+    ] {
+        let report = healthy_report(with_keyspace(cluster(nodes), "orders", properties), &[]);
+        let reads = Outage::without(&report, &"node2".into()).failures.remove(0);
+        let excepts = reads.message.ends_with("gets of existing keys");
+        assert_eq!(excepts, is_excepted, "{nodes} {properties:?}: {reads:?}");
+    }
+}
+
+#[test]
 fn configured_defaults_count_like_properties() {
     let mut report = healthy_report(cluster(3), &[]);
     report.defaults = Defaults {

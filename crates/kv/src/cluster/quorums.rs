@@ -79,6 +79,18 @@ impl Quorum {
         })
     }
 
+    /// Returns the smaller quorum with which a plain get finds an existing key: one owner, and
+    /// fallbacks for the rest of r. `None` if the keyspace does not allow that.
+    pub fn of_lone_owner(keyspace: &Keyspace, defaults: &Defaults, ring_n: u8) -> Option<Quorum> {
+        let read = read_policy(&keyspace.active_properties(), defaults, ring_n)?;
+        (read.pr <= 1 && read.notfound_ok).then_some(Quorum::Positions {
+            n: read.n,
+            replies: 1,
+            w: read.r,
+            pw: 0,
+        })
+    }
+
     /// Returns the quorum of a keyspace's writes and, while its n changes, the previous one.
     pub fn of_writes(keyspace: &Keyspace, defaults: &Defaults, ring_n: u8) -> Vec<Quorum> {
         let quorum = |properties: Properties| {
