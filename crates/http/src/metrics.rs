@@ -51,6 +51,8 @@ pub struct NodeParts {
     pub scrubber: Option<Arc<rkv_server::Scrubber>>,
     /// The channel to the other members' history and slow logs.
     pub telemetry: Option<Arc<rkv_server::TelemetryPeers>>,
+    /// The connections to the other members.
+    pub transport: Option<Arc<rkv_wire::tcp::TcpTransport>>,
     /// `limits.memory_budget_bytes` and its parts.
     pub memory: MemoryBudget,
 }

@@ -55,6 +55,8 @@ pub(crate) struct ClusterReport {
     pub(crate) wall_ms: u64,
     /// This node's `default.*` settings, which apply where a keyspace has no property.
     pub(crate) defaults: Defaults,
+    /// The members that have not reported and fail this node's handshakes, each with the error.
+    pub(crate) rejections: BTreeMap<NodeName, String>,
 }
 
 impl ClusterReport {
@@ -82,6 +84,13 @@ impl ClusterReport {
         let ahead_ms = cluster_report.clock_ahead_ms(node_core.me());
         cluster_report.wall_ms = node_core.wall_ms().saturating_add_signed(-ahead_ms);
         cluster_report.defaults = node_core.catalog().default_keyspace().defaults;
+        if let Some(transport) = &http.parts.transport {
+            let members = cluster_report.joined_members();
+            let absent = members.filter(|node| !cluster_report.reports.contains_key(*node));
+            cluster_report.rejections = absent
+                .filter_map(|node| Some((node.clone(), transport.rejection_by(node)?)))
+                .collect();
+        }
         Ok(cluster_report)
     }
 
@@ -96,6 +105,7 @@ impl ClusterReport {
             serving,
             wall_ms: 0,
             defaults: Defaults::default(),
+            rejections: BTreeMap::new(),
         }
     }
 

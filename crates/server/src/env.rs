@@ -266,8 +266,8 @@ impl NodeEnv {
     }
 
     /// Sends a message to the node at `address`, connecting first to learn its name if necessary.
-    /// If it has the name of a known node at another address, the message does not use that node's
-    /// connection.
+    /// If it only shares its name with a known node at another address, the message does not use
+    /// that node's connection.
     fn send_to_address(&self, address: String, message: ClusterMessage) {
         let address_book = self.peers.load_full();
         let envelope = self.envelope(Message::Cluster(Box::new(message)));
@@ -282,12 +282,19 @@ impl NodeEnv {
         task::spawn_on(&self.runtime, async move {
             match transport.connect(&address).await {
                 Ok(peer) => {
-                    let recorded = address_book.get(&peer.name);
-                    let name = match recorded.is_some_and(|it| it.address != address) {
-                        true => peer.life(),
-                        false => peer.name,
+                    let to = match address_book.get(&peer.name) {
+                        // The address is an alias of a node that is connected already.
+                        Some(recorded) if transport.reaches(&peer) => recorded.clone(),
+                        Some(recorded) if recorded.address != address => Peer {
+                            name: peer.life(),
+                            address,
+                        },
+                        _ => Peer {
+                            name: peer.name,
+                            address,
+                        },
                     };
-                    transport.send(&Peer { name, address }, envelope);
+                    transport.send(&to, envelope);
                 }
                 Err(error) => {
                     // The failure detector has already reported a known node.

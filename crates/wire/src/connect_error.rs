@@ -55,6 +55,12 @@ impl ConnectError {
         }
     }
 
+    /// Returns whether a node answered, but the secrets or the TLS settings of the two ends do not
+    /// match.
+    pub(crate) fn is_rejection(&self) -> bool {
+        self.is_wrong_secret() || matches!(self, ConnectError::Tls(_))
+    }
+
     /// Returns whether the two ends have different secrets, in which case retrying is pointless.
     pub fn is_wrong_secret(&self) -> bool {
         matches!(

@@ -298,6 +298,21 @@ impl TcpTransport {
         self.inbound.has_clients()
     }
 
+    /// Returns whether the connection for the name of `peer` leads to that very process. A second
+    /// connection to it, under another name, would replace that one.
+    #[doc(hidden)]
+    pub fn reaches(&self, peer: &PeerInfo) -> bool {
+        let links = self.links.load();
+        (links.get(&peer.name)).is_some_and(|links| links.requests.reaches(peer))
+    }
+
+    /// Returns the error of the latest attempt to connect to `node`, if that node answered but the
+    /// secrets or the TLS settings did not match.
+    #[doc(hidden)]
+    pub fn rejection_by(&self, node: &NodeName) -> Option<String> {
+        self.links.load().get(node)?.requests.rejection()
+    }
+
     /// Returns the switch for injecting link faults.
     pub fn faults(&self) -> &Arc<FaultSwitch> {
         &self.config.faults

@@ -52,6 +52,7 @@ pub(crate) fn serve(
         standby: Some(node.standby().clone()),
         scrubber: Some(node.scrubber().clone()),
         telemetry: Some(node.telemetry_peers().clone()),
+        transport: Some(node.transport().clone()),
     };
     let http = Http::new(
         node.node_core().clone(),

@@ -46,6 +46,28 @@ pub(super) struct Link {
     version: AtomicU16,
     /// Whether to dial although there is nothing to send.
     is_wanted: AtomicBool,
+    last_dial: Mutex<DialOutcome>,
+}
+
+/// The result of an attempt to connect.
+#[derive(Debug, Default, PartialEq, Eq)]
+enum DialOutcome {
+    /// There was no attempt, or no node answered.
+    #[default]
+    NoAnswer,
+    /// A node answered, but the handshake failed with this error.
+    Rejected(String),
+    Reached(ProcessId),
+}
+
+impl DialOutcome {
+    fn of(result: &Result<Established, ConnectError>) -> DialOutcome {
+        match result {
+            Ok(Established { peer, .. }) => DialOutcome::Reached((peer.incarnation, peer.boot)),
+            Err(error) if error.is_rejection() => DialOutcome::Rejected(error.to_string()),
+            Err(_) => DialOutcome::NoAnswer,
+        }
+    }
 }
 
 /// The incarnation and boot ID of a node's process.
@@ -61,6 +83,20 @@ impl Link {
             appeared: Notify::new(),
             version: AtomicU16::new(0),
             is_wanted: AtomicBool::new(false),
+            last_dial: Mutex::default(),
+        }
+    }
+
+    /// Returns whether the link is connected to the process of `peer`.
+    pub(super) fn reaches(&self, peer: &PeerInfo) -> bool {
+        let reached = DialOutcome::Reached((peer.incarnation, peer.boot));
+        self.version() != 0 && *self.last_dial.lock() == reached
+    }
+
+    pub(super) fn rejection(&self) -> Option<String> {
+        match &*self.last_dial.lock() {
+            DialOutcome::Rejected(error) => Some(error.clone()),
+            DialOutcome::NoAnswer | DialOutcome::Reached(_) => None,
         }
     }
 
@@ -104,7 +140,9 @@ impl Link {
                 self.queue.woken().await;
             }
             let address = self.queue.address();
-            let undelivered = match self.dial(&config, &address).await {
+            let result = self.dial(&config, &address).await;
+            *self.last_dial.lock() = DialOutcome::of(&result);
+            let undelivered = match result {
                 Ok(established) => {
                     handler.dialled(&address, &established.peer);
                     handler.appeared(&established.peer);

@@ -376,6 +376,8 @@ async fn wrong_secret_is_reported_at_both_ends() {
     }
     a.send(&b.peer, request(1));
     assert!(is_request(&a.undelivered().await[0], 1));
+    let rejection = a.transport.rejection_by(&b.peer.name);
+    assert_eq!(rejection, Some(wrong.to_string()));
 }
 
 /// `cluster join` and seeds know only an address.
@@ -386,8 +388,13 @@ async fn probe_identifies_the_node_at_an_address() {
     let found = a.transport.connect(&b.peer.address).await.unwrap();
     assert_eq!(found.peer(), b.peer);
     assert_eq!((found.boot, found.cluster.as_str()), (1, "test"));
+    assert!(!a.transport.reaches(&found));
     a.send(&found.peer(), request(1));
     assert!(is_request(&b.message().await.1, 1));
+    assert!(a.transport.reaches(&found));
+    let mut other_boot = found.clone();
+    other_boot.boot += 1;
+    assert!(!a.transport.reaches(&other_boot));
 
     // Another node has taken over the address.
     let mistaken = Peer {

@@ -25,12 +25,20 @@ pub(super) fn alarm(cluster_report: &ClusterReport, node: &NodeName) -> Option<N
     let witnesses = witnesses(cluster_report, node);
     let has_cut_link =
         is_up && missing_ms.is_some() && has_alarm(cluster_report, me, AlarmKind::CutLinks);
-    if has_cut_link && !witnesses.is_empty() {
+    let rejection = cluster_report.rejections.get(node);
+    if has_cut_link && !witnesses.is_empty() && rejection.is_none() {
         return None;
     }
     let is_evident = missing_ms.is_some_and(|ms| ms >= stall_factor::scale_ms(DETECTION_MS));
     let member = cluster_report.ring().members.get(node);
-    let (description, remedy) = if is_evident && !witnesses.is_empty() {
+    let (description, remedy) = if let Some(error) = rejection {
+        (
+            format!("answers {me}, but the connection is rejected: {error}"),
+            "give all members the same cluster.secret and matching TLS settings, and restart those \
+             that you change"
+                .to_owned(),
+        )
+    } else if is_evident && !witnesses.is_empty() {
         let witnesses = witnesses.join(", ");
         (
             format!("unreachable from {me}, but reachable from {witnesses}"),
@@ -72,10 +80,11 @@ fn witnesses<'a>(cluster_report: &'a ClusterReport, node: &NodeName) -> Vec<&'a 
 /// Returns the one remedy for all members that did not report.
 fn common_remedy(cluster_report: &ClusterReport) -> String {
     let (ring, me) = (cluster_report.ring(), cluster_report.view.me());
-    let (present, absent): (BTreeSet<NodeName>, BTreeSet<NodeName>) = cluster_report
-        .joined_members()
-        .cloned()
-        .partition(|node| cluster_report.reports.contains_key(node));
+    let is_running = |node: &NodeName| {
+        cluster_report.reports.contains_key(node) || cluster_report.rejections.contains_key(node)
+    };
+    let members = cluster_report.joined_members().cloned();
+    let (present, absent): (BTreeSet<NodeName>, BTreeSet<NodeName>) = members.partition(is_running);
     let names = Vec::from_iter(absent.iter().map(NodeName::as_str)).join(" ");
     let first_aid = match absent.len() {
         1 => "start it or fix its network",
@@ -178,6 +187,19 @@ mod tests {
         assert!(isolated.contains("recover --without node2 node3 "));
         assert!(remedies(5, &["node2", "node3"]).contains("rkv cluster remove NODE"));
         assert!(remedies(3, &["node3"]).contains("rkv cluster remove node3"));
+    }
+
+    #[test]
+    fn running_member_with_another_secret_is_not_to_be_given_up() {
+        let mut report = healthy_report(cluster(3), &["node2", "node3"]);
+        report.rejections = [("node2".into(), "wrong secret".to_owned())].into();
+        let alarms = alarms(&report);
+        assert!(
+            alarms[0].description.ends_with("wrong secret"),
+            "{alarms:?}"
+        );
+        assert!(alarms[0].remedy.contains("cluster.secret"), "{alarms:?}");
+        assert!(alarms[1].remedy.contains("remove node3"), "{alarms:?}");
     }
 
     #[test]
