@@ -417,9 +417,16 @@ pub(crate) async fn drop(
     Body(body): Body<DropRequest>,
 ) -> Result<Json<Dropped>, ApiError> {
     let name = body.name;
-    crate::standby::prepare_keyspace_drop(&http, &name).await?;
+    let ring = http.node_core.view().ring().clone();
     // A read-only cluster rejects the drop for its own reason.
-    if !body.accept_data_loss && !http.node_core.view().ring().is_read_only() {
+    let needs_upload = !body.accept_data_loss && !ring.is_read_only();
+    let keyspace = ring.keyspaces.named(&name);
+    if needs_upload && keyspace.is_some_and(|(number, _)| ring.is_shared(number)) {
+        // The next step ends `sites=both`, which a drop that will be refused must not do.
+        await_upload(&http, &name).await?;
+    }
+    crate::standby::prepare_keyspace_drop(&http, &name).await?;
+    if needs_upload {
         await_upload(&http, &name).await?;
     }
     let request = KeyspaceChange::Drop { name: name.clone() };
