@@ -12,6 +12,7 @@
 //! | request | body or query | response |
 //! |---|---|---|
 //! | `POST /v1/cluster/join` | `JoinRequest {peer}` | `Staged {ok, staged: {action: "join", node}}` |
+//! | `GET /v1/cluster/join` | | `PendingJoin {member, http, plan}` |
 //! | `POST /v1/cluster/leave` | `LeaveRequest {node?}` | `Staged {ok, staged: {action: "leave", node}}` |
 //! | `POST /v1/cluster/remove` | `NodeRequest {node}` | `Staged {ok, staged: {action: "remove", node}}` |
 //! | `POST /v1/cluster/replace` | `ReplaceRequest {node, with, force}` | `Staged {..., staged: {action: "replace", node, with}}`, or `"force-replace"` with `force` |

@@ -10,10 +10,10 @@ use rkv_kv::{Done, NodeCore};
 use rkv_messages::alarm::AlarmKind;
 use rkv_ring::cluster::{AdminReply, AdminRequest};
 use rkv_ring::{AdminError, Epoch, Plan};
+use rkv_server::caller;
 use rkv_server::membership::retry_while_unreachable;
 use tokio::sync::oneshot;
 
-use super::caller;
 use super::error::ApiError;
 
 /// Timeout of admin requests. Well above the time after which the ring state machine reports

@@ -26,7 +26,6 @@
 mod availability;
 mod awaited;
 mod bulk;
-mod caller;
 mod cluster;
 mod dashboard;
 mod error;

@@ -24,9 +24,10 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::JoinSet;
 
-use super::caller;
 use super::error::ApiError;
 use super::listener::stream::Stream;
+use rkv_kv::Caller;
+use rkv_server::caller;
 use rkv_tls::gate::{Accepted, TlsGate};
 
 /// Maximum number of open connections.
@@ -78,7 +79,7 @@ pub async fn serve(
             (stream, address, permit) = accept(&listener, &permits) => {
                 let (tls, router) = (tls.clone(), router.clone());
                 let connection = serve_connection(stream, permit, tls, router, timeouts, stopped.clone());
-                connections.spawn(caller::scope(address, connection));
+                connections.spawn(caller::scope(Caller::Http(address), connection));
             }
         }
     }

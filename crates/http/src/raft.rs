@@ -8,10 +8,10 @@ use axum::extract::{Path, State};
 use rkv_api::raft::{CorrectTimeRequest, ElectRequest, MembersAction, MembersRequest, RaftStatus};
 use rkv_messages::raft_control::{ControlResult, MemberChange, RaftChange};
 use rkv_ring::NodeName;
+use rkv_server::caller;
 use rkv_server::raft::control::RaftControl;
 
 use super::Http;
-use super::caller;
 use super::error::ApiError;
 use super::input::Body;
 

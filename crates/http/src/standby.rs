@@ -7,6 +7,7 @@ use axum::extract::State;
 use rkv_changes::Error;
 use rkv_kv::listing::key_count::KeyCounts;
 use rkv_messages::change_report::ConsumerReport;
+use rkv_server::caller;
 use rkv_server::membership::await_ring_adoption;
 use rkv_server::standby::{ComparisonStatus, MirrorStatus, Role, Standby, StandbyStatus};
 use serde::{Deserialize, Serialize};
@@ -254,6 +255,7 @@ async fn run_to_completion<T: Send + 'static>(
     command: impl Future<Output = Result<T, ApiError>> + Send + 'static,
 ) -> Result<T, ApiError> {
     let stopped = |_| ApiError::timeout("the node is stopping".to_owned(), true);
+    let command = caller::scope(caller::current(), command);
     tokio::spawn(command).await.map_err(stopped)?
 }
 

@@ -32,10 +32,13 @@
 //! - [`process`]: resource usage and limits.
 //! - `shutdown`: the phases of a graceful shutdown, and how long each waits.
 //! - `reply`: the replies that several kinds of client request share.
+//! - `caller`: the client on whose behalf a task changes the ring.
 //! - `task`: spawns tasks.
 //! - `clock` and `shutdown::reason`: the monotonic clock, and why a node stops on its own.
 
 pub mod access;
+#[doc(hidden)]
+pub mod caller;
 pub mod changes;
 pub mod clients;
 mod clock;

@@ -13,11 +13,12 @@ use axum::middleware::Next;
 use axum::response::Response;
 use parking_lot::RwLock;
 use rkv_kv::Caller;
+use rkv_server::caller;
 use rkv_wire::login_throttle::{LoginThrottle, Verdict};
 use subtle::ConstantTimeEq;
 
+use crate::Http;
 use crate::error::ApiError;
-use crate::{Http, caller};
 
 /// The tokens that the listener accepts, and the recent failures.
 pub(crate) struct Authenticator {

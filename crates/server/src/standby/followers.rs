@@ -190,8 +190,10 @@ pub(super) fn report(
         .update(HEALTH_NAME, name, |health| {
             health.error = error;
             let Some(progress) = progress else { return };
-            let percent = progress.copied_percent.unwrap_or(100);
-            health.activity = progress.is_loading.then(|| format!("copying, {percent} %"));
+            health.activity = progress.is_loading.then(|| match progress.copied_percent {
+                Some(percent) => format!("copying, {percent} %"),
+                None => "copying the latest changes".to_owned(),
+            });
             if !progress.is_loading {
                 health.current_at_ms =
                     Some(site.node_core.now_ms().saturating_sub(progress.lag_ms));

@@ -22,6 +22,7 @@ use super::phase::{ByKeyspace, Partner, Phase};
 use super::protocol::{Description, State, consumer_name, encode, state_of};
 use super::shared_writes::SITES;
 use super::{definitions, unmirrored};
+use crate::caller;
 use crate::changes::LocalTransport;
 use crate::membership::retry_while_unreachable;
 use crate::raft::Strong;
@@ -230,8 +231,8 @@ impl LocalSite {
         let attempt = || {
             let (sender, receiver) = oneshot::channel();
             let done = Box::new(move |result| drop(sender.send(result)));
-            self.node_core
-                .admin(AdminRequest::ChangeLog(change.clone()), done);
+            let request = AdminRequest::ChangeLog(change.clone());
+            self.node_core.admin_for(caller::current(), request, done);
             async {
                 timeout(RING_TIMEOUT, receiver)
                     .await
