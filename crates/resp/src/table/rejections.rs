@@ -31,6 +31,8 @@ pub(super) const FIELD_UPDATE: &str =
 pub(super) const FIELD_TTLS: &str =
     "operates on field TTLs, which require a Raft keyspace: use SELECT 1";
 pub(super) const SET_UPDATE: &str = "pops, moves, stores or compares members atomically, which requires a Raft keyspace: use SELECT 1";
+pub(super) const HYPERLOGLOGS: &str =
+    "operates on HyperLogLogs, which require a Raft keyspace: use SELECT 1";
 pub(super) const HLL_DEBUG: &str =
     "is an internal Redis test command: use PFCOUNT to read a HyperLogLog";
 pub(super) const SORTED_SET_UPDATE: &str =

@@ -268,7 +268,7 @@ macro_rules! command_table { ($column:ident) => { $crate::select_command_column!
     "hscan" -3 [readonly] [read hash slow] keys(First(1), [RO access]) quorum(collections::scan) raft(hashes::hscan)
         docs("2.8.0", "key cursor [MATCH pattern] [COUNT count] [NOVALUES]", "Iterates over the fields of a hash.")
         .tips(&["nondeterministic_output"])
-        .differs("COUNT is at most 4096. Any node can continue a cursor.");
+        .differs("A reply ends at about 4 MiB, even if COUNT asks for more. Any node can continue a cursor.");
     "hsetnx" 4 [write denyoom fast] [write hash fast] keys(First(1), [RW insert]) rejected(FIELD_UPDATE) raft(hashes::hsetnx)
         docs("2.0.0", "key field value", "Sets a hash field if it does not exist.").event("hset");
     "hincrby" 4 [write denyoom fast] [write hash fast] keys(First(1), [RW access update]) rejected(FIELD_UPDATE) raft(hashes::hincrby)
@@ -386,7 +386,7 @@ macro_rules! command_table { ($column:ident) => { $crate::select_command_column!
     "sscan" -3 [readonly] [read set slow] keys(First(1), [RO access]) quorum(collections::scan) raft(sets::sscan)
         docs("2.8.0", "key cursor [MATCH pattern] [COUNT count]", "Iterates over the members of a set.")
         .tips(&["nondeterministic_output"])
-        .differs("COUNT is at most 4096. Any node can continue a cursor.");
+        .differs("A reply ends at about 4 MiB, even if COUNT asks for more. Any node can continue a cursor.");
     "spop" -2 [write fast] [write set fast] keys(First(1), [RW access delete]) rejected(SET_UPDATE) raft(sets::spop)
         docs("1.0.0", "key [count]", "Pops random members.").event("spop");
     "smove" 4 [write fast] [write set fast] keys(First(2), [RW access delete], [RW insert]) rejected(SET_UPDATE) raft(sets::smove)
@@ -452,7 +452,7 @@ macro_rules! command_table { ($column:ident) => { $crate::select_command_column!
     "zscan" -3 [readonly] [read sortedset slow] keys(First(1), [RO access]) quorum(collections::scan) raft(sorted_sets::zscan)
         docs("2.8.0", "key cursor [MATCH pattern] [COUNT count] [NOSCORES]", "Iterates over the members of a sorted set.")
         .tips(&["nondeterministic_output"])
-        .differs("COUNT is at most 4096. Any node can continue a cursor.");
+        .differs("A reply ends at about 4 MiB, even if COUNT asks for more. Any node can continue a cursor.");
     "zincrby" 4 [write denyoom fast] [write sortedset fast] keys(First(1), [RW access update]) rejected(SORTED_SET_UPDATE) raft(sorted_sets::zincrby)
         docs("1.2.0", "key increment member", "Increments a member's score.").event("zincr");
     "zrangestore" -5 [write denyoom] [write sortedset slow] keys(First(2), [OW update], [RO access]) rejected(SORTED_SET_UPDATE) raft(sorted_ranges::zrangestore)
@@ -554,7 +554,7 @@ macro_rules! command_table { ($column:ident) => { $crate::select_command_column!
 "hyperloglog" {
     "pfadd" -2 [write denyoom fast] [write hyperloglog fast] keys(First(1), [RW insert]) rejected(READ_MODIFY_WRITE) raft(hyperloglog::pfadd)
         docs("2.8.9", "key [element [element ...]]", "Adds elements to a HyperLogLog.").event("pfadd");
-    "pfcount" -2 [readonly] [read hyperloglog slow] keys(All, [RW access]) rejected(READ_MODIFY_WRITE) raft(hyperloglog::pfcount)
+    "pfcount" -2 [readonly] [read hyperloglog slow] keys(All, [RW access]) rejected(HYPERLOGLOGS) raft(hyperloglog::pfcount)
         docs("2.8.9", "key [key ...]", "Returns the approximate number of distinct elements.")
         .differs_on_raft("PFADD and PFMERGE cache the count; PFCOUNT never writes.");
     "pfmerge" -2 [write denyoom] [write hyperloglog slow] keys(All, [RW access insert], [RO access]) rejected(READ_MODIFY_WRITE) raft(hyperloglog::pfmerge)
