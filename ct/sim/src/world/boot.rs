@@ -203,8 +203,9 @@ impl World {
             Drift::new(MAX_DRIFT_MS),
             Keyspace::default_with(Defaults::default()),
             self.options.bounds(),
-            // Request IDs count up from here, and must not reach those of the next boot.
-            boot_id << 32,
+            // Request numbers count up from here, and must not reach those of another boot. They
+            // have 43 bits, which leaves room for 2,048 boots.
+            boot_id << 24,
         );
         node_handle.get_or_init(|| Arc::downgrade(&node_core));
         node_core
