@@ -3,7 +3,9 @@
 //! - [`files`] and [`permissions`]: atomic writes and file modes.
 //! - [`identity`]: the node's identity.
 //! - [`ring_file`]: the ring. `ring_disk` injects faults into its writes.
+//! - `downgrade_guard`: keeps old releases from rewriting a ring that is too new for them.
 
+pub(crate) mod downgrade_guard;
 pub mod files;
 pub mod identity;
 pub mod permissions;

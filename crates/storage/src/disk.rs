@@ -21,3 +21,5 @@ pub(crate) mod strays;
 pub(crate) mod watch;
 
 pub use headroom::capacity;
+#[doc(hidden)]
+pub use marker::exclude_old_releases;

@@ -256,6 +256,28 @@ fn new_node_that_joins_an_old_cluster_can_be_downgraded() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs an earlier binary in RKV_OLD; see scripts/upgrade"]
+fn old_program_does_not_start_in_an_upgraded_cluster() -> Result<()> {
+    run_alone();
+    let old = PathBuf::from(std::env::var_os(OLD).context("RKV_OLD names an earlier program")?);
+    let mut cluster = Processes::cluster(3, "fjall")?;
+    let mut written = Written::new();
+    write(&cluster, 0, &mut written)?;
+
+    let node = &mut cluster.nodes[2];
+    node.stop()?;
+    let current = node.program.replace(old);
+    ensure!(node.start().is_err(), "the old program has started");
+    let log = std::fs::read_to_string(node.log())?;
+    ensure!(log.contains("STORAGE has format"), "{log}");
+
+    node.program = current;
+    node.start()?;
+    cluster.settle()?;
+    expect(&cluster, "0", &written)
+}
+
+#[test]
 fn upgrade_script_covers_every_archived_release() -> Result<()> {
     run_alone();
     let script = include_str!("../../../scripts/upgrade");

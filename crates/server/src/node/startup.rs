@@ -24,6 +24,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use crate::clock::TICK;
+use crate::data_dir::downgrade_guard::DowngradeGuard;
 use crate::data_dir::files::FileError;
 use crate::data_dir::identity::{self, Identity};
 use crate::data_dir::permissions::restrict_data_dir;
@@ -238,6 +239,7 @@ pub(crate) async fn open(
             tracing::warn!(target: LOG_TARGET, %error, "failed to undo the aborted start");
         }
     })?;
+    let downgrade_guard = DowngradeGuard::new(storage_dir.clone(), &stored.ring);
     restrict_data_dir(dir).map_err(FileError::io(dir))?;
     if let Some(aside) = &opened.set_aside {
         tracing::warn!(target: LOG_TARGET, folder = %aside.display(), "the store failed to open and was set aside; rebuilding the replicas from the other nodes");
@@ -397,6 +399,7 @@ pub(crate) async fn open(
         .set_conflict(machine.conflict().as_ref());
     let ring_disk = RingDisk {
         file: ring_file,
+        guard: downgrade_guard,
         faults: switches.disk,
     };
     let ring_driver = RingDriver::new(machine, Box::new(ring_disk));

@@ -7,7 +7,7 @@ use super::copy::{self, copy_dir, guarded};
 use super::recovered::ENGINE;
 use super::{Fault, Findings, Loader, UNVERIFIED, file, tree};
 use crate::backend::Backend;
-use crate::disk::marker::{MARKER, UPGRADED_FORMAT};
+use crate::disk::marker::{LAST_FORMAT, MARKER};
 use crate::disk::names::{CUSTOM, TREE, WAL};
 use crate::disk::set_aside::KEPT_IN;
 use crate::disk::strays;
@@ -75,8 +75,7 @@ fn check_marker(dir: &Path, findings: &mut Findings) -> Result<(), Error> {
     let is_known = |(format, backend)| {
         marker == format!("rkv-storage\nformat {format}\nbackend {backend}\n").as_bytes()
     };
-    let mut versions =
-        (1..=UPGRADED_FORMAT).flat_map(|format| [(format, DATABASE), (format, SLED)]);
+    let mut versions = (1..=LAST_FORMAT).flat_map(|format| [(format, DATABASE), (format, SLED)]);
     if !versions.any(is_known) && !dir.join(CUSTOM).is_dir() {
         let detail = "it is malformed, or a newer version has written the store";
         findings.add_damage(&path, Fault::Corrupt, detail);

@@ -410,9 +410,9 @@ fn damage_to_the_marker_or_to_a_file_without_data_is_harmless() {
             Engine::Sled => {}
         }
         store.assert_intact(&expected);
-        fs::write(&marker, "rkv-storage format 6 of another kind").unwrap();
+        fs::write(&marker, "rkv-storage format 8 of another kind").unwrap();
         let error = store.open(OnDamage::Rebuild).err().unwrap().to_string();
-        assert!(error.contains("STORAGE has format 6"), "{error}");
+        assert!(error.contains("STORAGE has format 8"), "{error}");
     }
 }
 

@@ -70,6 +70,28 @@ fn disk_bytes(path: &Path) -> u64 {
 }
 
 #[test]
+fn exclusion_of_old_releases_survives_restarts_and_the_migration_until_it_is_lifted() {
+    let dir = tempfile::tempdir().unwrap();
+    let store_dir = dir.path().join("store");
+    let backend = open(dir.path());
+    let entries = load(&*backend, 1, 100);
+    rkv_storage::disk::exclude_old_releases(&store_dir, true).unwrap();
+    drop(backend);
+
+    let backend = open(dir.path());
+    assert_eq!(marker(dir.path()), "rkv-storage\nformat 6\nbackend fjall\n");
+    assert_eq!(backend.layout(), Layout::Released);
+    backend.upgrade_layout().unwrap();
+    drop(backend);
+
+    let backend = open(dir.path());
+    assert_eq!(marker(dir.path()), "rkv-storage\nformat 7\nbackend fjall\n");
+    assert!(holds(&*backend, &entries));
+    rkv_storage::disk::exclude_old_releases(&store_dir, false).unwrap();
+    assert_eq!(marker(dir.path()), "rkv-storage\nformat 5\nbackend fjall\n");
+}
+
+#[test]
 fn directory_keeps_the_released_format_until_upgraded() {
     let dir = tempfile::tempdir().unwrap();
     let backend = open(dir.path());
