@@ -85,11 +85,13 @@ fn sighup_applies_the_log_level_and_the_connection_limit() -> Result<()> {
             .contains("max number of clients")
     );
 
-    let lines = "limits.connections = 2\nlog.level = 'info,rkv_wire=debug'\nnode.zone = 'a'";
+    let lines = "limits.connections = 2\nlog.level = 'info,rkv_wire=debug'\n\
+        log.format = 'json'\nnode.zone = 'a'";
     configure(node, lines)?;
     node.signal(Signal::SIGHUP)?;
     await_log(node, "applied limits.connections, log.level")?;
-    await_log(node, "only after a restart: node.zone")?;
+    await_log(node, "only after a restart: log.format")?;
+    await_log(node, "node.zone is stored in the ring")?;
     ensure!(request(&mut node.redis()?, "PING")? == "PONG");
     ensure!(request(&mut first, "INFO clients")?.contains("maxclients:2"));
     drop(TcpStream::connect(("127.0.0.1", node.peer))?);

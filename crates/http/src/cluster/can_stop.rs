@@ -140,7 +140,8 @@ mod tests {
             "without node2 1 of 16 partitions have no majority of their owners up and caught up";
         let failures = json!([{
             "kind": "keyspace", "name": "default", "requests": "reads", "unavoidable": false,
-            "message": "reads of keyspace default in 1 of 16 partitions (they need 2 of 3 replicas)",
+            "message": "reads of keyspace default in 1 of 16 partitions (they need 2 of 3 \
+                replicas), except plain gets of existing keys",
         }]);
         let expected = json!({
             "can_stop": false, "node": "node2", "partitions": [3], "reason": reason,
