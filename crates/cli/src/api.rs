@@ -357,6 +357,10 @@ impl Node {
             ureq::Error::Io(cause) if cause.kind() == std::io::ErrorKind::ConnectionRefused => {
                 self.unreachable("connection refused")
             }
+            // The standard library gives the resolver's errors no kind of their own.
+            ureq::Error::Io(cause) if cause.to_string().starts_with("failed to lookup address") => {
+                self.unreachable("its host name does not resolve")
+            }
             ureq::Error::BadUri(_) | ureq::Error::Http(_) | ureq::Error::TlsRequired => {
                 Failure::usage(format!(
                     "--node {base}: {error}; expected http://HOST:PORT or https://HOST:PORT"

@@ -293,9 +293,12 @@ enum Configuration {
         layers: Layers,
     },
     /// Print the effective configuration and the origin of each value, with secrets masked
-    #[command(
-        after_help = "Example:\n  rkv config show --config config/node1.toml --set ring.partitions=32"
-    )]
+    #[command(after_help = "\
+This reads the file and the environment as `rkv start` would. It contacts no node, so it ignores
+--node and does not show the settings of a running node.
+
+Example:
+  rkv config show --config config/node1.toml --set ring.partitions=32")]
     Show {
         #[command(flatten)]
         layers: Layers,
@@ -305,6 +308,11 @@ enum Configuration {
 Applies log.level, transfers.bytes_per_s, limits.connections, the users, the secrets and the
 contents of the TLS files, and lists the changed keys that need a restart. The node's environment
 and --set keep their precedence. If a file is invalid, nothing changes and the exit code is 4.
+
+To replace cluster.secret, complete each step on ALL nodes before the next, with a reload:
+  1. set the new value as cluster.secondary_secret
+  2. swap the values of cluster.secret and cluster.secondary_secret
+  3. remove cluster.secondary_secret
 
 Example:
   rkv --node http://10.0.0.2:8098 config reload")]

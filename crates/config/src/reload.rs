@@ -124,9 +124,9 @@ impl Config {
         match after.secret == before.secret || is_swap {
             true => Ok(()),
             false => Err(
-                "changing cluster.secret in one step would cut this node off: first set \
-                          the new value as cluster.secondary_secret on all nodes, and then swap \
-                          the two keys"
+                "changing cluster.secret in one step would cut this node off: first set the new \
+                 value as cluster.secondary_secret on all nodes, and then swap the two keys. If \
+                 this node only had the wrong secret, restart it instead"
                     .to_owned(),
             ),
         }

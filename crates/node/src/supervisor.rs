@@ -152,7 +152,11 @@ async fn stop(running: Running, interruption: Interruption) -> Result<AfterShutd
             Ok(AfterShutdown::Stop(StopReason::Shutdown))
         }
         Interruption::Cluster(Cause::LetGo) => {
-            tracing::info!(target: LOG_TARGET, "stopping: this node was removed from the cluster");
+            tracing::info!(
+                target: LOG_TARGET,
+                "stopping: this node was removed from the cluster; to add it again, start it on an \
+                 empty node.data_dir and run `rkv cluster join`"
+            );
             running.serving.set_removed();
             running.shut_down(REMOVAL_DELAY).await?;
             Ok(AfterShutdown::Stop(StopReason::Removed))

@@ -251,7 +251,9 @@ impl AdminError {
                  `node.data_dir`"
             ),
             AdminError::WrongSecret => {
-                "the secrets differ: set `cluster.secret` (or `cluster.secret_file`) to that of the cluster".into()
+                "the secrets differ: set `cluster.secret` (or `cluster.secret_file`) to that of the \
+                 cluster, and restart this node"
+                    .into()
             }
             AdminError::DifferentRingSizes { ours, theirs } => format!(
                 "the cluster has {ours} but the joining node has data and was created with \
@@ -260,8 +262,8 @@ impl AdminError {
             ),
             AdminError::DuplicateName { node } => format!(
                 "a member named {node} is already up: start this node with a unique \
-                 `node.name` on an empty `node.data_dir`, or first run `rkv cluster leave \
-                 {node}`"
+                 `node.name` on an empty `node.data_dir`. Only to retire that member, first run \
+                 `rkv cluster leave {node}`"
             ),
             // Only an address contains a colon, and an address cannot be removed as a member.
             AdminError::NotReachable { node } if node.as_str().contains(':') => format!(

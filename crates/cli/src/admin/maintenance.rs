@@ -24,14 +24,17 @@ pub(crate) fn upgrade(global: &Global) -> Result<Outcome, Failure> {
     let (node, output) = (global.node()?, global.output());
     let response = node.post("/v1/cluster/upgrade", &json!({}), RESPONSE_TIMEOUT)?;
     let upgraded = response.print(output, |upgraded: &Upgraded| {
-        let result = match upgraded.changed {
-            true => "Success: the cluster is upgraded, and now uses",
-            false => "The cluster already uses",
-        };
-        format!(
-            "{result} data format {}\nIts nodes can no longer be downgraded to a version without it\n",
-            upgraded.format
-        )
+        let format = upgraded.format;
+        match upgraded.changed {
+            true => format!(
+                "Success: the cluster is upgraded, and uses data format {format}\n\
+                 Its nodes can no longer be downgraded to an earlier release\n"
+            ),
+            false => format!(
+                "The cluster already uses data format {format}, and all features of the release \
+                 that the contacted node runs\n"
+            ),
+        }
     })?;
     if upgraded.changed {
         output.inform("follow the migration: rkv status");

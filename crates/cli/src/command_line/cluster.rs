@@ -27,7 +27,8 @@ Once you no longer need to downgrade, run `upgrade`.";
 pub(super) enum Cluster {
     /// Join the contacted node to the cluster of MEMBER (staged until commit)
     #[command(after_help = "\
-Run this on the new node, or point --node at it.
+Run this on the new node, or point --node at it. The commit merges its keys of database 0 into the
+cluster, where they replace older values. To discard them, start it on an empty node.data_dir.
 
 Examples:
   rkv cluster join 10.0.0.1                Uses the default peer port, 7379
