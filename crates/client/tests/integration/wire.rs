@@ -154,7 +154,8 @@ async fn write_with_unknown_outcome_is_not_resent() {
 #[tokio::test]
 #[ignore = "system tier: waits for real timers"]
 async fn calls_to_a_silent_node_end_with_their_timeout() {
-    const LIMIT: Duration = Duration::from_secs(1);
+    // Far above the CPU time of preparing and failing 8,000 keys, which counts towards the bound.
+    const LIMIT: Duration = Duration::from_secs(5);
     let node = Silent::start(false).await;
     let builder = Client::builder().seeds([node.address.clone()]);
     let patient = builder.timeout(Duration::MAX).build().await.unwrap();
