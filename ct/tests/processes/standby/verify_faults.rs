@@ -97,7 +97,8 @@ fn new_copy_after_a_comparison_outlasts_a_crash_of_each_site() -> Result<()> {
     primary.kill()?;
     standby.kill()?;
     standby.start()?;
-    await_reply(standby, "1", &["DBSIZE"], "100")?;
+    // The old copy still serves. Its DBSIZE is a stored count, which includes the lost key.
+    await_reply(standby, "1", &["EXISTS", "k-lost"], "0")?;
     expect_all(&mut standby.database(1)?, data())?;
     primary.start()?;
     eventually("the repair", || standby.cli(&["standby", "status"]).is_ok())?;
