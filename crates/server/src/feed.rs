@@ -152,7 +152,7 @@ mod tests {
     #[tokio::test]
     async fn largest_value_reaches_the_log_and_the_base_but_a_checkpoint_makes_no_record() {
         let dir = tempfile::tempdir().unwrap();
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let listener = tokio::net::TcpListener::from_std(rkv_testkit::peer_listener()).unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let settings = Settings::in_memory("a".into(), dir.path().to_owned(), address);
         let node = Node::start(&settings, listener, FaultSwitches::default())

@@ -547,7 +547,7 @@ mod tests {
     use crate::node::startup::RING_DRIVER_EXIT_TIMEOUT;
 
     async fn start_in_memory(dir: &std::path::Path) -> Node {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let listener = TcpListener::from_std(rkv_testkit::peer_listener()).unwrap();
         let peer = listener.local_addr().unwrap().to_string();
         let settings = Settings::in_memory("node1".into(), dir.to_owned(), peer);
         Node::start(&settings, listener, FaultSwitches::default())
@@ -559,7 +559,7 @@ mod tests {
     async fn restart_waits_for_the_killed_node_to_close_its_engine() {
         let dir = tempfile::tempdir().unwrap();
         let start = async || {
-            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let listener = TcpListener::from_std(rkv_testkit::peer_listener()).unwrap();
             let peer = listener.local_addr().unwrap().to_string();
             let mut settings = Settings::in_memory("node1".into(), dir.path().to_owned(), peer);
             settings.backend = rkv_storage::BackendKind::Fjall;

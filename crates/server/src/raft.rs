@@ -593,7 +593,7 @@ mod tests {
     use crate::{FaultSwitches, Node, Settings};
 
     async fn start(dir: &TempDir) -> Node {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let listener = TcpListener::from_std(rkv_testkit::peer_listener()).unwrap();
         let peer = listener.local_addr().unwrap().to_string();
         let settings = Settings::in_memory("node1".into(), dir.path().to_owned(), peer);
         let started = Node::start(&settings, listener, FaultSwitches::default());

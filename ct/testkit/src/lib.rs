@@ -9,17 +9,19 @@
 //! **Invariant:** a seed determines a run. Recorded seeds depend on the order of events and on the
 //! exact sequence of [`Rng`], so neither may change.
 //!
-//! Tests that run in real time wait with [`eventually`].
+//! Tests that run in real time wait with [`eventually`], and start nodes on a [`peer_listener`].
 //!
 //! The crate has no dependencies, so the tests of any crate can use it.
 
 mod event_queue;
 mod polling;
+mod ports;
 mod rng;
 mod tier;
 
 pub use event_queue::EventQueue;
 pub use polling::{eventually, holds_within};
+pub use ports::peer_listener;
 pub use rng::Rng;
 pub use tier::by_tier;
 

@@ -212,7 +212,7 @@ async fn subscriptions_report_a_gap_and_continue_after_a_node_failure() {
 #[tokio::test]
 async fn node_without_the_front_end_rejects_only_redis_calls() {
     let dir = tempfile::tempdir().unwrap();
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let listener = tokio::net::TcpListener::from_std(rkv_testkit::peer_listener()).unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let settings = Settings::in_memory("node1".into(), dir.path().into(), address.clone());
     let node = Node::start(&settings, listener, FaultSwitches::default());

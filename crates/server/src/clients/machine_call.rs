@@ -87,7 +87,7 @@ mod tests {
     #[tokio::test]
     async fn requests_about_keys_are_rejected_in_format_1() {
         let dir = tempfile::tempdir().unwrap();
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let listener = TcpListener::from_std(rkv_testkit::peer_listener()).unwrap();
         let peer = listener.local_addr().unwrap().to_string();
         let settings = Settings {
             format_2: false,

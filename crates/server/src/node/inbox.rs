@@ -316,7 +316,7 @@ mod tests {
     use crate::settings::{FaultSwitches, Settings};
 
     async fn start(name: &str, dir: &std::path::Path) -> (Node, String) {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let listener = TcpListener::from_std(rkv_testkit::peer_listener()).unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let settings = Settings::in_memory(name.into(), dir.join(name), address.clone());
         let node = Node::start(&settings, listener, FaultSwitches::default()).await;

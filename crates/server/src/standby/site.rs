@@ -368,7 +368,7 @@ mod tests {
     #[tokio::test]
     async fn shards_enforce_a_role_as_soon_as_it_is_reported() {
         let dir = tempfile::tempdir().unwrap();
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let listener = TcpListener::from_std(rkv_testkit::peer_listener()).unwrap();
         let peer = listener.local_addr().unwrap().to_string();
         let settings = Settings::in_memory("node1".into(), dir.path().to_owned(), peer);
         let started = Node::start(&settings, listener, FaultSwitches::default());
