@@ -179,7 +179,13 @@ async fn forward(
     name: NodeName,
     mut nodes: watch::Receiver<Option<Arc<Endpoint>>>,
 ) {
+    let announce = |node: &Option<Arc<Endpoint>>| {
+        if let Some(node) = node {
+            client.handler.appeared(&node.info);
+        }
+    };
     let mut node = nodes.borrow_and_update().clone();
+    announce(&node);
     let mut batch = Vec::new();
     loop {
         tokio::select! {
@@ -191,6 +197,7 @@ async fn forward(
                     let queued = queued.take(MAX_QUEUE_MESSAGES).collect();
                     client.handler.unreachable(&name, queued);
                 }
+                announce(&node);
             }
             count = requests.recv_many(&mut batch, MAX_BATCH_MESSAGES) => match &node {
                 Some(node) if count == 0 => {

@@ -16,6 +16,7 @@
 //! Sending a message takes one queue lock and needs no task or allocation. Messages that are ready
 //! at the same time are batched into one write.
 
+mod close_notice;
 mod connection;
 mod dial;
 mod encrypted;

@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use rkv_ring::NodeName;
 
 use crate::handshake::{HandshakeError, PeerInfo, Role};
-use rkv_messages::message::{Envelope, Message};
+use rkv_messages::message::{Envelope, Message, RequestId};
 
 /// The destination of a message.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -68,6 +68,14 @@ pub trait Handler: Send + Sync + 'static {
     /// Also called for messages sent during the backoff. After the backoff, the next send dials
     /// again.
     fn unreachable(&self, name: &NodeName, undelivered: Vec<Envelope>);
+
+    /// Called on a client when the node `name` is about to close the connection. The node executes
+    /// no request of this connection with the ID `first_unread` or a higher one. Replies to earlier
+    /// requests may still follow.
+    #[doc(hidden)]
+    fn closing(&self, name: &NodeName, first_unread: RequestId) {
+        let _ = (name, first_unread);
+    }
 
     /// Called when the address of `name` refused the connection. The node is down, whatever gossip
     /// reports.

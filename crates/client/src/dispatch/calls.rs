@@ -1,7 +1,8 @@
 //! Tracks in-flight requests and unreachable nodes.
 //!
 //! Requests to one node share a connection, and replies arrive in any order. A request completes in
-//! one of three ways: it gets a reply, it was never sent, or its connection is lost after sending.
+//! one of three ways: it gets a reply, it never reached the node, or its connection is lost after
+//! it may have.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,13 +39,44 @@ pub(crate) enum Response {
 /// The in-flight requests of one client, bounded by `MAX_IN_FLIGHT`.
 #[derive(Default)]
 pub(crate) struct Calls {
-    waiting: Mutex<BTreeMap<u64, Waiter>>,
+    waiting: Mutex<Waiting>,
     next: AtomicU64,
     /// Nodes that were unreachable at the last attempt.
     lost: ArcSwap<BTreeSet<NodeName>>,
     /// Whether a ring refresh has been requested.
     needs_refresh: AtomicBool,
     wakeup: Notify,
+}
+
+/// The requests without an outcome, and the state of their connections.
+#[derive(Default)]
+struct Waiting {
+    requests: BTreeMap<u64, Waiter>,
+    /// The nodes that have a connection. Requests for other nodes are still queued.
+    connected: BTreeSet<NodeName>,
+    /// The first unread request of each connection that its node is closing. No further request is
+    /// queued for it, because the next connection could carry one that was reported as not sent.
+    closing: BTreeMap<NodeName, RequestId>,
+}
+
+impl Waiting {
+    /// Completes the requests that were written to the connection to `node`, if it had one.
+    fn disconnect(&mut self, node: &NodeName) {
+        let first_unread = self.closing.remove(node);
+        if !self.connected.remove(node) {
+            return;
+        }
+        for (id, waiter) in std::mem::take(&mut self.requests) {
+            if waiter.node != *node {
+                self.requests.insert(id, waiter);
+                continue;
+            }
+            match first_unread {
+                Some(first_unread) if id >= first_unread.0 => waiter.complete(Response::NotSent),
+                _ => waiter.complete(Response::Lost),
+            }
+        }
+    }
 }
 
 struct Waiter {
@@ -85,7 +117,7 @@ impl Drop for PendingCall<'_> {
     fn drop(&mut self) {
         // A completed request has already been removed.
         if !self.is_complete {
-            self.calls.waiting.lock().remove(&self.id);
+            self.calls.waiting.lock().requests.remove(&self.id);
         }
     }
 }
@@ -111,9 +143,9 @@ impl Calls {
         let envelope = Envelope { clock: 0, message };
         let node = peer.name.clone();
         let mut waiting = self.waiting.lock();
-        waiting.insert(id, Waiter { node, sender });
+        waiting.requests.insert(id, Waiter { node, sender });
         // Send under the lock, so that every request in the map has been queued on its connection.
-        let is_queued = transport.send(peer, envelope);
+        let is_queued = !waiting.closing.contains_key(&peer.name) && transport.send(peer, envelope);
         drop(waiting);
         if !is_queued {
             self.complete(id, Response::NotSent);
@@ -176,7 +208,7 @@ impl Calls {
     }
 
     fn complete(&self, id: u64, response: Response) {
-        let waiting = self.waiting.lock().remove(&id);
+        let waiting = self.waiting.lock().requests.remove(&id);
         if let Some(waiting) = waiting {
             waiting.complete(response);
         }
@@ -210,7 +242,7 @@ impl Handler for Calls {
             return;
         };
         let mut all = self.waiting.lock();
-        if let Entry::Occupied(waiting) = all.entry(id.0)
+        if let Entry::Occupied(waiting) = all.requests.entry(id.0)
             && waiting.get().node == from.name
         {
             let waiting = waiting.remove();
@@ -222,17 +254,62 @@ impl Handler for Calls {
     fn unreachable(&self, name: &NodeName, undelivered: Vec<Envelope>) {
         self.set_lost(name, true);
         self.fail_unsent(undelivered);
+        self.waiting.lock().disconnect(name);
+    }
+
+    fn appeared(&self, peer: &PeerInfo) {
+        self.waiting.lock().connected.insert(peer.name.clone());
+    }
+
+    fn closing(&self, name: &NodeName, first_unread: RequestId) {
         let mut waiting = self.waiting.lock();
-        let of_it = waiting.iter().filter(|(_, waiting)| waiting.node == *name);
-        let ids: Vec<u64> = of_it.map(|(id, _)| *id).collect();
-        let lost: Vec<Waiter> = ids.iter().filter_map(|id| waiting.remove(id)).collect();
-        drop(waiting);
-        for waiting in lost {
-            waiting.complete(Response::Lost);
-        }
+        waiting.closing.insert(name.clone(), first_unread);
     }
 
     fn overloaded(&self, _: &NodeName, undelivered: Vec<Envelope>) {
         self.fail_unsent(undelivered);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn wait(waiting: &mut Waiting, id: u64, node: &str) -> oneshot::Receiver<Response> {
+        let (sender, response) = oneshot::channel();
+        let node = node.into();
+        waiting.requests.insert(id, Waiter { node, sender });
+        response
+    }
+
+    #[test]
+    fn failed_dial_leaves_a_queued_request_pending() {
+        let mut waiting = Waiting::default();
+        let mut response = wait(&mut waiting, 1, "a");
+        waiting.disconnect(&"a".into());
+        assert!(response.try_recv().is_err());
+
+        waiting.connected.insert("a".into());
+        waiting.disconnect(&"a".into());
+        assert!(matches!(response.try_recv(), Ok(Response::Lost)));
+    }
+
+    #[test]
+    fn close_notice_applies_to_later_requests_of_one_connection() {
+        let mut waiting = Waiting::default();
+        waiting.connected.extend(["a".into(), "b".into()]);
+        let mut read = wait(&mut waiting, 1, "a");
+        let mut unread = wait(&mut waiting, 2, "a");
+        let mut of_other_node = wait(&mut waiting, 3, "b");
+        waiting.closing.insert("a".into(), RequestId(2));
+        waiting.disconnect(&"a".into());
+        assert!(matches!(read.try_recv(), Ok(Response::Lost)));
+        assert!(matches!(unread.try_recv(), Ok(Response::NotSent)));
+        assert!(of_other_node.try_recv().is_err());
+
+        waiting.connected.insert("a".into());
+        let mut of_next_connection = wait(&mut waiting, 4, "a");
+        waiting.disconnect(&"a".into());
+        assert!(matches!(of_next_connection.try_recv(), Ok(Response::Lost)));
     }
 }

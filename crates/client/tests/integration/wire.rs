@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::future::{FutureExt, join_all};
 use rkv_client::{Client, Error, TestCluster};
 use rkv_messages::message::{self, Command, Envelope, Message, RequestId, ServiceId};
-use rkv_messages::request::{Reply, Request, RoutingTable, TableNode};
+use rkv_messages::request::{Remedy, Reply, Request, RequestError, RoutingTable, TableNode};
 use rkv_ring::{ClusterId, Epoch, Incarnation, NodeName, PartitionCount, RingId};
 use rkv_wire::handshake::{Identity, PROTOCOL_MAX, PROTOCOL_MIN, PeerInfo, Role, Secrets};
 use rkv_wire::tcp::{TcpConfig, TcpTransport, Timings};
@@ -36,13 +36,21 @@ fn transport(name: &str, role: Role, address: &str) -> TcpTransport {
     })
 }
 
-/// A node that serves a single-node ring and ignores all other requests.
+/// A node that serves a single-node ring and executes no other request.
 struct Silent {
     address: String,
     transport: OnceLock<Arc<TcpTransport>>,
     puts: AtomicUsize,
-    /// Whether a put makes the node close its connections.
-    hangs_up: bool,
+    on_put: OnPut,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum OnPut {
+    Ignore,
+    /// Closes all connections, like a crash.
+    HangUp,
+    /// Rejects the put, like a node that is shutting down.
+    Redirect,
 }
 
 const RING: RingId = RingId {
@@ -52,7 +60,7 @@ const RING: RingId = RingId {
 };
 
 impl Silent {
-    async fn start(hangs_up: bool) -> Arc<Silent> {
+    async fn start(on_put: OnPut) -> Arc<Silent> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let transport = Arc::new(transport("silent", Role::Peer, &address));
@@ -60,7 +68,7 @@ impl Silent {
             address,
             transport: transport.clone().into(),
             puts: AtomicUsize::new(0),
-            hangs_up,
+            on_put,
         });
         transport.start(Some(listener), node.clone());
         node
@@ -89,28 +97,38 @@ impl Silent {
 impl Handler for Silent {
     fn message(&self, from: &PeerInfo, envelope: Envelope) {
         let transport = self.transport.get().unwrap();
-        match envelope.message {
-            Message::Request {
+        let Message::Request { id, request, .. } = envelope.message else {
+            panic!("{envelope:?}");
+        };
+        let reply = |reply| {
+            let message = Message::Reply {
                 id,
-                request: Request::Ring,
-                ..
-            } => {
-                let message = Message::Reply {
-                    id,
-                    ring: RING,
-                    reply: Box::new(self.ring()),
-                    body: Bytes::new(),
+                ring: RING,
+                reply: Box::new(reply),
+                body: Bytes::new(),
+            };
+            transport.send(&from.peer(), Envelope { clock: 0, message });
+        };
+        if matches!(request, Request::Ring) {
+            return reply(self.ring());
+        }
+        self.puts.fetch_add(1, Ordering::Relaxed);
+        match self.on_put {
+            OnPut::Ignore => {}
+            OnPut::HangUp => {
+                let transport = transport.clone();
+                tokio::spawn(async move { transport.abort().await });
+            }
+            OnPut::Redirect => {
+                let refusal = RequestError {
+                    remedy: Remedy::Elsewhere,
+                    kind: "refused".into(),
+                    reason: "draining".into(),
+                    text: "shutting down".into(),
+                    replicas: Default::default(),
                 };
-                transport.send(&from.peer(), Envelope { clock: 0, message });
+                reply(Reply::Refused(Box::new(refusal)));
             }
-            Message::Request { .. } => {
-                self.puts.fetch_add(1, Ordering::Relaxed);
-                if self.hangs_up {
-                    let transport = transport.clone();
-                    tokio::spawn(async move { transport.abort().await });
-                }
-            }
-            other => panic!("{other:?}"),
         }
     }
 
@@ -126,17 +144,17 @@ async fn client_of(node: &Silent, timeout_ms: u64) -> Client {
 #[tokio::test]
 #[ignore = "system tier: waits for real timers"]
 async fn write_with_unknown_outcome_is_not_resent() {
-    for hangs_up in [true, false] {
-        let node = Silent::start(hangs_up).await;
+    for on_put in [OnPut::HangUp, OnPut::Ignore] {
+        let node = Silent::start(on_put).await;
         let client = client_of(&node, 1500).await;
         let error = client.put("k", "v").await.unwrap_err();
         assert!(
             error.was_maybe_applied() && !error.is_retryable(),
             "{error:?}"
         );
-        assert_eq!(node.puts(), 1, "hangs up: {hangs_up}");
+        assert_eq!(node.puts(), 1, "{on_put:?}");
     }
-    let node = Silent::start(false).await;
+    let node = Silent::start(OnPut::Ignore).await;
     let insist = |tries: u32, _: &Error| (tries < 3).then_some(Duration::from_millis(1));
     let builder = Client::builder()
         .seeds([node.address.clone()])
@@ -152,11 +170,38 @@ async fn write_with_unknown_outcome_is_not_resent() {
 }
 
 #[tokio::test]
+async fn write_in_transit_to_a_closing_node_is_known_not_to_be_applied() {
+    let node = Silent::start(OnPut::Redirect).await;
+    let builder = Client::builder().seeds([node.address.clone()]);
+    let builder = builder.retry(|_: u32, _: &Error| None).timeout(TIMEOUT);
+    let client = builder.build().await.unwrap();
+    let mut writes = tokio::task::JoinSet::new();
+    let mut write = async || {
+        let client = client.clone();
+        writes.spawn(async move { client.put("k", "v").await.unwrap_err() });
+        tokio::task::yield_now().await;
+    };
+    while node.puts() == 0 {
+        write().await;
+    }
+    // A write starts at each turn of the runtime, so some are in transit at the close.
+    let transport = node.transport.get().unwrap().clone();
+    let close = tokio::spawn(async move { transport.close(TIMEOUT).await });
+    while !close.is_finished() {
+        write().await;
+    }
+    let errors = writes.join_all().await;
+    let unknown = errors.iter().filter(|error| error.was_maybe_applied());
+    assert_eq!(unknown.count(), 0, "{errors:?}");
+    assert!(errors.len() > node.puts());
+}
+
+#[tokio::test]
 #[ignore = "system tier: waits for real timers"]
 async fn calls_to_a_silent_node_end_with_their_timeout() {
     // Far above the CPU time of preparing and failing 8,000 keys, which counts towards the bound.
     const LIMIT: Duration = Duration::from_secs(5);
-    let node = Silent::start(false).await;
+    let node = Silent::start(OnPut::Ignore).await;
     let builder = Client::builder().seeds([node.address.clone()]);
     let patient = builder.timeout(Duration::MAX).build().await.unwrap();
     let (client, strong) = (

@@ -17,8 +17,9 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::task::yield_now;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep_until};
 
-use crate::handshake::PeerInfo;
+use crate::handshake::{PeerInfo, Role};
 use crate::tcp::TcpConfig;
+use crate::tcp::close_notice::{self, RequestGate};
 use crate::tcp::encrypted::{Reader, Writer};
 use crate::tcp::handshake::Established;
 use crate::tcp::queue::{Queue, Taken};
@@ -68,9 +69,10 @@ impl CloseReason {
 
 /// The context of a connection's task.
 pub(super) struct Connection<'a> {
-    pub(super) config: &'a TcpConfig,
-    pub(super) handler: &'a Arc<dyn Handler>,
-    pub(super) queue: &'a Queue,
+    config: &'a TcpConfig,
+    handler: &'a Arc<dyn Handler>,
+    queue: &'a Queue,
+    gate: RequestGate,
 }
 
 #[derive(Default)]
@@ -92,7 +94,27 @@ struct Outgoing {
     batch: Batch,
 }
 
-impl Connection<'_> {
+impl<'a> Connection<'a> {
+    pub(super) fn new(
+        config: &'a TcpConfig,
+        handler: &'a Arc<dyn Handler>,
+        queue: &'a Queue,
+    ) -> Connection<'a> {
+        Connection {
+            config,
+            handler,
+            queue,
+            gate: RequestGate::default(),
+        }
+    }
+
+    /// Closes an incoming connection once its queued messages are written. It admits no further
+    /// request, because the reply could not be queued.
+    pub(super) fn close(&self) {
+        self.gate.close();
+        self.queue.close();
+    }
+
     /// Runs the connection until it closes or `replaced` completes. Returns the reason, and the
     /// messages that are known not to have been sent.
     pub(super) async fn run(
@@ -232,13 +254,19 @@ impl Connection<'_> {
         while let Some(frame) = decoder.next(buffer)? {
             match frame.kind() {
                 _ if is_cut => {}
-                Kind::Beat => {}
+                Kind::Beat => {
+                    if let Some(first_unread) = close_notice::parse(frame.header()) {
+                        self.handler.closing(&peer.name, first_unread);
+                    }
+                }
                 Kind::Message | Kind::Plain => {
                     let envelope = frame.into_message()?;
                     if !peer.may_say(&envelope.message) {
                         return Err(FrameError::NotAClients);
                     }
-                    received.push(envelope);
+                    if self.gate.admit(&envelope.message) {
+                        received.push(envelope);
+                    }
                     if received.len() == MAX_DELIVERY_BATCH {
                         return Ok(true);
                     }
@@ -273,6 +301,7 @@ impl Connection<'_> {
         peer: &PeerInfo,
         activity: &Activity,
     ) -> CloseReason {
+        let mut is_notice_due = peer.role == Role::Client;
         loop {
             outgoing.clear();
             let taken = self.queue.take(&mut outgoing.envelopes);
@@ -307,6 +336,13 @@ impl Connection<'_> {
                     // on a message.
                     yield_now().await;
                     yield_now().await;
+                }
+                Taken::Closed if is_notice_due => {
+                    is_notice_due = false;
+                    let Some(notice) = self.gate.notice() else {
+                        continue;
+                    };
+                    outgoing.batch.push_bare(Kind::Beat, &notice);
                 }
                 Taken::Closed => {
                     // Wait for the peer to close after reading everything. Closing now could lose

@@ -197,11 +197,7 @@ impl Inbound {
             number,
             &queue,
         );
-        let connection = Connection {
-            config: &self.config,
-            handler: &handler,
-            queue: &queue,
-        };
+        let connection = Connection::new(&self.config, &handler, &queue);
         let _reading = registration.turn.reading.lock().await;
         let proven = established.proven.take();
         let retired = async {
@@ -215,7 +211,7 @@ impl Inbound {
                 () = retired => "its secret or password was retired",
                 () = registration.turn.replaced.notified() => "the node has reconnected",
                 _ = closing.changed() => {
-                    queue.close();
+                    connection.close();
                     pending().await
                 }
             }

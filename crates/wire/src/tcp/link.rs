@@ -210,11 +210,7 @@ impl Link {
         if let Some(greeting) = handler.greeting() {
             self.queue.push_front(greeting);
         }
-        let connection = Connection {
-            config,
-            handler,
-            queue: &self.queue,
-        };
+        let connection = Connection::new(config, handler, &self.queue);
         self.version
             .store(established.peer.version, Ordering::Relaxed);
         let proven = established.proven.clone();
