@@ -7,6 +7,7 @@ mod claimant_liveness;
 mod cluster;
 mod duplicate_names;
 mod forks;
+mod handoff_attempts;
 mod network;
 mod paxos;
 mod positions;

@@ -7,6 +7,7 @@ mod drop_replica;
 mod exchange;
 mod fence;
 mod handler;
+mod handoff_attempts;
 mod pause;
 mod removed_nodes;
 mod replicate;
