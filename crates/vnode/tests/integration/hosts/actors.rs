@@ -12,7 +12,7 @@ use rkv_ring::{NodeName, Ring, Slot};
 use rkv_storage::DiskFault;
 use rkv_vnode::router::Route;
 use rkv_vnode::test_ring::{InFlightMessage, SETTINGS, Services, TestRing};
-use rkv_vnode::{Entries, Handler, HandlerError, HandlerService};
+use rkv_vnode::{Entries, Fault, Handler, HandlerError, HandlerService, Settings};
 use serde::{Deserialize, Serialize};
 
 use crate::hosts::resize::resized;
@@ -148,12 +148,16 @@ const SLOPPY: CallExtras = CallExtras {
 
 impl Cluster {
     fn of(nodes: &[&str]) -> Cluster {
+        Cluster::with_fault(nodes, Fault::None)
+    }
+
+    fn with_fault(nodes: &[&str], fault: Fault) -> Cluster {
         let services = || -> Services {
             vec![Arc::new(HandlerService::new(COUNTERS, "counters", |_| {
                 Counters::default()
             }))]
         };
-        let mut ring = TestRing::found("a", 3, SETTINGS, services);
+        let mut ring = TestRing::found("a", 3, Settings { fault, ..SETTINGS }, services);
         nodes.iter().for_each(|node| ring.join(node));
         ring.pass(2_000);
         let row = ring
@@ -315,6 +319,26 @@ fn suspicion_by_one_owner_creates_a_second_executor_only_if_it_lasts() {
     second.suspect(&cluster.owners[0], true);
     cluster.ring.pass(1_500);
     assert_eq!(cluster.executors(), [true, false, false]);
+}
+
+#[test]
+#[cfg_attr(not(debug_assertions), ignore = "injects a bug")]
+fn second_executor_resigns_only_if_it_asks_the_owner_that_it_skipped() {
+    for (fault, executors) in [
+        (Fault::None, [true, false, false]),
+        (Fault::SkippedOwnerNotAsked, [true, true, false]),
+    ] {
+        let cluster = Cluster::with_fault(&["a", "b", "c"], fault);
+        assert_eq!(cluster.executors(), [true, false, false], "{fault:?}");
+        // The first owner notices nothing, so it has no reason to claim again.
+        let second = cluster.ring.host(cluster.owners[1].as_str());
+        second.suspect(&cluster.owners[0], false);
+        cluster.ring.pass(5_000);
+        assert_eq!(cluster.executors(), [true, true, false], "{fault:?}");
+        second.suspect(&cluster.owners[0], true);
+        cluster.ring.pass(10_000);
+        assert_eq!(cluster.executors(), executors, "{fault:?}");
+    }
 }
 
 #[test]
