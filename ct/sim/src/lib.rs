@@ -37,7 +37,8 @@ pub mod sweep;
 pub mod world;
 
 pub use options::{
-    ConsensusOptions, CursorFault, FormatPlan, KeyspaceN, Options, ServiceScenario, StorageBug,
+    ConsensusOptions, CursorFault, FormatPlan, KeyspaceN, Options, ServiceScenario, SiteScript,
+    StorageBug,
 };
 pub use world::{Outcome, World};
 
@@ -98,11 +99,15 @@ pub const CHANGE_FAULTS: [(rkv_raft::Fault, &str); 6] = [
 ];
 
 /// Faults of the log of quorum keyspaces, which the checks must catch in runs with `--sites`.
-pub const FEED_FAULTS: [rkv_feed::Fault; 4] = [
+pub const FEED_FAULTS: [rkv_feed::Fault; 2] = [
     rkv_feed::Fault::NoStandbyHorizon,
     rkv_feed::Fault::NoPrimaryHorizon,
-    rkv_feed::Fault::NoEchoHorizon,
-    rkv_feed::Fault::ForkMerged,
+];
+
+/// Faults of that log that few random runs expose, each with the script that must expose it.
+pub const SCRIPTED_FEED_FAULTS: [(rkv_feed::Fault, SiteScript); 2] = [
+    (rkv_feed::Fault::NoEchoHorizon, SiteScript::UnseenDelete),
+    (rkv_feed::Fault::ForkMerged, SiteScript::UndoneDelete),
 ];
 
 /// Faults of the comparison of two sites, which the checks must catch with `--comparisons`.
@@ -128,14 +133,17 @@ pub const SERVICE_FAULTS: [(Fault, &str); 10] = [
 ];
 
 /// Faults that show in few runs, or only in a directed scenario.
-pub const RARE_FAULTS: [Fault; 6] = [
+pub const RARE_FAULTS: [Fault; 5] = [
     Fault::VoteNotSynced,
     Fault::ResumeByCursorAlone,
     Fault::PromiseNotPersisted,
     Fault::ForcedOwnerVotes,
     Fault::DriftCheckOnMerges,
-    Fault::ActOnOldReady,
 ];
+
+/// Faults that directed tests of `rkv-ring` and `rkv-vnode` expose. Very few seeds do, so no sweep
+/// searches for one.
+pub const DIRECTED_FAULTS: [Fault; 2] = [Fault::ActOnOldReady, Fault::SkippedOwnerNotAsked];
 
 /// Returns the fault with this name, or `None` if it is unknown or one of [`OUTAGE_FAULTS`].
 pub fn fault_named(name: &str) -> Option<Fault> {
@@ -143,6 +151,7 @@ pub fn fault_named(name: &str) -> Option<Fault> {
         .into_iter()
         .chain(STRONG_FAULTS)
         .chain(RARE_FAULTS)
+        .chain(DIRECTED_FAULTS)
         .chain(SERVICE_FAULTS.map(|(fault, _)| fault));
     all.find(|fault| format!("{fault:?}") == name)
 }

@@ -18,7 +18,7 @@ use rkv_sim::exemptions::ExemptionCounts;
 use rkv_sim::sweep::in_parallel;
 use rkv_sim::{
     CHANGE_FAULTS, COMPARISON_FAULTS, FEED_FAULTS, KeyspaceN, OUTAGE_FAULTS, Options,
-    SERVICE_FAULTS, StorageBug, World, fault_named,
+    SCRIPTED_FEED_FAULTS, SERVICE_FAULTS, SiteScript, StorageBug, World, fault_named,
 };
 use rkv_vnode::Fault;
 
@@ -127,6 +127,7 @@ fn main() -> ExitCode {
             .inspect_err(|why| println!("{why}"))
             .is_err();
     let is_exempt = count < ENOUGH_SEEDS
+        || first_run.site_script.is_some()
         || args.iter().any(|arg| arg == "--slow")
         || args
             .iter()
@@ -154,8 +155,26 @@ fn check_coverage(occurred: &BTreeMap<String, u64>, is_third: bool) -> bool {
 }
 
 fn feed_fault(name: &str) -> Option<rkv_feed::Fault> {
-    let mut all = FEED_FAULTS.into_iter().chain(COMPARISON_FAULTS);
+    let mut all = FEED_FAULTS
+        .into_iter()
+        .chain(SCRIPTED_FEED_FAULTS.map(|(fault, _)| fault))
+        .chain(COMPARISON_FAULTS);
     all.find(|fault| format!("{fault:?}") == name)
+}
+
+/// Returns the script that a flag selects, or that `feed_fault` implies without `--sites`.
+fn site_script(feed_fault: rkv_feed::Fault, args: &[String]) -> Option<SiteScript> {
+    let has = |flag: &str| args.iter().any(|arg| arg == flag);
+    if has("--unseen-delete") {
+        Some(SiteScript::UnseenDelete)
+    } else if has("--undone-delete") {
+        Some(SiteScript::UndoneDelete)
+    } else if has("--sites") {
+        None
+    } else {
+        let mut scripted = SCRIPTED_FEED_FAULTS.into_iter();
+        scripted.find_map(|(fault, script)| (fault == feed_fault).then_some(script))
+    }
 }
 
 /// Returns the faults that `--fault` selects, or `None` if the name is unknown.
@@ -237,6 +256,9 @@ fn options(seed: u64, faults: Faults, args: &[String]) -> Options {
         .find_map(|it| feed_fault(it))
         .unwrap_or_default();
     options.sites = has("--sites") || options.feed_fault != rkv_feed::Fault::None;
+    if let Some(script) = site_script(options.feed_fault, args) {
+        options = options.with_site_script(script);
+    }
     options.comparisons = has("--comparisons") || COMPARISON_FAULTS.contains(&options.feed_fault);
     options.reads_rely_on_purging = has(READS_RELY_ON_PURGING);
     options.coverage_calls |= has("--coverage");

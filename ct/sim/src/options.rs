@@ -13,6 +13,15 @@ const OUTAGE_DELETE_GRACE_MS: u64 = 12_000;
 /// The same in runs that check that calls apply once. Their receipts must outlast all retries.
 const RECEIPT_DELETE_GRACE_MS: u64 = 120_000;
 
+/// A directed scenario of two sites, in which a deleted key must not return.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SiteScript {
+    /// A writable site misses a delete, but keeps logging markers, and then sets a TTL on the key.
+    UnseenDelete,
+    /// The primary returns to a copy from before a delete whose tombstone the standby has reaped.
+    UndoneDelete,
+}
+
 /// The configuration of one run.
 #[derive(Debug, Clone)]
 pub struct Options {
@@ -53,8 +62,10 @@ pub struct Options {
     /// Whether the clients of the change log replace those of the Raft keyspace.
     pub changes: bool,
     /// Whether two clusters replicate their quorum keyspaces. Such a run uses only `seed`,
-    /// `feed_fault` and `trace`.
+    /// `site_script`, `comparisons`, `feed_fault` and `trace`.
     pub sites: bool,
+    /// The fixed events that replace the random clients and faults of such a run, if any.
+    pub site_script: Option<SiteScript>,
     /// Whether the standby of a run with `sites` or `changes` keeps comparing its contents.
     pub comparisons: bool,
     /// Whether the nodes behave as if their data exceeded their memory.
@@ -370,6 +381,7 @@ impl Options {
             scans: seed.is_multiple_of(11) || seed % 13 < 4,
             changes: false,
             sites: false,
+            site_script: None,
             comparisons: false,
             large_stores: false,
             feed_fault: rkv_feed::Fault::None,
@@ -700,6 +712,14 @@ impl Options {
         Options {
             sites: true,
             ..self
+        }
+    }
+
+    /// Returns the run of the same seed with two sites that play `script`.
+    pub fn with_site_script(self, script: SiteScript) -> Options {
+        Options {
+            site_script: Some(script),
+            ..self.with_sites()
         }
     }
 

@@ -9,8 +9,9 @@ use rkv_raft::Fault as GroupFault;
 use rkv_sim::exemptions::Exemption;
 use rkv_sim::sweep::{assert_invariants_hold, in_parallel};
 use rkv_sim::{
-    CHANGE_FAULTS, COMPARISON_FAULTS, CursorFault, FAULTS, FEED_FAULTS, KeyspaceN, OUTAGE_FAULTS,
-    Options, Outcome, RARE_FAULTS, SERVICE_FAULTS, STRONG_FAULTS, StorageBug, World,
+    CHANGE_FAULTS, COMPARISON_FAULTS, CursorFault, DIRECTED_FAULTS, FAULTS, FEED_FAULTS, KeyspaceN,
+    OUTAGE_FAULTS, Options, Outcome, RARE_FAULTS, SCRIPTED_FEED_FAULTS, SERVICE_FAULTS,
+    STRONG_FAULTS, StorageBug, World,
 };
 use rkv_vnode::Fault;
 
@@ -179,9 +180,10 @@ fn runs_with_services_satisfy_the_invariants() {
 #[test]
 fn every_known_fault_of_services_is_caught() {
     for (fault, check) in SERVICE_FAULTS {
-        // Few seeds show this fault, so the one that did last is tried first.
-        let last_seen = (fault == Fault::SkippedOwnerNotAsked).then_some(185);
-        let caught = last_seen.into_iter().chain(0..CAUGHT_WITHIN).find(|seed| {
+        if DIRECTED_FAULTS.contains(&fault) {
+            continue;
+        }
+        let caught = (0..CAUGHT_WITHIN).find(|seed| {
             let run = Options {
                 fault,
                 ..Options::of_seed(*seed).with_services()
@@ -259,7 +261,7 @@ fn every_known_fault_of_comparisons_is_caught() {
 #[test]
 fn every_known_fault_of_two_sites_is_caught() {
     // The seed that showed the fault last is tried first, and then others with the same scenario.
-    for (feed_fault, last_seen) in FEED_FAULTS.into_iter().zip([49, 18, 425, 85]) {
+    for (feed_fault, last_seen) in FEED_FAULTS.into_iter().zip([49, 18]) {
         let caught = (last_seen..CAUGHT_WITHIN).step_by(8).find_map(|seed| {
             let run = Options {
                 feed_fault,
@@ -273,6 +275,20 @@ fn every_known_fault_of_two_sites_is_caught() {
         });
         println!("{feed_fault:?}: {caught:?}");
         assert!(caught.is_some(), "{feed_fault:?} goes unnoticed");
+    }
+}
+
+#[test]
+fn scripts_of_two_sites_bring_a_deleted_key_back_only_with_their_fault() {
+    for (feed_fault, script) in SCRIPTED_FEED_FAULTS {
+        let runs = (0..3).map(|seed| Options::of_seed(seed).with_site_script(script));
+        assert_invariants_hold(runs.clone());
+        let faulty_runs = runs.map(|run| Options { feed_fault, ..run });
+        for (seed, outcome) in in_parallel(faulty_runs.collect()) {
+            let why = outcome.violation.unwrap_or_default();
+            let has_returned = why.starts_with("40 stays deleted");
+            assert!(has_returned, "{feed_fault:?}, seed {seed}: {why:?}");
+        }
     }
 }
 
@@ -373,7 +389,6 @@ fn last_seen(fault: Fault) -> u64 {
         Fault::ResumeByCursorAlone => 20,
         Fault::ForcedOwnerVotes => 7,
         Fault::DriftCheckOnMerges => 15,
-        Fault::ActOnOldReady => 102,
         _ => 0,
     }
 }

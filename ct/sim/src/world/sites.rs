@@ -10,6 +10,7 @@
 //! - `operator`: pairing, switchovers and the recovery from a fork
 //! - `faults`: the course of a run's faults
 //! - `lost_history`: rollbacks, clones and forced recoveries
+//! - `scripts`: directed scenarios, which replace the random faults and clients
 //! - `clients`, `consumers`: the writers; the watcher and the backup
 //! - `comparer`: the comparison of the contents, and the losses that it repairs
 //! - `verdict`: applies the checks of `check::sites`
@@ -24,6 +25,7 @@ mod operator;
 mod plan;
 mod process;
 mod runtime;
+mod scripts;
 mod verdict;
 
 use std::cell::{Cell, RefCell, RefMut};
@@ -104,8 +106,12 @@ impl Sites {
             }
         }
         let course = async {
-            let clients = join(self.write(), self.flush_sometimes());
-            join3(clients, self.operate(), self.inject_faults()).await;
+            if let Some(script) = self.plan.script {
+                self.play_script(script).await;
+            } else {
+                let clients = join(self.write(), self.flush_sometimes());
+                join3(clients, self.operate(), self.inject_faults()).await;
+            }
             self.conclude().await;
         };
         select(course.boxed_local(), background.count()).await;

@@ -27,10 +27,10 @@ pub(super) const DELETED_KEY: &str = "s-deleted";
 pub(super) const RETURNED_KEY: &str = "s-returned";
 /// A TTL that ends during the run, and one that does not.
 pub(super) const SHORT_TTL_MS: u64 = 4_000;
-const LONG_TTL_MS: u64 = 100_000_000;
+pub(super) const LONG_TTL_MS: u64 = 100_000_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Op {
+pub(super) enum Op {
     Set,
     SetExpiring,
     Delete,
@@ -357,8 +357,14 @@ impl Sites {
 
     /// Sets or deletes [`RETURNED_KEY`] on the first primary, until that is acknowledged.
     pub(super) async fn write_returned_key(&self, exists: bool) {
-        let (key, op) = (RETURNED_KEY.into(), if exists { Set } else { Delete });
-        while self.request(0, DEFAULT, &key, op, "v".into()).await != Some(true) {
+        let op = if exists { Set } else { Delete };
+        self.write_until_applied(0, RETURNED_KEY, op).await;
+    }
+
+    /// Repeats a request for a key of the default keyspace until it is acknowledged.
+    pub(super) async fn write_until_applied(&self, site: usize, key: &'static str, op: Op) {
+        let key = key.into();
+        while self.request(site, DEFAULT, &key, op, "v".into()).await != Some(true) {
             self.runtime.pause(100..500).await;
         }
     }

@@ -18,20 +18,20 @@ use crate::world::SimEvent;
 use crate::world::membership_faults::Backup;
 
 /// The data directories of all nodes of a site at one moment.
-struct SiteImage {
+pub(super) struct SiteImage {
     directories: Vec<Backup>,
     references: References,
 }
 
 impl Sites {
-    fn take_image(&self, site: usize) -> SiteImage {
+    pub(super) fn take_image(&self, site: usize) -> SiteImage {
         SiteImage {
             directories: Vec::from_iter(self.world(site).nodes.iter().map(Backup::of)),
             references: self.verdict.borrow().references[site].clone(),
         }
     }
 
-    fn restart_on(&self, site: usize, image: SiteImage) {
+    pub(super) fn restart_on(&self, site: usize, image: SiteImage) {
         self.verdict.borrow_mut().begin_fork(site, image.references);
         for (node, directory) in image.directories.into_iter().enumerate() {
             let mut world = self.world(site);

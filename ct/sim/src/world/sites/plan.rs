@@ -2,7 +2,7 @@
 
 use super::runtime::Runtime;
 use crate::batching::Batching;
-use crate::options::{FormatPlan, MembershipFault, Options};
+use crate::options::{FormatPlan, MembershipFault, Options, SiteScript};
 
 pub(super) const DEFAULT: &str = "default";
 /// The keyspace with the rule `siblings`.
@@ -55,6 +55,7 @@ pub(super) struct Plan {
     pub(super) trace: bool,
     pub(super) fault: rkv_feed::Fault,
     pub(super) scenario: Scenario,
+    pub(super) script: Option<SiteScript>,
     /// The site at which the scenario happens.
     pub(super) victim: usize,
     /// The site of the watcher and the backup.
@@ -107,6 +108,7 @@ impl Plan {
             trace: options.trace,
             fault: options.feed_fault,
             scenario,
+            script: None,
             victim: runtime.pick(&super::SITES),
             consumed: usize::from(scenario != LatePairing && runtime.one_in(2)),
             churn: super::SITES.map(churn),
@@ -131,7 +133,30 @@ impl Plan {
             // These scenarios change the members themselves.
             *victim_churn = Churn::None;
         }
-        plan
+        match options.site_script {
+            Some(script) => plan.with_script(script),
+            None => plan,
+        }
+    }
+
+    /// Returns the plan of a directed scenario, whose victim is the first primary.
+    fn with_script(self, script: SiteScript) -> Plan {
+        // A writable site would reject the key of an undone delete, even after a wrong merge.
+        let (scenario, is_shared) = match script {
+            SiteScript::UnseenDelete => (Scenario::Cut, true),
+            SiteScript::UndoneDelete => (Scenario::SiteRollback, false),
+        };
+        Plan {
+            scenario,
+            script: Some(script),
+            victim: 0,
+            churn: [Churn::None; 2],
+            keyspaces: &[DEFAULT],
+            is_shared,
+            flushes: false,
+            changes_n: false,
+            ..self
+        }
     }
 
     /// Returns the size of the site that is recovered by force. Five nodes lose whole partitions.
