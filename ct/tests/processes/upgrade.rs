@@ -269,7 +269,7 @@ fn old_program_does_not_start_in_an_upgraded_cluster() -> Result<()> {
     let current = node.program.replace(old);
     ensure!(node.start().is_err(), "the old program has started");
     let log = std::fs::read_to_string(node.log())?;
-    ensure!(log.contains("STORAGE has format"), "{log}");
+    ensure!(log.contains("this version reads up to"), "{log}");
 
     node.program = current;
     node.start()?;
