@@ -269,7 +269,9 @@ fn old_program_does_not_start_in_an_upgraded_cluster() -> Result<()> {
     let current = node.program.replace(old);
     ensure!(node.start().is_err(), "the old program has started");
     let log = std::fs::read_to_string(node.log())?;
-    ensure!(log.contains("this version reads up to"), "{log}");
+    // Releases before 0.5 name the store's directory instead of its marker file.
+    let refusals = ["STORAGE has format", "storage: it has format"];
+    ensure!(refusals.iter().any(|text| log.contains(text)), "{log}");
 
     node.program = current;
     node.start()?;
