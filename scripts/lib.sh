@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Runs process tests and temporary clusters. Source it before changing directory.
+# Runs process tests, background jobs and temporary clusters. Source it before changing directory.
 
 # shellcheck source=../rel/binary.sh
 source "$(dirname "${BASH_SOURCE[0]}")/../rel/binary.sh"
@@ -9,6 +9,34 @@ process_tests() (
   cd "$root" && RKV_TEST_TIER=system cargo test --locked --profile system --package rkv-ct \
     --features tools --test processes -- "$@"
 )
+
+# The job of start_background, while it runs.
+background_pid=''
+
+# Usage: start_background LOG COMMAND...
+# Starts a command at the lowest priority, so that it gets the CPU time that the tests leave unused.
+# The caller must call stop_background when it exits.
+start_background() {
+  background_log=$1
+  # Job control gives the command a process group, with which its children can be stopped.
+  set -m
+  nice -n 19 "${@:2}" </dev/null >"$background_log" 2>&1 &
+  background_pid=$!
+  set +m
+}
+
+# Waits for that command, prints its output and returns its status.
+finish_background() {
+  local status=0
+  wait "$background_pid" || status=$?
+  background_pid=''
+  cat "$background_log"
+  return "$status"
+}
+
+stop_background() {
+  [[ -z $background_pid ]] || kill -- "-$background_pid" 2>/dev/null || true
+}
 
 # The nodes that are running.
 pids=()

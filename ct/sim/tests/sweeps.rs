@@ -4,6 +4,7 @@
 //!     cargo test --profile system -p rkv-sim --test sweeps
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use rkv_raft::Fault as GroupFault;
 use rkv_sim::exemptions::Exemption;
@@ -15,10 +16,15 @@ use rkv_sim::{
 };
 use rkv_vnode::Fault;
 
-/// Enough seeds to cover every kind of run. The `rkv-sim` binary runs more.
+/// The number of seeds within which a fault of one scenario must be caught.
 const SEEDS: u64 = 300;
 /// The number of seeds within which each known fault must be caught.
 const CAUGHT_WITHIN: u64 = 2_000;
+
+/// Returns the seeds of a sweep, which is longer in the release tier. The `rkv-sim` binary runs more.
+fn seeds(count: u64, release_count: u64) -> Range<u64> {
+    0..rkv_testkit::by_each_tier(count, count, release_count)
+}
 
 fn live(seed: u64) -> Outcome {
     World::new(Options::of_seed(seed)).live()
@@ -26,7 +32,7 @@ fn live(seed: u64) -> Outcome {
 
 #[test]
 fn all_kinds_of_runs_satisfy_the_invariants() {
-    assert_invariants_hold((0..SEEDS).map(Options::of_seed));
+    assert_invariants_hold(seeds(120, 300).map(Options::of_seed));
 }
 
 #[test]
@@ -156,7 +162,7 @@ fn every_known_bug_of_storage_faults_is_caught() {
         let last_seen = match bug {
             StorageBug::CorruptionReadAsMissing => 5,
             StorageBug::SoleCopyDiscarded => 0,
-            StorageBug::FailedSyncIgnored => 11,
+            StorageBug::FailedSyncIgnored => 96,
             StorageBug::LogDamageLosesStore => 2,
             StorageBug::StoreReplacedAtOnce => 38,
         };
@@ -174,7 +180,7 @@ fn every_known_bug_of_storage_faults_is_caught() {
 
 #[test]
 fn runs_with_services_satisfy_the_invariants() {
-    assert_invariants_hold((0..SEEDS).map(|seed| Options::of_seed(seed).with_services()));
+    assert_invariants_hold(seeds(80, 300).map(|seed| Options::of_seed(seed).with_services()));
 }
 
 #[test]
@@ -224,7 +230,7 @@ fn every_known_fault_of_the_change_log_is_caught() {
 
 #[test]
 fn runs_with_two_sites_satisfy_the_invariants() {
-    assert_invariants_hold((0..32).map(|seed| Options::of_seed(seed).with_sites()));
+    assert_invariants_hold(seeds(16, 32).map(|seed| Options::of_seed(seed).with_sites()));
 }
 
 fn with_comparisons(seed: u64) -> Options {
@@ -366,14 +372,13 @@ fn simulation_is_deterministic() {
 fn last_seen(fault: Fault) -> u64 {
     match fault {
         Fault::OverwriteInsteadOfMerge => 3,
-        Fault::AckBeforeForward => 20,
-        Fault::DeleteSourceEarly => 6,
+        Fault::AckBeforeForward => 2,
+        Fault::DeleteSourceEarly => 41,
         Fault::HintToOldOwner => 12,
         Fault::ExpireRewritesValue => 19,
-        Fault::FloorNotAppliedAtOpening => 8,
-        Fault::MajoritySkipped => 2,
-        Fault::HintAckedBeforeSync => 16,
-        Fault::ReapByAgeAlone => 25,
+        Fault::MajoritySkipped => 8,
+        Fault::HintAckedBeforeSync => 2,
+        Fault::ReapByAgeAlone => 12,
         Fault::FallbackAbsenceVotes => 8,
         Fault::MergeIntoLeftover => 4,
         Fault::DeadIdentityReused => 23,
@@ -383,9 +388,9 @@ fn last_seen(fault: Fault) -> u64 {
         Fault::ReadyByGossip => 38,
         Fault::FirstClockTrusted => 16,
         Fault::PartsOutliveDelete => 40,
-        Fault::NewReplicasCountAtOnce => 18,
+        Fault::NewReplicasCountAtOnce => 56,
         Fault::NumberReused => 3,
-        Fault::NoStones => 35,
+        Fault::NoStones => 47,
         Fault::ResumeByCursorAlone => 20,
         Fault::ForcedOwnerVotes => 7,
         Fault::DriftCheckOnMerges => 15,

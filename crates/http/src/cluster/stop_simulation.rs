@@ -10,7 +10,7 @@
 
 mod simulator;
 
-use rkv_testkit::{by_tier, seeds};
+use rkv_testkit::{by_each_tier, seeds};
 
 use self::simulator::Simulator;
 use super::{can_stop, settled};
@@ -90,7 +90,7 @@ fn run(seed: u64, decide: Decision) {
 
 #[test]
 fn shard_keeps_its_majority_after_can_stop() {
-    for seed in seeds(0, by_tier(10, 120)) {
+    for seed in seeds(0, by_each_tier(10, 30, 120)) {
         run(seed, |report, node| {
             json(&can_stop::document(report, simulator::name(node)))["can_stop"] == true
         });
@@ -99,7 +99,7 @@ fn shard_keeps_its_majority_after_can_stop() {
 
 #[test]
 fn shard_keeps_its_majority_after_wait() {
-    for seed in seeds(0, by_tier(10, 120)) {
+    for seed in seeds(0, by_each_tier(10, 30, 120)) {
         // A cluster also settles without its unreachable members, which the status lists.
         run(seed, |report, _| {
             let status = json(&settled::document(report));

@@ -337,7 +337,7 @@ fn explore_all(rules: &[Rules], depth: usize) {
 
 #[test]
 fn every_quorum_shows_a_redis_key_in_all_short_histories() {
-    explore_all(&[Rules::TimestampOrder], rkv_testkit::by_tier(2, 3));
+    explore_all(&[Rules::TimestampOrder], rkv_testkit::by_each_tier(2, 2, 3));
 }
 
 #[test]

@@ -373,7 +373,7 @@ fn explore_all(depth: usize) {
 
 #[test]
 fn sides_follow_the_rules_in_all_short_histories() {
-    explore_all(rkv_testkit::by_tier(3, 4));
+    explore_all(rkv_testkit::by_each_tier(3, 3, 4));
 }
 
 #[test]
