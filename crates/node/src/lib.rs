@@ -91,7 +91,7 @@ pub use rkv_vnode::test_ring;
 pub use rkv_vnode::{Context, Decision, EntryMeta, Merged, Service, Vnode};
 pub use supervisor::StopReason;
 
-use machines::binding::{HandlerRegistration, bind};
+use machines::binding::HandlerRegistration;
 use machines::hooks::InitArg;
 use machines::merging::MergingMachine;
 use machines::raft::{Advertisement, RaftMachine};
@@ -258,7 +258,9 @@ impl Node {
     #[cfg(feature = "test-cluster")]
     fn into_test_program(self) -> rkv_client::test_cluster::Program {
         rkv_client::test_cluster::Program {
-            services: Arc::new(move |local| bind(&self.services, &self.handlers, Some(local))),
+            services: Arc::new(move |local| {
+                machines::binding::bind(&self.services, &self.handlers, Some(local))
+            }),
             #[cfg(not(feature = "redis"))]
             commands: None,
             #[cfg(feature = "redis")]
