@@ -138,7 +138,7 @@ impl Options {
             upheaval: Some(MembershipFault::EmptyRestart),
             nodes: self.nodes.min(4),
             own_keys: 0,
-            // All nodes are killed at once.
+            // All nodes are killed simultaneously.
             volatile: false,
             trouble_ms: 24_000,
             outages: false,
