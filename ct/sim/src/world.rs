@@ -587,6 +587,12 @@ impl World {
         if self.options.sites {
             return sites::live(&self.options);
         }
+        let violation = self.run_events();
+        self.into_outcome(violation)
+    }
+
+    /// Handles events until the run ends. Returns the violation that ended it, if any.
+    fn run_events(&mut self) -> Option<String> {
         let mut violation = None;
         while violation.is_none() {
             let Some((at, sim_event)) = self.queue.pop() else {
@@ -631,6 +637,11 @@ impl World {
                 }
             }
         }
+        violation
+    }
+
+    /// Checks the histories of a run that has ended, and summarises it.
+    fn into_outcome(self, mut violation: Option<String>) -> Outcome {
         let is_of_liveness =
             |why: &String| ["10 ", "22 ", "23 "].iter().any(|it| why.starts_with(it));
         if violation.as_ref().is_none_or(is_of_liveness) {

@@ -161,3 +161,33 @@ impl World {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Options;
+
+    fn world_after_healing() -> World {
+        let mut world = World::new(Options::of_seed(0).with_services());
+        assert_eq!(world.run_events(), None);
+        world
+    }
+
+    #[test]
+    fn final_check_rejects_a_partition_with_two_executors_or_none() {
+        let mut world = world_after_healing();
+        let ring = world.newest_member_ring();
+        assert_eq!(executors::exactly_one(&world.nodes, &ring), Ok(()));
+
+        // The same seed elects the same executors, so the nodes of both runs have two of each.
+        world.nodes.extend(world_after_healing().nodes);
+        let why = executors::exactly_one(&world.nodes, &ring).unwrap_err();
+        assert!(why.starts_with("51 one executor"), "{why}");
+
+        for node in &mut world.nodes {
+            node.running = None;
+        }
+        let why = executors::exactly_one(&world.nodes, &ring).unwrap_err();
+        assert!(why.ends_with("is left with []"), "{why}");
+    }
+}
