@@ -2,7 +2,9 @@
 //!
 //! By default a batch is complete once every reachable owner, and at least a majority, has it. An
 //! owner that is down or times out gets a hint for each key. For a sloppy call, a fallback also
-//! stores the batch in place of each owner that is down, and counts towards the quorum.
+//! stores the batch for each position of an owner that is down, and counts towards the quorum.
+
+mod owners;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -10,6 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rkv_messages::message::{Answer, Command, Message, RequestId, Role, VnodeId};
 use rkv_messages::service::{CallScope, VnodeRequest};
+use rkv_quorum::tally::Tally;
 use rkv_ring::{NodeName, RingId, Slot};
 use rkv_storage::{StoreKey, stall_factor};
 
@@ -21,6 +24,7 @@ use crate::handoff::source::Gate;
 use crate::ids::Ids;
 use crate::replica_store::MAX_QUEUED_WRITES;
 use crate::view::View;
+use owners::Owners;
 
 /// The minimum time for a batch to reach a majority. Later commands depend on it, so an impatient
 /// caller must not abort it.
@@ -66,7 +70,7 @@ pub(crate) struct Replication {
     options: BatchOptions,
     /// The ring to which `owners` and the requests belong.
     ring: RingId,
-    owners: Vec<NodeName>,
+    owners: Owners,
     targets: BTreeMap<NodeName, Target>,
     /// Whether the local write has completed, and any handoff target has it.
     is_stored_locally: bool,
@@ -87,7 +91,7 @@ impl Replication {
             entries,
             options,
             ring: cx.view.id(),
-            owners: cx.view.first_owners_of(vnode_id, options.scope.n),
+            owners: Owners::of(cx.view, vnode_id, options.scope.n),
             targets: BTreeMap::new(),
             is_stored_locally: false,
             progress: Arc::default(),
@@ -109,7 +113,7 @@ impl Replication {
 
     /// Returns the owners that are down.
     pub(crate) fn absent_owners(&self, view: &View) -> Vec<NodeName> {
-        let owners = self.owners.iter();
+        let owners = self.owners.nodes().iter();
         owners.filter(|node| view.is_down(node)).cloned().collect()
     }
 
@@ -118,43 +122,44 @@ impl Replication {
         if self.options.scope.each.is_some() {
             return;
         }
-        let absent = match self.options.is_sloppy {
-            true => self.absent_owners(view).len(),
-            false => 0,
-        };
+        let owners = self.owners.nodes().iter();
+        let replaced = owners
+            .clone()
+            .filter(|node| self.options.is_sloppy && view.is_down(node));
+        let vacant_positions = replaced.map(|node| self.owners.positions_of(node)).sum();
         let fallbacks = view.preflist(vnode_id.partition).fallbacks.iter();
         let fallbacks = fallbacks.filter(|node| view.offers(node, vnode_id.service));
-        for node in self.owners.iter().chain(fallbacks.take(absent)) {
+        for node in owners.chain(fallbacks.take(vacant_positions)) {
             if node != view.me() {
                 self.targets.entry(node.clone()).or_insert(Target::Unsent);
             }
         }
     }
 
-    /// Returns the number of nodes in a quorum of `w`, or in a majority.
-    fn quorum(&self, view: &View, w: Option<u8>) -> usize {
+    /// Returns the counts in a quorum of `w`, or in a majority.
+    fn quorum(&self, view: &View, w: Option<u8>) -> Tally {
         let scope = self.options.scope;
         let majority = scope.n.unwrap_or(view.ring().replicas) / 2 + 1;
-        match scope.each {
+        self.owners.quorum(match scope.each {
             Some(_) => 1,
-            None => usize::from(w.unwrap_or(majority)).min(self.owners.len().max(1)),
-        }
+            None => w.unwrap_or(majority).into(),
+        })
     }
 
-    /// Returns the number of nodes that have the entries, once the local write has completed.
-    fn stored(&self, view: &View) -> usize {
+    /// Counts this node, as if its write had completed, and the targets that satisfy `is_counted`.
+    fn tally(&self, view: &View, is_counted: impl Fn(&NodeName, Target) -> bool) -> Tally {
         let counts_locally = self.options.mode == Mode::Fallback || self.owners.contains(view.me());
-        let others = self
-            .targets
-            .values()
-            .filter(|target| **target == Target::Stored);
-        others.count() + usize::from(counts_locally)
+        let targets = self.targets.iter();
+        let others = targets.filter_map(|(node, target)| is_counted(node, *target).then_some(node));
+        self.owners
+            .tally(others.chain(counts_locally.then_some(view.me())))
     }
 
     fn can_reach_quorum(&self, view: &View) -> bool {
-        let targets = self.targets.iter();
-        let awaited = targets.filter(|(node, target)| target.is_awaited() && !view.is_down(node));
-        self.stored(view) + awaited.count() >= self.quorum(view, self.options.scope.w)
+        let reachable = self.tally(view, |node, target| {
+            target == Target::Stored || (target.is_awaited() && !view.is_down(node))
+        });
+        reachable.meets(&self.quorum(view, self.options.scope.w))
     }
 
     fn majority_deadline_ms(&self) -> u64 {
@@ -248,7 +253,7 @@ impl Replication {
             // The owners may have changed, and they accept only requests under their own ring. A
             // former owner and its successor must not count as two replicas.
             self.ring = view.id();
-            self.owners = view.first_owners_of(vnode_id, self.options.scope.n);
+            self.owners = Owners::of(view, vnode_id, self.options.scope.n);
             self.targets
                 .retain(|node, target| *target == Target::Stored && self.owners.contains(node));
         }
@@ -273,16 +278,17 @@ impl Replication {
         if !self.is_stored_locally || self.ring != view.id() {
             return false;
         }
-        let stored = self.stored(view);
-        if stored >= self.quorum(view, None) {
+        let stored = self.tally(view, |_, target| target == Target::Stored);
+        if stored.meets(&self.quorum(view, None)) {
             self.progress.reached_majority();
         }
         let w = self.options.scope.w;
         let needed = self.quorum(view, w);
         let is_over = !self.targets.values().any(|target| target.is_awaited());
-        if stored >= needed && (is_over || w.is_some()) {
+        if stored.meets(&needed) && (is_over || w.is_some()) {
             self.progress.finish(Ok(()));
         } else if is_over {
+            let (stored, needed) = stored.of(&needed);
             self.fail(format!(
                 "only {stored} of {needed} required owners stored the write"
             ));

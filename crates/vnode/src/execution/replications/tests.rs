@@ -1,3 +1,5 @@
+use rkv_ring::Ring;
+
 use super::*;
 use crate::effect::rejected;
 use crate::execution::output_gate::OutputGate;
@@ -97,4 +99,75 @@ fn batch_outlives_an_impatient_caller_and_is_sent_again() {
     scenario.reply(1, &Answer::Stored);
     scenario.tick();
     assert_eq!(scenario.result(), Some(Ok(())));
+}
+
+/// Returns the node `a`, which owns nothing, in a ring with these replica positions and the further
+/// members `fallbacks`. The node `x` is down.
+fn fallback_beside(positions: [&str; 3], fallbacks: &[&str]) -> Fixture {
+    let members = [&["a"], fallbacks, &positions].concat();
+    let mut node = Fixture::new(&members);
+    let mut ring = Ring::clone(node.view.ring());
+    ring.replicas = 3;
+    ring.rows.fill(positions.map(NodeName::from).into());
+    node.view = View::new("a".into(), Arc::new(ring));
+    for member in members {
+        node.set_up(member, member != "x");
+    }
+    node
+}
+
+/// Replicates a sloppy call from a fallback. Returns the number of other nodes that have stored it
+/// when it is acknowledged, or `None` if it is refused.
+fn replies_until_sloppy_call_succeeds(node: &Fixture, w: Option<u8>) -> Option<usize> {
+    let options = BatchOptions {
+        scope: CallScope {
+            w,
+            ..CallScope::default()
+        },
+        mode: Mode::Fallback,
+        is_sloppy: true,
+        until_ms: node.now_ms + 1_000,
+    };
+    let replication = Replication::plan(&node.cx(), ID, [(key(1), VALUE)].into(), options)?;
+    let mut gate = OutputGate::default();
+    gate.bypass((), replication.progress());
+    let mut replications = Replications::default();
+    let ids = &mut Ids::new(ID, 0);
+    let number = replications.start(&node.cx(), ID, replication, ids, &mut Vec::new());
+    replications.written(number, None);
+    replications.count_local_writes(&node.view, |_| false);
+    let (mut ids, mut replies) = (Ids::new(ID, 0), 0);
+    loop {
+        if let Some(((), result)) = gate.advance().outputs.pop() {
+            assert_eq!(result, Ok(()));
+            return Some(replies);
+        }
+        replications
+            .handle_reply(&node.view, ids.fresh(), &Answer::Stored)
+            .unwrap();
+        replies += 1;
+    }
+}
+
+#[test]
+fn fallback_counts_once_for_an_owner_of_several_positions() {
+    let alone = fallback_beside(["x", "x", "x"], &[]);
+    let acknowledged = |node: &Fixture| {
+        [Some(1), Some(2), Some(3), None].map(|w| replies_until_sloppy_call_succeeds(node, w))
+    };
+    assert_eq!(acknowledged(&alone), [Some(0), None, None, None]);
+
+    let with_two_others = fallback_beside(["x", "x", "x"], &["b", "c"]);
+    assert_eq!(
+        acknowledged(&with_two_others),
+        [Some(0), Some(1), Some(2), Some(2)]
+    );
+}
+
+#[test]
+fn owner_counts_for_each_of_its_positions() {
+    let required_replies =
+        |positions| replies_until_sloppy_call_succeeds(&fallback_beside(positions, &[]), Some(3));
+    assert_eq!(required_replies(["b", "b", "x"]), Some(1));
+    assert_eq!(required_replies(["b", "x", "x"]), None);
 }

@@ -1,6 +1,6 @@
 //! Invariant 50: when a reply, an error or a message leaves a vnode, or a future starts, a majority
 //! of the owners has the version that the command read or wrote, or a later one. The write of a
-//! sloppy call is on w nodes instead, as an entry or a hint.
+//! sloppy call fills w replica positions instead, as an entry or a hint; a fallback fills one.
 //!
 //! While the members have different rings, the owners in any of them suffice. A node still counts
 //! for the unsynced writes that it lost in a power cut.
@@ -50,14 +50,14 @@ impl OutputGate {
             let row = ring.row(ring.partition_of(Slot::of(execution.key.as_bytes())));
             let owners: BTreeSet<&NodeName> = row.iter().collect();
             let majority = owners.len() / 2 + 1;
+            let positions = row.iter().filter(|owner| holders.contains(owner)).count();
             match execution.command.operation {
                 Operation::SloppyInsert { w } => {
-                    holders.len() >= w.map_or(majority, usize::from).min(owners.len())
+                    let w = w.map_or(row.len() / 2 + 1, usize::from).min(row.len());
+                    let fallbacks = holders.difference(&owners).count();
+                    positions + fallbacks >= w && holders.len() >= w.min(owners.len())
                 }
-                _ => {
-                    let positions = row.iter().filter(|owner| holders.contains(owner));
-                    positions.count() > row.len() / 2 && holders.len() >= majority
-                }
+                _ => positions > row.len() / 2 && holders.len() >= majority,
             }
         };
         match rings.iter().any(has_quorum) {
