@@ -157,6 +157,22 @@ impl Write {
     pub fn knowing(self, meta: Option<WriteMeta>) -> Write {
         Write { meta, ..self }
     }
+
+    /// Like [`Write::knowing`], for a write that replaces `previous`. That must be the entry that
+    /// [`ReplicaStore::get`] returns in this step.
+    pub(crate) fn replacing(self, previous: &Bytes, vnode: &dyn Vnode) -> Write {
+        let held = SizedMeta {
+            bytes: previous.len(),
+            nature: vnode.nature(previous),
+        };
+        // A delete has no new entry, so its `nature` is never read.
+        let nature = self
+            .value
+            .as_ref()
+            .map_or(held.nature, |value| vnode.nature(value));
+        let held = Some(held);
+        self.knowing(Some(WriteMeta { held, nature }))
+    }
 }
 
 /// Read access to a replica: its entries and the vnode that interprets them.

@@ -129,10 +129,10 @@ impl CollectionPurge {
                 continue;
             };
             if vnode.fate(&head, &element, expired_ms) == ElementAction::Goes {
-                writes.push(Write::delete(key));
+                writes.push(Write::delete(key).replacing(&element, vnode));
             } else if let ElementAction::Becomes(tombstone) = vnode.fate(&head, &element, purged_ms)
             {
-                writes.push(Write::put(key, tombstone));
+                writes.push(Write::put(key, tombstone).replacing(&element, vnode));
             } else if may_defer
                 && let ElementAction::Becomes(tombstone) = vnode.fate(&head, &element, u64::MAX)
             {

@@ -193,7 +193,7 @@ impl Reaping {
                         replica.due.note(Due::Tombstone, &collection, Some(gone_ms));
                     }
                     reaped += 1;
-                    return Some(Write::delete(key));
+                    return Some(Write::delete(key).replacing(entry, vnode));
                 }
                 Ok(gone_ms) => gone_ms.or(nature.trace_ms),
                 Err(error) => {
@@ -292,7 +292,8 @@ mod tests {
         }
         assert_eq!(run(&mut reaping, &node), [], "requests may be in flight");
         node.now_ms += node.settings.void_after_ms;
-        assert_eq!(run(&mut reaping, &node), [Write::delete(key(1))]);
+        let delete = Write::delete(key(1)).replacing(&TOMBSTONE, &TestVnode);
+        assert_eq!(run(&mut reaping, &node), [delete]);
         assert_eq!(reaping.watermark(), WRITTEN_AT);
     }
 
