@@ -12,6 +12,7 @@
 //!
 //! The submodules:
 //!
+//! - `events`, `final_reads`: the events and their handlers; the end of a run
 //! - `boot`: starting, stepping and crashing a node
 //! - `network`: message delivery and gossip
 //! - `batching`: the timing of disk writes
@@ -51,8 +52,10 @@ mod departures;
 mod deposed;
 mod discovery;
 mod disks;
+mod events;
 mod exemptions;
 mod fault_overlap;
+mod final_reads;
 mod isolation;
 mod keyspaces;
 mod landing;
@@ -88,9 +91,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use parking_lot::Mutex;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
-use rkv_messages::message::{Envelope, Message};
 use rkv_ring::PartitionCount;
-use rkv_ring::cluster::{Event, GossipState};
 use rkv_testkit::EventQueue;
 use xxhash_rust::xxh3::Xxh3;
 
@@ -111,8 +112,9 @@ use crate::disk::SimDisk;
 use crate::exemptions::Exemption;
 use crate::history::History;
 use crate::links::Links;
-use crate::node::{Deferred, SimNode, Spawned};
+use crate::node::{Deferred, SimNode};
 use crate::options::{ConsensusOptions, Options};
+use events::SimEvent;
 
 /// The result of a run.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -135,196 +137,6 @@ pub struct Outcome {
     pub exemptions: BTreeSet<Exemption>,
     /// The number of occurrences of each counted event.
     pub occurred: BTreeMap<String, u64>,
-}
-
-/// An event in the queue.
-enum SimEvent {
-    Deliver {
-        from: usize,
-        to: usize,
-        /// The sender's incarnation and boot ID at the time of sending.
-        speaks_as: Option<GossipState>,
-        envelope: Envelope,
-    },
-    Tick {
-        node: usize,
-        boot: u64,
-    },
-    Fetched {
-        node: usize,
-        boot: u64,
-    },
-    DiskJob {
-        node: usize,
-        boot: u64,
-    },
-    /// A disk reports the completion of a batch.
-    DiskCompletion {
-        node: usize,
-        boot: u64,
-    },
-    DiskSync {
-        node: usize,
-    },
-    Keeper {
-        node: usize,
-        boot: u64,
-        event: Event,
-    },
-    /// An event for the Raft groups of a node.
-    Groups {
-        node: usize,
-        boot: u64,
-        event: Box<rkv_groups::Event>,
-    },
-    /// A local read takes its next step.
-    LocalRead {
-        node: usize,
-        boot: u64,
-        read: local_reads::PendingRead,
-    },
-    /// A timer of a node's Raft groups expires.
-    GroupsDue {
-        node: usize,
-        boot: u64,
-    },
-    /// Some disk begins to fail.
-    DiskFails,
-    /// A step of a fault that destroys data.
-    Storage(corruption::StorageEvent),
-    /// A disk works again.
-    DiskWorks {
-        node: usize,
-    },
-    /// Node `at` receives the gossip state of node `of`.
-    GossipArrives {
-        at: usize,
-        of: usize,
-    },
-    /// A gossip round between all nodes.
-    Gossip,
-    Start {
-        node: usize,
-    },
-    /// A node that has just voted loses power.
-    PowerCutAfterVote {
-        node: usize,
-    },
-    /// All nodes lose power.
-    Blackout,
-    /// A node probes its seeds.
-    Discover {
-        node: usize,
-        boot: u64,
-    },
-    /// A paused node resumes.
-    Resume {
-        node: usize,
-    },
-    /// A client writes a key to a node before it joins.
-    OwnKey {
-        node: usize,
-        number: u32,
-    },
-    /// A node's data directory is restored from its backup.
-    RestoreBackup {
-        node: usize,
-    },
-    Rollback(rollbacks::RollbackEvent),
-    Client,
-    /// A client uses a hash.
-    Collection,
-    /// A client increments a counter.
-    Counter,
-    /// A client writes a sibling.
-    Sibling,
-    /// A client uses the keyspace whose n changes.
-    KeyspaceWithOwnN,
-    /// A client uses the Raft keyspace.
-    Command,
-    /// A step of a client's disconnect or of a graceful shutdown.
-    Departure(departures::DepartureEvent),
-    /// The clients of the change log are polled.
-    Changes,
-    /// A client scans, or writes an item.
-    Scan,
-    /// A client of this node reads while another node is slow.
-    TimedReadBegins {
-        node: usize,
-    },
-    TimedReadIsDue(slow_nodes::TimedRead),
-    /// A client advances a coverage call, or writes to its service.
-    Coverage,
-    /// Connectivity, readiness and blocked requests are sampled.
-    Sample,
-    /// The clients of the Raft keyspace are idle until the next outage.
-    ClientsIdle,
-    OutageBegins,
-    OutageEnds,
-    /// A node is killed during a network partition.
-    KillInSplit,
-    /// A client of this node pushes a job for every worker.
-    Jobs {
-        node: usize,
-    },
-    /// A handler takes its next step, or its future is polled.
-    Spawned {
-        node: usize,
-        boot: u64,
-        work: Spawned,
-    },
-    Service(services::ServiceEvent),
-    Nemesis,
-    Storm,
-    Operator,
-}
-
-impl SimEvent {
-    /// Returns the node whose process handles the event. The event waits while that node is paused.
-    fn process(&self) -> Option<usize> {
-        match self {
-            SimEvent::Deliver { to: node, .. }
-            | SimEvent::Tick { node, .. }
-            | SimEvent::DiskJob { node, .. }
-            | SimEvent::Fetched { node, .. }
-            | SimEvent::DiskCompletion { node, .. }
-            | SimEvent::DiskSync { node }
-            | SimEvent::Keeper { node, .. }
-            | SimEvent::Groups { node, .. }
-            | SimEvent::GroupsDue { node, .. }
-            | SimEvent::LocalRead { node, .. }
-            | SimEvent::Spawned { node, .. }
-            | SimEvent::Discover { node, .. }
-            | SimEvent::GossipArrives { at: node, .. } => Some(*node),
-            _ => None,
-        }
-    }
-
-    /// Returns whether the event concerns only the Raft groups.
-    fn is_of_groups(&self) -> bool {
-        match self {
-            SimEvent::Groups { .. }
-            | SimEvent::GroupsDue { .. }
-            | SimEvent::LocalRead { .. }
-            | SimEvent::Command
-            | SimEvent::Changes
-            | SimEvent::Sample => true,
-            SimEvent::Deliver { envelope, .. } => {
-                matches!(envelope.message, Message::Raft { .. })
-            }
-            _ => false,
-        }
-    }
-
-    /// Returns the node whose disk the event waits for.
-    fn disk(&self) -> Option<usize> {
-        match self {
-            SimEvent::DiskJob { node, .. }
-            | SimEvent::DiskSync { node }
-            | SimEvent::Keeper { node, .. } => Some(*node),
-            _ => None,
-        }
-    }
 }
 
 /// One run of the simulator.
@@ -673,114 +485,6 @@ impl World {
         }
     }
 
-    /// After the last fault, returns whether the cluster has converged and all keys have been read
-    /// back. Fails if it does not converge in time or a final read is wrong.
-    fn has_ended(&mut self) -> Result<bool, String> {
-        if self.options.services.is_some() {
-            return self.service_run_has_ended();
-        }
-        if let Some(before) = self.reading_back {
-            let (nodes, last) = (&self.nodes, self.read_once);
-            let read = self
-                .observer
-                .read_back(nodes, &self.history.lock(), before, last)?;
-            let read = read
-                && self.groups_are_read()?
-                && self.replica_changes.lock().is_read_back()
-                && self.collections_are_read()
-                && self.check_counters()?
-                && self.check_siblings()?;
-            if read && !last {
-                self.reading_back = None;
-                self.read_once = true;
-                self.resume_purging_on_one_node();
-                return Ok(false);
-            }
-            return Ok(read);
-        }
-        if self.read_once {
-            return self.reads_again();
-        }
-        if self.now() < self.options.trouble_ms + client::AFTERWARDS_MS {
-            return Ok(false);
-        }
-        if let Err(why) = self.change_clients_are_done() {
-            return self.not_yet(why);
-        }
-        if self.departures.has_shutdown() {
-            return self.not_yet("a shutdown never ended".to_owned());
-        }
-        if self.rollback_steps > 0 {
-            return Ok(false);
-        }
-        if !self.membership_fault_is_over() {
-            return self.not_yet(format!("{:?} never ended", self.options.upheaval));
-        }
-        if self
-            .nodes
-            .iter()
-            .any(|node| !node.left && node.disk.is_damaged())
-        {
-            return self.not_yet("a store is still damaged".to_owned());
-        }
-        let settled = self.observer.settled(&self.nodes, &self.history.lock());
-        let settled = settled.and_then(|()| self.all_serve());
-        match settled.and_then(|()| self.groups_have_settled()) {
-            Ok(()) => {
-                self.read_back();
-                self.read_groups_back();
-                self.read_own_n_keys_back();
-                self.read_collections_back();
-                self.read_counters_back();
-                self.read_siblings_back();
-                Ok(false)
-            }
-            Err(why) => self.not_yet(why),
-        }
-    }
-
-    /// Fails unless every node serves clients. A node that was marked down serves again once it has
-    /// a ring that lists it as up.
-    fn all_serve(&self) -> Result<(), String> {
-        let there = self.nodes.iter().filter(|node| !node.left);
-        let serves = |node: &SimNode| {
-            let running = node.running.as_ref();
-            running.is_some_and(|running| running.engine.view().serves())
-        };
-        match there.into_iter().find(|node| !serves(node)) {
-            Some(node) => Err(format!("{} does not serve", node.name)),
-            None => Ok(()),
-        }
-    }
-
-    /// Starts the second final read once the last expiry time has passed and the cluster has
-    /// converged again.
-    fn reads_again(&mut self) -> Result<bool, String> {
-        let now_ms = self.now();
-        let gone = self
-            .observer
-            .let_go(&self.nodes, &self.history.lock(), now_ms);
-        if !gone? {
-            return Ok(false);
-        }
-        match self.observer.settled_again(&self.nodes) {
-            Ok(()) => {
-                self.read_back();
-                self.read_collections_back();
-                Ok(false)
-            }
-            Err(why) => self.not_yet(why),
-        }
-    }
-
-    /// Returns `Ok(false)` while there is time left to converge, and then fails with `why`.
-    fn not_yet(&self, why: String) -> Result<bool, String> {
-        if self.now() >= self.options.trouble_ms + self.options.settle_within_ms {
-            return Err(format!("10 converges: {why}"));
-        }
-        Ok(false)
-    }
-
     fn now(&self) -> u64 {
         self.now_ms.load(Ordering::Relaxed)
     }
@@ -818,127 +522,6 @@ impl World {
             self.options.council
         } else {
             ConsensusOptions::CALM
-        }
-    }
-
-    fn dispatch(&mut self, sim_event: SimEvent) {
-        if let Some(node) = sim_event.process()
-            && let Some(waiting) = self.paused.get_mut(&node)
-        {
-            waiting.push(sim_event);
-            return;
-        }
-        if let Some(node) = sim_event.disk()
-            && let Some(after) = self.stalled_for(node)
-        {
-            return self.push(after, sim_event);
-        }
-        match sim_event {
-            SimEvent::Deliver {
-                from,
-                to,
-                speaks_as,
-                envelope,
-            } => self.deliver((from, to), speaks_as, envelope),
-            SimEvent::Tick { node, boot } => {
-                if self.runs(node, boot) {
-                    self.note(2, node);
-                    self.with(node, |engine| engine.tick());
-                    self.update_groups(node);
-                    self.push(TICK_MS, SimEvent::Tick { node, boot });
-                    self.watch_store(node);
-                    self.replace_obsolete_store(node);
-                }
-            }
-            SimEvent::DiskJob { node, boot } => {
-                if self.runs(node, boot) {
-                    self.note(3, node);
-                    self.land(node, boot);
-                }
-            }
-            SimEvent::Fetched { node, boot } => {
-                if self.runs(node, boot) {
-                    self.count("fetched");
-                    self.observer.before_fetch_ends(&self.nodes, node);
-                    let disk = self.nodes[node].disk.clone();
-                    self.with(node, |_| disk.cold_reads.finish_one());
-                }
-            }
-            SimEvent::DiskCompletion { node, boot } => {
-                if self.runs(node, boot) {
-                    self.note(7, node);
-                    self.tell_landed(node, boot);
-                }
-            }
-            SimEvent::DiskSync { node } => {
-                self.nodes[node].disk.sync_all();
-                self.push(100, SimEvent::DiskSync { node });
-            }
-            SimEvent::Keeper { node, boot, event } => {
-                if self.runs(node, boot) {
-                    self.step_keeper(node, event);
-                }
-            }
-            SimEvent::GossipArrives { at, of } => self.look(at, of),
-            SimEvent::Gossip => {
-                for of in 0..self.nodes.len() {
-                    self.gossip_round(of);
-                }
-                self.push(GOSSIP_MS * 4, SimEvent::Gossip);
-            }
-            SimEvent::Groups { node, boot, event } => {
-                if self.runs(node, boot) {
-                    self.step_groups(node, *event);
-                }
-            }
-            SimEvent::LocalRead { node, boot, read } => {
-                if self.runs(node, boot) {
-                    self.step_local_read(node, read);
-                }
-            }
-            SimEvent::GroupsDue { node, boot } => {
-                if self.runs(node, boot) {
-                    self.groups_are_due(node);
-                }
-            }
-            SimEvent::DiskFails => self.inject_disk_fault(),
-            SimEvent::Storage(event) => self.storage_event(event),
-            SimEvent::DiskWorks { node } => self.restore_disk(node),
-            SimEvent::Start { node } => self.start(node),
-            SimEvent::PowerCutAfterVote { node } => self.cut_power_after_vote(node),
-            SimEvent::Blackout => self.cut_power_of_all(),
-            SimEvent::Discover { node, boot } => self.discover(node, boot),
-            SimEvent::Resume { node } => self.resume(node),
-            SimEvent::OwnKey { node, number } => self.own_key(node, number),
-            SimEvent::RestoreBackup { node } => self.put_back(node),
-            SimEvent::Rollback(event) => self.rollback_event(event),
-            SimEvent::Client => self.client(),
-            SimEvent::Collection => self.use_collection(),
-            SimEvent::Counter => self.use_counter(),
-            SimEvent::Sibling => self.use_siblings(),
-            SimEvent::KeyspaceWithOwnN => self.use_keyspace_with_own_n(),
-            SimEvent::Command => self.command(),
-            SimEvent::Departure(event) => self.departure_event(event),
-            SimEvent::Changes => self.poll_change_clients(),
-            SimEvent::Scan => self.use_scans(),
-            SimEvent::TimedReadBegins { node } => self.begin_timed_read(node),
-            SimEvent::TimedReadIsDue(read) => self.check_timed_read(&read),
-            SimEvent::Coverage => self.use_coverage(),
-            SimEvent::Sample => self.sample_service(),
-            SimEvent::ClientsIdle => self.traffic = outages::Traffic::Idle,
-            SimEvent::OutageBegins => self.begin_outage(),
-            SimEvent::Jobs { node } => self.push_jobs(node),
-            SimEvent::OutageEnds => self.end_outage(),
-            SimEvent::KillInSplit => self.kill_in_split(),
-            SimEvent::Spawned { node, boot, work } => {
-                if self.runs(node, boot) {
-                    self.step_spawned(node, boot, work);
-                }
-            }
-            SimEvent::Service(event) => self.service_event(event),
-            SimEvent::Nemesis => self.nemesis(),
-            SimEvent::Storm => self.storm(),
-            SimEvent::Operator => self.operate(),
         }
     }
 
