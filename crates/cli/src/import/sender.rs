@@ -110,8 +110,12 @@ impl<'a> Sender<'a> {
         self
     }
 
+    /// Returns the totals so far, including the batch that has yet to be sent.
     pub(crate) fn sent(&self) -> ImportTotals {
-        self.sent
+        ImportTotals {
+            bytes: self.sent.bytes + self.body.len() as u64,
+            ..self.sent
+        }
     }
 
     /// Returns whether the node accepts the consumers, delivery times and counters of a stream.
@@ -306,6 +310,17 @@ fn orphaned(number: Option<u64>, chunk: &Record) -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn progress_counts_the_keys_and_bytes_of_the_open_batch() {
+        let node = Node::plain("http://127.0.0.1:1", None);
+        let mut sender = Sender::to(&node, "default");
+        let line = br#"{"key":"a","value":"1"}"#;
+        sender.push(None, line).unwrap();
+        let totals = sender.sent();
+        assert_eq!((totals.keys, totals.bytes), (1, line.len() as u64 + 1));
+        sender.numbers.clear();
+    }
 
     #[test]
     fn errors_name_the_input_line_or_key() {
