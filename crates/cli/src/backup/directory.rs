@@ -80,9 +80,7 @@ impl FileSource {
                 let problem = format!("found {bytes} bytes, expected {}", self.expected.bytes);
                 Err(corrupt(&self.path, &problem))
             }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                Err(corrupt(&self.path, "the file is missing"))
-            }
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Err(missing(&self.path)),
             Err(error) => Err(io_failure(&self.path, &error)),
         }
     }
@@ -139,6 +137,16 @@ pub(super) fn corrupt(path: &Path, problem: &str) -> Failure {
     let text = format!(
         "{} is corrupt: {problem}. Use another copy of this backup, or start a new backup in an empty \
          directory",
+        path.display()
+    );
+    failure("damaged", text)
+}
+
+fn missing(path: &Path) -> Failure {
+    let text = format!(
+        "{} is missing. If a concurrent backup has deleted its generation, repeat the command (a \
+         restore with --overwrite). Otherwise the backup is corrupt: use another copy, or start a \
+         new backup in an empty directory",
         path.display()
     );
     failure("damaged", text)
