@@ -33,6 +33,8 @@ pub(super) struct Backup {
     pub(super) entries: BTreeMap<Bytes, Bytes>,
     pub(super) ring: Option<Stored>,
     pub(super) boot: u64,
+    /// Whether a peer has seen a later boot of the node.
+    has_witness: bool,
 }
 
 impl Backup {
@@ -41,6 +43,7 @@ impl Backup {
             entries: node.disk.entries(),
             ring: node.ring_file.lock().clone(),
             boot: node.folder_boot,
+            has_witness: false,
         }
     }
 }
@@ -146,6 +149,16 @@ impl World {
         }
     }
 
+    /// Records that node `at` has received the gossip state of node `of` in its boot `boot`.
+    pub(super) fn record_boot_seen(&mut self, at: usize, of: usize, boot: u64) {
+        if self.is_victim(of)
+            && self.nodes[at].running.is_some()
+            && let Some(backup) = &mut self.backup
+        {
+            backup.has_witness |= at != of && boot > backup.boot;
+        }
+    }
+
     /// Restores the data directory of `node` from the backup, including its boot ID and ring.
     pub(super) fn put_back(&mut self, node: usize) {
         if !(self.all_run() && self.may_lose()) {
@@ -156,6 +169,11 @@ impl World {
         };
         self.log(|| format!("{} is restored from its backup", self.nodes[node].name));
         self.count("old disk");
+        if self.is_victim(node) && !backup.has_witness {
+            // Only a peer that has seen a later boot can make the node rejoin.
+            self.count("old disk without a witness");
+            self.upheaval = Stage::Done;
+        }
         self.crash(node, Crash::Wiped);
         let sim = &mut self.nodes[node];
         sim.disk.put_back(backup.entries);

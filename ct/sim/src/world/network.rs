@@ -248,6 +248,9 @@ impl World {
             self.record_seed_state(at, of);
         }
         let facts = self.nodes[of].facts.filter(|_| heard);
+        if let Some(facts) = facts {
+            self.record_boot_seen(at, of, facts.boot);
+        }
         let of = self.nodes[of].name.clone();
         let alive = heard && facts.is_none_or(|facts| self.is_itself(at, &of, facts));
         let running = self.nodes[at].running.as_ref();
