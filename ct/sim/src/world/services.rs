@@ -52,6 +52,8 @@ pub(super) struct ServiceRun {
     stall_probe: Option<verdict::StallProbe>,
     /// The end time of the last random stall of a handler.
     stalled_until_ms: u64,
+    /// Whether a node has set a timer by a clock that was ahead, while it reached no peer.
+    has_late_timer: bool,
 }
 
 impl World {

@@ -2,8 +2,8 @@
 //! a set. The message of an acknowledged call applies at least once, as does its timer unless other
 //! calls use the same name.
 //!
-//! A timer that was set while several clocks were far ahead may outlast the run. It must then still
-//! be stored.
+//! A timer that was set while several clocks were far ahead, or the clock of a node that reached no
+//! peer, may outlast the run. It must then still be stored.
 
 use super::replicas::{StoredEntries, handler_key, timer_due_ms};
 use crate::services::counters::SHARED_TIMER;

@@ -9,10 +9,11 @@ use rkv_ring::Slot;
 use super::clients::{KEYS, MAX_TIMER_MS};
 use crate::check::converges;
 use crate::check::services::{at_least_once, exactly_once, executors, replicas};
-use crate::node::WALL_START_MS;
+use crate::node::{SimNode, WALL_START_MS};
 use crate::services::counters;
 use crate::services::journal::{CallNumber, ExecutionId, Journal, Observation, Operation};
 use crate::world::World;
+use crate::world::clocks::JUMP_MS;
 
 /// The time within which a call must succeed beside a stalled handler.
 const PROBE_TIMEOUT_MS: u64 = 1_000;
@@ -22,6 +23,13 @@ pub(super) struct StallProbe {
     pub(super) stalled: VnodeId,
     calls: Vec<CallNumber>,
     until_ms: u64,
+}
+
+/// Returns whether the clock of `node` is far ahead, and no peer can contradict it.
+fn is_ahead_without_peers(node: &SimNode) -> bool {
+    let running = node.running.as_ref();
+    node.offset_ms() > JUMP_MS
+        && running.is_some_and(|running| running.engine.view().peers_up().next().is_none())
 }
 
 impl World {
@@ -52,6 +60,10 @@ impl World {
         let operation = &execution.command.operation;
         self.log(|| format!("{}: {:?}", journal.describe(id), execution.access));
         self.count(format!("executed {}", operation.name()));
+        if matches!(operation, Operation::Schedule { .. }) {
+            let node = self.nodes.iter().find(|node| node.name == execution.node);
+            self.services.has_late_timer |= node.is_some_and(is_ahead_without_peers);
+        }
         if !self.options.is_planned_only() {
             return Ok(());
         }
@@ -95,7 +107,8 @@ impl World {
         executors::exactly_one(&self.nodes, &ring)?;
         let journal = self.services.journal.lock();
         if !self.observer.is_excused() {
-            let due_by_ms = match self.had_several_wrong_clocks {
+            let may_be_late = self.had_several_wrong_clocks || self.services.has_late_timer;
+            let due_by_ms = match may_be_late {
                 true => WALL_START_MS + self.options.trouble_ms + self.options.settle_within_ms / 2,
                 false => u64::MAX,
             };
