@@ -110,6 +110,15 @@ impl Headroom {
         above_reserve.max(self.room() / 2)
     }
 
+    /// Returns the space that a compaction can use without stopping puts, which keep a quarter of
+    /// the space above the reserve. On a low disk, freeing space comes first, so this is all room.
+    pub(crate) fn room_beside_puts(&self) -> u64 {
+        match self.is_low() {
+            true => self.room(),
+            false => (self.free - self.reserve) / 4 * 3,
+        }
+    }
+
     /// Returns the target size of a table.
     pub(crate) fn table_bytes(&self) -> u64 {
         (self.total / SEGMENT_SHARE / 2).clamp(MIN_FILE_BYTES, MAX_TABLE_BYTES)

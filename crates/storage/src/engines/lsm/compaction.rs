@@ -218,7 +218,8 @@ impl Compactor {
                 return Ok(());
             }
             let placed = self.place_bulk_tables();
-            match placed.and_then(|()| self.run_if_it_fits(self.leveled())) {
+            let run_leveled = || self.run_within(Headroom::room_beside_puts, self.leveled());
+            match placed.and_then(|()| run_leveled()) {
                 Err(Error::Full) => self.push_any_level(),
                 result => result,
             }
@@ -261,11 +262,21 @@ impl Compactor {
         &self,
         strategy: impl CompactionStrategy + 'static,
     ) -> Result<(), Error> {
+        self.run_within(Headroom::room, strategy)
+    }
+
+    /// Runs one compaction. Fails with [`Error::Full`] if its input is larger than `limit` allows.
+    fn run_within(
+        &self,
+        limit: fn(&Headroom) -> u64,
+        strategy: impl CompactionStrategy + 'static,
+    ) -> Result<(), Error> {
         let headroom = self.tree.headroom();
-        let is_roomy = !headroom.is_low() && self.level_bytes(0..LAST_LEVEL + 1) <= headroom.room();
+        let max_bytes = limit(&headroom);
+        let is_roomy = !headroom.is_low() && self.level_bytes(0..LAST_LEVEL + 1) <= max_bytes;
         let fits = is_roomy
             || match self.input_bytes(&strategy) {
-                Some(bytes) => bytes <= headroom.room(),
+                Some(bytes) => bytes <= max_bytes,
                 // The strategy also does nothing if it considers its best choice too large.
                 None => !headroom.is_low() || !self.is_l0_overdue(),
             };

@@ -1,6 +1,6 @@
 //! Tests a tree on a small simulated disk.
 
-use lsm_tree::compaction::MoveDown;
+use lsm_tree::compaction::{MoveDown, PullDown};
 use rkv_testkit::eventually;
 
 use super::flush::tests::ingest;
@@ -269,4 +269,51 @@ fn unmeasured_garbage_is_reclaimed_after_another_file_has_taken_the_reserve() {
     lsm.compactor.retry_if_full(later, &|| Ok(())).unwrap();
     lsm.compactor.collect_garbage().unwrap();
     assert!(!lsm.tree.headroom().is_full());
+}
+
+/// Runs `compact` on a disk that is almost low, and checks that the reserve stays free. Level 5
+/// replaces every `stride`th key of level 6, and `fill_level_5` takes each table from level 0.
+fn assert_leaves_the_reserve(stride: usize, fill_level_5: fn(&Lsm), compact: fn(&mut Lsm)) {
+    let dir = temp_dir();
+    let disk = Disk::mount(dir.path(), DISK_BYTES);
+    let mut lsm = Lsm::create(&dir.path().join("lsm"), MemoryLimits::default()).unwrap();
+    compact_inline(&mut lsm);
+    let old = Vec::from_iter((0..2_600).map(|n| (key(1, n), noise(n, SMALL))));
+    let numbers = (0..2_600).step_by(stride);
+    let new = Vec::from_iter(numbers.map(|n| (key(1, n), noise(!n, SMALL))));
+    let add_tables = |entries: &[(Bytes, Bytes)], move_down: fn(&Lsm)| {
+        for table in entries.chunks(100) {
+            let puts = table.iter().cloned();
+            apply(&lsm, puts.map(|(key, value)| Op::Put(key, value)));
+            lsm.sync().unwrap();
+            move_down(&lsm);
+        }
+    };
+    add_tables(&old, |lsm| lsm.compactor.run(MoveDown(0, 6)).unwrap());
+    add_tables(&new, fill_level_5);
+    let reserve = lsm.tree.headroom().reserve;
+    (disk.foreign_bytes).store(disk.free() - reserve / 8 * 17, Ordering::Relaxed);
+    let upper_bytes = lsm.compactor.level_bytes(0..6);
+
+    compact(&mut lsm);
+    assert!(lsm.compactor.level_bytes(0..6) < upper_bytes);
+    let least_free = disk.least_free.load(Ordering::Relaxed);
+    assert!(least_free >= reserve, "{least_free} of {reserve} bytes");
+    let latest = std::collections::BTreeMap::from_iter(old.into_iter().chain(new));
+    assert!(lsm.scan(&[], &[0xff; 9]).map(Result::unwrap).eq(latest));
+}
+
+#[test]
+fn ordinary_compaction_of_a_wide_table_leaves_the_reserve_free() {
+    // Like a full compaction, this writes a single table.
+    let merge = |lsm: &Lsm| lsm.compactor.run(PullDown(0, 5)).unwrap();
+    assert_leaves_the_reserve(4, merge, compact_inline);
+}
+
+#[test]
+fn full_compaction_of_a_large_upper_level_leaves_the_reserve_free() {
+    let keep_tables = |lsm: &Lsm| lsm.compactor.run(MoveDown(0, 5)).unwrap();
+    assert_leaves_the_reserve(1, keep_tables, |lsm| {
+        lsm.compactor.merge_in_steps().unwrap();
+    });
 }

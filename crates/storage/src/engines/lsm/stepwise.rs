@@ -17,6 +17,7 @@ use lsm_tree::{AbstractTree as _, InternalValue, KeyRange, Table};
 
 use super::compaction::{Compactor, LAST_LEVEL};
 use super::convert;
+use crate::disk::headroom::Headroom;
 use crate::error::Error;
 
 /// The level that is split into narrow tables.
@@ -91,12 +92,23 @@ impl Compactor {
         tables.map(shape).collect()
     }
 
-    /// Compacts the levels above the last one downwards, until the disk has room for their copy.
+    /// Compacts the levels above the last one downwards, until the disk has room for their copy. If
+    /// possible, that copy also leaves room for puts.
     fn shrink_upper_levels(&self) -> Result<(), Error> {
+        match self.shrink_to_fit(Headroom::room_beside_puts) {
+            Err(Error::Full) if !self.tree.headroom().is_low() => {
+                self.shrink_to_fit(Headroom::room)
+            }
+            result => result,
+        }
+    }
+
+    /// Compacts the levels above the last one until they take three quarters of `limit` at most.
+    fn shrink_to_fit(&self, limit: fn(&Headroom) -> u64) -> Result<(), Error> {
         // The bound matters only if writes arrive as fast as the levels shrink.
         for _ in 0..(self.tree.table_count() + 1) * usize::from(LAST_LEVEL) {
             let _upper = self.upper.lock();
-            if self.level_bytes(0..LAST_LEVEL) <= self.tree.headroom().room() / 4 * 3 {
+            if self.level_bytes(0..LAST_LEVEL) <= limit(&self.tree.headroom()) / 4 * 3 {
                 return Ok(());
             }
             self.push_any_level()?;
@@ -105,14 +117,22 @@ impl Compactor {
     }
 
     /// Runs any one compaction that moves tables down and fits the disk, or else cuts a table so
-    /// that a later one does. The caller must hold `upper`.
+    /// that a later one does. Prefers those that stop no puts. The caller must hold `upper`.
     pub(super) fn push_any_level(&self) -> Result<(), Error> {
         let headroom = self.tree.headroom();
+        match self.push_within(headroom.room_beside_puts()) {
+            Err(Error::Full) if !headroom.is_low() => self.push_within(headroom.room()),
+            result => result,
+        }
+    }
+
+    /// Runs a compaction that rewrites at most `max_bytes`, or else cuts a table.
+    fn push_within(&self, max_bytes: u64) -> Result<(), Error> {
         let fits = |strategy: &Leveled| {
-            (self.input_bytes(strategy)).is_some_and(|bytes| bytes <= headroom.room())
+            (self.input_bytes(strategy)).is_some_and(|bytes| bytes <= max_bytes)
         };
         // A smaller target gives the highest level priority over level 0.
-        let target_bytes = headroom.table_bytes();
+        let target_bytes = self.tree.headroom().table_bytes();
         let highest = [1, 2, 4].map(|divisor| push_highest(target_bytes / divisor));
         let mut strategies = highest.into_iter().chain([push_lowest(target_bytes)]);
         match strategies.find(fits) {
@@ -193,7 +213,7 @@ impl Compactor {
         let Some(bytes) = self.input_bytes(&strategy) else {
             return cut();
         };
-        let is_narrow = bytes <= headroom.room().min(2 * step_bytes);
+        let is_narrow = bytes <= headroom.room_beside_puts().min(2 * step_bytes);
         match if is_narrow { merge() } else { cut() } {
             Err(Error::Full) if is_narrow => cut(),
             Err(Error::Full) => merge(),
