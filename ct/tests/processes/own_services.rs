@@ -69,18 +69,20 @@ async fn call(client: &Client, who: &str) -> Result<u64, rkv_client::Error> {
     Ok(LIMIT - left.unwrap_or(0))
 }
 
-/// Makes calls and reports whether each was acknowledged. An unacknowledged call may have been
+/// Makes calls and reports the key and the error, if any, of each. A call with an error may have been
 /// executed.
 async fn calls(
     client: Client,
     number: u64,
-    outcome_tx: UnboundedSender<(u64, bool)>,
+    outcome_tx: UnboundedSender<(u64, Option<String>)>,
 ) -> Result<()> {
     for n in 0..CALLS {
         let key = (number + n) % KEYS;
         match call(&client, &format!("who{key}")).await {
-            Ok(_) => outcome_tx.send((key, true))?,
-            Err(error) if error.was_maybe_applied() => outcome_tx.send((key, false))?,
+            Ok(_) => outcome_tx.send((key, None))?,
+            Err(error) if error.was_maybe_applied() => {
+                outcome_tx.send((key, Some(error.to_string())))?
+            }
             Err(error) => return Err(error.into()),
         }
     }
@@ -93,17 +95,21 @@ fn killed_node_loses_no_acknowledged_call() -> Result<()> {
     let runtime = Runtime::new()?;
     let client = runtime.block_on(client(&cluster))?;
     let (mut acknowledged, mut unknown) = (BTreeMap::new(), 0);
+    let mut errors = BTreeMap::new();
     for node in 0..3 {
         let (outcome_tx, mut outcome_rx) = unbounded_channel();
         let callers = (0..CALLERS).map(|number| calls(client.clone(), number, outcome_tx.clone()));
         let callers: Vec<_> = callers.map(|caller| runtime.spawn(caller)).collect();
         drop(outcome_tx);
         let mut count = 0;
-        while let Some((key, is_acknowledged)) = outcome_rx.blocking_recv() {
+        while let Some((key, error)) = outcome_rx.blocking_recv() {
             count += 1;
-            match is_acknowledged {
-                true => *acknowledged.entry(key).or_insert(0) += 1,
-                false => unknown += 1,
+            match error {
+                None => *acknowledged.entry(key).or_insert(0) += 1,
+                Some(error) => {
+                    unknown += 1;
+                    *errors.entry((node, error)).or_insert(0) += 1;
+                }
             }
             if count == CALLERS * CALLS / 2 {
                 cluster.nodes[node].kill()?;
@@ -127,7 +133,7 @@ fn killed_node_loses_no_acknowledged_call() -> Result<()> {
     // The test proves nothing if most outcomes are unknown.
     ensure!(
         unknown <= 3 * CALLERS * CALLS / 10,
-        "{unknown} calls are unknown"
+        "{unknown} calls are unknown, by round and error: {errors:#?}"
     );
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! An in-flight request: its state machine, its callback and the output of each step.
 
-use rkv_messages::message::Command;
+use bytes::Bytes;
+use rkv_messages::message::{Answer, Command};
 use rkv_quorum::clock::Clock;
 use rkv_quorum::object::Object;
 use rkv_quorum::outcome::{ErrorKind, GetOutcome, PutOutcome, QuorumError};
@@ -33,13 +34,25 @@ pub(super) enum Machine {
     Ask(NodeName, OnSuspicion, Option<Done<Option<Reply>>>),
 }
 
-/// The treatment of a single command whose recipient becomes suspected.
+/// The treatment of a single command whose recipient becomes suspected or unreachable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OnSuspicion {
     /// Report that there is no reply, so that the caller can try another replica.
     Abandon,
-    /// Keep waiting, because the command must not be repeated.
+    /// Keep waiting, because the command must not be repeated. One that is known not to have been
+    /// sent gets [`Answer::Busy`], so that the caller can tell it from one without a reply.
     Wait,
+}
+
+impl OnSuspicion {
+    /// Returns the result of a command that was never sent to `node`.
+    fn unsent(self, node: NodeName) -> Option<Reply> {
+        (self == OnSuspicion::Wait).then(|| Reply {
+            node,
+            answer: Answer::Busy,
+            body: Bytes::new(),
+        })
+    }
 }
 
 pub(super) struct InFlight {
@@ -135,6 +148,7 @@ impl InFlight {
                     {
                         return;
                     }
+                    Event::Unreachable(node, _, false) => on_suspicion.unsent(node),
                     Event::Liveness(..) | Event::Unreachable(..) | Event::Tick => None,
                     Event::Begin | Event::Answer(..) | Event::Preflist(_) => return,
                 };
@@ -155,7 +169,7 @@ impl InFlight {
             Machine::Get(_, done, _) => {
                 Completion::Get(done?, Err(QuorumError::of_get(ErrorKind::Busy, counted)))
             }
-            Machine::Ask(_, _, done) => Completion::Ask(done?, None),
+            Machine::Ask(to, on_suspicion, done) => Completion::Ask(done?, on_suspicion.unsent(to)),
         })
     }
 

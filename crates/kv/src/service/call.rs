@@ -64,7 +64,7 @@ pub(super) struct ServiceCall {
     /// The only owner that may execute the command, if the choice is not free.
     pub(super) only: Option<NodeName>,
     pub(super) until_ms: u64,
-    /// Owners that have replied that they are busy.
+    /// Owners that have replied that they are busy, or to which the call could not be sent.
     pub(super) busy_owners: Vec<NodeName>,
     /// The most recent rejection.
     pub(super) rejection: Option<(Partition, Reply)>,
@@ -120,8 +120,9 @@ impl ServiceRouter {
     /// another service under the same number are skipped. `scope` sets the replicas and the quorum
     /// of the command's writes.
     ///
-    /// If an owner does not execute the command because it is busy, is not the executor or is no
-    /// longer an owner, the call is retried until the timeout, on the next owner where possible.
+    /// If an owner does not execute the command because it is busy, is not the executor, is no
+    /// longer an owner or was never sent it, the call is retried until the timeout, on the next owner
+    /// where possible.
     pub fn call(
         self: &Arc<Self>,
         service: (ServiceId, Option<String>),
@@ -216,7 +217,7 @@ impl ServiceRouter {
         let Some(to) = to else {
             if call.busy_owners.is_empty() && !self.coordinator.has_suspect(&preflist, call.scope.n)
             {
-                return (call.done)(None);
+                return (call.done)(call.rejection);
             }
             call.busy_owners.clear();
             return self.run_call_later(call);
@@ -261,5 +262,80 @@ impl ServiceRouter {
             return (call.done)(call.rejection);
         }
         self.node.defer(self, move |router| router.run_call(call));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::Receiver;
+
+    use rkv_messages::message::Envelope;
+    use rkv_quorum::Clock;
+    use rkv_vnode::service::ping::PING;
+
+    use super::*;
+    use crate::test_node::{TestNetwork, callback, memory_store, ring_of_three, start};
+    use crate::{NodeCore, NodeLimits};
+
+    /// Starts node `a` of a ring whose replica sets consist of `owners`.
+    fn coordinator(owners: [&str; 3]) -> (Arc<TestNetwork>, Arc<NodeCore>) {
+        let mut ring = ring_of_three();
+        ring.rows.fill(owners.map(Into::into).to_vec());
+        let network = TestNetwork::with_virtual_time();
+        let [env, ..] = ["a", "b", "c"].map(|name| network.attach(name.into()));
+        let node_core = start(
+            ("a".into(), 1),
+            Arc::new(ring),
+            memory_store(),
+            Arc::new(env),
+            Arc::new(Clock::new(1, 500)),
+            NodeLimits::default(),
+        );
+        (network, node_core)
+    }
+
+    fn ping(node_core: &NodeCore) -> Receiver<Option<(Partition, Reply)>> {
+        let (done, result) = callback();
+        let call = (Bytes::from_static(b"1"), CallScope::default());
+        node_core
+            .services()
+            .call((PING, None), b"k", call, 5_000, done);
+        result
+    }
+
+    /// Removes all messages for `owner` from the network.
+    fn take(network: &TestNetwork, owner: &NodeName) -> Vec<Envelope> {
+        let messages = std::iter::from_fn(|| network.take(|to| to == owner));
+        Vec::from_iter(messages.map(|(_, _, message)| Envelope { clock: 0, message }))
+    }
+
+    #[test]
+    fn undelivered_call_goes_to_the_next_owner() {
+        let (network, node_core) = coordinator(["b", "a", "c"]);
+        let (result, first) = (ping(&node_core), NodeName::from("b"));
+        node_core.unreachable(&first, &take(&network, &first));
+        let (_, reply) = result.try_recv().unwrap().expect("the outcome is unknown");
+        assert_eq!(reply.node.as_str(), "a");
+        assert_eq!(reply.answer, Answer::Custom(Bytes::from_static(b"2")));
+    }
+
+    #[test]
+    fn call_that_may_have_been_delivered_is_not_repeated() {
+        let (_network, node_core) = coordinator(["b", "a", "c"]);
+        let result = ping(&node_core);
+        node_core.unreachable(&"b".into(), &[]);
+        assert!(result.try_recv().unwrap().is_none());
+    }
+
+    #[test]
+    fn undelivered_call_is_rejected_once_no_owner_is_left() {
+        let (network, node_core) = coordinator(["b"; 3]);
+        let (result, owner) = (ping(&node_core), NodeName::from("b"));
+        node_core.connection_lost(&owner);
+        node_core.unreachable(&owner, &take(&network, &owner));
+        node_core.suspect(&owner, false);
+        node_core.tick();
+        let (_, reply) = result.try_recv().unwrap().expect("the outcome is unknown");
+        assert_eq!(reply.answer, Answer::Busy);
     }
 }

@@ -201,6 +201,8 @@ pub(crate) struct Journal {
     pub(crate) calls: Vec<ClientCall>,
     pub(crate) executions: Vec<Execution>,
     pub(crate) unchecked: Vec<Observation>,
+    /// The calls of which an attempt has ended without a reply.
+    pub(crate) unanswered: BTreeSet<CallNumber>,
 }
 
 impl Journal {

@@ -78,7 +78,7 @@ impl World {
                 GroupMessage::Ask { .. } | GroupMessage::Relayed { .. }
             ),
             // The same holds for the calls of services.
-            message => self.options.services.is_some() && super::services::is_call(message),
+            message => self.is_service_call(message),
         };
         let is_unreliable = !self.healed && !self.options.outages;
         let twice = is_unreliable && self.rng.random_range(0..TWICE_ONE_IN) == 0 && !is_ask;
@@ -133,6 +133,9 @@ impl World {
         speaks_as: Option<GossipState>,
         mut envelope: Envelope,
     ) {
+        if self.nodes[to].running.is_none() && self.is_service_call(&envelope.message) {
+            self.return_call((from, to), &envelope);
+        }
         if let (Some(running), Some(facts)) = (&self.nodes[to].running, speaks_as) {
             let start = (facts.incarnation, facts.boot);
             let name = &self.nodes[from].name;

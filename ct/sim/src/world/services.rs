@@ -23,8 +23,6 @@ use super::{FAULTS_FROM_MS, SimEvent, World};
 use crate::check::services::output_gate::OutputGate;
 use crate::services::journal::{CallNumber, SharedJournal};
 
-pub(super) use traffic::is_call;
-
 /// The longest time that a node's distance adds to each of its messages.
 const MAX_LATENCY_MS: u64 = 25;
 

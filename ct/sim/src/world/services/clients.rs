@@ -128,10 +128,11 @@ impl World {
         });
         let journal = self.services.journal.clone();
         let done = Box::new(move |reply: Option<(Partition, Reply)>| {
+            let mut journal = journal.lock();
             let Some((_, reply)) = reply else {
+                journal.unanswered.insert(number);
                 return;
             };
-            let mut journal = journal.lock();
             // The network records the replies of other nodes when they are sent.
             if reply.node == coordinator {
                 journal.record_answer(&reply.answer);
