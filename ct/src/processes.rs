@@ -258,14 +258,19 @@ impl Processes {
     ///
     /// `cluster wait` alone ignores a restarted member that still counts as unreachable.
     pub fn settle(&self) -> Result<()> {
+        self.await_connected()?;
+        let wait = ["cluster", "wait", "--timeout", "60"];
+        self.nodes[0].cli(&wait).map(drop)
+    }
+
+    /// Waits until each running member has received a report from every other.
+    pub fn await_connected(&self) -> Result<()> {
         let mut outcome = Ok(());
         let waited = eventually("the running members to reach each other", || {
             outcome = self.expect_connected();
             outcome.is_ok()
         });
-        outcome.and(waited)?;
-        let wait = ["cluster", "wait", "--timeout", "60"];
-        self.nodes[0].cli(&wait).map(drop)
+        outcome.and(waited)
     }
 
     /// Fails if a running member of the first node's cluster gets no report from another.

@@ -6,7 +6,6 @@
 
 mod majority;
 mod pause;
-mod step;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,7 +21,6 @@ use crate::local_node::LocalNode;
 
 use majority::MajorityClock;
 use pause::PauseDetector;
-use step::StepDetector;
 
 /// A reading of both clocks that takes longer is repeated.
 const MAX_CLOCK_READ_MS: u64 = 2;
@@ -36,7 +34,16 @@ pub struct ClockGuard {
     may_stamp: AtomicBool,
     majority: Mutex<MajorityClock>,
     pauses: Mutex<PauseDetector>,
-    steps: StepDetector,
+    /// Whether the wall clock has been stepped since [`ClockGuard::detect_step`] last returned.
+    has_stepped: AtomicBool,
+}
+
+/// This node's clocks at one instant.
+#[derive(Clone, Copy)]
+struct LocalClocks {
+    now_ms: u64,
+    wall_ms: u64,
+    hybrid_time: u64,
 }
 
 impl ClockGuard {
@@ -46,7 +53,7 @@ impl ClockGuard {
             hlc,
             may_stamp: AtomicBool::new(drift.may_stamp()),
             majority: Mutex::new(MajorityClock::new(drift.max_drift_ms())),
-            steps: StepDetector::new(drift.max_drift_ms()),
+            has_stepped: AtomicBool::new(false),
             drift: Mutex::new(drift),
             pauses: Mutex::default(),
         })
@@ -105,8 +112,9 @@ impl ClockGuard {
     /// Fails if this node's clock is not accurate enough to timestamp a write. Call it immediately
     /// before timestamping, because drift may have been detected since the request arrived.
     pub(crate) fn check_drift(&self) -> Result<(), KvError> {
-        // This comes first, because a tick updates `may_stamp` before it accounts for the step.
-        if let Some(step_ms) = self.steps.forward_step_ms(|| self.read_clocks()) {
+        // Until a step is reviewed, the peers' clocks still seem to agree with this node's. This
+        // comes first, because a review updates `may_stamp` before it accounts for the step.
+        if let Some(step_ms) = self.node.host().unreviewed_clock_step_ms() {
             let median_ms = -step_ms;
             return Err(KvError::Drift { median_ms });
         }
@@ -145,39 +153,36 @@ impl ClockGuard {
     /// ignored.
     pub fn observe(&self, from: &NodeName, clock: u64) {
         if clock != 0 {
-            let wall_ms = self.node.env().wall_ms();
-            let local = self.hlc.reading(wall_ms);
-            let (now_ms, unix_ms) = (self.node.now_ms(), Timestamp::last_of(clock).wall_ms());
-            let lag_ms = wall_ms.saturating_sub(unix_ms);
-            self.update_drift(|drift| {
+            let unix_ms = Timestamp::last_of(clock).wall_ms();
+            let local = self.update_drift(|drift, local| {
+                let lag_ms = local.wall_ms.saturating_sub(unix_ms);
                 // A reading that was queued during a pause is no evidence for or against the clock.
-                if lag_ms <= drift.max_drift_ms() || !self.pauses.lock().explains(lag_ms, now_ms) {
-                    drift.observe(from, clock, local, wall_ms);
+                if lag_ms <= drift.max_drift_ms()
+                    || !self.pauses.lock().explains(lag_ms, local.now_ms)
+                {
+                    drift.observe(from, clock, local.hybrid_time, local.wall_ms);
                 }
             });
-            self.hlc.witness(clock, wall_ms);
-            self.majority.lock().observe(from, now_ms, unix_ms);
+            self.hlc.witness(clock, local.wall_ms);
+            self.majority.lock().observe(from, local.now_ms, unix_ms);
         }
     }
 
     /// Forgets the clock of a peer that is down.
     pub(crate) fn forget(&self, peer: &NodeName) {
-        self.update_drift(|drift| drift.forget(peer));
+        self.update_drift(|drift, _| drift.forget(peer));
     }
 
     /// Returns whether the wall clock has been stepped since the last call. If so, the caller
     /// should obtain new readings from the peers.
     pub(crate) fn detect_step(&self, now_ms: u64) -> bool {
         self.pauses.lock().tick(now_ms);
-        let wall_ms = self.node.env().wall_ms();
-        let local = self.hlc.reading(wall_ms);
-        let has_stepped = self.update_drift(|drift| drift.passes(now_ms, wall_ms, local));
-        if self.update_drift(Drift::is_left_ahead) {
-            self.hlc.set_back(wall_ms);
-        }
-        let has_peers = self.drift.lock().has_peers();
-        self.steps.tick(now_ms, wall_ms, has_peers);
-        has_stepped
+        self.update_drift(|drift, local| {
+            if drift.is_left_ahead() {
+                self.hlc.set_back(local.wall_ms);
+            }
+        });
+        self.has_stepped.swap(false, Ordering::Relaxed)
     }
 
     /// Tells the vnodes whether they may purge expired values and tombstones.
@@ -188,12 +193,29 @@ impl ClockGuard {
         self.node.host().clock_fits(may_purge);
     }
 
-    fn update_drift<T>(&self, update: impl FnOnce(&mut Drift) -> T) -> T {
+    /// Accounts for a step of the wall clock, applies `update` and publishes the result. Returns the
+    /// clocks that it has used.
+    ///
+    /// The peers' offsets must all refer to one setting of the wall clock, or a step would count
+    /// twice or not at all. The clocks are therefore read under the lock.
+    fn update_drift(&self, update: impl FnOnce(&mut Drift, LocalClocks)) -> LocalClocks {
         let mut drift = self.drift.lock();
-        let output = update(&mut drift);
+        let (now_ms, wall_ms) = self.read_clocks();
+        let local = LocalClocks {
+            now_ms,
+            wall_ms,
+            hybrid_time: self.hlc.reading(wall_ms),
+        };
+        if drift.passes(now_ms, wall_ms, local.hybrid_time) {
+            self.has_stepped.store(true, Ordering::Relaxed);
+        }
+        update(&mut drift, local);
         self.may_stamp.store(drift.may_stamp(), Ordering::Release);
-        self.node.host().correct_clock(drift.correction_ms());
-        output
+        let wall_offset_ms = drift.has_peers().then_some(wall_ms as i64 - now_ms as i64);
+        self.node
+            .host()
+            .review_clock(drift.correction_ms(), wall_offset_ms);
+        local
     }
 
     /// Returns the monotonic and the wall clock at one instant. A pause between the two readings
@@ -246,10 +268,48 @@ mod tests {
             base.network.advance(HOUR_MS);
             assert_eq!(base.clock.check_drift(), Ok(()), "a pause is not a step");
 
-            base.network.step_wall_clock(HOUR_MS);
+            base.network.step_wall_clock(HOUR_MS as i64);
             assert_eq!(base.clock.check_drift().is_ok(), peers.is_empty());
             assert!(base.clock.detect_step(base.node.now_ms()));
             assert_eq!(base.clock.check_drift().is_ok(), peers.is_empty());
+        }
+    }
+
+    #[test]
+    fn expiry_follows_the_peers_through_steps_in_any_order_of_ticks_and_messages() {
+        const HOUR: i64 = HOUR_MS as i64;
+        // `None` is a tick, and a name is a message from that peer.
+        let orders = [
+            [None, Some("b"), Some("c")],
+            [Some("b"), None, Some("c")],
+            [Some("b"), Some("c"), None],
+        ];
+        for events in orders {
+            let base = Foundation::new(&ring_of_three());
+            base.network.advance(10 * HOUR_MS);
+            let mut true_ms = base.node.wall_ms();
+            for step_ms in [0, HOUR, -HOUR, -HOUR, HOUR] {
+                base.network.step_wall_clock(step_ms);
+                let error_ms = base.node.wall_ms().abs_diff(true_ms);
+                assert!(
+                    error_ms <= 30,
+                    "off by {error_ms} ms after a step of {step_ms}"
+                );
+                for event in events {
+                    base.network.advance(10);
+                    true_ms += 10;
+                    match event {
+                        Some(peer) => base.clock.observe(&peer.into(), true_ms << 16),
+                        None => drop(base.clock.detect_step(base.node.now_ms())),
+                    }
+                    // Hybrid time stalls after a step back, which costs up to a tick of precision.
+                    let error_ms = base.node.wall_ms().abs_diff(true_ms);
+                    assert!(
+                        error_ms <= 30,
+                        "off by {error_ms} ms at {event:?} of {events:?}, after a step of {step_ms}"
+                    );
+                }
+            }
         }
     }
 

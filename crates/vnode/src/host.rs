@@ -23,6 +23,7 @@
 //! - `counting`: counts the replicas' entries in the background.
 //! - `summaries`: saves those counts at shutdown, and verifies them.
 //! - `peer_hints`: which peers hold hints for a replica that is catching up.
+//! - `expiry_clock`: the time by which entries expire.
 //! - `gc_barrier`: whether tombstones may be reaped.
 //! - `marks`: access for the change logs of quorum keyspaces.
 //! - `report`: the data for `rkv status`.
@@ -35,6 +36,7 @@
 mod batch;
 mod cold_reads;
 mod counting;
+mod expiry_clock;
 mod fence;
 mod gc_barrier;
 mod losses;
@@ -53,7 +55,7 @@ mod summaries;
 mod work;
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use arc_swap::{ArcSwap, Guard};
@@ -121,8 +123,7 @@ pub struct Host {
     sweep: AtomicUsize,
     /// Whether this node's clock agrees with its peers' clocks. False until reported otherwise.
     clock_fits: AtomicBool,
-    /// The offset added to the wall clock if peers have found it to be wrong.
-    correction_ms: AtomicI64,
+    expiry_clock: expiry_clock::ExpiryClock,
     loss_watch: losses::LossWatch,
     rollback: rollback::RollbackWatch,
     /// The change of the partition count in progress, if any.
@@ -241,6 +242,7 @@ impl Host {
             sweeps: Limits::new(MAX_CONCURRENT_SWEEPS),
             budget: Budget::new(settings.bytes_per_s),
             counters,
+            expiry_clock: expiry_clock::ExpiryClock::new(settings.max_drift_ms),
             settings,
             view: ArcSwap::from_pointee(view),
             services,
@@ -251,7 +253,6 @@ impl Host {
             events: OnceLock::new(),
             sweep: AtomicUsize::new(0),
             clock_fits: AtomicBool::new(false),
-            correction_ms: AtomicI64::new(0),
             loss_watch: losses::LossWatch::default(),
             rollback,
             resize_state: ResizeState::default(),
@@ -613,20 +614,30 @@ impl Host {
 
     /// Sets the offset in milliseconds that [`Host::wall_ms`] adds to the local wall clock.
     pub fn correct_clock(&self, by_ms: i64) {
-        if self.settings.fault.active() == Fault::OwnClockAlone {
-            return;
-        }
-        // This runs for every message, so avoid writing the shared cache line needlessly.
-        if self.correction_ms.load(Ordering::Relaxed) != by_ms {
-            self.correction_ms.store(by_ms, Ordering::Relaxed);
-        }
+        self.review_clock(by_ms, None);
+    }
+
+    /// Like [`Host::correct_clock`], for a wall clock that is `wall_offset_ms` ahead of the
+    /// monotonic clock. Until the next call, [`Host::wall_ms`] ignores steps from that offset.
+    #[doc(hidden)]
+    pub fn review_clock(&self, correction_ms: i64, wall_offset_ms: Option<i64>) {
+        let correction_ms = match self.fault() {
+            Fault::OwnClockAlone => 0,
+            _ => correction_ms,
+        };
+        self.expiry_clock.review(correction_ms, wall_offset_ms);
+    }
+
+    /// Returns the size of a forward step of the wall clock since [`Host::review_clock`].
+    #[doc(hidden)]
+    pub fn unreviewed_clock_step_ms(&self) -> Option<i64> {
+        self.expiry_clock.forward_step_ms(&*self.env)
     }
 
     /// Returns the Unix time in milliseconds used for expiry: the local wall clock, corrected to
     /// the peers' time if they have found it to be wrong.
     pub fn wall_ms(&self) -> u64 {
-        let correction_ms = self.correction_ms.load(Ordering::Relaxed);
-        self.env.wall_ms().saturating_add_signed(correction_ms)
+        self.expiry_clock.unix_ms(&*self.env)
     }
 
     /// Returns the injected fault.

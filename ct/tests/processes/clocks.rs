@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use rkv_ct::clock::WrongClock;
 use rkv_ct::processes::{
-    NodeOptions, Processes, Redis, Reply, eventually, expect_all, expect_equal_copies,
+    DEFAULT_TIMEOUT, NodeOptions, Processes, Redis, Reply, eventually, expect_all,
+    expect_equal_copies,
 };
 use rkv_ct::transient::expect_once_served;
 
@@ -58,6 +59,33 @@ fn expect_true_time(redis: &mut Redis) -> Result<()> {
     Ok(())
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Writes {
+    Accepted,
+    Rejected,
+}
+
+/// Waits for a node to notice a step of its clock. It reads without a pause, so that some reads
+/// come between the step and the node's next tick.
+fn expect_true_time_until_writes_are(expected: Writes, redis: &mut Redis) -> Result<()> {
+    let begun = Instant::now();
+    loop {
+        let writes = match redis.call(&["SET", "k", "v"])? {
+            Reply::Simple(_) => Writes::Accepted,
+            Reply::Error(why) if why.starts_with("TRYAGAIN") => Writes::Rejected,
+            reply => anyhow::bail!("SET returned {reply:?}"),
+        };
+        expect_true_time(redis)?;
+        if writes == expected {
+            return Ok(());
+        }
+        ensure!(
+            begun.elapsed() < DEFAULT_TIMEOUT,
+            "writes are still {writes:?}"
+        );
+    }
+}
+
 #[test]
 fn wrong_clock_neither_expires_nor_revives_keys() -> Result<()> {
     let clock = WrongClock::new()?;
@@ -78,13 +106,11 @@ fn wrong_clock_neither_expires_nor_revives_keys() -> Result<()> {
             if restarts {
                 cluster.nodes[2].stop()?;
                 cluster.nodes[2].start()?;
+                // One peer's clock stops the node's writes, but only two can correct its time.
+                cluster.await_connected()?;
             }
             let mut wrong = cluster.nodes[2].redis()?;
-            let refuses =
-                |reply: Reply| matches!(reply, Reply::Error(why) if why.starts_with("TRYAGAIN"));
-            eventually("the node detects its clock offset", || {
-                wrong.call(&["SET", "k", "v"]).is_ok_and(refuses)
-            })?;
+            expect_true_time_until_writes_are(Writes::Rejected, &mut wrong)?;
             let begun = Instant::now();
             let watched = if restarts { SWEPT_WITHIN } else { BRIEF_WATCH };
             while begun.elapsed() < watched {
@@ -94,11 +120,7 @@ fn wrong_clock_neither_expires_nor_revives_keys() -> Result<()> {
                 std::thread::park_timeout(Duration::from_millis(100));
             }
             clock.set(&[])?;
-            eventually("its clock is right again", || {
-                let put = wrong.call(&["SET", "k", "v"]);
-                put.is_ok_and(|reply| reply == Reply::Simple("OK".to_owned()))
-            })?;
-            expect_true_time(&mut wrong)?;
+            expect_true_time_until_writes_are(Writes::Accepted, &mut wrong)?;
         }
     }
     for (key, _) in sessions() {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::mpsc::Sender;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
@@ -31,7 +31,7 @@ pub struct TestNetwork {
     /// The virtual time.
     now_ms: AtomicU64,
     /// The sum of the steps of the virtual wall clock.
-    stepped_ms: AtomicU64,
+    stepped_ms: AtomicI64,
     nodes: Mutex<BTreeSet<NodeName>>,
     in_transit: Mutex<VecDeque<InTransit>>,
     cut_links: Mutex<BTreeSet<(NodeName, NodeName)>>,
@@ -69,9 +69,9 @@ impl TestNetwork {
         self.now_us() / 1_000
     }
 
-    /// Steps the virtual wall clock forward, but not the monotonic clock.
+    /// Steps the virtual wall clock, but not the monotonic clock.
     #[cfg(test)]
-    pub(crate) fn step_wall_clock(&self, ms: u64) {
+    pub(crate) fn step_wall_clock(&self, ms: i64) {
         self.stepped_ms.fetch_add(ms, Ordering::Relaxed);
     }
 
@@ -165,7 +165,7 @@ impl World for TestEnvironment {
     fn wall_ms(&self) -> u64 {
         if self.network.started.is_none() {
             let stepped_ms = self.network.stepped_ms.load(Ordering::Relaxed);
-            return VIRTUAL_EPOCH_MS + self.now_ms() + stepped_ms;
+            return (VIRTUAL_EPOCH_MS + self.now_ms()).saturating_add_signed(stepped_ms);
         }
         let since = SystemTime::now().duration_since(UNIX_EPOCH);
         since.map_or(0, |since| since.as_millis() as u64)

@@ -28,7 +28,7 @@ pub struct Drift {
     /// Whether at least two peers showed the local wall clock to be wrong, and no peer has
     /// contradicted that since.
     is_outvoted: bool,
-    /// Wall-clock time minus monotonic time, as of the last tick.
+    /// Wall-clock time minus monotonic time, as of the last call of [`Drift::passes`].
     wall_ahead_ms: Option<i64>,
     /// Wall-clock time at which a peer first appeared to lag since the clocks last agreed.
     lagging_since_ms: Option<u64>,
@@ -93,7 +93,7 @@ impl Drift {
         self.find_median();
     }
 
-    /// Handles a tick at monotonic time `now_ms`, wall-clock time `wall_ms` and hybrid time
+    /// Records the clocks at monotonic time `now_ms`, wall-clock time `wall_ms` and hybrid time
     /// `own_time`. Returns whether the wall clock was stepped since the last call. If so, the
     /// stored offsets are adjusted, and the caller should request new readings from the peers.
     pub fn passes(&mut self, now_ms: u64, wall_ms: u64, own_time: u64) -> bool {

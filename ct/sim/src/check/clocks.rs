@@ -1,6 +1,6 @@
 //! Invariant 13: a read returns a key if and only if it has not expired in true time, within the
 //! tolerated drift, even at a node whose clock is wrong. This holds while all other clocks are
-//! correct and the node has received their readings.
+//! correct and the node has received their readings, even directly after a step of its own clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,8 @@ use crate::node::{SimNode, WALL_START_MS};
 const TOLERATED_MS: u64 = 2_000;
 /// The maximum offset of a correct clock.
 const MAX_CORRECT_OFFSET_MS: u64 = 500;
-/// The time after a clock change or a node start within which a node receives its peers' readings.
+/// The time after a peer's clock change or a node start within which a node receives its peers'
+/// readings.
 const HEARD_AFTER_MS: u64 = 1_000;
 
 /// Tracks the reads to which the invariant applies.
@@ -23,18 +24,26 @@ const HEARD_AFTER_MS: u64 = 1_000;
 pub struct Clocks {
     /// The time of the last event after which nodes must exchange clock readings again.
     unheard_ms: u64,
-    /// The tracked reads in flight.
-    reads: BTreeSet<usize>,
+    /// The time at which each node's clock was last set.
+    stepped_ms: BTreeMap<usize, u64>,
+    /// The tracked reads in flight, and their coordinators.
+    reads: BTreeMap<usize, usize>,
     /// The members that each node knows and that send it clock readings, which joining members do
     /// not.
     members: BTreeMap<NodeName, BTreeSet<NodeName>>,
 }
 
 impl Clocks {
-    /// Records that a clock was set, a node started or a link changed.
+    /// Records that a node started or a link changed.
     pub fn disturbed(&mut self, now_ms: u64) {
         self.unheard_ms = now_ms;
         self.reads.clear();
+    }
+
+    /// Records that the clock of `node` was set. Only the other nodes need a new reading.
+    pub fn stepped(&mut self, node: usize, now_ms: u64) {
+        self.stepped_ms.insert(node, now_ms);
+        self.reads.retain(|_, by| *by == node);
     }
 
     /// Records that a node adopted a ring. It has no clock readings from new members yet.
@@ -61,18 +70,22 @@ impl Clocks {
         let is_known = |at: usize| known.is_some_and(|known| known.contains(&nodes[at].name));
         let is_there =
             |at: usize| nodes[at].running.is_some() && linked.contains(&at) && is_known(at);
+        let is_heard = |at: usize| {
+            let stepped_ms = self.stepped_ms.get(&at);
+            stepped_ms.is_none_or(|stepped_ms| now_ms >= stepped_ms + HEARD_AFTER_MS)
+        };
         let mut others = (0..nodes.len()).filter(|at| *at != by);
         if now_ms >= self.unheard_ms + HEARD_AFTER_MS
-            && others.all(|at| is_there(at) && is_right(at))
+            && others.all(|at| is_there(at) && is_right(at) && is_heard(at))
         {
-            self.reads.insert(number);
+            self.reads.insert(number, by);
         }
     }
 
     /// Checks the tracked reads that have completed.
     pub fn step(&mut self, history: &History, now_ms: u64) -> Result<(), String> {
         let mut wrong = None;
-        self.reads.retain(|number| {
+        self.reads.retain(|number, _| {
             let get = &history.gets[*number];
             let (Some((at, _)), Some(saw)) = (&get.end, &get.saw) else {
                 return get.end.is_none() && now_ms < get.began_ms + 2 * HEARD_AFTER_MS;

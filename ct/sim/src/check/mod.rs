@@ -168,6 +168,11 @@ impl Observer {
         self.clocks.disturbed(now_ms);
     }
 
+    /// Records that the clock of `node` was set.
+    pub fn clock_stepped(&mut self, node: usize, now_ms: u64) {
+        self.clocks.stepped(node, now_ms);
+    }
+
     /// Records that a node started, with no knowledge of its peers' liveness.
     pub fn started(&mut self, node: usize) {
         self.tried.started(node);

@@ -131,6 +131,13 @@ impl World {
         }
     }
 
+    /// Reads every key of the default keyspace at `node`, if it has joined.
+    pub(super) fn read_all_keys(&mut self, node: usize) {
+        if self.is_joined(node) {
+            (0..self.options.keys).for_each(|number| self.get(node, &format!("k{number}")));
+        }
+    }
+
     /// Starts the final read of every key at every node.
     pub(super) fn read_back(&mut self) {
         self.reading_back = Some(self.history.lock().gets.len());

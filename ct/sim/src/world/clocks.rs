@@ -67,8 +67,9 @@ impl World {
             return (wrong.into_iter()).for_each(|node| self.set_clock(node, ACCURATE_MS));
         }
         match self.rng.random_range(0..5) {
-            // Storage faults restart nodes, and a cluster of one has to trust its clock at boot.
+            // A cluster of one has to trust its clock at boot, and storage faults restart nodes too.
             _ if self.options.storage_faults && !self.is_joined(0) => {}
+            0..3 if self.options.strong && node == 0 && self.is_sole_member(0) => {}
             0..3 if self.options.strong && self.all_run() && self.may_crash() => {
                 self.crash(node, Crash::Kill);
                 self.set_clock(node, HOUR_MS);
@@ -87,8 +88,18 @@ impl World {
                 let after = self.rng.random_range(ELECTED_AFTER_MS);
                 self.elect_later(node, after);
             }
-            _ => self.set_clock(node, HOUR_MS),
+            _ => {
+                self.set_clock(node, HOUR_MS);
+                // These reads come before the node's next tick.
+                self.read_all_keys(node);
+            }
         }
+    }
+
+    /// Returns whether no other node has been admitted to the cluster of `node`.
+    fn is_sole_member(&self, node: usize) -> bool {
+        let stored = self.nodes[node].ring_file.lock();
+        stored.as_ref().is_none_or(|it| it.ring.has_sole_member())
     }
 
     /// Sets all clocks back before the nodes boot, so that healing is a forward step.
@@ -190,7 +201,7 @@ impl World {
         self.log(|| format!("the clock of {name} is off by {offset_ms} ms"));
         let clock = &self.nodes[node].wall_offset_ms;
         clock.store(offset_ms, Ordering::Relaxed);
-        self.observer.clocks_disturbed(self.now());
+        self.observer.clock_stepped(node, self.now());
         if offset_ms.unsigned_abs() > MAX_DRIFT_MS {
             self.fault_counts.record(node);
         }
