@@ -123,3 +123,22 @@ fn every_node_publishes_each_event_once_across_leader_changes() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn joining_node_adopts_the_setting_of_the_cluster_although_its_own_is_later() -> Result<()> {
+    let cluster = Processes::start(2, "memory", "batch")?;
+    for (node, classes) in cluster.nodes.iter().zip(["Ex", "KEA"]) {
+        let reply = node.redis()?.call(&["CONFIG", "SET", SETTING, classes])?;
+        ensure!(reply.text() == "OK");
+    }
+    cluster.join()?;
+    // The joining node comes first, so that its setting has had the chance to spread.
+    for node in cluster.nodes.iter().rev() {
+        let mut redis = node.redis()?;
+        eventually("each node has the cluster's setting", || {
+            let got = redis.call(&["CONFIG", "GET", SETTING]);
+            got.is_ok_and(|got| texts(&got) == [SETTING, "xE"])
+        })?;
+    }
+    Ok(())
+}

@@ -2,16 +2,18 @@
 //!
 //! A Raft group's leader generates the events, and any node may be a leader. CONFIG SET therefore
 //! applies to the whole cluster: the latest setting wins, and is gossiped for nodes that restart or
-//! were partitioned. In standalone mode, a stored setting takes precedence.
+//! were partitioned. A node that joins another cluster discards its own. In standalone mode, a
+//! stored setting takes precedence.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use rkv_messages::redis::RedisMessage;
 use rkv_messages::tunnel::event_prefix;
+use rkv_ring::ClusterId;
 use rkv_types::EventClasses;
 use tokio::task::JoinHandle;
 
@@ -25,15 +27,23 @@ const GOSSIP_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum number of events per message.
 const MAX_EVENTS_PER_MESSAGE: usize = 256;
 
+/// The value of `notify-keyspace-events`, and its origin.
+#[derive(Clone, Copy, Default)]
+struct Setting {
+    classes: EventClasses,
+    /// The Unix time in milliseconds of the CONFIG SET. 0 means that the value comes from the
+    /// configuration or is stored, and is not gossiped.
+    set_ms: u64,
+    /// The cluster to which this node belonged when it adopted the value.
+    cluster: Option<ClusterId>,
+}
+
 /// The keyspace events of one node.
 pub(crate) struct KeyspaceEvents {
     cluster: Arc<ClusterAccess>,
     pubsub: Arc<ClusterPubSub>,
     users: Arc<Users>,
-    /// The Unix time in milliseconds of the last CONFIG SET, and the value of
-    /// `notify-keyspace-events`. Time 0 means that the value comes from the configuration or is
-    /// stored, and is not gossiped.
-    setting: Mutex<(u64, EventClasses)>,
+    setting: Mutex<Setting>,
     /// Whether a Rust client has ever asked for keyspace events.
     has_named_events: AtomicBool,
 }
@@ -78,7 +88,9 @@ impl KeyspaceEvents {
     async fn repeat_classes(self: Arc<Self>) {
         loop {
             tokio::time::sleep(GOSSIP_INTERVAL).await;
-            let (set_ms, classes) = *self.setting.lock();
+            let Setting {
+                set_ms, classes, ..
+            } = *self.setting();
             if let Some(peers) = self.cluster.peers.as_ref().filter(|_| set_ms > 0) {
                 peers.send_to_any(
                     RedisMessage::EventClasses { set_ms },
@@ -88,20 +100,34 @@ impl KeyspaceEvents {
         }
     }
 
+    /// Locks the setting. One that CONFIG SET made in another cluster first reverts to the configured
+    /// one, because it could otherwise win against that of this cluster.
+    fn setting(&self) -> MutexGuard<'_, Setting> {
+        let mut setting = self.setting.lock();
+        if setting.set_ms > 0 && setting.cluster != Some(self.cluster_id()) {
+            self.replace_classes(&mut setting, 0, self.cluster.config.event_classes);
+        }
+        setting
+    }
+
+    fn cluster_id(&self) -> ClusterId {
+        self.cluster.node_core.view().ring().cluster
+    }
+
     pub(crate) fn classes(&self) -> EventClasses {
-        self.setting.lock().1
+        self.setting().classes
     }
 
     /// CONFIG SET
     pub(crate) fn set_classes(&self, classes: EventClasses) {
         if self.cluster.shares_settings() {
-            return self.replace_classes(&mut self.setting.lock(), (0, classes));
+            return self.replace_classes(&mut self.setting(), 0, classes);
         }
         let set_ms = self
             .cluster
             .node_core
             .wall_ms()
-            .max(self.setting.lock().0 + 1);
+            .max(self.setting().set_ms + 1);
         self.adopt_classes(set_ms, classes, || false);
         if let Some(peers) = &self.cluster.peers {
             peers.broadcast(
@@ -119,16 +145,20 @@ impl KeyspaceEvents {
         classes: EventClasses,
         is_stored: impl FnOnce() -> bool,
     ) {
-        let mut setting = self.setting.lock();
-        if (set_ms, classes) > *setting && !is_stored() {
-            self.replace_classes(&mut setting, (set_ms, classes));
+        let mut setting = self.setting();
+        if (set_ms, classes) > (setting.set_ms, setting.classes) && !is_stored() {
+            self.replace_classes(&mut setting, set_ms, classes);
         }
     }
 
-    fn replace_classes(&self, setting: &mut (u64, EventClasses), new: (u64, EventClasses)) {
-        *setting = new;
+    fn replace_classes(&self, setting: &mut Setting, set_ms: u64, classes: EventClasses) {
+        *setting = Setting {
+            classes,
+            set_ms,
+            cluster: Some(self.cluster_id()),
+        };
         if let Some(strong) = &self.cluster.config.strong {
-            strong.notify_of(new.1);
+            strong.notify_of(classes);
         }
     }
 
