@@ -9,7 +9,7 @@
 //!
 //! - `listener`: accepts connections, and checks the `Host` header and the token
 //! - `local`: serves the application that embeds the node, without a socket
-//! - `input`, `error`: request parsing and the error format
+//! - `route`, `input`, `error`: the handlers' type, request parsing and the error format
 //! - `awaited`: waits for the node core's callbacks
 //! - `report`: collects the members' reports, and derives shard status and alarms from them
 //! - `availability`: the requests that fail now, or would fail without a node
@@ -43,6 +43,7 @@ mod raft;
 mod records;
 mod reload;
 mod report;
+mod route;
 mod standby;
 mod status;
 mod telemetry;
@@ -54,7 +55,6 @@ use std::sync::{Arc, OnceLock};
 
 use axum::Router;
 use axum::middleware::from_fn_with_state;
-use axum::routing::{get, post};
 use rkv_kv::NodeCore;
 use tokio::sync::Semaphore;
 
@@ -77,6 +77,7 @@ use health::readiness::ReadinessCache;
 use listener::{auth, hosts};
 use records::admission::Admission;
 use report::busiest::Busiest;
+use route::{delete, get, post};
 use telemetry::{history, services, slow_log};
 
 /// Maximum number of cluster reports collected concurrently. Each one queries every member.
@@ -148,8 +149,11 @@ pub fn router(http: Arc<Http>, hosts: AllowedHosts) -> Router {
         .route("/cluster/ring", get(ring::show))
         .route("/cluster/transfers", get(transfers::show))
         .route("/cluster/can-stop", get(can_stop::show))
-        .route("/cluster/repair", get(repair::show).post(repair::begin))
-        .route("/cluster/join", get(joiner::show).post(change::join))
+        .route(
+            "/cluster/repair",
+            get(repair::show).merge(post(repair::begin)),
+        )
+        .route("/cluster/join", get(joiner::show).merge(post(change::join)))
         .route("/cluster/leave", post(change::leave))
         .route("/cluster/remove", post(change::remove))
         .route("/cluster/replace", post(change::replace))
@@ -162,28 +166,31 @@ pub fn router(http: Arc<Http>, hosts: AllowedHosts) -> Router {
         .route("/cluster/recover", post(change::recover))
         .route("/cluster/commit", post(plan::commit))
         .route("/cluster/upgrade", post(upgrade::upgrade))
-        .route("/cluster/compact", get(compact::show).post(compact::start))
-        .route("/cluster/scrub", get(scrub::show).post(scrub::start))
+        .route(
+            "/cluster/compact",
+            get(compact::show).merge(post(compact::start)),
+        )
+        .route("/cluster/scrub", get(scrub::show).merge(post(scrub::start)))
         .route("/cluster/bootstrap", post(bootstrap::bootstrap))
         .route("/cluster/clear", post(change::clear))
         .route(
             "/cluster/handoff",
-            get(handoff::show).post(handoff::replace),
+            get(handoff::show).merge(post(handoff::replace)),
         )
         .route("/config/reload", post(reload::reload))
         .route("/keyspaces", get(keyspaces::list))
         .route("/keyspaces/{name}", get(keyspaces::show))
         .route(
             "/keyspaces/create",
-            post(keyspaces::create).get(keyspaces::show_reserved_name),
+            post(keyspaces::create).merge(get(keyspaces::show_reserved_name)),
         )
         .route(
             "/keyspaces/set",
-            post(keyspaces::set).get(keyspaces::show_reserved_name),
+            post(keyspaces::set).merge(get(keyspaces::show_reserved_name)),
         )
         .route(
             "/keyspaces/drop",
-            post(keyspaces::drop).get(keyspaces::show_reserved_name),
+            post(keyspaces::drop).merge(get(keyspaces::show_reserved_name)),
         )
         .route("/raft/status/{name}", get(raft::status))
         .route("/raft/members", post(raft::members))
@@ -206,7 +213,7 @@ pub fn router(http: Arc<Http>, hosts: AllowedHosts) -> Router {
         .route("/databases", get(databases::show))
         .route(
             "/functions",
-            get(databases::libraries).post(databases::load_library),
+            get(databases::libraries).merge(post(databases::load_library)),
         )
         .route("/backup", get(backup::show))
         .route("/backup/start", post(backup::start))
@@ -224,7 +231,9 @@ pub fn router(http: Arc<Http>, hosts: AllowedHosts) -> Router {
         .route("/import", post(import::import))
         .route(
             "/faults",
-            get(faults::show).post(faults::replace).delete(faults::heal),
+            get(faults::show)
+                .merge(post(faults::replace))
+                .merge(delete(faults::heal)),
         )
         .method_not_allowed_fallback(async || ApiError::wrong_method())
         .fallback(async || ApiError::unknown_path())
