@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use futures::FutureExt;
 use rkv_changes::Position;
-use rkv_testkit::{by_each_tier, by_tier, seeds};
+use rkv_testkit::{by_tier, seeds_by_each_tier};
 
 use crate::destination::Destination;
 use crate::names::{Marker, SegmentId};
@@ -104,7 +104,7 @@ fn inject(sim: &mut Simulator, snapshot: &mut Arc<Cluster>) {
 
 #[test]
 fn backup_stays_true_and_recovers_under_random_faults() {
-    for seed in seeds(0, by_each_tier(2, 18, 60)) {
+    for seed in seeds_by_each_tier(2, 18, 60) {
         println!("FIRST={seed} SEEDS=1");
         let mut sim = Simulator::new(seed, 2, [40, 40, WEEK_S][seed as usize % 3]);
         let (bucket, mut snapshot) = (sim.bucket.clone(), sim.production().duplicate());

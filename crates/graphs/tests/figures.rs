@@ -54,6 +54,7 @@ fn run_with_events_produces_all_charts() {
 }
 
 #[test]
+#[ignore = "system tier: slow"]
 fn fixed_rate_runs_produce_one_load_chart() {
     let dir = tempfile::tempdir().expect("failed to create a temporary directory");
     for rate in [1_000.0, 2_000.0, 4_000.0, 8_000.0, 12_000.0] {

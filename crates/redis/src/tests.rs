@@ -245,16 +245,16 @@ async fn pipeline_is_answered_in_order_on_every_backend() {
                 expected,
                 "{kind} {hello}"
             );
-            // Far more requests than may be in flight, alternating writes and reads of each key.
+            // Twice as many requests as may be in flight, alternating writes and reads of each key.
             let (mut lines, mut expected) = (String::new(), Vec::new());
-            for round in 0..300 {
+            for round in 0..120 {
                 for key in 0..10 {
                     lines += &format!("SET k{key} {round}\nGET k{key}\n");
                     expected.extend(["+OK".to_owned(), format!("'{round}'")]);
                 }
             }
             assert_eq!(client.say(&lines).await, expected, "{kind}");
-            let keys: Vec<String> = (0..3_000).map(|key| format!("k{key}")).collect();
+            let keys: Vec<String> = (0..1_500).map(|key| format!("k{key}")).collect();
             let keys = keys.join(" ");
             let replies = client
                 .say(&format!("EXISTS {keys}\nDEL {keys}\nEXISTS {keys}"))

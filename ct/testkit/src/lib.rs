@@ -23,7 +23,7 @@ pub use event_queue::EventQueue;
 pub use polling::{eventually, holds_within};
 pub use ports::peer_listener;
 pub use rng::Rng;
-pub use tier::{by_each_tier, by_tier};
+pub use tier::{by_each_tier, by_tier, seeds_by_each_tier, seeds_by_tier};
 
 /// Returns the seeds that a test runs: `count` of them, starting at `first`. The environment
 /// variables `SEEDS` and `FIRST` override the two arguments.

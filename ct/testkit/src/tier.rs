@@ -1,5 +1,7 @@
 //! Sizes a test for the tier that runs it.
 
+use std::ops::Range;
+
 /// Returns `default` under `cargo test`, and `system` under `scripts/system`, which sets
 /// `RKV_TEST_TIER=system`.
 pub fn by_tier<T>(default: T, system: T) -> T {
@@ -17,6 +19,22 @@ pub fn by_each_tier<T>(default: T, system: T, release: T) -> T {
         Tier::System => system,
         Tier::Release => release,
     }
+}
+
+/// Returns the seeds of a sweep in this tier: those below `default` under `cargo test`, and the
+/// others below `system` under `scripts/system`. `FIRST` and `SEEDS` apply as in [`crate::seeds`].
+pub fn seeds_by_tier(default: u64, system: u64) -> Range<u64> {
+    with_overrides(by_tier(0..default, default..system))
+}
+
+/// Like [`seeds_by_tier`], for a sweep that the release tier continues up to `release`.
+pub fn seeds_by_each_tier(default: u64, system: u64, release: u64) -> Range<u64> {
+    with_overrides(by_each_tier(0..default, default..system, system..release))
+}
+
+fn with_overrides(seeds: Range<u64>) -> Range<u64> {
+    assert!(!seeds.is_empty(), "this tier adds no seed: {seeds:?}");
+    crate::seeds(seeds.start, seeds.end - seeds.start)
 }
 
 enum Tier {

@@ -7,8 +7,6 @@ use rkv_ct::processes::{
     Node, Processes, binary, entries, expect_all, set_all, timing_environment,
 };
 
-use crate::exclusive;
-
 /// Writes to a quorum keyspace and a Raft keyspace.
 fn write_keys(node: &Node) -> Result<()> {
     (0..2).try_for_each(|number| set_all(&mut node.database(number)?, entries(0..100)))
@@ -19,8 +17,8 @@ fn expect_keys(node: &Node) -> Result<()> {
 }
 
 #[test]
+#[ignore = "system tier: slow"]
 fn demo_passes() -> Result<()> {
-    let _guard = exclusive();
     let output = Command::new(binary())
         .arg("demo")
         .envs(timing_environment())
@@ -35,7 +33,6 @@ fn demo_passes() -> Result<()> {
 
 #[test]
 fn debug_build_warns_at_startup_and_in_a_benchmark() -> Result<()> {
-    let _guard = exclusive();
     let cluster = Processes::cluster(1, "memory")?;
     let node = &cluster.nodes[0];
     let output = Command::new(binary())
@@ -65,7 +62,6 @@ fn debug_build_warns_at_startup_and_in_a_benchmark() -> Result<()> {
 
 #[test]
 fn killed_node_restarts_with_its_keys() -> Result<()> {
-    let _guard = exclusive();
     let mut cluster = Processes::cluster(1, "fjall")?;
     let node = &mut cluster.nodes[0];
     write_keys(node)?;
@@ -76,7 +72,6 @@ fn killed_node_restarts_with_its_keys() -> Result<()> {
 
 #[test]
 fn cluster_serves_after_its_leader_is_killed() -> Result<()> {
-    let _guard = exclusive();
     let mut cluster = Processes::cluster(3, "fjall")?;
     write_keys(&cluster.nodes[0])?;
     cluster.settle()?;
@@ -88,7 +83,6 @@ fn cluster_serves_after_its_leader_is_killed() -> Result<()> {
 
 #[test]
 fn backup_is_restored_on_another_node() -> Result<()> {
-    let _guard = exclusive();
     let sites = Processes::start(2, "fjall", "batch")?;
     let (source, target) = (&sites.nodes[0], &sites.nodes[1]);
     let backup = source.data().with_extension("backup").display().to_string();
@@ -100,7 +94,6 @@ fn backup_is_restored_on_another_node() -> Result<()> {
 
 #[test]
 fn standby_takes_over_with_the_keys_of_its_primary() -> Result<()> {
-    let _guard = exclusive();
     let sites = Processes::start(2, "fjall", "batch")?;
     let (primary, standby) = (&sites.nodes[0], &sites.nodes[1]);
     standby.cli(&["standby", "follow", &primary.peer_address()])?;
@@ -114,7 +107,6 @@ fn standby_takes_over_with_the_keys_of_its_primary() -> Result<()> {
 
 #[test]
 fn rdb_file_is_imported() -> Result<()> {
-    let _guard = exclusive();
     let settings = [
         ("RKV_REDIS__MODE", "standalone"),
         ("RKV_LISTEN__SENTINEL", "off"),

@@ -5,6 +5,5 @@ use rkv_ct::tutorial::{PARTITION_SECTION, run};
 #[test]
 #[cfg_attr(not(has_redis), ignore = "needs redis-cli")]
 fn tutorial_commands_print_the_documented_output() -> anyhow::Result<()> {
-    let _guard = crate::exclusive();
     run("rel/TUTORIAL.md", |title| title != PARTITION_SECTION)
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use rkv_changes::mirror::{self, Follower, MirrorError};
 use rkv_changes::{BaseProof, Error, Position};
 use rkv_raft::Fault;
-use rkv_testkit::{Rng, by_tier, seeds};
+use rkv_testkit::{Rng, seeds};
 
 use crate::change_log::{changes, latest};
 use crate::mirror::{advance, catch_up, retry};
@@ -230,7 +230,7 @@ fn simulate(seed: u64, fault: Fault) -> Result<usize, String> {
 
 #[test]
 fn consumers_only_have_states_that_their_source_once_had() {
-    let forks = seeds(0, by_tier(1, 24)).map(|seed| {
+    let forks = seeds(0, 24).map(|seed| {
         println!("seed {seed}");
         simulate(seed, Fault::None).unwrap()
     });

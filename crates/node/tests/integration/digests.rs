@@ -50,6 +50,7 @@ fn program<const SKEW: u32>() -> Node {
 }
 
 #[tokio::test]
+#[ignore = "system tier: slow"]
 async fn replica_that_differs_is_named_and_hash_order_is_no_difference() {
     let mut cluster = program::<0>().test_cluster(3).await.unwrap();
     let client = cluster.client().await.unwrap();

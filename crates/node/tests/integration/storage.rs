@@ -21,6 +21,7 @@ fn backend() -> CustomBackend {
 }
 
 #[test]
+#[ignore = "system tier: slow"]
 fn example_backend_passes_the_contract() {
     check_contract(&backend(), tempfile::tempdir().unwrap().path()).unwrap();
 }

@@ -26,8 +26,9 @@ fn simulate_all(seeds: Range<u64>) -> Counts {
 
 #[test]
 fn hundreds_of_runs_keep_all_invariants() {
-    let runs = rkv_testkit::by_tier(10, 250);
-    let counts = simulate_all(0..runs);
+    let seeds = rkv_testkit::seeds_by_tier(10, 250);
+    let runs = seeds.end - seeds.start;
+    let counts = simulate_all(seeds);
     println!("{counts:?}");
     let rare = [
         counts.lost_stores,
@@ -80,6 +81,7 @@ fn read_without_a_barrier_is_detected() {
 }
 
 #[test]
+#[ignore = "system tier: slow"]
 fn leader_that_ignores_an_earlier_lease_is_detected() {
     assert_detected(Fault::LeaseNotAwaited);
 }

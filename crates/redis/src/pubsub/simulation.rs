@@ -21,7 +21,7 @@ use rkv_groups::Published;
 use rkv_messages::redis::{RedisMessage, split};
 use rkv_resp::Protocol;
 use rkv_ring::NodeName;
-use rkv_testkit::{EventQueue, Rng, by_each_tier, seeds};
+use rkv_testkit::{EventQueue, Rng, seeds_by_each_tier};
 
 use self::history::{
     Call, Fault, History, MAX_DELAY_MS, Moment, Outage, Publication, Reception, Source,
@@ -383,7 +383,7 @@ fn received(subscription: &Subscription<SimulatedLink>) -> Vec<usize> {
 }
 
 fn sweep(fault: Option<Fault>, count: u64) {
-    for seed in seeds(0, by_each_tier(count, 3 * count, 30 * count)) {
+    for seed in seeds_by_each_tier(count, 3 * count, 30 * count) {
         let history = Simulator::new(seed, fault).run();
         if let Err(violation) = history.check() {
             panic!("seed {seed}: {violation}; outage: {:?}", history.outage);

@@ -207,7 +207,7 @@ impl Run {
 }
 
 fn seeds() -> std::ops::Range<u64> {
-    0..rkv_testkit::by_each_tier(40, 300, 2_000)
+    rkv_testkit::seeds_by_each_tier(40, 300, 2_000)
 }
 
 #[test]

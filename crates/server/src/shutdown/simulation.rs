@@ -24,7 +24,7 @@ use rkv_ring::keyspace::{STRONG_NAME, ShardChange};
 use rkv_storage::engines::memory::Memory;
 use rkv_storage::store::direct::Direct;
 use rkv_storage::{Faults, Store};
-use rkv_testkit::{Rng, by_tier, seeds};
+use rkv_testkit::{Rng, seeds_by_tier};
 use rkv_types::{KeyEvent, Limits};
 
 use super::{Decision, Observation, Phase, PhaseWait, Replicas};
@@ -271,7 +271,7 @@ fn shutdown_is_bounded_and_waits_only_for_work_that_can_complete() {
         .build()
         .unwrap();
     let gateway = runtime.block_on(async { RaftGateway::new(driver.clone(), clock) });
-    for seed in seeds(0, by_tier(2_000, 20_000)) {
+    for seed in seeds_by_tier(2_000, 20_000) {
         let mut rng = Rng(seed);
         let scenario = Scenario::new(&mut rng);
         for record in scenario.shut_down(&mut rng, &gateway, &driver) {

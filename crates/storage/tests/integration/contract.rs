@@ -83,6 +83,7 @@ fn fjall_layout_1_passes_the_contract() {
 }
 
 #[test]
+#[ignore = "system tier: slow"]
 fn fjall_layout_2_passes_the_contract() {
     // Small segments, so that the entries reach the engine.
     let sizes = Sizes {

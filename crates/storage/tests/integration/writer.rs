@@ -264,6 +264,7 @@ fn batch_durability_syncs_without_further_writes() {
 }
 
 #[test]
+#[ignore = "system tier: slow"]
 fn jobs_snapshots_and_drops_keep_submission_order() {
     for kind in BackendKind::ALL {
         let dir = tempfile::tempdir().unwrap();

@@ -568,8 +568,9 @@ fn staged_plan_survives_claimant_failure() {
 fn concurrent_joins_under_faults_yield_consistent_clusters() {
     const NODES: [&str; 5] = ["a", "b", "c", "d", "e"];
     let mut joined = 0;
-    let runs = rkv_testkit::by_tier(2, 40);
-    for seed in 0..runs {
+    let seeds = rkv_testkit::seeds_by_tier(2, 40);
+    let runs = seeds.end - seeds.start;
+    for seed in seeds {
         let mut network = Network::new(seed, Fault::None);
         for node in NODES {
             network.add_single(node, 16);

@@ -42,8 +42,9 @@ fn storm(seed: u64, fault: Fault) -> Network {
 #[test]
 fn faults_never_yield_two_rings_and_progress_resumes() {
     let mut epochs = 0_usize;
-    let runs = rkv_testkit::by_tier(5, 150);
-    for seed in 0..runs {
+    let seeds = rkv_testkit::seeds_by_tier(5, 150);
+    let runs = seeds.end - seeds.start;
+    for seed in seeds {
         let mut network = storm(seed, Fault::None);
         network.heal();
         network.run(12 * DETECTION_MS);

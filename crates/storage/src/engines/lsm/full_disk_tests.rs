@@ -157,6 +157,7 @@ fn replaced_small_values_are_freed_in_steps() {
 }
 
 #[test]
+#[ignore = "system tier: slow"]
 fn whole_segments_of_compressible_values_fit_a_full_disk() {
     let mut filled = Filled::with(|_| SMALL, compact_inline);
     let compactor = Arc::clone(&filled.lsm.compactor);
@@ -182,6 +183,7 @@ fn whole_segments_of_compressible_values_fit_a_full_disk() {
 
 /// Level 5 is too large to copy, and each of its tables overlaps too much of level 6 to be merged.
 #[test]
+#[ignore = "system tier: slow"]
 fn sparse_level_that_exceeds_the_free_space_is_merged() {
     let dir = temp_dir();
     let (disk, path) = (Disk::mount(dir.path(), DISK_BYTES), dir.path().join("lsm"));

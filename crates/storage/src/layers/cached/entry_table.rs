@@ -268,7 +268,7 @@ mod tests {
 
     #[test]
     fn table_with_colliding_hashes_matches_a_map() {
-        for seed in rkv_testkit::seeds(0, rkv_testkit::by_tier(4, 20)) {
+        for seed in rkv_testkit::seeds_by_tier(4, 20) {
             let (mut rng, mut table, mut model) =
                 (Rng(seed), EntryTable::default(), BTreeMap::new());
             let max_bytes = *rng.pick(&[100, 4_000, usize::MAX]);

@@ -304,7 +304,7 @@ fn random_reads_agree(cached: &Cached<Counting>, rng: &mut Rng) -> bool {
 
 #[test]
 fn caches_match_the_engine_and_stay_within_their_capacity() {
-    for seed in rkv_testkit::seeds(0, rkv_testkit::by_each_tier(2, 10, 30)) {
+    for seed in rkv_testkit::seeds_by_each_tier(2, 10, 30) {
         let mut rng = Rng(seed);
         let capacity = *rng.pick(&[0, 96 << 10, 384 << 10, 12 << 20]);
         let cached = Arc::new(filled(capacity));

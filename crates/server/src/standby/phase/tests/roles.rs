@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use rkv_ring::cluster::{Identity, Stored};
 use rkv_ring::{Addresses, Epoch, Incarnation, PartitionCount, Ring, RingId};
-use rkv_testkit::{by_each_tier, seeds};
+use rkv_testkit::seeds_by_each_tier;
 use rkv_vnode::View;
 
 use super::*;
@@ -198,7 +198,7 @@ fn run(seed: u64) -> Vec<Role> {
 
 #[test]
 fn every_node_enforces_the_role_that_its_site_reports() {
-    let seeds = seeds(0, by_each_tier(60, 500, 2_000));
+    let seeds = seeds_by_each_tier(60, 500, 2_000);
     let checked = Vec::from_iter(seeds.clone().flat_map(run));
     if seeds.count() >= 10 {
         for role in [Role::Primary, Role::Standby, Role::Deposed] {
