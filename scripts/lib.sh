@@ -10,17 +10,30 @@ process_tests() (
     --features tools --test processes -- "$@"
 )
 
+# Usage: skip REASON
+# Reports that a check is not run. The report of steps.sh repeats the line, and in the release check
+# the script fails instead.
+skip() {
+  [[ -z ${RKV_SKIP_FAILS-} ]] || fail "cannot skip $1"
+  echo "skipped: $1"
+}
+
 # The job of start_background, while it runs.
 background_pid=''
 
 # Usage: start_background LOG COMMAND...
-# Starts a command at the lowest priority, so that it gets the CPU time that the tests leave unused.
+# Starts a command or function at the lowest priority, so that it gets the CPU time that the tests
+# leave unused.
 # The caller must call stop_background when it exits.
 start_background() {
   background_log=$1
   # Job control gives the command a process group, with which its children can be stopped.
   set -m
-  nice -n 19 "${@:2}" </dev/null >"$background_log" 2>&1 &
+  {
+    set +m
+    renice -n 19 -p "$BASHPID" >/dev/null
+    "${@:2}"
+  } </dev/null >"$background_log" 2>&1 &
   background_pid=$!
   set +m
 }

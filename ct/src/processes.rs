@@ -23,7 +23,9 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use tempfile::TempDir;
 
-pub use self::conditions::{run_alone, run_as_tool, run_on_disk, timing_environment};
+pub use self::conditions::{
+    run_alone, run_as_tool, run_on_disk, timing_environment, use_production_timings,
+};
 use self::disturbances::{DisturbanceCheck, Disturbances};
 pub use self::keys::{entries, expect_all, expect_equal_copies, set_all};
 pub use crate::redis::{Redis, Reply};

@@ -17,21 +17,30 @@ const STALL_FACTOR: u32 = 10;
 static IS_TOOL: AtomicBool = AtomicBool::new(false);
 
 thread_local! {
-    static IS_ALONE: Cell<bool> = const { Cell::new(false) };
+    static HAS_PRODUCTION_TIMINGS: Cell<bool> = const { Cell::new(false) };
     static IS_ON_DISK: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Gives production timings to the clusters that this thread starts, for a test of failure
-/// detection or latency.
+/// detection. `scripts/system` runs only a few such tests at once, so none may load the host.
 ///
-/// The call must be in the test function itself. `scripts/system` finds it there, and runs no other
-/// test at the same time.
+/// The call must be in the test function itself, where `scripts/system` finds it.
+pub fn use_production_timings() {
+    enter_group("production", "use_production_timings");
+}
+
+/// Like [`use_production_timings`], for a test that measures latency or loads the host.
+/// `scripts/system` runs nothing beside it.
 pub fn run_alone() {
+    enter_group("alone", "run_alone");
+}
+
+fn enter_group(group: &str, function: &str) {
     assert!(
-        std::env::var_os("RKV_CT_CONCURRENT").is_none(),
-        "scripts/system did not find run_alone(); call it in the test function itself"
+        std::env::var_os("RKV_CT_GROUP").is_none_or(|running| running == group),
+        "scripts/system did not find {function}(); call it in the test function itself"
     );
-    IS_ALONE.set(true);
+    HAS_PRODUCTION_TIMINGS.set(true);
 }
 
 /// Keeps the data of the clusters that this thread starts off tmpfs.
@@ -50,7 +59,7 @@ pub(super) fn is_tool() -> bool {
 
 /// Returns the environment variables that set the timings of a node.
 pub fn timing_environment() -> Vec<(String, String)> {
-    if is_tool() || IS_ALONE.get() {
+    if is_tool() || HAS_PRODUCTION_TIMINGS.get() {
         return vec![(stall_factor::VARIABLE.into(), "1".into())];
     }
     vec![

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use rkv_ct::processes::{
-    Node, Processes, Reply, binary, eventually, expect_all, run_alone, set_all,
+    Node, Processes, Reply, binary, eventually, expect_all, set_all, use_production_timings,
 };
 use serde_json::Value;
 
@@ -205,7 +205,7 @@ fn data_directory_keeps_its_node_name() -> Result<()> {
 
 #[test]
 fn wrong_port_fails_fast_with_a_clear_error() -> Result<()> {
-    run_alone();
+    use_production_timings();
     let cluster = Processes::start(1, "memory", "batch")?;
     let node = &cluster.nodes[0];
     let begun = Instant::now();

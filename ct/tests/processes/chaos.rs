@@ -9,7 +9,9 @@ use rkv_ct::chaos::progress::{Progress, REPORT_INTERVAL};
 use rkv_ct::chaos::rebuild::Losses;
 use rkv_ct::chaos::stats::Stats;
 use rkv_ct::chaos::{Chaos, evidence, verify};
-use rkv_ct::processes::{Processes, Reply, eventually, expect_equal_copies, run_alone};
+use rkv_ct::processes::{
+    Processes, Reply, eventually, expect_equal_copies, run_alone, use_production_timings,
+};
 
 #[test]
 fn no_acknowledged_write_is_lost_under_faults_and_membership_changes() -> Result<()> {
@@ -58,7 +60,7 @@ fn evidence_outlives_the_cluster_and_shows_three_voters_before_the_first_fault()
 
 #[test]
 fn final_comparison_retries_a_briefly_suspected_replica() -> Result<()> {
-    run_alone();
+    use_production_timings();
     let processes = Processes::cluster(3, "memory")?;
     let mut redis = processes.nodes[0].redis()?;
     redis.call(&["SET", "key", "value"])?;

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use rkv_ct::processes::{
-    Node, Processes, Reply, entries, eventually, expect_all, expect_equal_copies, run_alone,
-    set_all,
+    Node, Processes, Reply, entries, eventually, expect_all, expect_equal_copies, set_all,
+    use_production_timings,
 };
 
 fn peer(node: &Node) -> String {
@@ -111,14 +111,14 @@ fn check_clones_are_rejected(backend: &str, which: &[usize], after: Duration) ->
 
 #[test]
 fn clone_of_a_running_node_is_rejected() -> Result<()> {
-    run_alone();
+    use_production_timings();
     check_clones_are_rejected("fjall", &[2], Duration::ZERO)
 }
 
 /// Verifies that no original is mistaken for an older state of its clone.
 #[test]
 fn clones_of_all_nodes_are_rejected() -> Result<()> {
-    run_alone();
+    use_production_timings();
     check_clones_are_rejected("sled", &[0, 1, 2], Duration::ZERO)
 }
 
@@ -195,14 +195,14 @@ fn check_original_rejoins(backend: &str, early: bool) -> Result<()> {
 
 #[test]
 fn original_keeps_its_data_after_a_clone_served_in_its_place() -> Result<()> {
-    run_alone();
+    use_production_timings();
     check_original_rejoins("fjall", true)
 }
 
 /// Verifies that the two processes do not evict each other in turn.
 #[test]
 fn original_waits_while_a_clone_is_serving() -> Result<()> {
-    run_alone();
+    use_production_timings();
     check_original_rejoins("sled", false)
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
-use rkv_ct::processes::{Node, Redis, Reply, eventually, run_alone};
+use rkv_ct::processes::{Node, Redis, Reply, eventually, use_production_timings};
 use rkv_ct::sentinel::SentinelCluster;
 
 use super::tracking::{expect, wait_for_blocked, words};
@@ -115,7 +115,7 @@ fn confined_user_reaches_only_its_own_connections_on_other_nodes() -> Result<()>
 
 #[test]
 fn hung_node_is_left_out_and_ids_are_not_reused_after_a_restart() -> Result<()> {
-    run_alone();
+    use_production_timings();
     let mut cluster = start()?;
     let nodes = &mut cluster.processes.nodes;
     let (mut admin, _) = connect(&nodes[0], "admin")?;
@@ -143,7 +143,7 @@ fn await_invalidation(subscriber: &mut Redis, keys: &str) -> Result<()> {
 
 #[test]
 fn invalidations_are_redirected_to_another_node_and_never_lost_silently() -> Result<()> {
-    run_alone();
+    use_production_timings();
     let cluster = SentinelCluster::start()?;
     let master = cluster.leading_master(0)?;
     let [leader, source, target] = [0, 1, 2].map(|it| &cluster.processes.nodes[(master + it) % 3]);

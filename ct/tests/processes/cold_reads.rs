@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use rkv_ct::damage::operator::{await_healthy, compact, elect, start_cluster};
 use rkv_ct::disk::BadDisk;
 use rkv_ct::pending_unless;
-use rkv_ct::processes::{Node, run_alone};
+use rkv_ct::processes::{Node, use_production_timings};
 use rkv_ct::transient::{check_reply, retry};
 
 /// 32 MB in each database, which exceeds the caches.
@@ -74,7 +74,7 @@ fn cold_keys_are_fetched_in_both_kinds_of_keyspace() -> Result<()> {
 
 #[test]
 fn leader_whose_reads_hang_raises_an_alarm_and_is_replaced() -> Result<()> {
-    run_alone();
+    use_production_timings();
     let disk = BadDisk::new()?;
     let mut environment = disk.environment();
     // The first read waits for the detection, the transfer and its own retry.

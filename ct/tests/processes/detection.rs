@@ -1,7 +1,9 @@
 //! Detection of nodes that are killed, paused, or only busy.
 
 use anyhow::{Context, Result, ensure};
-use rkv_ct::processes::{Node, Processes, Reply, eventually, run_alone, set_all};
+use rkv_ct::processes::{
+    Node, Processes, Reply, eventually, run_alone, set_all, use_production_timings,
+};
 
 /// Returns whether `node` reports exactly the nodes in `gone` as unreachable.
 fn reports_unreachable(node: &Node, gone: &[&str]) -> bool {
@@ -30,7 +32,7 @@ fn suspicions(node: &Node) -> Result<usize> {
 /// Also verifies that requests do not wait for a paused replica once they have their quorum.
 #[test]
 fn killed_or_paused_node_is_detected_and_recovers() -> Result<()> {
-    run_alone();
+    use_production_timings();
     let mut cluster = Processes::cluster(3, "memory")?;
     let key = |i: usize| format!("key{i}");
     let mut redis = cluster.nodes[0].redis()?;

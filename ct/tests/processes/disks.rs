@@ -7,7 +7,7 @@ use anyhow::{Context, Result, bail, ensure};
 use rkv_ct::disk::BadDisk;
 use rkv_ct::processes::{
     DEFAULT_TIMEOUT, Node, NodeOptions, Processes, Redis, Reply, eventually, run_alone,
-    run_on_disk, set_all,
+    run_on_disk, set_all, use_production_timings,
 };
 
 const WRITERS: usize = 32;
@@ -136,7 +136,7 @@ fn write_to_a_slow_disk(slow_ms: u64, span: Duration) -> Result<u64> {
 
 #[test]
 fn slow_disk_keeps_memory_bounded() -> Result<()> {
-    run_alone();
+    use_production_timings();
     let peak = write_to_a_slow_disk(10_000, Duration::from_secs(25))?;
     ensure!(peak < MAX_RESIDENT_BYTES, "{} MiB", peak >> 20);
     Ok(())
@@ -186,7 +186,7 @@ fn fail_for(span: Duration) -> Result<()> {
 
 #[test]
 fn failing_disk_reopens_the_engine_once_and_reads_use_other_replicas() -> Result<()> {
-    run_alone();
+    use_production_timings();
     fail_for(Duration::from_secs(3))
 }
 
@@ -200,7 +200,7 @@ fn long_disk_failure_reopens_the_engine_once() -> Result<()> {
 /// With one failed disk, a stall of a second replica leaves a read without its quorum.
 #[test]
 fn read_with_a_failed_disk_and_a_stalled_replica_never_reports_a_missing_key() -> Result<()> {
-    run_alone();
+    use_production_timings();
     let disk = BadDisk::new()?;
     let cluster = start(3, "fjall", &disk)?;
     cluster.join()?;
@@ -411,7 +411,7 @@ fn write_is_acknowledged_only_after_the_sync() -> Result<()> {
 
 #[test]
 fn stalled_disk_times_writes_out_as_unknown() -> Result<()> {
-    run_alone();
+    use_production_timings();
     let disk = BadDisk::new()?;
     let mut environment = disk.environment();
     environment.push(("RKV_REQUEST__TIMEOUT_MS".into(), "500".into()));

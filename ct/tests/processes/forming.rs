@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use rkv_ct::processes::{
-    Node, Processes, Reply, entries, eventually, expect_all, run_alone, set_all,
+    Node, Processes, Reply, entries, eventually, expect_all, set_all, use_production_timings,
 };
 use rkv_ct::transient::expect_once_served;
 use serde_json::Value;
@@ -116,7 +116,7 @@ fn node_that_another_cluster_lists_stops_serving() -> Result<()> {
 
 #[test]
 fn clusters_that_share_their_seeds_raise_an_alarm() -> Result<()> {
-    run_alone();
+    use_production_timings();
     let mut cluster = Processes::start(2, "fjall", "batch")?;
     let seeds = seeds(&cluster.nodes);
     for node in &mut cluster.nodes {

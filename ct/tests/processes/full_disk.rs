@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use rkv_ct::processes::{
     DEFAULT_TIMEOUT, Node, NodeOptions, Processes, Reply, entries, eventually, expect_all,
-    expect_equal_copies, run_alone, set_all,
+    expect_equal_copies, run_alone, set_all, use_production_timings,
 };
 use serde_json::json;
 
@@ -231,7 +231,7 @@ fn flush_names_the_node_with_the_full_disk() -> Result<()> {
 /// A flush waits only for the reachable members, so a stall of the full node lets it succeed.
 #[test]
 fn flush_succeeds_while_the_full_node_is_suspected_and_reaches_it_later() -> Result<()> {
-    run_alone();
+    use_production_timings();
     let scenario = Scenario::new("fjall")?;
     scenario.victim().set_faults(&json!({"disk": "full"}))?;
     scenario.victim().pause()?;

@@ -1,7 +1,7 @@
 //! The history and the slow log that nodes exchange for the dashboard.
 
 use anyhow::{Result, ensure};
-use rkv_ct::processes::{Node, Processes, eventually, run_alone};
+use rkv_ct::processes::{Node, Processes, eventually, use_production_timings};
 use serde_json::{Value, json};
 
 /// Returns the document at `/v1/PATH`, or null if the request fails.
@@ -22,7 +22,7 @@ fn events(node: &Node, kind: &str) -> usize {
 
 #[test]
 fn history_of_a_node_outlives_its_crash() -> Result<()> {
-    run_alone();
+    use_production_timings();
     let mut cluster = Processes::cluster(3, "fjall")?;
     let [first, second, third] = &mut cluster.nodes[..] else {
         unreachable!("the cluster has three nodes");

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use rkv_client::Client;
-use rkv_ct::processes::{Node, Processes, Reply, eventually, expect_all, run_alone, set_all};
+use rkv_ct::processes::{
+    Node, Processes, Reply, eventually, expect_all, set_all, use_production_timings,
+};
 use rkv_ct::transient::expect_once_served;
 use serde_json::Value;
 
@@ -216,7 +218,7 @@ fn new_node_joins_at_the_address_of_a_former_member() -> Result<()> {
 
 #[test]
 fn new_node_replaces_a_dead_member_at_its_address() -> Result<()> {
-    run_alone();
+    use_production_timings();
     let mut cluster = Processes::cluster(3, "memory")?;
     set_all(&mut cluster.nodes[0].redis()?, keys(100))?;
     let mut dead = cluster.nodes.pop().context("three nodes")?;
@@ -244,7 +246,7 @@ fn entries(node: &Node) -> Result<usize> {
 
 #[test]
 fn readiness_and_cluster_wait_cover_the_rebuild_of_a_wiped_node() -> Result<()> {
-    run_alone();
+    use_production_timings();
     const KEYS: usize = 2_000;
     // Slow gossip widens the gap in which the members still suspect the node that has rejoined.
     let slow = [
@@ -277,7 +279,7 @@ fn readiness_and_cluster_wait_cover_the_rebuild_of_a_wiped_node() -> Result<()> 
 
 #[test]
 fn join_waits_for_a_stalled_member() -> Result<()> {
-    run_alone();
+    use_production_timings();
     let cluster = Processes::cluster(3, "memory")?;
     let (member, joiner) = (&cluster.nodes[1], cluster.another("node4")?);
     member.pause()?;
@@ -295,7 +297,7 @@ fn join_waits_for_a_stalled_member() -> Result<()> {
 
 #[test]
 fn commit_waits_for_a_suspected_joiner() -> Result<()> {
-    run_alone();
+    use_production_timings();
     let cluster = Processes::start(2, "memory", "batch")?;
     let (member, joiner) = (&cluster.nodes[0], &cluster.nodes[1]);
     joiner.cli(&["cluster", "join", &peer(member)])?;

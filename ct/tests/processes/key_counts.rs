@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use rkv_ct::processes::{Processes, run_alone};
+use rkv_ct::processes::{Processes, use_production_timings};
 
 use super::redis_users::expect;
 
@@ -14,7 +14,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 /// Each round reads INFO only once per node, so a count that the previous call cached never matches.
 #[test]
 fn first_info_after_a_pause_has_current_key_counts() -> Result<()> {
-    run_alone();
+    use_production_timings();
     let cluster = Processes::cluster(3, "fjall")?;
     let mut writer = cluster.nodes[0].redis()?;
     for keys in 1..=2 {

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use rkv_ct::disk::BadDisk;
-use rkv_ct::processes::{NodeOptions, Processes, Redis, eventually, run_alone};
+use rkv_ct::processes::{NodeOptions, Processes, Redis, eventually, use_production_timings};
 
 /// Writes 64 KiB values until one is rejected, then checks what must keep working.
 fn expect_oom(redis: &mut Redis) -> Result<()> {
@@ -68,7 +68,7 @@ fn full_disks_reject_new_data_and_serve_deletes() -> Result<()> {
 
 #[test]
 fn node_without_a_majority_disconnects_waiting_clients_and_fails_fast() -> Result<()> {
-    run_alone();
+    use_production_timings();
     let mut cluster = Processes::cluster(3, "fjall")?;
     let mut worker = cluster.nodes[0].database(1)?;
     expect_writes(&mut worker)?;

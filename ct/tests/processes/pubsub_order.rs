@@ -4,7 +4,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use rkv_ct::processes::{Redis, eventually, run_alone};
+use rkv_ct::processes::{Redis, eventually, use_production_timings};
 use rkv_ct::sentinel::SentinelCluster;
 
 use super::messages::texts;
@@ -153,7 +153,7 @@ fn script_counts_the_subscribers_of_all_nodes() -> Result<()> {
 
 #[test]
 fn hung_node_with_a_subscriber_does_not_delay_every_message() -> Result<()> {
-    run_alone();
+    use_production_timings();
     let cluster = SentinelCluster::start()?;
     let leader = await_counts(&cluster)?;
     let hung = (leader + 1) % 3;

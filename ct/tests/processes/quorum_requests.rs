@@ -1,7 +1,7 @@
 //! Requests to a quorum keyspace that suspicion or contention must not fail.
 
 use anyhow::{Result, ensure};
-use rkv_ct::processes::{Node, Processes, entries, eventually, run_alone, set_all};
+use rkv_ct::processes::{Node, Processes, entries, eventually, set_all, use_production_timings};
 
 const LONG_TIMEOUT: (&str, &str) = ("RKV_REQUEST__TIMEOUT_MS", "30000");
 
@@ -13,7 +13,7 @@ pub(crate) fn suspects(node: &Node, peer: &Node) -> bool {
 
 #[test]
 fn write_outlasts_the_suspicion_of_an_owner_that_it_needs() -> Result<()> {
-    run_alone();
+    use_production_timings();
     let mut cluster = Processes::cluster_with(3, "memory", &[LONG_TIMEOUT])?;
     set_all(&mut cluster.nodes[0].redis()?, entries(0..10))?;
     cluster.nodes[2].kill()?;

@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context, Result, ensure};
-use rkv_ct::processes::{DEFAULT_TIMEOUT, Node, Processes, eventually, run_alone};
+use rkv_ct::processes::{DEFAULT_TIMEOUT, Node, Processes, eventually, use_production_timings};
 use rkv_ct::sentinel::SentinelCluster;
 use rkv_rdb::{Entry, FileReader, Item, Limits};
 
@@ -76,7 +76,7 @@ fn expect_error(result: Result<impl Sized>, part: &str) -> Result<()> {
 
 #[test]
 fn file_has_all_databases_at_one_point_in_time() -> Result<()> {
-    run_alone();
+    use_production_timings();
     let cluster = SentinelCluster::start()?;
     let master = cluster.leading_master(0)?;
     let [leader, follower, hung] = [0, 1, 2].map(|it| &cluster.processes.nodes[(master + it) % 3]);

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use rkv_ct::processes::{Node, Redis, Reply, eventually, run_alone};
+use rkv_ct::processes::{Node, Redis, Reply, eventually, use_production_timings};
 use rkv_ct::sentinel::{MASTER_NAME, SentinelCluster};
 
 use super::tracking::{expect, words};
@@ -77,7 +77,7 @@ fn expect_timeout(redis: &mut Redis, command: &str, expected: &str) -> Result<()
 
 #[test]
 fn wait_counts_only_the_nodes_that_have_the_writes() -> Result<()> {
-    run_alone();
+    use_production_timings();
     let mut cluster = SentinelCluster::start()?;
     let mut first = cluster.processes.nodes[0].redis()?;
     expect(&mut first, "WAIT 2 9000; SET a 1; WAIT 2 9000", "2; OK; 2")?;
@@ -121,7 +121,7 @@ fn wait_counts_only_the_nodes_that_have_the_writes() -> Result<()> {
 
 #[test]
 fn info_role_and_sentinel_list_the_live_replicas() -> Result<()> {
-    run_alone();
+    use_production_timings();
     let mut cluster = SentinelCluster::start()?;
     let master = cluster.leading_master(0)?;
     let [follower, failing] = [1, 2].map(|it| (master + it) % 3);

@@ -5,7 +5,9 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use rkv_ct::processes::{Node, NodeOptions, Processes, eventually, expect_all, run_alone, set_all};
+use rkv_ct::processes::{
+    Node, NodeOptions, Processes, eventually, expect_all, set_all, use_production_timings,
+};
 use serde_json::{Value, json};
 
 use super::messages::strong;
@@ -56,7 +58,7 @@ fn has_partial_snapshot(status: &Value) -> bool {
 
 #[test]
 fn scrub_finds_a_flipped_bit_and_status_shows_the_rebuild() -> Result<()> {
-    run_alone();
+    use_production_timings();
 
     let options = NodeOptions {
         backend: "fjall".to_owned(),

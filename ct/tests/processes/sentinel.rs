@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use nix::sys::signal::Signal;
 use rkv_ct::firewall::Firewall;
-use rkv_ct::processes::{Node, Processes, Redis, Reply, eventually, run_alone};
+use rkv_ct::processes::{Node, Processes, Redis, Reply, eventually, use_production_timings};
 use rkv_ct::sentinel::{MASTER_NAME, SentinelCluster};
 
 fn items(reply: Reply) -> Result<Vec<Reply>> {
@@ -58,7 +58,7 @@ fn others(node: usize) -> [usize; 2] {
 
 #[test]
 fn master_moves_on_request_on_partition_and_before_a_stop() -> Result<()> {
-    run_alone();
+    use_production_timings();
     let mut cluster = SentinelCluster::start()?;
     ensure!(
         cluster.agreed_master(&[0, 1, 2])? == 0,
@@ -141,7 +141,7 @@ fn master_does_not_wait_for_a_successor_when_all_nodes_stop() -> Result<()> {
 
 #[test]
 fn master_whose_peer_port_is_blocked_is_neither_ready_nor_named() -> Result<()> {
-    run_alone();
+    use_production_timings();
     let mut firewalls = Vec::new();
     let cluster = SentinelCluster::start_with(|node| {
         let firewall = Firewall::before(node.peer)?;

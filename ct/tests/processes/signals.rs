@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use nix::sys::signal::Signal;
-use rkv_ct::processes::{Processes, eventually, run_alone};
+use rkv_ct::processes::{Processes, eventually, use_production_timings};
 
 /// Closing the terminal that started a node must not stop the node.
 #[test]
@@ -26,7 +26,7 @@ fn sighup_does_not_stop_the_node() -> Result<()> {
 
 #[test]
 fn second_sigint_exits_immediately() -> Result<()> {
-    run_alone();
+    use_production_timings();
     let mut cluster = Processes::start(1, "memory", "batch")?;
     let node = &mut cluster.nodes[0];
     // An incomplete request delays a clean stop by several seconds.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use rkv_ct::damage::operator::{await_healthy, compact, elect, start_cluster};
 use rkv_ct::disk::BadDisk;
-use rkv_ct::processes::{Node, run_alone};
+use rkv_ct::processes::{Node, use_production_timings};
 use rkv_ct::transient::retry;
 use rkv_testkit::Rng;
 
@@ -38,7 +38,7 @@ fn write(node: &Node, numbers: Range<usize>, version: usize, filler: &str) -> Re
 #[test]
 fn follower_without_room_for_two_copies_catches_up() -> Result<()> {
     // The snapshot is sent twice, which needs the CPU for most of the test.
-    run_alone();
+    use_production_timings();
     let mut rng = Rng(1);
     let filler = (0..VALUE_BYTES).map(|_| char::from(b'0' + rng.below(64) as u8));
     let filler: String = filler.collect();

@@ -1,7 +1,7 @@
 //! Scripts that SCRIPT LOAD stores in the cluster.
 
 use anyhow::{Result, ensure};
-use rkv_ct::processes::{Node, Processes, Reply, run_alone};
+use rkv_ct::processes::{Node, Processes, Reply, use_production_timings};
 
 use super::messages::texts;
 use super::redis_users::expect;
@@ -48,7 +48,7 @@ fn loads_and_flushes_survive_a_restart_of_all_nodes() -> Result<()> {
 
 #[test]
 fn hung_node_does_not_prevent_a_load_and_finds_the_script_later() -> Result<()> {
-    run_alone();
+    use_production_timings();
     let cluster = three_nodes(&[STANDALONE])?;
     load(&cluster.nodes[0], 1)?;
     cluster.settle()?;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use rkv_ct::processes::{Node, Processes, Redis, eventually, run_alone};
+use rkv_ct::processes::{Node, Processes, Redis, eventually, use_production_timings};
 
 use super::messages::texts;
 use super::redis_users::expect;
@@ -63,7 +63,7 @@ fn values_reach_all_nodes_and_override_the_configuration_after_a_restart() -> Re
 
 #[test]
 fn node_that_was_hung_or_down_adopts_the_values() -> Result<()> {
-    run_alone();
+    use_production_timings();
     let mut cluster = three_nodes(&[STANDALONE])?;
     let mut redis = Redis::connect_within(cluster.nodes[1].redis, Duration::from_secs(60))?;
     expect(&mut redis, "CONFIG SET hz 20", "OK")?;

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use rkv_client::Client;
-use rkv_ct::processes::{Node, NodeOptions, Processes, Redis, binary, eventually, run_alone};
+use rkv_ct::processes::{
+    Node, NodeOptions, Processes, Redis, binary, eventually, use_production_timings,
+};
 use rkv_ct::transient::expect_once_served;
 use tokio::runtime::Runtime;
 
@@ -111,7 +113,7 @@ fn node_that_cannot_read_the_users_admits_nobody() -> Result<()> {
 
 #[test]
 fn first_change_needs_all_members_and_later_ones_a_majority() -> Result<()> {
-    run_alone();
+    use_production_timings();
     let mut cluster = three_nodes(&[USERS])?;
     let mut root = Redis::connect_within(cluster.nodes[0].redis, Duration::from_secs(60))?;
     expect(&mut root, "AUTH root pw", "OK")?;
@@ -131,7 +133,7 @@ fn first_change_needs_all_members_and_later_ones_a_majority() -> Result<()> {
 
 #[test]
 fn hung_node_does_not_prevent_a_revocation_and_applies_it_when_it_resumes() -> Result<()> {
-    run_alone();
+    use_production_timings();
     let cluster = three_nodes(&[USERS])?;
     let mut root = Redis::connect_within(cluster.nodes[0].redis, Duration::from_secs(60))?;
     expect(&mut root, "AUTH root pw", "OK")?;

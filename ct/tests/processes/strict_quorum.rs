@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use rkv_ct::processes::{
-    Node, NodeOptions, Processes, Reply, eventually, expect_all, run_alone, set_all,
+    Node, NodeOptions, Processes, Reply, eventually, expect_all, set_all, use_production_timings,
 };
 use serde_json::json;
 
@@ -19,7 +19,7 @@ pub(crate) fn unreachable(node: &Node) -> usize {
 
 #[test]
 fn default_keyspace_has_no_stale_reads_when_five_nodes_are_partitioned() -> Result<()> {
-    run_alone();
+    use_production_timings();
     let shape = NodeOptions {
         backend: "memory".to_owned(),
         durability: "batch".to_owned(),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use rkv_ct::processes::{Processes, Redis, Reply, eventually, run_alone};
+use rkv_ct::processes::{Processes, Redis, Reply, eventually, use_production_timings};
 use rkv_resp::Protocol;
 
 use super::messages::strong;
@@ -152,7 +152,7 @@ fn expect_invalidation(client: &mut Redis, key: &str) -> Result<()> {
 
 #[test]
 fn caches_are_invalidated_and_pauses_hold_across_nodes() -> Result<()> {
-    run_alone();
+    use_production_timings();
     let mut cluster = Processes::cluster(3, "fjall")?;
     let ports = Vec::from_iter(cluster.nodes.iter().map(|node| node.redis));
     expect(&mut strong(ports[0])?, "SET warm 1", "OK")?;

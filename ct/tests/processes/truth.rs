@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use rkv_ct::clock::WrongClock;
 use rkv_ct::processes::{
-    Node, NodeOptions, Processes, Reply, binary, eventually, run_alone, set_all,
+    Node, NodeOptions, Processes, Reply, binary, eventually, set_all, use_production_timings,
 };
 use serde_json::{Value, json};
 
@@ -221,7 +221,7 @@ fn wrong_clock_is_reported() -> Result<()> {
 
 #[test]
 fn cut_links_and_a_lost_majority_are_reported() -> Result<()> {
-    run_alone();
+    use_production_timings();
     let cluster = start(3, Vec::new())?;
     let [one, two, three] = &cluster.nodes[..] else {
         unreachable!("three were started");

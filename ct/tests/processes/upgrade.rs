@@ -281,7 +281,6 @@ fn old_program_does_not_start_in_an_upgraded_cluster() -> Result<()> {
 
 #[test]
 fn upgrade_script_covers_every_archived_release() -> Result<()> {
-    run_alone();
     let script = include_str!("../../../scripts/upgrade");
     for archive in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/released"))? {
         let name = archive?.file_name().to_string_lossy().into_owned();

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use rkv_client::Client;
-use rkv_ct::processes::{Node, NodeOptions, Processes, binary, run_alone};
+use rkv_ct::processes::{Node, NodeOptions, Processes, binary, use_production_timings};
 use serde_json::json;
 use tokio::runtime::Runtime;
 
@@ -99,7 +99,7 @@ fn expect_rejected(node: &Node, args: &[&str], expected: &str) -> Result<()> {
 
 #[test]
 fn machines_and_services_are_restored_or_rejected_before_any_write() -> Result<()> {
-    run_alone();
+    use_production_timings();
     let (directory, runtime) = (tempfile::tempdir()?, Runtime::new()?);
     let path = |name: &str| directory.path().join(name).to_string_lossy().into_owned();
     let (backup, file) = (path("backup"), path("stores.jsonl"));
@@ -173,7 +173,7 @@ fn machines_and_services_are_restored_or_rejected_before_any_write() -> Result<(
 
 #[test]
 fn machines_and_services_are_salvaged_by_their_own_program() -> Result<()> {
-    run_alone();
+    use_production_timings();
     let (directory, runtime) = (tempfile::tempdir()?, Runtime::new()?);
     let target = start(directory.path(), "user-state", 1)?;
     let program = directory.path().join("user-state");

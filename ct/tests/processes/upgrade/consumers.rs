@@ -59,7 +59,7 @@ fn standby_backup_and_watch_continue_without_a_new_copy() -> Result<()> {
         .status
         .success()
     {
-        println!("skipped: {} has no change log", old.display());
+        println!("not applicable: {} has no change log", old.display());
         return Ok(());
     }
     let dir = tempfile::tempdir()?;

@@ -189,7 +189,10 @@ fn two_writable_sites_lose_nothing_before_or_after_the_upgrade() -> Result<()> {
     let old = PathBuf::from(std::env::var_os(OLD).context("RKV_OLD names an earlier program")?);
     let version = String::from_utf8(Command::new(&old).arg("--version").output()?.stdout)?;
     if [" 0.1.", " 0.5."].iter().any(|it| version.contains(it)) {
-        println!("skipped: {} has no writable second site", old.display());
+        println!(
+            "not applicable: {} has no writable second site",
+            old.display()
+        );
         return Ok(());
     }
     let sites = [start_site(&old)?, start_site(&old)?];
