@@ -32,6 +32,8 @@ fn backup_has_the_last_write_of_a_replaced_keyspace() -> Result<()> {
     let node = &site.cluster.nodes[0];
     expect(&mut node.keyspace("orders")?, "SET state last", "OK")?;
     node.cli(&["restore", &site.url, "--keyspace", "orders", "--replace"])?;
+    // The check of the ranges fails until the new keyspace has a base.
+    await_backup(node)?;
     let end_ms = site.ranges("orders")?[0]["to_ms"].as_u64();
     let mut copy = site.copy_at("orders", end_ms.context("no time")?)?;
     expect(&mut copy, "GET state", "last")
