@@ -2,9 +2,12 @@
 //!
 //! The sites write with skewed clocks, sometimes without seeing the key's current state. They
 //! flush, purge and reap at different times, and receive changes in any order. In the end each must
-//! return the same data as a backup, which merges all changes and never purges. The one exception
-//! is a SET value that another type has replaced: the backup may keep it although the sites have
-//! lost it.
+//! return the same data as a backup, which merges all changes and never purges.
+//!
+//! The one exception is a SET value that a hash has replaced. A record has room for one type only,
+//! so the value stays in it, hidden. A site loses it when it reaps the emptied hash. The backup
+//! keeps it, and adds a later increment to it if that comes from a fallback, which has no reap
+//! watermark.
 
 use bytes::Bytes;
 use rkv_messages::message;
@@ -44,8 +47,9 @@ struct Model {
     finalizes: bool,
     sites: [Replica; SITES],
     backup: Replica,
-    /// The SET values that a hash has replaced.
-    replaced: Commands,
+    /// The SET values that a site has reaped with the record of an emptied hash.
+    reaped_with_hash: Commands,
+    has_increment_on_fallback: bool,
     /// The undelivered changes: the recipient, the sender's flush watermark, the key and the entry.
     in_transit: Vec<(usize, u64, Bytes, Bytes)>,
     now_ms: u64,
@@ -60,14 +64,6 @@ impl Model {
         let above = Object::cut(entry, flushed);
         assert_eq!(above.as_ref(), Some(entry), "flushed data is stored");
         self.backup.merge(key, entry, Flaw::None);
-        if let Some(record) = self.backup.entries.get(&record_key()).map(decode)
-            && record
-                .version()
-                .collection()
-                .is_some_and(|it| it.of == HASH)
-        {
-            self.replaced |= number_of(record.body()).unwrap_or(0) as Commands;
-        }
         for to in (0..SITES).filter(|to| *to != site) {
             self.in_transit
                 .push((to, flushed, key.clone(), entry.clone()));
@@ -105,7 +101,11 @@ impl Model {
     fn collect(&mut self, site: usize) {
         let (replica, expired_ms) = (&mut self.sites[site], self.now_ms - SKEW_MS);
         let before = view(replica, expired_ms);
+        let hidden = value_hidden_by_hash(replica);
         let changes = replica.collect(expired_ms, self.horizon_ms, self.finalizes);
+        if replica.entries.is_empty() {
+            self.reaped_with_hash |= hidden;
+        }
         assert!(view(replica, expired_ms) == before || !self.finalizes);
         changes.iter().for_each(|(key, _)| self.log(site, key));
     }
@@ -125,6 +125,7 @@ impl Model {
         self.writes += 1;
         let mut replicas = [self.sites[site].clone()];
         if is_hinted {
+            self.has_increment_on_fallback |= commands.contains(&Command::Increment);
             (replicas[0].entries, replicas[0].reaped) = Default::default();
         }
         let mut client = Client {
@@ -166,7 +167,8 @@ impl Model {
             finalizes,
             sites: Default::default(),
             backup: Replica::default(),
-            replaced: 0,
+            reaped_with_hash: 0,
+            has_increment_on_fallback: false,
             in_transit: Vec::new(),
             now_ms: 1_000,
             horizon_ms: 0,
@@ -183,7 +185,9 @@ impl Model {
             format!("{:?} of {objects:?}", shown(it))
         };
         let mut expected = shown(&self.backup);
-        expected.values &= shown(&self.sites[0]).values | !self.replaced;
+        if self.has_increment_on_fallback {
+            expected.values &= shown(&self.sites[0]).values | !self.reaped_with_hash;
+        }
         if expected.values == 0 {
             expected = View::default();
         }
@@ -196,6 +200,24 @@ impl Model {
             None => Ok(()),
         }
     }
+}
+
+/// Returns the SET value in the replica's record if that is the record of a hash, and otherwise 0.
+fn value_hidden_by_hash(replica: &Replica) -> Commands {
+    let is_hash = |record: &Object| {
+        record
+            .version()
+            .collection()
+            .is_some_and(|it| it.of == HASH)
+    };
+    let record = replica
+        .entries
+        .get(&record_key())
+        .map(decode)
+        .filter(is_hash);
+    record
+        .and_then(|record| number_of(record.body()))
+        .unwrap_or(0) as Commands
 }
 
 fn random_history(seed: u64) -> Model {
@@ -220,6 +242,23 @@ fn copies_converge_whenever_they_flush_purge_and_reap() {
     for seed in 0..rkv_testkit::by_each_tier(300, 2_000, 10_000) {
         assert_eq!(random_history(seed).check(), Ok(()), "seed {seed}");
     }
+}
+
+#[test]
+fn backup_keeps_a_replaced_set_value_that_the_sites_have_reaped() {
+    let mut model = Model::new(0, true);
+    model.write(0, &[Command::Set(None)], model.now_ms, false);
+    // This site has not seen the string.
+    let emptied_hash = [Command::Add(HASH, 0), Command::Remove(HASH, 0)];
+    model.write(1, &emptied_hash, model.now_ms + 1, false);
+    model.settle();
+    // An owner would add its reap watermark, which deletes the value in the backup too.
+    model.write(0, &[Command::Increment], model.now_ms, true);
+    model.settle();
+    let (set, increment) = (1 << 1, 1 << 3);
+    assert_eq!(view(&model.sites[0], model.now_ms).values, increment);
+    assert_eq!(view(&model.backup, model.now_ms).values, set | increment);
+    assert_eq!(model.check(), Ok(()));
 }
 
 #[test]
