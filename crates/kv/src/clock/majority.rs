@@ -97,10 +97,10 @@ impl MajorityClock {
         }
         let tolerance_ms = 2 * self.max_drift_ms;
         let step_ms = |since: &ClockReading| wall_ms.saturating_sub(since.unix_ms_at(now_ms));
+        let has_stepped =
+            |since: &ClockReading| wall_ms.abs_diff(since.unix_ms_at(now_ms)) > tolerance_ms;
         let reading = self.read(now_ms, wall_ms, view);
         if reading.source == ClockSource::Agreed {
-            let has_stepped =
-                |since: &ClockReading| wall_ms.abs_diff(since.unix_ms_at(now_ms)) > tolerance_ms;
             if let Some(before) = self.agreed.replace(reading).filter(has_stepped) {
                 let before = self.probation.map_or(before, |(first, _)| first);
                 // A step back is remembered too, so that its correction is no step forward.
@@ -114,7 +114,8 @@ impl MajorityClock {
                 .take_if(|(before, until_ms)| now_ms >= *until_ms || !has_stepped(before));
         }
         let is_not_ahead = |since: ClockReading| step_ms(&since) <= tolerance_ms;
-        self.agreed.is_some_and(is_not_ahead)
+        // A step back needs confirmation too, because it reopens the values that were purged.
+        self.agreed.is_some_and(|since| !has_stepped(&since))
             && self
                 .probation
                 .is_none_or(|(before, _)| is_not_ahead(before))
@@ -172,6 +173,15 @@ mod tests {
         assert!(may_purge(&mut clock, 1_000, 0));
         assert!(clock.tick(60_000, TRUE_MS + 60_000, &view()));
         assert!(!clock.tick(61_000, TRUE_MS + DAY_MS, &view()));
+    }
+
+    /// A clock that is behind would take correct purges for early ones, and request a base.
+    #[test]
+    fn step_back_of_an_isolated_node_suspends_purging_until_it_is_confirmed() {
+        let mut clock = MajorityClock::new(500);
+        assert!(may_purge(&mut clock, 0, DAY_MS));
+        assert!(!clock.tick(60_000, TRUE_MS + 60_000, &view()));
+        assert!(may_purge(&mut clock, 61_000, 0));
     }
 
     #[test]
