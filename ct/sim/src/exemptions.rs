@@ -36,6 +36,10 @@ pub enum Exemption {
     SiteRolledBack,
     /// A site purged an expired element before it was paired, and a later write replaced the TTL.
     PurgedBeforePairing,
+    /// A site's clocks went back to before the expiry of a purged value, so it merged a second base.
+    ClocksWentBack,
+    /// A timer outlasted the run, because it was set by a fast clock that no peer could contradict.
+    TimerLate,
 }
 
 impl Exemption {
@@ -49,13 +53,15 @@ impl Exemption {
     ];
 
     /// The exemptions of individual requests. The check still applies to later requests.
-    pub const OF_REQUESTS: [Exemption; 6] = [
+    pub const OF_REQUESTS: [Exemption; 8] = [
         Exemption::SoleCopyLost,
         Exemption::FallbackVoted,
         Exemption::VotesOmitted,
         Exemption::CounterReset,
         Exemption::SiteRolledBack,
         Exemption::PurgedBeforePairing,
+        Exemption::ClocksWentBack,
+        Exemption::TimerLate,
     ];
 }
 

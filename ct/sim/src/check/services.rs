@@ -8,10 +8,11 @@
 //! | [`at_least_once`] | 53: acknowledged inserts, timers and messages are never lost |
 //!
 //! The handler in `services/counters.rs` checks its cache (54) and the actor's lock (55).
-//! [`replicas`] reads the rings and disks for these checks.
+//! [`replicas`] reads the rings and disks for these checks. [`late_timers`] is the exemption from 53.
 
 pub(crate) mod at_least_once;
 pub(crate) mod exactly_once;
 pub(crate) mod executors;
+pub(crate) mod late_timers;
 pub(crate) mod output_gate;
 pub(crate) mod replicas;

@@ -5,9 +5,11 @@
 //! both show exactly the merge of their references. Independently of that, a [`Ledger`] has the
 //! acknowledged writes that no other request removes.
 //!
-//! Exemption: both sites may lack an expired element that was [`purged`] before they were paired.
+//! Exemptions: both sites may lack an expired element that was [`purged`] before they were paired,
+//! and a [`step_back`] of a site's clocks may cause a second base.
 
 pub(crate) mod purged;
+pub(crate) mod step_back;
 
 use std::collections::BTreeMap;
 

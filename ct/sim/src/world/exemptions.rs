@@ -23,6 +23,7 @@ impl World {
             (Exemption::VotesOmitted, omits_votes),
             (Exemption::CounterReset, has_reset),
             (Exemption::SoleCopyLost, has_lost_copy),
+            (Exemption::TimerLate, self.services.has_late_timer),
         ];
         let all = of_clients.into_iter().chain(self.observer.exemptions());
         all.filter_map(|(exemption, applies)| applies.then_some(exemption))

@@ -20,6 +20,7 @@ use rand::RngExt;
 use rkv_ring::{ClusterId, Ring};
 
 use super::{FAULTS_FROM_MS, SimEvent, World};
+use crate::check::services::late_timers::LateTimers;
 use crate::check::services::output_gate::OutputGate;
 use crate::services::journal::{CallNumber, SharedJournal};
 
@@ -50,8 +51,9 @@ pub(super) struct ServiceRun {
     stall_probe: Option<verdict::StallProbe>,
     /// The end time of the last random stall of a handler.
     stalled_until_ms: u64,
-    /// Whether a node has set a timer by a clock that was ahead, while it reached no peer.
-    has_late_timer: bool,
+    late_timers: LateTimers,
+    /// Whether one of those timers has outlasted the run.
+    pub(super) has_late_timer: bool,
 }
 
 impl World {

@@ -2,21 +2,23 @@
 //! a set. The message of an acknowledged call applies at least once, as does its timer unless other
 //! calls use the same name.
 //!
-//! A timer that was set while several clocks were far ahead, or the clock of a node that reached no
-//! peer, may outlast the run. It must then still be stored.
+//! One of the [`LateTimers`] may outlast the run. It must then still be stored.
 
+use super::late_timers::LateTimers;
 use super::replicas::{StoredEntries, handler_key, timer_due_ms};
 use crate::services::counters::SHARED_TIMER;
 use crate::services::journal::{CallNumber, Journal, Operation};
 use crate::services::sets;
 
-/// Checks the entries on which the owners have converged. Timers that are due after the Unix time
-/// `due_by_ms` need not have run.
+/// Checks the entries on which the owners have converged. The `late_timers` that are due after the
+/// Unix time `due_by_ms` need not have run. Returns whether there is such a timer.
 pub(crate) fn check(
     journal: &Journal,
     entries: &StoredEntries,
+    late_timers: &LateTimers,
     due_by_ms: u64,
-) -> Result<(), String> {
+) -> Result<bool, String> {
+    let mut has_late_timer = false;
     let exists = |key: &str| entries.contains_key(&handler_key(key));
     for (index, call) in journal.calls.iter().enumerate() {
         let number = CallNumber(index);
@@ -25,9 +27,12 @@ pub(crate) fn check(
             Operation::Create | Operation::SloppyInsert { .. } => exists(&call.key),
             Operation::Send { to } => exists(&number.unique_key(to)),
             Operation::Schedule { name, .. } if name != SHARED_TIMER => {
-                exists(&number.unique_key(&call.key))
-                    || timer_due_ms(entries, &call.key, name)
-                        .is_some_and(|due_ms| due_ms > due_by_ms)
+                let is_excused = |due_ms| due_ms > due_by_ms && late_timers.excuses(number, due_ms);
+                let has_run = exists(&number.unique_key(&call.key));
+                let is_late =
+                    !has_run && timer_due_ms(entries, &call.key, name).is_some_and(is_excused);
+                has_late_timer |= is_late;
+                has_run || is_late
             }
             Operation::AddMember => {
                 let entry = entries.get(&sets::store_key(call.key.as_bytes()));
@@ -39,5 +44,5 @@ pub(crate) fn check(
             return Err(format!("53 at least once: call {index} is lost: {call:?}"));
         }
     }
-    Ok(())
+    Ok(has_late_timer)
 }

@@ -9,11 +9,10 @@ use rkv_ring::Slot;
 use super::clients::{KEYS, MAX_TIMER_MS};
 use crate::check::converges;
 use crate::check::services::{at_least_once, exactly_once, executors, replicas};
-use crate::node::{SimNode, WALL_START_MS};
+use crate::node::WALL_START_MS;
 use crate::services::counters;
 use crate::services::journal::{CallNumber, ExecutionId, Journal, Observation, Operation};
 use crate::world::World;
-use crate::world::clocks::JUMP_MS;
 
 /// The time within which a call must succeed beside a stalled handler.
 const PROBE_TIMEOUT_MS: u64 = 1_000;
@@ -25,17 +24,12 @@ pub(super) struct StallProbe {
     until_ms: u64,
 }
 
-/// Returns whether the clock of `node` is far ahead, and no peer can contradict it.
-fn is_ahead_without_peers(node: &SimNode) -> bool {
-    let running = node.running.as_ref();
-    node.offset_ms() > JUMP_MS
-        && running.is_some_and(|running| running.engine.view().peers_up().next().is_none())
-}
-
 impl World {
     /// Checks the executions and outputs of the last step.
     pub(in crate::world) fn check_service_step(&mut self) -> Result<(), String> {
         self.observer.track_disks(&self.nodes, self.now());
+        let wall_ms = WALL_START_MS + self.now();
+        self.services.late_timers.observe(&self.nodes, wall_ms);
         let journal = self.services.journal.clone();
         let mut journal = journal.lock();
         for observation in std::mem::take(&mut journal.unchecked) {
@@ -60,9 +54,10 @@ impl World {
         let operation = &execution.command.operation;
         self.log(|| format!("{}: {:?}", journal.describe(id), execution.access));
         self.count(format!("executed {}", operation.name()));
-        if matches!(operation, Operation::Schedule { .. }) {
-            let node = self.nodes.iter().find(|node| node.name == execution.node);
-            self.services.has_late_timer |= node.is_some_and(is_ahead_without_peers);
+        if let Operation::Schedule { after_ms, .. } = operation {
+            let (call, wall_ms) = (execution.command.call, WALL_START_MS + self.now());
+            let late_timers = &mut self.services.late_timers;
+            late_timers.record_timer(&execution.node, call, wall_ms, *after_ms);
         }
         if !self.options.is_planned_only() {
             return Ok(());
@@ -98,7 +93,7 @@ impl World {
         Ok(false)
     }
 
-    fn check_final_state(&self) -> Result<(), String> {
+    fn check_final_state(&mut self) -> Result<(), String> {
         let ring = self.newest_member_ring();
         let entries = self
             .check_idle()
@@ -107,12 +102,11 @@ impl World {
         executors::exactly_one(&self.nodes, &ring)?;
         let journal = self.services.journal.lock();
         if !self.observer.is_excused() {
-            let may_be_late = self.had_several_wrong_clocks || self.services.has_late_timer;
-            let due_by_ms = match may_be_late {
-                true => WALL_START_MS + self.options.trouble_ms + self.options.settle_within_ms / 2,
-                false => u64::MAX,
-            };
-            at_least_once::check(&journal, &entries, due_by_ms)?;
+            let due_by_ms =
+                WALL_START_MS + self.options.trouble_ms + self.options.settle_within_ms / 2;
+            let late_timers = &self.services.late_timers;
+            self.services.has_late_timer =
+                at_least_once::check(&journal, &entries, late_timers, due_by_ms)?;
         }
         if self.options.is_planned_only() {
             exactly_once::check(&journal, &entries)?;

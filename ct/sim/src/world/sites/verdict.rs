@@ -14,6 +14,7 @@ use super::{SITES, Sites};
 use crate::Outcome;
 use crate::check::converges;
 use crate::check::sites::purged::Purged;
+use crate::check::sites::step_back::StepsBack;
 use crate::check::sites::{Contents, Entries, Write, difference};
 use crate::exemptions::Exemption;
 use crate::node::WALL_START_MS;
@@ -47,6 +48,7 @@ pub(super) struct Verdict {
     fork: Option<(usize, u64)>,
     /// The largest error of any clock so far.
     skew_ms: u64,
+    steps_back: StepsBack,
     acknowledged: u64,
     amid_fault: u64,
 }
@@ -102,6 +104,7 @@ impl Sites {
             world.observer.track_disks(&world.nodes, now_ms);
             let offsets = world.nodes.iter().map(|it| it.offset_ms().unsigned_abs());
             verdict.skew_ms = offsets.fold(verdict.skew_ms, u64::max);
+            (verdict.steps_back).observe(site, &world.nodes, self.wall_ms());
             if world.observer.is_excused() {
                 verdict.exemptions.extend(world.exemptions());
                 return true;
@@ -113,17 +116,14 @@ impl Sites {
         verdict.violation.is_some()
     }
 
-    /// Invariant 47: only a rollback causes a fork, and only that, an overflow or a wrong clock
-    /// a second base. A site whose clock is behind cannot tell that it has purged nothing early.
+    /// Invariant 47: only a rollback causes a fork, and only that, an overflow or a step back
+    /// of the follower's clocks a second base.
     fn check_reports(&self) {
         let (mut link, has_fork) = (self.link.state.lock(), self.verdict.borrow().fork.is_some());
         for source in link.scans.drain(..) {
             if self.verdict.borrow().based.contains(&source) && !has_fork {
                 self.count("base after a gap");
-                let had_wrong_clock = self.verdict.borrow().skew_ms >= MAX_HYBRID_LEAD_MS;
-                if self.plan.scenario != Scenario::Overflow && !had_wrong_clock {
-                    self.report("47 one base", Err(format!("{source:?} is scanned again")));
-                }
+                self.check_second_base(source);
             }
         }
         for (site, name, result) in link.reports.drain(..) {
@@ -139,6 +139,19 @@ impl Sites {
                 }
                 _ => {}
             }
+        }
+    }
+
+    fn check_second_base(&self, (site, keyspace): (usize, u32)) {
+        if self.plan.scenario == Scenario::Overflow {
+            return;
+        }
+        if self.verdict.borrow().steps_back.excuses(1 - site) {
+            let exemptions = &mut self.verdict.borrow_mut().exemptions;
+            exemptions.insert(Exemption::ClocksWentBack);
+        } else {
+            let why = format!("keyspace {keyspace} of site {site} is scanned again");
+            self.report("47 one base", Err(why));
         }
     }
 
