@@ -60,6 +60,8 @@ struct State {
     /// The applied batch whose completions have not been delivered yet.
     unreported: Option<AppliedBatch>,
     is_full: bool,
+    /// Whether a synchronous write has failed since the node started.
+    has_failed_write: bool,
     damage: damage::Damage,
 }
 
@@ -141,6 +143,12 @@ impl SimDisk {
     /// Returns whether the store has no space for values, with or without a reserve.
     pub fn is_full(&self) -> bool {
         self.state.lock().is_full || self.check_writable() == Err(Error::Full)
+    }
+
+    /// Returns whether a synchronous write has failed since the node started. All writes of a
+    /// volatile disk are synchronous.
+    pub fn has_failed_write(&self) -> bool {
+        self.state.lock().has_failed_write
     }
 
     /// Returns whether the disk is volatile, so that every crash loses all data.
@@ -248,6 +256,7 @@ impl SimDisk {
             return;
         }
         state.unreported = None;
+        state.has_failed_write = false;
         let queued: Vec<Queued> = state.queue.drain(..).collect();
         let queued = queued.into_iter();
         let is_fenced = state.damage.losses.check_write().is_err();
@@ -361,7 +370,9 @@ impl Store for SimDisk {
 
     fn apply(&self, batch: &Batch) -> Result<(), Error> {
         let mut state = self.state.lock();
-        self.accepts(&state, batch)?;
+        let accepted = self.accepts(&state, batch);
+        state.has_failed_write |= accepted.is_err();
+        accepted?;
         apply(&mut state.applied, batch, None);
         if !self.volatile {
             state.unsynced.push((batch.clone(), None));

@@ -70,7 +70,10 @@ impl Fallbacks {
         }
         let partition = view.ring().partition_of(*slot);
         let tried = self.0.get(&from);
-        let is_tried = |owner: &NodeName| tried.is_some_and(|tried| tried.contains(owner));
+        let is_tried = |owner: &NodeName| {
+            tried.is_some_and(|tried| tried.contains(owner))
+                || owner == me && nodes[from].disk.has_failed_write()
+        };
         match hint_for.iter().any(is_tried) {
             true => Ok(()),
             false => Err(format!(
