@@ -369,15 +369,19 @@ fn owners_of<'n>(
     })
 }
 
-/// Returns whether a replica has an expired-value marker that a wrong clock dated in the future.
-/// Replicas with an earlier date reap theirs first and then receive this one, which causes one
-/// legitimate repair.
+/// Returns whether a wrong clock has dated an expired-value marker in the future on some replicas
+/// only. The others reap theirs first and then receive this one, which causes a legitimate repair.
 fn has_future_marker(nodes: &[SimNode]) -> bool {
-    nodes.iter().any(|node| {
+    let all = Vec::from_iter(nodes.iter().map(versions));
+    nodes.iter().zip(&all).any(|(node, own)| {
         let wall_ms = node.running.as_ref().map(|it| it.engine.wall_ms());
         let latest_ms = wall_ms.unwrap_or(u64::MAX).saturating_add(CLOCKS_MS);
-        let is_ahead = |version: &Version| matches!(version.kind(), Some(Kind::Stub { at_ms }) if at_ms > latest_ms);
-        versions(node).values().any(is_ahead)
+        own.iter().any(|(key, version)| {
+            let is_ahead =
+                matches!(version.kind(), Some(Kind::Stub { at_ms }) if at_ms > latest_ms);
+            let mut replicas = all.iter().filter_map(|versions| versions.get(key));
+            is_ahead && replicas.any(|other| other.kind() != version.kind())
+        })
     })
 }
 
