@@ -22,6 +22,7 @@ use futures::future::{LocalBoxFuture, join_all};
 use rkv_changes::Transport;
 
 use crate::check::change_log::ChangeHistory;
+use crate::options::Draws;
 use runtime::Runtime;
 
 /// The keyspaces. The first starts as the primary.
@@ -57,15 +58,18 @@ pub(crate) struct Scenario {
 impl Scenario {
     pub(crate) fn new(seed: u64, until_ms: u64, fault: rkv_raft::Fault) -> Rc<Scenario> {
         let runtime = Runtime::new(seed);
+        let draws = Draws(seed);
         Rc::new(Scenario {
             sites: [0, 1].map(|site| runtime.transport(site)),
             runtime,
             history: RefCell::default(),
-            max_bytes: (seed % 7 == 3).then_some(8 << 10),
+            max_bytes: draws.one_in("bounded change log", 7).then_some(8 << 10),
             is_recovered: Default::default(),
-            spare: (seed % 5 >= 3).then(|| recopy::Spare::new(fault)),
+            spare: draws
+                .ratio("spare keyspace", 2, 5)
+                .then(|| recopy::Spare::new(fault)),
             until_ms,
-            has_flushes: seed % 13 < 4,
+            has_flushes: draws.ratio("flushes in the change log", 4, 13),
             is_closed: Default::default(),
             epoch: Cell::new(1),
             is_finished: Cell::new(false),

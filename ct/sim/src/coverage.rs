@@ -7,10 +7,13 @@ use std::collections::BTreeMap;
 
 use rkv_vnode::actor::Step;
 
+use crate::Options;
 use crate::world::OVERLAPPING_FAULTS;
 
-/// The number of seeds from which every listed event must have occurred.
+/// The number of seeds from which the events of [`none_yet`] must have occurred.
 pub const ENOUGH_SEEDS: u64 = 2_000;
+/// The same for the events of [`of_scenario`], which are more frequent.
+pub const ENOUGH_SCENARIO_SEEDS: u64 = 200;
 
 /// Faults, membership changes and requests.
 const EVENTS: [&str; 68] = [
@@ -234,7 +237,23 @@ pub fn death_before(what: &str) -> String {
     format!("crashed before {what}")
 }
 
-/// Returns a counter at zero for every event that must occur.
+/// Returns the events that a sweep of runs like `run` must cover beside those of [`none_yet`], or
+/// with services or sites in place of them.
+pub fn of_scenario(run: &Options) -> Vec<&'static str> {
+    if run.services.is_some() {
+        SERVICES.into()
+    } else if run.sites && run.comparisons {
+        [&SITES[..], &COMPARISONS].concat()
+    } else if run.sites {
+        SITES.into()
+    } else if run.storage_faults {
+        STORAGE.into()
+    } else {
+        Vec::new()
+    }
+}
+
+/// Returns a counter at zero for every event that must occur in runs of a single cluster.
 pub fn none_yet() -> BTreeMap<String, u64> {
     let named = EVENTS.into_iter().chain(REMOVALS).chain(TRANSFERS);
     let named = named.chain(SERVICE).chain(CHUNKS);

@@ -5,8 +5,10 @@ use std::fmt;
 
 /// The largest share of a sweep's runs to which one waiver may apply.
 pub const MAX_WAIVED_PERCENT: u64 = 10;
-/// Smaller sweeps exceed that share by chance, so it does not apply to them.
+/// Smaller sweeps exceed that share by chance, so they get the margin of [`MAX_CHANCE`].
 pub const MIN_RUNS: u64 = 200;
+/// The probability with which such a sweep may fail, if its scenario has exactly that share.
+const MAX_CHANCE: f64 = 0.01;
 
 /// A reason for which a run skipped or weakened a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -81,16 +83,19 @@ impl ExemptionCounts {
         }
     }
 
-    /// Fails if a waiver applied to more than [`MAX_WAIVED_PERCENT`] of at least [`MIN_RUNS`] runs.
+    /// Fails if a waiver applied to more than [`MAX_WAIVED_PERCENT`] of the runs. With fewer than
+    /// [`MIN_RUNS`], the excess must be too large for chance.
     pub fn check(&self) -> Result<(), String> {
+        let limit = max_waived_runs(self.runs);
         let mut excessive = Exemption::WAIVERS.to_vec();
-        excessive.retain(|waiver| 100 * self.count(waiver) > MAX_WAIVED_PERCENT * self.runs);
-        if self.runs < MIN_RUNS || excessive.is_empty() {
+        excessive.retain(|waiver| self.count(waiver) > limit);
+        if excessive.is_empty() {
             return Ok(());
         }
         let shares = self.shares(&excessive);
         Err(format!(
-            "checks were waived in over {MAX_WAIVED_PERCENT} % of the runs: {shares}"
+            "checks were waived in over {limit} of {} runs: {shares}",
+            self.runs
         ))
     }
 
@@ -105,6 +110,24 @@ impl ExemptionCounts {
         };
         Vec::from_iter(exemptions.iter().map(share)).join(", ")
     }
+}
+
+/// Returns the number of `runs` to which one waiver may apply.
+fn max_waived_runs(runs: u64) -> u64 {
+    if runs >= MIN_RUNS {
+        return runs * MAX_WAIVED_PERCENT / 100;
+    }
+    // The quantile of the binomial distribution.
+    let share = MAX_WAIVED_PERCENT as f64 / 100.0;
+    let mut chance_of_count = (1.0 - share).powi(runs as i32);
+    let mut chance_of_more = 1.0 - chance_of_count;
+    let mut count = 0;
+    while chance_of_more > MAX_CHANCE {
+        chance_of_count *= (runs - count) as f64 / (count + 1) as f64 * share / (1.0 - share);
+        chance_of_more -= chance_of_count;
+        count += 1;
+    }
+    count
 }
 
 impl fmt::Display for ExemptionCounts {
@@ -142,8 +165,15 @@ mod tests {
     }
 
     #[test]
-    fn small_sweeps_and_exempt_requests_have_no_limit() {
-        assert_eq!(check(Exemption::GroupLost, 2, 10), Ok(()));
+    fn small_sweep_fails_if_chance_cannot_explain_its_waivers() {
+        for (limit, runs) in [(2, 4), (4, 12), (10, 50), (18, 100)] {
+            assert_eq!(check(Exemption::GroupLost, limit, runs), Ok(()));
+            assert!(check(Exemption::GroupLost, limit + 1, runs).is_err());
+        }
+    }
+
+    #[test]
+    fn exempt_requests_have_no_limit() {
         assert_eq!(check(Exemption::FallbackVoted, 300, 300), Ok(()));
     }
 }

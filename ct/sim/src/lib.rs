@@ -17,7 +17,7 @@
 //! - [`check`]: the invariants, one per file
 //! - [`coverage`]: the events that a long run must cover
 //! - [`exemptions`]: how often checks did not apply
-//! - [`sweep`]: many runs in parallel
+//! - [`sweep`]: many runs in parallel; [`summary`]: their totals
 
 pub mod batching;
 mod changes;
@@ -33,6 +33,7 @@ pub mod node;
 pub mod options;
 mod services;
 pub mod strong;
+pub mod summary;
 pub mod sweep;
 pub mod world;
 

@@ -6,21 +6,24 @@
 //! The README lists the other options.
 //!
 //! Exits with 1 if an invariant was violated (with `--fault`: if none was), or if a check was
-//! waived too often. With 2,000 seeds or more, also exits with 1 if a required event never
-//! occurred, or if less than a third of the acknowledged writes overlapped a fault.
+//! waived too often. With enough seeds, also exits with 1 if a required event never occurred, or if
+//! less than a third of the acknowledged writes overlapped a fault.
 
-use std::collections::BTreeMap;
+use std::hash::{BuildHasher, RandomState};
+use std::ops::Range;
 use std::process::ExitCode;
 
 use rkv_ring::discovery;
-use rkv_sim::coverage::{self, ENOUGH_SEEDS};
-use rkv_sim::exemptions::ExemptionCounts;
-use rkv_sim::sweep::in_parallel;
+use rkv_sim::coverage::{self, ENOUGH_SCENARIO_SEEDS, ENOUGH_SEEDS};
+use rkv_sim::sweep::{in_parallel, sweep};
 use rkv_sim::{
     CHANGE_FAULTS, COMPARISON_FAULTS, FEED_FAULTS, KeyspaceN, OUTAGE_FAULTS, Options,
     SCRIPTED_FEED_FAULTS, SERVICE_FAULTS, SiteScript, StorageBug, World, fault_named,
 };
 use rkv_vnode::Fault;
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// The values of [`Options::fault`], [`Options::group_fault`] and [`Options::storage_bug`].
 type Faults = (Fault, rkv_raft::Fault, Option<StorageBug>);
@@ -33,6 +36,28 @@ const SILENT_SEEDS_IGNORED: &str = "SilentSeedsIgnored";
 const READS_RELY_ON_PURGING: &str = "ReadsRelyOnPurging";
 /// The value of `--fault` that selects [`Options::reorders_without_handoff`].
 const REORDER_WITHOUT_HANDOFF: &str = "ReorderWithoutHandoff";
+
+/// The first seeds that `--fresh` draws. No test uses one of them.
+const FRESH_SEEDS: Range<u64> = 1_000_000..1_000_000_000_000;
+
+/// The options that replace or omit some of the faults and clients, so that no event is required.
+const NARROWING_OPTIONS: [&str; 15] = [
+    "--outages",
+    "--slow",
+    "--clocks",
+    "--paused-purging",
+    "--splits",
+    "--zones",
+    "--rollbacks",
+    "--empty",
+    "--eventual",
+    "--format-1",
+    "--n1",
+    "--n2",
+    "--change-n",
+    "--unseen-delete",
+    "--undone-delete",
+];
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
@@ -65,22 +90,41 @@ fn main() -> ExitCode {
         return one(seed, faults, &args);
     }
     let count: u64 = args.first().and_then(|n| n.parse().ok()).unwrap_or(200);
-    let from: u64 = value("--from").and_then(|n| n.parse().ok()).unwrap_or(0);
-    let first_run = options(from, faults, &args);
-    let has_services = first_run.services.is_some();
-    let mut occurred = match first_run.sites {
-        _ if has_services => coverage::SERVICES.map(|event| (event.to_owned(), 0)).into(),
-        true => coverage::SITES.map(|event| (event.to_owned(), 0)).into(),
-        false => coverage::none_yet(),
+    let from = match (value("--from"), args.iter().any(|arg| arg == "--fresh")) {
+        (Some(_), true) => {
+            eprintln!("cannot combine --from with --fresh, which draws the first seed");
+            return ExitCode::from(2);
+        }
+        (None, true) => draw_first_seed(&args),
+        (from, false) => from.and_then(|seed| seed.parse().ok()).unwrap_or(0),
     };
-    if first_run.sites && first_run.comparisons {
-        occurred.extend(coverage::COMPARISONS.map(|event| (event.to_owned(), 0)));
-    }
-    if args.iter().any(|arg| arg == "--storage") {
-        occurred.extend(coverage::STORAGE.map(|event| (event.to_owned(), 0)));
-    }
-    let (mut steps, mut acknowledged, mut amid_fault, mut broken) = (0, 0, 0, 0);
-    let mut exemptions = ExemptionCounts::default();
+    let is_success = match has_fault {
+        true => catches_fault(from..from + count, faults, &args),
+        false => passes(from..from + count, &args),
+    };
+    ExitCode::from(u8::from(!is_success))
+}
+
+/// Draws the first seed of a sweep, and prints the command that repeats the sweep.
+fn draw_first_seed(args: &[String]) -> u64 {
+    // The standard library takes the keys of this hasher from the operating system.
+    let random = RandomState::new().hash_one(());
+    let from = FRESH_SEEDS.start + random % (FRESH_SEEDS.end - FRESH_SEEDS.start);
+    let repeated = args.join(" ").replace("--fresh", &format!("--from {from}"));
+    println!("drew fresh seeds; to repeat them: rkv-sim {repeated}");
+    from
+}
+
+/// Prints a violation, and the command that reproduces it.
+fn report_violation(seed: u64, violation: &str, args: &[String]) {
+    let is_range = |arg: &&str| ["--from", "--fresh"].contains(arg) || arg.parse::<u64>().is_ok();
+    let options = args.iter().map(String::as_str).filter(|arg| !is_range(arg));
+    let options = Vec::from_iter(options).join(" ");
+    println!("seed {seed}: {violation}\n  to reproduce it: rkv-sim --seed {seed} {options}");
+}
+
+/// Returns whether one of `seeds` exposes the injected bug.
+fn catches_fault(seeds: Range<u64>, faults: Faults, args: &[String]) -> bool {
     let may_show = |run: &Options| {
         run.may_show(run.fault)
             && (run.outages
@@ -88,70 +132,56 @@ fn main() -> ExitCode {
                 || run.rollback.is_some()
                 || run.group_fault == rkv_raft::Fault::None)
     };
-    let runs = (from..from + count).map(|seed| options(seed, faults, &args));
-    for (seed, outcome) in in_parallel(runs.filter(may_show).collect()) {
-        steps += outcome.steps;
-        acknowledged += outcome.acknowledged;
-        amid_fault += outcome.amid_fault;
-        exemptions.record(&outcome.exemptions);
-        for (what, count) in outcome.occurred.into_iter().filter(|(_, count)| *count > 0) {
-            *occurred.entry(what).or_default() += count;
-        }
-        if let Some(violation) = outcome.violation {
-            println!("seed {seed}: {violation}");
-            broken += 1;
-            if has_fault {
-                break;
-            }
-        }
+    let runs = seeds.map(|seed| options(seed, faults, args));
+    let mut outcomes = in_parallel(runs.filter(may_show).collect());
+    let caught = outcomes.find_map(|(seed, outcome)| Some((seed, outcome.violation?)));
+    match &caught {
+        Some((seed, violation)) => report_violation(*seed, violation, args),
+        None => println!("no seed exposes the injected bug"),
     }
-    println!(
-        "{count} seeds, {steps} steps, {acknowledged} acknowledged writes, {amid_fault} ({:.1} %) of them during a fault, \
-         {broken} violations",
-        100.0 * amid_fault as f64 / f64::max(acknowledged as f64, 1.0)
-    );
-    let told: Vec<String> = occurred
-        .iter()
-        .map(|(what, count)| format!("{what} {count}"))
-        .collect();
-    println!("occurred: {}", told.join(", "));
-    if has_fault {
-        return ExitCode::from(u8::from(broken == 0));
-    }
-    println!("{exemptions}");
-    // That scenario exists to exercise a waiver.
-    let is_limited = !args.iter().any(|arg| arg == "--paused-purging");
-    let waives_too_often = is_limited
-        && exemptions
-            .check()
-            .inspect_err(|why| println!("{why}"))
-            .is_err();
-    let is_exempt = count < ENOUGH_SEEDS
-        || first_run.site_script.is_some()
-        || args.iter().any(|arg| arg == "--slow")
-        || args
-            .iter()
-            .any(|arg| ["--splits", "--zones", "--rollbacks", "--changes"].contains(&arg.as_str()));
-    // The overlap with faults is not measured for the calls of services.
-    let is_third = has_services || amid_fault * 3 >= acknowledged;
-    let is_enough = is_exempt || check_coverage(&occurred, is_third);
-    ExitCode::from(u8::from(broken > 0 || !is_enough || waives_too_often))
+    caught.is_some()
 }
 
-/// Returns whether a long run met its coverage requirements, and prints those that it missed.
-fn check_coverage(occurred: &BTreeMap<String, u64>, is_third: bool) -> bool {
-    let never: Vec<&str> = occurred
+/// Runs `seeds` and prints their summary. Returns whether the sweep has passed.
+fn passes(seeds: Range<u64>, args: &[String]) -> bool {
+    let count = seeds.end - seeds.start;
+    let scenario = options(seeds.start, NO_FAULTS, args);
+    let required = required_events(&scenario, count, args);
+    println!("{} events are required", required.len());
+    // The overlap is not measured for the calls of services. The change log has other clients, and
+    // comparisons need calm periods.
+    let has_own_load = scenario.services.is_some() || scenario.changes || scenario.comparisons;
+    let requires_overlap = !required.is_empty() && !has_own_load;
+    let run_of = |seed| options(seed, NO_FAULTS, args);
+    let on_violation = |seed, violation: &str| report_violation(seed, violation, args);
+    let summary = sweep(seeds, run_of, required, on_violation);
+    println!("{summary}");
+    let mut shortcomings = summary.shortcomings();
+    if requires_overlap {
+        shortcomings.extend(summary.check_fault_overlap().err());
+    }
+    shortcomings.iter().for_each(|why| println!("{why}"));
+    summary.violations().is_empty() && shortcomings.is_empty()
+}
+
+/// Returns the events that must occur in `count` runs like `scenario`.
+fn required_events(scenario: &Options, count: u64, args: &[String]) -> Vec<String> {
+    let is_narrowed = args
         .iter()
-        .filter(|(_, count)| **count == 0)
-        .map(|(what, _)| what.as_str())
-        .collect();
-    if !never.is_empty() {
-        println!("never occurred: {}", never.join(", "));
+        .any(|arg| NARROWING_OPTIONS.contains(&arg.as_str()));
+    if is_narrowed || count < ENOUGH_SCENARIO_SEEDS {
+        return Vec::new();
     }
-    if !is_third {
-        println!("less than a third of the acknowledged writes overlapped a fault");
+    let mut events = Vec::from_iter(
+        coverage::of_scenario(scenario)
+            .into_iter()
+            .map(String::from),
+    );
+    let has_usual_clients = !scenario.sites && !scenario.changes && scenario.services.is_none();
+    if has_usual_clients && count >= ENOUGH_SEEDS {
+        events.extend(coverage::none_yet().into_keys());
     }
-    never.is_empty() && is_third
+    events
 }
 
 fn feed_fault(name: &str) -> Option<rkv_feed::Fault> {

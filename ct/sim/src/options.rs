@@ -1,6 +1,7 @@
 //! The options of a simulated run.
 
 mod consensus;
+mod draws;
 mod from_seed;
 mod scenarios;
 mod variants;
@@ -10,8 +11,10 @@ use rkv_ring::discovery;
 use rkv_vnode::Fault;
 
 use crate::batching::Batching;
+use crate::exemptions::Exemption;
 
 pub use consensus::ConsensusOptions;
+pub(crate) use draws::Draws;
 pub use scenarios::{
     CursorFault, FormatPlan, KeyspaceN, MembershipFault, Rollback, ServiceScenario, SiteScript,
     StorageBug,
@@ -153,9 +156,15 @@ pub struct Options {
 }
 
 impl Options {
+    /// Returns the source of the choices that the seed makes beside these options.
+    pub(crate) fn draws(&self) -> Draws {
+        Draws(self.seed)
+    }
+
     /// Returns whether the membership fault takes a member's data away without a handoff.
     pub fn destroys_member(&self) -> bool {
-        destroys_data(self.upheaval)
+        self.upheaval
+            .is_some_and(|fault| fault != MembershipFault::Replace)
     }
 
     /// Returns whether the run has services, and neither crashes nor false suspicion.
@@ -171,7 +180,7 @@ impl Options {
     /// Returns the coordinator's limits. In half of the runs every get first reads only R owners.
     pub fn bounds(&self) -> NodeLimits {
         let usual = NodeLimits::default();
-        let sparing_from = if self.seed / 8 % 2 == 1 {
+        let sparing_from = if self.draws().one_in("reads from r owners", 2) {
             0
         } else {
             usual.sparing_from
@@ -206,6 +215,21 @@ impl Options {
         }
     }
 
+    /// Returns the waivers that this run's scenario exists to cause. A sweep does not count them.
+    pub fn intended_waivers(&self) -> &'static [Exemption] {
+        if self.paused_purging {
+            &[Exemption::PurgingPaused, Exemption::RepairsAllowed]
+        } else if self.rollback == Some(Rollback::All) {
+            &[Exemption::QuorumLost, Exemption::GroupLost]
+        } else if self.blackouts {
+            &[Exemption::QuorumLost]
+        } else if self.late_clock_jumps {
+            &[Exemption::ClocksSkewed]
+        } else {
+            &[]
+        }
+    }
+
     /// Returns whether ring consensus runs under [`ConsensusOptions::DELAYED`].
     pub fn is_delayed(&self) -> bool {
         self.fidgets && self.council.late_one_in == ConsensusOptions::DELAYED.late_one_in
@@ -215,10 +239,6 @@ impl Options {
     pub fn is_stormy(&self) -> bool {
         self.council.unrest
     }
-}
-
-fn destroys_data(upheaval: Option<MembershipFault>) -> bool {
-    upheaval.is_some_and(|fault| fault != MembershipFault::Replace)
 }
 
 /// Returns whether the ring may be resized. It may not if a node joins later, because that node was

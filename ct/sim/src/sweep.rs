@@ -3,11 +3,14 @@
 use std::sync::mpsc;
 use std::thread;
 
-use crate::exemptions::ExemptionCounts;
+use crate::summary::Summary;
 use crate::{Options, Outcome, World};
 
 /// How far one thread may be ahead of the others.
 const BUFFERED_OUTCOMES: usize = 64;
+/// The number of further seeds within which the required events must occur. The rarest occur in
+/// about one run of a hundred, so a sweep of fresh seeds does not miss them by chance.
+const MAX_FURTHER_SEEDS: u64 = 1_000;
 
 /// Runs the simulations on all cores and returns the outcomes in order. The threads stop when the
 /// iterator is dropped.
@@ -30,15 +33,46 @@ pub fn in_parallel(runs: Vec<Options>) -> impl Iterator<Item = (u64, Outcome)> {
     })
 }
 
-/// Executes `runs` and prints the share of each exemption. Panics with all violations, each with
-/// its seed, or if a check was waived too often.
-pub fn assert_invariants_hold(runs: impl IntoIterator<Item = Options>) {
-    let (mut failures, mut exemptions) = (Vec::new(), ExemptionCounts::default());
-    for (seed, outcome) in in_parallel(Vec::from_iter(runs)) {
-        exemptions.record(&outcome.exemptions);
-        failures.extend(outcome.violation.map(|why| format!("seed {seed}: {why}")));
+/// Executes the run of each of `seeds`, and then of the following seeds until all `events` have
+/// occurred. Calls `on_violation` with the seed as soon as a run fails.
+pub fn sweep(
+    seeds: impl IntoIterator<Item = u64>,
+    run_of: impl Fn(u64) -> Options,
+    events: impl IntoIterator<Item = impl Into<String>>,
+    on_violation: impl Fn(u64, &str),
+) -> Summary {
+    let record = |summary: &mut Summary, (seed, outcome): (u64, Outcome)| {
+        if let Some(violation) = &outcome.violation {
+            on_violation(seed, violation);
+        }
+        summary.record(&run_of(seed), outcome);
+    };
+    let seeds = Vec::from_iter(seeds);
+    let next = seeds.iter().max().map_or(0, |last| last + 1);
+    let mut summary = Summary::default();
+    summary.require(events);
+    for result in in_parallel(seeds.into_iter().map(&run_of).collect()) {
+        record(&mut summary, result);
     }
-    println!("{exemptions}");
-    failures.extend(exemptions.check().err());
-    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    for seed in next..next + MAX_FURTHER_SEEDS {
+        let missing = summary.missing_events();
+        if missing.is_empty() || !summary.violations().is_empty() {
+            break;
+        }
+        println!("adding seed {seed} for {missing:?}");
+        record(&mut summary, (seed, World::new(run_of(seed)).live()));
+    }
+    summary
+}
+
+/// Executes `runs` and prints their summary. Panics with all violations, each with its seed, or if
+/// a check was waived too often.
+#[track_caller]
+pub fn assert_invariants_hold(runs: impl IntoIterator<Item = Options>) {
+    let runs = Vec::from_iter(runs);
+    let mut summary = Summary::default();
+    for (run, (_, outcome)) in runs.iter().zip(in_parallel(runs.clone())) {
+        summary.record(run, outcome);
+    }
+    summary.assert_passes();
 }

@@ -117,7 +117,7 @@ use crate::options::{ConsensusOptions, Options};
 use events::SimEvent;
 
 /// The result of a run.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Outcome {
     /// A hash of the trace, equal for identical runs.
     pub digest: u64,
@@ -305,6 +305,7 @@ impl World {
             site: None,
             options,
         };
+        let queuing_disk = (world.options.draws()).below("queuing disk", QUEUED_WRITES_ONE_IN);
         for node in 0..world.options.nodes {
             // Accurate clocks leave the check of TTLs almost no tolerance.
             let is_accurate = world.options.outages || world.options.lone_clock;
@@ -329,7 +330,7 @@ impl World {
                 left: false,
                 power_cut: false,
             });
-            if !(world.options.seed / 3 + node as u64).is_multiple_of(QUEUED_WRITES_ONE_IN) {
+            if node as u64 % QUEUED_WRITES_ONE_IN != queuing_disk {
                 world.nodes[node].disk.allow_inline_writes();
             }
             world.push(1, SimEvent::Start { node });

@@ -1,81 +1,71 @@
 //! Derives the default options of a run from its seed.
+//!
+//! Each option is drawn independently. It is then dropped only if it conflicts with another.
+
+#[cfg(test)]
+mod tests;
 
 use rkv_ring::discovery;
 use rkv_vnode::Fault;
 
 use super::{
-    ConsensusOptions, DELETE_GRACE_MS, FormatPlan, KeyspaceN, MembershipFault, Options,
-    destroys_data, may_resize,
+    ConsensusOptions, DELETE_GRACE_MS, Draws, FormatPlan, KeyspaceN, MembershipFault, Options,
+    may_resize,
 };
 use crate::batching::Batching;
 
 impl Options {
     /// Returns the default options of `seed`.
     pub fn of_seed(seed: u64) -> Options {
-        // Runs with and without a leaving node: when one of three leaves, replica sets shrink to
-        // two nodes.
-        let volatile = seed % 5 == 4;
-        let upheaval = (seed % 4 == 3).then(|| MembershipFault::ALL[(seed / 4 % 6) as usize]);
-        // A volatile disk has no state to restore.
-        let upheaval = upheaval.map(|upheaval| match upheaval {
-            MembershipFault::OldDisk if volatile => MembershipFault::Rejoin,
-            upheaval => upheaval,
-        });
-        let nodes = match upheaval {
-            None => 3 + (seed / 4 % 2) as usize,
-            // Three nodes remain; a replacement needs four members and a spare.
-            Some(MembershipFault::Replace | MembershipFault::ForceReplace) => 5,
-            Some(_) => 4,
-        };
-        let long_absence = seed % 8 == 4 && upheaval.is_none();
-        let leaves = seed % 4 == 1;
-        let lone_clock = seed.is_multiple_of(40) || seed % 40 == 16;
-        // Staging and clearing changes would interfere with a leaving node.
-        let stormy = seed % 3 == 2 && !leaves && upheaval.is_none() && !lone_clock;
-        let fidgets = seed % 4 == 2 && !volatile;
-        let usual = Options {
+        let draws = Draws(seed);
+        let usual = Options::plain(seed)
+            .with_drawn_clients()
+            .with_drawn_environment()
+            .with_drawn_operator()
+            .with_drawn_nemesis();
+        let is_free = usual.upheaval.is_none() && !usual.long_absence && !usual.lone_clock;
+        match usual.upheaval {
+            None if is_free && draws.ratio("outages", 2, 11) => Options {
+                shards: draws.one_in("shards in outages", 2),
+                ..usual.with_outages()
+            },
+            Some(MembershipFault::Rejoin) if draws.one_in("empty restart", 2) => {
+                usual.with_empty_restart()
+            }
+            _ => Options {
+                keyspace_n: usual.drawn_keyspace_n(),
+                ..usual
+            },
+        }
+    }
+
+    /// Returns a run of three nodes with puts, gets and the usual faults, and no other option.
+    pub(crate) fn plain(seed: u64) -> Options {
+        Options {
             seed,
-            // No other option repeats every 17 seeds, so each occurs with every plan.
-            format: match seed % 17 {
-                0..3 => FormatPlan::V1,
-                3..10 => FormatPlan::Upgraded,
-                _ => FormatPlan::V2,
-            },
-            nodes,
+            format: FormatPlan::V2,
+            nodes: 3,
             partitions: 8,
-            volatile,
-            landing: match seed / 16 % 4 {
-                0 => Batching::Together,
-                1 => Batching::Synced,
-                _ => Batching::OneByOne,
-            },
+            volatile: false,
+            landing: Batching::Together,
             fault: Fault::None,
             group_fault: rkv_raft::Fault::None,
-            trouble_ms: if long_absence { 28_000 } else { 14_000 },
+            trouble_ms: 14_000,
             settle_within_ms: 90_000,
-            late_one_in: if seed % 3 == 2 { 8 } else { 200 },
+            late_one_in: 200,
             keys: 12,
             own_keys: 3,
-            // Most runs have no flush, because a flush can erase the evidence of a bug.
-            flush_one_in: if seed % 7 < 3 { 40 } else { 0 },
-            keyspaces: seed % 5 == 1 || seed % 7 == 4,
-            // Only some runs of each kind, because these take longer.
-            strong: seed % 11 < 4 || seed % 40 == 16,
-            shards: seed % 11 < 2,
-            functions: matches!(seed % 23, 3 | 21),
-            collections: seed / 3 % 4 == 1,
-            counters: seed / 5 % 4 == 3,
-            siblings: seed / 5 % 8 == 5,
-            // With n = 1, a member that loses its data loses acknowledged writes.
-            keyspace_n: match seed % 19 {
-                _ if volatile => None,
-                5 if !destroys_data(upheaval) => Some(KeyspaceN::Fixed(1)),
-                5 | 9 => Some(KeyspaceN::Fixed(2)),
-                18 if upheaval.is_none() => Some(KeyspaceN::Changing),
-                _ => None,
-            },
+            flush_one_in: 0,
+            keyspaces: false,
+            strong: false,
+            shards: false,
+            functions: false,
+            collections: false,
+            counters: false,
+            siblings: false,
+            keyspace_n: None,
             reorders_without_handoff: false,
-            scans: seed.is_multiple_of(11) || seed % 13 < 4,
+            scans: false,
             changes: false,
             sites: false,
             site_script: None,
@@ -88,57 +78,139 @@ impl Options {
             slow_nodes: false,
             outages: false,
             splits: false,
-            zones: if seed % 29 >= 26 {
-                2 + (seed / 29 % 2) as usize
-            } else {
-                0
-            },
+            zones: 0,
             ignores_zones: false,
-            leaves,
-            upheaval,
+            leaves: false,
+            upheaval: None,
             rollback: None,
-            expects_nodes: (seed + seed / 48) % 2 == 1,
+            expects_nodes: false,
             discovery_fault: discovery::Fault::None,
-            fidgets,
-            resizes: may_resize(upheaval) && seed / 2 % 5 == 1,
-            pauses: seed % 6 == 3,
-            wrong_hours: seed % 5 < 2,
-            lone_clock,
+            fidgets: false,
+            resizes: false,
+            pauses: false,
+            wrong_hours: false,
+            lone_clock: false,
             paused_purging: false,
             reads_rely_on_purging: false,
-            disks_fail: seed % 5 == 2,
+            disks_fail: false,
             power_cuts_after_votes: false,
             blackouts: false,
             late_clock_jumps: false,
             storage_faults: false,
             storage_bug: None,
-            long_absence,
+            long_absence: false,
+            delete_grace_ms: DELETE_GRACE_MS,
+            council: ConsensusOptions::CALM,
+            trace: false,
+        }
+    }
+
+    fn with_drawn_clients(self) -> Options {
+        let draws = self.draws();
+        // Only some runs have the Raft keyspace, because it takes longer.
+        let strong = draws.ratio("strong", 4, 11);
+        Options {
+            // Most runs have no flush, because a flush can erase the evidence of a bug.
+            flush_one_in: if draws.ratio("flushes", 3, 7) { 40 } else { 0 },
+            keyspaces: draws.one_in("keyspaces", 3),
+            strong,
+            shards: strong && draws.one_in("shards", 2),
+            functions: draws.one_in("functions", 12),
+            collections: draws.one_in("collections", 4),
+            counters: draws.one_in("counters", 4),
+            siblings: draws.one_in("siblings", 8),
+            scans: draws.ratio("scans", 3, 8),
+            ..self
+        }
+    }
+
+    fn with_drawn_environment(self) -> Options {
+        use Batching::{OneByOne, Synced, Together};
+        let draws = self.draws();
+        Options {
+            format: match draws.below("format", 17) {
+                0..3 => FormatPlan::V1,
+                3..10 => FormatPlan::Upgraded,
+                _ => FormatPlan::V2,
+            },
+            nodes: draws.pick("nodes", &[3, 4]),
+            volatile: draws.one_in("volatile", 5),
+            landing: draws.pick("landing", &[Together, Synced, OneByOne, OneByOne]),
+            late_one_in: draws.pick("late messages", &[8, 200, 200]),
+            zones: match draws.one_in("zones", 10) {
+                true => draws.pick("zone count", &[2, 3]),
+                false => 0,
+            },
+            expects_nodes: draws.one_in("expects nodes", 2),
+            ..self
+        }
+    }
+
+    /// Gives the operator at most one of a membership fault, a leave and minor changes, because it
+    /// pursues only one of them.
+    fn with_drawn_operator(self) -> Options {
+        use MembershipFault::{ForceReplace, OldDisk, Rejoin, Replace};
+        let draws = self.draws();
+        let upheaval = match draws.pick("membership fault", &MembershipFault::ALL) {
+            _ if !draws.one_in("has a membership fault", 4) => None,
+            // A volatile disk has no state to restore.
+            OldDisk if self.volatile => Some(Rejoin),
+            fault => Some(fault),
+        };
+        let leaves = upheaval.is_none() && draws.one_in("leaves", 3);
+        let may_fidget = upheaval.is_none() && !leaves && !self.volatile;
+        Options {
+            upheaval,
+            nodes: match upheaval {
+                None => self.nodes,
+                // Three nodes remain; a replacement needs four members and a spare.
+                Some(Replace | ForceReplace) => 5,
+                Some(_) => 4,
+            },
             delete_grace_ms: match upheaval {
-                // In half of these runs the backup is recent enough to be merged.
-                Some(MembershipFault::OldDisk) if (seed / 24).is_multiple_of(2) => {
-                    10 * DELETE_GRACE_MS
-                }
+                Some(OldDisk) if draws.one_in("backup is merged", 2) => 10 * DELETE_GRACE_MS,
                 _ => DELETE_GRACE_MS,
             },
-            council: if stormy {
+            leaves,
+            fidgets: may_fidget && draws.one_in("fidgets", 2),
+            resizes: may_resize(upheaval) && draws.one_in("resizes", 5),
+            pauses: draws.one_in("pauses", 6),
+            ..self
+        }
+    }
+
+    fn with_drawn_nemesis(self) -> Options {
+        let draws = self.draws();
+        let keeps_members = self.upheaval.is_none();
+        let long_absence = keeps_members && draws.one_in("long absence", 6);
+        let lone_clock = keeps_members && !long_absence && draws.one_in("lone clock", 12);
+        // Staging and clearing changes would interfere with a leaving node.
+        let is_stormy = keeps_members && !self.leaves && !lone_clock && draws.one_in("storm", 3);
+        Options {
+            long_absence,
+            trouble_ms: if long_absence { 28_000 } else { 14_000 },
+            lone_clock,
+            wrong_hours: draws.ratio("wrong hours", 2, 5),
+            disks_fail: !lone_clock && draws.one_in("disks fail", 5),
+            council: if is_stormy {
                 ConsensusOptions::STORM
-            } else if fidgets && nodes > 3 {
+            } else if self.fidgets && self.nodes > 3 && !lone_clock {
                 ConsensusOptions::DELAYED
             } else {
                 ConsensusOptions::CALM
             },
-            trace: false,
-        };
-        let may_have_outages = upheaval.is_none() && !long_absence && !lone_clock;
-        match seed % 11 {
-            4 if may_have_outages => usual.with_outages(),
-            5 if may_have_outages => Options {
-                shards: true,
-                ..usual.with_outages()
-            },
-            // Half of the runs in which a node loses its disk.
-            _ if seed % 48 == 43 => usual.with_empty_restart(),
-            _ => usual,
+            ..self
+        }
+    }
+
+    fn drawn_keyspace_n(&self) -> Option<KeyspaceN> {
+        match self.draws().below("keyspace n", 19) {
+            _ if self.volatile => None,
+            // With n = 1, a member that loses its data loses acknowledged writes.
+            0 if !self.destroys_member() => Some(KeyspaceN::Fixed(1)),
+            0 | 1 => Some(KeyspaceN::Fixed(2)),
+            2 if !self.destroys_member() => Some(KeyspaceN::Changing),
+            _ => None,
         }
     }
 }

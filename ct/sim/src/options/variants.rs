@@ -154,9 +154,9 @@ impl Options {
 
     /// Returns the same run with a rollback and a second fault in place of the usual faults.
     pub fn with_rollbacks(self) -> Options {
-        let rollback = match self.seed % 13 {
-            2 => Rollback::All,
-            1 | 5 | 9 => Rollback::Old,
+        let rollback = match self.draws().below("rollback", 13) {
+            0 => Rollback::All,
+            1..4 => Rollback::Old,
             _ => Rollback::Recent,
         };
         // A change of the ring restarts reaping, and the copies of all nodes must not straddle one.
@@ -181,7 +181,7 @@ impl Options {
             } else {
                 FormatPlan::V2
             },
-            counters: self.counters || self.seed.is_multiple_of(3),
+            counters: self.counters || self.draws().one_in("counters in a rollback", 3),
             // A rollback is recognised only if a peer that has seen later writes can be reached.
             late_one_in: u32::MAX,
             council: ConsensusOptions {
@@ -234,16 +234,24 @@ impl Options {
     /// Returns the run of the same seed with user-defined services. Even seeds have only planned
     /// changes. Of the other options, it keeps `fault` and `trace`.
     pub fn with_services(self) -> Options {
-        let seed = self.seed;
+        let (seed, draws) = (self.seed, self.draws());
         let with_faults = Options {
             services: Some(ServiceScenario::Faults),
             fault: self.fault,
             large_stores: self.large_stores,
             trace: self.trace,
-            nodes: 3 + (seed / 6 % 3) as usize,
-            partitions: if seed % 11 < 3 { 16 } else { 8 },
+            nodes: draws.pick("service nodes", &[3, 4, 5]),
+            partitions: if draws.ratio("more partitions", 3, 11) {
+                16
+            } else {
+                8
+            },
             trouble_ms: 14_000,
-            late_one_in: if seed % 13 < 3 { 20 } else { 200 },
+            late_one_in: if draws.ratio("late calls", 3, 13) {
+                20
+            } else {
+                200
+            },
             delete_grace_ms: DELETE_GRACE_MS,
             own_keys: 0,
             zones: 0,
@@ -257,7 +265,7 @@ impl Options {
         }
         Options {
             services: Some(ServiceScenario::Planned),
-            nodes: [3, 4, 5, 2, 3, 4, 1][(seed / 2 % 7) as usize],
+            nodes: draws.pick("planned nodes", &[1, 2, 3, 3, 4, 4, 5]),
             delete_grace_ms: RECEIPT_DELETE_GRACE_MS,
             disks_fail: false,
             ..with_faults
@@ -277,6 +285,24 @@ impl Options {
         Options {
             site_script: Some(script),
             ..self.with_sites()
+        }
+    }
+
+    /// Returns the same run with a standby that keeps comparing its contents, if it has one.
+    pub fn with_comparisons(self) -> Options {
+        Options {
+            comparisons: true,
+            ..self
+        }
+    }
+
+    /// Returns the same run with coverage calls and resizes, and without the slow Raft keyspace.
+    pub fn with_coverage_calls(self) -> Options {
+        Options {
+            coverage_calls: true,
+            strong: false,
+            shards: false,
+            ..self.resizing()
         }
     }
 

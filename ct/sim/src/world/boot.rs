@@ -192,7 +192,7 @@ impl World {
         )
         .expect("failed to open a simulated disk");
         // No simulated slot is large enough for chunks of the production size.
-        if let entries @ 1.. = (self.options.seed % 3 + node as u64) % 3 {
+        if let entries @ 1.. = (self.options.draws().below("chunks", 3) + node as u64) % 3 {
             host.use_small_chunks(entries as usize);
         }
         self.enlarge_store(node, &host, wishes);

@@ -113,7 +113,7 @@ impl World {
     /// In half of the runs with paused purging, restarts a node. It forgets the step and purges
     /// alone, so that the replicas differ.
     pub(super) fn resume_purging_on_one_node(&mut self) {
-        if self.options.paused_purging && self.options.seed % 2 == 1 {
+        if self.options.paused_purging && self.options.draws().one_in("resumes purging", 2) {
             self.crash(0, Crash::Kill);
             self.push(DOWN_FOR_MS.start, SimEvent::Start { node: 0 });
         }

@@ -67,7 +67,7 @@ impl World {
             return 0;
         }
         self.push(700, SimEvent::Storage(StorageEvent::Inject));
-        if self.options.outages || !self.options.seed.is_multiple_of(7) {
+        if self.options.outages || !self.options.draws().one_in("damaged sole copy", 7) {
             return 0;
         }
         self.push(ALONE_MS, SimEvent::Storage(StorageEvent::DamageSoleCopy));
@@ -182,7 +182,8 @@ impl World {
             }
             4..7 => self.lose_unsynced(node),
             7 => self.tear_wal(node),
-            12 => self.lose_stores(node, is_stable),
+            // The loss of two stores would end a run of two sites before its checks.
+            12 => self.lose_stores(node, is_stable && self.site.is_none()),
             _ => {
                 self.damage.losing = Some(node);
                 self.corrupt(node, Space::Log, 0, "corrupt metadata");

@@ -29,13 +29,13 @@ const CONGESTED_MS: u64 = 300;
 impl World {
     pub(super) fn send(&mut self, from: usize, to: usize, clock: u64, mut message: Message) {
         if let Message::AskSums { chunks, .. } = &mut message
-            && self.options.seed % OLDER_PEER_ONE_IN == to as u64
+            && self.older_peer() == to
             && chunks.take().is_some()
         {
             self.count("chunks ignored");
         }
         if let Some(singles) = message.singles() {
-            if [from, to].contains(&((self.options.seed % OLDER_PEER_ONE_IN) as usize)) {
+            if [from, to].contains(&self.older_peer()) {
                 self.count("batch sent as single messages");
                 return singles
                     .into_iter()
@@ -111,6 +111,11 @@ impl World {
             };
             self.push(after, deliver);
         }
+    }
+
+    /// Returns the index of the node that acts as an older release. Most runs have no such node.
+    fn older_peer(&self) -> usize {
+        self.options.draws().below("older peer", OLDER_PEER_ONE_IN) as usize
     }
 
     /// Returns how long a message waits for the bandwidth of its link, or `None` if it is dropped.

@@ -26,7 +26,7 @@ fn entry_key(group_id: GroupId, index: u64) -> Bytes {
 impl World {
     /// Returns whether this run has these faults instead of the other storage faults.
     pub(super) fn has_double_faults(&self) -> bool {
-        self.options.strong && matches!(self.options.seed % 5, 2 | 3)
+        self.options.strong && self.options.draws().ratio("double faults", 2, 5)
     }
 
     /// Returns another running member, if there is one.

@@ -72,9 +72,11 @@ impl World {
                 to: self.random_service_key().to_owned(),
             },
             // Sloppy writes make executors settle and activate again, which could hide a bug.
-            20 | 21 if !self.options.seed.is_multiple_of(3) => Operation::SloppyInsert {
-                w: [None, Some(2), Some(3)][self.rng.random_range(0..3)],
-            },
+            20 | 21 if self.options.draws().ratio("sloppy inserts", 2, 3) => {
+                Operation::SloppyInsert {
+                    w: [None, Some(2), Some(3)][self.rng.random_range(0..3)],
+                }
+            }
             _ => Operation::Increment,
         }
     }

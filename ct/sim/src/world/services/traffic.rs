@@ -80,7 +80,10 @@ impl World {
     /// Returns the additional delay of `message` in a run with slow batches, and otherwise 0.
     pub(in crate::world) fn batch_delay_ms(&mut self, message: &Message) -> u64 {
         let has_slow_batches = self.options.services.is_some()
-            && self.options.seed.is_multiple_of(SLOW_BATCHES_ONE_IN);
+            && self
+                .options
+                .draws()
+                .one_in("slow batches", SLOW_BATCHES_ONE_IN);
         match has_slow_batches && !self.healed && is_batch(message) {
             true => self.rng.random_range(BATCH_DELAY_MS),
             false => 0,

@@ -2,7 +2,7 @@
 
 use super::runtime::Runtime;
 use crate::batching::Batching;
-use crate::options::{FormatPlan, MembershipFault, Options, SiteScript};
+use crate::options::{Draws, MembershipFault, Options, SiteScript};
 
 pub(super) const DEFAULT: &str = "default";
 /// The keyspace with the rule `siblings`.
@@ -103,6 +103,7 @@ impl Plan {
             6 | 7 => Churn::Fault(runtime.pick(&[OldDisk, RemoveDead, RemoveLive])),
             _ => Churn::None,
         };
+        let draws = options.draws();
         let mut plan = Plan {
             seed: options.seed,
             trace: options.trace,
@@ -117,10 +118,10 @@ impl Plan {
             } else {
                 &[DEFAULT]
             },
-            is_shared: options.seed / 8 % 3 != 1,
-            flushes: options.seed / 8 % 4 == 3 && scenario != ReturnedKey,
+            is_shared: draws.ratio("both sites write", 2, 3),
+            flushes: draws.one_in("sites flush", 4) && scenario != ReturnedKey,
             compares: options.comparisons,
-            changes_n: options.comparisons && options.seed % 3 == 1,
+            changes_n: options.comparisons && draws.one_in("sites change n", 3),
         };
         if scenario == ForcedRecovery && !plan.is_shared {
             // A comparison never repairs a primary.
@@ -161,7 +162,7 @@ impl Plan {
 
     /// Returns the size of the site that is recovered by force. Five nodes lose whole partitions.
     fn recovered_nodes(&self) -> usize {
-        [5, 3][self.seed as usize / 10 % 2]
+        Draws(self.seed).pick("recovered nodes", &[5, 3])
     }
 
     /// Returns whether tombstones are reaped. A writable site takes no key back that is older than
@@ -179,9 +180,7 @@ impl Plan {
     pub(super) fn options_of(&self, site: usize, runtime: &Runtime) -> Options {
         let keeps_owners = matches!(self.churn[site], Churn::None | Churn::Resizes);
         Options {
-            seed: 2 * self.seed + site as u64,
             trace: self.trace,
-            format: FormatPlan::V2,
             nodes: if self.scenario == Scenario::ForcedRecovery && site == self.victim {
                 self.recovered_nodes()
             } else if keeps_owners {
@@ -199,10 +198,9 @@ impl Plan {
                 Scenario::NodeRollback | Scenario::NodeClone | Scenario::LatePairing => 3_000,
                 _ => 1_500,
             },
-            storage_faults: self.compares && self.seed.is_multiple_of(3),
+            storage_faults: self.compares && Draws(self.seed).one_in("storage faults of sites", 3),
             strong: true,
-            lone_clock: false,
-            ..Options::of_seed(0)
+            ..Options::plain(2 * self.seed + site as u64)
         }
     }
 }
