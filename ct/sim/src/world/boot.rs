@@ -271,7 +271,10 @@ impl World {
                     self.send(node, to, 0, Message::Cluster(Box::new(message)));
                 }
             }
-            NodeEffect::Keeper(event) => self.push(0, SimEvent::Keeper { node, boot, event }),
+            NodeEffect::Keeper(event) => {
+                let event = Box::new(event);
+                self.push(0, SimEvent::Keeper { node, boot, event });
+            }
             NodeEffect::Publish(facts) => {
                 self.nodes[node].facts = Some(facts);
                 self.gossip_round(node);

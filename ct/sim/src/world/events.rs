@@ -9,14 +9,14 @@ use super::{
 };
 use crate::node::Spawned;
 
-/// An event in the queue.
+/// An event in the queue, which moves its entries often. Large fields are therefore boxed.
 pub(super) enum SimEvent {
     Deliver {
         from: usize,
         to: usize,
         /// The sender's incarnation and boot ID at the time of sending.
         speaks_as: Option<GossipState>,
-        envelope: Envelope,
+        envelope: Box<Envelope>,
     },
     Tick {
         node: usize,
@@ -41,7 +41,7 @@ pub(super) enum SimEvent {
     Keeper {
         node: usize,
         boot: u64,
-        event: Event,
+        event: Box<Event>,
     },
     /// An event for the Raft groups of a node.
     Groups {
@@ -219,7 +219,7 @@ impl World {
                 to,
                 speaks_as,
                 envelope,
-            } => self.deliver((from, to), speaks_as, envelope),
+            } => self.deliver((from, to), speaks_as, *envelope),
             SimEvent::Tick { node, boot } => {
                 if self.runs(node, boot) {
                     self.note(2, node);
@@ -256,7 +256,7 @@ impl World {
             }
             SimEvent::Keeper { node, boot, event } => {
                 if self.runs(node, boot) {
-                    self.step_keeper(node, event);
+                    self.step_keeper(node, *event);
                 }
             }
             SimEvent::GossipArrives { at, of } => self.look(at, of),

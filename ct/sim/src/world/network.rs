@@ -101,7 +101,7 @@ impl World {
             }
             let most = if late { LATE_MS } else { 5 };
             let after = self.rng.random_range(1..most).max(queued_ms) + delay_ms;
-            let envelope = envelope.clone();
+            let envelope = Box::new(envelope.clone());
             let speaks_as = self.nodes[from].facts;
             let deliver = SimEvent::Deliver {
                 from,
