@@ -308,8 +308,7 @@ pub struct Members {
 /// `GET /v1/cluster/status`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ClusterStatus {
-    /// Whether all members have the same ring, with no transfers and no hints for reachable
-    /// members.
+    /// Whether all reachable members have the same ring, with no transfers and no hints for them.
     pub settled: bool,
     /// Whether every reachable member has the same ring.
     pub ring_ready: bool,
@@ -334,6 +333,14 @@ pub struct ClusterStatus {
     /// The number of changes that are staged, but not committed.
     #[serde(default)]
     pub staged: usize,
+}
+
+impl ClusterStatus {
+    /// Returns whether the cluster has settled and every member is reachable, which is what
+    /// `rkv cluster wait` waits for. An unreachable member may lack the ring and any number of writes.
+    pub fn is_settled_on_all_members(&self) -> bool {
+        self.settled && self.unreachable.is_empty()
+    }
 }
 
 /// `GET /v1/cluster/join`.

@@ -197,7 +197,7 @@ Examples:
         #[command(subcommand)]
         change: Option<Handoff>,
     },
-    /// Wait until the cluster is settled: one ring, no transfers, no hints for reachable members
+    /// Wait until the cluster is settled: all members reachable, one ring, no transfers or hints
     #[command(after_help = "\
 Shows what is left while it waits, and exits with 5 if it gives up. The transfers continue anyway.
 
@@ -209,6 +209,9 @@ Examples:
         /// has been no progress for a minute]
         #[arg(long, value_name = "T", value_parser = rkv_config::duration::parse_seconds)]
         timeout: Option<Duration>,
+        /// Succeed once the reachable members have settled, and name the others
+        #[arg(long)]
+        allow_unreachable: bool,
     },
     /// Start anti-entropy repair now, without waiting for it to finish
     #[command(after_help = "\
@@ -315,7 +318,10 @@ pub(super) fn run(global: &Global, command: Cluster) -> Result<Outcome, Failure>
         Cluster::Status => show::cluster_status(global),
         Cluster::Transfers { watch } => show::transfers(global, watch),
         Cluster::Handoff { change } => cluster::handoff(global, change.map(Handoff::request)),
-        Cluster::Wait { timeout } => wait::wait(global, timeout),
+        Cluster::Wait {
+            timeout,
+            allow_unreachable,
+        } => wait::wait(global, timeout, allow_unreachable),
         Cluster::Repair { args } => repair::repair(global, args),
         Cluster::Upgrade => maintenance::upgrade(global),
         Cluster::Compact { name } => maintenance::compact(global, name),

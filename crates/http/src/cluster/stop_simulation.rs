@@ -10,6 +10,7 @@
 
 mod simulator;
 
+use rkv_api::documents::ClusterStatus;
 use rkv_testkit::{by_each_tier, seeds};
 
 use self::simulator::Simulator;
@@ -100,10 +101,10 @@ fn shard_keeps_its_majority_after_can_stop() {
 #[test]
 fn shard_keeps_its_majority_after_wait() {
     for seed in seeds(0, by_each_tier(10, 30, 120)) {
-        // A cluster also settles without its unreachable members, which the status lists.
         run(seed, |report, _| {
             let status = json(&settled::document(report));
-            status["settled"] == true && status["unreachable"][0].is_null()
+            let status: ClusterStatus = serde_json::from_value(status).unwrap();
+            status.is_settled_on_all_members()
         });
     }
 }

@@ -172,9 +172,9 @@ impl NodeHandle {
         self.admin(AdminRequest::Upgrade).await.map(drop)
     }
 
-    /// Waits until this node has caught up and the cluster has converged, as `rkv cluster wait`
-    /// does: the reachable members have the same ring, no transfer is pending, and every Raft
-    /// group has a leader and its replicas.
+    /// Waits until this node has caught up and the cluster has converged, as
+    /// `rkv cluster wait --allow-unreachable` does: the reachable members have the same ring, no
+    /// transfer is pending, and every Raft group has a leader and its replicas.
     ///
     /// A node whose own join is staged waits for the commit. A node that has left its cluster has
     /// nothing to wait for. After `within`, fails with [`NodeError::NotSettled`] and the reasons.

@@ -35,8 +35,8 @@ struct Position {
 pub(super) struct ProgressTracker {
     progressed_at: Duration,
     epoch: u64,
-    /// The fewest transfers, hints and other reasons to wait that this epoch has had.
-    fewest: [Option<u64>; 3],
+    /// The fewest transfers, hints, unreachable members and other reasons to wait in this epoch.
+    fewest: [Option<u64>; 4],
     positions: BTreeMap<TransferId, Position>,
     /// The time at which the most bytes were left, and their number.
     most_bytes_left: (Duration, u64),
@@ -52,13 +52,14 @@ impl ProgressTracker {
     pub(super) fn observe(&mut self, now: Duration, status: &ClusterStatus, all: &[Transfer]) {
         if status.epoch > self.epoch {
             self.epoch = status.epoch;
-            self.fewest = [None; 3];
+            self.fewest = [None; 4];
             self.positions.clear();
             self.progressed_at = now;
         }
         let counts = [
             status.transfers_pending + status.transfers_active,
             status.hints,
+            status.unreachable.len() as u64,
             status.waits_for.len() as u64,
         ];
         for (fewest, count) in self.fewest.iter_mut().zip(counts) {
@@ -126,7 +127,7 @@ impl ProgressTracker {
         if let Some(more @ 1..) = status.waits_for.len().checked_sub(MAX_REASONS) {
             parts.push(format!("{more} more in `rkv cluster status`"));
         }
-        if parts.is_empty() {
+        if parts.is_empty() && !status.settled {
             parts.push("the members are adopting a new ring".to_owned());
         }
         if !status.unreachable.is_empty() {
