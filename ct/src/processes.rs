@@ -257,11 +257,10 @@ impl Processes {
     }
 
     /// Waits until the running members reach each other, and then until the cluster has settled.
-    ///
-    /// `cluster wait` alone ignores a restarted member that still counts as unreachable.
+    /// Stopped and paused members are ignored.
     pub fn settle(&self) -> Result<()> {
         self.await_connected()?;
-        let wait = ["cluster", "wait", "--timeout", "60"];
+        let wait = ["cluster", "wait", "--timeout", "60", "--allow-unreachable"];
         self.nodes[0].cli(&wait).map(drop)
     }
 

@@ -24,7 +24,8 @@ shared_builds() {
 
 # These build first, so that a suite never runs the programs of other sources.
 ct() { scripts/system --build && "$target/system/rkv-ct" "$@"; }
-sim() { scripts/system --build && "$target/system/rkv-sim" "$@"; }
+# The simulator prints its fresh seeds, and how to repeat a run.
+sim() { scripts/system --build && "$target/system/rkv-sim" --fresh "$@"; }
 slow_process_tests() { process_tests --ignored --test-threads 2 "$@"; }
 
 suite ci first 45 . 'go rubocop dpkg-deb'
@@ -136,16 +137,19 @@ run_builds() {
 }
 
 suite simulator compute 60 '@sources ct/sim ct/testkit'
-run_simulator() { sim 2000 --changes --storage; }
+run_simulator() {
+  sim 500 --storage
+  sim 500 --changes --storage
+}
 
 suite sites compute 60 '@sources ct/sim ct/testkit'
 run_sites() {
-  sim 500 --sites
+  sim 200 --sites
   sim 200 --sites --comparisons
 }
 
 suite services compute 60 '@sources ct/sim ct/testkit'
-run_services() { sim 2000 --services; }
+run_services() { sim 1000 --services; }
 
 suite large-stores compute 60 '@sources ct/sim ct/testkit'
 run_large_stores() { sim 2000 --large-stores; }

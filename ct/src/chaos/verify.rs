@@ -76,7 +76,6 @@ pub fn wait(fleet: &Fleet, told: &Stats, progress: &Progress) -> Result<()> {
             Ok(_) => "hints, unreachable nodes or leaving members remain".to_owned(),
             Err(error) => format!("{error:#}"),
         });
-        // `cluster wait` ignores members that a node does not see yet.
         (settled.is_ok() && is_still(fleet) && is_membership_stable(fleet)).then_some(Ok(()))
     };
     let ended = poll_while_progressing(settled, || {

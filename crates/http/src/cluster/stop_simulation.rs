@@ -11,7 +11,7 @@
 mod simulator;
 
 use rkv_api::documents::ClusterStatus;
-use rkv_testkit::{by_each_tier, seeds};
+use rkv_testkit::seeds_by_each_tier;
 
 use self::simulator::Simulator;
 use super::{can_stop, settled};
@@ -91,7 +91,7 @@ fn run(seed: u64, decide: Decision) {
 
 #[test]
 fn shard_keeps_its_majority_after_can_stop() {
-    for seed in seeds(0, by_each_tier(10, 30, 120)) {
+    for seed in seeds_by_each_tier(10, 30, 120) {
         run(seed, |report, node| {
             json(&can_stop::document(report, simulator::name(node)))["can_stop"] == true
         });
@@ -100,7 +100,7 @@ fn shard_keeps_its_majority_after_can_stop() {
 
 #[test]
 fn shard_keeps_its_majority_after_wait() {
-    for seed in seeds(0, by_each_tier(10, 30, 120)) {
+    for seed in seeds_by_each_tier(10, 30, 120) {
         run(seed, |report, _| {
             let status = json(&settled::document(report));
             let status: ClusterStatus = serde_json::from_value(status).unwrap();

@@ -239,7 +239,7 @@ fn random_history(seed: u64) -> Model {
 
 #[test]
 fn copies_converge_whenever_they_flush_purge_and_reap() {
-    for seed in 0..rkv_testkit::by_each_tier(300, 2_000, 10_000) {
+    for seed in rkv_testkit::seeds_by_each_tier(300, 2_000, 10_000) {
         assert_eq!(random_history(seed).check(), Ok(()), "seed {seed}");
     }
 }
