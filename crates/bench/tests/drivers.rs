@@ -9,6 +9,7 @@ use std::time::Duration;
 use redis::{Behaviour, RedisServer};
 use rkv_bench::keys::Keys;
 use rkv_bench::mix::Workload;
+use rkv_bench::plan::MAX_WORKERS;
 use rkv_bench::{BenchError, Driver, Finished, Mode, Plan, RunLength, ServiceCommands};
 use rkv_client::TestCluster;
 use serde_json::Value;
@@ -331,4 +332,30 @@ async fn lost_connection_is_counted_as_error() {
         figures.errors.contains_key("connection_lost"),
         "{figures:?}"
     );
+}
+
+/// Verifies that workers that wait for their turn cause no work that delays the others.
+#[tokio::test]
+#[ignore = "system tier: waits for real timers"]
+async fn idle_workers_add_no_latency_to_open_loop() {
+    /// Far above the noise of a busy host's median.
+    const TOLERANCE_US: f64 = 50_000.0;
+    let cluster = TestCluster::start(1).await.unwrap();
+    let mut medians = Vec::new();
+    for workers in [16, MAX_WORKERS] {
+        let dir = temporary();
+        let plan = Plan {
+            mode: Mode::Rate(200),
+            workers,
+            mix: "get".parse().unwrap(),
+            warmup: Duration::from_millis(500),
+            extent: RunLength::Count(200),
+            ..plan(Driver::Native, cluster.seeds(), &dir)
+        };
+        let finished = run(&plan).await.unwrap();
+        let gets = &finished.summary.figures.operations["get"];
+        assert_eq!(gets.n, 200);
+        medians.push(gets.latencies.median);
+    }
+    assert!(medians[1] < medians[0] + TOLERANCE_US, "{medians:?}");
 }
