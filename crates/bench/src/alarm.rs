@@ -17,7 +17,7 @@ mod kernel {
 
     use super::{Instant, io};
 
-    /// The timer of one worker.
+    /// A timer for one waiter at a time.
     #[derive(Debug)]
     pub(crate) struct Alarm(AsyncFd<Timer>);
 
@@ -70,7 +70,7 @@ mod kernel {
 mod kernel {
     use super::{Instant, io};
 
-    /// The timer of one worker, with millisecond resolution.
+    /// A timer with millisecond resolution.
     #[derive(Debug)]
     pub(crate) struct Alarm;
 

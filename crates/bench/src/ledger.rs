@@ -1,7 +1,7 @@
 //! Aggregates the workers' reports into per-second windows, percentiles and files.
 //!
 //! Each target has one ledger, on the thread that runs the benchmark. An operation counts in the
-//! second in which it completed. A window is closed once every worker has reported past its end.
+//! second in which it completed. A window is closed once the reports have passed its end.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -53,7 +53,6 @@ struct Window {
 /// The parameters of a round.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RoundStart {
-    pub(crate) workers: usize,
     /// When recording starts: in Unix microseconds, and in nanoseconds after the first round's.
     pub(crate) unix_micros: u64,
     pub(crate) after: u64,
@@ -104,7 +103,7 @@ impl Ledger {
     ) -> io::Result<Vec<RoundFigures>> {
         let mut round = Round {
             start,
-            reported: vec![Some(0); start.workers],
+            is_finished: false,
             end_ns: 0,
             first: 0,
             open: VecDeque::new(),
@@ -117,14 +116,12 @@ impl Ledger {
             for failure in report.failures {
                 self.record_error(&mut round, failure);
             }
-            round.reported[report.worker] = (!report.is_last).then_some(report.until);
             if report.is_last {
-                round.end_ns = round.end_ns.max(report.until);
+                round.is_finished = true;
+                round.end_ns = report.until;
+                break;
             }
-            let reported = round.reported.iter().flatten().min().copied();
-            while let Some(until) = reported
-                && round.end_of(round.first) <= until
-            {
+            while round.end_of(round.first) <= report.until {
                 self.close_window(&mut round, progress)?;
             }
         }
@@ -210,9 +207,7 @@ impl Ledger {
         let begin = round.first * SECOND;
         let end = match round.end_of(round.first) {
             u64::MAX => round.end_ns.max(begin + 1),
-            end if round.reported.iter().all(Option::is_none) => {
-                end.min(round.end_ns.max(begin + 1))
-            }
+            end if round.is_finished => end.min(round.end_ns.max(begin + 1)),
             end => end,
         };
         self.window(round, begin);
@@ -254,8 +249,8 @@ fn per_s(n: u64, nanos: u64) -> f64 {
 #[derive(Debug)]
 struct Round {
     start: RoundStart,
-    /// The time up to which each worker has reported; `None` once it has finished.
-    reported: Vec<Option<u64>>,
+    /// Whether all workers have finished.
+    is_finished: bool,
     /// When the last worker finished.
     end_ns: u64,
     /// The index of the first open window, and the open windows.
@@ -297,14 +292,13 @@ mod tests {
 
     const MILLI: u64 = 1_000_000;
 
-    fn report(worker: usize, until: u64, end_ns: &[u64], is_last: bool) -> Report {
+    fn report(until: u64, end_ns: &[u64], is_last: bool) -> Report {
         let sample = |end_ns: &u64| Sample {
             operation: Operation::Get,
             end_ns: *end_ns,
             latency: 5 * MILLI,
         };
         Report {
-            worker,
             samples: end_ns.iter().map(sample).collect(),
             failures: Vec::new(),
             until,
@@ -321,7 +315,6 @@ mod tests {
         }
         drop(sender);
         let start = RoundStart {
-            workers: 2,
             unix_micros: 1_000_000,
             after: 0,
             nanos,
@@ -343,11 +336,10 @@ mod tests {
     #[test]
     fn operation_counts_in_second_of_completion() {
         let reports = vec![
-            report(0, 1100 * MILLI, &[100 * MILLI, 1050 * MILLI], false),
-            report(1, 990 * MILLI, &[], false),
-            report(1, 1200 * MILLI, &[995 * MILLI], false),
-            report(0, 2500 * MILLI, &[2400 * MILLI], true),
-            report(1, 2500 * MILLI, &[], true),
+            report(990 * MILLI, &[100 * MILLI], false),
+            report(0, &[1050 * MILLI], false),
+            report(1200 * MILLI, &[995 * MILLI], false),
+            report(2500 * MILLI, &[2400 * MILLI], true),
         ];
         let (windows, figures) = windows(reports, None);
         assert_eq!(
@@ -362,8 +354,8 @@ mod tests {
     #[test]
     fn late_completions_count_in_last_window() {
         let reports = vec![
-            report(0, 1003 * MILLI, &[100 * MILLI, 1003 * MILLI], true),
-            report(1, 1001 * MILLI, &[1001 * MILLI], true),
+            report(1001 * MILLI, &[100 * MILLI, 1001 * MILLI], false),
+            report(1003 * MILLI, &[1003 * MILLI], true),
         ];
         let (windows, _) = windows(reports, Some(SECOND));
         assert_eq!(windows, ["1.003 1.003 3 0"]);
@@ -371,7 +363,7 @@ mod tests {
 
     #[test]
     fn empty_windows_and_errors_are_recorded() {
-        let mut failed = report(0, 2100 * MILLI, &[], true);
+        let mut failed = report(2100 * MILLI, &[], true);
         failed.failures = (0..100)
             .map(|i| Failure {
                 operation: Operation::Get,
@@ -379,7 +371,7 @@ mod tests {
                 failed: Failed::new(format!("kind{i}"), "why"),
             })
             .collect();
-        let (windows, figures) = windows(vec![failed, report(1, 2000 * MILLI, &[], true)], None);
+        let (windows, figures) = windows(vec![failed], None);
         assert_eq!(
             windows,
             ["1.000 1.000 0 0", "2.000 1.000 0 0", "2.100 0.100 0 100"]

@@ -13,7 +13,7 @@
 //! - `script`: combines these into a worker's next operation.
 //! - `own_puts`: remembers a worker's writes, to verify its reads.
 //! - `schedule`: when an operation is due, in a closed or an open loop.
-//! - `alarm`: the high-resolution timer for open loops.
+//! - `pacer`, `alarm`: release a worker at that time, with a high-resolution timer.
 //! - [`template`]: the commands of a custom service.
 //! - `driver`: sends operations to the target.
 //! - `worker`: the loop of one worker.
@@ -34,6 +34,7 @@ mod load;
 mod machine;
 pub mod mix;
 mod own_puts;
+mod pacer;
 pub mod plan;
 mod progress;
 mod ratio;

@@ -1,18 +1,21 @@
 //! Reports from the workers to the ledger.
 //!
-//! Each worker appends completed operations to its own list, and sends the list to the
-//! [`ledger`](crate::ledger) periodically or when it is full. Recording an operation involves no
-//! histogram and no lock.
+//! Workers append completed operations to a few shared buffers. One task periodically sends all
+//! buffers to the [`ledger`](crate::ledger), so an idle worker has nothing to do. A worker that
+//! fills a buffer sends it at once.
 
 use std::time::Instant;
 
+use parking_lot::Mutex;
 use tokio::sync::mpsc::Sender;
 
 use crate::driver::Failed;
 use crate::mix::Operation;
 
-/// Maximum number of operations per report.
-const MAX_REPORT_LEN: usize = 1024;
+/// Number of buffers: enough that threads rarely wait for the same one.
+const BUFFERS: usize = 64;
+/// Number of operations at which a buffer is full.
+const MAX_BUFFER_LEN: usize = 1024;
 /// Maximum number of reports queued for the ledger. Beyond it, workers wait instead of dropping
 /// measurements.
 pub(crate) const MAX_QUEUED_REPORTS: usize = 1024;
@@ -33,81 +36,79 @@ pub(crate) struct Failure {
     pub(crate) failed: Failed,
 }
 
-/// The operations that one worker has completed since its last report.
-#[derive(Debug)]
+/// Completed operations.
+#[derive(Debug, Default)]
 pub(crate) struct Report {
-    pub(crate) worker: usize,
     pub(crate) samples: Vec<Sample>,
     pub(crate) failures: Vec<Failure>,
     /// All operations that completed before this time have been reported.
     pub(crate) until: u64,
-    /// Whether the worker has finished.
+    /// Whether all workers have finished.
     pub(crate) is_last: bool,
 }
 
-/// Buffers one worker's measurements.
+/// Buffers the measurements of all workers of a round.
 #[derive(Debug)]
 pub(crate) struct Reporter {
-    worker: usize,
     record_from: Instant,
     ledger: Sender<Report>,
-    samples: Vec<Sample>,
-    failures: Vec<Failure>,
+    buffers: Vec<Mutex<Report>>,
 }
 
 impl Reporter {
-    pub(crate) fn new(worker: usize, record_from: Instant, ledger: Sender<Report>) -> Reporter {
+    pub(crate) fn new(record_from: Instant, ledger: Sender<Report>) -> Reporter {
         Reporter {
-            worker,
             record_from,
             ledger,
-            samples: Vec::new(),
-            failures: Vec::new(),
+            buffers: (0..BUFFERS).map(|_| Mutex::default()).collect(),
         }
     }
 
-    /// Records an operation that was due at `from` and completed at `now`.
+    /// Records an operation that was due at `from` and completed at `now`. Returns the buffer if it
+    /// is full, which the worker must then [`send`](Reporter::send).
     pub(crate) fn record(
-        &mut self,
+        &self,
+        worker: usize,
         operation: Operation,
         from: Instant,
         now: Instant,
         result: Result<(), Failed>,
-    ) {
+    ) -> Option<Report> {
         let end_ns = self.nanos_since_start(now);
+        let mut buffer = self.buffers[worker % BUFFERS].lock();
         match result {
-            Ok(()) => self.samples.push(Sample {
+            Ok(()) => buffer.samples.push(Sample {
                 operation,
                 end_ns,
                 latency: now.saturating_duration_since(from).as_nanos() as u64,
             }),
-            Err(failed) => self.failures.push(Failure {
+            Err(failed) => buffer.failures.push(Failure {
                 operation,
                 end_ns,
                 failed,
             }),
         }
+        let is_full = buffer.samples.len() + buffer.failures.len() >= MAX_BUFFER_LEN;
+        is_full.then(|| std::mem::take(&mut *buffer))
     }
 
-    /// Returns whether the buffer must be flushed before more is recorded.
-    pub(crate) fn is_full(&self) -> bool {
-        self.samples.len() + self.failures.len() >= MAX_REPORT_LEN
-    }
-
-    /// Sends the buffered measurements. Fails if the ledger has stopped.
-    pub(crate) async fn flush(&mut self, now: Instant, is_last: bool) -> Result<(), LedgerClosed> {
-        let capacity = match self.is_full() {
-            true => MAX_REPORT_LEN,
-            false => self.samples.len(),
-        };
-        let samples = std::mem::replace(&mut self.samples, Vec::with_capacity(capacity));
-        let report = Report {
-            worker: self.worker,
-            samples,
-            failures: std::mem::take(&mut self.failures),
-            until: self.nanos_since_start(now),
+    /// Sends the contents of all buffers as one report. Fails if the ledger has stopped.
+    pub(crate) async fn flush(&self, is_last: bool) -> Result<(), LedgerClosed> {
+        let mut report = Report {
+            until: self.nanos_since_start(Instant::now()),
             is_last,
+            ..Report::default()
         };
+        for buffer in &self.buffers {
+            let mut buffer = buffer.lock();
+            report.samples.append(&mut buffer.samples);
+            report.failures.append(&mut buffer.failures);
+        }
+        self.send(report).await
+    }
+
+    /// Sends a report. Fails if the ledger has stopped.
+    pub(crate) async fn send(&self, report: Report) -> Result<(), LedgerClosed> {
         self.ledger.send(report).await.map_err(|_| LedgerClosed)
     }
 

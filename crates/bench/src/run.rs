@@ -10,6 +10,7 @@ use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
+use tokio::time::{MissedTickBehavior, interval_at};
 
 use crate::driver::Target;
 use crate::events::Events;
@@ -18,6 +19,7 @@ use crate::ledger::{Ledger, RoundFigures, RoundStart};
 use crate::load::load;
 use crate::machine::Machine;
 use crate::mix::Operation;
+use crate::pacer::Pacer;
 use crate::plan::{BenchError, Driver, Mode, Plan, Quorum, RunLength};
 use crate::progress::Progress;
 use crate::ratio::Ratio;
@@ -30,6 +32,8 @@ use crate::worker::Worker;
 
 /// The subdirectory for the second target's files.
 const AGAINST: &str = "against";
+/// Interval between reports to the ledger.
+const REPORT_INTERVAL: Duration = Duration::from_millis(250);
 
 impl From<io::Error> for BenchError {
     fn from(error: io::Error) -> BenchError {
@@ -222,30 +226,29 @@ impl<'a> Bench<'a> {
         }
         let (begin, begin_unix) = (Instant::now(), SystemTime::now());
         let extent = plan.extent_of(round);
-        let schedule = Arc::new(Schedule::new(begin, plan.warmup, extent, plan.mode));
+        let schedule = Schedule::new(begin, plan.warmup, extent, plan.mode);
         let record_from = schedule.record_from();
         let (sender, receiver) = mpsc::channel(MAX_QUEUED_REPORTS);
+        let reporter = Arc::new(Reporter::new(record_from, sender));
+        let runtime_guard = self.runtime.enter();
+        let pacer = Arc::new(Pacer::new(schedule)?);
         let mut workers = JoinSet::new();
-        {
-            let _runtime_guard = self.runtime.enter();
-            for (number, connection) in connections.into_iter().enumerate() {
-                let script = Script::new(plan, round, number as u32);
-                let reporter = Reporter::new(number, record_from, sender.clone());
-                let (schedule, pool) = (schedule.clone(), self.pool.clone());
-                let worker = Worker::new(plan, schedule, script, pool, connection, reporter)?;
-                workers.spawn(worker.work());
-            }
+        for (number, connection) in connections.into_iter().enumerate() {
+            let script = Script::new(plan, round, number as u32);
+            let (pacer, pool, reporter) = (pacer.clone(), self.pool.clone(), reporter.clone());
+            let worker = Worker::new(plan, number, pacer, script, pool, connection, reporter);
+            workers.spawn(worker.work());
         }
-        drop(sender);
-        let (mut stop, stopped) = (self.stop.clone(), schedule.clone());
+        let supervisor = tokio::spawn(supervise(workers, pacer.clone(), reporter));
+        drop(runtime_guard);
+        let (mut stop, stopped) = (self.stop.clone(), pacer.clone());
         let stopper = self.runtime.spawn(async move {
             if stop.wait_for(|stop| *stop).await.is_ok() {
-                stopped.stop(Instant::now());
+                stopped.schedule.stop(Instant::now());
             }
         });
         let first = *side.recorded_from.get_or_insert(record_from);
         let start = RoundStart {
-            workers: plan.workers,
             unix_micros: micros(begin_unix + plan.warmup),
             after: record_from.duration_since(first).as_nanos() as u64,
             nanos: match extent {
@@ -254,11 +257,11 @@ impl<'a> Bench<'a> {
             },
         };
         let figures = side.ledger.round(start, receiver, &mut self.progress);
-        side.not_begun += schedule.not_begun(Instant::now());
+        side.not_begun += pacer.schedule.not_begun(Instant::now());
         stopper.abort();
-        let results = self.runtime.block_on(workers.join_all());
+        let worked = self.runtime.block_on(supervisor);
         side.rounds.push(figures?);
-        results.into_iter().collect::<io::Result<()>>()?;
+        worked.map_err(io::Error::other)??;
         let has_failed = side.ledger.has_errors();
         self.shut_down = plan.shutdown_on_error && has_failed;
         Ok(())
@@ -307,6 +310,35 @@ impl<'a> Bench<'a> {
             shut_down: self.shut_down,
         })
     }
+}
+
+/// Reports the measurements periodically until all workers have finished. Returns the first error
+/// of a worker.
+async fn supervise(
+    mut workers: JoinSet<io::Result<()>>,
+    pacer: Arc<Pacer>,
+    reporter: Arc<Reporter>,
+) -> io::Result<()> {
+    // Align the ticks with the recorded seconds, so that each second is reported as it ends.
+    let mut ticker = interval_at(pacer.schedule.record_from().into(), REPORT_INTERVAL);
+    ticker.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    let mut result = Ok(());
+    loop {
+        tokio::select! {
+            joined = workers.join_next() => match joined {
+                Some(joined) => result = result.and(joined.unwrap_or_else(|error| Err(error.into()))),
+                None => break,
+            },
+            _ = ticker.tick() => {
+                if reporter.flush(false).await.is_err() {
+                    pacer.schedule.stop(Instant::now());
+                }
+            }
+        }
+    }
+    // If the ledger has stopped, it reports the cause.
+    let _ = reporter.flush(true).await;
+    result
 }
 
 /// Returns the ratio for each operation type, over the rounds that both targets ran.

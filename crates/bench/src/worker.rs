@@ -1,36 +1,32 @@
 //! A worker, which sends operations, awaits their replies in order and records them.
 
 use std::io;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tokio::select;
-use tokio::time::{Interval, MissedTickBehavior, interval_at};
+use tokio::time::timeout_at;
 
-use crate::alarm::Alarm;
 use crate::driver::{Call, Connection, Failed, Response};
 use crate::keys::Key;
 use crate::mix::Operation;
+use crate::pacer::Pacer;
 use crate::plan::Plan;
-use crate::report::{LedgerClosed, Reporter};
-use crate::schedule::{Schedule, Turn};
+use crate::report::{LedgerClosed, Report, Reporter};
+use crate::schedule::Turn;
 use crate::script::{Action, Script};
 use crate::values::Pool;
 
-/// Interval at which a waiting worker flushes its report and checks for timeouts.
-const TICK_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a worker waits beyond the timeout, so that the Rust client reports its own error first.
+const TIMEOUT_MARGIN: Duration = Duration::from_millis(100);
 
 /// One worker of one round.
 pub(crate) struct Worker {
-    schedule: Arc<Schedule>,
+    number: usize,
+    pacer: Arc<Pacer>,
     script: Script,
     pool: Pool,
     connection: Connection,
-    reporter: Reporter,
-    ticker: Interval,
-    /// Present only in an open loop.
-    alarm: Option<Alarm>,
+    reporter: Arc<Reporter>,
     timeout: Duration,
     pipeline: usize,
     ends_at_error: bool,
@@ -58,76 +54,39 @@ impl Worker {
     /// Creates a worker that executes `script`.
     pub(crate) fn new(
         plan: &Plan,
-        schedule: Arc<Schedule>,
+        number: usize,
+        pacer: Arc<Pacer>,
         script: Script,
         pool: Pool,
         connection: Connection,
-        reporter: Reporter,
-    ) -> io::Result<Worker> {
-        // Align the ticks with the recorded seconds, so that each second is reported as it ends.
-        let mut ticker = interval_at(schedule.record_from().into(), TICK_INTERVAL);
-        ticker.set_missed_tick_behavior(MissedTickBehavior::Skip);
-        let alarm = schedule.is_open().then(Alarm::new).transpose()?;
-        Ok(Worker {
-            schedule,
+        reporter: Arc<Reporter>,
+    ) -> Worker {
+        Worker {
+            number,
+            pacer,
             script,
             pool,
             connection,
             reporter,
-            ticker,
-            alarm,
             timeout: plan.timeout,
             pipeline: plan.pipeline,
             ends_at_error: plan.shutdown_on_error,
             batch: Vec::new(),
             calls: Vec::new(),
             call_tasks: Vec::new(),
-        })
+        }
     }
 
     /// Runs until the round is over.
     pub(crate) async fn work(mut self) -> io::Result<()> {
-        let worked = self.take_turns().await;
-        // If the ledger has stopped, it reports the cause.
-        let _ = self.reporter.flush(Instant::now(), true).await;
-        worked
-    }
-
-    async fn take_turns(&mut self) -> io::Result<()> {
-        while let Some(turn) = self.schedule.next(Instant::now()) {
-            if !self.wait_until_due(turn).await? {
-                break;
-            }
+        while let Some(turn) = self.pacer.next().await? {
             self.start_batch(turn);
+            // If the ledger has stopped, it reports the cause.
             if self.execute_batch().await.is_err() {
                 break;
             }
         }
         Ok(())
-    }
-
-    /// Waits until `turn` is due. Returns `false` if the round ends first.
-    async fn wait_until_due(&mut self, turn: Turn) -> io::Result<bool> {
-        let Some(alarm) = &self.alarm else {
-            return Ok(true);
-        };
-        let mut due = pin!(alarm.wait(turn.from));
-        loop {
-            select! {
-                biased;
-                woken = &mut due => {
-                    woken?;
-                    return Ok(!self.schedule.is_over(Instant::now()));
-                }
-                _ = self.ticker.tick() => {
-                    let now = Instant::now();
-                    let flushed = self.reporter.flush(now, false).await;
-                    if flushed.is_err() || self.schedule.is_over(now) {
-                        return Ok(false);
-                    }
-                }
-            }
-        }
     }
 
     fn start_batch(&mut self, first: Turn) {
@@ -141,10 +100,10 @@ impl Worker {
                 is_ended: false,
             });
             let is_more = self.batch.len() < self.pipeline;
-            next = is_more.then(|| self.schedule.another(now)).flatten();
+            next = is_more.then(|| self.pacer.schedule.another(now)).flatten();
         }
         let recorded = self.batch.iter().filter(|task| task.turn.is_recorded);
-        self.schedule.begin(recorded.count() as u64);
+        self.pacer.schedule.begin(recorded.count() as u64);
     }
 
     async fn execute_batch(&mut self) -> Result<(), LedgerClosed> {
@@ -164,17 +123,13 @@ impl Worker {
                 self.calls.push(call(&task.action, step, &self.pool));
             }
         }
-        let until = Instant::now() + self.timeout;
+        let until = Instant::now() + self.timeout + TIMEOUT_MARGIN;
         let sending = self.connection.send(&self.calls);
-        let sent = with_ticks(&mut self.ticker, &mut self.reporter, until, sending).await?;
-        let mut broken = sent.err();
+        let mut broken = within(until, sending).await.err();
         for index in 0..self.call_tasks.len() {
             let result = match &broken {
                 Some(failed) => Err(failed.clone()),
-                None => {
-                    let reply = self.connection.reply(&self.calls[index]);
-                    with_ticks(&mut self.ticker, &mut self.reporter, until, reply).await?
-                }
+                None => within(until, self.connection.reply(&self.calls[index])).await,
             };
             if let Err(failed) = &result
                 && failed.kind == TIMEOUT
@@ -183,15 +138,20 @@ impl Worker {
                 self.connection.abandon();
                 broken = Some(failed.clone());
             }
-            self.handle_reply(self.call_tasks[index], step, result);
-            if self.reporter.is_full() {
-                self.reporter.flush(Instant::now(), false).await?;
+            if let Some(full) = self.handle_reply(self.call_tasks[index], step, result) {
+                self.reporter.send(full).await?;
             }
         }
         Ok(())
     }
 
-    fn handle_reply(&mut self, i: usize, step: Step, result: Result<Response, Failed>) {
+    /// Returns a full buffer of measurements, if there is one to send.
+    fn handle_reply(
+        &mut self,
+        i: usize,
+        step: Step,
+        result: Result<Response, Failed>,
+    ) -> Option<Report> {
         let action = self.batch[i].action;
         if action.operation == Operation::Put {
             let expected = action.value.filter(|_| result.is_ok());
@@ -202,7 +162,7 @@ impl Worker {
             (Operation::ReadModifyWrite, Ok(Response::Got(Some(_)) | Response::Unverified))
                 if step == Step::First =>
             {
-                return;
+                return None;
             }
             (Operation::Read | Operation::ReadModifyWrite, Ok(Response::Got(None))) => {
                 Err(Failed::new("not_found", "a preloaded key is missing"))
@@ -224,47 +184,33 @@ impl Worker {
             }
             _ => Ok(()),
         };
-        self.end(i, outcome);
+        self.end(i, outcome)
     }
 
-    fn end(&mut self, i: usize, result: Result<(), Failed>) {
+    fn end(&mut self, i: usize, result: Result<(), Failed>) -> Option<Report> {
         let task = &mut self.batch[i];
         task.is_ended = true;
         let now = Instant::now();
-        let ends_all = self.ends_at_error && result.is_err();
-        if task.turn.is_recorded || ends_all {
-            self.reporter
-                .record(task.action.operation, task.turn.from, now, result);
+        if self.ends_at_error && result.is_err() {
+            self.pacer.schedule.stop(now);
+        } else if !task.turn.is_recorded {
+            return None;
         }
-        if ends_all {
-            self.schedule.stop(now);
-        }
+        let (operation, from) = (task.action.operation, task.turn.from);
+        self.reporter
+            .record(self.number, operation, from, now, result)
     }
 }
 
 const TIMEOUT: &str = "timeout";
 
-/// Awaits `future` until about `until`, flushing reports periodically in the meantime.
-async fn with_ticks<T>(
-    ticker: &mut Interval,
-    reporter: &mut Reporter,
+/// Awaits `future`, and fails if it has not completed at `until`.
+async fn within<T>(
     until: Instant,
     future: impl Future<Output = Result<T, Failed>>,
-) -> Result<Result<T, Failed>, LedgerClosed> {
-    let mut future = pin!(future);
-    loop {
-        select! {
-            biased;
-            result = &mut future => return Ok(result),
-            _ = ticker.tick() => {
-                let now = Instant::now();
-                reporter.flush(now, false).await?;
-                if now > until {
-                    return Ok(Err(Failed::new(TIMEOUT, "request timed out")));
-                }
-            }
-        }
-    }
+) -> Result<T, Failed> {
+    let result = timeout_at(until.into(), future).await;
+    result.unwrap_or_else(|_| Err(Failed::new(TIMEOUT, "request timed out")))
 }
 
 /// Returns the request for one step of `action`.
