@@ -67,7 +67,7 @@ pub(crate) struct RoundFigures {
     pub(crate) median: f64,
 }
 
-fn histogram() -> Histogram<u64> {
+pub(crate) fn histogram() -> Histogram<u64> {
     Histogram::new(DIGITS).expect("the precision is valid")
 }
 

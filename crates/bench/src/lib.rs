@@ -22,6 +22,7 @@
 //! - `files`, `progress`, `events`: result files, progress output and external events.
 //! - [`summary`], `ratio`, `machine`: the results, the comparison of two targets, and the host.
 //! - [`mod@run`]: executes a run from start to finish.
+//! - `open_loop`: paces the requests of other tools.
 
 mod alarm;
 mod compat;
@@ -33,6 +34,8 @@ mod ledger;
 mod load;
 mod machine;
 pub mod mix;
+#[doc(hidden)]
+pub mod open_loop;
 mod own_puts;
 mod pacer;
 pub mod plan;

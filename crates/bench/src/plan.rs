@@ -23,7 +23,7 @@ pub const MAX_RATE: u64 = 100_000_000;
 /// Maximum number of rounds in a comparison.
 pub const MAX_ROUNDS: u32 = 1000;
 /// Maximum for every duration setting: one year, which cannot overflow in nanoseconds.
-const MAX_DURATION: Duration = Duration::from_secs(365 * 24 * 3600);
+pub(crate) const MAX_DURATION: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// The reason why a run could not start or finish.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

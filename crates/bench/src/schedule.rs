@@ -77,6 +77,11 @@ impl Schedule {
         let _ = self.stopped.set(now);
     }
 
+    /// Returns when the round was stopped, if it was.
+    pub(crate) fn stopped_at(&self) -> Option<Instant> {
+        self.stopped.get().copied()
+    }
+
     /// Returns whether the round was stopped or its time is up.
     pub(crate) fn is_over(&self, now: Instant) -> bool {
         self.stopped.get().is_some() || self.end.is_some_and(|end| now >= end)

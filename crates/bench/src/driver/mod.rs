@@ -32,15 +32,16 @@ pub(crate) enum Response {
 
 /// The error of a failed request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Failed {
+pub struct Failed {
     /// The category under which the error is counted.
-    pub(crate) kind: Cow<'static, str>,
+    pub kind: Cow<'static, str>,
     /// A human-readable description.
-    pub(crate) message: String,
+    pub message: String,
 }
 
 impl Failed {
-    pub(crate) fn new(kind: impl Into<Cow<'static, str>>, message: impl Into<String>) -> Failed {
+    /// Creates an error of this kind.
+    pub fn new(kind: impl Into<Cow<'static, str>>, message: impl Into<String>) -> Failed {
         Failed {
             kind: kind.into(),
             message: message.into(),

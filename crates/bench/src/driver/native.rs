@@ -100,7 +100,13 @@ impl NativeConnection {
                 put.map(|_| Response::Put)
             }
         };
-        reply.map_err(|error| Failed::new(kind(&error), error.to_string()))
+        reply.map_err(Failed::from)
+    }
+}
+
+impl From<Error> for Failed {
+    fn from(error: Error) -> Failed {
+        Failed::new(kind(&error), error.to_string())
     }
 }
 
@@ -109,6 +115,8 @@ fn kind(error: &Error) -> String {
     match error {
         Error::Invalid { reason, .. } | Error::Again { reason, .. } => reason.clone(),
         Error::QuorumNotMet(error) => error.kind.clone(),
+        Error::Redis { code, .. } => code.clone(),
+        Error::NoLeader => "no_leader".to_owned(),
         Error::Unreachable(_) => "unreachable".to_owned(),
         Error::TurnedAway(_) => "turned_away".to_owned(),
         Error::Unknown(_) => "unknown".to_owned(),
