@@ -1,5 +1,6 @@
 /* LD_PRELOAD library that delays each pread of a file under SLOW_READS_DIRECTORY, which must be a
- * canonical path. The calling thread sleeps, so reads on different threads overlap without limit.
+ * canonical path. The calling thread sleeps, so reads on different threads overlap.
+ * SLOW_READS_QUEUE_DEPTH, if set, limits how many reads of the process do; the others wait first.
  *
  * SLOW_READS_CONTROL names a file that contains a `struct control`. Processes may share it. The file
  * is mapped into memory, so overwrite it in place and never truncate it:
@@ -13,6 +14,7 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <limits.h>
+#include <semaphore.h>
 #include <stdbool.h>
 #include <stdint.h>
 #include <stdio.h>
@@ -30,6 +32,8 @@ struct control {
 
 static struct control *control;
 static const char *directory;
+/* The free places in the queue of the disk, or NULL if it has no limit. */
+static sem_t *queue;
 
 /* Exits, because a measurement without the delay would be misleading. */
 static void fail(const char *reason) {
@@ -41,6 +45,13 @@ __attribute__((constructor)) static void map_control(void) {
     const char *path = getenv("SLOW_READS_CONTROL");
     directory = getenv("SLOW_READS_DIRECTORY");
     if (!path || !directory) fail("set SLOW_READS_CONTROL and SLOW_READS_DIRECTORY");
+    const char *depth = getenv("SLOW_READS_QUEUE_DEPTH");
+    if (depth) {
+        static sem_t places;
+        if (atoi(depth) < 1 || sem_init(&places, 0, atoi(depth)))
+            fail("SLOW_READS_QUEUE_DEPTH must be a positive number");
+        queue = &places;
+    }
     int fd = open(path, O_RDWR | O_CLOEXEC);
     if (fd < 0 || lseek(fd, 0, SEEK_END) < (off_t)sizeof *control)
         fail("SLOW_READS_CONTROL must name a writable file of 16 bytes");
@@ -90,7 +101,9 @@ static void delay_read(int fd) {
     if (!delay_us || !is_slow(fd)) return;
     struct timespec remaining = {delay_us / 1000000, delay_us % 1000000 * 1000};
     control->delayed_reads++;
+    while (queue && sem_wait(queue) && errno == EINTR) continue;
     while (clock_nanosleep(CLOCK_MONOTONIC, 0, &remaining, &remaining) == EINTR) continue;
+    if (queue) sem_post(queue);
 }
 
 ssize_t pread64(int fd, void *buffer, size_t count, off64_t offset) {

@@ -91,6 +91,8 @@ pub struct Node {
     pub secret: Option<String>,
     /// Further configuration as `KEY=VALUE`, from its next start on.
     pub sets: Vec<String>,
+    /// Further environment variables, from its next start on.
+    pub environment: Vec<(String, String)>,
     /// The configuration file. Default: `config/ct.toml`.
     pub config: PathBuf,
     /// A program to run instead of the one under test, from its next start on.
@@ -211,6 +213,7 @@ impl Processes {
             http,
             secret: None,
             sets: Vec::new(),
+            environment: Vec::new(),
             config: concat!(env!("CARGO_MANIFEST_DIR"), "/../config/ct.toml").into(),
             program: None,
             shape: self.shape.clone(),
@@ -351,7 +354,7 @@ impl Node {
         if self.shape.faults {
             command.arg("--faults");
         }
-        let environment = self.shape.environment.iter();
+        let environment = self.shape.environment.iter().chain(&self.environment);
         command.envs(environment.map(|(name, value)| (name, value)));
         for set in sets.iter().chain(&self.sets) {
             command.args(["--set", set]);
