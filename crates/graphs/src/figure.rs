@@ -14,21 +14,21 @@ pub mod scale;
 
 use scale::Scale;
 
-/// A chart: one or more panels side by side, with a shared legend.
+/// A chart: one or more panels, with a shared legend.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Figure {
     /// The title.
     pub title: String,
     /// One line each, truncated to the chart's width.
     pub subtitles: Vec<String>,
-    /// The panels, from left to right.
+    /// The panels: from left to right if they have headings, and otherwise from top to bottom.
     pub panels: Vec<Panel>,
 }
 
 /// One plot area with its axes.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Panel {
-    /// The panel's heading, if the chart has several panels.
+    /// The panel's heading, if the chart has several side by side.
     pub heading: Option<String>,
     /// The horizontal axis.
     pub x: Axis,
@@ -65,7 +65,7 @@ pub struct Series {
 /// How a series is drawn.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Shape {
-    /// A line through the points.
+    /// A line through the points. A point whose y is NaN interrupts it.
     Line(Stroke),
     /// A line with a circle at each point: filled if its flag is true, otherwise hollow.
     Rings(Vec<bool>),
@@ -89,7 +89,7 @@ pub enum Stroke {
 pub struct Mark {
     /// The value on the x axis.
     pub at: f64,
-    /// The label.
+    /// The label. May be empty.
     pub label: String,
 }
 

@@ -1,4 +1,4 @@
-//! Renders the results of `rkv bench` as PNG and SVG charts.
+//! Renders the results of `rkv bench` and `scripts/life` as PNG and SVG charts.
 //!
 //! Each chart is first built as plain data and then rendered, so tests can check values instead of
 //! pixels.
@@ -26,10 +26,13 @@ pub use results::Results;
 /// Renders all charts for the results in `from` into the directory `into`. Returns the paths of the
 /// files in the order written.
 pub fn draw(from: &Path, into: &Path) -> Result<Vec<PathBuf>, Error> {
-    let results = Results::read(from)?;
+    let figures = match results::life::Life::read(from)? {
+        Some(life) => vec![("life".to_owned(), plots::life::figure(&life))],
+        None => plots::all(&Results::read(from)?),
+    };
     std::fs::create_dir_all(into).map_err(|error| Error::write(into, error))?;
     let mut written = Vec::new();
-    for (name, figure) in plots::all(&results) {
+    for (name, figure) in figures {
         written.extend(figure::file::save(&figure, &into.join(name))?);
     }
     Ok(written)

@@ -9,8 +9,8 @@ use clap::Parser;
 #[derive(Parser)]
 #[command(name = "scripts/graphs", version)]
 struct Arguments {
-    /// Directory written by `rkv bench --test-dir`. Subdirectories with fixed-rate runs add a chart
-    /// of latency against load.
+    /// Directory written by `rkv bench --test-dir` or scripts/life. Subdirectories with fixed-rate
+    /// runs add a chart of latency against load.
     #[arg(default_value = "tests")]
     result_dir: PathBuf,
     /// Output directory for the charts.

@@ -8,9 +8,10 @@
 //! - `curve`: the percentile curve of the whole run.
 //!
 //! `load` charts latency against offered load, from the runs in subdirectories. `subtitles`
-//! describes the run under each title.
+//! describes the run under each title. `life` charts a run of `scripts/life` instead.
 
 mod curve;
+pub(crate) mod life;
 mod load;
 mod percentiles;
 mod single;

@@ -6,8 +6,10 @@
 //! - `rows`: CSV parsing.
 //! - [`operation`]: the files of one operation type.
 //! - [`events`]: events during the run.
+//! - `life`: the results of `scripts/life`.
 
 pub mod events;
+pub(crate) mod life;
 pub mod operation;
 mod rows;
 pub mod summary;

@@ -28,7 +28,9 @@ const RIGHT: f64 = 36.0;
 const TOP: f64 = 20.0;
 /// Space below a plot, for the ticks and the axis title.
 const BOTTOM: f64 = 86.0;
-/// Space between panels.
+/// Space below a plot that has another beneath it, for the ticks.
+const BOTTOM_OF_STACKED: f64 = 40.0;
+/// Space between panels that are side by side.
 const PANEL_GAP: f64 = 36.0;
 /// Width of a legend swatch, and the gap between it and its name.
 const SWATCH: f64 = 44.0;
@@ -116,23 +118,68 @@ pub fn layout(figure: &Figure, measure: Measure<'_>) -> Layout {
     let (width, height) = (f64::from(SIZE.0), f64::from(SIZE.1));
     let (headings, below) = headings(figure, width, measure);
     let (legend, below) = legend(figure, width, below, measure);
-    let count = figure.panels.len().max(1) as f64;
-    let each = (width - LEFT - RIGHT - PANEL_GAP * (count - 1.0)) / count;
-    let panels = figure.panels.iter().enumerate().map(|(at, panel)| {
-        let left = LEFT + at as f64 * (each + PANEL_GAP);
-        let outer = Area {
-            left,
-            top: below,
-            right: left + each,
-            bottom: height - BOTTOM,
-        };
-        layout_panel(panel, outer, measure)
-    });
+    let area = Area {
+        left: LEFT,
+        top: below,
+        right: width - RIGHT,
+        bottom: height - BOTTOM,
+    };
+    let panels = match figure.panels.iter().any(|panel| panel.heading.is_some()) {
+        true => side_by_side(&figure.panels, area, measure),
+        false => stacked(&figure.panels, area, measure),
+    };
     Layout {
-        panels: panels.collect(),
+        panels,
         headings,
         legend,
     }
+}
+
+fn side_by_side(panels: &[Panel], area: Area, measure: Measure<'_>) -> Vec<PanelLayout> {
+    let step = (area.right - area.left + PANEL_GAP) / panels.len() as f64;
+    let layouts = panels.iter().enumerate().map(|(index, panel)| {
+        let left = area.left + index as f64 * step;
+        let right = left + step - PANEL_GAP;
+        let outer = Area {
+            left,
+            right,
+            ..area
+        };
+        layout_panel(panel, outer, y_label_width(panel, measure), measure)
+    });
+    layouts.collect()
+}
+
+/// Aligns the x axes of the panels. The first gets twice the height of each other one.
+fn stacked(panels: &[Panel], area: Area, measure: Measure<'_>) -> Vec<PanelLayout> {
+    let widths = panels.iter().map(|panel| y_label_width(panel, measure));
+    let label_width = widths.fold(0.0, f64::max);
+    let step = (area.bottom - area.top + BOTTOM_OF_STACKED) / (panels.len() + 1) as f64;
+    let mut top = area.top;
+    let layouts = panels.iter().enumerate().map(|(index, panel)| {
+        let bottom = area.top + (index + 2) as f64 * step - BOTTOM_OF_STACKED;
+        let outer = Area {
+            top,
+            bottom,
+            ..area
+        };
+        top = bottom + BOTTOM_OF_STACKED;
+        layout_panel(panel, outer, label_width, measure)
+    });
+    layouts.collect()
+}
+
+/// Returns the width of the widest label of the y axis.
+fn y_label_width(panel: &Panel, measure: Measure<'_>) -> f64 {
+    let labels = panel
+        .y
+        .scale
+        .ticks()
+        .into_iter()
+        .filter_map(|tick| tick.label);
+    labels
+        .map(|label| measure(&label, size::TICK))
+        .fold(0.0, f64::max)
 }
 
 fn headings(figure: &Figure, width: f64, measure: Measure<'_>) -> (Vec<Label>, f64) {
@@ -203,13 +250,13 @@ pub(crate) fn swatch_width(shape: &Shape) -> f64 {
     }
 }
 
-fn layout_panel(panel: &Panel, outer: Area, measure: Measure<'_>) -> PanelLayout {
-    let y_ticks = panel.y.scale.ticks();
-    let labels = y_ticks.iter().filter_map(|tick| tick.label.as_deref());
-    let widest = labels
-        .map(|label| measure(label, size::TICK))
-        .fold(0.0, f64::max);
-    let left = outer.left + 1.3 * size::AXIS + widest + 12.0;
+fn layout_panel(
+    panel: &Panel,
+    outer: Area,
+    y_label_width: f64,
+    measure: Measure<'_>,
+) -> PanelLayout {
+    let left = outer.left + 1.3 * size::AXIS + y_label_width + 12.0;
     // Half of the last tick label extends beyond the plot.
     let right = outer.right - 12.0;
     let mut plot = Area {
@@ -233,7 +280,7 @@ fn layout_panel(panel: &Panel, outer: Area, measure: Measure<'_>) -> PanelLayout
     PanelLayout {
         plot,
         x_ticks: thin_labels(panel.x.scale.ticks(), plot, measure),
-        y_ticks,
+        y_ticks: panel.y.scale.ticks(),
         y_title_x: outer.left + 0.75 * size::AXIS,
         marks,
     }
@@ -249,6 +296,15 @@ fn layout_marks(
     let mut taken: Vec<f64> = Vec::new();
     let mut words = Vec::new();
     for (x, mark) in visible_marks {
+        if mark.label.is_empty() {
+            let word = Label {
+                text: String::new(),
+                x: *x,
+                baseline: plot.top,
+            };
+            words.push((*x, word));
+            continue;
+        }
         let wide = measure(&mark.label, size::MARK);
         let first = (x - wide / 2.0).min(end - wide).max(plot.left);
         let free = taken.iter().position(|until| *until + LABEL_GAP <= first);
@@ -367,6 +423,19 @@ mod tests {
                 );
             }
         }
+    }
+
+    #[test]
+    fn panels_without_headings_are_stacked_and_aligned() {
+        let mut figure = figure(&[(1.0, "join")], &["put"]);
+        let mut lower = figure.panels[0].clone();
+        lower.y.scale = Scale::log_around([1.0, 1e5].into_iter(), Unit::Microseconds);
+        figure.panels.push(lower);
+        let layout = layout(&figure, &measure);
+        let [upper, lower] = [0, 1].map(|index| layout.panels[index].plot);
+        assert_eq!((upper.left, upper.right), (lower.left, lower.right));
+        assert!(upper.top < upper.bottom && upper.bottom < lower.top);
+        assert!(lower.top < lower.bottom && lower.bottom < f64::from(SIZE.1));
     }
 
     #[test]

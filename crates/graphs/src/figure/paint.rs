@@ -71,7 +71,13 @@ fn paint_series<DB: DrawingBackend>(
     };
     let points: Vec<(f64, f64)> = series.points.iter().copied().map(to_pixels).collect();
     match &series.shape {
-        Shape::Line(stroke) => line(pen, &points, series.color, *stroke),
+        Shape::Line(stroke) => {
+            let mut pieces = series.points.split(|point| point.1.is_nan());
+            pieces.try_for_each(|piece| {
+                let piece = Vec::from_iter(piece.iter().copied().map(to_pixels));
+                line(pen, &piece, series.color, *stroke)
+            })
+        }
         Shape::Rings(filled) => {
             line(pen, &points, series.color, Stroke::Solid)?;
             points
