@@ -14,8 +14,8 @@
 //! - `load` and `peers`: a load generator, and the startup of Valkey and Kvrocks
 //! - `connection_pool`: sends a fixed list of requests
 //! - the cases: `one_node` (1, 2), `three_nodes` (4), `replicated_write` (5), `memory` (6),
-//!   `handoff` (7, 8), `strong` (9), `types` (10), `large` (11), `groups` (12), `tls` (13),
-//!   `engines` (15), `node_failure` (16), `latency` (17), `thousand` (18), `ageing` (19),
+//!   `strong` (9), `types` (10), `large` (11), `groups` (12), `tls` (13),
+//!   `engines` (15), `latency` (17), `thousand` (18), `ageing` (19),
 //!   `on_disk` (20 to 22), `scale_out` (23, 31), `distant` (24), `scrub` (25), `goals` (26),
 //!   `tail_latency` (27), `beyond_memory` (28, 35), `change_log` (29), `quorum_cost` (30),
 //!   `watches` (32, 37), `cores` (33), `serial_time` (34), `quorum_types` (36)
@@ -35,12 +35,10 @@ mod distant;
 mod engines;
 mod goals;
 mod groups;
-mod handoff;
 mod large;
 mod latency;
 mod load;
 mod memory;
-mod node_failure;
 mod on_disk;
 mod one_node;
 mod peers;
@@ -90,15 +88,12 @@ pub fn run(case: u8, extent: RunSize) -> Result<Vec<Line>> {
         4 => three_nodes::many_at_once(extent),
         5 => replicated_write::against_redis_cluster(extent),
         6 => memory::per_key(extent),
-        7 => handoff::reads_meanwhile(extent),
-        8 => handoff::keys_per_second(extent),
         9 => strong::against_etcd(extent),
         10 => types::on_database_1(extent),
         11 => large::collections(extent),
         12 => groups::costs(extent),
         13 => tls::over_tls(extent),
         15 => engines::beside_engines(extent),
-        16 => node_failure::one_of_three(extent),
         17 => latency::one_connection(extent),
         18 => thousand::simulated(extent),
         19 => ageing::patterns(extent),
@@ -125,7 +120,7 @@ pub fn run(case: u8, extent: RunSize) -> Result<Vec<Line>> {
 }
 
 /// The cases, in the order in which they run. The first three make up the main table.
-pub const CASES: [Case; 35] = [
+pub const CASES: [Case; 32] = [
     Case {
         number: 20,
         what: "one node, database 0, against Valkey and Kvrocks without syncs",
@@ -167,14 +162,6 @@ pub const CASES: [Case; 35] = [
         what: "memory per key, against redis-server",
     },
     Case {
-        number: 7,
-        what: "p99 of 500 reads a second during a handoff, against before it",
-    },
-    Case {
-        number: 8,
-        what: "handoff, keys a second",
-    },
-    Case {
         number: 9,
         what: "Raft keyspace, three nodes, synced, against etcd",
     },
@@ -197,10 +184,6 @@ pub const CASES: [Case; 35] = [
     Case {
         number: 15,
         what: "ten million keys on disk, against fjall and RocksDB used directly",
-    },
-    Case {
-        number: 16,
-        what: "quorum calls while one of three nodes is killed and comes back",
     },
     Case {
         number: 17,

@@ -20,6 +20,7 @@
 //! - `netns`: database 1 on a network that drops packets silently
 //! - `crowd`: memory use with many connections
 //! - `soak`: leaks under a long, steady load
+//! - `life`: the effect of each event of a cluster's life on its requests
 //! - `differential`: compares generated commands with redis-server
 //! - `template`: generates commands for the next two
 //! - `compare`: compares performance with other systems
@@ -41,6 +42,8 @@ pub mod damage;
 pub mod differential;
 pub mod disk;
 pub mod firewall;
+#[cfg(feature = "tools")]
+pub mod life;
 #[cfg(feature = "tools")]
 pub mod netns;
 pub mod processes;

@@ -54,7 +54,7 @@ pub(super) fn grown(
 }
 
 /// Writes keys of 16 bytes with values of 100.
-pub(super) fn fill(port: u16, keys: usize) -> Result<()> {
+fn fill(port: u16, keys: usize) -> Result<()> {
     let entry = |at| (format!("key:{at:012}"), format!("{at:0100}"));
     let mut redis = Redis::connect(port)?;
     for first in (0..keys).step_by(BATCH) {

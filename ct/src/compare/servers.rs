@@ -50,14 +50,9 @@ pub(super) fn one_sharded_node(shards: usize) -> Result<Processes> {
     Ok(nodes)
 }
 
-/// Starts unjoined in-memory nodes, which use n=3 and r=w=2 once joined.
-pub fn single_nodes(count: usize, binary: &Path) -> Result<Processes> {
-    start(count, binary, ("memory", "batch"), &DEFAULTS)
-}
-
 /// Starts three in-memory nodes, joins them and waits until they have settled.
 pub fn three_nodes(binary: &Path) -> Result<Processes> {
-    let nodes = single_nodes(3, binary)?;
+    let nodes = start(3, binary, ("memory", "batch"), &DEFAULTS)?;
     nodes.join()?;
     Ok(nodes)
 }

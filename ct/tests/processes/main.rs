@@ -50,6 +50,7 @@ mod key_counts;
 mod keyspaces;
 mod large_requests;
 mod large_siblings;
+mod life;
 mod limits;
 mod live_migration;
 mod log_output;

@@ -11,6 +11,13 @@ use serde_json::{Value, json};
 /// The cases that `--before` runs by default.
 const WITH_RATES: std::ops::RangeInclusive<u8> = 1..=5;
 
+/// Former cases, and the arguments of `scripts/life` that replace them.
+const REPLACED: [(&str, &str); 3] = [
+    ("7", "--rate 500 join"),
+    ("8", "--rate 0 join"),
+    ("16", "--nodes 3 kill"),
+];
+
 #[derive(Args)]
 pub(crate) struct Options {
     /// Rounds per case; each round measures both sides
@@ -35,6 +42,9 @@ pub(crate) struct Options {
 }
 
 fn parse_case(text: &str) -> Result<u8, String> {
+    if let Some((_, arguments)) = REPLACED.iter().find(|(number, _)| *number == text) {
+        return Err(format!("run `scripts/life {arguments}` instead"));
+    }
     let mut numbers = CASES.map(|case| case.number);
     numbers.sort_unstable();
     let number = text.parse().ok().filter(|it| numbers.contains(it));

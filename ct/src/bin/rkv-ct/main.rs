@@ -8,6 +8,7 @@ mod crowd;
 mod damage;
 mod differential;
 mod eviction;
+mod life;
 mod replies;
 mod soak;
 mod stalls;
@@ -45,6 +46,8 @@ enum Tool {
     Differential(differential::Options),
     /// Compare cache hit rates with redis-server; exit 1 if rkv's is too low or it exceeds its limit
     Eviction(eviction::Options),
+    /// Measure the events of a cluster's life under load; exit 1 if an acknowledged write is lost
+    Life(life::Options),
     /// Compare replies with those of redis-server; exit 1 if any differ
     Replies {
         /// Files of commands [default: ct/replies/*.txt]
@@ -91,6 +94,7 @@ fn main() -> Result<ExitCode> {
         Tool::Damage(options) => damage::run(options),
         Tool::Differential(options) => differential::run(&options),
         Tool::Eviction(options) => eviction::run(&options),
+        Tool::Life(options) => life::run(options),
         Tool::Replies { files } => replies::run(files),
         Tool::Soak(options) => soak::run(options).map(|()| ExitCode::SUCCESS),
         Tool::Stalls { names, max_p99_ms } => stalls::run(&names, max_p99_ms),
