@@ -155,10 +155,18 @@ impl Mirror for QuorumMirror {
             self.repair(&confirmed, &before).await?;
             confirmed.retain(|_, difference| affects_clients(difference));
             let suspects = Suspects::of(&confirmed);
-            let remaining = suspects.unchanged(&self.contents, remote).await?;
+            let mut remaining = suspects.unchanged(&self.contents, remote).await?;
+            let repaired = (confirmed.len() - remaining.len()) as u64;
+            if !remaining.is_empty() {
+                // A flush leaves no tombstone, so an entry that arrived and was flushed reads as
+                // unchanged. Once the other site has the flush too, its own entry changes.
+                self.catch_up().await?;
+                let suspects = Suspects::of(&remaining);
+                remaining = suspects.unchanged(&self.contents, remote).await?;
+            }
             let remaining = remaining.keys();
             Ok(Findings {
-                repaired: (confirmed.len() - remaining.len()) as u64,
+                repaired,
                 remaining: remaining.len() as u64,
                 examples: remaining.take(MAX_EXAMPLES).map(user_key).collect(),
                 ..Findings::default()

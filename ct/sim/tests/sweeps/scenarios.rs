@@ -118,6 +118,13 @@ fn runs_with_comparisons_satisfy_the_invariants() {
     sweep(12_500..12_502, raft, &[]);
 }
 
+/// In this run, a site flushes during a comparison, while the link between the sites is cut.
+#[test]
+fn flushed_key_is_not_reported_as_a_difference() {
+    let run = Options::of_seed(853_704_165_754);
+    assert_invariants_hold([run.with_comparisons().with_sites()]);
+}
+
 #[test]
 fn scripts_of_two_sites_bring_no_deleted_key_back() {
     for (_, script) in SCRIPTED_FEED_FAULTS {
