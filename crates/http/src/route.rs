@@ -1,7 +1,7 @@
 //! axum's `get`, `post` and `delete`, for handlers whose types are erased first.
 //!
 //! axum wraps each handler in a dozen generic types, and for each of them the compiler proves again
-//! that the whole node is `Send`. With a single handler type, this crate builds in half the time.
+//! that the whole node is `Send`. A single handler type saves a third of the build.
 
 use std::sync::Arc;
 

@@ -5,7 +5,7 @@ use std::fmt;
 
 /// The largest share of a sweep's runs to which one waiver may apply.
 pub const MAX_WAIVED_PERCENT: u64 = 10;
-/// Smaller sweeps exceed that share by chance, so they get the margin of [`MAX_CHANCE`].
+/// Smaller sweeps exceed that share by chance, so they get the margin of `MAX_CHANCE`.
 pub const MIN_RUNS: u64 = 200;
 /// The probability with which such a sweep may fail, if its scenario has exactly that share.
 const MAX_CHANCE: f64 = 0.01;
