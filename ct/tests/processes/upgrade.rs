@@ -95,6 +95,18 @@ fn supports_format_2(program: &Path) -> Result<bool> {
     Ok(command.output()?.status.success())
 }
 
+/// Returns whether `program` bootstraps its clusters with the ring version of this release.
+fn supports_current_ring(program: &Path) -> Result<bool> {
+    let shape = NodeOptions {
+        backend: "fjall".to_owned(),
+        durability: "batch".to_owned(),
+        binary: Some(program.to_owned()),
+        ..NodeOptions::default()
+    };
+    let cluster = Processes::start_shaped(1, shape)?;
+    Ok(cluster.nodes[0].document("status")?["ring_version"] == CURRENT_RING_VERSION)
+}
+
 /// Switches the nodes one by one to the new binary, back to the old one, and to the new one again.
 /// Writes between the restarts, so that mixed clusters are covered.
 fn change(
@@ -263,6 +275,12 @@ fn old_program_does_not_start_in_an_upgraded_cluster() -> Result<()> {
     let mut cluster = Processes::cluster(3, "fjall")?;
     let mut written = Written::new();
     write(&cluster, 0, &mut written)?;
+    if supports_current_ring(&old)? {
+        // Nothing excludes such a release, so it must serve the data.
+        restart(&mut cluster, 2, Some(&old))?;
+        cluster.settle()?;
+        return expect(&cluster, "0", &written);
+    }
 
     let node = &mut cluster.nodes[2];
     node.stop()?;
