@@ -37,7 +37,12 @@ if (FROM_SOURCE) {
  */
 async function shows(selector, text) {
   const startedAt = Date.now()
-  await page.locator(selector).filter({ hasText: text }).first().waitFor()
+  try {
+    await page.locator(selector).filter({ hasText: text }).first().waitFor()
+  } catch (cause) {
+    const actual = await page.locator(selector).allTextContents()
+    throw new Error(`${selector} shows ${JSON.stringify(actual)} instead of ${text}`, { cause })
+  }
   console.log(`${selector} shows ${text} after ${Date.now() - startedAt} ms`)
 }
 
