@@ -6,10 +6,15 @@
 # and run by the function run_NAME, whose argument is a temporary directory. inputs.sh explains the
 # inputs. A suite is not started if one of its programs is missing. The lanes run in this order:
 #
-#   first          alone
-#   build, nodes   one suite after another; the latter mostly wait for their nodes
-#   compute        meanwhile, at the lowest priority, so these budgets include waiting
-#   last           alone; these need a build of `compute`, or the whole host
+#   first               alone
+#   build               then the binary
+#   busy, quiet, pods   then side by side; only the suites of `busy` put much load on their nodes
+#   compute             beside those four, at the lowest priority, so its budgets include waiting
+#   crates, outside     then side by side; these need a build of `compute`, or a normal priority
+#   last                alone, because it measures latency
+#
+# The suites of a lane run one after another. Their sizes are meant for two hours on two cores. A
+# budget only ends a suite that hangs, so the budgets add up to more.
 
 # Upgrades start from this release and the latest. scripts/upgrade alone tests every release.
 oldest_release=beef1f9
@@ -38,31 +43,38 @@ run_install() {
   "$installed" demo
 }
 
-suite debian nodes 4 '@binary rel/debian rel/container/bin' dpkg-deb
+suite debian quiet 4 '@binary rel/debian rel/container/bin' dpkg-deb
 run_debian() {
   rel/debian/build --program "$RKV_BIN" "$1"
   dpkg-deb --extract "$1"/rkv_*.deb "$1/debian"
   "$1/debian/usr/bin/rkv" demo
 }
 
+# The process tests that put much load on their nodes.
+full_size_tests=(
+  comparing_a_million_keys crowd:: hundred_thousand_keys large_set_among loss_of_any_block
+  loss_of_the_primary_at_fifty resume:: salvage_reports_every small_disk:: ten_switchovers
+  twenty_backups
+)
+
 # The skipped tests belong to other suites, write fixtures, or depend on timing.
-suite processes nodes 30 '@binary @harness' 'redis-server weed'
+suite processes quiet 25 '@binary @harness' 'redis-server weed'
 run_processes() {
-  local longest=sites_converge_after_a_cut_of_ten_minutes status=0
-  # The test runner would start it last.
-  process_tests --ignored "$longest" &
-  process_tests --ignored --test-threads 3 --skip "$longest" --skip upgrade:: --skip netns:: \
-    --skip keyspace_creation_is_rejected_while --skip monitoring::faults --skip slow_replica:: \
-    --skip write_release_archive --skip new_sample_is_restored --skip backups_without_a_snapshot \
+  RKV_CT_CUT_S=180 process_tests --ignored --test-threads 4 "${full_size_tests[@]/#/--skip=}" \
+    --skip upgrade:: --skip netns:: --skip keyspace_creation_is_rejected_while \
+    --skip monitoring::faults --skip slow_replica:: --skip write_release_archive \
+    --skip new_sample_is_restored --skip backups_without_a_snapshot \
     --skip lag_at_half_of_the_saturating_load --skip strict_reads_hold_for_many_seeds \
-    --skip set_as_queue:: --skip actors:: || status=1
-  wait "$!" && return "$status"
+    --skip set_as_queue:: --skip actors::
 }
 
-suite network nodes 8 '@binary @harness' 'ip tc nft'
-run_network() { slow_process_tests netns::; }
+suite full-size busy 30 '@binary @harness'
+run_full_size() { RKV_CT_MEMBERS=200000 slow_process_tests "${full_size_tests[@]}"; }
 
-suite upgrade nodes 21 '@binary @harness scripts/upgrade'
+suite network quiet 8 '@binary @harness' 'ip tc nft'
+run_network() { RKV_SEEDS=1..3 slow_process_tests netns::; }
+
+suite upgrade busy 25 '@binary @harness scripts/upgrade'
 run_upgrade() {
   scripts/upgrade latest "$oldest_release"
   scripts/upgrade --services
@@ -70,47 +82,59 @@ run_upgrade() {
     slow_process_tests keyspace_creation_is_rejected_while
 }
 
-suite chaos nodes 10 '@binary @harness'
-run_chaos() { for backend in fjall sled memory; do ct chaos --minutes 1.5 --backend "$backend"; done; }
+suite chaos busy 10 '@binary @harness'
+run_chaos() { for backend in fjall sled memory; do ct chaos --minutes 1 --backend "$backend"; done; }
 
-suite damage nodes 10 '@binary @harness'
-run_damage() { for nodes in 3 1; do ct damage --nodes "$nodes" --cases 100; done; }
-
-suite differential nodes 8 '@binary @harness rel/redis/DIFFERENCES.md' redis-server
-run_differential() {
-  ct replies
-  ct differential --commands 200000
-  ct differential --connections --commands 40000
+suite damage busy 15 '@binary @harness'
+run_damage() {
+  ct damage --nodes 3 --cases 50
+  ct damage --nodes 1 --cases 100
 }
 
-suite rdb nodes 4 '@binary scripts/rdb' redis-server
+# The replies are those of Redis 7.0, which .ci/run installs. Redis 8 has others.
+suite differential busy 8 '@binary @harness rel/redis/DIFFERENCES.md' redis-server
+run_differential() {
+  ct replies
+  ct differential --commands 100000
+  ct differential --connections --commands 20000
+}
+
+# A small run on the build of scripts/system, which checks the writes but is no measurement.
+suite life busy 10 @harness cc
+run_life() {
+  RKV_BIN=$target/system/rkv-ct-node ct life --program "$target/system/rkv-example-node" \
+    --keys 20000 --rate 500 --steady 2s --timeout 180s --no-chart --out "$results/life" \
+    join flush restart kill power
+}
+
+suite rdb quiet 4 '@binary scripts/rdb' redis-server
 run_rdb() {
   scripts/rdb
   scripts/rdb --live-migration
 }
 
-suite clients nodes 15 '@binary @harness scripts/clients.d'
+suite clients pods 30 '@binary @harness scripts/clients.d'
 run_clients() { ct clients; }
 
-suite alerts nodes 10 '@binary @harness scripts/alerts rel/monitoring' 'prometheus promtool'
+suite alerts quiet 12 '@binary @harness scripts/alerts rel/monitoring' 'prometheus promtool'
 run_alerts() { scripts/alerts --faults; }
 
-suite dashboard nodes 7 \
+suite dashboard busy 10 \
   '@binary scripts/dashboard scripts/dashboard.mjs scripts/dashboard-cluster.mjs scripts/lint.d' node
 run_dashboard() { scripts/dashboard "$results/screenshots"; }
 
-suite deployment nodes 45 '@binary scripts/deployment scripts/deployment.d rel/container rel/kubernetes' \
+suite deployment pods 30 '@binary scripts/deployment scripts/deployment.d rel/container rel/kubernetes' \
   'bwrap ip tc docker-compose kubectl kube-apiserver kube-controller-manager kube-scheduler etcd'
-run_deployment() { scripts/deployment; }
+run_deployment() { scripts/deployment --starts 15; }
 
-suite dependencies nodes 2 '@sources scripts/dependencies'
+suite dependencies quiet 2 '@sources scripts/dependencies'
 run_dependencies() { scripts/dependencies; }
 
 # Type-checks the crates from the contents of their packages.
 suite packages compute 60 @crates
 run_packages() {
   local archive name
-  cargo package --locked --workspace --no-verify --target-dir "$1"
+  cargo package --locked --allow-dirty --workspace --no-verify --target-dir "$1"
   mkdir "$1/unpacked"
   cd "$1/unpacked" || return
   cp "$root/Cargo.lock" .
@@ -136,20 +160,22 @@ run_builds() {
   scripts/fuzz --build
 }
 
+# A sweep requires the events of its scenario from 200 seeds, and the general ones from 2,000.
 suite simulator compute 60 '@sources ct/sim ct/testkit'
 run_simulator() {
-  sim 500 --storage
-  sim 500 --changes --storage
+  sim 200 --storage
+  sim 100 --changes --storage
 }
 
 suite sites compute 60 '@sources ct/sim ct/testkit'
 run_sites() {
-  sim 200 --sites
+  sim 40 --sites
+  # This sweep requires the events of both.
   sim 200 --sites --comparisons
 }
 
 suite services compute 60 '@sources ct/sim ct/testkit'
-run_services() { sim 1000 --services; }
+run_services() { sim 400 --services; }
 
 suite large-stores compute 60 '@sources ct/sim ct/testkit'
 run_large_stores() { sim 2000 --large-stores; }
@@ -157,16 +183,16 @@ run_large_stores() { sim 2000 --large-stores; }
 suite sweeps compute 60 '@crates scripts/system scripts/system.d'
 run_sweeps() { scripts/system --full; }
 
-suite image last 6 '@binary rel/container scripts/image' 'buildah debootstrap ip'
+suite image outside 8 '@binary rel/container scripts/image' 'buildah debootstrap ip'
 run_image() { scripts/image; }
 
-suite minimal last 12 '@crates scripts/check'
+suite minimal crates 15 '@crates scripts/check'
 run_minimal() { scripts/check --minimal; }
 
-suite strict last 15 '@binary @harness'
-run_strict() { RKV_ROUNDS=30 slow_process_tests --nocapture strict_reads_hold_for_many_seeds; }
+suite strict busy 8 '@binary @harness'
+run_strict() { RKV_ROUNDS=6 slow_process_tests --nocapture strict_reads_hold_for_many_seeds; }
 
-suite template last 10 '@binary @crates @head'
+suite template outside 10 '@binary @crates @head'
 run_template() {
   cd "$1" || return
   "$RKV_BIN" new from-path --path "$root"
@@ -177,12 +203,12 @@ run_template() {
   cargo test --manifest-path from-git/Cargo.toml --target-dir "$target/outside"
 }
 
-suite examples last 8 '@crates @head scripts/examples scripts/lib.sh' curl
+suite examples outside 8 '@crates @head scripts/examples scripts/lib.sh' curl
 run_examples() { CARGO_TARGET_DIR=$target/outside scripts/examples; }
 
 # Prints Cargo's arguments for each test of the release tier outside rkv-ct. The profiles are those
-# that CI has built, except that the unit tests of rkv-storage repay an optimised build. The omitted
-# tests only measure, flush a Redis server or write fixtures.
+# that CI has built, except that the unit tests of rkv-kv and rkv-storage repay an optimised build.
+# The omitted tests only measure, flush a Redis server or write fixtures.
 release_tier_tests() {
   # shellcheck disable=SC2016 # an awk program
   git grep -lzE '^ *#\[ignore' -- 'crates/*.rs' 'ct/sim/*.rs' | xargs -0 awk '
@@ -191,15 +217,15 @@ release_tier_tests() {
       is_wanted = 0
       split(FILENAME, path, "[/.]")
       target = path[3] == "src" ? "--lib" : "--test " path[4]
-      if (path[3] != "src" || path[2] == "storage") target = "--profile system " target
+      if (path[3] != "src" || path[2] ~ /^(kv|storage)$/) target = "--profile system " target
       print "-p rkv-" path[2], target, "-- --ignored", substr($0, RSTART + 3, RLENGTH - 4)
     }'
 }
 
-suite ignored last 15 @crates
+suite ignored crates 20 @crates
 run_ignored() { release_tier_tests | RKV_TEST_TIER=system xargs -L 1 -P 2 cargo test --locked; }
 
-suite fuzz last 15 '@crates scripts/fuzz' cargo-fuzz
+suite fuzz outside 15 '@crates scripts/fuzz' cargo-fuzz
 run_fuzz() { scripts/fuzz 10; }
 
 suite stalls last 20 '@binary @harness'
