@@ -305,9 +305,10 @@ Example:
     },
     /// Make the contacted node read its configuration again, as SIGHUP does
     #[command(after_help = "\
-Applies log.level, transfers.bytes_per_s, limits.connections, the users, the secrets and the
-contents of the TLS files, and lists the changed keys that need a restart. The node's environment
-and --set keep their precedence. If a file is invalid, nothing changes and the exit code is 4.
+Applies log.level, transfers.bytes_per_s, background.min_share, limits.connections, the users, the
+secrets and the contents of the TLS files, and lists the changed keys that need a restart. The node's
+environment and --set keep their precedence. If a file is invalid, nothing changes and the exit code
+is 4.
 
 To replace cluster.secret, complete each step on ALL nodes before the next, with a reload:
   1. set the new value as cluster.secondary_secret

@@ -161,6 +161,7 @@ pub const KEYS: &[Key] = &[
     required("transfers.limit", Kind::Number(1, 1024)),
     optional("transfers.bytes_per_s", Kind::Bytes(1, i64::MAX)),
     required("transfers.grace_s", Kind::Seconds(0, 31_536_000)),
+    required("background.min_share", Kind::Number(1, 100)),
     required("clock.max_drift_ms", Kind::Millis(1, 86_400_000)),
     required("delete.grace_s", Kind::Seconds(0, 3_153_600_000)),
     optional("backup.url", Kind::BackupUrl),

@@ -93,6 +93,8 @@ pub struct Config {
     pub limits: Limits,
     /// Transfers of replicas between nodes.
     pub transfers: Transfers,
+    /// Handoffs, repairs, deletion and the other work beside requests.
+    pub background: Background,
     /// Clock synchronization.
     pub clock: Clock,
     /// Deleted keys.
@@ -567,6 +569,21 @@ impl Default for Transfers {
             bytes_per_s: None,
             grace_s: 10,
         }
+    }
+}
+
+/// `[background]`: handoffs, repairs, deletion and the other work beside requests.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Background {
+    /// The percentage of one thread's time that it may use even while requests are delayed.
+    /// Default 5.
+    pub min_share: u8,
+}
+
+impl Default for Background {
+    fn default() -> Background {
+        Background { min_share: 5 }
     }
 }
 

@@ -105,6 +105,7 @@ impl Config {
         self.log.level = new.log.level;
         self.limits.connections = new.limits.connections;
         self.transfers.bytes_per_s = new.transfers.bytes_per_s;
+        self.background = new.background;
     }
 
     /// Returns `false` if `new` would remove the last user, and so open the listener. Also if it

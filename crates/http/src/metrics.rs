@@ -2,9 +2,10 @@
 //!
 //! A scrape reads existing local counters and never waits for other nodes. Labels contain fixed
 //! words and the names of members, keyspaces and services, never keys. `requests`, `services`,
-//! `cluster`, `memory`, `raft`, `integrity`, `change_logs` and `node` each write one group of
-//! metrics with the encoder in `text`.
+//! `cluster`, `background`, `memory`, `raft`, `integrity`, `change_logs` and `node` each write one
+//! group of metrics with the encoder in `text`.
 
+mod background;
 mod change_logs;
 mod cluster;
 mod integrity;
@@ -72,6 +73,7 @@ fn render(http: &Http, resident: Option<ResidentMemory>) -> String {
     services::write(&node_core.host().service_metrics(), &mut text);
     cluster::write(&view, &report, &mut text);
     cluster::write_transfers(node_core, &report, &mut text);
+    background::write(node_core, &mut text);
     node::write_redis(&http.parts.redis, &mut text);
     node::write_storage(node_core, &http.parts.backend, &report, &mut text);
     node::write_keyspaces(node_core, &report, &mut text);

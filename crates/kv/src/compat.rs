@@ -344,7 +344,19 @@ impl NodeCore {
 impl NodeCore {
     rkv_ring::renamed!(fn take_in(from: &NodeName, envelope: Envelope) => dispatch);
     rkv_ring::renamed!(fn facts(node: &NodeName, state: GossipState) => observe_gossip);
-    rkv_ring::renamed!(fn go_on() -> bool => resume_transfers);
+    #[doc(hidden)]
+    #[deprecated(note = "`tick` runs the background work")]
+    #[allow(deprecated)]
+    pub fn resume_transfers(&self) -> bool {
+        self.host().resume_transfers()
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "`tick` runs the background work")]
+    #[allow(deprecated)]
+    pub fn go_on(&self) -> bool {
+        self.resume_transfers()
+    }
 }
 
 impl Coordinator {

@@ -478,11 +478,6 @@ impl NodeCore {
             self.node.send_ring_event(Event::Drained);
         }
     }
-
-    /// Resumes transfers that yielded to requests. Returns whether there were any.
-    pub fn resume_transfers(&self) -> bool {
-        self.host().resume_transfers()
-    }
 }
 
 /// Executes the effects of the ring driver.

@@ -160,6 +160,7 @@ impl Components {
         http.set_tokens(config.http_tokens());
         let bytes_per_s = config.transfers.bytes_per_s.unwrap_or(0);
         node_core.host().transfer_budget().set_rate(bytes_per_s);
+        node_core.host().set_min_share(config.background.min_share);
         report_security_warnings(config, &node_core);
     }
 }

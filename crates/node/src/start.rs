@@ -302,6 +302,7 @@ fn settings(config: &Config, addresses: Addresses) -> anyhow::Result<Settings> {
         memory: config.memory_budget(),
         transfers: config.transfers.limit as usize,
         bytes_per_s: config.transfers.bytes_per_s.unwrap_or(0),
+        min_background_share: config.background.min_share,
         grace: Duration::from_secs(config.transfers.grace_s),
         delete_grace: Duration::from_secs(config.delete.grace_s),
         max_drift_ms: config.clock.max_drift_ms,

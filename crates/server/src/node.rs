@@ -36,7 +36,7 @@ use crate::membership::rejoin::review_obsolete_store;
 use crate::membership::seeds::SeedDriver;
 use crate::node::inbox::Inbox;
 use crate::node::startup::{Components, open};
-use crate::node::ticker::tick;
+use crate::node::ticker::{run_slices, tick};
 use crate::peers::redis::RedisPeers;
 use crate::peers::telemetry::TelemetryPeers;
 use crate::raft::Strong;
@@ -78,6 +78,7 @@ pub struct Node {
     /// Owns the feed.
     feed_task: JoinHandle<()>,
     ticker: JoinHandle<()>,
+    slice_task: JoinHandle<()>,
     join_task: JoinHandle<Option<()>>,
     space_task: tokio::task::JoinHandle<Option<()>>,
     probe_task: JoinHandle<()>,
@@ -145,6 +146,7 @@ impl Node {
             clones: components.clones.clone(),
             clients: clients.clone(),
         };
+        let slice_task = task::spawn(run_slices(node_core));
         components.transport.start(Some(listener), Arc::new(inbox));
         let feed_task = task::spawn(feed.run());
         let ticker = task::spawn(tick(
@@ -209,6 +211,7 @@ impl Node {
             telemetry,
             feed_task,
             ticker,
+            slice_task,
             join_task,
             probe_task,
             space_task,
@@ -315,6 +318,7 @@ impl Node {
             let components = &self.components;
             let signs = [
                 ("the tick task", self.ticker.is_finished()),
+                ("the background work", self.slice_task.is_finished()),
                 ("the ring driver", components.ring_driver.is_finished()),
                 (
                     "the change log",
@@ -526,6 +530,7 @@ impl Node {
         self.feed_task.abort();
         let _ = self.feed_task.await;
         self.ticker.abort();
+        self.slice_task.abort();
         self.join_task.abort();
         self.probe_task.abort();
         self.space_task.abort();

@@ -94,6 +94,8 @@ pub struct Settings {
     pub transfers: usize,
     /// `transfers.bytes_per_s`. 0 means no limit.
     pub bytes_per_s: u64,
+    /// `background.min_share`
+    pub min_background_share: u8,
     /// `transfers.grace_s`
     pub grace: Duration,
     /// `delete.grace_s`
@@ -160,6 +162,7 @@ impl Settings {
             memory: MemoryBudget::default(),
             transfers: 8,
             bytes_per_s: 0,
+            min_background_share: rkv_vnode::background::DEFAULT_MIN_SHARE,
             grace: Duration::from_millis(500),
             delete_grace: Duration::from_secs(86_400),
             max_drift_ms: 500,

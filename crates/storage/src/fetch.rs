@@ -61,6 +61,14 @@ impl Read {
         }))
     }
 
+    /// Returns the keys among which a range read stays.
+    pub fn range(&self) -> Option<std::ops::Range<Bytes>> {
+        match self {
+            Read::Key(_) => None,
+            Read::Range(range) => Some(range.start.clone()..range.end.clone()),
+        }
+    }
+
     /// Returns the read of a span.
     pub fn span(request: SpanRequest<'_>) -> Read {
         Read::Range(Box::new(RangeRead {

@@ -197,10 +197,33 @@ impl StoreKey {
 
     /// Returns the keyspace ID of an entry's or element's store key, or `None` for any other key.
     pub fn keyspace_of(key: &[u8]) -> Option<u32> {
-        StoreKey::number_of(key).map(|number| number & !ELEMENT_BIT)
+        StoreKey::number_of(key).map(StoreKey::keyspace_in)
     }
 
-    fn number_of(key: &[u8]) -> Option<u32> {
+    /// Returns the range of the data keys that have this slot and [number](StoreKey::number_of).
+    #[doc(hidden)]
+    pub fn numbered_range(service: u8, slot: u16, number: u32) -> Range<Bytes> {
+        let header = u32::from_be_bytes([Space::Data as u8, service, 0, 0]) | u32::from(slot);
+        let prefix = (u64::from(header) << 32) | u64::from(number);
+        let bytes = |prefix: u64| Bytes::copy_from_slice(&prefix.to_be_bytes());
+        bytes(prefix)..bytes(prefix + 1)
+    }
+
+    /// Returns the [numbers](StoreKey::number_of) of a keyspace's entries, and of its elements.
+    #[doc(hidden)]
+    pub fn numbers_of(keyspace: u32) -> [u32; 2] {
+        [keyspace, keyspace | ELEMENT_BIT]
+    }
+
+    /// Returns the keyspace ID in a key's [number](StoreKey::number_of).
+    #[doc(hidden)]
+    pub fn keyspace_in(number: u32) -> u32 {
+        number & !ELEMENT_BIT
+    }
+
+    /// Returns the number that follows the slot: the keyspace ID, with the top bit set for an element.
+    #[doc(hidden)]
+    pub fn number_of(key: &[u8]) -> Option<u32> {
         StoreKey::slot_of(key)?;
         let number = key.get(4..8)?.try_into().ok()?;
         Some(u32::from_be_bytes(number))

@@ -20,6 +20,7 @@
 //! - `fetch`: the reader threads that overlap the reads of a slow disk.
 //! - [`salvage`]: reads a damaged store offline.
 //! - [`contract`], [`faults`]: the tests that every engine must pass, and fault injection.
+//! - `steps`: the stall detector, which times the steps of the threads that requests share.
 //! - `stall_factor`: longer failure detection, for tests on a busy host.
 //!
 //! This crate's `README.md` describes the guarantees of each layer. The Cargo features `fjall`
@@ -48,6 +49,8 @@ pub mod problem;
 pub mod salvage;
 #[doc(hidden)]
 pub mod stall_factor;
+#[doc(hidden)]
+pub mod steps;
 pub mod store;
 pub mod wal;
 

@@ -36,6 +36,7 @@
 //!
 //! Background work:
 //!
+//! - `slices`: passes a slice to its component, and runs the counts.
 //! - `exchange`: both sides of anti-entropy exchanges.
 //! - `catch_up`, `repair`: recovery after a restart or data loss, and routine anti-entropy.
 //! - `gc`: frees dead data.
@@ -74,6 +75,7 @@ mod resize;
 mod ring_change;
 mod scheduled;
 mod service_requests;
+mod slices;
 mod step;
 mod writes;
 
@@ -94,7 +96,7 @@ use crate::phase::Phase;
 use crate::repair::backfill::Backfill;
 use crate::repair::catch_up::CatchUp;
 use crate::repair::schedule::RepairSchedule;
-use crate::replica_store::{AuditStep, Contents, CountLimit, ReplicaStore, Summary};
+use crate::replica_store::{Contents, ReplicaStore, Summary};
 use crate::service::Vnode;
 use crate::transfer::permits::TransferPermit;
 use crate::view::View;
@@ -116,6 +118,7 @@ pub(crate) use resize::Successor;
 
 use drop_replica::Leaving;
 use gates::Gates;
+use import::Import;
 use pending_writes::PendingWrites;
 use ring_change::Assignment;
 use writes::Continuation;
@@ -131,7 +134,7 @@ pub struct Actor {
     /// The ring that was last applied to this replica.
     applied_ring: Option<RingId>,
     /// Set while data from this node's previous cluster waits to be converted to hints.
-    importing: bool,
+    import: Option<Import>,
     /// Set once successors are to take over: see [`Event::Close`].
     is_closed: bool,
     /// Whether the vnode is between [`Vnode::start`] and [`Vnode::stop`].
@@ -197,7 +200,7 @@ impl Actor {
             id,
             cluster,
             applied_ring: None,
-            importing: false,
+            import: None,
             is_closed: false,
             is_started: false,
             phase,
@@ -265,38 +268,23 @@ impl Actor {
         self.replica.count(store, &*self.vnode)
     }
 
-    /// Like [`Actor::load`], but reads no more entries than `limit` and stops at corrupt data. The
-    /// host finishes the count with [`Actor::count_step`], unless a `summary` has replaced it.
+    /// Like [`Actor::load`], but reads only two pages and stops at corrupt data. Slices finish the
+    /// count, unless a `summary` has replaced it.
     pub(crate) fn begin_load(
         &mut self,
         store: &dyn Store,
-        limit: CountLimit,
         summary: Option<Summary>,
     ) -> Result<(), Error> {
         self.replica.begin_count();
         if let Some(summary) = summary {
             self.replica.adopt_summary(summary);
         }
-        match self.replica.count_step(store, &*self.vnode, limit) {
+        // The first step counts hints, and the second entries unless there are more hints.
+        let mut step = || self.replica.count_step(store, &*self.vnode);
+        match step().and_then(|()| step()) {
             Err(Error::Corrupt(_)) => Ok(()),
             result => result,
         }
-    }
-
-    /// Counts the next entries, if the first count has not finished. Returns `false` if they are
-    /// still being fetched.
-    pub(crate) fn count_step(&mut self, store: &dyn Store) -> Result<bool, Error> {
-        let is_ready = self.replica.is_count_step_ready(store, CountLimit::STEP);
-        if is_ready {
-            self.replica
-                .count_step(store, &*self.vnode, CountLimit::STEP)?;
-        }
-        Ok(is_ready)
-    }
-
-    /// Takes a step in the verification of totals that stem from a summary.
-    pub(crate) fn audit_step(&mut self, store: &dyn Store) -> Result<AuditStep, Error> {
-        self.replica.audit_step(store, &*self.vnode)
     }
 
     /// Returns whether the replica has every write that it ever acknowledged, and acknowledges
@@ -306,7 +294,7 @@ impl Actor {
             self.phase,
             Phase::Serving | Phase::CatchingUp { lost: false, .. }
         );
-        lost_nothing && !self.importing && self.replica.knows_newest()
+        lost_nothing && !self.is_importing() && self.replica.knows_newest()
     }
 
     /// Returns whether this replica lacks writes of a partition that `view` assigns to it. That
@@ -327,9 +315,13 @@ impl Actor {
         self.replica.parts()
     }
 
+    fn is_importing(&self) -> bool {
+        self.import.is_some()
+    }
+
     /// Returns whether the replica answers commands. It does not during an import.
     pub(crate) fn answers(&self) -> bool {
-        !self.importing
+        !self.is_importing()
     }
 
     /// Returns the state to report.
@@ -347,21 +339,23 @@ impl Actor {
     /// that its replies depend on no other node.
     pub fn serves_by_itself(&self, view: &View) -> bool {
         matches!(self.phase, Phase::Serving)
-            && !self.importing
+            && !self.is_importing()
             && !self.source.has_session()
             && self.applied_ring == Some(view.id())
     }
 
     /// Returns whether a handoff session or an import is in progress.
     pub(crate) fn is_moving(&self) -> bool {
-        self.importing || self.source.has_session() || self.target.source().is_some()
+        self.is_importing() || self.source.has_session() || self.target.source().is_some()
     }
 
     /// Returns whether the replica has background work and therefore needs every tick.
     pub fn has_background_work(&self) -> bool {
         !matches!(self.phase, Phase::Serving | Phase::Absent)
-            || self.importing
+            || self.is_importing()
             || !self.replica.is_counted()
+            || self.replica.needs_audit()
+            || self.is_deleting()
             || self.is_left_over()
             || self.replica.is_masked()
             || self.replica.marks.has_unloaded()
@@ -410,11 +404,12 @@ impl Actor {
             }
             Event::View => self.view_changed(cx, effects),
             Event::Tick => self.tick(cx, effects),
-            Event::Repair | Event::MoveOn | Event::CompareOn if self.importing => {}
+            Event::Slice(activity) => self.slice(cx, activity, effects),
+            Event::Repair if self.is_importing() => {}
             Event::Repair => self.request_repair(cx, effects),
             Event::Damaged => self.damaged(cx, effects),
-            Event::MoveOn => self.pump_handoff(cx, effects),
-            Event::CompareOn => self.pump_exchanges(cx, effects),
+            #[allow(deprecated)]
+            Event::MoveOn | Event::CompareOn => {}
             Event::Close => self.close(cx, effects),
         }
         if may_postpone {
@@ -429,7 +424,7 @@ impl Actor {
         message: Message,
         effects: &mut Vec<Effect>,
     ) {
-        if self.importing {
+        if self.is_importing() {
             return;
         }
         match message {
@@ -461,10 +456,13 @@ impl Actor {
         }
     }
 
+    /// Runs the timers, and has each component that has a page to read request a slice.
     fn tick(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
-        if self.importing {
-            return self.absorb(cx, effects);
+        self.run_count(cx, effects);
+        if self.is_importing() {
+            return self.advance_import(cx, effects);
         }
+        self.run_audit(cx, effects);
         self.run_marks(cx, effects);
         self.run_reaping(cx, effects);
         self.release_gates(cx, effects);
@@ -474,7 +472,7 @@ impl Actor {
             source.tick(cx, replica, effects)
         });
         self.target.tick(cx);
-        self.run_drain(cx, effects);
+        self.advance_drop(cx, effects);
         self.run_catch_up(cx, effects);
         self.run_repair(cx, effects);
         let is_serving = self.phase == Phase::Serving;

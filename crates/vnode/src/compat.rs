@@ -1,5 +1,7 @@
 //! Deprecated names of released items.
 
+use std::sync::LazyLock;
+
 use crate::transfer::permits::{TransferPermit, TransferPermits};
 
 #[doc(hidden)]
@@ -36,8 +38,49 @@ pub use crate::transfer::budget;
 pub use crate::transfer::permits as transfer_limits;
 #[doc(hidden)]
 pub use crate::transfer::progress;
+
+/// The limiter that the scheduler of background work has replaced.
 #[doc(hidden)]
-pub use crate::transfer::throttle;
+#[allow(deprecated, clippy::unused_self, missing_docs)]
+pub mod throttle {
+    /// Never defers anything.
+    #[deprecated(note = "handoffs run in slices of background work")]
+    #[derive(Debug, Default)]
+    #[non_exhaustive]
+    pub struct Throttle;
+
+    impl Throttle {
+        pub fn record_request(&self) {}
+
+        pub fn asked(&self) {}
+
+        pub fn is_asked(&self, _now_ms: u64) -> bool {
+            false
+        }
+
+        pub fn page_entries(&self, _now_ms: u64, max_entries: usize) -> usize {
+            max_entries
+        }
+
+        pub fn allows(&self, _now_ms: u64) -> bool {
+            true
+        }
+
+        pub fn lend(&self, _now_ms: u64) {}
+
+        pub fn spend(&self, _now_ms: u64, _us: u64) {}
+
+        pub fn take_put_off(&self) -> bool {
+            false
+        }
+    }
+}
+
+/// Returns the value of `Cx::sweeps`.
+pub(crate) fn unused_limits() -> &'static crate::Limits {
+    static LIMITS: LazyLock<crate::Limits> = LazyLock::new(|| crate::Limits::new(1));
+    &LIMITS
+}
 
 rkv_ring::renamed!(type Cut => FlushFilter in crate);
 
@@ -212,11 +255,17 @@ mod time_bounds {
 }
 
 impl crate::Host {
-    rkv_ring::renamed!(fn go_on() -> bool => resume_transfers);
-}
+    #[doc(hidden)]
+    #[deprecated(note = "`tick` runs the background work")]
+    pub fn resume_transfers(&self) -> bool {
+        self.run_slice() == crate::background::NextSlice::Soon
+    }
 
-impl crate::transfer::throttle::Throttle {
-    rkv_ring::renamed!(fn asked() => record_request);
+    #[doc(hidden)]
+    #[deprecated(note = "`tick` runs the background work")]
+    pub fn go_on(&self) -> bool {
+        self.run_slice() == crate::background::NextSlice::Soon
+    }
 }
 
 impl TransferPermits {
@@ -313,8 +362,84 @@ impl crate::replica_store::ReplicaStore {
     );
 
     #[doc(hidden)]
-    #[deprecated(note = "use `invalidate_totals`")]
+    #[deprecated(note = "the actor counts its replica in slices")]
     pub fn doubt(&mut self, store: &dyn rkv_storage::Store, vnode: &dyn crate::Vnode) {
+        #[allow(deprecated)]
         self.invalidate_totals(store, vnode);
+    }
+}
+
+/// The methods that read or deleted a whole replica in one step.
+mod whole_replica {
+    use bytes::Bytes;
+    use rkv_ring::FlushWatermarks;
+    use rkv_storage::{Error, Space, Store};
+
+    use crate::Vnode;
+    use crate::effect::Effect;
+    use crate::replica_store::{ReplicaStore, Write};
+
+    impl ReplicaStore {
+        fn finish_count(&mut self, store: &dyn Store, vnode: &dyn Vnode) {
+            while !self.is_counted() && self.count_step(store, vnode).is_ok() {}
+        }
+
+        #[doc(hidden)]
+        #[deprecated(note = "the actor counts its replica in slices")]
+        pub fn invalidate_totals(&mut self, store: &dyn Store, vnode: &dyn Vnode) {
+            self.request_recount();
+            self.finish_count(store, vnode);
+        }
+
+        #[doc(hidden)]
+        #[deprecated(note = "the actor counts its replica in slices")]
+        pub fn keep_to(&mut self, floors: &FlushWatermarks, store: &dyn Store, vnode: &dyn Vnode) {
+            self.apply_flush_watermarks(floors);
+            self.finish_count(store, vnode);
+        }
+
+        #[doc(hidden)]
+        #[deprecated(note = "the actor counts its replica in slices")]
+        pub fn landed(
+            &mut self,
+            store: &dyn Store,
+            vnode: &dyn Vnode,
+            token: u64,
+            result: &Result<(), Error>,
+        ) {
+            self.write_completed(token, result);
+            self.finish_count(store, vnode);
+        }
+
+        #[doc(hidden)]
+        #[deprecated(note = "the actor sweeps its replica in slices")]
+        pub fn dead(
+            &self,
+            store: &dyn Store,
+            space: Space,
+            from: &Bytes,
+            entries: usize,
+            bytes: usize,
+        ) -> Result<(Vec<Write>, Option<Bytes>), Error> {
+            let page = self.stored(store, from, &self.range(space).1, entries, bytes)?;
+            let mut writes = Vec::new();
+            for (key, stored) in page.entries {
+                writes.extend(self.sweep_entry(store, key, &stored)?);
+            }
+            Ok((writes, page.next))
+        }
+
+        #[doc(hidden)]
+        #[deprecated(note = "the actor deletes its replica in slices")]
+        pub fn drop_all(&mut self, space: Space, effects: &mut Vec<Effect>) -> u64 {
+            let (token, (start, end)) = (self.begin_commit(), self.range(space));
+            match space {
+                Space::Data => self.entries_deleted(),
+                _ => self.has_lost(),
+            }
+            #[allow(deprecated)]
+            effects.push(Effect::Drop { token, start, end });
+            token
+        }
     }
 }

@@ -5,6 +5,7 @@ use rkv_ring::NodeName;
 use rkv_storage::Store;
 use rkv_storage::fetch::{Read, ReadAhead};
 
+use crate::background::{Activity, Slices};
 use crate::metrics::Counters;
 use crate::phase::Phase;
 use crate::settings::{Limits, Settings};
@@ -45,8 +46,13 @@ pub struct Cx<'a> {
     pub settings: &'a Settings,
     /// The transfer permits.
     pub places: &'a TransferPermits,
-    /// The permits for sweeping flushed entries.
+    /// Unused.
+    #[doc(hidden)]
+    #[deprecated(note = "the scheduler of background work limits sweeps")]
     pub sweeps: &'a Limits,
+    /// The slice that this step may use for background work.
+    #[doc(hidden)]
+    pub slices: &'a Slices<'a>,
     /// The bandwidth budget for transfers.
     pub budget: &'a Budget,
     /// The metrics.
@@ -112,26 +118,31 @@ impl Cx<'_> {
         self.places.take_small(vnode_id, to, limit, self.now_ms)
     }
 
-    /// Returns whether a transfer may read its next `page` now. Otherwise that is being fetched, and
-    /// the transfer is polled again soon.
-    pub(crate) fn is_page_ready(
+    /// Takes the slice of `activity`, and returns whether the caller may perform `reads` in it.
+    /// Otherwise the job gets another slice when they have been fetched.
+    pub(crate) fn may_read(
         &self,
+        activity: Activity,
         read_ahead: &mut ReadAhead,
-        page: impl FnOnce() -> Read,
+        reads: impl FnOnce() -> Vec<Read>,
     ) -> bool {
-        let is_ready = read_ahead.is_ready(self.store, || vec![page()]);
-        if !is_ready {
-            self.budget.courtesy.resume_soon();
-        }
-        is_ready
+        self.slices.take(activity) && self.is_fetched(activity, read_ahead, reads)
+    }
+
+    /// Like [`Cx::may_read`], for a caller that has taken its slice.
+    pub(crate) fn is_fetched(
+        &self,
+        activity: Activity,
+        read_ahead: &mut ReadAhead,
+        reads: impl FnOnce() -> Vec<Read>,
+    ) -> bool {
+        (self.slices).is_fetched(activity, self.store, read_ahead, reads)
     }
 
     /// Charges a sent page to the budgets and metrics.
     pub(crate) fn spend(&self, urgency: Urgency, bytes: usize) {
         self.budget.spend(self.now_ms, bytes);
-        if urgency == Urgency::Move {
-            self.budget.courtesy.lend(self.now_ms);
-        }
+
         self.figures.sent(urgency, bytes);
     }
 

@@ -39,7 +39,9 @@ pub enum Effect {
         /// Whether the write must be synced to disk before it completes.
         sync: bool,
     },
-    /// Delete a key range, then deliver `Event::Landed`.
+    /// Delete a key range, then deliver `Event::Landed`. No actor emits this.
+    #[doc(hidden)]
+    #[deprecated(note = "a replica is deleted in pages, by ordinary writes")]
     Drop {
         /// Identifies the deletion in its completion event.
         token: u64,

@@ -9,13 +9,14 @@ use rkv_storage::engines::memory::Memory;
 use rkv_storage::store::direct::Direct;
 use rkv_storage::{Faults, Space, Store, StoreKey};
 
+use crate::background::Slices;
 use crate::cx::{BarrierTime, Cx};
 use crate::effect::Effect;
 use crate::fault::Fault;
 use crate::metrics::Counters;
 use crate::replica_store::{ReplicaStore, Write};
 use crate::service::{Context, Decision, ElementAction, EntryMeta, FlushFilter, Merged, Vnode};
-use crate::settings::{Limits, Settings};
+use crate::settings::Settings;
 use crate::transfer::budget::Budget;
 use crate::transfer::permits::TransferPermits;
 use crate::view::View;
@@ -101,7 +102,7 @@ pub(crate) struct Fixture {
     pub(crate) settings: Settings,
     pub(crate) quiet_at: Option<BarrierTime>,
     permits: TransferPermits,
-    sweeps: Limits,
+    slices: Slices<'static>,
     budget: Budget,
     counters: Counters,
 }
@@ -141,7 +142,7 @@ impl Fixture {
             },
             quiet_at: None,
             permits: TransferPermits::default(),
-            sweeps: Limits::new(1),
+            slices: Slices::default(),
             budget: Budget::new(0),
             counters: Counters::default(),
         };
@@ -161,7 +162,9 @@ impl Fixture {
             store: &self.store,
             settings: &self.settings,
             places: &self.permits,
-            sweeps: &self.sweeps,
+            #[allow(deprecated)]
+            sweeps: crate::compat::unused_limits(),
+            slices: &self.slices,
             budget: &self.budget,
             figures: &self.counters,
             hints_clear_since: None,
@@ -188,11 +191,21 @@ impl Fixture {
         replica: &mut ReplicaStore,
         writes: impl IntoIterator<Item = Write>,
     ) {
+        self.apply_as(&TestVnode, replica, writes);
+    }
+
+    /// Like [`Fixture::apply`], for the entries of `vnode`.
+    pub(crate) fn apply_as(
+        &self,
+        vnode: &dyn Vnode,
+        replica: &mut ReplicaStore,
+        writes: impl IntoIterator<Item = Write>,
+    ) {
         let mut effects = Vec::new();
-        let token = replica.write(&self.store, &TestVnode, writes, false, &mut effects);
+        let token = replica.write(&self.store, vnode, writes, false, &mut effects);
         let [Effect::Write { batch, .. }] = &effects[..] else {
             panic!("expected one write");
         };
-        replica.landed(&self.store, &TestVnode, token, &self.store.apply(batch));
+        replica.write_completed(token, &self.store.apply(batch));
     }
 }

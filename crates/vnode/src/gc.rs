@@ -1,6 +1,6 @@
 //! The background scans that free the space of a replica's dead data.
 //!
-//! Each scan owns its cursor, reads a limited amount per tick, and returns the writes to submit.
+//! Each scan owns its cursor, reads a page per slice, and returns the writes to submit.
 //!
 //! - `expiry`: replaces expired values with markers.
 //! - `early_purges`: reopens the markers that a wrong clock has written.

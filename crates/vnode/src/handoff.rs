@@ -1,8 +1,10 @@
 //! The protocols that hand data to its owners. `ALGORITHM.md` has a tour of both.
 //!
 //! - [`source`], [`target`]: the two sides of an ownership handoff.
+//! - `deletion`: deletes the replica that a handoff leaves behind.
 //! - [`hint_drain`]: one pass of hinted handoff. `hint_delivery` schedules the passes.
 
+pub(crate) mod deletion;
 pub(crate) mod hint_delivery;
 pub mod hint_drain;
 pub mod source;

@@ -17,11 +17,11 @@
 //! - `batch`: the puts and gets of a coordinator's batch.
 //! - `fence`: commands routed by a different ring.
 //! - `cold_reads`: commands and messages that wait for a slow disk.
+//! - `slices`: runs background work, page by page.
 //! - `work`, `runner`: start the work of user-defined services, and run their handlers.
 //! - `services`: their metrics, alarm and shutdown.
 //! - `opening`: the phase in which a replica starts.
-//! - `counting`: counts the replicas' entries in the background.
-//! - `summaries`: saves those counts at shutdown, and verifies them.
+//! - `summaries`: saves the replicas' counts at shutdown, and has them verified.
 //! - `peer_hints`: which peers hold hints for a replica that is catching up.
 //! - `expiry_clock`: the time by which entries expire.
 //! - `gc_barrier`: whether tombstones may be reaped.
@@ -35,7 +35,7 @@
 
 mod batch;
 mod cold_reads;
-mod counting;
+
 mod expiry_clock;
 mod fence;
 mod gc_barrier;
@@ -50,6 +50,7 @@ mod resize;
 mod rollback;
 pub(crate) mod runner;
 mod services;
+mod slices;
 mod store_watch;
 mod summaries;
 mod work;
@@ -64,9 +65,11 @@ use parking_lot::Mutex;
 use rkv_messages::message::{Answer, Command, Message, RequestId, ServiceId, VnodeId};
 use rkv_messages::packed::Answers;
 use rkv_ring::{Incarnation, NodeName, Partition, Ring, RingId};
+use rkv_storage::steps::{Step, StepKind};
 use rkv_storage::{Error, Space, Store};
 
 use crate::actor::{Actor, Event};
+use crate::background::Background;
 use crate::effect::ReplyTo;
 use crate::fault::Fault;
 use crate::ids::asking_copy;
@@ -75,7 +78,7 @@ use crate::metrics::{Counters, Metrics};
 use crate::phase::Phase;
 use crate::service::Service;
 use crate::service::scheduled::Delivery;
-use crate::settings::{Limits, Settings};
+use crate::settings::Settings;
 use crate::status::{Alarms, NodeStatus};
 use crate::transfer::budget::Budget;
 use crate::transfer::permits::TransferPermits;
@@ -98,9 +101,6 @@ pub use losses::is_replicated;
 /// Every replica, even an idle one, receives a tick at least once in this many host ticks.
 const SWEEP_TICKS: usize = 20;
 
-/// Maximum number of replicas swept concurrently after a flush, to leave capacity for requests.
-const MAX_CONCURRENT_SWEEPS: usize = 2;
-
 /// All vnodes of one node.
 pub struct Host {
     this: Weak<Host>,
@@ -108,7 +108,7 @@ pub struct Host {
     store: Arc<dyn Store>,
     settings: Settings,
     permits: TransferPermits,
-    sweeps: Limits,
+    background: Arc<Background>,
     budget: Budget,
     counters: Counters,
     view: ArcSwap<View>,
@@ -130,15 +130,13 @@ pub struct Host {
     resize_state: ResizeState,
     status: NodeStatus,
     store_watch: store_watch::StoreWatch,
-    count_retries: counting::CountRetries,
+
     next_id: Mutex<u64>,
     is_broken: AtomicBool,
     /// Set by [`Host::resign`].
     is_stopping: AtomicBool,
     /// Set by [`Host::close`].
     is_closed: AtomicBool,
-    /// The position among all mailboxes that an audit has reached.
-    audited_replica: Mutex<Option<usize>>,
 }
 
 /// The callback of [`HostEvents::deliver`].
@@ -237,9 +235,9 @@ impl Host {
             is_broken: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),
-            audited_replica: Mutex::new(None),
+
             permits: TransferPermits::default(),
-            sweeps: Limits::new(MAX_CONCURRENT_SWEEPS),
+            background: Arc::default(),
             budget: Budget::new(settings.bytes_per_s),
             counters,
             expiry_clock: expiry_clock::ExpiryClock::new(settings.max_drift_ms),
@@ -257,7 +255,6 @@ impl Host {
             rollback,
             resize_state: ResizeState::default(),
             store_watch: store_watch::StoreWatch::default(),
-            count_retries: counting::CountRetries::default(),
         }))
     }
 
@@ -383,8 +380,9 @@ impl Host {
     pub fn message(&self, from: &NodeName, message: Message) {
         match self.store.fetcher() {
             Some(fetcher) => self.handle_after_reads(fetcher, from, message),
-            None => self.handle_message(from, message),
+            None => self.accept_message(from, message, 0),
         }
+        self.run_slices_inline();
     }
 
     fn handle_message(&self, from: &NodeName, message: Message) {
@@ -538,12 +536,16 @@ impl Host {
     /// Adopts `ring` for routing. If it changes the partition count, routing switches only after
     /// the replicas have been resized.
     pub fn adopt(&self, ring: Arc<Ring>) {
+        let step = Step::begin(StepKind::Ring, None);
         if self.schedule_resize(&ring) {
-            return self.advance_resize();
+            self.advance_resize();
+        } else {
+            self.route_by(ring);
+            self.notify_all(|| Event::View);
+            self.unpark();
         }
-        self.route_by(ring);
-        self.notify_all(|| Event::View);
-        self.unpark();
+        drop(step);
+        self.run_slices_inline();
     }
 
     /// Routes and fences requests by `ring` from now on, without notifying the replicas.
@@ -577,12 +579,10 @@ impl Host {
         }
     }
 
-    /// Runs timers and background work. Call about twenty times per second.
+    /// Runs the timers. Call about twenty times per second.
     pub fn tick(&self) {
+        let step = Step::begin(StepKind::Tick, None);
         self.advance_resize();
-        self.advance_counts();
-        self.advance_audit();
-        self.recount_next_estimate();
         self.watch_store();
         self.watch_losses();
         self.watch_services();
@@ -592,18 +592,16 @@ impl Host {
         self.notify_active(|| Event::Tick);
         self.sweep();
         self.forget_parked();
+        drop(step);
+        self.run_slices_inline();
     }
 
-    /// Resumes transfers that yielded to requests, and returns whether there were any. Call
-    /// frequently while it returns `true`.
-    pub fn resume_transfers(&self) -> bool {
-        let has_put_off = self.budget.courtesy.take_put_off();
-        if has_put_off {
-            // Handoffs go first. Replicas waiting to be dropped get the remaining budget.
-            self.notify_active(|| Event::MoveOn);
-            self.notify_active(|| Event::CompareOn);
-        }
-        has_put_off
+    /// Returns whether no replica is being counted. During a count, the totals in [`Host::report`]
+    /// are wrong.
+    pub fn is_counted(&self) -> bool {
+        let active = self.active_replicas().into_iter();
+        let mut mailboxes = active.filter_map(|vnode_id| self.mailbox(vnode_id));
+        mailboxes.all(|mailbox| self.look(mailbox, |actor| actor.replica().is_counted()))
     }
 
     /// Sets whether this node's clock agrees with its peers' clocks. While it does not, no expired

@@ -16,7 +16,8 @@
 //! - [`settings`], [`world`], [`fault`]: configuration, clocks and network, and fault injection.
 //! - [`view`]: the ring and the liveness of its members.
 //! - [`phase`]: a replica's persisted state. `resize` converts it to another partition count.
-//! - [`transfer`]: limits on the concurrency, bandwidth and CPU time of transfers.
+//! - [`transfer`]: limits on the concurrency and the bandwidth of transfers.
+//! - `background`: runs all work that grows with the data in short slices.
 //! - `cx`, `effect`, `ids`: the context, the output and the request IDs of a replica's step.
 //! - `logs`: what the change logs of quorum keyspaces require of the replicas.
 //! - [`replica_store`]: a replica's entries and hints.
@@ -47,6 +48,8 @@
 //! | trouble | alarm |
 
 pub mod actor;
+#[doc(hidden)]
+pub mod background;
 mod compat;
 mod cx;
 mod effect;

@@ -9,7 +9,9 @@
 //! Submodules:
 //!
 //! - `count`: the totals.
-//! - `initial_count`: the first count, and later ones of a large replica, which proceed in steps.
+//! - `paged_scan`: the cursor of the background jobs that read whole ranges.
+//! - `counting`: the counts from which they stem.
+//! - `flush_count`, `keyspace_slots`: the subtraction of flushed entries, and where those are.
 //! - `summary`, `audit`: a count that outlives a restart, and its verification.
 //! - `tree`: the Merkle tree, which gives the totals of any slot range.
 //! - `due`, `due_keys`: the slots and keys that have entries to expire or reap.
@@ -25,15 +27,18 @@
 mod audit;
 mod collections;
 mod count;
+mod counting;
 pub(crate) mod due;
 mod due_keys;
+mod flush_count;
 pub mod hint;
 mod hint_writes;
 mod inherit;
-mod initial_count;
+mod keyspace_slots;
 pub(crate) mod marks;
 pub mod mask;
 mod merge;
+mod paged_scan;
 mod schedule;
 mod stored_range;
 mod summary;
@@ -57,17 +62,17 @@ use crate::replica_store::mask::Mask;
 use crate::service::{EntryMeta, FlushFilter, SizedMeta, Vnode, WriteMeta};
 
 use count::{Tally, newest_of_hint, note_newest};
+use counting::Counting;
 use due::{Due, DueIndex};
-use initial_count::InitialCount;
+use keyspace_slots::KeyspaceSlots;
 use marks::{MARK_SPACE, Marks, mark_key};
 use schedule::Schedule;
 
-pub(crate) use audit::AuditStep;
 pub(crate) use collections::read_cost;
 pub(crate) use count::entry_hash;
 pub(crate) use due_keys::DueKey;
-pub(crate) use initial_count::CountLimit;
 pub(crate) use merge::OnFailure;
+pub(crate) use paged_scan::{PagedScan, StoredEntries};
 pub(crate) use stored_range::StoredRange;
 pub(crate) use summary::Summary;
 
@@ -88,20 +93,20 @@ pub(crate) struct LargeSizes {
     slot_entries: u64,
     /// A replica with this many gets a summary.
     pub(crate) replica_entries: u64,
-    /// A replica with this many is counted again in steps, instead of at once.
-    recount_entries: u64,
+    /// The most entries in a page of background work. Only the simulator sets a limit here.
+    pub(crate) page_entries: usize,
 }
 
 impl LargeSizes {
     const DEFAULT: LargeSizes = LargeSizes {
         slot_entries: 32,
         replica_entries: 1_024,
-        recount_entries: 32_768,
+        page_entries: usize::MAX,
     };
     pub(crate) const ANY: LargeSizes = LargeSizes {
         slot_entries: 0,
         replica_entries: 0,
-        recount_entries: 0,
+        page_entries: usize::MAX,
     };
 }
 
@@ -227,9 +232,9 @@ pub struct ReplicaStore {
     pub(crate) due: DueIndex,
     pub(crate) sizes: LargeSizes,
     pub(crate) schedule: Schedule,
-    /// The highest HLC timestamp per keyspace since the last recount, including hints.
+    /// The highest HLC timestamp per keyspace since the boot, including hints.
     newest: BTreeMap<u32, u64>,
-    /// Whether an entry without a timestamp was stored since the last recount.
+    /// Whether an entry without a timestamp was stored since the boot.
     has_unstamped: bool,
     /// Keys of collections that may have deleted elements to purge.
     purge_queue: BTreeSet<Bytes>,
@@ -238,14 +243,12 @@ pub struct ReplicaStore {
     pub(crate) marks: Marks,
     /// Hides flushed entries.
     mask: Mask,
-    /// Tokens of in-flight range deletions.
-    drops: BTreeSet<u64>,
+    keyspace_slots: KeyspaceSlots,
     /// Set if the totals may be wrong, for example because a counted write failed.
     miscounted: bool,
     /// Whether some totals were estimated during a split and have not been recounted since.
     is_estimate: bool,
-    /// `None` once the replica has been counted.
-    initial_count: Option<InitialCount>,
+    counting: Counting,
 }
 
 impl ReplicaStore {
@@ -271,10 +274,10 @@ impl ReplicaStore {
             deferred_purges: BTreeSet::new(),
             marks: Marks::default(),
             mask: Mask::new(cut),
-            drops: BTreeSet::new(),
+            keyspace_slots: KeyspaceSlots::new(partitions.slots(id.partition)),
             miscounted: false,
             is_estimate: false,
-            initial_count: None,
+            counting: Counting::default(),
         }
     }
 
@@ -312,7 +315,7 @@ impl ReplicaStore {
         keys.filter(is_reported).copied().collect()
     }
 
-    /// Returns an upper bound on the HLC timestamps stored since the last recount.
+    /// Returns an upper bound on the HLC timestamps that are stored.
     pub fn newest(&self) -> u64 {
         self.newest.values().copied().max().unwrap_or(0)
     }
@@ -366,8 +369,8 @@ impl ReplicaStore {
         StoreKey::range(Space::Data, self.id.service.0, span.first..=span.last)
     }
 
-    /// Returns whether the totals and range hashes are reliable. They are not before the first
-    /// count has finished, nor between a failed write and the next recount.
+    /// Returns whether the totals and range hashes are reliable. They are not during a count,
+    /// nor between a failed write and the next one.
     pub fn is_exact(&self) -> bool {
         !self.miscounted && self.is_counted()
     }
@@ -436,11 +439,22 @@ impl ReplicaStore {
 
     /// Returns the entry under `key`, taking in-flight writes and flushes into account.
     pub fn get(&self, store: &dyn Store, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        let value = match self.leaving.get(key) {
-            Some((_, value)) => value.clone(),
-            None => store.get(key)?,
-        };
+        let value = self.stored_entry(store, key)?;
         Ok(value.and_then(|value| self.mask.see(key, value)))
+    }
+
+    /// Like [`ReplicaStore::get`], but includes a flushed entry.
+    #[inline]
+    fn stored_entry(&self, store: &dyn Store, key: &[u8]) -> Result<Option<Bytes>, Error> {
+        match self.leaving.get(key) {
+            Some((_, value)) => Ok(value.clone()),
+            None => store.get(key),
+        }
+    }
+
+    /// Returns the number of entries in a page of background work that normally has `entries`.
+    pub(crate) fn page_entries(&self, entries: usize) -> usize {
+        entries.min(self.sizes.page_entries)
     }
 
     /// Calls `see` with the entry under `key`, without copying it if possible. `see` must not
@@ -684,7 +698,7 @@ impl ReplicaStore {
             }
             batch
         })?;
-        self.write_finished(store, vnode, &applied);
+        self.write_finished(&applied);
         Some(applied)
     }
 
@@ -718,6 +732,7 @@ impl ReplicaStore {
     /// Returns whether the write must store a mark.
     fn recount_entry(&mut self, store: &dyn Store, vnode: &dyn Vnode, write: &Write) -> bool {
         let key = &write.key;
+        self.subtract_before_write(store, vnode, key);
         self.schedule.observe(key, write.value.as_ref());
         let weighed = |entry: Bytes| SizedMeta {
             bytes: entry.len(),
@@ -776,6 +791,7 @@ impl ReplicaStore {
         self.due.note_rare_kinds(key, nature, may_lack_collection);
         self.has_unstamped |= nature.newest == 0;
         note_newest(&mut self.newest, key, nature.newest);
+        self.keyspace_slots.note(key);
     }
 
     /// Records when an entry is due: by its key if its slot is large, and otherwise by its section.
@@ -803,11 +819,12 @@ impl ReplicaStore {
             self.miscounted = true;
             return;
         };
-        if let Some(previous) = previous {
-            self.hints.remove(key, &previous);
+        let second = self.counting.hint_counts_for(key);
+        for counts in second.into_iter().chain([&mut self.hints]) {
+            previous.iter().for_each(|it| counts.remove(key, it));
+            write.value.iter().for_each(|it| counts.add(key, it));
         }
         if let Some(value) = &write.value {
-            self.hints.add(key, value);
             let newest = newest_of_hint(value.clone(), vnode);
             note_newest(&mut self.newest, key, newest);
         }
@@ -815,13 +832,7 @@ impl ReplicaStore {
 
     /// Handles the completion or failure of a batch. After a failure, the replica is recounted as
     /// soon as no write is in flight.
-    pub fn landed(
-        &mut self,
-        store: &dyn Store,
-        vnode: &dyn Vnode,
-        token: u64,
-        result: &Result<(), Error>,
-    ) {
+    pub(crate) fn write_completed(&mut self, token: u64, result: &Result<(), Error>) {
         self.in_flight = self.in_flight.saturating_sub(1);
         for key in self.take_keys(token) {
             if self
@@ -832,18 +843,18 @@ impl ReplicaStore {
                 self.leaving.remove(&key);
             }
         }
-        self.drops.remove(&token);
-        self.write_finished(store, vnode, result);
+
+        self.write_finished(result);
     }
 
-    fn write_finished(&mut self, store: &dyn Store, vnode: &dyn Vnode, result: &Result<(), Error>) {
+    fn write_finished(&mut self, result: &Result<(), Error>) {
         if result.is_err() {
             self.marks.write_failed();
             self.miscounted = true;
             // The failed batch may have been deleting flushed entries.
             self.mask.set(true);
         }
-        self.recount_if_needed(store, vnode);
+        self.recount_if_needed();
     }
 
     /// Records that inline writes failed to persist. The next completed write triggers a recount.
@@ -860,61 +871,37 @@ impl ReplicaStore {
     }
 
     /// Marks the totals as unreliable. The replica is recounted as soon as no write is in flight.
-    pub fn invalidate_totals(&mut self, store: &dyn Store, vnode: &dyn Vnode) {
+    pub(crate) fn request_recount(&mut self) {
         self.miscounted = true;
-        self.recount_if_needed(store, vnode);
+        self.recount_if_needed();
     }
 
-    fn recount_if_needed(&mut self, store: &dyn Store, vnode: &dyn Vnode) {
-        if !self.miscounted || self.in_flight > 0 {
-            return;
-        }
-        match self.is_counted() {
-            true => self.miscounted = self.count_again(store, vnode).is_err(),
-            false => self.begin_count(),
+    fn recount_if_needed(&mut self) {
+        if self.miscounted && self.in_flight == 0 {
+            self.count_again();
         }
     }
 
-    /// Deletes all of this replica's keys in `space`. Returns the token of the deletion.
-    pub fn drop_all(&mut self, space: Space, effects: &mut Vec<Effect>) -> u64 {
-        self.last_token += 1;
-        let token = self.last_token;
-        let (start, end) = self.range(space);
-        let gone: SmallVec<[Bytes; 1]> = self
-            .leaving
-            .range(start.clone()..end.clone())
-            .map(|(key, _)| key.clone())
-            .collect();
-        for key in &gone {
-            self.leaving.insert(key.clone(), (token, None));
-        }
-        self.keys.push_back((token, gone));
-        match space {
-            Space::Data => {
-                self.tally = self.empty_tally();
-                self.schedule = self.schedule.emptied();
-                self.purge_queue.clear();
-                self.deferred_purges.clear();
-                self.skip_count();
-            }
-            Space::Hint => self.hints = HintCounts::default(),
-            MARK_SPACE => self.marks.reset(),
-            Space::Meta | Space::Log => {}
-        }
-        self.in_flight += 1;
-        self.barrier = token;
-        self.drops.insert(token);
-        effects.push(Effect::Drop { token, start, end });
-        if space == Space::Data && self.marks.is_enabled() {
-            self.drop_all(MARK_SPACE, effects);
-        }
-        token
+    /// Resets the totals, because no entry is visible any more.
+    fn forget_entries(&mut self) {
+        self.tally = self.empty_tally();
+        self.is_estimate = false;
+        self.purge_queue.clear();
+        self.skip_count();
+    }
+
+    /// Forgets all that is derived from the entries, because the last of them has been deleted.
+    pub(crate) fn entries_deleted(&mut self) {
+        self.forget_entries();
+        self.schedule = self.schedule.emptied();
+        self.deferred_purges.clear();
+        self.marks.reset();
     }
 
     /// Returns whether another replica may be dropped because this one has its entries. It may not
     /// while this node also holds counted hints as a fallback. A write stored only on these two
     /// nodes would be left with one replica although two acknowledged it.
     pub(crate) fn may_cover(&self) -> bool {
-        !self.addressed().has_votes()
+        self.are_hints_counted() && !self.addressed().has_votes()
     }
 }

@@ -409,8 +409,8 @@ impl TestRing {
         *self.net.disputed_clocks.lock() = nodes.to_vec();
     }
 
-    /// Makes each step appear to take `us` microseconds, so that nodes that serve requests throttle
-    /// their handoffs.
+    /// Makes each step appear to take `us` microseconds, so that a node's background work
+    /// needs several ticks.
     pub fn steps_take(&self, us: u64) {
         self.net.step_us.store(us, Ordering::Relaxed);
     }
@@ -420,7 +420,6 @@ impl TestRing {
         self.net.now_ms.fetch_add(TICK_MS, Ordering::Relaxed);
         for host in self.hosts.values() {
             host.tick();
-            host.resume_transfers();
         }
         self.run_background();
     }

@@ -2,7 +2,6 @@
 //!
 //! - [`permits`]: limits the number of concurrent transfers.
 //! - [`budget`]: limits their bandwidth.
-//! - [`throttle`]: limits their CPU time while requests are waiting.
 //! - `backoff`: the delay before a failed transfer is retried.
 //! - [`progress`]: the progress and rate of one transfer.
 //! - `scan_budget`: the read rate of expiry and reaping.
@@ -12,4 +11,6 @@ pub mod budget;
 pub mod permits;
 pub mod progress;
 pub(crate) mod scan_budget;
-pub mod throttle;
+
+#[doc(hidden)]
+pub use crate::compat::throttle;

@@ -15,8 +15,8 @@ pub trait World: Send + Sync + 'static {
     /// Returns the monotonic time in milliseconds. All deadlines use this clock.
     fn now_ms(&self) -> u64;
 
-    /// Returns the monotonic time in microseconds, for measuring durations. The only decision based
-    /// on it is the throttling of handoffs.
+    /// Returns the monotonic time in microseconds, for measuring durations. Only the scheduler of
+    /// background work depends on it.
     fn now_us(&self) -> u64 {
         self.now_ms().saturating_mul(1_000)
     }

@@ -30,6 +30,7 @@ use rkv_storage::key_encoding::after;
 use rkv_storage::{Batch, Done, Error, Job, Losses, Op, Scan, Snapshot, Stats, Store, WriteTicket};
 
 use crate::batching::{AppliedBatch, Batching, Completion};
+use crate::check::bounded_steps::BoundedSteps;
 
 /// A kind of crash, which determines what the disk loses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -84,6 +85,7 @@ pub struct BatchResult {
 pub struct SimDisk {
     volatile: bool,
     pub(crate) cold_reads: cold_reads::ColdReads,
+    pub(crate) bounded_steps: BoundedSteps,
     takes_inline_writes: AtomicBool,
     /// The error for every write, if the disk rejects writes.
     refuses: Mutex<Option<Error>>,
@@ -98,6 +100,7 @@ impl SimDisk {
         SimDisk {
             volatile,
             cold_reads: Default::default(),
+            bounded_steps: BoundedSteps::default(),
             takes_inline_writes: AtomicBool::new(volatile),
             refuses: Mutex::default(),
             state: Mutex::default(),
@@ -364,6 +367,8 @@ impl Store for SimDisk {
             .range(start.clone()..end.clone())
             .take(entries);
         let page = Vec::from_iter(range.map(|(k, v)| (k.clone(), v.clone())));
+        let is_fetched = || self.cold_reads.has_fetched(&start);
+        self.bounded_steps.touched(&start, page.len(), is_fetched);
         (state.damage).check(&start, &covered(&page, &end, entries, usize::MAX))?;
         Ok(page)
     }
@@ -416,6 +421,7 @@ impl Store for SimDisk {
 
     fn drop_now(&self, start: &[u8], end: &[u8]) -> Result<(), Error> {
         self.check_writable()?;
+        self.bounded_steps.touched(start, usize::MAX / 2, || false);
         let range = (Bytes::copy_from_slice(start), Bytes::copy_from_slice(end));
         let mut state = self.state.lock();
         apply(&mut state.applied, &Batch::default(), Some(&range));
@@ -434,6 +440,7 @@ impl Store for SimDisk {
     }
 
     fn drop_range(&self, start: Bytes, end: Bytes, done: Done) {
+        self.bounded_steps.touched(&start, usize::MAX / 2, || false);
         let range = Some((start, end));
         self.enqueue(Batch::default(), range, false, Completion::Done(done));
     }

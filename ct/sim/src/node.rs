@@ -34,6 +34,8 @@ pub enum NodeEffect {
     DiskJob,
     /// A fetch was queued on its disk.
     Fetch,
+    /// It has background work, and no slice is scheduled.
+    Slice,
     /// A write of its Raft groups has completed.
     Written(Writer, Result<(), Error>),
     /// It persisted this ring state.

@@ -77,6 +77,7 @@ mod services;
 mod shards;
 mod siblings;
 mod sites;
+mod slices;
 mod slow_nodes;
 mod splits;
 mod strong;
@@ -208,8 +209,8 @@ pub struct World {
     clock_offsets_ms: Option<(i64, i64)>,
     /// Whether several clocks have been wrong independently at the same time.
     had_several_wrong_clocks: bool,
-    /// A violation of invariant 56.
-    wrong_summary: Option<String>,
+    /// A violation of invariant 56 or 58, which are found inside a node's step.
+    node_violation: Option<String>,
     observer: Observer,
     operator: operator::Operator,
     upheaval: membership_faults::Stage,
@@ -291,7 +292,7 @@ impl World {
             asleep_ms: None,
             clock_offsets_ms: None,
             had_several_wrong_clocks: false,
-            wrong_summary: None,
+            node_violation: None,
             observer: Observer::default(),
             operator: operator::Operator::default(),
             upheaval: membership_faults::Stage::default(),
@@ -438,7 +439,7 @@ impl World {
                     broken.or_else(|| self.check_collections().err())
                 }
             };
-            violation = violation.or(self.wrong_summary.take());
+            violation = violation.or(self.node_violation.take());
             if violation.is_none() && self.options.has_seeds() {
                 violation = self.one_cluster.check(&self.nodes).err();
             }

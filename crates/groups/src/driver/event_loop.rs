@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
+use rkv_storage::steps::{Step, StepKind};
 use rkv_storage::{Batch, DeferredWakeup, Job, Store, defer_wakeup};
 
 use super::inbox::Inbox;
@@ -103,6 +104,7 @@ impl<S: Environment> EventLoop<S> {
 
     /// Processes orders and executes their effects. Returns the number of requests.
     pub(super) fn turn(&mut self, orders: VecDeque<Order>) -> usize {
+        let _step = Step::begin(StepKind::RaftTurn, None);
         // Read after the orders, so that no request is evaluated at a time before it was sent.
         let now = self.env.now_ms();
         let began = self.started.elapsed();

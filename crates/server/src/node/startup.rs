@@ -320,6 +320,7 @@ pub(crate) async fn open(
         vnodes,
         beginning,
     )?;
+    host.set_min_share(settings.min_background_share);
     let backend = settings.backend_name().to_owned();
     host.status()
         .update_store_report(|report| report.backend = Some(backend));

@@ -1,23 +1,22 @@
-//! A node's periodic work: the task that ticks its state machines, and the ring driver's thread.
+//! A node's own work: the tasks that tick its state machines and run its background slices, and the
+//! ring driver's thread.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::Receiver;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use anyhow::Context as _;
 use rkv_kv::NodeCore;
 use rkv_ring::cluster::Event;
 use rkv_ring::driver::{RingDriver, RingIo as _};
+use rkv_vnode::background::NextSlice;
+use tokio::sync::Notify;
 
 use crate::clock::TICK;
 use crate::env::NodeEnv;
 use crate::gossip::Gossip;
 use crate::maintenance::layout_upgrade::LayoutUpgrade;
 use crate::raft::Strong;
-
-/// Delay before transfers that yielded to requests are resumed.
-const RESUME_INTERVAL: Duration = Duration::from_millis(2);
 
 /// How long the ring driver may spend on one event before the disk is reported as stalled.
 const STALL_THRESHOLD_MS: u64 = 5_000;
@@ -92,7 +91,27 @@ pub(crate) fn spawn_ring_driver(
     thread.spawn(run).context("failed to start the ring driver")
 }
 
-/// Ticks the state machines, and resumes transfers that yielded to requests.
+/// Returns the task that runs the slices of background work, and lets the thread's other tasks run
+/// between them. On a thread of low priority, it could be preempted while it holds a replica's lock.
+pub(crate) fn run_slices(node_core: &Arc<NodeCore>) -> impl Future<Output = ()> + use<> {
+    let woken = Arc::new(Notify::new());
+    let waker = woken.clone();
+    (node_core.host()).set_slice_waker(Box::new(move || waker.notify_one()));
+    let node_core = Arc::downgrade(node_core);
+    async move {
+        while let Some(next) = node_core.upgrade().map(|it| it.host().run_slice()) {
+            match next {
+                NextSlice::Soon => tokio::task::yield_now().await,
+                NextSlice::After(pause) => {
+                    drop(tokio::time::timeout(pause, woken.notified()).await)
+                }
+                NextSlice::WhenWoken => woken.notified().await,
+            }
+        }
+    }
+}
+
+/// Ticks the state machines.
 pub(crate) async fn tick(
     node_core: Weak<NodeCore>,
     strong: Weak<Strong>,
@@ -102,21 +121,14 @@ pub(crate) async fn tick(
 ) {
     let mut interval = tokio::time::interval(TICK);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut has_resumed = false;
+
     let mut was_serving = false;
     loop {
-        let is_tick = tokio::select! {
-            biased;
-            _ = interval.tick() => true,
-            () = tokio::time::sleep(RESUME_INTERVAL), if has_resumed => false,
-        };
+        interval.tick().await;
         let Some(node_core) = node_core.upgrade() else {
             return;
         };
-        has_resumed = node_core.resume_transfers();
-        if !is_tick {
-            continue;
-        }
+
         node_core.tick();
         if let Some(env) = env.upgrade() {
             for peer in env.forks.review(&node_core, &env.liveness) {

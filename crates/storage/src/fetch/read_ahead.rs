@@ -17,6 +17,16 @@ impl ReadAhead {
     /// Returns whether the job may take its next step now, which performs `reads`. Otherwise they
     /// are being fetched, and the job must ask again later.
     pub fn is_ready(&mut self, store: &dyn Store, reads: impl FnOnce() -> Vec<Read>) -> bool {
+        self.poll(store, reads, || Box::new(|| {}))
+    }
+
+    /// Like [`ReadAhead::is_ready`]. If this call starts a fetch, its end calls the result of `waker`.
+    pub fn poll(
+        &mut self,
+        store: &dyn Store,
+        reads: impl FnOnce() -> Vec<Read>,
+        waker: impl FnOnce() -> Box<dyn FnOnce() + Send>,
+    ) -> bool {
         if self.is_done.is_some() {
             let finished = self.is_done.take_if(|done| done.load(Ordering::Acquire));
             return finished.is_some();
@@ -33,11 +43,15 @@ impl ReadAhead {
             return true;
         }
         let is_done = Arc::clone(self.is_done.insert(Arc::default()));
+        let wake = waker();
         fetcher.submit(Fetch {
             reads,
             priority: Priority::Background,
             held_bytes: 0,
-            done: Box::new(move || is_done.store(true, Ordering::Release)),
+            done: Box::new(move || {
+                is_done.store(true, Ordering::Release);
+                wake();
+            }),
         });
         false
     }

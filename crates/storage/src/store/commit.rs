@@ -33,6 +33,7 @@ use crate::integrity::loss::Losses;
 use crate::integrity::scrub::ScrubStep;
 use crate::memory_limits::MemoryUse;
 use crate::problem::Problem;
+use crate::steps::{Step, StepKind};
 use crate::store::commit::wait::CommitWait;
 use crate::store::disk_latency::DiskLatency;
 use crate::store::{Done, Durability, Job, Listener, Snapshot, Store, WriteResult, WriteTicket};
@@ -543,6 +544,7 @@ impl Committer {
         };
         let (began, jobs) = (Instant::now(), work.len());
         let has_fault = self.faults.get().is_some();
+        let step = Step::begin(StepKind::Commit, None);
         for work in work {
             let fault = match &work {
                 Work::Snapshot(..) => Ok(()),
@@ -555,6 +557,7 @@ impl Committer {
             }
         }
         self.flush(&mut group);
+        drop(step);
         self.synced_in = None;
         let landed = self.persist(&group);
         let synced_in = self.synced_in.unwrap_or_default();

@@ -77,13 +77,13 @@ impl Actor {
     }
 
     fn is_serving(&self, cx: &Cx<'_>) -> bool {
-        !self.is_closed && !self.importing && self.phase == Phase::Serving && self.is_owner(cx)
+        !self.is_closed && !self.is_importing() && self.phase == Phase::Serving && self.is_owner(cx)
     }
 
     /// Returns whether the phase and the ring let this replica run `call`.
     pub(super) fn may_run(&self, cx: &Cx<'_>, call: &PendingCall) -> bool {
         match (call.mode, &self.phase) {
-            _ if self.is_closed || self.importing => false,
+            _ if self.is_closed || self.is_importing() => false,
             (Mode::Fallback, _) => !cx.view.owns(self.id.partition),
             // It cannot catch up while the other owners are down.
             (_, Phase::CatchingUp { lost: false, .. }) if call.extras.is_sloppy => {

@@ -55,10 +55,10 @@ impl Actor {
     /// Handles the loss of entries to corruption or a rollback. The replica may have acknowledged
     /// them, so it does not count towards read quorums until it has been rebuilt from its peers.
     pub(super) fn damaged(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
-        self.replica.invalidate_totals(cx.store, &*self.vnode);
+        self.replica.request_recount();
         let phase = match self.phase.clone() {
             // No read relies on these entries, and an owner starts from them only by a rebuild.
-            _ if self.importing => None,
+            _ if self.is_importing() => None,
             Phase::Absent | Phase::Draining { .. } => None,
             Phase::Serving | Phase::CatchingUp { .. } => Some(cx.lossy()),
             phase => Some(phase.incomplete()),

@@ -47,7 +47,7 @@ impl Actor {
         if VnodeRequest::is_carried_by(&request.command) {
             return self.service_request(cx, request, effects);
         }
-        if self.importing {
+        if self.is_importing() {
             return send_reply(request.to, Answer::Busy, effects);
         }
         if let Command::Inspect { key } = &request.command {

@@ -11,24 +11,22 @@
 //! nodes as acknowledged it.
 
 use rkv_ring::NodeName;
-use rkv_storage::Space;
 
 use super::Actor;
 use super::writes::Continuation;
 use crate::cx::Cx;
 use crate::effect::Effect;
 use crate::fault::Fault;
+use crate::handoff::deletion::{Deletion, DeletionAction, WriteProgress};
 use crate::phase::Phase;
 use crate::repair::anti_entropy::{Exchange, ExchangeMode};
 use crate::repair::schedule::RepairSchedule;
+use crate::replica_store::Contents;
 
 /// How many anti-entropy intervals to wait for members that do not adopt the ring. A member with a
 /// full disk cannot, and is then treated as unreachable: its requests under the old ring are
 /// rejected whether or not this replica exists.
 const MAX_WAIT_ROUNDS: u64 = 3;
-
-/// The delay before a failed deletion is retried.
-const RETRY_DELAY_MS: u64 = 1_000;
 
 /// The state of a replica that is being dropped.
 #[derive(Debug, Default)]
@@ -38,8 +36,8 @@ pub(crate) struct Leaving {
     /// Whether all of those exchanges have completed.
     pub(crate) proven: bool,
     since_ms: u64,
-    /// Whether the deletion of its entries is in flight.
-    pub(super) dropping: bool,
+    /// The deletion of its entries, once that has begun. A restart forgets it, and repeats the proof.
+    pub(super) deletion: Option<Deletion>,
 }
 
 impl Leaving {
@@ -77,14 +75,17 @@ impl Actor {
     }
 
     /// Verifies that the owners have all entries, then drops the replica.
-    pub(super) fn run_drain(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
+    pub(super) fn advance_drop(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
+        if self.is_deleting() {
+            return self.advance_deletion(cx, effects);
+        }
         let Phase::Draining { to } = &self.phase else {
-            return self.drop_leftovers(cx, effects);
+            return;
         };
         if cx.settings.fault.active() == Fault::DeleteSourceEarly {
             return self.drop_replica(cx, effects);
         }
-        if self.replica.in_flight() > 0 || self.leaving.dropping || !self.replica.is_counted() {
+        if self.replica.in_flight() > 0 || !self.replica.is_counted() {
             return;
         }
         if self.leaving.proofs.is_empty() && !self.leaving.proven {
@@ -128,41 +129,64 @@ impl Actor {
             .collect()
     }
 
+    /// Starts to delete the entries. The replica becomes absent after the last one.
     pub(super) fn drop_replica(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
-        let Ok(writes) = self.contents().hints_with_entries(cx) else {
+        if self.is_deleting() {
             return;
-        };
-        if !writes.is_empty() {
-            self.write(cx, writes, true, Continuation::Nothing, effects);
         }
-        self.leaving.dropping = true;
         self.leaving.begin_proof();
-        if cx.settings.fault.active() != Fault::MergeIntoLeftover {
-            self.drop_entries(effects);
+        if cx.settings.fault.active() == Fault::MergeIntoLeftover {
+            return self.enter(cx, Phase::Absent, Continuation::Nothing, effects);
         }
-        self.enter(cx, Phase::Absent, Continuation::Nothing, effects);
+        if let Phase::Receiving {
+            complete, since, ..
+        } = &mut self.phase
+        {
+            // Neither an epoch nor a later session may build on the entries that remain.
+            (*complete, *since) = (false, 0);
+        }
+        self.leaving.deletion = Some(Deletion::new(&self.replica, self.writes.failures()));
+        self.advance_deletion(cx, effects);
     }
 
-    /// Returns whether entries remain because the deletion of a dropped replica failed.
+    /// Returns whether the replica's entries are being deleted.
+    #[doc(hidden)]
+    pub fn is_deleting(&self) -> bool {
+        self.leaving.deletion.is_some()
+    }
+
+    /// Returns whether an absent replica may have entries. Only a fault can leave any, and the next
+    /// handoff deletes them.
     pub(crate) fn is_left_over(&self) -> bool {
         self.phase == Phase::Absent && self.replica.may_have_entries()
     }
 
-    /// Retries a failed deletion. The entries waste space, and a restart would send them to the
-    /// owners, which may have deleted them since.
-    fn drop_leftovers(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
-        let is_busy = self.replica.in_flight() > 0 || self.leaving.dropping;
-        let is_due = cx.now_ms >= self.leaving.since_ms + RETRY_DELAY_MS;
-        let is_kept = cx.settings.fault.active() == Fault::MergeIntoLeftover;
-        if self.is_left_over() && is_due && !is_busy && !is_kept {
-            self.leaving.since_ms = cx.now_ms;
-            self.drop_entries(effects);
+    pub(super) fn advance_deletion(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
+        let Some(deletion) = &mut self.leaving.deletion else {
+            return;
+        };
+        let progress = WriteProgress {
+            oldest_token: self.writes.oldest_token(),
+            failures: self.writes.failures(),
+        };
+        match deletion.run(cx, Contents::new(&self.replica, &*self.vnode), progress) {
+            Ok(DeletionAction::Wait) => return,
+            Ok(DeletionAction::Write(writes)) => self.write_in_background(cx, writes, effects),
+            Ok(DeletionAction::SyncPhase) => {
+                self.enter(cx, self.phase.clone(), Continuation::Nothing, effects);
+            }
+            Ok(DeletionAction::Finish) => {
+                self.leaving.deletion = None;
+                self.replica.entries_deleted();
+                self.enter(cx, Phase::Absent, Continuation::Nothing, effects);
+            }
+            Err(error) => {
+                let text = format!("failed to delete an old replica; will retry: {error}");
+                return effects.push(Effect::Warn(text));
+            }
         }
-    }
-
-    fn drop_entries(&mut self, effects: &mut Vec<Effect>) {
-        self.leaving.dropping = true;
-        let token = self.replica.drop_all(Space::Data, effects);
-        self.writes.push(token, Continuation::Nothing);
+        if let Some(deletion) = &mut self.leaving.deletion {
+            deletion.submitted(self.replica.last_token());
+        }
     }
 }

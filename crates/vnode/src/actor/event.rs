@@ -2,9 +2,11 @@
 
 use bytes::Bytes;
 use rkv_messages::message::{Command, Message, Role};
-use rkv_ring::NodeName;
+use rkv_ring::{NodeName, Partition};
 use rkv_storage::Error;
+use rkv_storage::steps::{Step, StepKind};
 
+use crate::background::{Activity, has_page};
 use crate::cx::Cx;
 use crate::effect::ReplyTo;
 use crate::execution::Completion;
@@ -61,11 +63,52 @@ pub enum Event {
     Repair,
     /// The store has lost entries or hints of this replica.
     Damaged,
-    /// A handoff that yielded to requests may continue.
+    /// The replica may read, merge or delete one page for this activity.
+    #[doc(hidden)]
+    Slice(Activity),
+    /// Does nothing.
+    #[doc(hidden)]
+    #[deprecated(note = "handoffs run in slices of background work")]
     MoveOn,
-    /// An exchange that yielded to requests may continue.
+    /// Does nothing.
+    #[doc(hidden)]
+    #[deprecated(note = "exchanges run in slices of background work")]
     CompareOn,
     /// The partition count is changing, and successors will take over this replica's entries. It
     /// must finish or abort its current work and accept no more.
     Close,
+}
+
+impl Event {
+    /// Returns the activity whose slice this is.
+    pub(crate) fn activity(&self) -> Option<Activity> {
+        match self {
+            Event::Slice(activity) => Some(*activity),
+            _ => None,
+        }
+    }
+
+    /// Returns whether the event's step may handle a page of background work.
+    pub(crate) fn is_slice(&self) -> bool {
+        match self {
+            Event::Message { message, .. } => has_page(message),
+            event => event.activity().is_some(),
+        }
+    }
+
+    /// Starts to time the event's step. Completions are timed together, by their group.
+    pub(crate) fn begin_step(&self, partition: Partition) -> Option<Step> {
+        let step = |kind| Step::begin(kind, Some(partition.0));
+        Some(match self {
+            Event::Landed { .. } => return None,
+            Event::Command(_) | Event::Confirmed | Event::Completed(_) => step(StepKind::Command),
+            Event::Slice(activity) => Step::begin_slice(activity.name(), partition.0),
+            Event::Message { .. } if self.is_slice() => {
+                Step::begin_slice("incoming page", partition.0)
+            }
+            Event::Message { .. } => step(StepKind::Message),
+            Event::View | Event::Close => step(StepKind::Ring),
+            _ => step(StepKind::Timers),
+        })
+    }
 }

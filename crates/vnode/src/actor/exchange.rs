@@ -239,6 +239,8 @@ impl Actor {
         let (start, both_ways) = (request.from.clone(), request.both_ways);
         let answered = if !self.is_comparable(cx, &to) {
             Err(Answer::NotOwner(cx.view.id()))
+        } else if !both_ways && !self.replica.are_hints_counted() {
+            Err(Answer::Busy)
         } else if !both_ways && !self.replica.may_cover() {
             Err(rejected(HOLDS_HINTS))
         } else if both_ways && !cx.budget.allows(Urgency::Repair, cx.now_ms) {
@@ -408,7 +410,7 @@ impl Actor {
         }
     }
 
-    fn exchange_advanced(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
+    pub(super) fn exchange_advanced(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
         self.end_repair(cx);
         self.run_backfill(cx, effects);
         self.pump_exchanges(cx, effects);

@@ -4,7 +4,7 @@ use super::Actor;
 use super::writes::Continuation;
 use crate::cx::Cx;
 use crate::effect::{Effect, is_writing};
-use crate::gc::sweep::Sweep;
+
 use crate::phase::Phase;
 
 impl Actor {
@@ -15,36 +15,39 @@ impl Actor {
             return;
         }
         // Data from another cluster keeps that cluster's watermarks until it is converted to hints.
-        if self.importing || self.cluster != cx.view.id().cluster {
+        if self.is_importing() || self.cluster != cx.view.id().cluster {
             return;
         }
         if self.replica.floors() == floors {
             self.replica.rename_floors(floors);
             return;
         }
-        self.replica.keep_to(floors, cx.store, &*self.vnode);
-        self.gc.sweep = Sweep::default();
+        self.replica.apply_flush_watermarks(floors);
     }
 
     pub(super) fn run_sweep(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
-        let is_in_flight = |token| self.writes.iter().any(|(write, _)| *write == token);
-        let (replica, failures) = (&mut self.replica, self.writes.failures());
-        let sweep = &mut self.gc.sweep;
-        let deletes = sweep.run(cx, replica, failures, is_in_flight, effects);
-        if !deletes.is_empty() {
-            self.write(cx, deletes, false, Continuation::Nothing, effects);
-            self.gc.sweep.submitted(self.replica.last_token());
+        let (replica, oldest_write) = (&mut self.replica, self.writes.oldest_token());
+        match self.gc.sweep.run(cx, replica, &*self.vnode, oldest_write) {
+            Ok(deletes) if deletes.is_empty() => {}
+            Ok(deletes) => {
+                self.write(cx, deletes, false, Continuation::Nothing, effects);
+                self.gc.sweep.submitted(self.replica.last_token());
+            }
+            Err(error) => effects.push(Effect::Warn(error.to_string())),
         }
     }
 
     /// Returns whether the replica is serving and no handoff compares its entries.
-    fn is_settled(&self) -> bool {
+    fn may_collect_garbage(&self) -> bool {
         self.phase == Phase::Serving && !self.source.has_session()
     }
 
     /// Returns whether entries may be rewritten according to the clock in this step.
     fn may_rewrite(&self, cx: &Cx<'_>, effects: &[Effect]) -> bool {
-        self.is_settled() && cx.clock_fits && !self.replica.is_full() && !is_writing(effects)
+        self.may_collect_garbage()
+            && cx.clock_fits
+            && !self.replica.is_full()
+            && !is_writing(effects)
     }
 
     /// Frees expired values and the elements of deleted collections, and reopens early purges.
@@ -68,7 +71,7 @@ impl Actor {
     }
 
     pub(super) fn run_reaping(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
-        if !self.is_settled() {
+        if !self.may_collect_garbage() {
             return;
         }
         let (replica, vnode) = (&mut self.replica, &*self.vnode);

@@ -5,7 +5,6 @@
 
 use rkv_messages::message::Message;
 use rkv_ring::NodeName;
-use rkv_storage::Space;
 
 use super::Actor;
 use super::writes::Continuation;
@@ -45,7 +44,7 @@ impl Actor {
         effects: &mut Vec<Effect>,
     ) {
         if actions.recount {
-            self.replica.invalidate_totals(cx.store, &*self.vnode);
+            self.replica.request_recount();
         }
         if let Some((phase, session)) = actions.persist {
             self.enter(cx, phase, Continuation::Forwarding { session }, effects);
@@ -96,7 +95,7 @@ impl Actor {
         let replica = TargetReplica {
             phase: &self.phase,
             contents: Contents::new(&self.replica, &*self.vnode),
-            is_dropping: self.leaving.dropping,
+            is_dropping: self.is_deleting(),
         };
         let action = (self.target).handle_message(cx, replica, (from, message), effects);
         self.perform_target_action(cx, action, effects);
@@ -116,18 +115,12 @@ impl Actor {
                 then,
             } => {
                 self.learn_reaped(cx, reap_watermark, effects);
-                let phase = match preparation {
-                    Preparation::KeepServing => {
-                        return self.target.written(then, &mut self.phase, effects);
+                match preparation {
+                    Preparation::KeepServing => self.target.written(then, &mut self.phase, effects),
+                    Preparation::Receive(phase) => {
+                        self.enter(cx, phase, Continuation::Target(then), effects);
                     }
-                    Preparation::Resume(phase) => phase,
-                    Preparation::StartEmpty(phase) => {
-                        let token = self.replica.drop_all(Space::Data, effects);
-                        self.writes.push(token, Continuation::Nothing);
-                        phase
-                    }
-                };
-                self.enter(cx, phase, Continuation::Target(then), effects);
+                }
             }
             TargetAction::Merge(stream) => loop {
                 let contents = Contents::new(&self.replica, &*self.vnode);
@@ -140,6 +133,7 @@ impl Actor {
                 self.check_barrier(cx, effects);
             },
             TargetAction::CheckBarrier => self.check_barrier(cx, effects),
+            TargetAction::DeleteEntries => self.drop_replica(cx, effects),
             TargetAction::MergeLate(writes) => {
                 self.execution.merged(&writes, None);
                 self.write_in_background(cx, writes, effects);

@@ -11,22 +11,32 @@
 //! something else there. A node with keys in other keyspaces is not allowed to join.
 
 use bytes::Bytes;
+use rkv_messages::message::ServiceId;
 use rkv_quorum::clock::Timestamp;
 use rkv_ring::{DEFAULT_KEYSPACE, FlushWatermarks};
-use rkv_storage::key_encoding::after;
+
 use rkv_storage::{Batch, Error, Space, Store, StoreKey};
 
 use super::Actor;
 use super::writes::Continuation;
+use crate::background::Activity;
 use crate::cx::Cx;
 use crate::effect::Effect;
 use crate::phase::Phase;
+use crate::replica_store::{PagedScan, StoredEntries, Write};
 use crate::service::Vnode;
 use crate::view::View;
 
-/// Limits on the entries and bytes converted per batch.
-const PAGE_ENTRIES: usize = 1024;
-const PAGE_BYTES: usize = 4 << 20;
+/// The delay before an import starts over after a failure.
+const RETRY_DELAY_MS: u64 = 1_000;
+
+/// One attempt to convert the entries of a running node.
+pub(super) struct Import {
+    scan: PagedScan,
+    /// The replica's failed writes when the attempt began.
+    failures: u64,
+    not_before_ms: u64,
+}
 
 /// The parameters of an import.
 pub struct ImportOptions {
@@ -39,6 +49,15 @@ pub struct ImportOptions {
 }
 
 impl ImportOptions {
+    fn of(view: &View, service: ServiceId, boot: u64, is_foreign: bool) -> ImportOptions {
+        let floors = view.floors_of(service).clone();
+        ImportOptions {
+            floors,
+            boot,
+            is_foreign,
+        }
+    }
+
     fn lift(&self, vnode: &dyn Vnode, key: &[u8], entry: Bytes) -> Option<Bytes> {
         let floor = self.floors.of(StoreKey::keyspace_of(key)?);
         if floor == 0 {
@@ -57,34 +76,73 @@ impl ImportOptions {
 impl Actor {
     /// Starts the import after this node has joined another cluster.
     pub(super) fn begin_import(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
-        self.importing = true;
+        if self.import.is_none() {
+            self.restart_import(cx.now_ms);
+        }
+        self.leaving.deletion = None;
         self.source.take_session();
         self.target.end_session();
         self.gates.clear();
-        self.absorb(cx, effects);
+        self.advance_import(cx, effects);
     }
 
-    /// Converts the replica to hints once no write is in flight. This blocks on the store; if the
-    /// current thread may not block, the next tick retries.
-    pub(super) fn absorb(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
-        if !self.importing || self.replica.in_flight() > 0 {
+    fn restart_import(&mut self, not_before_ms: u64) {
+        self.import = Some(Import {
+            scan: PagedScan::of(&self.replica, Space::Data),
+            failures: self.writes.failures(),
+            not_before_ms,
+        });
+    }
+
+    /// Converts the next page to hints. Once all have been stored, the replica joins the cluster.
+    pub(super) fn advance_import(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
+        let Some(import) = self
+            .import
+            .as_mut()
+            .filter(|it| cx.now_ms >= it.not_before_ms)
+        else {
             return;
+        };
+        if import.failures != self.writes.failures() {
+            return self.restart_import(cx.now_ms + RETRY_DELAY_MS);
         }
-        match self.import(cx.store, cx.view, cx.settings.boot, true) {
-            Ok(_) => {
-                self.importing = false;
-                self.cluster = cx.view.id().cluster;
-                self.enter(cx, Phase::Absent, Continuation::Nothing, effects);
-                self.view_changed(cx, effects);
+        // Most replicas of a joining node are empty, and need not wait for a slice.
+        if !self.replica.is_known_empty() && !import.scan.is_done() {
+            if let Err(error) = self.import_page(cx, effects) {
+                effects.push(Effect::Warn(error.to_string()));
+                self.restart_import(cx.now_ms + RETRY_DELAY_MS);
             }
-            Err(Error::Busy) => {}
-            Err(error) => effects.push(Effect::Warn(error.to_string())),
+        } else if self.replica.in_flight() == 0 {
+            self.import = None;
+            self.cluster = cx.view.id().cluster;
+            self.replica.imported(cx.view.floors_of(self.id.service));
+            self.enter(cx, Phase::Absent, Continuation::Nothing, effects);
+            self.view_changed(cx, effects);
         }
+    }
+
+    fn import_page(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) -> Result<(), Error> {
+        let Some(import) = &mut self.import else {
+            return Ok(());
+        };
+        let hint_of = |key: &Bytes, _: &Bytes| Some(StoreKey::respace(key, Space::Hint));
+        let page = (import.scan).next_page(cx, Activity::Import, &self.replica, hint_of)?;
+        let options = ImportOptions::of(cx.view, self.id.service, cx.settings.boot, true);
+        let default = cx.view.default_of(self.id.service);
+        let writes = self.convert_page(cx.store, page.unwrap_or_default(), &options, default)?;
+        if !writes.is_empty() {
+            self.write(cx, writes, false, Continuation::Nothing, effects);
+            if let Some(Effect::Write { batch, .. }) = effects.last_mut() {
+                // This only moves data, so a full store must accept it.
+                batch.without_values = true;
+            }
+        }
+        Ok(())
     }
 
     /// Converts every entry of this replica into a hint, page by page, and returns their number.
-    /// Used for data from a previous cluster or from a replica without a record. Call only before
-    /// the first event or while no write is in flight.
+    /// Used for data from a previous cluster or from a replica without a record. It blocks, so call
+    /// it only before the first event.
     pub fn turn_to_hints(
         &mut self,
         store: &dyn Store,
@@ -101,11 +159,7 @@ impl Actor {
         boot: u64,
         is_foreign: bool,
     ) -> Result<u64, Error> {
-        let options = ImportOptions {
-            floors: view.floors_of(self.id.service).clone(),
-            boot,
-            is_foreign,
-        };
+        let options = ImportOptions::of(view, self.id.service, boot, is_foreign);
         self.convert(store, &options, view.default_of(self.id.service))
     }
 
@@ -116,34 +170,49 @@ impl Actor {
         default: u32,
     ) -> Result<u64, Error> {
         let mut turned = 0;
-        let (mut from, to) = self.replica.range(Space::Data);
-        loop {
-            let page = store.page(&from, &to, PAGE_ENTRIES, PAGE_BYTES)?;
-            let Some((last, _)) = page.last() else {
-                break;
-            };
-            from = after(last);
+        let mut scan = PagedScan::of(&self.replica, Space::Data);
+        while !scan.is_done() {
             // This only moves data. A full store must accept it, or the node could not start.
             let mut batch = Batch {
                 without_values: true,
                 ..Batch::default()
             };
-            for (key, entry) in page {
-                if let Some(entry) = self.replica.above(&key, entry)
-                    && let Some(hint_key) = hint_key(&key, options.is_foreign, default)
-                    && let Some(entry) = options.lift(&*self.vnode, &hint_key, entry)
-                {
-                    let hint = self.contents().hint_of_foreign(store, &hint_key, entry)?;
-                    batch.put(hint_key, hint.encode());
-                    turned += 1;
+            let page = scan.read(&self.replica, store)?;
+            for Write { key, value, .. } in self.convert_page(store, page, options, default)? {
+                turned += u64::from(value.is_some());
+                match value {
+                    Some(hint) => batch.put(key, hint),
+                    None => batch.delete(key),
                 }
-                batch.delete(key);
             }
             store.apply(&batch)?;
         }
         self.replica.rename_floors(&options.floors);
         self.load(store)?;
         Ok(turned)
+    }
+
+    /// Returns the writes that replace the entries of a page with hints.
+    fn convert_page(
+        &self,
+        store: &dyn Store,
+        page: StoredEntries,
+        options: &ImportOptions,
+        default: u32,
+    ) -> Result<Vec<Write>, Error> {
+        let mut writes = Vec::new();
+        for (key, stored) in page {
+            if let Some(entry) = self.replica.above(&key, stored.clone())
+                && let Some(hint_key) = hint_key(&key, options.is_foreign, default)
+                && let Some(entry) = options.lift(&*self.vnode, &hint_key, entry)
+            {
+                let hint = self.contents().hint_of_foreign(store, &hint_key, entry)?;
+                writes.push(Write::put(hint_key, hint.encode()));
+            }
+            let delete = Write::delete(key);
+            writes.push(self.replica.replacing_stored(delete, &stored, &*self.vnode));
+        }
+        Ok(writes)
     }
 }
 

@@ -178,7 +178,7 @@ impl Actor {
             }
             (JobResult::Panicked(text), _) => cx.report_failure(self.id, &text),
             (JobResult::Coverage(to, page), _) => send_page(to, page, effects),
-            (JobResult::HandoffStarting(_), _) if !self.is_closed && !self.importing => {
+            (JobResult::HandoffStarting(_), _) if !self.is_closed && !self.is_importing() => {
                 self.step_source(cx, effects, |source, replica, effects| {
                     source.tick(cx, replica, effects)
                 });

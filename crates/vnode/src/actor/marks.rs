@@ -9,6 +9,7 @@ use rkv_storage::{Done, Error, Space, StoreKey};
 
 use super::Actor;
 use super::writes::Continuation;
+use crate::background::Activity;
 use crate::cx::Cx;
 use crate::effect::{Effect, is_writing};
 use crate::phase::Phase;
@@ -214,7 +215,8 @@ impl LockedReplica<'_> {
                     .targets(view.id(), &owners())
                     .into_keys(),
             );
-        } else if replica.hints() == 0 && replica.may_have_hints() {
+        }
+        if !replica.are_hints_counted() {
             lacking.extend(owners());
         }
         lacking
@@ -266,6 +268,9 @@ impl Actor {
     /// Continues to load or recover the marks.
     pub(super) fn run_marks(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
         if !self.replica.marks.has_unloaded() || self.replica.is_full() || is_writing(effects) {
+            return;
+        }
+        if !cx.slices.take(Activity::Marks) {
             return;
         }
         let writes = match self.replica.marks.is_recovering() {

@@ -27,10 +27,6 @@ impl<C> PendingWrites<C> {
         self.continuations.push_back((token, continuation));
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &(u64, C)> {
-        self.continuations.iter()
-    }
-
     pub(super) fn oldest_token(&self) -> Option<u64> {
         self.continuations.front().map(|(token, _)| *token)
     }

@@ -33,7 +33,7 @@ impl Actor {
             return;
         };
         if exchange.shows_miscount() {
-            self.replica.invalidate_totals(cx.store, &*self.vnode);
+            self.replica.request_recount();
         }
         if exchange.is_certain() {
             self.gc.compared(&exchange.with, began_ms);

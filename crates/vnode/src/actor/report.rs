@@ -34,7 +34,10 @@ impl Reporter<'_> {
         if has_entries {
             let replica = &self.actor.replica;
             let with_data = replica.live() + replica.parts();
-            report.traces += replica.totals().entries.saturating_sub(with_data);
+            // During the count of a flush, the totals still include the flushed entries.
+            if replica.is_counted() {
+                report.traces += replica.totals().entries.saturating_sub(with_data);
+            }
             self.hints(report);
             report.transfers.extend(self.outgoing_handoff());
             report.transfers.extend(self.draining());
@@ -55,7 +58,7 @@ impl Reporter<'_> {
                 ending: self.actor.replica.ending(),
                 elsewhere: self.actor.replica.elsewhere(),
                 whole: self.actor.is_whole(),
-                counting: !self.actor.replica.is_counted(),
+                counting: !self.actor.replica.are_keys_counted(),
                 asked: self.actor.counters.commands_handled,
             });
         }
@@ -172,12 +175,15 @@ impl Reporter<'_> {
         let to = to.as_ref().or(owners.first())?;
         let leaving = &self.actor.leaving;
         let transfer = self.transfer(TransferKind::Ownership, to);
-        let (done, per_s, waiting_for) = if leaving.proven {
+        let (done, per_s, waiting_for) = if leaving.proven || self.actor.is_deleting() {
             let all = Amount {
                 entries: transfer.keys_total,
                 bytes: transfer.bytes_total,
             };
-            (all, 0, "the grace period (transfers.grace_s)")
+            match self.actor.is_deleting() {
+                true => (all, 0, "the deletion of its entries"),
+                false => (all, 0, "the grace period (transfers.grace_s)"),
+            }
         } else {
             // The slowest exchange determines the progress.
             let last = leaving.proofs.iter().map(|proof| &proof.progress);

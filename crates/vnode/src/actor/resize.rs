@@ -6,7 +6,6 @@
 
 use rkv_messages::message::{Answer, VnodeId};
 use rkv_ring::PartitionCount;
-use rkv_storage::Store;
 
 use super::drop_replica::Leaving;
 use super::reply::send_reply;
@@ -35,10 +34,11 @@ pub(crate) struct Successor {
 }
 
 impl Actor {
-    /// Closes the replica and aborts its work with peers. Does nothing during an import or a drop,
-    /// because the successors would inherit the remaining entries.
+    /// Closes the replica and aborts its work with peers. A deletion ends as in a crash, and
+    /// the successors repeat its proof. Does nothing during an import, whose entries belong to no
+    /// successor.
     pub(super) fn close(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
-        if self.importing || self.leaving.dropping || self.is_left_over() {
+        if self.is_importing() {
             return;
         }
         self.is_closed = true;
@@ -56,7 +56,7 @@ impl Actor {
         self.backfill = Backfill::default();
         self.hint_delivery = HintDelivery::default();
         self.gc.sweep = Sweep::default();
-        self.leaving.begin_proof();
+        self.leaving = Leaving::default();
         self.gates.reject_reads(cx.view.id(), effects);
         self.gates.fail_writes(cx.view.id(), effects);
     }
@@ -92,7 +92,6 @@ impl Actor {
     pub(crate) fn successor(
         successor: Successor,
         predecessors: &mut [impl std::ops::DerefMut<Target = Actor>],
-        store: &dyn Store,
     ) -> Actor {
         let Successor {
             id,
@@ -113,9 +112,7 @@ impl Actor {
             .iter()
             .map(|predecessor| &predecessor.replica)
             .collect();
-        successor
-            .replica
-            .inherit(&replicas, store, &*successor.vnode);
+        successor.replica.inherit(&replicas);
         for predecessor in predecessors {
             let replica = &successor.replica;
             let is_mine = |key: &bytes::Bytes| replica.is_place_of(key);
@@ -126,10 +123,5 @@ impl Actor {
             successor.counters.repairs += std::mem::take(&mut predecessor.counters.repairs);
         }
         successor
-    }
-
-    /// Recounts the replica if its totals are estimates.
-    pub(crate) fn count_estimated(&mut self, store: &dyn Store) {
-        self.replica.count_estimate(store, &*self.vnode);
     }
 }

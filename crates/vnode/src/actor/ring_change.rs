@@ -107,6 +107,8 @@ impl Actor {
         effects: &mut Vec<Effect>,
     ) {
         let completed = cx.view.ring().completed.get(&self.id.partition).copied();
+        // The entries that a deletion has left are a starting point for the rebuild.
+        self.leaving.deletion = None;
         match &self.phase {
             Phase::Absent | Phase::Draining { .. } => {
                 // It became an owner without a handoff, or again before its old replica was

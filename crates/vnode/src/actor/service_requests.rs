@@ -143,7 +143,7 @@ impl Actor {
         match request {
             // An election waits for every owner, whatever its state.
             VnodeRequest::Claim { .. } | VnodeRequest::Nominate => Ok(()),
-            _ if self.importing || self.replica.is_full() => Err(Answer::Busy),
+            _ if self.is_importing() || self.replica.is_full() => Err(Answer::Busy),
             VnodeRequest::Hint(_) | VnodeRequest::CallWith { .. }
                 if role == Role::Fallback && cx.has_executor() =>
             {

@@ -81,7 +81,7 @@ impl Actor {
             _ => None,
         };
         let others = [
-            (self.leaving.dropping, Step::Dropping),
+            (self.is_deleting(), Step::Dropping),
             (self.hint_delivery.drain().is_some(), Step::DrainingHints),
             (self.repair.exchange().is_some(), Step::Mending),
             (self.gc.reaping.is_proving(), Step::Reaping),

@@ -189,7 +189,7 @@ impl Actor {
         result: Result<(), Error>,
         effects: &mut Vec<Effect>,
     ) {
-        self.replica.landed(cx.store, &*self.vnode, token, &result);
+        self.replica.write_completed(token, &result);
         let then = self.writes.complete(token, &result);
         let then = then.unwrap_or(Continuation::Nothing);
         match &result {
@@ -200,10 +200,6 @@ impl Actor {
                 self.execution.store_failed(cx.now_ms);
                 self.write_failed(cx, then, error, effects);
             }
-        }
-        // Also cleared after a failed drop: a later handoff first deletes the remaining entries.
-        if self.replica.in_flight() == 0 {
-            self.leaving.dropping = false;
         }
     }
 

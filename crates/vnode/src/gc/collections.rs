@@ -14,17 +14,18 @@ use rkv_storage::fetch::{Read, ReadAhead};
 use rkv_storage::key_encoding::HEADER_BYTES;
 
 use super::finalize::finalized;
+use crate::background::Activity;
 use crate::cx::Cx;
 use crate::effect::Effect;
 use crate::replica_store::due::Due;
 use crate::replica_store::{ReplicaStore, Write};
 use crate::service::{ElementAction, Vnode};
 
-/// Limits on the work per tick.
+/// Limits on the work per slice.
 const PAGE_ENTRIES: usize = 512;
 const PAGE_BYTES: usize = 1 << 20;
-/// The number of collections per tick on a slow disk, which are fetched together.
-const FETCHED_COLLECTIONS: usize = 32;
+/// The number of collections per slice. Each costs a seek, and they are fetched together.
+const PAGE_COLLECTIONS: usize = 32;
 
 /// The state of a replica's purge of deleted collections.
 #[derive(Debug, Default)]
@@ -39,7 +40,7 @@ fn next_reads(replica: &ReplicaStore, cursor: Option<&Bytes>) -> Vec<Read> {
     let collections = if cursor.is_some() {
         1
     } else {
-        FETCHED_COLLECTIONS
+        PAGE_COLLECTIONS
     };
     let keys = replica.pending_purges().take(collections);
     let reads = keys
@@ -67,15 +68,25 @@ impl CollectionPurge {
         effects: &mut Vec<Effect>,
     ) -> Vec<Write> {
         replica.resume_purges(expired_ms(cx).min(replica.marks.horizon_ms()));
+        // The cursor belongs to a collection that may no longer be the first.
+        let first = replica
+            .next_buried()
+            .filter(|key| key.len() >= HEADER_BYTES);
+        let elements = first.map(|key| StoreKey::parts_of(key));
+        let is_in_first =
+            |at: &Bytes| elements.is_some_and(|(start, end)| (start..end).contains(at));
+        self.cursor = self.cursor.take().filter(is_in_first);
         let reads = || next_reads(replica, self.cursor.as_ref());
-        if replica.next_buried().is_none() || !self.read_ahead.is_ready(cx.store, reads) {
+        if replica.next_buried().is_none()
+            || !cx.may_read(Activity::Purge, &mut self.read_ahead, reads)
+        {
             return Vec::new();
         }
-        let mut collections = 0..cx
-            .store
-            .fetcher()
-            .map_or(PAGE_ENTRIES, |_| FETCHED_COLLECTIONS);
-        let (mut left, mut writes) = (PAGE_ENTRIES, Vec::new());
+        let mut collections = match self.cursor {
+            Some(_) => 0..1,
+            None => 0..PAGE_COLLECTIONS,
+        };
+        let (mut left, mut writes) = (replica.page_entries(PAGE_ENTRIES), Vec::new());
         while left > 0
             && collections.next().is_some()
             && let Some(key) = replica.next_buried().cloned()
@@ -85,10 +96,11 @@ impl CollectionPurge {
                 Ok(checked) => left = left.saturating_sub(checked),
                 Err(error) => {
                     effects.push(Effect::Warn(error.to_string()));
-                    break;
+                    return writes;
                 }
             }
         }
+        cx.slices.request(Activity::Purge);
         writes
     }
 

@@ -12,7 +12,8 @@
 
 use bytes::Bytes;
 
-use super::scan::DueScan;
+use super::scan::{DueScan, Pass};
+use crate::background::Activity;
 use crate::cx::Cx;
 use crate::effect::Effect;
 use crate::replica_store::due::{Due, reversed};
@@ -53,7 +54,11 @@ impl EarlyPurgeScan {
             (replica.due).note_purge(&key, &vnode.nature(entry), cx.wall_ms);
             None
         };
-        let due = (&[Due::EarlyPurge][..], reversed(reached_ms + 1));
-        self.scan.run(cx, replica, due, effects, visit)
+        let pass = Pass::new(
+            Activity::EarlyPurges,
+            &[Due::EarlyPurge],
+            reversed(reached_ms + 1),
+        );
+        self.scan.run(cx, replica, pass, effects, visit)
     }
 }

@@ -7,7 +7,8 @@
 
 use bytes::Bytes;
 
-use super::scan::DueScan;
+use super::scan::{DueScan, Pass};
+use crate::background::Activity;
 use crate::cx::Cx;
 use crate::effect::Effect;
 use crate::replica_store::due::Due;
@@ -59,8 +60,8 @@ impl ExpiryScan {
             }
             Some(Write::put(key, vnode.shrunk(entry, expired_ms)?))
         };
-        let due = (&[Due::Expiry][..], expired_ms);
-        let writes = self.scan.run(cx, replica, due, effects, visit);
+        let pass = Pass::new(Activity::Expiry, &[Due::Expiry], expired_ms);
+        let writes = self.scan.run(cx, replica, pass, effects, visit);
         if !self.is_in_progress() {
             self.paused_until_ms = cx.now_ms + PAUSE_MS;
         }

@@ -9,7 +9,8 @@
 use bytes::Bytes;
 use rkv_storage::StoreKey;
 
-use super::scan::DueScan;
+use super::scan::{DueScan, Pass};
+use crate::background::Activity;
 use crate::cx::Cx;
 use crate::effect::Effect;
 use crate::replica_store::due::Due;
@@ -48,9 +49,12 @@ impl Finalization {
             }
             Some(Write::put(key, deleted))
         };
-        let due = (&[Due::FinalExpiry][..], horizon_ms);
-        let writes = self.scan.run(cx, replica, due, effects, visit);
+        let pass = Pass::new(Activity::Reaping, &[Due::FinalExpiry], horizon_ms);
+        let writes = self.scan.run(cx, replica, pass, effects, visit);
         self.is_done = !self.scan.is_in_progress();
+        if self.is_done {
+            cx.slices.request(Activity::Reaping);
+        }
         Some(writes)
     }
 }

@@ -25,11 +25,13 @@ use bytes::Bytes;
 use rkv_messages::message::VnodeId;
 use rkv_quorum::clock::Timestamp;
 use rkv_ring::{NodeName, RingId};
+use rkv_storage::fetch::Read;
 use rkv_storage::{Error, StoreKey};
 
 use super::finalize::{Finalization, finalized};
 use super::proof::Proof;
-use super::scan::DueScan;
+use super::scan::{DueScan, Pass};
+use crate::background::Activity;
 use crate::cx::Cx;
 use crate::effect::{Effect, is_writing};
 use crate::fault::Fault;
@@ -204,8 +206,11 @@ impl Reaping {
             replica.note_due(Due::Tombstone, &key, due_ms);
             None
         };
-        let due = (&[Due::Tombstone, Due::Orphan][..], cutoff_ms);
-        let writes = self.scan.run(cx, replica, due, effects, visit);
+        let pass = Pass {
+            visit_reads: &|key, entry| related_reads(vnode, key, entry),
+            ..Pass::new(Activity::Reaping, &[Due::Tombstone, Due::Orphan], cutoff_ms)
+        };
+        let writes = self.scan.run(cx, replica, pass, effects, visit);
         effects.extend(failure.map(|error| Effect::Warn(error.to_string())));
         cx.figures.reaped(reaped);
         if !self.scan.is_in_progress() {
@@ -234,6 +239,15 @@ pub(crate) fn has_old_tombstones(cx: &Cx<'_>, replica: &ReplicaStore) -> bool {
     let oldest = replica.oldest_trace_ms();
     oldest.is_some_and(|oldest| oldest <= replica.reap_cutoff_ms(cx))
         || replica.has_expiries_to_finalize()
+}
+
+/// Returns the reads of [`reapable_ms`]: the first elements of a collection, or the metadata record
+/// of an element.
+fn related_reads(vnode: &dyn Vnode, key: &Bytes, entry: &Bytes) -> Vec<Read> {
+    let elements = vnode.parts(key, entry);
+    let elements = elements.map(|(from, to)| Read::page(&from, &to, 1, usize::MAX));
+    let record = StoreKey::split_part(key).map(|(collection, ..)| Read::Key(collection));
+    elements.into_iter().chain(record).collect()
 }
 
 /// Returns the Unix time at which an entry was deleted. `None` if it holds data or has elements

@@ -2,125 +2,81 @@
 //!
 //! Once a flush watermark is raised, all data at or below it counts as deleted: it is
 //! excluded from the totals and hidden from reads ([`crate::replica_store::mask`]). A sweep removes
-//! it from the store later, page by page and a few replicas at a time. Correctness does not depend
-//! on the sweep's progress.
+//! it from the store later, page by page. A flush or a failed write during a sweep causes another
+//! one afterwards. Correctness does not depend on the sweep's progress.
 
-use bytes::Bytes;
-use rkv_storage::Space;
-use rkv_storage::fetch::{Read, ReadAhead};
+use rkv_storage::Error;
 
+use crate::background::Activity;
 use crate::cx::Cx;
-use crate::effect::Effect;
-use crate::replica_store::{ReplicaStore, Write};
-use crate::settings::Permit;
+use crate::replica_store::hint::Hint;
+use crate::replica_store::{PagedScan, ReplicaStore, Write};
+use crate::service::Vnode;
 
-/// The delay before a sweep restarts after a failed write.
-const RETRY_DELAY_MS: u64 = 1_000;
-/// Maximum entries and approximate bytes per step of a sweep.
-const PAGE_ENTRIES: usize = 2048;
-const PAGE_BYTES: usize = 4 << 20;
+/// The delay between two sweeps, which limits the retries while writes fail.
+const PAUSE_MS: u64 = 250;
 
 /// The state of a sweep that deletes flushed entries.
 #[derive(Debug, Default)]
 pub(crate) struct Sweep {
-    /// The start of the next page. `None` before the first page.
-    at: Option<(Space, Bytes)>,
+    /// `None` between sweeps.
+    scan: Option<PagedScan>,
     /// The token of the last page's write.
-    last_write: Option<u64>,
-    /// The replica's count of failed writes when the sweep began. Any later failure may have been
-    /// one of the sweep's deletions.
-    failures: u64,
-    /// Whether the scan is complete and only waits for its last deletions.
-    is_scanned: bool,
-    /// The earliest time of the next step.
+    last_write: u64,
     not_before_ms: u64,
-    /// Held while the sweep runs.
-    permit: Option<Permit>,
-    read_ahead: ReadAhead,
 }
 
 impl Sweep {
     /// Returns the writes that delete the next page of flushed entries. The caller must report
-    /// their token to [`Sweep::submitted`]. `failures` is the replica's number of failed writes.
+    /// their token to [`Sweep::submitted`]. `oldest_write` is the first token that is in flight.
     pub(crate) fn run(
         &mut self,
         cx: &Cx<'_>,
         replica: &mut ReplicaStore,
-        failures: u64,
-        is_in_flight: impl Fn(u64) -> bool,
-        effects: &mut Vec<Effect>,
-    ) -> Vec<Write> {
-        // The count finds out whether there is anything to sweep.
-        if !replica.is_masked() || !replica.is_counted() {
-            *self = Sweep::default();
-        } else if self.last_write.is_some_and(is_in_flight) {
-            // One page is deleted at a time.
-        } else if self.is_scanned {
-            self.finish(cx.now_ms, replica, failures);
-        } else if cx.now_ms >= self.not_before_ms {
-            self.permit = self.permit.take().or_else(|| cx.sweeps.take());
-            if self.permit.is_some() {
-                return self.next_page(cx, replica, failures, effects);
-            }
+        vnode: &dyn Vnode,
+        oldest_write: Option<u64>,
+    ) -> Result<Vec<Write>, Error> {
+        if !replica.is_masked() {
+            self.scan = None;
         }
-        Vec::new()
+        // A count finds out whether there is anything to sweep.
+        if !replica.is_masked() || !replica.is_counted() || cx.now_ms < self.not_before_ms {
+            return Ok(Vec::new());
+        }
+        let scan = self.scan.get_or_insert_with(|| replica.begin_sweep());
+        if !scan.is_done() {
+            return next_page(scan, cx, replica, vnode).inspect_err(|_| {
+                // The scan may have passed the page, so the next sweep must read everything.
+                replica.abort_sweep();
+                (self.scan, self.not_before_ms) = (None, cx.now_ms + PAUSE_MS);
+            });
+        }
+        if oldest_write.is_none_or(|token| token > self.last_write) {
+            replica.end_sweep();
+            (self.scan, self.not_before_ms) = (None, cx.now_ms + PAUSE_MS);
+        }
+        Ok(Vec::new())
     }
 
     /// Records the token of the last page's write.
     pub(crate) fn submitted(&mut self, token: u64) {
-        self.last_write = Some(token);
+        self.last_write = token;
     }
+}
 
-    fn next_page(
-        &mut self,
-        cx: &Cx<'_>,
-        replica: &ReplicaStore,
-        failures: u64,
-        effects: &mut Vec<Effect>,
-    ) -> Vec<Write> {
-        let (space, from) = self.at.take().unwrap_or_else(|| {
-            self.failures = failures;
-            (Space::Data, replica.range(Space::Data).0)
-        });
-        let page = || {
-            vec![Read::page(
-                &from,
-                &replica.range(space).1,
-                PAGE_ENTRIES,
-                PAGE_BYTES,
-            )]
-        };
-        if !self.read_ahead.is_ready(cx.store, page) {
-            self.at = Some((space, from));
-            return Vec::new();
-        }
-        match replica.dead(cx.store, space, &from, PAGE_ENTRIES, PAGE_BYTES) {
-            Ok((dead, next)) => {
-                self.at = match (next, space) {
-                    (Some(next), space) => Some((space, next)),
-                    (None, Space::Data) => Some((Space::Hint, replica.range(Space::Hint).0)),
-                    (None, _) => None,
-                };
-                self.is_scanned = self.at.is_none();
-                dead
-            }
-            Err(error) => {
-                self.at = Some((space, from));
-                effects.push(Effect::Warn(error.to_string()));
-                Vec::new()
-            }
-        }
+fn next_page(
+    scan: &mut PagedScan,
+    cx: &Cx<'_>,
+    replica: &ReplicaStore,
+    vnode: &dyn Vnode,
+) -> Result<Vec<Write>, Error> {
+    let page = scan.next_page(cx, Activity::Sweep, replica, Hint::named_key)?;
+    let mut writes = Vec::new();
+    for (key, stored) in page.unwrap_or_default() {
+        let write = replica.sweep_entry(cx.store, key, &stored)?;
+        writes.extend(write.map(|write| replica.replacing_stored(write, &stored, vnode)));
     }
-
-    /// Turns the mask off if all deletions succeeded. Otherwise flushed entries would reappear, so
-    /// the sweep starts over.
-    fn finish(&mut self, now_ms: u64, replica: &mut ReplicaStore, failures: u64) {
-        if std::mem::take(self).failures == failures {
-            replica.unmask();
-        } else {
-            self.not_before_ms = now_ms + RETRY_DELAY_MS;
-        }
-    }
+    Ok(writes)
 }
 
 #[cfg(test)]
@@ -135,33 +91,30 @@ mod tests {
         let mut keyspaces = rkv_ring::Keyspaces::default();
         keyspaces.0.insert(0, Default::default());
         keyspaces.0.entry(1).or_default().dropped = true;
-        // A recount would find nothing in this store.
-        let empty = Fixture::new(&["a"]);
-        replica.keep_to(&keyspaces.floors(), &empty.store, &TestVnode);
-        assert!(replica.newest() > 0 && !replica.is_masked());
+        replica.apply_flush_watermarks(&keyspaces.floors());
+        assert!(replica.is_exact() && replica.live() == 1 && !replica.is_masked());
     }
 
     #[test]
     fn mask_stays_on_if_a_write_fails_during_the_sweep() {
-        for (failures, stays_masked) in [(0, false), (1, true)] {
+        for has_failure in [false, true] {
             let node = Fixture::new(&["a"]);
             let mut replica = node.replica_with(&[(1, VALUE)]);
-            replica.keep_to(&flushed(), &node.store, &TestVnode);
+            replica.apply_flush_watermarks(&flushed());
             let mut sweep = Sweep::default();
-            let deletes = sweep.run(&node.cx(), &mut replica, 0, |_| false, &mut Vec::new());
-            assert_eq!(deletes, [Write::delete(key(1))]);
+            let deletes = sweep.run(&node.cx(), &mut replica, &TestVnode, None);
+            let deletes = deletes.unwrap().into_iter().map(|it| (it.key, it.value));
+            assert_eq!(Vec::from_iter(deletes), [(key(1), None)]);
             sweep.submitted(7);
-            for is_in_flight in [true, true, true, false, false, false] {
-                assert!(replica.is_masked());
-                sweep.run(
-                    &node.cx(),
-                    &mut replica,
-                    failures,
-                    |_| is_in_flight,
-                    &mut Vec::new(),
-                );
+            if has_failure {
+                replica.has_lost();
             }
-            assert_eq!(replica.is_masked(), stays_masked);
+            for oldest_write in [Some(7), Some(7), Some(7), Some(8)] {
+                assert!(replica.is_masked());
+                let writes = sweep.run(&node.cx(), &mut replica, &TestVnode, oldest_write);
+                assert_eq!(writes, Ok(Vec::new()));
+            }
+            assert_eq!(replica.is_masked(), has_failure);
         }
     }
 }

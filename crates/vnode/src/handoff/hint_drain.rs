@@ -14,6 +14,7 @@ use rkv_ring::NodeName;
 use rkv_storage::fetch::{Read, ReadAhead};
 use rkv_storage::{Error, Space, StoreKey};
 
+use crate::background::Activity;
 use crate::cx::Cx;
 use crate::effect::Effect;
 use crate::fault::Fault;
@@ -44,6 +45,12 @@ struct InFlightHint {
 }
 
 impl InFlightHint {
+    /// Returns the lookups of [`HintDrain::settle`].
+    fn settling_reads(&self) -> impl Iterator<Item = Read> + use<> {
+        let entry = (self.merge_locally).then(|| StoreKey::respace(&self.key, Space::Data));
+        entry.into_iter().chain([self.key.clone()]).map(Read::Key)
+    }
+
     /// Returns whether every recipient under the current ring was considered when the hint was
     /// sent. A newer ring may name other owners, for which the acknowledgements prove nothing.
     fn covers_all_targets(&self, cx: &Cx<'_>, owners: &[NodeName]) -> bool {
@@ -134,36 +141,40 @@ impl HintDrain {
                 .for_each(|node| self.note_rejection(node));
             self.awaited.clear();
         }
-        let writes = self.settle(cx, contents)?;
-        if !writes.is_empty() || now_ms < self.not_before_ms {
-            return Ok(writes);
-        }
-        if cx.is_paused() || !cx.budget.allows(Urgency::Hint, now_ms) {
-            return Ok(writes);
-        }
-        self.send_page(cx, contents.holding, ids, effects)?;
-        if !self.finished && self.awaited.is_empty() {
+        if !self.page.is_empty() {
+            let page = self.page.iter();
+            let lookups = || page.flat_map(InFlightHint::settling_reads).collect();
+            if !cx.may_read(Activity::Hints, &mut self.read_ahead, lookups) {
+                return Ok(Vec::new());
+            }
+            cx.slices.request(Activity::Hints);
             return self.settle(cx, contents);
+        }
+        if !cx.is_paused() && cx.budget.allows(Urgency::Hint, now_ms) {
+            self.send_page(cx, contents.holding, ids, effects)?;
         }
         Ok(Vec::new())
     }
 
-    /// Returns the hints at the cursor, or `None` while they or their entries are being fetched.
+    /// Returns the hints at the cursor. Returns `None` outside a slice, and while they or the entries
+    /// that they name are being fetched.
     fn read_page(&mut self, cx: &Cx<'_>, replica: &ReplicaStore) -> Result<Option<Page>, Error> {
         let end = replica.range(Space::Hint).1;
+        let entries = replica.page_entries(PAGE_ENTRIES);
         let bytes = cx.budget.message_bytes(PAGE_BYTES);
-        let hints = || vec![Read::page(&self.cursor, &end, PAGE_ENTRIES, bytes)];
-        if !self.are_hints_fetched && !self.read_ahead.is_ready(cx.store, hints) {
+        let hints = || vec![Read::page(&self.cursor, &end, entries, bytes)];
+        if !cx.may_read(Activity::Hints, &mut self.read_ahead, hints) {
             return Ok(None);
         }
-        let page = replica.page(cx.store, &self.cursor, &end, PAGE_ENTRIES, bytes)?;
-        let names_entry =
-            |raw: &Bytes| Hint::decode(raw.clone()).is_some_and(|hint| hint.entry.is_none());
-        let named = page.entries.iter().filter(|(_, raw)| names_entry(raw));
-        let entries = named.map(|(key, _)| Read::Key(StoreKey::respace(key, Space::Data)));
-        let is_ready = self.read_ahead.is_ready(cx.store, || entries.collect());
-        self.are_hints_fetched = !is_ready;
-        Ok(is_ready.then_some(page))
+        let page = replica.page_step(cx.store, &self.cursor..&end, entries, bytes)?;
+        let named = page
+            .entries
+            .iter()
+            .filter_map(|(key, raw)| Hint::named_key(key, raw));
+        let lookups = || named.map(Read::Key).collect();
+        self.are_hints_fetched = !self.are_hints_fetched
+            && !cx.is_fetched(Activity::Hints, &mut self.read_ahead, lookups);
+        Ok((!self.are_hints_fetched).then_some(page))
     }
 
     fn send_page(
@@ -235,6 +246,9 @@ impl HintDrain {
                 body: list.finish(),
             };
             effects.push(Effect::send(node, message));
+        }
+        if self.awaited.is_empty() {
+            cx.slices.request(Activity::Hints);
         }
         self.since_ms = cx.now_ms;
         self.finished = self.page.is_empty() && self.cursor >= replica.range(Space::Hint).1;

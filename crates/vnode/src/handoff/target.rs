@@ -32,6 +32,7 @@ use crate::replica_store::{Contents, OnFailure, Write};
 pub use crate::compat::handoff_target_names::*;
 pub use session::{HandoffBarrier, HandoffIn, Stream};
 
+const STILL_DELETING: &str = "it is still deleting an old replica of the partition";
 const UNKNOWN_SESSION: &str = "the target does not know this session";
 
 /// The replica that receives the handoff.
@@ -57,6 +58,8 @@ pub(crate) enum TargetAction {
     Merge(Stream),
     /// Call [`HandoffTarget::check_barrier`].
     CheckBarrier,
+    /// Delete the replica's entries. The source asks again until it is empty.
+    DeleteEntries,
     /// Submit these writes without acknowledging them to the source.
     MergeLate(Vec<Write>),
 }
@@ -65,10 +68,8 @@ pub(crate) enum TargetAction {
 pub(crate) enum Preparation {
     /// The replica serves as an owner, and continues to do so.
     KeepServing,
-    /// Keep the entries of an earlier session, and persist this phase.
-    Resume(Phase),
-    /// Delete all entries, and persist this phase.
-    StartEmpty(Phase),
+    /// Persist this phase. The replica is empty, or has the entries of an earlier session.
+    Receive(Phase),
 }
 
 /// A message to the source that waits for a write. The actor passes it to
@@ -97,6 +98,14 @@ struct OpenRequest {
     attempt: u32,
     may_resume: bool,
     reap_watermark: u64,
+}
+
+impl OpenRequest {
+    /// Returns whether the session keeps the entries of a replica in `phase`.
+    fn resumes(&self, cx: &Cx<'_>, phase: &Phase, listed_since: u32) -> bool {
+        cx.settings.fault.active() == Fault::MergeIntoLeftover
+            || (self.may_resume && phase.is_left_by(&self.from, listed_since))
+    }
 }
 
 /// The reply to a request to open a session.
@@ -244,6 +253,12 @@ impl HandoffTarget {
             // The request is a repetition. It must not be answered before the phase is on disk.
             Some(_) if self.pending_acceptances > 0 => return TargetAction::Nothing,
             Some(kept) => OpenReply::Accepted { kept },
+            None if self.must_delete_first(cx, replica, &request) => {
+                self.end_session();
+                let reply = OpenReply::NotReady(STILL_DELETING.to_owned());
+                effects.push(self.open_reply(from, session, reply));
+                return TargetAction::DeleteEntries;
+            }
             None => match self.begin_session(cx, replica, request) {
                 Ok(action) => return action,
                 Err(rejection) => rejection,
@@ -251,6 +266,21 @@ impl HandoffTarget {
         };
         effects.push(self.open_reply(from, session, reply));
         TargetAction::Nothing
+    }
+
+    /// Returns whether only entries that the session cannot keep stand in its way.
+    fn must_delete_first(
+        &self,
+        cx: &Cx<'_>,
+        replica: TargetReplica<'_>,
+        request: &OpenRequest,
+    ) -> bool {
+        let cannot_keep = |since| !request.resumes(cx, replica.phase, since);
+        *replica.phase != Phase::Serving
+            && replica.contents.holding.may_have_entries()
+            && self
+                .check_ready(cx, replica, request)
+                .is_ok_and(cannot_keep)
     }
 
     fn begin_session(
@@ -269,9 +299,8 @@ impl HandoffTarget {
             let status = format!("{me} to finish a transfer (transfers.limit is {limit})");
             OpenReply::AtTransferLimit(status)
         })?;
+        let resumes = request.resumes(cx, replica.phase, listed_since);
         let OpenRequest { from, session, .. } = request;
-        let resumes = cx.settings.fault.active() == Fault::MergeIntoLeftover
-            || (request.may_resume && replica.phase.is_left_by(&from, listed_since));
         let phase = Phase::Receiving {
             from: from.clone(),
             session,
@@ -283,9 +312,9 @@ impl HandoffTarget {
             (Preparation::KeepServing, None)
         } else if resumes {
             let kept = replica.contents.holding.totals();
-            (Preparation::Resume(phase), Some(kept))
+            (Preparation::Receive(phase), Some(kept))
         } else {
-            (Preparation::StartEmpty(phase), None)
+            (Preparation::Receive(phase), None)
         };
         self.session = Some(HandoffIn::new(
             from.clone(),
@@ -319,12 +348,14 @@ impl HandoffTarget {
             return Err("it has not adopted the ring that lists this handoff".to_owned());
         };
         let entries = replica.contents.holding;
-        if !entries.is_counted() {
+        if replica.is_dropping {
+            Err(STILL_DELETING.to_owned())
+        } else if !entries.is_counted() {
             Err("it is still counting the entries of its replica".to_owned())
         } else if *replica.phase == Phase::Serving {
             Ok(handoff.since)
-        } else if replica.is_dropping || entries.in_flight() > 0 {
-            Err("it is still deleting an old replica of the partition".to_owned())
+        } else if entries.in_flight() > 0 {
+            Err("it is still writing to its replica".to_owned())
         } else if !matches!(replica.phase, Phase::Absent | Phase::Receiving { .. }) {
             let state = replica.phase.state(false);
             Err(format!("its replica is in state {state:?}"))

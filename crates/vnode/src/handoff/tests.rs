@@ -139,14 +139,6 @@ impl Pair {
                 let result = store.apply(&batch);
                 return Some(Event::Landed { token, result });
             }
-            Effect::Drop { token, start, end } => {
-                assert!(
-                    store.is_empty(&start, &end).unwrap(),
-                    "entries were dropped"
-                );
-                let result = Ok(());
-                return Some(Event::Landed { token, result });
-            }
             Effect::Answer {
                 to: ReplyTo::Local(id),
                 answer: Answer::Stored,
@@ -160,7 +152,7 @@ impl Pair {
             Effect::MoveReady { attempt, .. } => self.ready = Some(attempt),
             Effect::MoveBroken { attempt } => self.broken = Some(attempt),
             Effect::Warn(_) => self.aborted_sessions += 1,
-            Effect::Answer { .. } | Effect::Pull(_) | Effect::Start(_) => {}
+            _ => {}
         }
         None
     }

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use rkv_messages::message::{Answer, Message, RequestId, Role, ServiceId, VnodeId};
 use rkv_messages::packed::{Answers, AnswersWriter, Commands, PackedCommand};
 use rkv_ring::{NodeName, Slot};
+use rkv_storage::steps::{Step, StepKind};
 use rkv_storage::{Error, defer_wakeup};
 use smallvec::SmallVec;
 
@@ -37,6 +38,7 @@ struct InlinePuts {
 impl Host {
     /// Executes the commands of the node `from`, or of this node if it is `None`.
     pub(crate) fn execute_batch(&self, from: Option<&NodeName>, commands: &Commands) {
+        let _step = Step::begin(StepKind::Batch, None);
         let (view, wall_ms, service) = (self.view(), self.wall_ms(), commands.service);
         let items: SmallVec<[_; 4]> = commands.iter().collect();
         let (mut reads, mut puts) = (AnswersWriter::default(), None);

@@ -15,7 +15,7 @@ use rkv_storage::{Space, StoreKey};
 
 use super::{Host, Route};
 use crate::actor::listing;
-use crate::repair::range_diff::{FILL_BYTES, MAX_RANGE_ENTRIES};
+use crate::repair::range_diff::{FILL_BYTES, MAX_PAGES, MAX_RANGE_ENTRIES};
 use crate::replica_store::StoredRange;
 use crate::service::partition_reader::{first_read, sorted_key};
 
@@ -74,8 +74,12 @@ impl<'a> ColdReads<'a> {
     fn add_message(&mut self, message: &Message) -> usize {
         match message {
             Message::Compare { from, to, body, .. } => {
-                self.reads
-                    .push(Read::page(from, to, 2 * MAX_RANGE_ENTRIES, 2 * FILL_BYTES));
+                self.reads.push(Read::page(
+                    from,
+                    to,
+                    MAX_PAGES * MAX_RANGE_ENTRIES,
+                    MAX_PAGES * FILL_BYTES,
+                ));
                 body.len()
             }
             Message::AskSums {
@@ -210,7 +214,7 @@ impl Host {
         let mut cold = ColdReads::new(fetcher);
         let held_bytes = cold.add_message(&message);
         if cold.reads.is_empty() {
-            return self.handle_message(from, message);
+            return self.accept_message(from, message, 0);
         }
         let priority = match message {
             Message::HandoffForward { .. } => Priority::Request,
@@ -218,10 +222,7 @@ impl Host {
         };
         let from = from.clone();
         self.fetch(cold, priority, held_bytes, move |host, waited_ms| {
-            // A much older entry could outlive the tombstone that must suppress it.
-            if waited_ms <= host.settings.void_after_ms / 4 {
-                host.handle_message(&from, message);
-            }
+            host.accept_message(&from, message, waited_ms);
         });
     }
 

@@ -12,11 +12,13 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use rkv_messages::message::{Answer, Command, Message, RequestId, Role, ServiceId, VnodeId};
 use rkv_ring::{NodeName, Partition, PartitionCount, RingId};
+use rkv_storage::steps::{Step, StepKind};
 use rkv_storage::{Done, Error, Job, Listener, WriteResult, WriteTicket, defer_wakeup};
 use smallvec::SmallVec;
 
 use super::{Host, HostEvents};
 use crate::actor::{Actor, CommandEnv, Event, PendingCommit, Request};
+use crate::background::{Activity, Slices};
 use crate::cx::Cx;
 use crate::effect::{Effect, ReplyTo};
 use crate::execution::Work;
@@ -76,6 +78,7 @@ impl Mailbox {
 impl Listener for Host {
     /// Groups completions by replica, so that each is locked once. Replies are sent at the end.
     fn landed(&self, mut results: Vec<WriteResult>) {
+        let _step = Step::begin(StepKind::Completion, None);
         results.sort_by_key(|write| write.of);
         let mut outbox = Outbox::default();
         for of_replica in results.chunk_by_mut(|a, b| a.of == b.of) {
@@ -437,7 +440,7 @@ impl Host {
         if !is_inline {
             return Err((command, body));
         }
-        self.budget.courtesy.record_request();
+        self.background.record_request();
         let _step = PanicGuard {
             is_broken: &self.is_broken,
         };
@@ -504,7 +507,7 @@ impl Host {
             _ => None,
         };
         let quiet_at = match event {
-            Event::Tick
+            Event::Tick | Event::Slice(Activity::Reaping)
                 if actor.replica().oldest_trace_ms().is_some()
                     || actor.replica().has_expiries_to_finalize() =>
             {
@@ -513,6 +516,7 @@ impl Host {
             _ => None,
         };
         let running = self.running(actor.id().service);
+        let slices = Slices::new(&self.background, actor.id());
         let mut cx = Cx {
             now_ms,
             wall_ms: self.wall_ms(),
@@ -520,7 +524,9 @@ impl Host {
             store: &*self.store,
             settings: &self.settings,
             places: &self.permits,
-            sweeps: &self.sweeps,
+            #[allow(deprecated)]
+            sweeps: crate::compat::unused_limits(),
+            slices: &slices,
             budget: &self.budget,
             figures: &self.counters,
             hints_clear_since,
@@ -538,25 +544,10 @@ impl Host {
         }
         self.configure_marks(view, actor);
         let is_command = matches!(event, Event::Command(_));
-        let began_us = match event {
-            Event::Command(_) => {
-                self.budget.courtesy.record_request();
-                None
-            }
-            Event::Landed { .. }
-            | Event::Confirmed
-            | Event::Completed(_)
-            | Event::View
-            | Event::Close => None,
-            // Replies belong to requests, such as the batches of a service.
-            Event::Message { message, .. } if matches!(**message, Message::Answer { .. }) => None,
-            Event::Message { .. }
-            | Event::Tick
-            | Event::Repair
-            | Event::Damaged
-            | Event::MoveOn
-            | Event::CompareOn => Some(self.env.now_us()),
-        };
+        if is_command {
+            self.background.record_request();
+        }
+        let token_before_slice = event.is_slice().then(|| actor.replica().last_token());
         let mut effects = std::mem::take(&mut actor.host_state().effects);
         let mut landed: SmallVec<[(u64, Result<(), Error>); 2]> = SmallVec::new();
         loop {
@@ -575,6 +566,8 @@ impl Host {
             let Some(next) = next else {
                 break;
             };
+            let _timed = next.begin_step(actor.id().partition);
+            slices.grant(next.activity());
             actor.step(&cx, next, &mut effects);
             for effect in effects.drain(..) {
                 if let Some(at_once) = self.execute(actor.id(), effect, outbox) {
@@ -586,10 +579,10 @@ impl Host {
         if !is_command {
             outbox.freed += self.permits.take_freed();
         }
-        if let Some(began_us) = began_us {
-            let us = self.env.now_us().saturating_sub(began_us);
-            self.budget.courtesy.spend(now_ms, us);
+        if token_before_slice.is_some_and(|token| token != actor.replica().last_token()) {
+            self.track_slice_writes();
         }
+        slices.finish();
     }
 
     /// Executes one effect. Returns the token and result of a write that completed immediately, as
@@ -626,13 +619,8 @@ impl Host {
                 let done = self.when_landed(vnode_id, token);
                 self.store.submit(Job { batch, sync, done });
             }
-            Effect::Drop { token, start, end } if volatile => {
-                return Some((token, self.store.drop_now(&start, &end)));
-            }
-            Effect::Drop { token, start, end } => {
-                let done = self.when_landed(vnode_id, token);
-                self.store.drop_range(start, end, done);
-            }
+            #[allow(deprecated)]
+            Effect::Drop { .. } => unreachable!("no actor emits this effect"),
             Effect::Answer {
                 to,
                 answer: reply,
@@ -658,6 +646,7 @@ impl Host {
         let host = self.this.clone();
         Box::new(move |result| {
             if let Some(host) = host.upgrade() {
+                let _step = Step::begin(StepKind::Completion, Some(vnode_id.partition.0));
                 host.notify(vnode_id, Event::Landed { token, result });
             }
         })

@@ -11,6 +11,7 @@ use rkv_storage::Loss;
 use super::Host;
 use super::mailbox::Outbox;
 use crate::actor::{Actor, Event, LockedReplica};
+use crate::background::Slices;
 use crate::cx::Cx;
 use crate::logs::{KV, LogLimits, Logs};
 use crate::replica_store::marks::MARK_SPACE;
@@ -48,6 +49,7 @@ impl Host {
         if actor.is_behind(&view) {
             self.run(&view, &mut actor, &mut Some(Event::View), &mut outbox);
         }
+        let slices = Slices::new(&self.background, id);
         let cx = Cx {
             now_ms: self.env.now_ms(),
             wall_ms: self.wall_ms(),
@@ -55,7 +57,9 @@ impl Host {
             store: &*self.store,
             settings: &self.settings,
             places: &self.permits,
-            sweeps: &self.sweeps,
+            #[allow(deprecated)]
+            sweeps: crate::compat::unused_limits(),
+            slices: &slices,
             budget: &self.budget,
             figures: &self.counters,
             hints_clear_since: None,
@@ -81,6 +85,7 @@ impl Host {
                 self.run(&view, &mut actor, landed, &mut outbox);
             }
         }
+        slices.finish();
         if is_open {
             self.update_active(mailbox, &actor);
         }

@@ -11,17 +11,11 @@ use super::mailbox::Running;
 use crate::actor::Actor;
 use crate::fault::Fault;
 use crate::phase::{Phase, Record, phase_key};
-use crate::replica_store::{CountLimit, Summary};
+use crate::replica_store::Summary;
 use crate::resize::{self, Records};
 use crate::service::Service;
 use crate::settings::Settings;
 use crate::view::View;
-
-/// The part of a replica that is counted before the node starts. The host counts the rest.
-const COUNT_AT_OPEN: CountLimit = CountLimit {
-    entries: 256,
-    bytes: 256 << 10,
-};
 
 /// The inputs for opening replicas.
 pub(super) struct Opening<'a> {
@@ -141,7 +135,7 @@ impl Opening<'_> {
         // Another cluster's entries must all become hints, so they must all be readable.
         match is_foreign {
             true => actor.load(self.store)?,
-            false => actor.begin_load(self.store, COUNT_AT_OPEN, summary)?,
+            false => actor.begin_load(self.store, summary)?,
         }
         if foreign && !founded && actor.replica().totals().entries > 0 {
             actor.import(self.store, self.view, self.settings.boot, is_foreign)?;

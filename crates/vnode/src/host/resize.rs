@@ -29,8 +29,6 @@ pub(super) struct ResizeState {
     /// Set while a change is in progress.
     is_in_progress: AtomicBool,
     change: Mutex<Option<Change>>,
-    /// Whether the totals of some replicas are estimates.
-    has_estimates: AtomicBool,
 }
 
 struct Change {
@@ -204,7 +202,7 @@ impl Host {
                     seed: self.seed_of(ring, partition),
                     now_ms: self.env.now_ms(),
                 };
-                Actor::successor(successor, &mut parts, &*self.store)
+                Actor::successor(successor, &mut parts)
             };
             let successors: Vec<Actor> = to.partitions().map(successor).collect();
             let with_work = successors
@@ -223,9 +221,7 @@ impl Host {
         }
         *self.active.lock() = active;
         *self.hints.lock() = super::PeerHints::default();
-        self.resize_state
-            .has_estimates
-            .store(true, Ordering::Relaxed);
+
         self.route_by(ring.clone());
         self.notify_all(|| Event::View);
     }
@@ -237,26 +233,6 @@ impl Host {
         input.extend(ring.epoch.0.to_le_bytes());
         input.extend(partition.0.to_le_bytes());
         xxhash_rust::xxh3::xxh3_64(&input)
-    }
-
-    /// Recounts one replica whose totals have been estimates since a split.
-    pub(super) fn recount_next_estimate(&self) {
-        if self.renumbers() || !self.resize_state.has_estimates.load(Ordering::Relaxed) {
-            return;
-        }
-        let is_estimate = |actor: &Actor| actor.replica().is_estimate();
-        let Some(mailbox) = self
-            .mailboxes()
-            .find(|mailbox| self.look(mailbox, is_estimate))
-        else {
-            return self
-                .resize_state
-                .has_estimates
-                .store(false, Ordering::Relaxed);
-        };
-        mailbox.actor.lock().count_estimated(&*self.store);
-        // Handles the events that were queued in the meantime.
-        self.look(mailbox, |_| ());
     }
 }
 

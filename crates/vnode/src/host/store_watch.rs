@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 use rkv_messages::alarm::AlarmKind;
-use rkv_storage::ProblemKind;
+use rkv_storage::{Problem, ProblemKind};
 
 use super::Host;
 
@@ -91,6 +91,11 @@ impl Host {
             return;
         }
         let problems = self.store.problems();
+        let is_full =
+            |it: &Problem| matches!(it.kind, ProblemKind::DiskFull | ProblemKind::MemoryFull);
+        let is_full = problems.iter().any(is_full);
+        self.background
+            .update(|it| it.share.is_store_full = is_full);
         let mut lines = Vec::new();
         for kind in ProblemKind::ALL {
             let problem = problems.iter().find(|problem| problem.kind == kind);

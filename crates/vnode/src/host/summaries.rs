@@ -5,12 +5,7 @@ use std::sync::atomic::Ordering;
 use rkv_storage::{Batch, Error};
 
 use super::Host;
-use crate::actor::Actor;
-use crate::replica_store::{AuditStep, LargeSizes};
-
-/// The bytes that one tick of an audit reads, and the most steps that it takes.
-const TICK_BYTES: usize = 256 << 10;
-const MAX_TICK_STEPS: usize = 4;
+use crate::replica_store::LargeSizes;
 
 impl Host {
     /// Ends all work of the replicas, and writes their summaries. The store must be closed next.
@@ -45,39 +40,13 @@ impl Host {
     /// Starts to compare the totals that stem from summaries with the entries, in the background.
     #[doc(hidden)]
     pub fn verify_summaries(&self) {
-        self.audited_replica.lock().get_or_insert(0);
-    }
-
-    /// Audits the replicas one after another, for one tick's budget.
-    pub(super) fn advance_audit(&self) {
-        let Some(mut position) = *self.audited_replica.lock() else {
-            return;
-        };
-        let mut mailboxes = self.mailboxes().skip(position).peekable();
-        let (mut steps, mut bytes) = (0, 0);
-        while steps < MAX_TICK_STEPS
-            && bytes < TICK_BYTES
-            && let Some(mailbox) = mailboxes.peek()
-        {
-            let step = mailbox.actor.lock().audit_step(&*self.store);
-            let partition = self.look(mailbox, Actor::id).partition;
-            match step {
-                Ok(AuditStep::Read(read_bytes)) => (steps, bytes) = (steps + 1, bytes + read_bytes),
-                Ok(AuditStep::Idle) => {
-                    mailboxes.next();
-                    position += 1;
-                }
-                Ok(AuditStep::Mismatch) => self.warn(format!(
-                    "the stored totals of partition {partition} differ from its entries; counting them again"
-                )),
-                Err(error) => {
-                    self.warn(format!("failed to verify the totals of partition {partition}: {error}"));
-                    mailboxes.next();
-                    position += 1;
-                }
-            }
+        for mailbox in self.mailboxes() {
+            let mut actor = mailbox.actor.lock();
+            actor.replica_mut().request_audit();
+            self.update_active(mailbox, &actor);
+            drop(actor);
+            self.serve_queued(mailbox);
         }
-        *self.audited_replica.lock() = mailboxes.peek().map(|_| position);
     }
 
     /// Has replicas of any size keep summaries and due keys, for tests and the simulator.
@@ -85,6 +54,14 @@ impl Host {
     pub fn treat_replicas_as_large(&self) {
         for mailbox in self.mailboxes() {
             mailbox.actor.lock().replica_mut().sizes = LargeSizes::ANY;
+        }
+    }
+
+    /// Shrinks the pages of all background work, so that the simulator's replicas have several.
+    #[doc(hidden)]
+    pub fn limit_pages(&self, entries: usize) {
+        for mailbox in self.mailboxes() {
+            mailbox.actor.lock().replica_mut().sizes.page_entries = entries;
         }
     }
 }

@@ -33,6 +33,7 @@ use rkv_ring::NodeName;
 use rkv_storage::Error;
 use rkv_storage::fetch::{Read, ReadAhead};
 
+use crate::background::Activity;
 use crate::cx::Cx;
 use crate::effect::Effect;
 use crate::ids::Ids;
@@ -102,7 +103,7 @@ enum Step {
         rest: Vec<Bytes>,
         upto: Bytes,
     },
-    /// Waiting for bandwidth to send the missing entries of this key range.
+    /// Waiting for bandwidth or a slice to send the missing entries of this key range.
     Fill {
         lacking: Vec<Bytes>,
         upto: Bytes,
@@ -272,6 +273,23 @@ impl Exchange {
         }
     }
 
+    /// Returns whether the exchange may perform `reads` in this step.
+    fn may_read(&mut self, cx: &Cx<'_>, reads: impl FnOnce() -> Vec<Read>) -> bool {
+        let activity = self.activity();
+        // A service's commands wait for its exchanges of this kind, so those wait for no slice.
+        let is_urgent = activity == Activity::CatchUp && cx.has_executor();
+        (is_urgent || cx.slices.take(activity))
+            && cx.is_fetched(activity, &mut self.read_ahead, reads)
+    }
+
+    fn activity(&self) -> Activity {
+        match self.mode {
+            ExchangeMode::Fill => Activity::CatchUp,
+            ExchangeMode::Resume => Activity::Handoff,
+            ExchangeMode::Cover | ExchangeMode::Mend(_) => Activity::Repair,
+        }
+    }
+
     fn urgency(&self) -> Urgency {
         match self.mode {
             ExchangeMode::Fill | ExchangeMode::Mend(_) => Urgency::Repair,
@@ -308,6 +326,12 @@ impl Exchange {
         self.lacking.pop_front()
     }
 
+    /// Returns the lookups of the next `count` keys that the handoff session must send.
+    pub(crate) fn lookups_of_lacking(&self, count: usize) -> Vec<Read> {
+        let keys = self.lacking.iter().take(count);
+        keys.cloned().map(Read::Key).collect()
+    }
+
     /// Returns whether a reply is outstanding.
     pub fn waits(&self) -> bool {
         matches!(
@@ -333,6 +357,11 @@ impl Exchange {
         effects: &mut Vec<Effect>,
     ) -> Result<(), Error> {
         let replica = contents.holding;
+        if !replica.is_counted() {
+            // Without range hashes, all entries would have to be compared.
+            self.step = Step::Survey { not_before_ms: 0 };
+            return Ok(());
+        }
         self.progress.begin(cx.now_ms);
         let urgency = self.urgency();
         if self.merkle_diff.ask(cx, urgency, replica, ids, effects) {
@@ -465,23 +494,16 @@ impl Exchange {
         } else {
             1
         };
-        let read = || {
-            Read::page(
-                &self.cursor,
-                &end,
-                pages * MAX_RANGE_ENTRIES,
-                pages * FILL_BYTES,
-            )
-        };
-        if !cx.is_page_ready(&mut self.read_ahead, read) {
+        let entries = replica.page_entries(MAX_RANGE_ENTRIES);
+        let (from, bytes) = (self.cursor.clone(), pages * FILL_BYTES);
+        if !self.may_read(cx, || vec![Read::page(&from, &end, pages * entries, bytes)]) {
             return Ok(());
         }
         if uses_chunks {
             return self.send_chunks(cx, contents, &end, ids, effects);
         }
         let end = self.chunk_diff.differing_end().unwrap_or(end);
-        let page =
-            replica.page_step(cx.store, &self.cursor..&end, MAX_RANGE_ENTRIES, FILL_BYTES)?;
+        let page = replica.page_step(cx.store, &self.cursor..&end, entries, FILL_BYTES)?;
         let to = page.next.unwrap_or(end);
         if differing.is_empty_there {
             // The peer has no entries in this span, so digests are unnecessary.
@@ -589,9 +611,13 @@ impl Exchange {
         if self.mode == ExchangeMode::Resume {
             self.lacking.extend(lacking);
             self.advance(upto, replica);
+            cx.slices.request(Activity::Handoff);
             return Ok(());
         }
-        if !lacking.is_empty() && !cx.budget.allows(self.urgency(), cx.now_ms) {
+        let lookups = || lacking.iter().cloned().map(Read::Key).collect();
+        let may_send = lacking.is_empty()
+            || (cx.budget.allows(self.urgency(), cx.now_ms) && self.may_read(cx, lookups));
+        if !may_send {
             self.step = Step::Fill { lacking, upto };
             return Ok(());
         }
@@ -608,6 +634,7 @@ impl Exchange {
         }
         if items.is_empty() {
             self.advance(upto, replica);
+            cx.slices.request(self.activity());
             return Ok(());
         }
         cx.spend(self.urgency(), items.bytes());

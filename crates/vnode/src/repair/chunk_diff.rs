@@ -62,7 +62,8 @@ impl ChunkDiff {
         contents: Contents<'_>,
         (from, end): (&Bytes, &Bytes),
     ) -> Result<ChunkHashes, Error> {
-        let (replica, entries) = (contents.holding, cx.budget.chunk_sizes().chunk_entries);
+        let replica = contents.holding;
+        let entries = replica.page_entries(cx.budget.chunk_sizes().chunk_entries);
         let mut start = from.clone();
         let mut request = ChunkHashes {
             from: from.clone(),
@@ -132,8 +133,12 @@ pub(crate) fn equal_chunks(
         let (mut ours, mut next) = (RangeHash::default(), Some(from.max(&start).clone()));
         // One surplus entry proves a difference, however many follow.
         while let Some(cursor) = next.filter(|_| ours.entries <= theirs.entries) {
-            let page =
-                replica.page_step(store, &cursor..to.min(&end), MAX_RANGE_ENTRIES, FILL_BYTES)?;
+            let page = replica.page_step(
+                store,
+                &cursor..to.min(&end),
+                replica.page_entries(MAX_RANGE_ENTRIES),
+                FILL_BYTES,
+            )?;
             if page.is_interrupted() {
                 // The digests of the other chunks are compared in bounded steps.
                 return Ok(equal);

@@ -17,6 +17,8 @@ pub use crate::compat::range_diff_names::*;
 pub const MAX_RANGE_ENTRIES: usize = 256;
 /// Approximate limit on the bytes of entries in one message.
 pub const FILL_BYTES: usize = 512 << 10;
+/// The most pages that the responder reads for one request.
+pub(crate) const MAX_PAGES: usize = 2;
 
 /// The fields of a [`rkv_messages::message::Message::Compare`].
 pub struct RangeRequest {
@@ -73,10 +75,12 @@ pub fn answer(
     let mut items = ItemsWriter::new();
     let mut diff = RangeDiff::default();
     let mut next_theirs = 0usize;
-    let mut cursor = from;
+    let (mut cursor, mut pages) = (from, 0);
+    let page_entries = replica.page_entries(MAX_RANGE_ENTRIES);
     diff.upto = loop {
         let Page { entries, next } =
-            replica.page_step(store, &cursor..&to, MAX_RANGE_ENTRIES, max_bytes)?;
+            replica.page_step(store, &cursor..&to, page_entries, max_bytes)?;
+        pages += 1;
         for (key, value) in &entries {
             while theirs
                 .get(next_theirs)
@@ -111,8 +115,9 @@ pub fn answer(
             }
         }
         match next {
-            Some(next) if entries.is_empty() => {
-                // The read has met many deleted entries. The initiator asks again for the rest.
+            Some(next) if entries.is_empty() || pages == MAX_PAGES => {
+                // This replica has many more entries here, or deleted ones. The initiator asks again
+                // for the rest.
                 theirs.truncate(theirs.partition_point(|(key, _)| *key < next));
                 break next;
             }

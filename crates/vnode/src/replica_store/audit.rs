@@ -4,12 +4,13 @@
 //! **Invariant:** the second tally covers exactly the entries below the cursor. An audit belongs to
 //! the tally that it verifies, so it ends if that is replaced.
 
-use bytes::Bytes;
-use rkv_storage::fetch::{Read, ReadAhead};
-use rkv_storage::{Error, Space, Store};
+use rkv_storage::{Error, Space};
 
+use super::ReplicaStore;
 use super::count::Tally;
-use super::{CountLimit, ReplicaStore};
+use super::paged_scan::PagedScan;
+use crate::background::Activity;
+use crate::cx::Cx;
 use crate::service::{SizedMeta, Vnode};
 
 /// Whether a tally has been compared with the entries since the boot.
@@ -18,25 +19,15 @@ pub(super) enum Audit {
     #[default]
     Unneeded,
     Required,
+    /// A scrub has asked for the audit.
+    Requested,
     Running(Box<SecondCount>),
 }
 
 #[derive(Debug, Clone)]
 pub(super) struct SecondCount {
-    cursor: Bytes,
+    scan: PagedScan,
     tally: Tally,
-    read_ahead: ReadAhead,
-}
-
-/// The result of a step of an audit.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum AuditStep {
-    /// The replica needs no audit.
-    Idle,
-    /// The step has read this many bytes.
-    Read(usize),
-    /// The totals were wrong, and the replica is being counted again.
-    Mismatch,
 }
 
 impl Audit {
@@ -44,57 +35,70 @@ impl Audit {
         *self = Audit::Required;
     }
 
+    /// Has a running audit start over, because its second tally has become wrong.
+    pub(super) fn restart(&mut self) {
+        if matches!(self, Audit::Running(_)) {
+            *self = Audit::Requested;
+        }
+    }
+
     /// Returns the second tally, if it must follow a write of `key`.
     #[inline]
     pub(super) fn tally_for(&mut self, key: &[u8]) -> Option<&mut Tally> {
         match self {
-            Audit::Running(count) if *key < *count.cursor => Some(&mut count.tally),
+            Audit::Running(count) if count.scan.has_passed(key) => Some(&mut count.tally),
             _ => None,
         }
     }
 }
 
 impl ReplicaStore {
-    /// Starts or continues the audit. An error ends it, because it leads to a repair and a recount.
-    pub(crate) fn audit_step(
-        &mut self,
-        store: &dyn Store,
-        vnode: &dyn Vnode,
-    ) -> Result<AuditStep, Error> {
-        let (start, end) = self.range(Space::Data);
+    /// Has the totals verified if they stem from a summary.
+    pub(crate) fn request_audit(&mut self) {
+        if matches!(self.tally.audit, Audit::Required) {
+            self.tally.audit = Audit::Requested;
+        }
+    }
+
+    /// Returns whether an audit is requested or running.
+    pub(crate) fn needs_audit(&self) -> bool {
+        self.is_estimate || matches!(self.tally.audit, Audit::Requested | Audit::Running(_))
+    }
+
+    /// Counts the next page if this is a slice of the audit. Returns whether the totals have turned
+    /// out to be wrong, so that the replica is being counted again. An error ends the audit, because
+    /// it leads to a repair and a recount.
+    pub(crate) fn advance_audit(&mut self, cx: &Cx<'_>, vnode: &dyn Vnode) -> Result<bool, Error> {
+        if !self.needs_audit() || !self.is_exact() {
+            return Ok(false);
+        }
         let mut count = match std::mem::take(&mut self.tally.audit) {
-            // A recount or the deletion will replace these totals anyway.
-            _ if self.miscounted || !self.drops.is_empty() => return Ok(AuditStep::Idle),
-            Audit::Unneeded if !self.is_estimate => return Ok(AuditStep::Idle),
             Audit::Running(count) => count,
-            Audit::Unneeded | Audit::Required => Box::new(SecondCount {
-                cursor: start,
+            _ => Box::new(SecondCount {
+                scan: PagedScan::of(self, Space::Data),
                 tally: self.empty_tally(),
-                read_ahead: ReadAhead::default(),
             }),
         };
-        let CountLimit { entries, bytes } = CountLimit::STEP;
-        let mut read_bytes = 0;
-        let next_page = || vec![Read::page(&count.cursor, &end, entries, bytes)];
-        if count.read_ahead.is_ready(store, next_page) {
-            let page = self.page_step(store, &count.cursor..&end, entries, bytes)?;
-            for (key, entry) in page.entries {
+        let page = count.scan.next_page(cx, Activity::Audit, self, |_, _| None);
+        if page.is_err() && self.is_estimate {
+            self.count_again();
+        }
+        for (key, stored) in page?.unwrap_or_default() {
+            if let Some(entry) = self.visible(&key, stored) {
                 let (bytes, nature) = (entry.len(), vnode.nature(&entry));
                 count.tally.add(&key, &SizedMeta { bytes, nature });
                 // This corrects a due time that is too late.
                 self.note_entry(&key, &nature, false);
-                read_bytes += key.len() + bytes;
             }
-            count.cursor = page.next.unwrap_or_else(|| end.clone());
         }
-        if count.cursor < end {
+        if !count.scan.is_done() {
             self.tally.audit = Audit::Running(count);
         } else if std::mem::take(&mut self.is_estimate) {
             self.tally = count.tally;
         } else if !count.tally.has_same_counts(&self.tally) {
             self.begin_count();
-            return Ok(AuditStep::Mismatch);
+            return Ok(true);
         }
-        Ok(AuditStep::Read(read_bytes))
+        Ok(false)
     }
 }

@@ -6,121 +6,15 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use rkv_messages::message::{KeyCount, Span, Totals};
 use rkv_ring::DEFAULT_KEYSPACE;
-use rkv_storage::{Error, Space, Store, StoreKey};
+use rkv_storage::StoreKey;
 use serde::{Deserialize, Serialize};
 
 use super::audit::Audit;
-use super::due::DueIndex;
+
 use super::tree::Tree;
-use super::{CountLimit, ReplicaStore};
-use crate::logs::KV;
-use crate::replica_store::hint::{Hint, HintCounts};
+
+use crate::replica_store::hint::Hint;
 use crate::service::{EntryMeta, SizedMeta, Vnode};
-
-const COUNT_PAGE_ENTRIES: usize = 4096;
-const COUNT_PAGE_BYTES: usize = 4 << 20;
-
-impl ReplicaStore {
-    /// Recomputes the totals from the store and detects whether flushed entries remain. Must not be
-    /// called while a range deletion is in flight, because its entries would be counted.
-    pub fn count(&mut self, store: &dyn Store, vnode: &dyn Vnode) -> Result<(), Error> {
-        let (mut tally, mut has_dead) = (self.empty_tally(), false);
-        let mut due = DueIndex::new(self.id.service.0, self.partitions.slots(self.id.partition));
-        let (mut newest, mut has_unstamped) = (BTreeMap::new(), false);
-        let mut schedule = self.schedule.emptied();
-        self.purge_queue.clear();
-        let (mut from, to) = self.range(Space::Data);
-        loop {
-            let page = self.stored(store, &from, &to, COUNT_PAGE_ENTRIES, COUNT_PAGE_BYTES)?;
-            for (key, stored) in page.entries {
-                let seen = self.mask.above(&key, stored.clone());
-                has_dead |= seen.as_ref() != Some(&stored);
-                if let Some(entry) = seen {
-                    let (bytes, nature) = (entry.len(), vnode.nature(&entry));
-                    tally.add(&key, &SizedMeta { bytes, nature });
-                    schedule.observe(&key, Some(&entry));
-                    due.note_entry(&key, &nature, true);
-                    has_unstamped |= nature.newest == 0;
-                    note_newest(&mut newest, &key, nature.newest);
-                    self.queue_purge_if_changed(&key, None, &nature);
-                }
-            }
-            match page.next {
-                Some(next) => from = next,
-                None => break,
-            }
-        }
-        self.tally = tally;
-        self.due = due;
-        self.schedule = schedule;
-        self.newest = newest;
-        self.has_unstamped = has_unstamped;
-        has_dead |= self.count_hints(store, vnode)?;
-        self.mask.set(has_dead);
-        self.miscounted = false;
-        self.is_estimate = false;
-        self.initial_count = None;
-        Ok(())
-    }
-
-    /// Returns whether a count in one step would delay the replica's requests noticeably.
-    pub(super) fn is_slow_to_count(&self) -> bool {
-        let Totals { entries, bytes, .. } = self.totals();
-        entries.max(bytes >> 10) >= self.sizes.recount_entries
-    }
-
-    /// Like [`ReplicaStore::count`], but only begins the count of a large replica.
-    pub(super) fn count_again(
-        &mut self,
-        store: &dyn Store,
-        vnode: &dyn Vnode,
-    ) -> Result<(), Error> {
-        // The calls of a user-defined service need exact totals.
-        if !self.is_slow_to_count() || self.id.service != KV {
-            return self.count(store, vnode);
-        }
-        self.begin_count();
-        if let Some(count) = &mut self.initial_count {
-            count.is_repeated = true;
-        }
-        // The first step counts the hints, on which hinted handoff relies.
-        self.count_step(
-            store,
-            vnode,
-            CountLimit {
-                entries: 0,
-                bytes: 0,
-            },
-        )
-    }
-
-    /// Recounts the hints. Returns whether flushed hints remain.
-    pub(super) fn count_hints(
-        &mut self,
-        store: &dyn Store,
-        vnode: &dyn Vnode,
-    ) -> Result<bool, Error> {
-        let (mut hints, mut has_dead) = (HintCounts::default(), false);
-        let (mut from, to) = self.range(Space::Hint);
-        loop {
-            let page = self.stored(store, &from, &to, COUNT_PAGE_ENTRIES, COUNT_PAGE_BYTES)?;
-            for (key, stored) in page.entries {
-                let seen = self.mask.above(&key, stored.clone());
-                has_dead |= seen.as_ref() != Some(&stored);
-                if let Some(hint) = seen {
-                    hints.add(&key, &hint);
-                    note_newest(&mut self.newest, &key, newest_of_hint(hint, vnode));
-                }
-            }
-            match page.next {
-                Some(next) => from = next,
-                None => break,
-            }
-        }
-        self.hints = hints;
-        Ok(has_dead)
-    }
-}
 
 /// Aggregate statistics of a set of entries.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -163,16 +57,8 @@ impl Tally {
 
     /// Adds an entry.
     pub(super) fn add(&mut self, key: &[u8], entry: &SizedMeta) {
-        let keys = self.keyspace_counts(StoreKey::keyspace_of(key).unwrap_or(DEFAULT_KEYSPACE));
-        keys.live += u64::from(entry.nature.is_value);
-        keys.ending += u64::from(has_expiry(&entry.nature));
-        self.parts += u64::from(is_part(key, &entry.nature));
-        let totals = &mut self.totals;
-        totals.entries += 1;
-        totals.bytes += (key.len() + entry.bytes) as u64;
-        let hash = entry_hash(key, entry.nature.digest);
-        totals.hash = totals.hash.wrapping_add(hash);
-        self.tree.add(key, hash);
+        self.add_key(key, &entry.nature);
+        self.add_to_totals(key, entry);
         if let Some(second) = self.audit.tally_for(key) {
             second.add(key, entry);
         }
@@ -180,10 +66,42 @@ impl Tally {
 
     /// Removes an entry.
     pub(super) fn remove(&mut self, key: &[u8], entry: &SizedMeta) {
-        let (is_value, has_expiry) = (entry.nature.is_value, has_expiry(&entry.nature));
+        self.remove_key(key, &entry.nature);
+        self.remove_from_totals(key, entry);
+        if let Some(second) = self.audit.tally_for(key) {
+            second.remove(key, entry);
+        }
+    }
+
+    #[inline]
+    pub(super) fn add_key(&mut self, key: &[u8], nature: &EntryMeta) {
         let keys = self.keyspace_counts(StoreKey::keyspace_of(key).unwrap_or(DEFAULT_KEYSPACE));
-        keys.live = keys.live.saturating_sub(u64::from(is_value));
-        keys.ending = keys.ending.saturating_sub(u64::from(has_expiry));
+        keys.live += u64::from(nature.is_value);
+        keys.ending += u64::from(has_expiry(nature));
+    }
+
+    #[inline]
+    pub(super) fn remove_key(&mut self, key: &[u8], nature: &EntryMeta) {
+        let keys = self.keyspace_counts(StoreKey::keyspace_of(key).unwrap_or(DEFAULT_KEYSPACE));
+        keys.live = keys.live.saturating_sub(u64::from(nature.is_value));
+        keys.ending = keys.ending.saturating_sub(u64::from(has_expiry(nature)));
+    }
+
+    /// Adds an entry to everything but the key counts.
+    #[inline]
+    pub(super) fn add_to_totals(&mut self, key: &[u8], entry: &SizedMeta) {
+        self.parts += u64::from(is_part(key, &entry.nature));
+        let totals = &mut self.totals;
+        totals.entries += 1;
+        totals.bytes += (key.len() + entry.bytes) as u64;
+        let hash = entry_hash(key, entry.nature.digest);
+        totals.hash = totals.hash.wrapping_add(hash);
+        self.tree.add(key, hash);
+    }
+
+    /// Removes an entry from everything but the key counts.
+    #[inline]
+    pub(super) fn remove_from_totals(&mut self, key: &[u8], entry: &SizedMeta) {
         let was_part = is_part(key, &entry.nature);
         self.parts = self.parts.saturating_sub(u64::from(was_part));
         let totals = &mut self.totals;
@@ -193,9 +111,6 @@ impl Tally {
         let hash = entry_hash(key, entry.nature.digest);
         totals.hash = totals.hash.wrapping_sub(hash);
         self.tree.remove(key, hash);
-        if let Some(second) = self.audit.tally_for(key) {
-            second.remove(key, entry);
-        }
     }
 
     /// Returns whether two tallies of the same slots describe the same entries.

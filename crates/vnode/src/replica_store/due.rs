@@ -183,15 +183,7 @@ impl DueIndex {
         (Section::of(from).0..end).for_each(|section| self.lower(due, section, at_ms));
     }
 
-    /// Records a stored entry. `may_lack_collection` is false if the entry is an element whose
-    /// metadata record is known to exist.
-    pub(super) fn note_entry(&mut self, key: &[u8], meta: &EntryMeta, may_lack_collection: bool) {
-        self.note(Due::Expiry, key, meta.ends_ms);
-        self.note(Due::Tombstone, key, meta.trace_ms);
-        self.note_rare_kinds(key, meta, may_lack_collection);
-    }
-
-    /// Like [`DueIndex::note_entry`], without the entry's expiry and deletion.
+    /// Records the times at which an entry is due, apart from its expiry and deletion.
     pub(super) fn note_rare_kinds(
         &mut self,
         key: &[u8],

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use rkv_ring::{NodeName, RingId};
+use rkv_storage::{Space, StoreKey};
 use serde::{Deserialize, Serialize};
 
 use crate::transfer::progress::Amount;
@@ -36,6 +37,13 @@ pub struct Head {
 }
 
 impl Hint {
+    /// Returns the data key to which a stored pair refers, if it is a key-only hint.
+    pub(crate) fn named_key(key: &Bytes, stored: &Bytes) -> Option<Bytes> {
+        let is_key_only = StoreKey::space_of(key) == Some(Space::Hint)
+            && Hint::decode(stored.clone()).is_some_and(|hint| hint.entry.is_none());
+        is_key_only.then(|| StoreKey::respace(key, Space::Data))
+    }
+
     /// Creates an empty hint under `ring`.
     pub fn under(ring: RingId) -> Hint {
         Hint {

@@ -5,7 +5,7 @@ use rkv_ring::NodeName;
 use rkv_storage::{Error, Space, Store, StoreKey};
 
 use super::hint::{Head, Hint};
-use super::{Contents, Write};
+use super::{Contents, StoredEntries, Write};
 use crate::cx::Cx;
 use crate::service::Merged;
 
@@ -59,23 +59,20 @@ impl Contents<'_> {
         Ok(stored.and_then(Hint::decode))
     }
 
-    /// Returns the writes that copy entries into their key-only hints, which would otherwise refer
-    /// to dropped data.
-    pub(crate) fn hints_with_entries(&self, cx: &Cx<'_>) -> Result<Vec<Write>, Error> {
+    /// Returns the writes that copy entries into the key-only hints of a page, which would otherwise
+    /// refer to deleted data.
+    pub(crate) fn hints_with_entries(
+        &self,
+        store: &dyn Store,
+        page: StoredEntries,
+    ) -> Result<Vec<Write>, Error> {
         let mut writes = Vec::new();
-        let replica = self.holding;
-        if !replica.may_have_hints() {
-            return Ok(writes);
-        }
-        let (from, to) = replica.range(Space::Hint);
-        let all = usize::MAX;
-        let page = replica.page(cx.store, &from, &to, all, all)?;
-        for (key, raw) in page.entries {
+        for (key, raw) in page {
             let Some(mut hint) = Hint::decode(raw).filter(|hint| hint.entry.is_none()) else {
                 continue;
             };
             let data_key = StoreKey::respace(&key, Space::Data);
-            hint.entry = replica.get(cx.store, &data_key)?;
+            hint.entry = self.holding.get(store, &data_key)?;
             let kept = hint.entry.is_some().then(|| hint.encode());
             writes.push(Write::new(key, kept));
         }

@@ -2,30 +2,23 @@
 //!
 //! Range hashes are kept per slot, so they are exact immediately. When a replica is split, the
 //! other totals are divided in proportion to the entry counts, so that the shares add up to the
-//! original. These estimates are recounted later, one replica at a time.
+//! original. An audit replaces these estimates.
 
-use rkv_storage::{Space, Store};
+use rkv_storage::Space;
 
+use super::ReplicaStore;
 use super::audit::Audit;
 use super::count::Tally;
-use super::{ReplicaStore, Vnode};
-
-/// A replica with at most this many entries is recounted immediately.
-const MAX_INLINE_RECOUNT: u64 = 1_024;
 
 impl ReplicaStore {
     /// Takes over this replica's slots from `parts`, which must have no writes in flight.
-    pub(crate) fn inherit(
-        &mut self,
-        parts: &[&ReplicaStore],
-        store: &dyn Store,
-        vnode: &dyn Vnode,
-    ) {
+    pub(crate) fn inherit(&mut self, parts: &[&ReplicaStore]) {
         for part in parts {
             self.is_estimate |= self.tally.inherit(&part.tally) || part.is_estimate;
             self.miscounted |= part.miscounted;
             self.sizes = part.sizes;
             self.due.inherit(&part.due);
+            self.keyspace_slots.inherit(&part.keyspace_slots);
             self.schedule
                 .inherit(&part.schedule, self.range(Space::Data));
             self.has_unstamped |= part.has_unstamped;
@@ -44,37 +37,13 @@ impl ReplicaStore {
             self.mask.set_floors(part.mask.floors().clone());
         }
         self.mask.set(parts.iter().any(|part| part.mask.is_on()));
-        let counted = if !parts.iter().all(|part| part.is_counted()) {
+        if parts.iter().any(|part| part.counting.is_counting_entries()) {
             self.begin_count();
-            Ok(())
-        } else if self.miscounted
-            || (self.is_estimate && self.tally.totals.entries <= MAX_INLINE_RECOUNT)
-        {
-            self.count_again(store, vnode)
-        } else if parts.iter().any(|part| part.hints.count() > 0) {
-            self.count_hints(store, vnode).map(drop)
-        } else {
-            Ok(())
-        };
-        self.miscounted |= counted.is_err();
-    }
-
-    /// Recounts the replica if its totals are estimates. A large one takes a step of an audit
-    /// instead, so that its range hashes stay in use.
-    pub(crate) fn count_estimate(&mut self, store: &dyn Store, vnode: &dyn Vnode) {
-        if !self.is_estimate || !self.drops.is_empty() {
-            return;
+        } else if self.miscounted || parts.iter().any(|part| part.counting.flush.is_some()) {
+            self.count_again();
+        } else if parts.iter().any(|part| part.may_have_hints()) {
+            self.begin_hint_count();
         }
-        let counted = match self.is_slow_to_count() && !self.miscounted {
-            true => self.audit_step(store, vnode).map(drop),
-            false => self.count_again(store, vnode),
-        };
-        self.miscounted |= counted.is_err();
-    }
-
-    /// Returns whether some totals are estimates.
-    pub(crate) fn is_estimate(&self) -> bool {
-        self.is_estimate
     }
 }
 

@@ -297,12 +297,13 @@ impl Marks {
         }
     }
 
-    /// Forgets all marks, because the replica is dropped.
+    /// Forgets all marks, because the replica is dropped. Loading the stored ones then deletes them.
     pub(super) fn reset(&mut self) {
         for marks in self.keyspaces.values_mut() {
             *marks = KeyspaceMarks::default();
         }
         self.recovery = None;
+        self.schedule_load(None);
     }
 
     /// Starts to mark all entries again.
@@ -342,7 +343,7 @@ impl ReplicaStore {
     ) -> Result<Vec<Write>, Error> {
         let marks = &self.marks.keyspaces[&keyspace];
         let room = (2 * self.marks.limit(keyspace)).saturating_sub(marks.bytes);
-        let may_load = room >= MARK_BYTES && self.drops.is_empty();
+        let may_load = room >= MARK_BYTES;
         let (Some(load), Some(logs), true) = (&marks.load, &self.marks.logs, may_load) else {
             return Ok(Vec::new());
         };

@@ -4,8 +4,16 @@ use bytes::Bytes;
 use rkv_ring::FlushWatermarks;
 use rkv_storage::{Space, StoreKey};
 
+use super::keyspace_slots::Prefixes;
 use crate::replica_store::hint::Hint;
 use crate::service::FlushFilter;
+
+/// The entries that a sweep must read. It reads all hints in any case.
+#[derive(Debug)]
+pub(super) enum SweepScope {
+    Everything,
+    Prefixes(Prefixes),
+}
 
 /// Filters a replica's entries by the flush watermarks.
 pub struct Mask {
@@ -13,6 +21,8 @@ pub struct Mask {
     cut: FlushFilter,
     /// If false, neither the store nor any in-flight write contains flushed data.
     is_on: bool,
+    /// Where flushed data may be, apart from the scope of the sweep in progress.
+    unswept: Option<SweepScope>,
 }
 
 impl Mask {
@@ -22,6 +32,7 @@ impl Mask {
             floors: FlushWatermarks::default(),
             cut,
             is_on: false,
+            unswept: None,
         }
     }
 
@@ -43,6 +54,35 @@ impl Mask {
     /// Turns the mask on or off. It stays off if there are no watermarks.
     pub fn set(&mut self, is_on: bool) {
         self.is_on = is_on && !self.floors.is_empty();
+        self.unswept = self.is_on.then_some(SweepScope::Everything);
+    }
+
+    /// Turns the mask on, because entries under `prefixes`, or hints, have been flushed.
+    pub(super) fn add_flushed(&mut self, prefixes: &Prefixes) {
+        self.is_on = true;
+        match &mut self.unswept {
+            Some(SweepScope::Everything) => {}
+            Some(SweepScope::Prefixes(unswept)) => unswept.add(prefixes),
+            None => self.unswept = Some(SweepScope::Prefixes(prefixes.clone())),
+        }
+    }
+
+    /// Returns the scope of the next sweep, which becomes responsible for it.
+    pub(super) fn take_unswept(&mut self) -> SweepScope {
+        self.unswept.take().unwrap_or(SweepScope::Everything)
+    }
+
+    /// Turns the mask off, unless there has been a flush or a failed write since the sweep began.
+    pub(super) fn swept(&mut self) {
+        self.is_on &= self.unswept.is_some();
+    }
+
+    /// Returns the part of a stored entry that is above `watermark`.
+    pub(super) fn cut_at(&self, stored: &Bytes, watermark: u64) -> Option<Bytes> {
+        match watermark {
+            0 => Some(stored.clone()),
+            _ => (self.cut)(stored, watermark),
+        }
     }
 
     /// Returns the visible part of the value stored under `key`, if any.

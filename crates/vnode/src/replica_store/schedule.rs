@@ -156,6 +156,16 @@ impl Schedule {
         }
     }
 
+    /// Like [`Schedule::observe`], for an entry that a count has read. One that is indexed already
+    /// keeps its state, because it may be running.
+    pub(super) fn observe_stored(&mut self, key: &Bytes, entry: &Bytes) {
+        let queue = self.queue_of(key);
+        let indexed = queue.and_then(|queue| queue.items.get(key).map(|item| item.due_ms));
+        if indexed.is_none() || indexed != due_ms(entry) {
+            self.observe(key, Some(entry));
+        }
+    }
+
     /// Has a running timer or message run again after a delay. Returns the number of its failures.
     pub(crate) fn retry(&mut self, key: &Bytes, now_ms: u64) -> u32 {
         self.queue_of(key)

@@ -113,6 +113,9 @@ impl ReplicaStore {
         self.tally = summary.tally;
         self.tally.audit.require();
         self.due.add_times(&summary.due);
+        for keyspace in summary.newest.keys() {
+            self.keyspace_slots.note_everywhere(*keyspace);
+        }
         self.newest = summary.newest;
         self.has_unstamped = summary.has_unstamped;
         self.purge_queue.extend(summary.purges);

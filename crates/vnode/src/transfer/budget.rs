@@ -3,9 +3,8 @@
 //! The limit is a token bucket, refilled from the monotonic clock. One page may overdraw the
 //! bucket; nothing more is sent until the debt is repaid. More urgent transfers may run a larger
 //! debt, so hints take priority over repair, and repair over handoff. Writes forwarded during a
-//! handoff are client traffic and are not counted. Handoffs also yield to requests: see
-//! [`crate::transfer::throttle`]. The snapshots for new Raft replicas share the bucket, with the
-//! priority of repair.
+//! handoff are client traffic and are not counted. The snapshots for new Raft replicas share the
+//! bucket, with the priority of repair.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,7 +12,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 
 use crate::transfer::scan_budget::ScanBudget;
-use crate::transfer::throttle::Throttle;
 
 /// The priority class of a transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,8 +44,11 @@ pub struct Budget {
     /// 0 means unlimited.
     bytes_per_s: AtomicU64,
     bucket: Mutex<Bucket>,
-    /// Slows handoffs down while the node serves requests.
-    pub courtesy: Throttle,
+    /// Unused.
+    #[doc(hidden)]
+    #[deprecated(note = "handoffs run in slices of background work")]
+    #[allow(deprecated)]
+    pub courtesy: crate::compat::throttle::Throttle,
     /// Limits the reads of expiry and reaping.
     pub(crate) scans: ScanBudget,
     /// Set only by tests.
@@ -82,7 +83,8 @@ impl Budget {
         Budget {
             bytes_per_s: AtomicU64::new(bytes_per_s.min(MAX_BYTES_PER_S)),
             bucket: Mutex::default(),
-            courtesy: Throttle::default(),
+            #[allow(deprecated)]
+            courtesy: Default::default(),
             scans: ScanBudget::default(),
             chunk_override: OnceLock::new(),
         }
@@ -106,8 +108,7 @@ impl Budget {
 
     /// Returns whether a transfer of this class may send now.
     pub fn allows(&self, urgency: Urgency, now_ms: u64) -> bool {
-        let flows = self.rate() == 0 || self.left(now_ms) > -urgency.debt() * self.full();
-        flows && (urgency != Urgency::Move || self.courtesy.allows(now_ms))
+        self.rate() == 0 || self.left(now_ms) > -urgency.debt() * self.full()
     }
 
     /// Charges `bytes` that were sent to the budget.

@@ -1,6 +1,7 @@
 //! Tests of complete hosts, one topic per module. They share one binary to save build time.
 
 mod actors;
+mod background;
 mod counting;
 mod disk_errors;
 mod drop_replica;

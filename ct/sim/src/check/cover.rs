@@ -8,6 +8,7 @@ use rkv_quorum::Version;
 use rkv_ring::{Partition, PartitionCount};
 use rkv_storage::{Space, StoreKey};
 use rkv_vnode::Phase;
+use rkv_vnode::actor::Actor;
 
 use crate::check::flushed::Flushed;
 use crate::node::SimNode;
@@ -45,9 +46,9 @@ impl Cover {
                     service: ServiceId(1),
                     partition,
                 };
-                let look = |phase: &Phase, _: &_| {
+                let look = |phase: &Phase, actor: &Actor| {
                     let receiving = matches!(phase, Phase::Receiving { .. });
-                    (receiving, *phase == Phase::Absent)
+                    (receiving, *phase == Phase::Absent || actor.is_deleting())
                 };
                 let Some((receiving, absent)) = running.engine.host().inspect(copy, look) else {
                     continue;
@@ -62,7 +63,7 @@ impl Cover {
     }
 }
 
-/// Fails unless an owner has synced each entry of a dropped replica. The drop is still queued, so
+/// Fails unless an owner has synced each entry of a dropped replica. The deletion has only begun, so
 /// the entries are visible on disk. Entries below the highest flush watermark are exempt, because
 /// an owner may have purged them.
 fn covered(

@@ -38,6 +38,7 @@
 //! | `change_log` | 30 to 34: readers and mirrors get exactly the committed changes |
 //! | `sites` | 40 to 47: two sites, a watcher and a restore converge, and no deleted key returns |
 //! | `services` | 50 to 55: the replies, executors, timers and messages of user-defined services |
+//! | `bounded_steps` | 58: no step reads a number of entries that grows with the data |
 //!
 //! In runs with only clock faults, `world/clocks.rs` also checks that no log time is more than 5 s
 //! ahead of true time.
@@ -60,6 +61,7 @@ use crate::history::History;
 use crate::node::SimNode;
 
 pub mod available;
+pub(crate) mod bounded_steps;
 pub(crate) mod change_log;
 pub mod clocks;
 pub mod collections;

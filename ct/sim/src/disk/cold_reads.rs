@@ -1,7 +1,10 @@
 //! A cache whose hits are arbitrary, in front of a disk whose reads are slow for most of the time.
 
+use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
@@ -10,6 +13,8 @@ use rkv_storage::{Span, SpanRequest};
 
 /// The number of unfinished fetches at which the queue is full.
 const MAX_FETCHES: usize = 256;
+/// The number of fetched ranges that stay cached.
+const MAX_FETCHED_RANGES: usize = 1_024;
 
 /// The fetches of one disk.
 #[derive(Default)]
@@ -18,6 +23,10 @@ pub(crate) struct ColdReads(Mutex<Option<State>>);
 struct State {
     rng: ChaCha8Rng,
     is_slow: bool,
+    /// Whether reads stay slow. Only then can a job know that it must fetch.
+    is_always_slow: bool,
+    /// The ranges of the latest fetches.
+    fetched: VecDeque<Range<Bytes>>,
     fetches: Vec<Fetch>,
     wake: Arc<dyn Fn() + Send + Sync>,
 }
@@ -28,6 +37,8 @@ impl ColdReads {
         *self.0.lock() = Some(State {
             rng: ChaCha8Rng::seed_from_u64(seed),
             is_slow: true,
+            is_always_slow: seed.is_multiple_of(3),
+            fetched: VecDeque::new(),
             fetches: Vec::new(),
             wake,
         });
@@ -40,12 +51,20 @@ impl ColdReads {
     /// Returns whether reads are slow, which may change between any two of them.
     pub(super) fn is_slow(&self) -> bool {
         let is_slow = self.with_state(|state| {
-            if state.rng.random_ratio(1, 200) {
+            if !state.is_always_slow && state.rng.random_ratio(1, 200) {
                 state.is_slow = state.rng.random_ratio(4, 5);
             }
             state.is_slow
         });
         is_slow == Some(true)
+    }
+
+    /// Returns `false` if a read from `start` on certainly waits for the disk.
+    pub(super) fn has_fetched(&self, start: &Bytes) -> bool {
+        let is_cached = |state: &mut State| {
+            !state.is_always_slow || state.fetched.iter().any(|range| range.contains(start))
+        };
+        self.with_state(is_cached) != Some(false)
     }
 
     /// Returns whether a fetch is unfinished.
@@ -57,7 +76,12 @@ impl ColdReads {
     pub(crate) fn finish_one(&self) {
         let fetch = self.with_state(|state| {
             let at = state.rng.random_range(0..state.fetches.len());
-            state.fetches.swap_remove(at)
+            let fetch = state.fetches.swap_remove(at);
+            for range in fetch.reads.iter().filter_map(Read::range) {
+                state.fetched.push_front(range);
+            }
+            state.fetched.truncate(MAX_FETCHED_RANGES);
+            fetch
         });
         fetch.into_iter().for_each(|fetch| (fetch.done)());
     }

@@ -196,6 +196,7 @@ impl World {
             host.use_small_chunks(entries as usize);
         }
         self.enlarge_store(node, &host, wishes);
+        self.drive_slices(node, &host, wishes);
         let node_core = NodeCore::start(
             host,
             world,
@@ -244,6 +245,9 @@ impl World {
         let engine = running.engine.clone();
         let wishes = running.wishes.clone();
         act(&engine);
+        if let Some(violation) = self.nodes[node].disk.bounded_steps.take_violation() {
+            self.node_violation.get_or_insert(violation);
+        }
         let boot = self.nodes[node].boot;
         let wished = std::mem::take(&mut *wishes.lock());
         for wish in wished {
@@ -286,6 +290,7 @@ impl World {
             },
             NodeEffect::Spawn(work) => self.schedule_spawned(node, boot, work),
             NodeEffect::DiskJob => self.queued(node, boot),
+            NodeEffect::Slice => self.schedule_slice(node, boot),
             NodeEffect::Fetch => {
                 let after = self.fetch_ms();
                 self.push(after, SimEvent::Fetched { node, boot });

@@ -26,6 +26,11 @@ pub(super) enum SimEvent {
         node: usize,
         boot: u64,
     },
+    /// A node runs a slice of background work.
+    Slice {
+        node: usize,
+        boot: u64,
+    },
     DiskJob {
         node: usize,
         boot: u64,
@@ -159,6 +164,7 @@ impl SimEvent {
             | SimEvent::Tick { node, .. }
             | SimEvent::DiskJob { node, .. }
             | SimEvent::Fetched { node, .. }
+            | SimEvent::Slice { node, .. }
             | SimEvent::DiskCompletion { node, .. }
             | SimEvent::DiskSync { node }
             | SimEvent::Keeper { node, .. }
@@ -242,6 +248,11 @@ impl World {
                     self.observer.before_fetch_ends(&self.nodes, node);
                     let disk = self.nodes[node].disk.clone();
                     self.with(node, |_| disk.cold_reads.finish_one());
+                }
+            }
+            SimEvent::Slice { node, boot } => {
+                if self.runs(node, boot) {
+                    self.run_slice(node, boot);
                 }
             }
             SimEvent::DiskCompletion { node, boot } => {

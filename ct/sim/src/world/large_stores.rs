@@ -58,7 +58,7 @@ impl World {
 
     pub(super) fn check_warning(&mut self, text: &str) {
         if text.contains(WRONG_SUMMARY) {
-            self.wrong_summary = Some(format!("56 exact summaries: {text}"));
+            self.node_violation = Some(format!("56 exact summaries: {text}"));
         }
     }
 }

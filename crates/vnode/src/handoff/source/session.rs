@@ -21,6 +21,7 @@ use rkv_ring::{NodeName, RingId};
 use rkv_storage::fetch::{Read, ReadAhead};
 use rkv_storage::{Error, Space};
 
+use crate::background::Activity;
 use crate::cx::Cx;
 use crate::effect::Effect;
 use crate::fault::Fault;
@@ -36,10 +37,10 @@ pub const SILENCE_MS: u64 = 2_000;
 const REPEAT_MS: u64 = 300;
 /// Maximum number of pages in flight.
 const MAX_PAGES_IN_FLIGHT: u64 = 8;
-/// Maximum entries and approximate bytes per page. Bounds the delay of a request queued behind it.
+/// Maximum entries and approximate bytes per page.
 const PAGE_ENTRIES: usize = 128;
 const PAGE_BYTES: usize = 256 << 10;
-/// An idle node sends a large replica in longer pages, because each costs a seek on both nodes.
+/// A large replica is sent in longer pages, because each costs a seek on both nodes.
 const LARGE_REPLICA_ENTRIES: u64 = 16_384;
 const LARGE_PAGE_ENTRIES: usize = 512;
 
@@ -225,7 +226,7 @@ impl HandoffOut {
         Ok(true)
     }
 
-    /// Sends all pages and barriers that are due. Fails if the store cannot be read.
+    /// Sends the page or the barrier that is due. Fails if the store cannot be read.
     pub fn pump(
         &mut self,
         cx: &Cx<'_>,
@@ -278,7 +279,7 @@ impl HandoffOut {
     }
 
     /// Sends a page of the entries that the target is missing, or continues searching for them.
-    /// Returns whether another page may be ready immediately.
+    /// Returns whether there may be another page.
     fn send_missing(
         &mut self,
         cx: &Cx<'_>,
@@ -292,9 +293,14 @@ impl HandoffOut {
         if !resumed.has_lacking() {
             resumed.pump(cx, contents, ids, effects)?;
         }
+        let max_entries = contents.holding.page_entries(PAGE_ENTRIES);
+        let lookups = || resumed.lookups_of_lacking(max_entries);
+        if !resumed.has_lacking() || !cx.may_read(Activity::Handoff, &mut self.read_ahead, lookups)
+        {
+            return Ok(false);
+        }
         let max_bytes = cx.budget.message_bytes(PAGE_BYTES);
         let (mut entries, mut bytes) = (Vec::new(), 0);
-        let max_entries = cx.budget.courtesy.page_entries(cx.now_ms, PAGE_ENTRIES);
         while entries.len() < max_entries && bytes < max_bytes {
             let Some(key) = resumed.next_lacking() else {
                 break;
@@ -304,14 +310,13 @@ impl HandoffOut {
                 entries.push((key, value));
             }
         }
-        let is_some = !entries.is_empty();
-        if is_some {
+        if !entries.is_empty() {
             self.send_page(cx, &entries, effects);
         }
-        Ok(is_some)
+        Ok(true)
     }
 
-    /// Sends the page at the cursor. Returns whether another page may be ready immediately.
+    /// Sends the page at the cursor. Returns whether there may be another page.
     fn send_next_range(
         &mut self,
         cx: &Cx<'_>,
@@ -323,23 +328,20 @@ impl HandoffOut {
         };
         let end = replica.range(Space::Data).1;
         let bytes = cx.budget.message_bytes(PAGE_BYTES);
-        let entries = match cx.budget.courtesy.page_entries(cx.now_ms, PAGE_ENTRIES) {
-            PAGE_ENTRIES if replica.totals().entries >= LARGE_REPLICA_ENTRIES => LARGE_PAGE_ENTRIES,
-            entries => entries,
-        };
-        if !cx.is_page_ready(&mut self.read_ahead, || {
-            Read::page(cursor, &end, entries, bytes)
-        }) {
+        let entries = replica.page_entries(match replica.totals().entries {
+            ..LARGE_REPLICA_ENTRIES => PAGE_ENTRIES,
+            _ => LARGE_PAGE_ENTRIES,
+        });
+        let read = || vec![Read::page(cursor, &end, entries, bytes)];
+        if !cx.may_read(Activity::Handoff, &mut self.read_ahead, read) {
             return Ok(false);
         }
         let page = replica.page_step(cx.store, cursor..&end, entries, bytes)?;
-        if page.is_interrupted() {
-            cx.budget.courtesy.resume_soon();
-        } else if !page.entries.is_empty() {
+        if !page.entries.is_empty() {
             self.send_page(cx, &page.entries, effects);
         }
         self.cursor = page.next;
-        Ok(!page.entries.is_empty())
+        Ok(true)
     }
 
     fn send_page(&mut self, cx: &Cx<'_>, entries: &[(Bytes, Bytes)], effects: &mut Vec<Effect>) {

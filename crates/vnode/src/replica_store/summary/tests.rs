@@ -6,7 +6,7 @@ use crate::fixtures::{
     DELETED_COLLECTION, EXPIRED, Fixture, ID, TOMBSTONE, TestVnode, VALUE, flushed, key,
 };
 use crate::phase::Phase;
-use crate::replica_store::{AuditStep, CountLimit, LargeSizes, Write};
+use crate::replica_store::Write;
 use crate::service::Vnode;
 
 const RECORD: Record = Record {
@@ -44,15 +44,13 @@ fn stored(replica: &ReplicaStore) -> Bytes {
     replica.summary().unwrap().encode_in(&RECORD).unwrap()
 }
 
-/// Opens `replica` from a stored record, and counts at most one entry.
+/// Opens `replica` from a stored record, and counts its hints and one page.
 fn open(node: &Fixture, mut replica: ReplicaStore, record: &[u8]) -> ReplicaStore {
     replica.begin_count();
     replica.adopt_summary(Summary::decode_from(record).unwrap());
-    let limit = CountLimit {
-        entries: 1,
-        bytes: 1,
-    };
-    replica.count_step(&node.store, &TestVnode, limit).unwrap();
+    for _ in 0..2 {
+        replica.count_step(&node.store, &TestVnode).unwrap();
+    }
     replica
 }
 
@@ -128,44 +126,37 @@ fn audit_finds_a_stale_summary_and_is_not_misled_by_writes() {
         }
         let mut replica = open(&node, node.replica_with(&[]), &record);
         let mut hundreds = (0..).step_by(100);
-        let end = loop {
-            match replica.audit_step(&node.store, &TestVnode).unwrap() {
-                AuditStep::Read(_) => {}
-                end => break end,
-            }
+        replica.request_audit();
+        let mut is_mismatch = false;
+        while replica.needs_audit() {
+            is_mismatch = replica.advance_audit(&node.cx(), &TestVnode).unwrap();
             let first: u16 = hundreds.next().unwrap();
             node.apply(
                 &mut replica,
                 [first, first + 99].map(|it| Write::put(numbered_key(it), TOMBSTONE)),
             );
-        };
-        assert_eq!(
-            (end == AuditStep::Mismatch, replica.is_counted()),
-            (is_stale, !is_stale)
-        );
+        }
+        assert_eq!((is_mismatch, replica.is_counted()), (is_stale, !is_stale));
     }
 }
 
 #[test]
-fn large_replica_is_counted_again_in_steps() {
+fn replica_is_counted_again_in_steps() {
     let node = Fixture::new(&["a"]);
     let mut replica = large_replica(&node);
     let exact = replica.tally.clone();
-    replica.sizes = LargeSizes::ANY;
 
     (replica.is_estimate, replica.tally.totals.bytes) = (true, 1);
-    for _ in 0..4 {
-        assert!(replica.is_estimate() && replica.is_exact());
-        replica.count_estimate(&node.store, &TestVnode);
+    for _ in 0..8 {
+        assert!(replica.needs_audit() && replica.is_exact());
+        replica.advance_audit(&node.cx(), &TestVnode).unwrap();
     }
-    assert!(!replica.is_estimate() && replica.tally.has_same_counts(&exact));
+    assert!(!replica.needs_audit() && replica.tally.has_same_counts(&exact));
 
-    replica.invalidate_totals(&node.store, &TestVnode);
-    for _ in 0..4 {
+    replica.request_recount();
+    for _ in 0..9 {
         assert!(!replica.is_counted() && replica.knows_newest());
-        replica
-            .count_step(&node.store, &TestVnode, CountLimit::STEP)
-            .unwrap();
+        replica.count_step(&node.store, &TestVnode).unwrap();
     }
     assert!(replica.is_exact() && replica.tally.has_same_counts(&exact));
 }

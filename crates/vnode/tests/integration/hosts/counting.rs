@@ -93,10 +93,10 @@ fn restart_reads_a_bounded_number_of_entries() {
     let (mut ring, engine) = cluster(6_000);
     engine.scanned.store(0, Ordering::Relaxed);
     ring.restart("b");
-    assert!(engine.scanned.load(Ordering::Relaxed) <= 300);
+    assert!(engine.scanned.load(Ordering::Relaxed) <= 600);
     assert!(report(&ring, "b").counting && !report(&ring, "b").whole);
 
-    // Each step of the count exceeds the budget of a tick. Writes land on both sides of the cursor.
+    // Each tick is followed by one slice of the count. Writes land on both sides of the cursor.
     ring.steps_take(6_000);
     for (round, value) in [(0, "w"), (1, "xx"), (2, "yyy")] {
         for node in ["a", "b"] {
