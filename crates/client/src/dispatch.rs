@@ -12,9 +12,11 @@
 //! A write in a session also moves on if a node fails or stays silent.
 //!
 //! - [`operation`]: the request and its parameters
+//! - [`schedule`]: decides when a pending request is also sent to the next node
 //! - [`session`]: makes a write to a Raft group safe to retry
 //! - [`routing`]: orders the candidate nodes; [`leaders`] caches the leaders of shards
 //! - [`distance`]: finds the nodes that are slow coordinators
+//! - [`silence`]: finds the nodes that have stopped replying
 //! - [`calls`]: matches replies to in-flight requests
 //! - [`connection`]: carries them over TCP, or to a node in the same process
 //! - [`topology`]: refreshes the ring and probes unreachable nodes
@@ -25,7 +27,9 @@ mod distance;
 pub(crate) mod leaders;
 pub(crate) mod operation;
 pub(crate) mod routing;
+mod schedule;
 mod session;
+mod silence;
 pub(crate) mod topology;
 
 use std::future::poll_fn;
@@ -48,11 +52,12 @@ use crate::retry::RetryPolicy;
 use calls::{PendingCall, Response};
 use operation::Operation;
 use routing::{First, Routing};
+use schedule::{Resend, Schedule};
 use session::Sessions;
 use topology::Shared;
 
-/// Delay after which an idempotent request is also sent to a second node.
-const HEDGE_AFTER: Duration = Duration::from_millis(500);
+/// One in this many timely requests records its duration.
+const ROUND_TRIP_SAMPLING: usize = 16;
 /// How much earlier than the client a node times out, so that its per-replica results still arrive
 /// in time.
 const REPLY_MARGIN: Duration = Duration::from_millis(100);
@@ -203,21 +208,30 @@ impl Dispatcher {
             },
         };
         let avoids_distant = tries == 0 && leader.is_none();
+        let silences = &shared.calls.silences;
+        let silent = silences.silent_nodes();
         let mut candidates = routing
             .candidates(&operation.key, tries as usize, first, |node| {
-                lost.contains(node) || avoids_distant && shared.distances.is_distant(node)
+                lost.contains(node)
+                    || silent.contains(node)
+                    || avoids_distant && shared.distances.is_distant(node)
             })
             .into_iter();
+        drop(silent);
         let mut next = |now| {
             let peer = candidates.next()?;
             let within = until.saturating_duration_since(now);
             Some((peer, self.send(peer, &routing, operation, session, within)))
         };
         let mut pending: SmallVec<[_; 2]> = SmallVec::new();
-        let resend_at = |now: Instant| session.map(|it| now + it.resend_after);
-        let hedge_at = operation.is_repeatable.then(|| now + HEDGE_AFTER);
-        let mut hedge_at = hedge_at.or(resend_at(now)).filter(|at| *at < until);
-        let mut timer = pin!(sleep_until(hedge_at.unwrap_or(until)));
+        let resend = match session {
+            Some(session) => Resend::Every(session.resend_after),
+            None if operation.is_repeatable => Resend::Hedge,
+            None => Resend::Never,
+        };
+        let mut schedule = Schedule::new(resend, now, until);
+        let mut timer = pin!(sleep_until(schedule.next_step_at()));
+        let mut is_sampled = number.is_multiple_of(ROUND_TRIP_SAMPLING);
         let mut last = None;
         loop {
             if pending.is_empty() {
@@ -233,15 +247,21 @@ impl Dispatcher {
             let (peer, response) = tokio::select! {
                 biased;
                 response = first_response(&mut pending) => response,
-                () = &mut timer => match hedge_at.take() {
-                    Some(_) => {
-                        hedge_at = resend_at(Instant::now()).filter(|at| *at + REPLY_MARGIN < until);
-                        timer.as_mut().reset(hedge_at.unwrap_or(until));
-                        pending.extend(next(Instant::now()));
-                        continue;
+                () = &mut timer => {
+                    let woken = Instant::now();
+                    if woken >= until {
+                        return Err(operation.timeout_error());
                     }
-                    None => return Err(operation.timeout_error()),
-                },
+                    is_sampled = true;
+                    let peers = pending.iter().map(|(peer, _)| *peer);
+                    let has_alternative = routing.peers().len() > 1;
+                    let is_silent = has_alternative && silences.report_overdue(peers, now, woken);
+                    if schedule.step(woken, now, is_silent) {
+                        pending.extend(next(woken));
+                    }
+                    timer.as_mut().reset(schedule.next_step_at());
+                    continue;
+                }
             };
             session.inspect(|it| it.record(&response));
             match self.classify(peer, response, operation) {
@@ -249,6 +269,9 @@ impl Dispatcher {
                     if let (Some(leader_scope), Reply::Custom { node, .. }) = (leader_scope, &reply)
                     {
                         shared.leaders.record(leader_scope, node);
+                    }
+                    if is_sampled {
+                        silences.record_round_trip(&peer.name, now.elapsed());
                     }
                     return Ok((reply, body));
                 }

@@ -62,6 +62,12 @@ pub trait Handler: Send + Sync + 'static {
         }
     }
 
+    /// Called whenever bytes have arrived from `from`, even if they complete no message.
+    #[doc(hidden)]
+    fn received_data(&self, from: &NodeName) {
+        let _ = from;
+    }
+
     /// Called when dialling `name` failed or the connection was lost. `undelivered` holds, in
     /// order, the messages known not to have been sent.
     ///

@@ -24,6 +24,7 @@ use rkv_wire::transport::{Handler, Peer};
 use tokio::sync::{Notify, oneshot};
 
 use super::connection::Transport;
+use super::silence::Silences;
 
 /// The outcome of one request.
 #[derive(Debug)]
@@ -43,6 +44,7 @@ pub(crate) struct Calls {
     next: AtomicU64,
     /// Nodes that were unreachable at the last attempt.
     lost: ArcSwap<BTreeSet<NodeName>>,
+    pub(super) silences: Silences,
     /// Whether a ring refresh has been requested.
     needs_refresh: AtomicBool,
     wakeup: Notify,
@@ -253,12 +255,18 @@ impl Handler for Calls {
 
     fn unreachable(&self, name: &NodeName, undelivered: Vec<Envelope>) {
         self.set_lost(name, true);
+        self.silences.forget(name);
         self.fail_unsent(undelivered);
         self.waiting.lock().disconnect(name);
     }
 
     fn appeared(&self, peer: &PeerInfo) {
         self.waiting.lock().connected.insert(peer.name.clone());
+        self.silences.record_data(&peer.name);
+    }
+
+    fn received_data(&self, from: &NodeName) {
+        self.silences.record_data(from);
     }
 
     fn closing(&self, name: &NodeName, first_unread: RequestId) {

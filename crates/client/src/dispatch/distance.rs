@@ -77,7 +77,10 @@ impl Shared {
         let mut probes = Vec::new();
         for (peer, node) in routing.peers().iter().zip(&routing.table().nodes) {
             if node.up && !self.calls.is_lost(&peer.name) {
-                probes.push(async move { (peer.name.clone(), self.cost_of(peer).await) });
+                probes.push(async move {
+                    let cost = self.probe_cost(peer).await;
+                    (peer.name.clone(), cost.unwrap_or(PROBE_TIMEOUT))
+                });
             }
         }
         match probes.len() {
@@ -86,7 +89,8 @@ impl Shared {
         }
     }
 
-    async fn cost_of(&self, peer: &Peer) -> Duration {
+    /// Probes `peer`, and returns its cost. `None` if it does not reply with a ring in time.
+    pub(super) async fn probe_cost(&self, peer: &Peer) -> Option<Duration> {
         let (sent, request) = (Instant::now(), (None, Request::Ring, Bytes::new()));
         let pending = self
             .calls
@@ -94,9 +98,9 @@ impl Shared {
         match timeout(PROBE_TIMEOUT, pending.response()).await {
             Ok(Response::Reply(_, reply, body)) if matches!(*reply, Reply::Ring(_)) => {
                 // Older nodes send no body.
-                sent.elapsed() + Duration::from_micros(unpack(&body).unwrap_or(0))
+                Some(sent.elapsed() + Duration::from_micros(unpack(&body).unwrap_or(0)))
             }
-            _ => PROBE_TIMEOUT,
+            _ => None,
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! The leader comes first, if there is one. Otherwise a live replica of the key's partition does,
 //! because it can coordinate without forwarding. Next come the other replicas, then all other
-//! nodes, and finally the unreachable and the distant ones.
+//! nodes, and finally the unreachable, silent and distant ones.
 //!
 //! Any replica can coordinate a request with a majority quorum. Runs of such requests go to the
 //! same node before the client rotates to the next. Concurrent requests are thus batched into one

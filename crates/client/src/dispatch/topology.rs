@@ -60,9 +60,13 @@ impl Shared {
         Ok(())
     }
 
-    /// Keeps the ring and the distances up to date. Runs until the task is aborted.
+    /// Keeps the ring, the distances and the silent nodes up to date. Runs until it is aborted.
     pub(crate) async fn refresh_topology(self: Arc<Shared>) {
-        tokio::join!(self.refresh_ring(), self.survey_distances());
+        tokio::join!(
+            self.refresh_ring(),
+            self.survey_distances(),
+            self.probe_suspects()
+        );
     }
 
     async fn refresh_ring(&self) {

@@ -6,6 +6,7 @@ mod contention;
 mod many_keys;
 mod redis;
 mod sessions;
+mod silence;
 mod strong;
 mod support;
 mod test_cluster;

@@ -18,7 +18,7 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-fn transport(name: &str, role: Role, address: &str) -> TcpTransport {
+pub(crate) fn transport(name: &str, role: Role, address: &str) -> TcpTransport {
     TcpTransport::new(TcpConfig {
         identity: Identity {
             name: name.into(),
@@ -53,7 +53,7 @@ enum OnPut {
     Redirect,
 }
 
-const RING: RingId = RingId {
+pub(crate) const RING: RingId = RingId {
     cluster: ClusterId(1),
     lineage: 0,
     epoch: Epoch(1),

@@ -214,7 +214,10 @@ impl<'a> Connection<'a> {
                 Ok(0) => return CloseReason::Eof,
                 Ok(_) if self.config.faults.rejects(&peer.name) => return CloseReason::Cut,
                 Ok(_) if self.config.faults.is_deaf_to(&peer.name) => {}
-                Ok(_) => activity.has_read.store(true, Ordering::Relaxed),
+                Ok(_) => {
+                    activity.has_read.store(true, Ordering::Relaxed);
+                    self.handler.received_data(&peer.name);
+                }
                 Err(error) => return error.into(),
             }
         }
