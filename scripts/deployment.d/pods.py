@@ -127,8 +127,7 @@ class StatefulSet:
         fields = {"POD": name, "NAMESPACE": "default"}
         environment = {variable: expand(value, fields) for variable, value in self.variables.items()}
         if STALL_FACTOR > 1:
-            # A stalled node also takes delayed messages for a clock offset, and becomes unready.
-            environment |= {"RKV_TEST_STALL_FACTOR": str(STALL_FACTOR), "RKV_CLOCK__MAX_DRIFT_MS": "5000"}
+            environment["RKV_TEST_STALL_FACTOR"] = str(STALL_FACTOR)
             # The handoffs of a new cluster would take most of the CPU time.
             environment["RKV_RING__PARTITIONS"] = "8"
         mounts = [(volume, "/var/lib/rkv", False), (self.directory / "secrets", "/etc/rkv/secrets", True)]

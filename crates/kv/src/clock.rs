@@ -2,10 +2,11 @@
 //!
 //! Every message carries its sender's HLC reading. [`ClockGuard`] compares those readings with the
 //! local clock and decides two things: whether this node may timestamp writes ([`Drift`]), and
-//! whether it may purge data that has expired (`majority`).
+//! whether it may purge data that has expired (`majority`). `lag` keeps delayed messages out of the
+//! first decision.
 
+mod lag;
 mod majority;
-mod pause;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,8 +20,8 @@ use rkv_vnode::{Fault, View};
 use crate::error::KvError;
 use crate::local_node::LocalNode;
 
+use lag::LagFilter;
 use majority::MajorityClock;
-use pause::PauseDetector;
 
 /// A reading of both clocks that takes longer is repeated.
 const MAX_CLOCK_READ_MS: u64 = 2;
@@ -33,7 +34,8 @@ pub struct ClockGuard {
     /// Lock-free copy of `drift.may_stamp()`.
     may_stamp: AtomicBool,
     majority: Mutex<MajorityClock>,
-    pauses: Mutex<PauseDetector>,
+    /// Locked only while `drift` is.
+    lags: Mutex<LagFilter>,
     /// Whether the wall clock has been stepped since [`ClockGuard::detect_step`] last returned.
     has_stepped: AtomicBool,
 }
@@ -54,8 +56,8 @@ impl ClockGuard {
             may_stamp: AtomicBool::new(drift.may_stamp()),
             majority: Mutex::new(MajorityClock::new(drift.max_drift_ms())),
             has_stepped: AtomicBool::new(false),
+            lags: Mutex::new(LagFilter::new(drift.max_drift_ms())),
             drift: Mutex::new(drift),
-            pauses: Mutex::default(),
         })
     }
 
@@ -152,14 +154,19 @@ impl ClockGuard {
     /// Observes another node's HLC reading, the latest in a batch of messages. A value of 0 is
     /// ignored.
     pub fn observe(&self, from: &NodeName, clock: u64) {
+        self.observe_reply(from, clock, None);
+    }
+
+    /// Like [`ClockGuard::observe`], for a message that may reply to a probe. That probe was sent at
+    /// the monotonic time `probed_ms`, which bounds the age of the reading.
+    pub(crate) fn observe_reply(&self, from: &NodeName, clock: u64, probed_ms: Option<u64>) {
         if clock != 0 {
             let unix_ms = Timestamp::last_of(clock).wall_ms();
             let local = self.update_drift(|drift, local| {
-                let lag_ms = local.wall_ms.saturating_sub(unix_ms);
-                // A reading that was queued during a pause is no evidence for or against the clock.
-                if lag_ms <= drift.max_drift_ms()
-                    || !self.pauses.lock().explains(lag_ms, local.now_ms)
-                {
+                let own_ms = Timestamp::last_of(local.hybrid_time).wall_ms();
+                let lag_ms = own_ms.saturating_sub(unix_ms);
+                let round_trip_ms = probed_ms.map(|sent_ms| local.now_ms.saturating_sub(sent_ms));
+                if self.lags.lock().admits(from, lag_ms, round_trip_ms) {
                     drift.observe(from, clock, local.hybrid_time, local.wall_ms);
                 }
             });
@@ -175,8 +182,7 @@ impl ClockGuard {
 
     /// Returns whether the wall clock has been stepped since the last call. If so, the caller
     /// should obtain new readings from the peers.
-    pub(crate) fn detect_step(&self, now_ms: u64) -> bool {
-        self.pauses.lock().tick(now_ms);
+    pub(crate) fn detect_step(&self) -> bool {
         self.update_drift(|drift, local| {
             if drift.is_left_ahead() {
                 self.hlc.set_back(local.wall_ms);
@@ -208,6 +214,7 @@ impl ClockGuard {
         };
         if drift.passes(now_ms, wall_ms, local.hybrid_time) {
             self.has_stepped.store(true, Ordering::Relaxed);
+            self.lags.lock().reset();
         }
         update(&mut drift, local);
         self.may_stamp.store(drift.may_stamp(), Ordering::Release);
@@ -231,6 +238,9 @@ impl ClockGuard {
         (after_ms, wall_ms)
     }
 }
+
+#[cfg(test)]
+mod delay_tests;
 
 #[cfg(test)]
 mod tests {
@@ -264,13 +274,13 @@ mod tests {
                 let reading = base.node.wall_ms() << 16;
                 base.clock.observe(&NodeName::from(*peer), reading);
             }
-            base.clock.detect_step(base.node.now_ms());
+            base.clock.detect_step();
             base.network.advance(HOUR_MS);
             assert_eq!(base.clock.check_drift(), Ok(()), "a pause is not a step");
 
             base.network.step_wall_clock(HOUR_MS as i64);
             assert_eq!(base.clock.check_drift().is_ok(), peers.is_empty());
-            assert!(base.clock.detect_step(base.node.now_ms()));
+            assert!(base.clock.detect_step());
             assert_eq!(base.clock.check_drift().is_ok(), peers.is_empty());
         }
     }
@@ -300,7 +310,7 @@ mod tests {
                     true_ms += 10;
                     match event {
                         Some(peer) => base.clock.observe(&peer.into(), true_ms << 16),
-                        None => drop(base.clock.detect_step(base.node.now_ms())),
+                        None => drop(base.clock.detect_step()),
                     }
                     // Hybrid time stalls after a step back, which costs up to a tick of precision.
                     let error_ms = base.node.wall_ms().abs_diff(true_ms);
@@ -319,27 +329,5 @@ mod tests {
         let seen = Timestamp::last_of((node.wall_ms() + HOUR_MS) << 16);
         assert!(clock.stamp_above(Some(seen)).unwrap() > seen);
         assert!(clock.next_stamp() < seen, "other keys must be unaffected");
-    }
-
-    #[test]
-    fn readings_queued_during_a_pause_are_not_drift() {
-        for (later_ms, lag_ms) in [(0, 60_000), (1_500, 7_000)] {
-            let base = Foundation::new(&ring_of_three());
-            let tick = || base.clock.detect_step(base.node.now_ms());
-            let accepts_writes = |lag_ms: u64| {
-                let reading = (base.node.wall_ms() - lag_ms) << 16;
-                for peer in ["b", "c"].map(NodeName::from) {
-                    base.clock.observe(&peer, reading);
-                }
-                base.clock.check_drift().is_ok()
-            };
-            tick();
-            base.network.advance(8_000);
-            assert!(accepts_writes(7_000), "before the next tick");
-            tick();
-            assert!(accepts_writes(7_000));
-            base.network.advance(later_ms);
-            assert!(!accepts_writes(lag_ms), "the pause does not explain this");
-        }
     }
 }

@@ -352,7 +352,8 @@ impl NodeCore {
             }
             Message::HintsAre { id, history, .. } if is_probe(id) => {
                 self.host().receive_history(from, history);
-                self.peers.probe_replied(from, id);
+                let probed_ms = self.peers.probe_replied(from, id);
+                self.clock.observe_reply(from, envelope.clock, probed_ms);
             }
             message => self.host().message(from, message),
         }
@@ -455,7 +456,7 @@ impl NodeCore {
     /// Runs timers and periodic work. Call it about twenty times per second.
     pub fn tick(self: &Arc<Self>) {
         let now_ms = self.node.now_ms();
-        if self.clock.detect_step(now_ms) {
+        if self.clock.detect_step() {
             self.peers.probe_all();
         }
         self.peers

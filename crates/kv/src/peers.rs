@@ -148,14 +148,17 @@ impl PeerTracker {
         }
     }
 
-    /// Records the reply of `peer` to the probe `id`.
-    pub(crate) fn probe_replied(&self, peer: &NodeName, id: RequestId) {
-        let age_us = round_trips::age_us(id, self.node.env().now_us());
+    /// Records the reply of `peer` to the probe `id`. Returns the monotonic time in milliseconds at
+    /// which that probe was sent, or `None` if it is too old to tell.
+    pub(crate) fn probe_replied(&self, peer: &NodeName, id: RequestId) -> Option<u64> {
+        let now_us = self.node.env().now_us();
+        let age_us = round_trips::age_us(id, now_us);
         let mut health = self.health.lock();
         health.round_trips().replied(peer);
         if let Some(us) = age_us {
             health.round_trips().measured(peer, us);
         }
+        Some(now_us.checked_sub(age_us?)? / 1_000)
     }
 
     /// Runs the health check if it is due, and raises, clears and logs alarms.

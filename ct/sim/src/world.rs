@@ -211,6 +211,8 @@ pub struct World {
     had_several_wrong_clocks: bool,
     /// A violation of invariant 56 or 58, which are found inside a node's step.
     node_violation: Option<String>,
+    /// Whether any clock has been set since the run began.
+    has_set_clock: bool,
     observer: Observer,
     operator: operator::Operator,
     upheaval: membership_faults::Stage,
@@ -293,6 +295,7 @@ impl World {
             clock_offsets_ms: None,
             had_several_wrong_clocks: false,
             node_violation: None,
+            has_set_clock: false,
             observer: Observer::default(),
             operator: operator::Operator::default(),
             upheaval: membership_faults::Stage::default(),

@@ -6,12 +6,6 @@ use rkv_ring::NodeName;
 
 use super::LOGICAL_BITS;
 
-/// Maximum apparent lag of a peer that is attributed to message delay, such as time spent in a
-/// queue or waiting for a stalled local node.
-const MAX_MESSAGE_DELAY_MS: i64 = 5_000;
-/// Time after which a peer's persistent lag counts as real drift and not as message delay.
-const LAG_CONFIRMATION_MS: u64 = 1_000;
-
 /// Tracks the peers' clock offsets to decide whether the local clock may timestamp writes.
 #[derive(Debug, Clone)]
 pub struct Drift {
@@ -30,10 +24,6 @@ pub struct Drift {
     is_outvoted: bool,
     /// Wall-clock time minus monotonic time, as of the last call of [`Drift::passes`].
     wall_ahead_ms: Option<i64>,
-    /// Wall-clock time at which a peer first appeared to lag since the clocks last agreed.
-    lagging_since_ms: Option<u64>,
-    /// Whether the clock difference can no longer be explained by message delay.
-    is_drift_confirmed: bool,
 }
 
 impl Drift {
@@ -48,8 +38,6 @@ impl Drift {
             behind_ms: 0,
             is_outvoted: false,
             wall_ahead_ms: None,
-            lagging_since_ms: None,
-            is_drift_confirmed: false,
         }
     }
 
@@ -65,16 +53,12 @@ impl Drift {
     }
 
     /// Records the [reading](super::Clock::reading) in a message from `peer`, received at local
-    /// hybrid time `own_time` and wall-clock time `wall_ms`. Transit time is indistinguishable from
-    /// drift and makes the peer appear to lag.
+    /// hybrid time `own_time` and wall-clock time `wall_ms`. Transit time makes the peer appear to
+    /// lag, so the caller should omit the readings that a delay may explain.
     pub fn observe(&mut self, peer: &NodeName, peer_time: u64, own_time: u64, wall_ms: u64) {
         let ms = |time: u64| (time >> LOGICAL_BITS) as i64;
         let offset_ms = ms(peer_time) - ms(own_time);
         let lead_ms = ms(own_time) - wall_ms as i64;
-        if offset_ms < -(self.max_drift_ms as i64) {
-            let since_ms = *self.lagging_since_ms.get_or_insert(wall_ms);
-            self.is_drift_confirmed |= wall_ms.abs_diff(since_ms) >= LAG_CONFIRMATION_MS;
-        }
         if self.lead_ms != lead_ms {
             self.lead_ms = lead_ms;
             self.vote();
@@ -109,7 +93,6 @@ impl Drift {
                 *offset_ms -= hybrid_by_ms;
             }
             self.behind_ms -= by_ms;
-            self.is_drift_confirmed = true;
             self.find_median();
         }
         is_set
@@ -156,9 +139,6 @@ impl Drift {
         let is_wall_off = self.behind_ms.unsigned_abs() > 2 * self.max_drift_ms;
         let is_off = is_wall_off || self.median_ms.unsigned_abs() > self.max_drift_ms;
         self.is_outvoted = is_off && (self.is_outvoted || self.offsets_ms.len() >= 2);
-        if !is_off {
-            (self.lagging_since_ms, self.is_drift_confirmed) = (None, false);
-        }
     }
 
     /// Returns how far the peers' median is ahead of the local wall clock. The other comparisons
@@ -170,11 +150,9 @@ impl Drift {
     /// Returns the offset to add to the local wall clock when checking for expiry.
     ///
     /// It is 0 unless at least two peers have shown the clock to be wrong: if two nodes disagree,
-    /// neither is known to be right, and each uses its own clock. It is also 0 while this node [may
-    /// timestamp writes](Drift::may_stamp), because new expiry times are computed from the
-    /// corrected clock.
+    /// neither is known to be right, and each uses its own clock.
     pub fn correction_ms(&self) -> i64 {
-        match self.is_outvoted && !self.may_stamp() {
+        match self.is_outvoted {
             true => self.behind_ms,
             false => 0,
         }
@@ -195,11 +173,10 @@ impl Drift {
         !self.is_outvoted && self.median_ms.unsigned_abs() <= self.max_drift_ms
     }
 
-    /// Returns whether this node may timestamp writes. This includes the period in which the peers'
-    /// lag could be message delay. Merges accept existing timestamps without this check.
+    /// Returns whether this node may timestamp writes. Merges accept existing timestamps without
+    /// this check.
     pub fn may_stamp(&self) -> bool {
         self.may_coordinate()
-            || !self.is_drift_confirmed && (-MAX_MESSAGE_DELAY_MS..0).contains(&self.median_ms())
     }
 }
 
@@ -335,40 +312,5 @@ mod tests {
         drift.observe(&"b".into(), at(1_000_500), at(1_000_500), 1_000_000);
         drift.observe(&"c".into(), at(1_000_500), at(1_000_500), 1_000_000);
         assert_eq!(drift.correction_ms(), 0);
-    }
-
-    #[test]
-    fn delayed_messages_do_not_block_writes() {
-        let receive = |drift: &mut Drift, wall_ms: u64, late_ms: u64| {
-            for peer in ["b", "c"] {
-                drift.observe(&peer.into(), at(wall_ms - late_ms), at(wall_ms), wall_ms);
-            }
-            let is_corrected = drift.correction_ms() != 0;
-            assert_ne!(is_corrected, drift.may_stamp(), "keys would expire early");
-            (drift.may_coordinate(), drift.may_stamp())
-        };
-        let mut drift = Drift::new(500);
-        assert_eq!(receive(&mut drift, 100_000, 590), (false, true));
-        assert_eq!(receive(&mut drift, 100_010, 1), (true, true));
-        assert_eq!(
-            receive(&mut drift, 103_000, 2_000),
-            (false, true),
-            "new delay"
-        );
-        assert_eq!(
-            receive(&mut drift, 104_000, 2_000),
-            (false, false),
-            "persistent"
-        );
-        assert_eq!(receive(&mut drift, 105_000, 0), (true, true));
-        assert_eq!(
-            receive(&mut drift, 106_000, 60_000),
-            (false, false),
-            "too long"
-        );
-        assert_eq!(receive(&mut drift, 107_000, 0), (true, true));
-        drift.passes(0, 107_000, at(107_000));
-        assert!(drift.passes(0, 109_000, at(109_000)));
-        assert!(!drift.may_stamp(), "the wall clock was stepped");
     }
 }

@@ -41,7 +41,7 @@
 //! | `bounded_steps` | 58: no step reads a number of entries that grows with the data |
 //!
 //! In runs with only clock faults, `world/clocks.rs` also checks that no log time is more than 5 s
-//! ahead of true time.
+//! ahead of true time. In all runs, it checks that no node disputes its clock before one is set.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

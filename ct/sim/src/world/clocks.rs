@@ -154,6 +154,19 @@ impl World {
         }
     }
 
+    /// Checks that `node` does not dispute its clock while all clocks have their initial offsets,
+    /// which are within the tolerance. Only delayed messages could make it do so.
+    pub(super) fn check_clock_agreement(&mut self, node: usize) {
+        let Some(running) = &self.nodes[node].running else {
+            return;
+        };
+        let (offset_ms, agrees) = running.engine.clock().drift();
+        if !agrees && !self.has_set_clock {
+            let why = format!("a delay was taken for an offset of {offset_ms} ms");
+            self.report_node("13 clocks", node, Err(why));
+        }
+    }
+
     /// Sets the clock of `node` to a random offset of at most `max_ms`.
     pub(super) fn set_clock(&mut self, node: usize, max_ms: i64) {
         let offset_ms = self.rng.random_range(-max_ms..max_ms);
@@ -201,6 +214,7 @@ impl World {
         self.log(|| format!("the clock of {name} is off by {offset_ms} ms"));
         let clock = &self.nodes[node].wall_offset_ms;
         clock.store(offset_ms, Ordering::Relaxed);
+        self.has_set_clock = true;
         self.observer.clock_stepped(node, self.now());
         if offset_ms.unsigned_abs() > MAX_DRIFT_MS {
             self.fault_counts.record(node);

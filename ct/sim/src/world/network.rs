@@ -199,6 +199,7 @@ impl World {
             }
             _ => self.with(to, |engine| engine.message(&from, envelope)),
         }
+        self.check_clock_agreement(to);
     }
 
     /// Schedules gossip of facts and liveness between `of` and every other node, in both
