@@ -28,10 +28,9 @@ use super::error::ApiError;
 use super::listener::stream::Stream;
 use rkv_kv::Caller;
 use rkv_server::caller;
+use rkv_storage::file_budget::FileBudget;
 use rkv_tls::gate::{Accepted, TlsGate};
 
-/// Maximum number of open connections.
-const MAX_CONNECTIONS: usize = 1024;
 /// Maximum size of a connection's read and write buffers.
 const MAX_BUFFER_BYTES: usize = 64 << 10;
 /// Pause after a failed accept, which usually means that the system is short of a resource.
@@ -68,7 +67,7 @@ pub async fn serve(
     timeouts: Timeouts,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) {
-    let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
+    let permits = Arc::new(Semaphore::new(FileBudget::current().http_sockets));
     let (stop, stopped) = watch::channel(false);
     let mut connections = JoinSet::new();
     let mut shutdown = pin!(shutdown);

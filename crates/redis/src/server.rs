@@ -23,6 +23,7 @@ use rkv_kv::NodeCore;
 use rkv_resp::acl::hex;
 use rkv_resp::{Limits, Spec};
 use rkv_scripts::Flags;
+use rkv_wire::client_sockets::SocketPermit;
 use rkv_wire::login_throttle::LoginThrottle;
 use tokio::sync::Semaphore;
 use xxhash_rust::xxh3::xxh3_64;
@@ -201,11 +202,13 @@ impl Server {
     }
 
     /// Registers a connection until the returned guard is dropped. `None` at the connection limit,
-    /// and for a socket while the node is cut off, does not know its users or has the wrong
-    /// databases.
+    /// and for a socket while the node lacks file descriptors, is cut off, does not know its users
+    /// or has the wrong databases.
     pub(crate) fn admit(self: &Arc<Self>, addr: SocketAddr, fd: i32) -> Option<Admitted> {
+        let socket_permit = (fd != NO_SOCKET).then(SocketPermit::try_acquire).flatten();
         let is_unavailable = fd != NO_SOCKET
-            && (self.is_cut_off()
+            && (socket_permit.is_none()
+                || self.is_cut_off()
                 || !self.user_replication.has_users()
                 || self.database_agreement.is_outvoted());
         let register = || self.clients.register(&self.cluster, addr, fd);
@@ -218,6 +221,7 @@ impl Server {
         Some(Admitted {
             server: self.clone(),
             client,
+            _socket_permit: socket_permit,
         })
     }
 
@@ -269,6 +273,8 @@ impl Server {
 pub(crate) struct Admitted {
     pub(crate) server: Arc<Server>,
     pub(crate) client: Arc<Client>,
+    /// `None` for a tunnel, which has no socket.
+    _socket_permit: Option<SocketPermit>,
 }
 
 impl Drop for Admitted {

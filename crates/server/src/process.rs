@@ -7,12 +7,10 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use rkv_storage::file_budget::FileBudget;
 
 #[doc(hidden)]
 pub use self::resident::ResidentMemory;
-
-/// File descriptors that a node needs besides client connections: for the store, peers and HTTP.
-const OWN_FILES: u64 = 2_048;
 
 static DROPPED_LOG_LINES: AtomicU64 = AtomicU64::new(0);
 
@@ -26,7 +24,7 @@ pub fn dropped_log_lines() -> u64 {
     DROPPED_LOG_LINES.load(Ordering::Relaxed)
 }
 
-/// Raises the open file limit to its hard maximum. Logs a warning if that may not suffice for
+/// Raises the open file limit to its hard maximum. Logs a warning if that does not suffice for
 /// `connections` clients.
 pub fn raise_open_files(connections: u64) {
     let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) else {
@@ -36,13 +34,15 @@ pub fn raise_open_files(connections: u64) {
         Ok(()) => hard,
         Err(_) => soft,
     };
-    let needed = connections.saturating_add(OWN_FILES);
+    let admitted = FileBudget::current().client_sockets;
+    rkv_wire::client_sockets::set_limit(admitted);
+    let needed = FileBudget::limit_for(connections);
     if granted < needed {
         tracing::warn!(
             target: "rkv_node::process",
-            "limits.connections = {connections} may exceed the open file limit: this process may \
-             open {granted} files and sockets, but needs up to {needed}; raise the limit (ulimit \
-             -n, LimitNOFILE=) or lower limits.connections"
+            "limits.connections = {connections} exceeds the {admitted} clients that the open file \
+             limit of {granted} allows; further clients are rejected; raise that limit to {needed} \
+             (ulimit -n, LimitNOFILE=) or lower limits.connections"
         );
     }
 }

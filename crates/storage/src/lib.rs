@@ -21,6 +21,7 @@
 //! - [`salvage`]: reads a damaged store offline.
 //! - [`contract`], [`faults`]: the tests that every engine must pass, and fault injection.
 //! - `steps`: the stall detector, which times the steps of the threads that requests share.
+//! - `file_budget`: the shares of the open file limit.
 //! - `stall_factor`: longer failure detection, for tests on a busy host.
 //!
 //! This crate's `README.md` describes the guarantees of each layer. The Cargo features `fjall`
@@ -39,6 +40,8 @@ pub mod error;
 pub mod faults;
 #[doc(hidden)]
 pub mod fetch;
+#[doc(hidden)]
+pub mod file_budget;
 pub mod integrity;
 pub mod key_encoding;
 mod key_filter;

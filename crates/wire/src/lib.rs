@@ -14,11 +14,14 @@
 //!   connection failed
 //! - [`tcp`]: the TCP transport
 //! - `resolver`: the addresses of host names; `bind`: sockets for both IP versions
+//! - `client_sockets`: the limit on the sockets of clients, on any listener
 //! - [`local`]: connections of clients in the node's own process
 //! - [`faults`]: fault injection on links
 
 #[doc(hidden)]
 pub mod bind;
+#[doc(hidden)]
+pub mod client_sockets;
 mod compat;
 mod connect_error;
 pub mod encryption;

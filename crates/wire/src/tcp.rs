@@ -224,6 +224,13 @@ impl TcpTransport {
         }
     }
 
+    /// Accepts at most `limit` concurrent handshakes, if that is below [`MAX_HANDSHAKES`].
+    #[doc(hidden)]
+    pub fn with_handshake_limit(self, limit: usize) -> TcpTransport {
+        self.inbound.limit_handshakes(limit);
+        self
+    }
+
     /// Starts the transport on the current runtime, delivering incoming messages to `handler`.
     /// Messages sent before this are dropped. Without a listener, as on a client, it only dials.
     pub fn start(&self, listener: Option<TcpListener>, handler: Arc<dyn Handler>) {

@@ -63,6 +63,7 @@ mod namesakes;
 mod nemesis;
 mod netns;
 mod no_node;
+mod open_files;
 mod operator_output;
 mod outages;
 mod overload;

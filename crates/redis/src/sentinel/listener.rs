@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use rkv_resp::{Limits, Reply, RequestParser};
 use rkv_tls::gate::Accepted;
+use rkv_wire::client_sockets::SocketPermit;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
@@ -49,13 +50,14 @@ pub(super) async fn serve(server: &Arc<Server>, sentinel: &Arc<Sentinel>) {
             Some(_) = connections.join_next() => {}
             accepted = server.user_replication.after_users(listener.accept()) => match accepted {
                 Ok(_) if *is_cut_off.borrow() || !server.user_replication.has_users() => {}
-                Ok((stream, _)) if connections.len() >= server.clients.limit() => {
-                    reject(stream, server.rejection());
-                }
-                Ok((stream, _)) => {
-                    last_id += 1;
-                    connections.spawn(open(stream, server.clone(), sentinel.clone(), last_id));
-                }
+                Ok((stream, _)) => match SocketPermit::try_acquire() {
+                    Some(permit) if connections.len() < server.clients.limit() => {
+                        last_id += 1;
+                        let run = open(stream, permit, server.clone(), sentinel.clone(), last_id);
+                        connections.spawn(run);
+                    }
+                    _ => reject(stream, server.rejection()),
+                },
                 Err(error) => {
                     tracing::warn!("failed to accept a Sentinel connection: {error}; retrying");
                     sleep(ACCEPT_RETRY_DELAY).await;
@@ -68,6 +70,7 @@ pub(super) async fn serve(server: &Arc<Server>, sentinel: &Arc<Sentinel>) {
 /// Negotiates TLS as the Redis listener does, and runs the connection.
 async fn open(
     stream: TcpStream,
+    _permit: SocketPermit,
     server: Arc<Server>,
     sentinel: Arc<Sentinel>,
     id: i64,

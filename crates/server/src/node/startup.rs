@@ -208,7 +208,10 @@ pub(crate) async fn open(
         faults: switches.links.clone(),
     };
     let memory = settings.memory;
-    let transport = Arc::new(TcpTransport::with_queue_limit(tcp, memory.peer_queue_bytes));
+    let files = rkv_storage::file_budget::FileBudget::current();
+    rkv_wire::client_sockets::set_limit(files.client_sockets);
+    let transport = TcpTransport::with_queue_limit(tcp, memory.peer_queue_bytes);
+    let transport = Arc::new(transport.with_handshake_limit(files.handshakes));
     await_earlier_process(settings, &identity, &stored.ring, &transport, listener).await?;
     let first_contact = FirstContact::attempt(settings, &stored.ring).await;
     identity.moves_to(&settings.addresses.peer)?;

@@ -19,6 +19,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use crate::client_sockets::SocketPermit;
 use crate::connect_error::ConnectError;
 use crate::handshake::{PeerInfo, Purpose, Role};
 use crate::login_throttle::LoginThrottle;
@@ -45,8 +46,8 @@ pub(super) struct Inbound {
     config: Arc<TcpConfig>,
     links: Arc<ArcSwap<Links>>,
     handshakes: Arc<Semaphore>,
-    peers: Arc<Semaphore>,
-    clients: Arc<Semaphore>,
+    peers: Semaphore,
+    clients: Semaphore,
     /// The current connection of each origin.
     turns: Mutex<BTreeMap<Origin, ReadTurn>>,
     /// The reply queue of each connected client.
@@ -79,14 +80,20 @@ impl Inbound {
             config,
             links,
             handshakes: Arc::new(Semaphore::new(MAX_HANDSHAKES)),
-            peers: Arc::new(Semaphore::new(MAX_PEER_CONNECTIONS)),
-            clients: Arc::new(Semaphore::new(MAX_CLIENT_CONNECTIONS)),
+            peers: Semaphore::new(MAX_PEER_CONNECTIONS),
+            clients: Semaphore::new(MAX_CLIENT_CONNECTIONS),
             turns: Mutex::default(),
             reply_queues: ArcSwap::default(),
             changes: Mutex::default(),
             next_number: AtomicU64::default(),
             logins: LoginThrottle::new("listen.peer"),
         }
+    }
+
+    /// Lowers the limit on concurrent handshakes. Call it once, before [`Inbound::serve`].
+    pub(super) fn limit_handshakes(&self, limit: usize) {
+        self.handshakes
+            .forget_permits(MAX_HANDSHAKES.saturating_sub(limit));
     }
 
     /// Returns the reply queue of a client, or `None` if it is not connected.
@@ -167,11 +174,14 @@ impl Inbound {
         if established.purpose == Purpose::Probe {
             return;
         }
-        let permit = match established.peer.role {
-            Role::Peer => self.peers.clone().try_acquire_owned(),
-            Role::Client => self.clients.clone().try_acquire_owned(),
+        let permits = match established.peer.role {
+            Role::Peer => self.peers.try_acquire().ok().map(|permit| (permit, None)),
+            Role::Client => {
+                let permit = self.clients.try_acquire().ok();
+                permit.zip(SocketPermit::try_acquire().map(Some))
+            }
         };
-        let Ok(_permit) = permit else {
+        let Some(_permits) = permits else {
             tracing::warn!(%from, name = %established.peer.name, "rejected incoming connection: too many connections");
             return;
         };

@@ -21,9 +21,7 @@ use super::suspects::Suspects;
 use super::{BLOB_BYTES, FILTER_BITS_PER_KEY, convert};
 use crate::disk::headroom::Headroom;
 use crate::error::Error;
-
-/// Maximum number of open table and blob files.
-const MAX_OPEN_FILES: usize = 512;
+use crate::file_budget::FileBudget;
 
 /// An lsm-tree whose reads report corruption, and whose scans never see a part of a batch.
 pub(super) struct Tree {
@@ -68,9 +66,10 @@ fn configure(config: Config, cache: Arc<Cache>) -> Config {
         // No compaction rewrites blob files: see `blobs`.
         .age_cutoff(0.0);
     let (none, lz4) = (CompressionType::None, CompressionType::Lz4);
+    let descriptors = DescriptorTable::new(FileBudget::current().table_files);
     config
         .use_cache(cache)
-        .use_descriptor_table(Some(Arc::new(DescriptorTable::new(MAX_OPEN_FILES))))
+        .use_descriptor_table(Some(Arc::new(descriptors)))
         .with_kv_separation(Some(blobs))
         // Every compaction compresses. Otherwise its output could exceed its input, and the disk.
         .data_block_compression_policy(CompressionPolicy::new([none, lz4]))
