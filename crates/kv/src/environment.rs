@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use rkv_ring::Ring;
+use rkv_messages::message::Lane;
 use rkv_ring::cluster::{ClusterMessage, Event, GossipState, Target};
+use rkv_ring::{NodeName, Ring};
 use rkv_vnode::World;
 
 /// A callback that is called once with the result of a request.
@@ -47,6 +48,12 @@ pub trait Environment: World {
     #[doc(hidden)]
     fn yield_to_others(&self, task: Box<dyn FnOnce() + Send>) {
         self.defer(task);
+    }
+    /// Returns how long the oldest large message for `to` has been waiting to be written on `lane`.
+    #[doc(hidden)]
+    fn send_delay_ms(&self, to: &NodeName, lane: Lane) -> u64 {
+        let _ = (to, lane);
+        0
     }
     /// Logs a warning.
     fn warn(&self, text: String);

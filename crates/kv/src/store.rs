@@ -5,10 +5,12 @@
 //! returns.
 //!
 //! - `admission`: the checks that precede a request.
+//! - `congestion`: rejects large puts while the links to their owners are congested.
 //! - `sole_owner`: inline execution when this node holds all replicas of a key.
 //! - `inspect`: reports the contents of each replica of a key.
 
 mod admission;
+mod congestion;
 mod inspect;
 mod sole_owner;
 

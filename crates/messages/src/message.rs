@@ -766,7 +766,7 @@ impl Message {
         matches!(self, Message::Request { .. })
     }
 
-    /// Returns the traffic class. Background transfers and large Raft traffic use the bulk lane.
+    /// Returns the traffic class. Background transfers and large values use the bulk lane.
     pub fn lane(&self) -> Lane {
         match self {
             Message::HandoffItems { .. }
@@ -777,6 +777,9 @@ impl Message {
             | Message::ReportIs { .. } => Lane::Bulk,
             Message::Telemetry { body } | Message::Feed { body } if body.len() > 16 << 10 => {
                 Lane::Bulk
+            }
+            Message::Command { body, .. } | Message::Answer { body, .. } => {
+                Lane::of_value(body.len())
             }
             Message::Raft { message, body } => message.lane_for(body.len()),
             _ => Lane::Requests,

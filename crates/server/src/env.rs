@@ -16,7 +16,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use arc_swap::ArcSwap;
 use futures::future::BoxFuture;
 use rkv_kv::{Done, Environment};
-use rkv_messages::message::{Envelope, Message};
+use rkv_messages::message::{Envelope, Lane, Message};
 use rkv_quorum::clock::Clock;
 use rkv_ring::cluster::{ClusterMessage, Event, GossipState, Target};
 use rkv_ring::discovery::{Contact, Seed, SeedState};
@@ -384,6 +384,10 @@ impl Environment for NodeEnv {
             tokio::task::yield_now().await;
             work();
         });
+    }
+
+    fn send_delay_ms(&self, to: &NodeName, lane: Lane) -> u64 {
+        self.transport.send_delay(to, lane).as_millis() as u64
     }
 
     fn tell_keeper(&self, event: Event) {

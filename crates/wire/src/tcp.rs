@@ -42,7 +42,7 @@ use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 pub use self::inbound::{MAX_CLIENT_CONNECTIONS, MAX_HANDSHAKES, MAX_PEER_CONNECTIONS};
 pub use self::queue::{MAX_BATCH_BYTES, MAX_BATCH_MESSAGES, MAX_QUEUE_BYTES, MAX_QUEUE_MESSAGES};
@@ -319,6 +319,16 @@ impl TcpTransport {
     #[doc(hidden)]
     pub fn rejection_by(&self, node: &NodeName) -> Option<String> {
         self.links.load().get(node)?.requests.rejection()
+    }
+
+    /// Returns how long the oldest large message for `node` has been queued on `lane`.
+    #[doc(hidden)]
+    pub fn send_delay(&self, node: &NodeName, lane: Lane) -> Duration {
+        match (self.links.load().get(node), lane) {
+            (Some(links), Lane::Requests) => links.requests.queue.delay(Instant::now()),
+            (Some(links), Lane::Bulk) => links.bulk.queue.delay(Instant::now()),
+            (None, _) => Duration::ZERO,
+        }
     }
 
     /// Returns the switch for injecting link faults.

@@ -176,7 +176,9 @@ impl CollectionWriter {
             self.node.limits().check_key(name.len())?;
         }
         let ring_n = view.ring().replicas;
-        Ok(PutPolicy::new(options, &keyspace.defaults, ring_n)?)
+        let policy = PutPolicy::new(options, &keyspace.defaults, ring_n)?;
+        self.records.check_congestion(&view, key, length, &policy)?;
+        Ok(policy)
     }
 
     /// Plans a write with this node's ring and clocks. `None` if the key has another type.

@@ -39,11 +39,9 @@ impl RecordStore {
         options: &PutOptions,
     ) -> Result<PutPolicy, KvError> {
         self.may_write(view, keyspace, key, length)?;
-        Ok(PutPolicy::new(
-            options,
-            &keyspace.defaults,
-            view.ring().replicas,
-        )?)
+        let policy = PutPolicy::new(options, &keyspace.defaults, view.ring().replicas)?;
+        self.check_congestion(view, key, length, &policy)?;
+        Ok(policy)
     }
 
     /// Checks that this node may coordinate the write of elements of up to `length` bytes.

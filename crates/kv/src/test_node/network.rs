@@ -1,13 +1,13 @@
 //! A fake environment for nodes that share a process.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::mpsc::Sender;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
-use rkv_messages::message::Message;
+use rkv_messages::message::{Lane, Message};
 use rkv_ring::cluster::{ClusterMessage, Event, GossipState, Target};
 use rkv_ring::{NodeName, Ring};
 use rkv_vnode::World;
@@ -35,6 +35,8 @@ pub struct TestNetwork {
     nodes: Mutex<BTreeSet<NodeName>>,
     in_transit: Mutex<VecDeque<InTransit>>,
     cut_links: Mutex<BTreeSet<(NodeName, NodeName)>>,
+    /// The delays that the lanes to each node report.
+    send_delays_ms: Mutex<BTreeMap<(NodeName, Lane), u64>>,
     /// The deferred tasks, during [`TestNetwork::in_one_turn`].
     turn: Mutex<Option<Vec<Task>>>,
 }
@@ -104,6 +106,14 @@ impl TestNetwork {
             .iter()
             .flat_map(|from| nodes.iter().map(|to| (from.clone(), to.clone())));
         *self.cut_links.lock() = links.filter(|(from, to)| is_cut(from, to)).collect();
+    }
+
+    /// Sets the delay that `lane` to the node `to` reports. Messages are unaffected.
+    #[cfg(test)]
+    pub(crate) fn set_send_delay(&self, to: &str, lane: Lane, delay_ms: u64) {
+        self.send_delays_ms
+            .lock()
+            .insert((to.into(), lane), delay_ms);
     }
 
     /// Returns whether messages from `from` reach `to`.
@@ -193,6 +203,11 @@ impl Environment for TestEnvironment {
             // Fails once the ring driver has exited.
             let _ = events.send(event);
         }
+    }
+
+    fn send_delay_ms(&self, to: &NodeName, lane: Lane) -> u64 {
+        let delays_ms = self.network.send_delays_ms.lock();
+        delays_ms.get(&(to.clone(), lane)).copied().unwrap_or(0)
     }
 
     fn warn(&self, text: String) {

@@ -32,6 +32,9 @@ const MIN_DRAIN_TIME: Duration = Duration::from_millis(250);
 const MAX_DRAIN_TIME: Duration = Duration::from_secs(30);
 /// Estimated size of a message without its body, in bytes.
 const MESSAGE_OVERHEAD_BYTES: usize = 256;
+/// The queue records when messages of at least this size are pushed. Reading the clock for smaller
+/// ones would cost too much.
+const MIN_TIMED_BYTES: usize = MESSAGE_OVERHEAD_BYTES + LARGE_BODY_BYTES;
 
 /// The outgoing messages of one connection.
 #[derive(Debug, Default)]
@@ -51,6 +54,8 @@ struct Inner {
     size: usize,
     /// Estimated size of the batch being written.
     writing: usize,
+    /// When each queued message of at least [`MIN_TIMED_BYTES`] was pushed, oldest first.
+    large_pushed_at: VecDeque<Instant>,
     /// When a slow link would have delivered the large bodies that were written.
     drained_at: Option<Instant>,
     /// Rejected messages that the connection's task has yet to report.
@@ -127,6 +132,9 @@ impl Queue {
             let last = inner.queued.back().and_then(|last| last.due);
             last.map_or(due, |last| last.max(due))
         });
+        if size >= MIN_TIMED_BYTES {
+            inner.large_pushed_at.push_back(Instant::now());
+        }
         let idle = inner.queued.is_empty();
         inner.queued.push_back(Queued { envelope, due });
         drop(inner);
@@ -138,7 +146,14 @@ impl Queue {
     /// Queues `envelope` ahead of all others, whatever the limits. Call it before the writer starts.
     pub(super) fn push_front(&self, envelope: Envelope) {
         let mut inner = self.inner.lock();
-        inner.size += size(&envelope);
+        let size = size(&envelope);
+        inner.size += size;
+        if size >= MIN_TIMED_BYTES {
+            let oldest = inner.large_pushed_at.front().copied();
+            inner
+                .large_pushed_at
+                .push_front(oldest.unwrap_or_else(Instant::now));
+        }
         inner.queued.push_front(Queued {
             envelope,
             due: None,
@@ -154,6 +169,7 @@ impl Queue {
             return Taken::Closed;
         }
         let (mut count, mut bytes, mut large_bytes) = (0, 0, 0);
+        let mut timed_count = 0;
         for queued in inner.queued.iter().take(MAX_BATCH_MESSAGES) {
             let due = queued.due.filter(|due| *due > Instant::now());
             match due {
@@ -165,6 +181,7 @@ impl Queue {
             count += 1;
             let size = size(&queued.envelope);
             bytes += size;
+            timed_count += usize::from(size >= MIN_TIMED_BYTES);
             if queued.envelope.message.body().map_or(0, Bytes::len) >= LARGE_BODY_BYTES {
                 large_bytes += size;
             }
@@ -174,6 +191,9 @@ impl Queue {
             let start = inner.drained_at.map_or(now, |at| at.max(now));
             let time = Duration::from_secs_f64(large_bytes as f64 / SLOW_LINK_BYTES_PER_S);
             inner.drained_at = Some((start + time).min(now + MAX_DRAIN_TIME));
+        }
+        if timed_count > 0 {
+            inner.large_pushed_at.drain(..timed_count);
         }
         inner.size -= bytes;
         inner.writing = bytes;
@@ -189,6 +209,7 @@ impl Queue {
     pub(super) fn drain(&self) -> Vec<Envelope> {
         let mut inner = self.inner.lock();
         inner.size = 0;
+        inner.large_pushed_at.clear();
         inner.writing = 0;
         let queued = inner.queued.drain(..).map(|queued| queued.envelope);
         let mut all: Vec<Envelope> = queued.collect();
@@ -213,6 +234,12 @@ impl Queue {
             || inner
                 .drained_at
                 .is_some_and(|at| at > Instant::now() + MIN_DRAIN_TIME)
+    }
+
+    /// Returns how long the oldest large message has been queued at `now`, or zero without one.
+    pub(super) fn delay(&self, now: Instant) -> Duration {
+        let oldest = self.inner.lock().large_pushed_at.front().copied();
+        now.saturating_duration_since(oldest.unwrap_or(now))
     }
 
     /// Returns whether [`Queue::close`] was called.
@@ -273,19 +300,39 @@ mod tests {
 
     use super::*;
 
+    fn push(queue: &Queue, bytes: usize) {
+        let message = Message::Answer {
+            id: RequestId(0),
+            answer: Answer::Found,
+            body: Bytes::from(vec![0; bytes]),
+        };
+        queue.push("", Envelope { clock: 0, message }, None);
+    }
+
     /// Returns whether a queue has a backlog after `count` bodies were handed to the kernel.
     fn has_backlog_after(count: usize, bytes: usize) -> bool {
         let queue = Queue::default();
         for _ in 0..count {
-            let message = Message::Answer {
-                id: RequestId(0),
-                answer: Answer::Found,
-                body: Bytes::from(vec![0; bytes]),
-            };
-            queue.push("", Envelope { clock: 0, message }, None);
+            push(&queue, bytes);
             while queue.take(&mut Vec::new()) == Taken::Some {}
         }
         queue.has_backlog()
+    }
+
+    #[test]
+    fn delay_lasts_until_the_last_large_message_is_taken_or_returned() {
+        let queue = Queue::default();
+        let is_delayed = || !queue.delay(Instant::now() + MAX_DRAIN_TIME).is_zero();
+        push(&queue, 10);
+        assert!(!is_delayed());
+        (0..2).for_each(|_| push(&queue, MAX_BATCH_BYTES));
+        queue.take(&mut Vec::new());
+        assert!(is_delayed());
+        queue.take(&mut Vec::new());
+        assert!(!is_delayed());
+        push(&queue, MAX_BATCH_BYTES);
+        queue.drain();
+        assert!(!is_delayed());
     }
 
     #[test]

@@ -19,6 +19,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 mod control;
 mod encryption;
+mod lanes;
 #[path = "../../../tls/tests/made/mod.rs"]
 mod made;
 mod rotation;

@@ -1,10 +1,10 @@
 //! Raft control messages behind large messages on the requests lane.
 
-use rkv_messages::groups::GroupMessage;
+use rkv_messages::groups::{GroupMessage, LARGE_BODY_BYTES};
 
 use super::*;
 
-const BACKLOG: usize = 16;
+const BACKLOG: usize = 64;
 
 /// Queues 16 MiB and then a control message for a peer that speaks up to `version`. Returns whether
 /// the control message overtakes in one of `rounds`; the first round only opens its connection.
@@ -27,7 +27,7 @@ async fn control_message_overtakes(version: u16, rounds: usize) -> bool {
         .start(Some(listener), Arc::new(Recorder(sender)));
     a.reach(&mut b, 0).await;
 
-    let large = Bytes::from(vec![0; 1 << 20]);
+    let large = Bytes::from(vec![0; LARGE_BODY_BYTES]);
     for _ in 0..rounds {
         (0..BACKLOG).for_each(|id| a.send(&b.peer, answer(id as u64, large.clone())));
         let message = Message::Raft {

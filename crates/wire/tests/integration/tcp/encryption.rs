@@ -122,16 +122,16 @@ async fn encrypted_messages_arrive_intact_and_in_order() {
         with_secret("b").start().await,
     );
     for id in 1..=COUNT {
-        a.send(&b.peer, answer(id, body(id)));
-        b.send(&a.peer, answer(id, body(id)));
+        a.send(&b.peer, bulk(id, body(id)));
+        b.send(&a.peer, bulk(id, body(id)));
     }
     for node in [&mut a, &mut b] {
         for id in 1..=COUNT {
-            assert!(node.message().await.1 == answer(id, body(id)), "{id}");
+            assert!(node.message().await.1 == bulk(id, body(id)), "{id}");
         }
     }
     for id in 0..100 {
-        a.send(&b.peer, answer(id, body(id)));
+        a.send(&b.peer, bulk(id, body(id)));
     }
     a.transport.close(TIMEOUT).await;
     for id in 0..100 {
