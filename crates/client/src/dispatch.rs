@@ -226,8 +226,7 @@ impl Dispatcher {
         let mut pending: SmallVec<[_; 2]> = SmallVec::new();
         let resend = match session {
             Some(session) => Resend::Every(session.resend_after),
-            None if operation.is_repeatable => Resend::Hedge,
-            None => Resend::Never,
+            None => operation.resend(),
         };
         let mut schedule = Schedule::new(resend, now, until);
         let mut timer = pin!(sleep_until(schedule.next_step_at()));

@@ -6,8 +6,10 @@ use bytes::Bytes;
 use rkv_messages::MAX_BODY;
 use rkv_messages::machine::{MAX_INLINE_BYTES, check_size};
 use rkv_messages::request::Request;
+use rkv_messages::tunnel::TUNNEL_SERVICE;
 use serde::Serialize;
 
+use super::schedule::Resend;
 use crate::error::Error;
 use crate::typed::encode;
 
@@ -53,6 +55,16 @@ impl Operation {
         match self.is_repeatable {
             true => error,
             false => error.after_write(),
+        }
+    }
+
+    /// Returns whether the request may be pending at two nodes, if it has no session.
+    pub(super) fn resend(&self) -> Resend {
+        match &self.request {
+            _ if !self.is_repeatable => Resend::Never,
+            // The unused tunnel stays open, with its subscriptions, until its idle timeout.
+            Request::Custom { service, .. } if service == TUNNEL_SERVICE => Resend::HedgeLate,
+            _ => Resend::Hedge,
         }
     }
 

@@ -20,6 +20,8 @@ pub(super) enum Resend {
     Never,
     /// An idempotent request is hedged once: when its node is silent, or after [`HEDGE_AFTER`].
     Hedge,
+    /// Like `Hedge`, but silence does not suffice, because the copy that loses has a lasting cost.
+    HedgeLate,
     /// A write in a session is sent again at this interval.
     Every(Duration),
 }
@@ -38,7 +40,7 @@ impl Schedule {
     pub(super) fn new(resend: Resend, now: Instant, until: Instant) -> Schedule {
         let resend_at = match resend {
             Resend::Never => None,
-            Resend::Hedge => Some(now + HEDGE_AFTER),
+            Resend::Hedge | Resend::HedgeLate => Some(now + HEDGE_AFTER),
             Resend::Every(interval) => Some(now + interval),
         };
         Schedule {
@@ -60,8 +62,9 @@ impl Schedule {
     pub(super) fn step(&mut self, now: Instant, sent: Instant, is_node_silent: bool) -> bool {
         self.report_at = (now < sent + HEDGE_AFTER).then(|| now + OVERDUE_INTERVAL);
         let is_due = self.resend_at.is_some_and(|at| at <= now);
+        let is_early = is_node_silent && self.resend == Resend::Hedge;
         match self.resend {
-            Resend::Hedge if is_due || is_node_silent => {
+            Resend::Hedge | Resend::HedgeLate if is_due || is_early => {
                 self.resend = Resend::Never;
                 self.resend_at = None;
                 true
@@ -70,7 +73,7 @@ impl Schedule {
                 self.resend_at = Some(now + interval).filter(|at| *at + REPLY_MARGIN < self.until);
                 true
             }
-            Resend::Never | Resend::Hedge | Resend::Every(_) => false,
+            _ => false,
         }
     }
 }
@@ -100,6 +103,7 @@ mod tests {
     fn read_is_hedged_once_and_early_only_if_its_node_is_silent() {
         assert_eq!(resends_ms(Resend::Hedge, 46), [50]);
         assert_eq!(resends_ms(Resend::Hedge, u128::MAX), [500]);
+        assert_eq!(resends_ms(Resend::HedgeLate, 46), [500]);
     }
 
     #[test]
