@@ -41,10 +41,11 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use rkv_messages::message::{Answer, Command, RequestId, Role};
+use rkv_messages::rebuilding::ACCEPTS_REBUILDING;
 use rkv_quorum::{
     Clock, Get, GetOutcome, Object, PutOutcome, PutPolicy, ReplicaRequestId, Timestamp, WriteOp,
 };
-use rkv_ring::{NodeName, Preflist};
+use rkv_ring::{NodeName, Preflist, Slot};
 use rkv_vnode::Router;
 use rkv_vnode::router::Route;
 use smallvec::SmallVec;
@@ -54,6 +55,7 @@ use crate::error::KvError;
 use crate::limits::NodeLimits;
 use crate::metrics::per_thread::PerThread;
 use crate::metrics::{Counters, Op, RequestResult, SAMPLE_INTERVAL};
+use crate::peers::PeerVersions;
 use crate::replica::KV;
 
 use batch::Waiting;
@@ -103,6 +105,7 @@ pub struct Coordinator {
     order: SharedOrder,
     closed: ClosedConnections,
     joint: JointQuorums,
+    versions: PeerVersions,
 }
 
 impl Coordinator {
@@ -122,6 +125,7 @@ impl Coordinator {
             sparing_from: NodeLimits::default().sparing_from,
             closed: ClosedConnections::default(),
             joint: JointQuorums::default(),
+            versions: PeerVersions::default(),
         }
     }
 
@@ -158,6 +162,19 @@ impl Coordinator {
 
     pub(crate) fn joint_quorums(&self) -> &JointQuorums {
         &self.joint
+    }
+
+    pub(crate) fn versions(&self) -> &PeerVersions {
+        &self.versions
+    }
+
+    /// Returns the body with which a full read of `slot` queries the owners. `None` if the members
+    /// do not support that, so that the read can only wait until enough owners have caught up.
+    pub(crate) fn full_read_body(&self, slot: Slot) -> Option<Bytes> {
+        let view = self.router.view();
+        let preflist = view.preflist(view.ring().partition_of(slot));
+        let is_supported = self.versions.allow_full_read(&view, preflist);
+        is_supported.then_some(Bytes::from_static(ACCEPTS_REBUILDING))
     }
 
     pub(crate) fn order(&self) -> &SharedOrder {
@@ -396,6 +413,12 @@ impl Coordinator {
             self.joint
                 .impose(put, &request.location.key, preflist, &self.clock, now.ms());
         }
+        if let (Event::Answer(_, _, Answer::CatchingUp, _), Machine::Get(get, ..)) =
+            (&event, &mut request.machine)
+        {
+            let view = self.router.view();
+            get.allow_full_read(view.preflist(view.ring().partition_of(request.location.slot)));
+        }
         let mut output = Output::default();
         request.step(now.ms(), event, &self.clock, &mut output);
         let finished = output.is_finished.then(|| table.remove(number));
@@ -456,7 +479,13 @@ impl Coordinator {
                 self.counters.repaired();
             }
             let (to, command) = (send.to, send.command);
-            let body = send.object.map_or_else(Bytes::new, |at| bodies[at].clone());
+            let body = match send.object {
+                Some(at) => bodies[at].clone(),
+                None if output.is_full_read && send.role == rkv_quorum::Role::Owner => {
+                    self.full_read_body(send.slot).unwrap_or_default()
+                }
+                None => Bytes::new(),
+            };
             if let Some((reply, body)) = self.router.deliver(&self.me, &to, route, command, body)
                 && send.sub_request != FIRE_AND_FORGET
             {

@@ -363,6 +363,7 @@ impl NodeCore {
     pub fn observe_gossip(&self, node: &NodeName, state: GossipState) {
         self.peers
             .verify_identity(node, state.incarnation, state.boot);
+        self.coordinator.versions().record(node, state.reads);
         self.host().heard_ring(
             node,
             RingId {

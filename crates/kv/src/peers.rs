@@ -8,6 +8,7 @@
 //! - `untried`: members whose liveness is still unknown.
 //! - `newcomers`: recently admitted members.
 //! - `round_trips`: probes that measure round-trip times and find the peers that do not reply.
+//! - `versions`: the ring versions that the peers support.
 //! - `health`: alarms for clock drift, broken links and loss of majority.
 
 mod health;
@@ -15,6 +16,7 @@ mod identity;
 mod newcomers;
 mod round_trips;
 mod untried;
+mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,6 +29,8 @@ use rkv_vnode::Fault;
 use crate::clock::ClockGuard;
 use crate::coordinate::SharedOrder;
 use crate::local_node::LocalNode;
+
+pub(crate) use versions::PeerVersions;
 
 use health::{Clocks, HealthMonitor};
 use newcomers::Newcomers;

@@ -13,7 +13,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rkv_messages::items::read_items;
 use rkv_messages::listing::WITH_EVIDENCE;
-use rkv_messages::message::{Answer, Command};
+use rkv_messages::message::{Answer, Command, Role};
+use rkv_messages::rebuilding;
 use rkv_quorum::policy::GetPolicy;
 use rkv_ring::{Preflist, Slot};
 use smallvec::SmallVec;
@@ -41,7 +42,7 @@ pub(crate) struct RangeRequest {
     pub(crate) command: Command,
     pub(crate) policy: GetPolicy,
     /// Whether a lack of replicas fails the read at once, unless an owner is merely suspected or
-    /// uses another ring. Otherwise the read is retried until its timeout.
+    /// uses another ring, or all owners are up. Otherwise the read is retried until its timeout.
     pub(crate) fails_fast: bool,
 }
 
@@ -84,7 +85,9 @@ impl RangeRead {
     }
 
     fn record(&mut self, query: &Query, reply: Option<Reply>, now_ms: u64) {
-        let result = match reply.map(|reply| (reply.answer, reply.body)) {
+        let unwrapped = reply.as_ref().and_then(|it| rebuilding::unwrap(&it.answer));
+        let is_rebuilding = unwrapped.is_some();
+        let result = match reply.map(|reply| (unwrapped.unwrap_or(reply.answer), reply.body)) {
             Some((Answer::Keys { live, next }, body)) => read_items(body)
                 .map(|items| ReplicaPage { items, live, next })
                 .map_err(|_| Status::Lost),
@@ -97,7 +100,10 @@ impl RangeRead {
             None if self.remaining_ms(now_ms) == 0 => Err(Status::TimedOut),
             _ => Err(Status::Lost),
         };
-        self.quorum.record(query, result);
+        match result {
+            Ok(page) if is_rebuilding => self.quorum.record_rebuilding(query, page),
+            result => self.quorum.record(query, result),
+        }
     }
 }
 
@@ -181,11 +187,19 @@ impl RangeReader {
                         },
                         timeout_ms: read.remaining_ms(now_ms).max(1),
                     };
+                    let is_full_read = read.quorum.is_full_read();
                     drop(state);
+                    let full_read_body = is_full_read
+                        .then(|| self.coordinator.full_read_body(slot))
+                        .flatten();
                     // The local replica may read on this thread, so the others start first.
                     queries.sort_by_key(|query: &Query| query.node == *self.node.me());
                     for query in queries {
-                        self.send(shared, query, command.clone());
+                        let mut command = command.clone();
+                        if let (Some(body), Role::Owner) = (&full_read_body, query.role) {
+                            command.body = body.clone();
+                        }
+                        self.send(shared, query, command);
                     }
                     return;
                 }
@@ -208,6 +222,7 @@ impl RangeReader {
         let n = Some(read.request.policy.n);
         !read.request.fails_fast
             || read.quorum.is_misrouted()
+            || read.quorum.may_read_in_full(preflist)
             || self.coordinator.has_suspect(preflist, n)
     }
 

@@ -14,6 +14,7 @@
 //! - [`handler`]: the typed interface of a service; [`service`] and [`coverage`] define its calls
 //! - [`session`]: client writes that can be retried through any node
 //! - [`items`]: many entries in one message body
+//! - `rebuilding`: the reply to a read from a replica that is being rebuilt
 //! - `packed`: the commands of a coordinator's batch, and their replies
 //! - `message::chunks`: the hashes of parts of a large slot, for anti-entropy
 //! - [`groups`]: messages between Raft groups
@@ -45,6 +46,8 @@ pub mod message;
 pub mod packed;
 pub mod raft_control;
 pub mod raft_status;
+#[doc(hidden)]
+pub mod rebuilding;
 pub mod redis;
 pub mod request;
 pub mod scrub;

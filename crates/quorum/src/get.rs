@@ -4,7 +4,8 @@
 //! ([`Get::spare`]). Fallbacks are queried only if the available owners cannot reach r. A
 //! fallback's reply counts only if it contains an object. The reply of a replica that is catching
 //! up is merged but does not count. [`Get::allow_partial`] lifts both rules as a last
-//! resort, and [`Get::allow_lone_owner`] the first.
+//! resort, and [`Get::allow_lone_owner`] the first. If all owners are up but too few have caught up,
+//! `catching_up` reads from all of them.
 //!
 //! After returning its result, the state machine waits for the remaining replies until the deadline
 //! and then repairs stale owners.
@@ -12,6 +13,7 @@
 //! As an optimisation, a get that meets nothing unusual completes in its batch (`batch.rs`), and
 //! gets a state machine only at its first unusual event.
 
+mod catching_up;
 mod events;
 
 use std::sync::Arc;
@@ -19,8 +21,9 @@ use std::sync::Arc;
 use rkv_ring::{NodeName, Preflist, RingId};
 use smallvec::SmallVec;
 
+use crate::full_read::OwnerState;
 use crate::object::{Kind, Object, Version};
-use crate::outcome::{ErrorKind, FINISHED, GetOutcome, QuorumError, ReplicaStatus};
+use crate::outcome::{ErrorKind, FINISHED, GetOutcome, QuorumError, ReplicaStatus, Replicas};
 use crate::policy::{GetPolicy, majority};
 use crate::repair::behind;
 use crate::tally::{Role, Tally};
@@ -29,6 +32,7 @@ use crate::tracker::{
     Suspects, select_owners,
 };
 
+use catching_up::{CatchUpWait, Progress};
 pub use events::{Answer, Effect, Effects, Event};
 
 /// Time to wait for the initially queried owners before querying the others as well. This is
@@ -49,7 +53,13 @@ enum Phase {
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct View {
     version: Option<Version>,
-    catching_up: bool,
+    state: OwnerState,
+}
+
+impl View {
+    fn is_serving(&self) -> bool {
+        self.state == OwnerState::Serving
+    }
 }
 
 /// A quorum read.
@@ -70,6 +80,8 @@ pub struct Get {
     allows_lone_owner: bool,
     /// See [`Get::set_flush_watermark`].
     flush_watermark: u64,
+    /// See [`Get::allow_full_read`].
+    catch_up_wait: Option<CatchUpWait>,
     /// Injected bugs, for testing the checkers.
     absence_votes: bool,
     never_hedges: bool,
@@ -90,6 +102,7 @@ impl Get {
             allows_partial: false,
             allows_lone_owner: false,
             flush_watermark: 0,
+            catch_up_wait: None,
             absence_votes: false,
             never_hedges: false,
         }
@@ -209,7 +222,8 @@ impl Get {
             Phase::New | Phase::Finished => return None,
             Phase::Collecting => {
                 let wake = self.tracker.next_wake_ms().into_iter();
-                wake.chain(self.hedge_at_ms).min()
+                let retry_at_ms = self.catch_up_wait.and_then(|it| it.retry_at_ms);
+                wake.chain(self.hedge_at_ms).chain(retry_at_ms).min()
             }
             Phase::Waiting | Phase::Lingering => None,
         };
@@ -226,19 +240,28 @@ impl Get {
         event: Event,
         effects: &mut Effects,
     ) -> Option<Result<GetOutcome, QuorumError>> {
-        let mut decided = None;
         match (self.phase, event) {
             (Phase::New, Event::Begin) => self.begin(now_ms),
             (Phase::New | Phase::Finished, _) => return None,
             (_, event) => self.on_event(now_ms, event),
         }
+        self.advance(now_ms, effects)
+    }
+
+    /// Makes the progress that the last event has enabled.
+    fn advance(
+        &mut self,
+        now_ms: u64,
+        effects: &mut Effects,
+    ) -> Option<Result<GetOutcome, QuorumError>> {
+        let mut decided = None;
         let late = now_ms >= self.deadline_ms;
         if self.phase == Phase::Waiting {
             decided = self.start(late, effects).map(Err);
         }
         if self.phase == Phase::Collecting {
             self.hedge(now_ms);
-            decided = self.decide(late);
+            decided = self.decide(now_ms, late);
         }
         if self.phase == Phase::Collecting {
             self.send(effects);
@@ -290,7 +313,7 @@ impl Get {
         let may_count = |state: &ReplicaState<View>| {
             state.is_due() || (state.counts() && state.is_pending()) || counts(state)
         };
-        if now_ms >= until_ms || !self.tracker.tally(may_count).meets(&self.policy.needed()) {
+        if now_ms >= until_ms || !self.tally(may_count).meets(&self.policy.needed()) {
             self.tracker.activate_deferred();
             self.hedge_at_ms = None;
         }
@@ -304,9 +327,13 @@ impl Get {
                 ask: request_id,
                 answer: reply,
             } => match reply {
-                Answer::Found(object) => self.on_reply(&node, request_id, Some(object), false),
-                Answer::NotFound => self.on_reply(&node, request_id, None, false),
-                Answer::CatchingUp(object) => self.on_reply(&node, request_id, object, true),
+                Answer::Found(object) => {
+                    self.on_reply(&node, request_id, Some(object), OwnerState::Serving)
+                }
+                Answer::NotFound => self.on_reply(&node, request_id, None, OwnerState::Serving),
+                Answer::CatchingUp(object) => {
+                    self.on_reply(&node, request_id, object, OwnerState::NotReady)
+                }
                 Answer::Refused(rejection) => {
                     self.tracker.refuse(now_ms, &node, request_id, rejection)
                 }
@@ -327,7 +354,7 @@ impl Get {
         node: &NodeName,
         request_id: ReplicaRequestId,
         object: Option<Object>,
-        catching_up: bool,
+        owner_state: OwnerState,
     ) {
         let Some(state) = self.tracker.awaited(node, request_id) else {
             return;
@@ -335,7 +362,7 @@ impl Get {
         let version = object.as_ref().map(|object| *object.version());
         state.status = Status::Answered(View {
             version,
-            catching_up,
+            state: owner_state,
         });
         // Invariant: a flushed element never displaces a survivor, even with a later timestamp.
         if version.is_some_and(|it| it.is_part() && it.above(self.flush_watermark).is_none()) {
@@ -348,20 +375,27 @@ impl Get {
         }
     }
 
-    fn decide(&mut self, late: bool) -> Option<Result<GetOutcome, QuorumError>> {
+    fn decide(&mut self, now_ms: u64, late: bool) -> Option<Result<GetOutcome, QuorumError>> {
         let needed = self.policy.needed();
         let counts = self.counting();
-        let answered = self.tracker.tally(counts);
+        let answered = self.tally(counts);
         if answered.meets(&needed) || self.is_absent_everywhere(is_absent) {
             return Some(Ok(self.succeed(counts)));
         }
+        let awaits_catch_up = match self.advance_full_read(now_ms) {
+            Progress::Complete => return Some(Ok(self.succeed_in_full())),
+            Progress::Waiting if !late => return None,
+            progress => progress == Progress::Waiting,
+        };
         let kind = if late && self.tracker.is_busy() {
             ErrorKind::Busy
+        } else if awaits_catch_up {
+            ErrorKind::QuorumNotMet
         } else if late {
             ErrorKind::Timeout
         } else {
             let may_count = |state: &ReplicaState<View>| state.is_open() || counts(state);
-            if !self.tracker.tally(may_count).meets(&needed) {
+            if !self.tally(may_count).meets(&needed) {
                 self.add_fallback();
             }
             if self.may_succeed(ReplicaState::is_open) || self.tracker.is_misrouted() {
@@ -385,9 +419,7 @@ impl Get {
     /// Returns whether the replies of the replicas that satisfy `may_reply` could complete the get.
     fn may_succeed(&self, may_reply: impl Fn(&ReplicaState<View>) -> bool) -> bool {
         let counts = self.counting();
-        let possible = self
-            .tracker
-            .tally(|state| may_reply(state) || counts(state));
+        let possible = self.tally(|state| may_reply(state) || counts(state));
         possible.meets(&self.policy.needed())
             || self.is_absent_everywhere(|state| may_reply(state) || is_absent(state))
     }
@@ -397,7 +429,7 @@ impl Get {
         GetOutcome {
             reason: FINISHED,
             object: self.merged.clone(),
-            replicas: self.tracker.results(None, |view| self.word(view), counts),
+            replicas: self.results(None, counts),
         }
     }
 
@@ -407,8 +439,8 @@ impl Get {
     fn may_be_partial(&self) -> bool {
         let (needed, counts) = (self.policy.needed(), self.counting());
         let may_reply = |state: &ReplicaState<View>| state.is_open() || state.reply().is_some();
-        let replies = self.tracker.tally(may_reply);
-        let valid = self.tracker.tally(|state| state.is_open() || counts(state));
+        let replies = self.tally(may_reply);
+        let valid = self.tally(|state| state.is_open() || counts(state));
         let has_fallback = replies.places > replies.owners;
         (self.allows_partial || self.may_rely_on_lone_owner())
             && self.policy.notfound_ok
@@ -426,8 +458,8 @@ impl Get {
         use Status::{Down, Lost, Suspected};
         let (tracker, counts) = (&self.tracker, self.counting());
         let reachable =
-            tracker.tally(|it| !matches!(it.status, Down | Lost { .. } | Suspected { .. }));
-        let serving = tracker.tally(|state| state.is_open() || counts(state));
+            self.tally(|it| !matches!(it.status, Down | Lost { .. } | Suspected { .. }));
+        let serving = self.tally(|state| state.is_open() || counts(state));
         let version = self.merged.as_ref().map(Object::version);
         let has_key = version.is_some_and(|it| it.kind().is_some() || it.collection().is_some());
         self.allows_lone_owner
@@ -441,7 +473,6 @@ impl Get {
     /// `is_absent`, this is a valid "not found" result regardless of `notfound_ok`.
     fn is_absent_everywhere(&self, predicate: impl Fn(&ReplicaState<View>) -> bool) -> bool {
         let owners = self
-            .tracker
             .tally(|state| state.role == Role::Owner && predicate(state))
             .owners;
         self.merged.is_none() && owners == usize::from(self.policy.n)
@@ -460,7 +491,7 @@ impl Get {
                 .filter(|state| {
                     !matches!(state.status, Status::Lost { .. } | Status::Suspected { .. })
                 });
-            if queried.count() < usize::from(self.policy.n) {
+            if position < self.policy.n && queried.count() < usize::from(self.policy.n) {
                 self.tracker.add_fallback(position);
             }
         }
@@ -482,12 +513,29 @@ impl Get {
 
     fn fail(&mut self, kind: ErrorKind, counted: (usize, usize)) -> QuorumError {
         let counts = self.counting();
-        let replicas = self
-            .tracker
-            .results(Some(kind), |view| self.word(view), counts);
+        let replicas = self.results(Some(kind), counts);
         self.phase = Phase::Lingering;
         let reasons = self.tracker.reasons();
         QuorumError::new(kind, false, counted, false, replicas).because(reasons)
+    }
+
+    /// Counts the first n positions that satisfy `good`. A full read also tracks the others.
+    fn tally(&self, good: impl Fn(&ReplicaState<View>) -> bool) -> Tally {
+        self.tracker.tally_first(self.policy.n, good)
+    }
+
+    /// Returns the results of the first n positions; see [`ReplicaTracker::results`].
+    fn results(
+        &self,
+        failed: Option<ErrorKind>,
+        counts: impl Fn(&ReplicaState<View>) -> bool,
+    ) -> Replicas {
+        let mut results = self.tracker.results(failed, |it| self.word(it), counts);
+        if self.catch_up_wait.is_some() {
+            results.retain(|result| result.replica < self.policy.n);
+            results.truncate(self.policy.n.into());
+        }
+        results
     }
 
     /// Returns a predicate that selects the replicas whose replies count towards r.
@@ -522,7 +570,7 @@ impl Get {
     fn word(&self, view: &View) -> ReplicaStatus {
         let covers = |v: &Version| self.merged.as_ref().is_none_or(|m| v.covers(m.version()));
         match &view.version {
-            _ if view.catching_up => ReplicaStatus::Error("catching up".to_owned()),
+            _ if !view.is_serving() => ReplicaStatus::Error("catching up".to_owned()),
             None => ReplicaStatus::NotFound,
             Some(version) if !covers(version) => ReplicaStatus::Stale,
             Some(version) if version.kind() == Some(Kind::Value) => ReplicaStatus::Ok,
@@ -533,15 +581,15 @@ impl Get {
 
 fn counts_for_r(state: &ReplicaState<View>, notfound_ok: bool, absence_votes: bool) -> bool {
     state.reply().is_some_and(|view| match view.version {
-        Some(_) => !view.catching_up,
-        None => !view.catching_up && notfound_ok && (state.role == Role::Owner || absence_votes),
+        Some(_) => view.is_serving(),
+        None => view.is_serving() && notfound_ok && (state.role == Role::Owner || absence_votes),
     })
 }
 
 fn is_absent(state: &ReplicaState<View>) -> bool {
     state
         .reply()
-        .is_some_and(|view| !view.catching_up && view.version.is_none())
+        .is_some_and(|view| view.is_serving() && view.version.is_none())
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@
 //! - [`tracker`]: per-replica state of a request.
 //! - [`put`] and [`get`]: one state machine per request.
 //! - `batch`: stands in for them while all owners are up and agree.
+//! - `full_read`: a read from all owners while too few of them have caught up.
 //! - [`repair`]: read repair.
 //!
 //! `ALGORITHM.md` in this crate states the guarantees and explains why they hold.
@@ -23,6 +24,8 @@
 pub mod batch;
 pub mod clock;
 mod compat;
+#[doc(hidden)]
+pub mod full_read;
 pub mod get;
 pub mod object;
 pub mod outcome;

@@ -175,6 +175,11 @@ impl<A> ReplicaState<A> {
             )
     }
 
+    /// Returns the ID of the latest request to the node.
+    pub(crate) fn request_id(&self) -> ReplicaRequestId {
+        self.request_id
+    }
+
     pub(crate) fn reply(&self) -> Option<&A> {
         match &self.status {
             Status::Answered(reply) if self.counts() => Some(reply),
@@ -526,6 +531,11 @@ impl<A> ReplicaTracker<A> {
         for state in self.states.iter_mut().filter(|state| state.is_deferred()) {
             state.status = Status::Idle;
         }
+    }
+
+    /// Returns the ID of the latest request to any node.
+    pub(crate) fn last_request(&self) -> ReplicaRequestId {
+        ReplicaRequestId(self.requests_sent)
     }
 
     /// Marks a request to the replica at `index` as sent, and returns its ID.

@@ -53,7 +53,10 @@ pub use crate::compat::ring_names::*;
 /// 14. Quorum keyspaces that are logged, staged or written in two sites ([`WITH_QUORUM_LOG`]).
 /// 15. Writes of collections, counters and siblings in timestamp order ([`WITH_TIMESTAMP_ORDER`]);
 ///     timers, messages, request IDs and fallbacks of services.
-pub const RING_VERSION: u16 = WITH_TIMESTAMP_ORDER;
+/// 16. Reads from replicas that are being rebuilt ([`WITH_FULL_READS`]). The document is unchanged.
+pub const RING_VERSION: u16 = WITH_FULL_READS;
+/// The first version whose replicas serve reads from all owners while they are being rebuilt.
+pub const WITH_FULL_READS: u16 = 16;
 /// The first version that supports [`Ring::timestamp_order`].
 pub const WITH_TIMESTAMP_ORDER: u16 = 15;
 /// The first version whose quorum keyspaces can have a change log.

@@ -13,7 +13,7 @@ use smallvec::{SmallVec, smallvec};
 
 use super::FIRE_AND_FORGET;
 use super::request::{Event, KeyLocation, Reply, RequestTiming};
-use super::translate::{get_event, put_event};
+use super::translate::{put_event, step_get};
 use crate::environment::Done;
 use crate::error::KvError;
 use crate::metrics::{Op, RequestResult};
@@ -76,6 +76,8 @@ pub(super) struct Output {
     pub(super) is_finished: bool,
     /// Whether a get queried its deferred owners in this step.
     pub(super) has_hedged: bool,
+    /// See [`Get::is_full_read`].
+    pub(super) is_full_read: bool,
     /// Set if a get succeeded after replies were overdue. Lists the owners that still owe them.
     pub(super) stragglers: Option<Vec<NodeName>>,
 }
@@ -127,7 +129,7 @@ impl InFlight {
                     overdue.extend(get.awaited().into_iter().map(|(node, _)| node.clone()));
                 }
                 let mut effects = get::Effects::new();
-                if let Some(result) = get.step(now_ms, get_event(event), &mut effects) {
+                if let Some(result) = step_get(get, now_ms, event, &mut effects) {
                     if result.is_ok() && !overdue.is_empty() {
                         overdue.retain(|node| get.awaited().iter().any(|(to, _)| *to == node));
                         output.stragglers = Some(std::mem::take(overdue));
@@ -135,6 +137,7 @@ impl InFlight {
                     output.completion = done.take().map(|done| Completion::Get(done, result));
                 }
                 output.has_hedged = was_sparing && !get.is_sparing();
+                output.is_full_read = get.is_full_read();
                 output.take_of_get(get, &self.location, &mut effects);
             }
             Machine::Ask(to, on_suspicion, done) => {

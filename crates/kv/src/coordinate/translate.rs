@@ -1,9 +1,12 @@
 //! Converts between quorum events and wire messages.
 
+use bytes::Bytes;
 use rkv_messages::message::{Answer, RequestId, Role};
+use rkv_messages::rebuilding;
 use rkv_quorum::object::Object;
+use rkv_quorum::outcome::{GetOutcome, QuorumError};
 use rkv_quorum::tracker::{Rejection, ReplicaRequestId};
-use rkv_quorum::{get, put, tally};
+use rkv_quorum::{Get, get, put, tally};
 
 use super::request::Event;
 use super::{FIRE_AND_FORGET, SEQUENCE_BITS, SUB_REQUEST_BITS};
@@ -72,8 +75,33 @@ pub(super) fn put_event(event: Event<'_>) -> put::Event {
     }
 }
 
+/// Passes an event to the get state machine. Returns the result of [`Get::step`].
+pub(super) fn step_get(
+    get: &mut Get,
+    now_ms: u64,
+    event: Event<'_>,
+    effects: &mut get::Effects,
+) -> Option<Result<GetOutcome, QuorumError>> {
+    if let Event::Answer(node, sub_request, reply @ Answer::Custom(_), body) = &event
+        && let Some(object) = object_of_rebuilding(reply, body)
+    {
+        return get.step_rebuilding(now_ms, node, *sub_request, object, effects);
+    }
+    get.step(now_ms, get_event(event), effects)
+}
+
+/// Returns the object, or its absence, in the reply of a rebuilding replica. `None` for another or
+/// a malformed reply.
+fn object_of_rebuilding(reply: &Answer, body: &Bytes) -> Option<Option<Object>> {
+    match rebuilding::unwrap(reply)? {
+        Answer::Found => Object::decode(body.clone()).ok().map(Some),
+        Answer::NotFound => Some(None),
+        _ => None,
+    }
+}
+
 /// Converts an event into the input of the get state machine.
-pub(super) fn get_event(event: Event<'_>) -> get::Event {
+fn get_event(event: Event<'_>) -> get::Event {
     match event {
         Event::Begin => get::Event::Begin,
         Event::Tick => get::Event::Tick,

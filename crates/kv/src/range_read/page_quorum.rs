@@ -3,12 +3,14 @@
 //! The owners are queried first, in the [`OwnerOrder`], and only as many as the quorum needs. Each
 //! overdue reply adds another owner. If some are unavailable and the others cannot reach the
 //! quorum, a sloppy read also queries one fallback for each, and waits for all replies. Those are
-//! the replicas that a put on this node would write to. Unanswered queries are resent.
+//! the replicas that a put on this node would write to. Unanswered queries are resent. If all
+//! owners are up but too many are busy, as they are while they catch up, it becomes a [`FullRead`].
 //!
 //! **Invariant:** all replies that count are from one replica set. The source and the target of a
 //! handoff would otherwise count as two replicas.
 
 use rkv_messages::message::Role;
+use rkv_quorum::full_read::{FullRead, OwnerState, Verdict};
 use rkv_quorum::policy::{GetPolicy, majority};
 use rkv_ring::{NodeName, Preflist};
 use smallvec::SmallVec;
@@ -22,6 +24,8 @@ pub(super) enum Status {
     Pending,
     /// The replica returned a page.
     Listed,
+    /// The replica returned a page that counts only in a full read.
+    Rebuilding,
     /// The replica is overloaded, catching up or handing off.
     Busy,
     /// The replica routes by another ring, or is a fallback that cannot list its hints.
@@ -78,6 +82,7 @@ pub(super) struct PageQuorum {
     attempts: Vec<Attempt>,
     queries_sent: u32,
     has_hedged: bool,
+    full_read: Option<FullRead>,
 }
 
 impl PageQuorum {
@@ -89,19 +94,47 @@ impl PageQuorum {
             attempts: Vec::new(),
             queries_sent: 0,
             has_hedged: false,
+            full_read: None,
         }
     }
 
     /// Records the result of a query. One that was resent has several, and keeps its first page.
     pub(super) fn record(&mut self, query: &Query, result: Result<ReplicaPage, Status>) {
-        if let Some(attempt) = self.attempts.iter_mut().find(|it| it.query == *query)
-            && attempt.status != Status::Listed
-        {
+        if let Some(attempt) = self.awaiting_page(query) {
             (attempt.status, attempt.page) = match result {
                 Ok(page) => (Status::Listed, Some(page)),
                 Err(status) => (status, None),
             };
         }
+    }
+
+    /// Like [`PageQuorum::record`], for the page of a rebuilding owner.
+    pub(super) fn record_rebuilding(&mut self, query: &Query, page: ReplicaPage) {
+        if let Some(attempt) = self.awaiting_page(query) {
+            (attempt.status, attempt.page) = (Status::Rebuilding, Some(page));
+            if let Some(full_read) = &mut self.full_read {
+                full_read.record_rebuilding(query.number, self.queries_sent);
+            }
+        }
+    }
+
+    fn awaiting_page(&mut self, query: &Query) -> Option<&mut Attempt> {
+        let mut attempts = self.attempts.iter_mut();
+        attempts.find(|it| it.query == *query && it.page.is_none())
+    }
+
+    /// Returns whether the queries to owners should accept the pages of rebuilding ones.
+    pub(super) fn is_full_read(&self) -> bool {
+        self.full_read.is_some()
+    }
+
+    /// Returns whether all owners of the ring may still return a page.
+    pub(super) fn may_read_in_full(&self, preflist: &Preflist) -> bool {
+        let has_failed = |node| matches!(self.owner(node), Some(Status::Lost | Status::TimedOut));
+        preflist
+            .places
+            .iter()
+            .all(|it| it.up && !has_failed(&it.node))
     }
 
     /// Finds the overdue queries. If the read relies on no pending query, it forgets the failures
@@ -113,7 +146,7 @@ impl PageQuorum {
         }
         if !self.attempts.iter().any(is_pending) {
             self.attempts
-                .retain(|it| it.query.role == Role::Owner && it.status == Status::Listed);
+                .retain(|it| it.query.role == Role::Owner && it.page.is_some());
         } else if self.overdue().count() == self.attempts.iter().filter(|it| is_pending(it)).count()
         {
             self.attempts
@@ -157,6 +190,9 @@ impl PageQuorum {
             let is_partial = is_minority(places().filter(|position| position.up).count());
             return Step::Done { is_partial };
         }
+        if let Some(step) = self.next_of_full_read(preflist, order, now_ms) {
+            return step;
+        }
         let pending = self.votes(Role::Owner, Status::Pending);
         let overdue: usize = self.overdue().map(|it| it.votes).sum();
         if owners + pending - overdue >= needed {
@@ -167,13 +203,15 @@ impl PageQuorum {
         order.sort(&mut unused, self.turn, now_ms);
         if let Some(&next) = unused.first() {
             self.has_hedged |= overdue > 0;
-            let votes = places().filter(|it| it.node == *next).count();
-            let hedge_ms = order.hedge_ms(ReadKind::Range, next, now_ms);
-            let due_ms = now_ms + hedge_ms.min(self.policy.timeout_ms / 2);
-            return self.query(next, Role::Owner, votes, now_ms, due_ms);
+            return self.query_owner(next, order, now_ms);
         }
         if pending > 0 {
             return self.wait_or_resend(now_ms);
+        }
+        if self.votes(Role::Owner, Status::Busy) > 0 && self.may_read_in_full(preflist) {
+            self.full_read = Some(FullRead::new(preflist.ring, self.queries_sent));
+            let step = self.next_of_full_read(preflist, order, now_ms);
+            return step.unwrap_or(Step::Retry);
         }
 
         let is_unavailable = |node| matches!(self.owner(node), None | Some(Status::Lost));
@@ -188,7 +226,8 @@ impl PageQuorum {
             return Step::Retry;
         }
         let busy = places().map(|position| &position.node);
-        let busy = busy.filter(|node| self.owner(node) == Some(Status::Busy));
+        let busy =
+            busy.filter(|node| matches!(self.owner(node), Some(Status::Busy | Status::Rebuilding)));
         let is_usable = |node: &&NodeName| {
             matches!(
                 self.fallback(node),
@@ -207,6 +246,55 @@ impl PageQuorum {
             true => Step::Done { is_partial: true },
             false => Step::Retry,
         }
+    }
+
+    /// Returns the next action of a full read. `None` if it has not begun, or lacks an owner.
+    fn next_of_full_read(
+        &mut self,
+        preflist: &Preflist,
+        order: &OwnerOrder,
+        now_ms: u64,
+    ) -> Option<Step> {
+        let full_read = self.full_read.as_mut()?;
+        full_read.follow(preflist.ring, self.queries_sent);
+        let full_read = *full_read;
+        if !self.may_read_in_full(preflist) {
+            return None;
+        }
+        let verdict = |attempt: &Attempt| {
+            let state = match attempt.status {
+                _ if attempt.query.role != Role::Owner => return None,
+                Status::Listed => OwnerState::Serving,
+                Status::Rebuilding => OwnerState::Rebuilding,
+                Status::Busy => OwnerState::NotReady,
+                _ => return None,
+            };
+            Some(full_read.judge(attempt.query.number, state))
+        };
+        self.attempts
+            .retain(|it| verdict(it) != Some(Verdict::Repeat));
+        let owners = || preflist.places.iter().map(|position| &position.node);
+        if let Some(next) = owners().find(|node| self.owner(node).is_none()) {
+            return Some(self.query_owner(next, order, now_ms));
+        }
+        let counts = |node: &NodeName| {
+            let mut attempts = self.attempts.iter();
+            attempts.any(|it| it.query.node == *node && verdict(it) == Some(Verdict::Counts))
+        };
+        Some(if owners().all(counts) {
+            Step::Done { is_partial: false }
+        } else if owners().any(|node| self.owner(node) == Some(Status::Pending)) {
+            self.wait_or_resend(now_ms)
+        } else {
+            Step::Retry
+        })
+    }
+
+    fn query_owner(&mut self, node: &NodeName, order: &OwnerOrder, now_ms: u64) -> Step {
+        let votes = self.replica_set.iter().filter(|it| *it == node).count();
+        let hedge_ms = order.hedge_ms(ReadKind::Range, node, now_ms);
+        let due_ms = now_ms + hedge_ms.min(self.policy.timeout_ms / 2);
+        self.query(node, Role::Owner, votes, now_ms, due_ms)
     }
 
     /// Returns the next action of a read that has no further replica to query.
@@ -414,6 +502,34 @@ mod tests {
     }
 
     #[test]
+    fn full_read_waits_for_owners_that_are_not_ready_and_rereads_a_serving_one() {
+        let (mut quorum, page) = (quorum(0), ReplicaPage::default);
+        let order = SharedOrder::new("a".into()).load();
+        let next = |quorum: &mut PageQuorum| quorum.next(&preflist("abc", "x"), &order, 0);
+        let [a, b] = due(&mut quorum, "abc", 0);
+        quorum.record(&a, Ok(page()));
+        quorum.record(&b, Err(Busy));
+        // Neither the third owner nor the first queries of the full read return a page.
+        for _ in 0..3 {
+            let Step::Query(query) = next(&mut quorum) else {
+                panic!("an owner was not queried");
+            };
+            quorum.record(&query, Err(Busy));
+        }
+        assert_eq!(next(&mut quorum), Step::Retry);
+        assert!(quorum.may_read_in_full(&preflist("abc", "x")));
+
+        let [b, c] = due(&mut quorum, "abc", 1);
+        quorum.record_rebuilding(&b, page());
+        quorum.record_rebuilding(&c, page());
+        let [again] = due(&mut quorum, "abc", 2);
+        assert_eq!(again.node, a.node);
+        quorum.record(&again, Ok(page()));
+        assert_eq!(next(&mut quorum), Step::Done { is_partial: false });
+        assert_eq!(quorum.into_pages().len(), 3);
+    }
+
+    #[test]
     fn read_is_retried_without_a_quorum() {
         let cases = [
             run("ABc", "", 0, &[]),
@@ -423,7 +539,6 @@ mod tests {
             run("Abc", "de", 0, &[("b", Misrouted)]),
             run("Abc", "de", 0, &[("b", TimedOut)]),
             run("Abc", "", 0, &[("b", Busy)]),
-            run("abc", "de", 0, &[("a", Busy), ("b", Busy)]),
         ];
         for (queried, last) in cases {
             assert_eq!(last, Step::Retry, "{queried}");

@@ -5,6 +5,7 @@ mod contention;
 mod large_siblings;
 mod listing;
 mod minority;
+mod power_failure;
 mod slow_owners;
 mod suspicion;
 

@@ -77,6 +77,14 @@ impl Script {
     fn step(&mut self, event: Event) -> String {
         let mut effects = Effects::new();
         let decided = self.get.step(self.now_ms, event, &mut effects);
+        self.output(decided, effects)
+    }
+
+    fn output(
+        &mut self,
+        decided: Option<Result<GetOutcome, QuorumError>>,
+        effects: Effects,
+    ) -> String {
         let mut output: Vec<String> = decided.map(outcome).into_iter().collect();
         output.extend(effects.into_iter().map(|effect| self.render(effect)));
         output.join(", ")
@@ -103,6 +111,19 @@ impl Script {
             ask,
             answer,
         })
+    }
+
+    /// Passes the reply of an owner that is catching up, as the coordinator does.
+    fn catches_up(&mut self, node: &str, places: &str) -> String {
+        self.get.allow_full_read(&preflist(1, places, "d"));
+        self.reply(node, Answer::CatchingUp(None))
+    }
+
+    fn rebuilds(&mut self, node: &str, object: Option<Object>) -> String {
+        let (node, mut effects) = (NodeName::from(node), Effects::new());
+        let ask = self.asks[&node];
+        let decided = (self.get).step_rebuilding(self.now_ms, &node, ask, object, &mut effects);
+        self.output(decided, effects)
     }
 
     fn refuses(&mut self, node: &str, refusal: Rejection) -> String {
@@ -575,4 +596,72 @@ fn lone_owner_suffices_only_if_it_serves_and_a_reply_has_the_key() {
             &[("a", found(7)), second, empty("d")]
         ));
     }
+}
+
+/// Returns a get whose owner `a` has the value 7, and which has begun a full read of `b` and `c`.
+fn full_read() -> Script {
+    let mut t = Script::of(policy(3, 2, 0), "abc", "d");
+    t.begin();
+    t.reply("a", found(7));
+    assert_eq!(t.catches_up("b", "abc"), "");
+    assert!(!t.get.is_full_read());
+    assert_eq!(t.catches_up("c", "abc"), "b, c");
+    t
+}
+
+#[test]
+fn full_read_queries_a_serving_owner_again_once_the_hints_are_delivered() {
+    let mut t = full_read();
+    assert_eq!(t.rebuilds("b", None), "a");
+    assert_eq!(t.rebuilds("c", Some(value(7))), "");
+    assert_eq!(
+        t.reply("a", found(9)),
+        "9 [a0:ok b1:notfound c2:stale], repair b@9, repair c@9, end"
+    );
+}
+
+#[test]
+fn owner_that_is_not_rebuilding_is_queried_until_the_deadline_and_never_counts() {
+    let mut t = full_read();
+    t.rebuilds("b", None);
+    t.reply("a", found(7));
+    for at_ms in [100, 200] {
+        assert_eq!(t.catches_up("c", "abc"), "");
+        assert_eq!(t.get.next_tick_ms(), Some(5000 + at_ms));
+        assert_eq!(t.at(at_ms), "c");
+    }
+    t.catches_up("c", "abc");
+    assert!(t.at(1000).starts_with("TRYAGAIN 1 of 2"));
+}
+
+#[test]
+fn full_read_ends_when_r_owners_serve_or_one_is_lost() {
+    assert!(full_read().reply("b", found(8)).starts_with("8 ["));
+    let mut t = full_read();
+    t.rebuilds("b", None);
+    t.reply("a", found(7));
+    assert_eq!(t.lost("c"), "d fallback");
+    assert!(t.reply("d", Answer::NotFound).starts_with("TRYAGAIN"));
+}
+
+#[test]
+fn full_read_starts_over_under_a_new_ring() {
+    let mut t = full_read();
+    t.rebuilds("b", None);
+    t.reply("a", found(7));
+    assert_eq!(t.step(Event::Preflist(preflist(2, "abc", "d"))), "b");
+    assert_eq!(t.rebuilds("c", None), "c");
+    assert_eq!(t.rebuilds("b", None), "a");
+}
+
+#[test]
+fn full_read_with_a_low_n_needs_the_owners_beyond_it() {
+    let mut t = Script::of(policy(1, 1, 0), "abc", "");
+    assert_eq!(t.begin(), "a");
+    assert_eq!(t.catches_up("a", "abc"), "a, b, c");
+    assert_eq!(t.reply("b", Answer::NotFound), "");
+    assert_eq!(t.rebuilds("a", None), "b");
+    assert_eq!(t.reply("b", Answer::NotFound), "");
+    assert_eq!(t.reply("c", found(7)), "c");
+    assert!(t.reply("c", found(7)).starts_with("7 [a0:notfound], "));
 }

@@ -1,5 +1,7 @@
 //! Catches a replica up after a restart or data loss, before it counts towards read quorums again.
 
+use rkv_messages::rebuilding::ACCEPTS_REBUILDING;
+
 use super::Actor;
 use super::writes::Continuation;
 use crate::cx::Cx;
@@ -26,12 +28,9 @@ impl Actor {
         }
         self.pump_exchanges(cx, effects);
         let done = self.catch_up.as_ref().is_some_and(|c| {
-            c.is_done(cx.view, self.id)
-                && c.is_stored(self.writes.oldest_token())
-                && c.has_settled(cx.now_ms, cx.view)
-                && cx.hints_clear_since >= Some(c.since_ms())
+            c.is_done(cx.view, self.id) && c.is_stored(self.writes.oldest_token())
         });
-        if !done || self.replica.count_error().is_some() {
+        if !done || !self.lacks_only_exchanges(cx) {
             return;
         }
         if lost && !self.replica.may_have_entries() {
@@ -43,6 +42,23 @@ impl Actor {
         self.catch_up = None;
         self.catch_up_permit = None;
         self.enter(cx, Phase::Serving, Continuation::Nothing, effects);
+    }
+
+    /// Returns whether the catch-up awaits nothing but entries that the other owners have.
+    fn lacks_only_exchanges(&self, cx: &Cx<'_>) -> bool {
+        let has_all_hints =
+            |it: &CatchUp| it.has_all_hints(cx.now_ms, cx.view, cx.hints_clear_since);
+        self.catch_up.as_ref().is_some_and(has_all_hints) && self.replica.count_error().is_none()
+    }
+
+    /// Returns whether a read with this `body` gets the reply of a [rebuilding] replica. The host
+    /// answers for a quarantined one.
+    ///
+    /// [rebuilding]: rkv_messages::rebuilding
+    pub(super) fn replies_as_rebuilding(&self, cx: &Cx<'_>, body: &[u8]) -> bool {
+        body == ACCEPTS_REBUILDING
+            && matches!(self.phase, Phase::CatchingUp { .. })
+            && self.lacks_only_exchanges(cx)
     }
 
     /// Has a rebuild repeat its exchanges, because entries that they relied on were not stored.

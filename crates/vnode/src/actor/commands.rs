@@ -7,6 +7,7 @@
 use bytes::Bytes;
 use rkv_messages::listing::WITH_EVIDENCE;
 use rkv_messages::message::{Answer, Command, Role};
+use rkv_messages::rebuilding::{self, ACCEPTS_REBUILDING};
 use rkv_messages::service::{CallExtras, CallScope, VnodeRequest};
 use rkv_ring::NodeName;
 use rkv_storage::{Error, Store, StoreKey};
@@ -80,7 +81,8 @@ impl Actor {
                 from,
                 to,
                 limit: limit as usize,
-                with_evidence: request.body == WITH_EVIDENCE,
+                with_evidence: [WITH_EVIDENCE, ACCEPTS_REBUILDING].contains(&&request.body[..]),
+                is_rebuilding: self.replies_as_rebuilding(cx, &request.body),
             };
             return self.list_keys(cx, request.to, query, effects);
         }
@@ -173,6 +175,8 @@ impl Actor {
             _ => {}
         }
         let element = element_of(&command, &body);
+        let is_rebuilding =
+            matches!(command, Command::Get { .. }) && self.replies_as_rebuilding(cx, &body);
         let mut decision = self.call_service(CommandEnv::of(cx), command, body);
         if let Some(record) = self.record_decision(CommandEnv::of(cx), element, &decision) {
             return self.store_with_record(cx, [record, decision], &hint_for, pending, effects);
@@ -183,7 +187,10 @@ impl Actor {
             && request.role == Role::Owner
             && cx.settings.fault.active() != Fault::EmptiedCopyVotes
         {
-            *answer = Answer::CatchingUp;
+            *answer = match is_rebuilding {
+                true => rebuilding::wrap(answer),
+                false => Answer::CatchingUp,
+            };
         }
         self.apply_decision(cx, decision, &hint_for, pending, effects);
     }

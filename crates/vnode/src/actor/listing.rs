@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use rkv_messages::items::ItemsWriter;
 use rkv_messages::message::{Answer, Command, Role, ServiceId};
+use rkv_messages::rebuilding;
 use rkv_storage::fetch::Read;
 use rkv_storage::key_encoding::{HEADER_BYTES, after};
 use rkv_storage::{Error, Space, StoreKey};
@@ -37,6 +38,8 @@ pub(super) struct KeyQuery {
     /// See [`rkv_messages::listing`]. An older coordinator trusts every listed key, so its query
     /// may have to read all tombstones of a collection.
     pub(super) with_evidence: bool,
+    /// See [`Actor::replies_as_rebuilding`].
+    pub(super) is_rebuilding: bool,
 }
 
 impl Actor {
@@ -48,7 +51,8 @@ impl Actor {
         query: KeyQuery,
         effects: &mut Vec<Effect>,
     ) {
-        if let Some(rejection) = self.may_not_list(cx) {
+        let is_rebuilding = query.is_rebuilding;
+        if let Some(rejection) = self.may_not_list(cx, is_rebuilding) {
             return send_reply(to, rejection, effects);
         }
         // With a low n, the handoff target may be the only replica that has the newest keys.
@@ -56,12 +60,12 @@ impl Actor {
             return send_reply(to, Answer::Busy, effects);
         }
         match live_keys(cx, self.contents(), self.id.service, query) {
-            Ok((answer, body)) => effects.push(Effect::Answer { to, answer, body }),
+            Ok(page) => send_page(to, page, is_rebuilding, effects),
             Err(error) => send_reply(to, failed(&error), effects),
         }
     }
 
-    fn may_not_list(&self, cx: &Cx<'_>) -> Option<Answer> {
+    fn may_not_list(&self, cx: &Cx<'_>, is_rebuilding: bool) -> Option<Answer> {
         if !self.is_owner(cx) {
             return Some(Answer::NotOwner(cx.view.id()));
         }
@@ -69,7 +73,7 @@ impl Actor {
             self.phase,
             Phase::CatchingUp { .. } | Phase::Forwarding { lost: true, .. }
         );
-        is_incomplete.then_some(Answer::Busy)
+        (is_incomplete && !is_rebuilding).then_some(Answer::Busy)
     }
 
     /// Replies with a collection's metadata record and a page of its elements. Deleted elements are
@@ -78,10 +82,11 @@ impl Actor {
     /// A fallback replies from its hints. An owner that is addressed as a fallback replies with its
     /// entries even if they may be incomplete.
     pub(super) fn list_parts(&self, cx: &Cx<'_>, request: Request, effects: &mut Vec<Effect>) {
+        let is_rebuilding = self.replies_as_rebuilding(cx, &request.body);
         let Request {
             to, command, role, ..
         } = request;
-        let space = match (role, self.may_not_list(cx)) {
+        let space = match (role, self.may_not_list(cx, is_rebuilding)) {
             (Role::Fallback, Some(Answer::NotOwner(_))) => Space::Hint,
             (Role::Fallback, _) => Space::Data,
             (_, Some(rejection)) => return send_reply(to, rejection, effects),
@@ -90,11 +95,19 @@ impl Actor {
             _ => Space::Data,
         };
         match element_page(cx, self.contents(), command, space) {
-            Ok(Some((answer, body))) => effects.push(Effect::Answer { to, answer, body }),
+            Ok(Some(page)) => send_page(to, page, is_rebuilding, effects),
             Ok(None) => send_reply(to, bad_key(), effects),
             Err(error) => send_reply(to, failed(&error), effects),
         }
     }
+}
+
+fn send_page(to: ReplyTo, page: (Answer, Bytes), is_rebuilding: bool, effects: &mut Vec<Effect>) {
+    let (mut answer, body) = page;
+    if is_rebuilding {
+        answer = rebuilding::wrap(&answer);
+    }
+    effects.push(Effect::Answer { to, answer, body });
 }
 
 /// Returns the range that a listing of keys or elements reads in `space`. `None` for other commands.

@@ -132,6 +132,11 @@ impl CatchUp {
             || now_ms.saturating_sub(self.since_ms) >= SETTLE_MS
     }
 
+    /// Returns whether no hint is left to wait for, given [`Cx::hints_clear_since`](crate::cx::Cx).
+    pub(crate) fn has_all_hints(&self, now_ms: u64, view: &View, clear_since: Option<u64>) -> bool {
+        self.has_settled(now_ms, view) && clear_since >= Some(self.since_ms)
+    }
+
     /// Returns whether enough exchanges have completed. The caller must check for hints itself.
     pub fn is_done(&self, view: &View, vnode_id: VnodeId) -> bool {
         self.comparison.is_none() && self.has_exchanged(view, vnode_id)

@@ -6,8 +6,9 @@ use std::sync::{Arc, mpsc};
 
 use rkv_kv::test_node::{TestNetwork, memory_store, open_host, single_node_ring, start_on};
 use rkv_kv::{Done, Keyspace, KvError, NodeCore, NodeLimits};
-use rkv_messages::message::Envelope;
+use rkv_messages::message::{Envelope, Message};
 use rkv_quorum::clock::Clock;
+use rkv_ring::cluster::GossipState;
 use rkv_ring::keyspace::Settings;
 use rkv_ring::{KeyspaceChange, Member, NodeName, Ring, Status};
 use rkv_storage::Store;
@@ -35,6 +36,7 @@ pub(super) struct Cluster {
     isolated: Vec<usize>,
     /// The nodes that stand still. Messages to them wait in their open connections.
     stalled: Vec<usize>,
+    is_dropped: fn(&Message) -> bool,
     boots: u64,
     /// The time at which the nodes will notice the latest change of the network.
     detect_at_ms: Option<u64>,
@@ -69,6 +71,7 @@ impl Cluster {
             side: Vec::new(),
             isolated: Vec::new(),
             stalled: Vec::new(),
+            is_dropped: |_| false,
             boots: 0,
             detect_at_ms: None,
         };
@@ -100,6 +103,40 @@ impl Cluster {
         let store = self.nodes[node].host().store().clone();
         self.nodes[node] = self.boot(node, store, BootKind::Intact);
         self.detect();
+    }
+
+    /// Restarts `nodes` as after a power failure. Those in `emptied` have lost all their data.
+    pub(super) fn cut_power(&mut self, nodes: &[usize], emptied: &[usize]) {
+        for node in nodes {
+            let store = match emptied.contains(node) {
+                true => memory_store(),
+                false => self.nodes[*node].host().store().clone(),
+            };
+            self.nodes[*node] = self.boot(*node, store, BootKind::Lossy);
+        }
+        self.detect();
+    }
+
+    /// Tells all other nodes the highest ring version that `node` supports.
+    pub(super) fn gossip_version(&self, node: usize, version: u16) {
+        let state = GossipState {
+            incarnation: self.ring.members[&name(node)].incarnation,
+            boot: self.boots << 20,
+            cluster: self.ring.cluster,
+            lineage: self.ring.lineage,
+            epoch: self.ring.epoch,
+            digest: self.ring.digest(),
+            reads: version,
+            is_asked: true,
+        };
+        for other in (0..NODES).filter(|other| *other != node) {
+            self.nodes[other].observe_gossip(&name(node), state);
+        }
+    }
+
+    /// Drops the messages that satisfy `is_dropped`, until the next call.
+    pub(super) fn drop_messages(&mut self, is_dropped: fn(&Message) -> bool) {
+        self.is_dropped = is_dropped;
     }
 
     /// Separates `side` from the other nodes, and lets all nodes notice.
@@ -227,6 +264,9 @@ impl Cluster {
         let Some((from, to, message)) = self.network.take(is_running) else {
             return false;
         };
+        if (self.is_dropped)(&message) {
+            return true;
+        }
         let clock = self.nodes[index(&from)].clock().reading();
         self.nodes[index(&to)].message(&from, Envelope { clock, message });
         true
