@@ -34,6 +34,8 @@ const NO_FAULTS: Faults = (Fault::None, rkv_raft::Fault::None, None);
 const SILENT_SEEDS_IGNORED: &str = "SilentSeedsIgnored";
 /// The value of `--fault` that selects [`Options::reads_rely_on_purging`].
 const READS_RELY_ON_PURGING: &str = "ReadsRelyOnPurging";
+/// The value of `--fault` that selects [`Options::catching_up_counts`].
+const CATCHING_UP_COUNTS: &str = "CatchingUpCounts";
 /// The value of `--fault` that selects [`Options::reorders_without_handoff`].
 const REORDER_WITHOUT_HANDOFF: &str = "ReorderWithoutHandoff";
 
@@ -41,9 +43,10 @@ const REORDER_WITHOUT_HANDOFF: &str = "ReorderWithoutHandoff";
 const FRESH_SEEDS: Range<u64> = 1_000_000..1_000_000_000_000;
 
 /// The options that replace or omit some of the faults and clients, so that no event is required.
-const NARROWING_OPTIONS: [&str; 15] = [
+const NARROWING_OPTIONS: [&str; 16] = [
     "--outages",
     "--slow",
+    "--power",
     "--clocks",
     "--paused-purging",
     "--splits",
@@ -73,6 +76,7 @@ fn main() -> ExitCode {
         let own = [
             SILENT_SEEDS_IGNORED,
             READS_RELY_ON_PURGING,
+            CATCHING_UP_COUNTS,
             REORDER_WITHOUT_HANDOFF,
         ];
         own.contains(&name.as_str()) || feed_fault(name).is_some()
@@ -245,6 +249,9 @@ fn options(seed: u64, faults: Faults, args: &[String]) -> Options {
     if has("--slow") {
         options = options.with_slow_nodes();
     }
+    if has("--power") || has(CATCHING_UP_COUNTS) {
+        options = options.with_power_failures();
+    }
     if has("--clocks") {
         options = options.with_clock_faults();
     }
@@ -291,6 +298,7 @@ fn options(seed: u64, faults: Faults, args: &[String]) -> Options {
     }
     options.comparisons = has("--comparisons") || COMPARISON_FAULTS.contains(&options.feed_fault);
     options.reads_rely_on_purging = has(READS_RELY_ON_PURGING);
+    options.catching_up_counts = has(CATCHING_UP_COUNTS);
     options.coverage_calls |= has("--coverage");
     options.shards |= has("--shards");
     options.strong |= has("--strong") || options.shards;

@@ -98,6 +98,10 @@ pub struct Options {
     pub outages: bool,
     /// Whether every outage is a slow node.
     pub slow_nodes: bool,
+    /// Whether every outage is a power failure of several nodes.
+    pub power_failures: bool,
+    /// A deliberately injected bug: any replica that is catching up counts in a read from all owners.
+    pub catching_up_counts: bool,
     /// Whether every outage is a network partition with two nodes on one side.
     pub splits: bool,
     /// The number of zones over which the nodes are spread; 0 for none. With `splits`, every outage

@@ -19,6 +19,7 @@
 //! - `large_stores`: slow reads, and summaries
 //! - `nemesis`, `disks`, `outages`: random faults, disk faults and long faults
 //! - `power_cuts`: power cuts just after a Raft vote or reply
+//! - `power_failures`: power cuts of several nodes, and the reads that follow them
 //! - `slow_nodes`: a distant node, and the reads that must not wait for it
 //! - `rollbacks`: restarts on older copies of the data directories
 //! - `splits`, `zones`: long network partitions; the loss of a zone
@@ -68,6 +69,7 @@ mod network;
 mod operator;
 mod outages;
 mod power_cuts;
+mod power_failures;
 mod replica_changes;
 mod retries;
 mod rollbacks;
@@ -184,6 +186,7 @@ pub struct World {
     /// The long network partition in progress.
     split: Option<splits::Split>,
     writable: Arc<Mutex<Writable>>,
+    power_failure: power_failures::PowerFailure,
     /// The number of hash reads before the final read.
     hash_reads_before: usize,
     /// The history of the Raft keyspace.
@@ -209,7 +212,7 @@ pub struct World {
     clock_offsets_ms: Option<(i64, i64)>,
     /// Whether several clocks have been wrong independently at the same time.
     had_several_wrong_clocks: bool,
-    /// A violation of invariant 56 or 58, which are found inside a node's step.
+    /// A violation of invariant 56 or 59, which are found inside a node's step.
     node_violation: Option<String>,
     /// Whether any clock has been set since the run began.
     has_set_clock: bool,
@@ -276,6 +279,7 @@ impl World {
             replica_changes: Arc::default(),
             split: None,
             writable: Arc::default(),
+            power_failure: power_failures::PowerFailure::default(),
             hash_reads_before: 0,
             commands: Commands::default(),
             commands_before: 0,

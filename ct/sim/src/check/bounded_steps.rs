@@ -1,4 +1,4 @@
-//! Invariant 58: no step of a node reads or deletes a number of quorum entries that grows with the
+//! Invariant 59: no step of a node reads or deletes a number of quorum entries that grows with the
 //! data.
 //!
 //! Timers, ring changes, write completions and messages without a page read no range of entries at
@@ -62,7 +62,7 @@ impl BoundedSteps {
             _ => "a range".to_owned(),
         };
         let name = step.job.unwrap_or(step.kind.name());
-        let text = format!("58 bounded steps: a step of '{name}' read {problem}, at {start:?}");
+        let text = format!("59 bounded steps: a step of '{name}' read {problem}, at {start:?}");
         state.violation.get_or_insert(text);
     }
 

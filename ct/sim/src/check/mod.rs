@@ -38,10 +38,11 @@
 //! | `change_log` | 30 to 34: readers and mirrors get exactly the committed changes |
 //! | `sites` | 40 to 47: two sites, a watcher and a restore converge, and no deleted key returns |
 //! | `services` | 50 to 55: the replies, executors, timers and messages of user-defined services |
-//! | `bounded_steps` | 58: no step reads a number of entries that grows with the data |
+//! | `bounded_steps` | 59: no step reads a number of entries that grows with the data |
 //!
 //! In runs with only clock faults, `world/clocks.rs` also checks that no log time is more than 5 s
 //! ahead of true time. In all runs, it checks that no node disputes its clock before one is set.
+//! `world/power_failures.rs` checks invariant 58: reads succeed while replicas are rebuilt.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -321,6 +322,11 @@ impl Observer {
     /// Records that a read waited for a slow node.
     pub fn read_was_slow(&mut self, why: String) {
         self.keep("11 slow node", Some(why));
+    }
+
+    /// Records the violation, if any, of a read after a power failure.
+    pub fn power_failure_checked(&mut self, violation: Option<String>) {
+        self.keep("58 rebuild", violation);
     }
 
     /// Records the result of a check of a coverage call.

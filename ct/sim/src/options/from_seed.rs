@@ -76,6 +76,8 @@ impl Options {
             cursor_fault: None,
             services: None,
             slow_nodes: false,
+            power_failures: false,
+            catching_up_counts: false,
             outages: false,
             splits: false,
             zones: 0,

@@ -4,6 +4,7 @@ use super::{
     ConsensusOptions, DELETE_GRACE_MS, FormatPlan, KeyspaceN, MembershipFault, Options, Rollback,
     ServiceScenario, SiteScript, may_resize,
 };
+use crate::batching::Batching;
 
 /// The tombstone grace period in runs with long outages, where a paused node receives a message ten
 /// seconds late.
@@ -104,6 +105,19 @@ impl Options {
                 ..ConsensusOptions::CALM
             },
             ..self.with_splits()
+        }
+    }
+
+    /// Returns the same run with power failures of several nodes in place of all other faults.
+    pub fn with_power_failures(self) -> Options {
+        Options {
+            power_failures: true,
+            landing: Batching::Together,
+            slow_nodes: false,
+            nodes: 5,
+            coverage_calls: false,
+            trouble_ms: 30_000,
+            ..self.with_slow_nodes()
         }
     }
 

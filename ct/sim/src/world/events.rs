@@ -4,8 +4,8 @@ use rkv_messages::message::{Envelope, Message};
 use rkv_ring::cluster::{Event, GossipState};
 
 use super::{
-    GOSSIP_MS, TICK_MS, World, corruption, departures, local_reads, outages, rollbacks, services,
-    slow_nodes,
+    GOSSIP_MS, TICK_MS, World, corruption, departures, local_reads, outages, power_failures,
+    rollbacks, services, slow_nodes,
 };
 use crate::node::Spawned;
 
@@ -89,6 +89,7 @@ pub(super) enum SimEvent {
     },
     /// All nodes lose power.
     Blackout,
+    Power(power_failures::PowerEvent),
     /// A node probes its seeds.
     Discover {
         node: usize,
@@ -298,6 +299,7 @@ impl World {
             SimEvent::Start { node } => self.start(node),
             SimEvent::PowerCutAfterVote { node } => self.cut_power_after_vote(node),
             SimEvent::Blackout => self.cut_power_of_all(),
+            SimEvent::Power(event) => self.power_event(event),
             SimEvent::Discover { node, boot } => self.discover(node, boot),
             SimEvent::Resume { node } => self.resume(node),
             SimEvent::OwnKey { node, number } => self.own_key(node, number),

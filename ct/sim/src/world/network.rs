@@ -46,6 +46,10 @@ impl World {
             }
         }
         self.count_flow(from, &message);
+        self.observe_full_read(from, to, &mut message);
+        let Some(rebuild_delay_ms) = self.rebuild_delay_ms(&message) else {
+            return;
+        };
         if let Message::Answer { answer, .. } = &message
             && self.options.services.is_some()
         {
@@ -87,6 +91,7 @@ impl World {
         }
         let delay_ms = self.links.delay_ms((from, to))
             + self.site.as_ref().map_or(0, |it| it.delay_ms)
+            + rebuild_delay_ms
             + self.batch_delay_ms(&envelope.message);
         if delay_ms > 0 {
             self.observer.hindered(from, to);

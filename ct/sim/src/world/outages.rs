@@ -59,6 +59,9 @@ impl World {
         if self.options.slow_nodes {
             return self.begin_slow_outage();
         }
+        if self.options.power_failures {
+            return self.begin_power_failure();
+        }
         let lasts_ms = self.rng.random_range(OUTAGE_MS);
         self.push(lasts_ms, SimEvent::OutageEnds);
         let count = self.nodes.len();

@@ -135,7 +135,7 @@ impl World {
     }
 
     /// Returns whether all nodes run, have joined and have no replica to move or catch up.
-    fn is_ring_stable(&self) -> bool {
+    pub(super) fn is_ring_stable(&self) -> bool {
         let is_stable = |engine: &NodeCore| {
             let view = engine.view();
             let ring = view.ring();

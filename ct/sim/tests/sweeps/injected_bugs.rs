@@ -266,6 +266,20 @@ fn expired_value_that_is_read_while_purging_is_paused_is_caught() {
 }
 
 #[test]
+fn counting_a_replica_that_awaits_hints_or_is_quarantined_is_caught() {
+    let inject = |run: Options| {
+        Some(Options {
+            catching_up_counts: true,
+            ..run.with_power_failures()
+        })
+    };
+    for (event, seed) in [("after a hinted write", 0), ("long power failure", 0)] {
+        let is_symptom = |why: &str| why.contains(&format!("{event}: a get missed"));
+        assert_caught("CatchingUpCounts", seed, inject, is_symptom);
+    }
+}
+
+#[test]
 fn placement_that_ignores_zones_is_caught() {
     // Even seeds have zones of different sizes.
     let inject = |run: Options| {

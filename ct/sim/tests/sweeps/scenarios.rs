@@ -46,6 +46,17 @@ fn reads_do_not_wait_for_a_slow_node() {
 }
 
 #[test]
+fn reads_succeed_right_after_a_power_failure() {
+    let events = [
+        "power failure",
+        "long power failure",
+        "power failure after a hinted write",
+        "reply of a rebuilding replica",
+    ];
+    sweep(3_500..3_503, Options::with_power_failures, &events);
+}
+
+#[test]
 fn runs_with_paused_purging_satisfy_the_invariants() {
     let runs = (4_000..4_004).map(|seed| Options::of_seed(seed).with_paused_purging());
     for (seed, outcome) in in_parallel(runs.collect()) {
