@@ -26,8 +26,8 @@ use crate::backend::layout::{Compacted, Layout};
 use crate::backend::page::Direction;
 use crate::backend::span::{Span, SpanRequest};
 use crate::error::Error;
-use crate::fetch::Read;
 use crate::fetch::latency::ReadLatency;
+use crate::fetch::{Priority, Read};
 use crate::integrity::corruption::CorruptionLog;
 use crate::integrity::loss::Losses;
 use crate::integrity::scrub::ScrubStep;
@@ -161,11 +161,18 @@ pub trait Backend: Send + Sync + 'static {
         false
     }
 
-    /// Brings the data of `read` into the caches, without a lock that writes need.
+    /// Brings the data of `read` into the caches, without a lock that writes need. Returns the
+    /// size of the entries that were not cached.
     #[doc(hidden)]
-    fn fetch(&self, read: &Read) -> Result<(), Error> {
-        let _ = read;
-        Ok(())
+    fn fetch(&self, read: &Read, priority: Priority) -> Result<usize, Error> {
+        let _ = (read, priority);
+        Ok(0)
+    }
+
+    /// Returns the memory of the entries that were fetched for requests and not yet used.
+    #[doc(hidden)]
+    fn awaited_bytes(&self) -> usize {
+        0
     }
 
     /// Returns the waits of the engine's reads, or `None` if they are not measured. It is the same

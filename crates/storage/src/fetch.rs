@@ -7,7 +7,7 @@
 //! ```
 //!
 //! **Invariant:** a fetch changes only the caches and returns no data. The read that follows it is an
-//! ordinary one, which waits for the disk if the entries have been evicted, and reports any error.
+//! ordinary one, and reports any error. The caches retain the entries for it, within a limit.
 //!
 //! - `latency`: decides whether reads are slow.
 //! - `pool`: the reader threads.
@@ -27,6 +27,9 @@ pub use read_ahead::ReadAhead;
 
 /// The number of the engine's tombstones after which the fetch of a range ends.
 const MAX_SKIPPED_ENTRIES: usize = 4_096;
+
+/// The memory of the fetched entries that requests have yet to use, at which no more are admitted.
+pub(crate) const MAX_AWAITED_BYTES: usize = 16 << 20;
 
 /// A read whose data should be cached.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]

@@ -81,7 +81,7 @@ use crate::backend::span::{Span, SpanRequest, read_page};
 use crate::backend::{Backend, Batch, Op, Scan, Stats};
 use crate::disk::headroom;
 use crate::error::Error;
-use crate::fetch::Read;
+use crate::fetch::{Priority, Read};
 use crate::integrity::loss::fail_on_missing;
 use crate::integrity::scrub::ScrubStep;
 use crate::key_encoding::StoreKey;
@@ -514,11 +514,11 @@ impl<B: Backend> Wal<B> {
 }
 
 impl<B: Backend> Backend for Wal<B> {
-    forward!([shared.engine] layout, upgrade_layout, take_damaged, read_latency);
+    forward!([shared.engine] layout, upgrade_layout, take_damaged, read_latency, awaited_bytes);
 
-    fn fetch(&self, read: &Read) -> Result<(), Error> {
+    fn fetch(&self, read: &Read, priority: Priority) -> Result<usize, Error> {
         let Read::Range(range) = read else {
-            return self.shared.engine.fetch(read);
+            return self.shared.engine.fetch(read, priority);
         };
         // The read that follows skips the gaps, such as the consumed head of a queue.
         let mut range = range.clone();
@@ -530,7 +530,7 @@ impl<B: Backend> Backend for Wal<B> {
                 range.end = Bytes::copy_from_slice(&trimmed.end);
             }
         }
-        self.shared.engine.fetch(&Read::Range(range))
+        self.shared.engine.fetch(&Read::Range(range), priority)
     }
 
     fn is_cached(&self, key: &[u8]) -> bool {

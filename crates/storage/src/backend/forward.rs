@@ -32,7 +32,11 @@ macro_rules! forward {
             -> Result<(), Error>);
     };
     ($to:tt is_cached) => { forward!(@fn $to is_cached(key: &[u8]) -> bool); };
-    ($to:tt fetch) => { forward!(@fn $to fetch(read: &$crate::fetch::Read) -> Result<(), Error>); };
+    ($to:tt fetch) => {
+        forward!(@fn $to fetch(read: &$crate::fetch::Read, priority: $crate::fetch::Priority)
+            -> Result<usize, Error>);
+    };
+    ($to:tt awaited_bytes) => { forward!(@fn $to awaited_bytes() -> usize); };
     ($to:tt read_latency) => {
         forward!(@fn $to read_latency() -> Option<Arc<$crate::fetch::latency::ReadLatency>>);
     };

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::latency::ReadLatency;
-use super::{Fetch, Fetcher, Priority, Read, ReadStats};
+use super::{Fetch, Fetcher, MAX_AWAITED_BYTES, Priority, Read, ReadStats};
 use crate::backend::Backend;
 use crate::backend::span::{Caching, Span, SpanRequest};
 use crate::problem::{Problem, ProblemKind};
@@ -30,12 +30,14 @@ const MAX_QUEUE_BYTES: usize = 16 << 20;
 /// other nodes end before their senders time out.
 const MAX_BACKGROUND_READS: usize = 128;
 /// A queue is also full once a fetch has waited this long for its turn.
-/// Further requests would time out.
-const MAX_QUEUE_WAIT: Duration = Duration::from_secs(1);
+/// A request may need several turns within its timeout.
+const MAX_QUEUE_WAIT: Duration = Duration::from_millis(500);
 /// The estimated memory of a read and its request, without their values.
 const READ_BYTES: usize = 512;
 /// A lookup that takes this long is stalled. A range has no such limit, because it has many blocks.
 const STALLED_LOOKUP: Duration = Duration::from_secs(3);
+/// Reads that are slow only because they share a disk's bandwidth deliver more than this together.
+const MIN_DISK_BYTES_PER_S: f64 = 10e6;
 /// How long a closing store waits for the reads in progress, which keep its engine open.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -62,12 +64,23 @@ struct State {
     /// The waiting fetches and the number of running reads, by [`Priority`].
     queues: [VecDeque<QueuedFetch>; 2],
     running: [usize; 2],
-    /// The start times of the running lookups, oldest first.
-    lookups: VecDeque<Instant>,
+    /// The running lookups, oldest first.
+    lookups: VecDeque<ReadStart>,
+    /// The total size of the finished reads that took longer than [`MAX_QUEUE_WAIT`].
+    slow_bytes: u64,
     threads: usize,
     /// Whether a thread has been woken or started, and has not looked at the queues yet.
     is_thread_coming: bool,
     is_closed: bool,
+}
+
+/// The beginning of a read.
+#[derive(Clone, Copy, PartialEq)]
+struct ReadStart {
+    at: Instant,
+    /// The value of [`State::slow_bytes`] then.
+    slow_bytes: u64,
+    is_lookup: bool,
 }
 
 struct QueuedFetch {
@@ -103,16 +116,35 @@ impl State {
         Some(started)
     }
 
-    /// Records the end of a read. `lookup` is its start time, unless it is that of a range.
-    fn finish(&mut self, priority: Priority, lookup: Option<Instant>) {
+    fn begin(&mut self, read: &Read, now: Instant) -> ReadStart {
+        let start = ReadStart {
+            at: now,
+            slow_bytes: self.slow_bytes,
+            is_lookup: matches!(read, Read::Key(_)),
+        };
+        self.lookups.extend(start.is_lookup.then_some(start));
+        start
+    }
+
+    /// Records the end of a read of `bytes`.
+    fn finish(&mut self, priority: Priority, start: ReadStart, bytes: usize, now: Instant) {
         self.running[priority as usize] -= 1;
-        if let Some(index) = self
-            .lookups
-            .iter()
-            .position(|started| Some(*started) == lookup)
-        {
+        if let Some(index) = self.lookups.iter().position(|it| *it == start) {
             self.lookups.remove(index);
         }
+        if now.saturating_duration_since(start.at) > MAX_QUEUE_WAIT {
+            self.slow_bytes += bytes as u64;
+        }
+    }
+
+    /// Returns how long the oldest lookup has waited, if it is stalled. The time that a healthy disk
+    /// needs for the other slow reads does not count, because overload is not a fault of the disk.
+    fn stalled_for(&self, now: Instant) -> Option<Duration> {
+        let oldest = self.lookups.front()?;
+        let waited = now.saturating_duration_since(oldest.at);
+        let busy_s = (self.slow_bytes - oldest.slow_bytes) as f64 / MIN_DISK_BYTES_PER_S;
+        let limit = stall_factor::scale(STALLED_LOOKUP) + Duration::from_secs_f64(busy_s);
+        (waited >= limit).then_some(waited)
     }
 
     /// Returns whether another thread could start a read.
@@ -125,12 +157,15 @@ impl State {
 }
 
 impl Shared {
-    fn fetch(&self, read: &Read) {
-        if let Some(backend) = self.backend.upgrade() {
-            // The read that follows reports the error.
-            let _ = backend.fetch(read);
-            self.fetched.fetch_add(1, Relaxed);
-        }
+    /// Returns the size of the entries that were read from the engine.
+    fn fetch(&self, read: &Read, priority: Priority) -> usize {
+        let Some(backend) = self.backend.upgrade() else {
+            return 0;
+        };
+        // The read that follows reports the error.
+        let bytes = backend.fetch(read, priority).unwrap_or(0);
+        self.fetched.fetch_add(1, Relaxed);
+        bytes
     }
 
     /// Ends a fetch, unless another of its reads is unfinished.
@@ -174,11 +209,10 @@ impl Shared {
         let mut is_idle = false;
         loop {
             if let Some((read, completion)) = state.start_next() {
-                let lookup = matches!(read, Read::Key(_)).then(Instant::now);
-                state.lookups.extend(lookup);
+                let (start, priority) = (state.begin(&read, Instant::now()), completion.priority);
                 self.summon_thread(state);
-                self.fetch(&read);
-                self.state.lock().finish(completion.priority, lookup);
+                let bytes = self.fetch(&read, priority);
+                (self.state.lock()).finish(priority, start, bytes, Instant::now());
                 self.read_ended.notify_all();
                 self.complete(completion);
                 (state, is_idle) = (self.state.lock(), false);
@@ -225,8 +259,8 @@ impl ReaderPool {
 
     /// Returns a problem while a lookup is stalled.
     pub(crate) fn problem(&self, now: Instant) -> Option<Problem> {
-        let waited = now.saturating_duration_since(*self.shared.state.lock().lookups.front()?);
-        (waited >= stall_factor::scale(STALLED_LOOKUP)).then(|| Problem {
+        let waited = self.shared.state.lock().stalled_for(now)?;
+        Some(Problem {
             kind: ProblemKind::DiskSlow,
             what: format!(
                 "the disk is slow: a read has waited for {} s",
@@ -279,10 +313,13 @@ impl Fetcher for ReaderPool {
             Priority::Request => MAX_QUEUE_BYTES,
             Priority::Background => MAX_BACKGROUND_READS * READ_BYTES,
         };
-        let is_overdue = |first: &QueuedFetch| first.queued_at.elapsed() > MAX_QUEUE_WAIT;
-        let queue = &self.shared.state.lock().queues[priority as usize];
-        queue.front().is_some_and(is_overdue)
+        let state = self.shared.state.lock();
+        let first = state.queues[priority as usize].front();
+        let waited = first.map(|first| first.queued_at.elapsed());
+        drop(state);
+        waited > Some(stall_factor::scale(MAX_QUEUE_WAIT))
             || self.shared.held_bytes[priority as usize].load(Relaxed) >= max_bytes
+            || (priority == Priority::Request && self.backend.awaited_bytes() >= MAX_AWAITED_BYTES)
     }
 
     fn is_stalled(&self) -> bool {
@@ -315,7 +352,7 @@ impl Fetcher for ReaderPool {
     }
 
     fn fetch_now(&self, read: &Read) {
-        self.shared.fetch(read);
+        self.shared.fetch(read, Priority::Request);
     }
 }
 
@@ -395,6 +432,35 @@ mod tests {
         barrier.wait();
         done.recv().unwrap();
         assert_eq!(later_problem(), None);
+    }
+
+    #[test]
+    fn requests_are_rejected_while_too_many_fetched_values_are_unused() {
+        let engine = Memory::new();
+        let mut batch = Batch::default();
+        (0..16).for_each(|key| batch.put(vec![key].into(), vec![0; 1 << 20].into()));
+        engine.apply(&batch).unwrap();
+        let pool = ReaderPool::new(Arc::new(Cached::new(engine)));
+        submit(&pool, 16, 0).recv().unwrap();
+        assert!(pool.is_full(Priority::Request) && !pool.is_full(Priority::Background));
+        pool.backend.get(&[0]).unwrap();
+        assert!(!pool.is_full(Priority::Request));
+    }
+
+    #[test]
+    fn lookup_is_not_stalled_while_it_competes_with_large_reads() {
+        let is_stalled_beside = |bytes, took| {
+            let (mut state, started) = (State::default(), Instant::now());
+            let read = Read::Key("key".into());
+            state.running = [2, 0];
+            let other = state.begin(&read, started);
+            state.begin(&read, started);
+            state.finish(Priority::Request, other, bytes, started + took);
+            state.stalled_for(started + 2 * STALLED_LOOKUP).is_some()
+        };
+        assert!(!is_stalled_beside(100 << 20, STALLED_LOOKUP));
+        assert!(is_stalled_beside(1 << 20, STALLED_LOOKUP));
+        assert!(is_stalled_beside(100 << 20, Duration::ZERO));
     }
 
     fn enqueue(state: &mut State, priority: Priority, key: &'static str, reads: usize) {

@@ -9,12 +9,15 @@
 //! - `entries`: the entry cache, for point reads. `entry_table` is its data structure.
 //! - `intervals`: the interval cache, for spans and for point reads that miss the entry cache. Pages,
 //!   scans and scrubs bypass it. `interval_map` is its data structure.
+//! - `retained`: the results of fetches, which the interval cache keeps until they are used.
 
 mod entries;
 mod entry_table;
 mod interval_map;
 mod intervals;
+mod retained;
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -24,11 +27,12 @@ use crate::backend::discard::Discard;
 use crate::backend::forward::forward;
 use crate::backend::ingest::Ingest;
 use crate::backend::layout::{Compacted, Layout};
-use crate::backend::span::{Caching, Span, SpanRequest};
+use crate::backend::page::{Direction, Page, PageLimit};
+use crate::backend::span::{Caching, Span, SpanRequest, boundary_after, read_page};
 use crate::backend::{Backend, Batch, Op, Scan, Stats, drop_by_pages};
 use crate::error::Error;
-use crate::fetch::Read;
 use crate::fetch::latency::{ReadLatency, Reader};
+use crate::fetch::{Priority, Read};
 use crate::integrity::corruption::CorruptionLog;
 use crate::integrity::scrub::ScrubStep;
 use crate::key_encoding::StoreKey;
@@ -38,6 +42,7 @@ use entries::{EntryCache, Miss};
 use entry_table::CachedEntry;
 use interval_map::Change;
 use intervals::IntervalCache;
+use retained::EngineRead;
 
 /// The interval cache gets up to 1/3 of the capacity, and the entry cache the remainder.
 const INTERVAL_SHARE: u64 = 3;
@@ -110,6 +115,42 @@ impl<B: Backend> Cached<B> {
         Ok(value)
     }
 
+    /// Caches a key, or retains it if the entry cache does not take it. Returns the bytes read.
+    fn fetch_key(&self, key: &[u8], priority: Priority) -> Result<usize, Error> {
+        let (removals, intervals) = (self.corruption.removals(), self.current_intervals());
+        let miss = self.entries.read(key, removals, |_| ()).err();
+        let Some(miss) = miss.filter(|_| !intervals.has_retained(key, Direction::Forward)) else {
+            return Ok(0);
+        };
+        let (end, mut bytes) = (boundary_after(key, Direction::Forward), 0);
+        intervals.retain(key..&end[..], priority, || {
+            let value = self.load(key, miss, Reader::Fetch)?;
+            bytes = value.as_ref().map_or(0, Bytes::len);
+            let is_cached = self.entries.contains(key, removals);
+            Ok((!is_cached).then(|| EngineRead::of_key(key, value.as_deref())))
+        })?;
+        Ok(bytes)
+    }
+
+    /// Reads a span, and retains it unless it was cached. Returns the bytes read from the engine.
+    fn fetch_span(
+        &self,
+        request: SpanRequest<'_>,
+        span: &mut Span,
+        priority: Priority,
+    ) -> Result<usize, Error> {
+        let intervals = self.current_intervals();
+        if intervals.read_cached(request, span, Some(priority)) {
+            return Ok(0);
+        }
+        intervals.retain(request.start..request.end, priority, || {
+            self.load_span(request, span, Reader::Fetch)?;
+            Ok(Some(EngineRead::of_span(request, span)))
+        })?;
+        Ok((0..span.len()).map(|at| span.entries.entry_bytes(at)).sum())
+    }
+
+    /// Reads a span that is not cached.
     fn load_span(
         &self,
         request: SpanRequest<'_>,
@@ -120,14 +161,10 @@ impl<B: Backend> Cached<B> {
             return self
                 .latency
                 .measure(reader, || self.engine.read_span(request, span));
-        }
-        let intervals = self.current_intervals();
-        if intervals.read_cached(request, span) {
-            return Ok(());
         } else if request.caching == Caching::Only {
             return Err(Error::Busy);
         }
-        let read = || intervals.read_through(&self.engine, request, span);
+        let read = || self.intervals.read_through(&self.engine, request, span);
         let result = self.latency.measure(reader, read);
         self.rebalance();
         result
@@ -168,7 +205,7 @@ impl<B: Backend> Cached<B> {
 impl<B: Backend> Backend for Cached<B> {
     forward! {
         [engine]
-        push, sync, scan, page, page_back, may_contain, is_empty, scrub, tidy, compact, layout,
+        push, sync, scan, page_back, may_contain, is_empty, scrub, tidy, compact, layout,
         upgrade_layout, take_damaged, stats, is_volatile
     }
 
@@ -193,19 +230,35 @@ impl<B: Backend> Backend for Cached<B> {
 
     fn is_cached(&self, key: &[u8]) -> bool {
         self.entries.contains(key, self.corruption.removals())
-            || self.current_intervals().get(key).is_some()
+            || self.current_intervals().contains(key)
     }
 
-    fn fetch(&self, read: &Read) -> Result<(), Error> {
+    fn fetch(&self, read: &Read, priority: Priority) -> Result<usize, Error> {
         match read {
-            Read::Key(key) => {
-                let cached = self.entries.read(key, self.corruption.removals(), |_| ());
-                cached.or_else(|miss| self.load(key, miss, Reader::Fetch).map(drop))
-            }
+            Read::Key(key) => self.fetch_key(key, priority),
             Read::Range(range) => {
-                range.perform(|request, span| self.load_span(request, span, Reader::Fetch))
+                let bytes = Cell::new(0);
+                range.perform(|request, span| {
+                    bytes.set(bytes.get() + self.fetch_span(request, span, priority)?);
+                    Ok(())
+                })?;
+                Ok(bytes.get())
             }
         }
+    }
+
+    fn awaited_bytes(&self) -> usize {
+        self.intervals.awaited_bytes()
+    }
+
+    fn page(&self, start: &[u8], end: &[u8], entries: usize, bytes: usize) -> Result<Page, Error> {
+        if !self.intervals.has_retained(start, Direction::Forward) {
+            return self.engine.page(start, end, entries, bytes);
+        }
+        let limit = PageLimit { entries, bytes };
+        read_page((start, end), Direction::Forward, limit, |request, span| {
+            self.read_span(request, span)
+        })
     }
 
     fn read_latency(&self) -> Option<Arc<ReadLatency>> {
@@ -217,7 +270,10 @@ impl<B: Backend> Backend for Cached<B> {
     }
 
     fn read_span(&self, request: SpanRequest<'_>, span: &mut Span) -> Result<(), Error> {
-        self.load_span(request, span, Reader::Other)
+        match self.current_intervals().read_cached(request, span, None) {
+            true => Ok(()),
+            false => self.load_span(request, span, Reader::Other),
+        }
     }
 
     fn apply(&self, batch: &Batch) -> Result<(), Error> {
@@ -260,7 +316,9 @@ impl<B: Backend> Backend for Cached<B> {
 
     fn memory_use(&self) -> MemoryUse {
         MemoryUse {
-            entry_cache_bytes: self.entries.bytes() + self.intervals.bytes(),
+            entry_cache_bytes: self.entries.bytes()
+                + self.intervals.bytes()
+                + self.intervals.retained_bytes(),
             ..self.engine.memory_use()
         }
     }

@@ -142,7 +142,7 @@ impl<B: Backend> Backend for Fenced<B> {
         [engine]
         scrub, expect, takes_at_once, life, discards_concurrently, stats, memory_use, take_damaged,
         tidy, compact, layout, upgrade_layout, problems, refusal, is_congested, is_lost, is_cached,
-        fetch, read_latency
+        fetch, awaited_bytes, read_latency
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {

@@ -392,7 +392,7 @@ impl Reopening {
 impl Backend for Reopening {
     forward!((watched) get, page, page_back, read_span, compact, upgrade_layout, fetch);
     forward!((or_default) expect, takes_at_once, discards_concurrently, take_damaged);
-    forward!((or_default) memory_use, stats, is_congested, is_cached, read_latency);
+    forward!((or_default) memory_use, stats, is_congested, is_cached, awaited_bytes, read_latency);
 
     fn look(&self, key: &[u8], see: &mut dyn FnMut(Option<&[u8]>)) -> Result<(), Error> {
         // A panic of the caller is no failure of the engine.

@@ -78,7 +78,35 @@ impl Interval {
         intervals
     }
 
-    fn cost(&self, start: &[u8]) -> usize {
+    /// Returns all that a span of `request` proves complete as one interval, whatever its size.
+    pub(super) fn of_span(request: SpanRequest<'_>, span: &Span) -> Interval {
+        let covered = request.until(span.boundary());
+        let (mut entries, mut indexes) = (PackedEntries::default(), 0..span.len());
+        while let Some(at) = request.direction.next(&mut indexes) {
+            entries.push(span.key(at), span.value(at));
+        }
+        Interval::new(covered.end, &entries)
+    }
+
+    /// Returns the interval that consists of `key`.
+    pub(super) fn of_key(key: &[u8], value: Option<&[u8]>) -> Interval {
+        let mut entries = PackedEntries::default();
+        value.into_iter().for_each(|it| entries.push(key, it));
+        let end = boundary_after(key, Direction::Forward);
+        Interval::new(&end, &entries)
+    }
+
+    pub(super) fn end(&self) -> &[u8] {
+        &self.end
+    }
+
+    /// Returns the value of one of its keys.
+    pub(super) fn value_of(&self, key: &[u8]) -> Option<Bytes> {
+        let at = self.entries.search(key).ok()?;
+        Some(self.entries.owned_value(at))
+    }
+
+    pub(super) fn cost(&self, start: &[u8]) -> usize {
         INTERVAL_COST + start.len() + self.end.len() + self.entries.heap_bytes()
     }
 
@@ -98,7 +126,7 @@ impl Interval {
     }
 
     /// Appends the requested entries to `span` until `limit` is reached.
-    fn append_to(
+    pub(super) fn append_to(
         &self,
         start: &[u8],
         request: SpanRequest<'_>,
@@ -217,8 +245,7 @@ impl IntervalMap {
     pub(super) fn get(&self, key: &[u8]) -> Option<Option<Bytes>> {
         let (_, interval) = self.containing(key)?;
         interval.touch();
-        let at = interval.entries.search(key).ok();
-        Some(at.map(|at| interval.entries.owned_value(at)))
+        Some(interval.value_of(key))
     }
 
     /// Reads a span from adjacent intervals. Returns `false` if the read begins outside them.

@@ -6,19 +6,24 @@
 //! A *fill* registers its range before it reads the engine. A write reaches the cache after the
 //! engine. It then either finds the fill and cancels it, or finds the interval and updates it. A
 //! read that fails adds nothing, so a corrupt entry is never recorded as absent.
+//!
+//! The [`RetainedReads`] are filled in the same way, and the same invariant holds for them.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Instant;
 
 use bytes::Bytes;
 use parking_lot::{RwLock, RwLockWriteGuard};
 
 use super::interval_map::{Change, INTERVAL_BYTES, Interval, IntervalMap, Key};
+use super::retained::{EngineRead, RetainedReads};
 use crate::backend::Backend;
 use crate::backend::layout::Layout;
 use crate::backend::page::Direction;
 use crate::backend::span::{Boundary, Caching, Span, SpanRequest};
 use crate::error::Error;
+use crate::fetch::Priority;
 use crate::key_encoding::StoreKey;
 
 /// Minimum number of entries that a fill reads. They cost about as much as its seek.
@@ -41,9 +46,25 @@ pub(super) struct IntervalCache {
 #[derive(Default)]
 struct State {
     map: IntervalMap,
-    /// The ID and range of each fill that no write has cancelled. At most one per thread.
+    retained: RetainedReads,
+    /// The ID and range of each fill that no write has cancelled. At most two per thread.
     fills: Vec<(u64, Range<Boundary>)>,
     last_fill: u64,
+}
+
+impl State {
+    /// Registers a fill of `range`, and returns its ID.
+    fn begin_fill(&mut self, range: Range<&[u8]>) -> u64 {
+        self.last_fill += 1;
+        let range = Boundary::from_slice(range.start)..Boundary::from_slice(range.end);
+        self.fills.push((self.last_fill, range));
+        self.last_fill
+    }
+
+    /// Returns whether no write has cancelled the fill.
+    fn end_fill(&mut self, id: u64) -> bool {
+        self.fills.extract_if(.., |fill| fill.0 == id).count() > 0
+    }
 }
 
 impl IntervalCache {
@@ -75,12 +96,60 @@ impl IntervalCache {
 
     /// See [`IntervalMap::get`].
     pub(super) fn get(&self, key: &[u8]) -> Option<Option<Bytes>> {
-        self.state.read().map.get(key)
+        let state = self.state.read();
+        state.retained.get(key).or_else(|| state.map.get(key))
     }
 
-    /// Reads a span from the cache. Returns `false` if that lacks its start.
-    pub(super) fn read_cached(&self, request: SpanRequest<'_>, span: &mut Span) -> bool {
-        self.state.read().map.read(request, span)
+    /// Returns whether [`IntervalCache::get`] knows `key`, without using a retained read.
+    pub(super) fn contains(&self, key: &[u8]) -> bool {
+        let state = self.state.read();
+        state.retained.covers(key, Direction::Forward) || state.map.get(key).is_some()
+    }
+
+    /// Returns whether a read from the bound `position` begins in a retained one.
+    pub(super) fn has_retained(&self, position: &[u8], direction: Direction) -> bool {
+        self.state.read().retained.covers(position, direction)
+    }
+
+    /// Reads a span from the cache, or only from the retained reads if it bypasses the cache. Returns
+    /// `false` if they lack its start. See [`RetainedReads::read`] for `fetch`.
+    pub(super) fn read_cached(
+        &self,
+        request: SpanRequest<'_>,
+        span: &mut Span,
+        fetch: Option<Priority>,
+    ) -> bool {
+        let state = self.state.read();
+        state.retained.read(request, span, fetch)
+            || (request.caching != Caching::Bypass && state.map.read(request, span))
+    }
+
+    /// Retains the part of `range` that `read` returns from the engine, if any.
+    pub(super) fn retain(
+        &self,
+        range: Range<&[u8]>,
+        priority: Priority,
+        read: impl FnOnce() -> Result<Option<EngineRead>, Error>,
+    ) -> Result<(), Error> {
+        let id = self.state.write().begin_fill(range);
+        let result = read();
+        let mut state = self.state.write();
+        let is_valid = state.end_fill(id);
+        if let Some(read) = result?.filter(|_| is_valid) {
+            (state.retained).insert(read, priority, Instant::now());
+        }
+        Ok(())
+    }
+
+    pub(super) fn retained_bytes(&self) -> u64 {
+        self.state.read().retained.bytes() as u64
+    }
+
+    /// See [`Backend::awaited_bytes`].
+    pub(super) fn awaited_bytes(&self) -> usize {
+        let mut state = self.state.write();
+        state.retained.expire(Instant::now());
+        state.retained.awaited_bytes()
     }
 
     /// Reads a span from `engine`, and caches it if the request allows that.
@@ -125,17 +194,14 @@ impl IntervalCache {
             request.limit.entries = min_entries;
             request.limit.bytes = request.limit.bytes.min(INTERVAL_BYTES);
         }
-        state.last_fill += 1;
-        let id = state.last_fill;
-        let range = Boundary::from_slice(request.start)..Boundary::from_slice(request.end);
-        state.fills.push((id, range));
+        let id = state.begin_fill(request.start..request.end);
         drop(state);
 
         let result = engine.read_span(request, span);
         let intervals = result.map(|()| Interval::split(request, span));
 
         let mut state = self.state.write();
-        let is_valid = state.fills.extract_if(.., |fill| fill.0 == id).count() > 0;
+        let is_valid = state.end_fill(id);
         for (start, interval) in intervals?.into_iter().filter(|_| is_valid) {
             state.map.insert(start, interval);
         }
@@ -174,6 +240,7 @@ impl IntervalCache {
         let mut state = self.state.write();
         (state.fills).retain(|(_, range)| *key < *range.start || *range.end <= *key);
         state.map.write(key, change);
+        state.retained.invalidate(key);
         self.fit(&mut state.map);
     }
 
@@ -181,6 +248,7 @@ impl IntervalCache {
     pub(super) fn evict(&self, is_removed: impl Fn(&[u8]) -> bool) {
         let (mut state, mut from) = (self.state.write(), Key::default());
         state.fills.clear();
+        state.retained = RetainedReads::default();
         while let Some(next) = state.map.evict_next(&from, &is_removed) {
             from = next;
             RwLockWriteGuard::bump(&mut state);
@@ -192,6 +260,7 @@ impl IntervalCache {
         let mut state = self.state.write();
         state.fills.clear();
         let evicted = std::mem::take(&mut state.map);
-        drop((state, evicted));
+        let retained = std::mem::take(&mut state.retained);
+        drop((state, evicted, retained));
     }
 }

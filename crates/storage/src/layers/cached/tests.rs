@@ -378,3 +378,76 @@ fn cached_value_is_overwritten_in_place_unless_a_reader_has_it() {
     assert_eq!(put_and_get(3)[..], [3; 4_000]);
     assert_eq!(held[..], [2; 4_000]);
 }
+
+/// Returns caches in front of three values that are too large for them, under the keys 0, 1 and 2.
+fn with_large_values() -> Cached<Counting> {
+    let (engine, mut batch) = (Counting::default(), Batch::default());
+    (0..3).for_each(|key| batch.put(vec![key].into(), vec![key; 100_000].into()));
+    engine.apply(&batch).unwrap();
+    Cached::new(engine)
+}
+
+#[test]
+fn fetched_large_values_and_pages_are_not_read_again() {
+    let (start, end) = (Bytes::from_static(&[0]), Bytes::from_static(&[9]));
+    let reads = |cached: &Cached<Counting>| cached.engine.reads.load(Ordering::Relaxed);
+    let cached = with_large_values();
+    cached
+        .fetch(&Read::Key(start.clone()), Priority::Request)
+        .unwrap();
+    assert_eq!(cached.get(&start).unwrap().unwrap().len(), 100_000);
+    assert_eq!((reads(&cached), cached.awaited_bytes()), (1, 0));
+
+    for direction in [Direction::Forward, Direction::Backward] {
+        for caching in [Caching::Bypass, Caching::Fill] {
+            let cached = with_large_values();
+            let read_all = |is_fetch: bool| {
+                let mut cursor = RangeCursor::new(&start, &end, direction, caching);
+                let read = |request: SpanRequest<'_>, span: &mut Span| {
+                    if is_fetch {
+                        cached.fetch(&Read::span(request), Priority::Request)?;
+                    }
+                    cached.read_span(request, span)
+                };
+                let mut keys = Vec::new();
+                while let Some(span) = cursor.read(2, read).unwrap() {
+                    keys.extend((0..span.len()).map(|at| span.key(at)[0]));
+                }
+                (keys, reads(&cached))
+            };
+            let fetched = read_all(true);
+            assert_eq!(fetched.0.len(), 3);
+            assert_eq!(read_all(false), fetched, "{direction:?}, {caching:?}");
+            assert_eq!(cached.page(&start, &end, 9, usize::MAX).unwrap().len(), 3);
+            assert_eq!((reads(&cached), cached.awaited_bytes()), (fetched.1, 0));
+        }
+    }
+}
+
+#[test]
+fn write_during_or_after_a_fetch_is_not_hidden_by_it() {
+    let (start, end) = (Bytes::from_static(&[0]), Bytes::from_static(&[9]));
+    for read in [
+        Read::Key(start.clone()),
+        Read::page(&start, &end, 9, usize::MAX),
+    ] {
+        for is_during in [false, true] {
+            let cached = Arc::new(with_large_values());
+            let writer = Arc::clone(&cached);
+            let delete = move || {
+                let mut batch = Batch::default();
+                batch.delete(vec![0].into());
+                writer.apply(&batch).unwrap();
+            };
+            if is_during {
+                *cached.engine.after_read.lock() = Some(Box::new(delete.clone()));
+            }
+            cached.fetch(&read, Priority::Request).unwrap();
+            if !is_during {
+                delete();
+            }
+            assert_eq!(cached.get(&start).unwrap(), None);
+            assert_eq!(cached.page(&start, &end, 9, usize::MAX).unwrap().len(), 2);
+        }
+    }
+}
