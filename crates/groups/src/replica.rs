@@ -22,7 +22,7 @@
 //! Each component owns its state and borrows what else it needs. None refers to the replica.
 //!
 //! - `raft_node`: the Raft state machine. `log_writer` stores its records, and `timeline` keeps its
-//!   time steady.
+//!   time steady. `log_deletion` deletes the log of a replica that has left.
 //! - `pending`: the requests that await a reply.
 //! - `cold_requests`: holds requests whose entries are on a slow disk.
 //! - `leader`: evaluates writes, and all else that only the leader does.
@@ -66,6 +66,7 @@ pub(crate) mod fixtures;
 mod frozen_reads;
 pub(crate) mod leader;
 mod lifecycle;
+mod log_deletion;
 pub(crate) mod log_writer;
 mod machine;
 pub(crate) mod mail;
@@ -112,6 +113,7 @@ use frozen_reads::{Contents, FrozenReads};
 use leader::Leader;
 use leader::change_reads::ChangePage;
 use leader::shard_stats::CountStep;
+use log_deletion::LogPage;
 use log_writer::LogWriter;
 use machine::MachineHost;
 use machine::checkpoint::Checkpointer;
@@ -131,6 +133,7 @@ use store_progress::StoreProgress;
 use timeline::Timeline;
 
 pub use digests::{Comparison, ScrubRequest, ShardScrub, ShardScrubState};
+pub(crate) use log_deletion::LogDeletion;
 pub(crate) use shard_changes::merge::SealedState;
 pub(crate) use shard_changes::split::WrittenChild;
 pub use snapshot::pacing::TransferBudget;
@@ -142,6 +145,7 @@ pub(crate) struct Replica {
     pub(crate) writer: Writer,
     pub(crate) raft: RaftNode,
     log: LogWriter,
+    pub(crate) log_deletion: LogDeletion,
     timeline: Timeline,
     state: State,
     apply_queue: ApplyQueue,
@@ -176,6 +180,7 @@ enum TaskOutput {
     /// That of the exclusive task with this number.
     Exclusive(u64, ExclusiveOutput),
     Archive(Result<Vec<Bytes>, Error>, ArchiveRead),
+    LogPage(LogPage),
     SnapshotPage(PageRead),
     /// The prefix of a received snapshot, the number of its last page, and its state.
     SnapshotOpened(u32, u64, Box<Result<State, Error>>),
@@ -245,6 +250,7 @@ impl Replica {
             publisher: ReadPublisher::new(group_id, seed, options.fault),
             raft: RaftNode::open((group_id, record.id), saved, &state, seed, options, now)?,
             log: LogWriter::new(group_id, opening.chunks),
+            log_deletion: LogDeletion::default(),
             timeline: opening.timeline,
             progress: StoreProgress::of(&state),
             frozen_reads: FrozenReads::at(state.applied.index),

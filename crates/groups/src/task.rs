@@ -69,6 +69,6 @@ impl TaskResult {
         let output = self.output.unwrap_or_else(|panic| resume_unwind(panic));
         *output
             .downcast()
-            .expect("all tasks have one type of output")
+            .expect("the tasks of one writer have one type of output")
     }
 }

@@ -12,7 +12,9 @@
 //! - `latency`: decides whether reads are slow.
 //! - `pool`: the reader threads.
 //! - `read_ahead`: lets a background job wait for its next page.
+//! - `cold_store`: a store for the tests of other crates.
 
+mod cold_store;
 pub(crate) mod latency;
 pub(crate) mod pool;
 mod read_ahead;
@@ -23,6 +25,8 @@ use crate::backend::page::{Direction, PageLimit};
 use crate::backend::span::{Caching, RangeCursor, Span, SpanRequest};
 use crate::error::Error;
 
+#[doc(hidden)]
+pub use cold_store::ColdStore;
 pub use read_ahead::ReadAhead;
 
 /// The number of the engine's tombstones after which the fetch of a range ends.

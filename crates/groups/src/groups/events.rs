@@ -101,6 +101,9 @@ impl Groups {
             Event::Worked { by, worked } => {
                 self.with_writer(now, by, |replica, env| replica.job_done(*worked, env))
             }
+            Event::TaskDone(result) if result.by == Writer::Plots => {
+                self.storage.lock().prefixes.page_read(now, result)
+            }
             Event::TaskDone(result) => self.with_writer(now, result.by, |replica, env| {
                 replica.task_done(result, env)
             }),

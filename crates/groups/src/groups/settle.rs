@@ -1,15 +1,14 @@
 //! Settles the replicas that have work, collects their effects, and runs periodic maintenance.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 
 use rkv_raft::GroupId;
 
 use super::Groups;
 use super::step::Executor;
-use crate::event::{Effect, Writer};
+use crate::event::Effect;
 use crate::log_names::log_shard;
-use crate::replica::Replica;
+use crate::replica::{LogDeletion, Replica};
 use crate::store::layout;
 
 impl Groups {
@@ -98,13 +97,7 @@ impl Groups {
         self.relays.reroute(&self.me.node, new_effects);
         let storage = &mut *self.storage.lock();
         storage.frozen.release(&mut storage.prefixes);
-        if let Some(batch) = storage.prefixes.step(now) {
-            effects.push(Effect::Write {
-                by: Writer::Plots,
-                batch: Arc::new(batch),
-                sync: false,
-            });
-        }
+        effects.extend(storage.prefixes.step(now));
     }
 
     /// Sets the limits of a replica, which is one of `concurrent` that are settled together.
@@ -162,12 +155,15 @@ impl Groups {
             }
             return;
         }
-        if replica.raft.has_left() && replica.is_written() {
-            let (from, to) = layout::entries(group_id);
-            effects.push(Effect::DropRange(from, to));
-            return self.remove(group_id);
+        match replica.log_deletion {
+            LogDeletion::Complete if replica.is_written() => self.remove(group_id),
+            LogDeletion::Failed if replica.is_written() => {
+                let (from, to) = layout::entries(group_id);
+                effects.push(Effect::DropRange(from, to));
+                self.remove(group_id);
+            }
+            _ => self.schedule.set_due(group_id, due),
         }
-        self.schedule.set_due(group_id, due);
     }
 
     /// Runs periodic maintenance.

@@ -38,7 +38,7 @@ const MAX_HEADROOM_BYTES: u64 = 16 << 10;
 const SLACK_DIVISOR: u64 = 20;
 
 /// The eviction state of a shard with a limit.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Evictor {
     settings: Eviction,
     slots: Range<u16>,
@@ -47,6 +47,8 @@ pub(crate) struct Evictor {
     /// The usage above which writes wait for eviction. After the limit has been lowered it follows
     /// the usage down, so that writes continue meanwhile.
     ceiling: u64,
+    /// The usage when the next step was planned. The step frees no more than it would have then.
+    planned_bytes: Option<u64>,
 }
 
 impl Evictor {
@@ -57,6 +59,7 @@ impl Evictor {
             sampler: Sampler::new(slots.clone()),
             slots,
             ceiling: u64::MAX,
+            planned_bytes: None,
         }
     }
 
@@ -121,6 +124,12 @@ impl Evictor {
             && self.candidates(keys) != Some(0)
     }
 
+    /// Returns a copy whose next step reads the entries that the next step of this one will.
+    pub(crate) fn plan_step(&mut self) -> Evictor {
+        self.planned_bytes = self.ledger.is_complete().then(|| self.ledger.used_bytes());
+        self.clone()
+    }
+
     /// Returns the next keys to evict. There may be none if the step ends before it has sampled
     /// enough keys.
     pub(crate) fn choose(
@@ -131,14 +140,17 @@ impl Evictor {
         now_ms: u64,
     ) -> Result<Vec<Victim>, ReadError> {
         let headroom = (self.limit() / HEADROOM_DIVISOR).min(MAX_HEADROOM_BYTES);
-        let mut excess = (self.ledger.used_bytes()).saturating_sub(self.limit() - headroom);
+        let planned_bytes = self.planned_bytes.take().unwrap_or(u64::MAX);
+        let used_bytes = self.ledger.used_bytes().min(planned_bytes);
+        let mut excess = used_bytes.saturating_sub(self.limit() - headroom);
         let ranking = Ranking {
             settings: self.settings,
             accesses,
             now_ms,
         };
         let candidates = self.candidates(keys).unwrap_or(0);
-        let (mut victims, mut budget) = (Vec::<Victim>::new(), sampler::STEP_BUDGET);
+        let mut victims = Vec::<Victim>::new();
+        let mut budget = cursor::step_budget(table, sampler::STEP_BUDGET);
         let mut measured_bytes = 0;
         while excess > 0
             && measured_bytes < MAX_MEASURED_BYTES

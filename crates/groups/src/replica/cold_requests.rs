@@ -102,7 +102,11 @@ fn find_misses(
     // The named keys come first, because a trial stops at the inline budget.
     look_up_keys(body, &Layered { layers, stored });
     if !probe.has_misses() && !reads_only_metadata(body, &Layered { layers, stored }) {
-        let mut context = read_context(request.traits.is_stale, leader, cx);
+        // The conditions of a mirror's step refer to the last appended entry.
+        let mut context = match leader.filter(|_| request.traits.is_logged) {
+            Some(leader) => leader.next_eval_context(cx),
+            None => read_context(request.traits.is_stale, leader, cx),
+        };
         context.seed = request.traits.seed.unwrap_or(context.seed);
         let mut body = body.clone();
         body.resolve_watches(|_, _| false);

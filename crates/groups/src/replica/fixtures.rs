@@ -89,8 +89,13 @@ pub(super) struct TestNode {
 
 impl TestNode {
     pub(super) fn new() -> TestNode {
-        let store: Arc<dyn Store> =
-            Arc::new(Direct::new(Arc::new(Memory::new()), Faults::default()));
+        TestNode::on(Arc::new(Direct::new(
+            Arc::new(Memory::new()),
+            Faults::default(),
+        )))
+    }
+
+    pub(super) fn on(store: Arc<dyn Store>) -> TestNode {
         TestNode {
             now: 1,
             settings: NodeSettings::default(),
@@ -224,7 +229,10 @@ pub(super) struct Serving {
 
 impl Serving {
     pub(super) fn new() -> Serving {
-        let mut node = TestNode::new();
+        Serving::on(TestNode::new())
+    }
+
+    pub(super) fn on(mut node: TestNode) -> Serving {
         let mut state = node.empty_state();
         Serving {
             raft: node.sole_leader(&mut state),

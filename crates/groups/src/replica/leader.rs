@@ -345,8 +345,18 @@ impl Leader {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::replica::fixtures::{Serving, arrival, request};
+    use crate::event::Effect;
+    use crate::replica::TaskOutput;
+    use crate::replica::cold_requests::unless_cold;
+    use crate::replica::fixtures::{Serving, TestNode, arrival, request};
+    use crate::request::keyspace_commands::endpoint_name;
+    use bytes::Bytes;
+    use rkv_changes::mirror::protocol::{MirrorState, Step};
+    use rkv_changes::{Endpoint, RecordContents};
     use rkv_messages::groups::GroupReply;
+    use rkv_ring::keyspace::{Eviction, EvictionPolicy};
+    use rkv_storage::fetch::{ColdStore, Fetcher};
+    use rkv_types::KeyPrefix;
 
     fn submit(leader: &mut Leader, serving: &mut Serving, request: LeaderRequest) {
         serving.with(|cx| {
@@ -354,6 +364,96 @@ mod tests {
                 leader.submit(request, cx);
             }
         });
+    }
+
+    /// Performs the fetches and the tasks that have been emitted, and returns the last output.
+    fn run_tasks(serving: &mut Serving, store: &ColdStore) -> Option<TaskOutput> {
+        let mut output = None;
+        for effect in serving.node.effects() {
+            if let Effect::Task(task) = effect {
+                let reads = task.awaits.iter().flat_map(|it| &it.reads);
+                reads.for_each(|read| store.fetch_now(read));
+                if let crate::Event::TaskDone(result) = task.run(&|| false) {
+                    output = Some(result.into_output());
+                }
+            }
+        }
+        store.take_cold_reads();
+        output
+    }
+
+    #[test]
+    fn eviction_on_a_slow_disk_reads_only_cached_entries_on_the_driver() {
+        let store = ColdStore::new();
+        let mut serving = Serving::on(TestNode::on(store.clone()));
+        let mut leader = Leader::new(&serving.state);
+        for number in 1..=20 {
+            let command = format!("set key{number} {}", "x".repeat(100));
+            submit(&mut leader, &mut serving, request(number, &command));
+        }
+        let settings = Eviction {
+            maxmemory: 1_000,
+            policy: EvictionPolicy::AllkeysLru,
+            ..Eviction::default()
+        };
+        serving.with(|cx| cx.evaluator.set_eviction(settings));
+        // The dry run sees only applied entries.
+        serving.state.fresh = leader.tail.unapplied.layer.clone();
+        store.evict_all();
+        for _ in 0..20 {
+            serving.node.now += 100;
+            serving.with(|cx| leader.step_eviction(cx));
+            assert_eq!(store.take_cold_reads(), 0);
+            run_tasks(&mut serving, &store);
+        }
+        assert!(leader.tail.keys() < 20);
+    }
+
+    #[test]
+    fn steps_of_a_mirror_on_a_slow_disk_read_only_fetched_entries() {
+        let store = ColdStore::new();
+        let mut serving = Serving::on(TestNode::on(store.clone()));
+        serving.node.settings.limits.inline_time = std::time::Duration::from_secs(60);
+        let (mut leader, last) = (Leader::new(&serving.state), serving.raft.last());
+        store.evict_all();
+        for revision in 0..2 {
+            let contents = RecordContents {
+                writes: vec![(KeyPrefix::default().head(&[revision]), None)],
+                ..RecordContents::default()
+            };
+            let step = Step {
+                slots: serving.state.shard.bounds(),
+                state: MirrorState {
+                    revision: revision.into(),
+                    ..MirrorState::default()
+                },
+                requires_empty: false,
+                contents: contents.encode(),
+                flush_cursor: Bytes::new(),
+            };
+            let name = endpoint_name(Endpoint::MirrorWrite);
+            let command = vec![
+                name.into(),
+                "0".into(),
+                rkv_changes::protocol::encode(&step),
+            ];
+            let mut arrival = arrival(u64::from(revision) + 1, "ping", None);
+            arrival.body = Request::single(command).encode();
+            let (mut request, mut fetched) = (LeaderRequest::decode(arrival, 0), None);
+            let request = loop {
+                match serving.with(|cx| unless_cold(request, fetched.take(), Some(&leader), cx)) {
+                    Some(request) => break request,
+                    None => assert_eq!(store.take_cold_reads(), 0),
+                }
+                let Some(TaskOutput::Fetched(id, so_far)) = run_tasks(&mut serving, &store) else {
+                    panic!("nothing was fetched");
+                };
+                (request, fetched) = (serving.pending.remove(id).unwrap(), Some(so_far));
+            };
+            submit(&mut leader, &mut serving, request);
+            assert_eq!(store.take_cold_reads(), 0, "step {revision}");
+        }
+        assert_eq!(serving.raft.last(), last + 2);
     }
 
     #[test]

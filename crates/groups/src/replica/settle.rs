@@ -113,6 +113,9 @@ impl Replica {
             self.start_exclusive_task(env);
             self.submit_writes(env);
         }
+        if self.raft.has_left() {
+            (self.log_deletion).step(self.raft.group_id(), &self.write_queue, env);
+        }
         self.publisher
             .update(self.leader.as_ref(), request_context!(self, env));
     }
@@ -336,6 +339,7 @@ impl Replica {
                 }
             }
             TaskOutput::Archive(entries, read) => raft.finish_archive_read(&read, entries),
+            TaskOutput::LogPage(page) => self.log_deletion.page_read(page, &mut self.write_queue),
             TaskOutput::SnapshotPage(read) => self.snapshot_sender.page_read(read, raft, env),
             TaskOutput::SnapshotOpened(prefix, last_page, opened) => {
                 self.snapshot_receiver

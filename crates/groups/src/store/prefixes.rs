@@ -6,7 +6,7 @@
 //!
 //! One *pass* removes all ranges that are waiting when it starts, and then their markers. A store
 //! that can do so removes the data on its own thread (see [`Store::discard`]). Otherwise the pass
-//! deletes it here, one batch per step.
+//! deletes it one batch at a time, whose keys a task reads.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,7 +15,9 @@ use bytes::Bytes;
 use rkv_storage::{Batch, Discard, Error, Op, PrefixSet, Space, Store, StoreKey};
 use rkv_types::KeyPrefix;
 
+use crate::event::{Effect, Writer};
 use crate::store::prefix_map::PrefixRange;
+use crate::task::{Task, TaskLength, TaskResult};
 
 const NAME: &[u8] = b"groups/plot/";
 /// Maximum number of seeks in one step.
@@ -35,8 +37,8 @@ pub(crate) struct Prefixes {
     /// The ranges that wait for the next pass.
     waiting: BTreeSet<PrefixRange>,
     pass: Option<Pass>,
-    /// Whether a batch is in flight.
-    is_writing: bool,
+    /// Whether a task or a batch is in flight.
+    is_busy: bool,
     again_at: u64,
 }
 
@@ -51,10 +53,19 @@ struct Pass {
 enum Stage {
     /// The store is removing the data.
     Discarding,
-    /// The data is deleted batch by batch, from this key onwards. `None` once it is gone.
-    Deleting(Option<Bytes>),
+    /// The keys from this one onwards are to be read.
+    Reading(Bytes),
+    /// These keys are to be deleted.
+    Deleting(Deletes),
     /// The markers are being deleted.
     Unmarking,
+}
+
+/// The next deletes of a pass.
+struct Deletes {
+    batch: Batch,
+    /// The key at which to continue; `None` if no data is left.
+    next: Option<Bytes>,
 }
 
 fn name(
@@ -100,7 +111,7 @@ impl Prefixes {
                 .unwrap_or(0),
             waiting: BTreeSet::new(),
             pass: None,
-            is_writing: false,
+            is_busy: false,
             again_at: 0,
         };
         noted
@@ -132,29 +143,25 @@ impl Prefixes {
 
     pub(crate) fn due(&self) -> Option<u64> {
         let has_work = self.pass.is_some() || !self.waiting.is_empty();
-        (has_work && !self.is_writing).then_some(self.again_at)
+        (has_work && !self.is_busy).then_some(self.again_at)
     }
 
-    /// Returns the next batch of deletions.
-    pub(crate) fn step(&mut self, now: u64) -> Option<Batch> {
+    /// Returns the next task or batch of deletions.
+    pub(crate) fn step(&mut self, now: u64) -> Option<Effect> {
         if self.due().is_none_or(|due| due > now) {
             return None;
         }
-        let batch = self.next_batch(now).unwrap_or_else(|error| {
-            tracing::debug!(
-                target: "rkv_groups::prefixes",
-                %error, "failed to delete unused data; will retry"
-            );
-            self.retry(now);
-            Batch::default()
+        let effect = self.next_effect(now).unwrap_or_else(|error| {
+            self.fail(now, &error);
+            None
         });
-        self.is_writing = !batch.is_empty();
-        self.is_writing.then_some(batch)
+        self.is_busy = effect.is_some();
+        effect
     }
 
-    fn next_batch(&mut self, now: u64) -> Result<Batch, Error> {
-        let store = &*self.store;
-        let begin = || Pass::begin(std::mem::take(&mut self.waiting), store, now);
+    fn next_effect(&mut self, now: u64) -> Result<Option<Effect>, Error> {
+        let store = &self.store;
+        let begin = || Pass::begin(std::mem::take(&mut self.waiting), &**store, now);
         let pass = self.pass.get_or_insert_with(begin);
         let (mut batch, is_gone) = match &mut pass.stage {
             Stage::Discarding => {
@@ -162,14 +169,14 @@ impl Prefixes {
                 self.again_at = now + POLL_MS;
                 (Batch::default(), is_gone)
             }
-            Stage::Deleting(cursor) => {
-                let page =
-                    |from: &[u8], to: &[u8], entries, bytes| store.page(from, to, entries, bytes);
-                let (batch, _) = pass
-                    .discard
-                    .set
-                    .next_deletes(cursor, MAX_SEEKS_PER_STEP, page)?;
-                (batch, cursor.is_none())
+            Stage::Reading(from) => {
+                let from = from.clone();
+                return Ok(Some(Effect::Task(pass.read_task(store, from))));
+            }
+            Stage::Deleting(deletes) => {
+                let (batch, next) = (std::mem::take(&mut deletes.batch), deletes.next.take());
+                pass.stage = next.map_or(Stage::Unmarking, Stage::Reading);
+                (batch, matches!(pass.stage, Stage::Unmarking))
             }
             Stage::Unmarking => (Batch::default(), true),
         };
@@ -179,7 +186,32 @@ impl Prefixes {
                 .ops
                 .extend(pass.ranges.iter().copied().map(Prefixes::used));
         }
-        Ok(batch)
+        Ok((!batch.is_empty()).then(|| Effect::Write {
+            by: Writer::Plots,
+            batch: Arc::new(batch),
+            sync: false,
+        }))
+    }
+
+    /// Handles the result of the last task.
+    pub(crate) fn page_read(&mut self, now: u64, result: TaskResult) {
+        self.is_busy = false;
+        match (
+            result.into_output::<Result<Deletes, Error>>(),
+            &mut self.pass,
+        ) {
+            (Ok(deletes), Some(pass)) => pass.stage = Stage::Deleting(deletes),
+            (Ok(_), None) => {}
+            (Err(error), _) => self.fail(now, &error),
+        }
+    }
+
+    fn fail(&mut self, now: u64, error: &Error) {
+        tracing::debug!(
+            target: "rkv_groups::prefixes",
+            %error, "failed to delete unused data; will retry"
+        );
+        self.retry(now);
     }
 
     /// Ends the pass, and schedules its ranges for another.
@@ -191,7 +223,7 @@ impl Prefixes {
 
     /// Handles the result of the last batch.
     pub(crate) fn batch_written(&mut self, now: u64, result: &Result<(), Error>) {
-        self.is_writing = false;
+        self.is_busy = false;
         if result.is_err() {
             self.retry(now);
         } else if let Some(pass) = self.pass.take_if(|it| matches!(it.stage, Stage::Unmarking)) {
@@ -202,6 +234,28 @@ impl Prefixes {
 }
 
 impl Pass {
+    /// Returns the task that finds the next [`Deletes`]. It leaves the driver if reads are slow.
+    fn read_task(&self, store: &Arc<dyn Store>, from: Bytes) -> Task {
+        let (store, discard) = (store.clone(), self.discard.clone());
+        let length = match store.fetcher() {
+            Some(_) => TaskLength::Long,
+            None => TaskLength::Short,
+        };
+        let read = move || -> Result<Deletes, Error> {
+            let page =
+                |from: &[u8], to: &[u8], entries, bytes| store.page(from, to, entries, bytes);
+            let mut next = Some(from);
+            let (batch, _) = (discard.set).next_deletes(&mut next, MAX_SEEKS_PER_STEP, page)?;
+            Ok(Deletes { batch, next })
+        };
+        Task {
+            by: Writer::Plots,
+            length,
+            work: Box::new(|_| Box::new(read())),
+            awaits: None,
+        }
+    }
+
     fn begin(ranges: BTreeSet<PrefixRange>, store: &dyn Store, now: u64) -> Pass {
         let mut set = PrefixSet::new(Space::Data, KeyPrefix::default().service);
         for range in &ranges {
@@ -210,7 +264,7 @@ impl Pass {
         let discard = Discard::new(set);
         let stage = match store.discard(&discard) {
             true => Stage::Discarding,
-            false => Stage::Deleting(Some(Bytes::new())),
+            false => Stage::Reading(Bytes::new()),
         };
         Pass {
             ranges,
@@ -228,7 +282,34 @@ mod tests {
     use rkv_storage::store::direct::Direct;
 
     use super::*;
+    use crate::event::Event;
     use crate::store::layout;
+
+    /// Takes a step and executes its task. Returns the batch of that step or of the next.
+    fn next_batch(prefixes: &mut Prefixes, now: u64) -> Option<Arc<Batch>> {
+        match prefixes.step(now)? {
+            Effect::Write { batch, .. } => Some(batch),
+            Effect::Task(task) => {
+                let Event::TaskDone(result) = task.run(&|| false) else {
+                    unreachable!()
+                };
+                prefixes.page_read(now, result);
+                next_batch(prefixes, now)
+            }
+            _ => unreachable!(),
+        }
+    }
+
+    #[test]
+    fn step_on_a_slow_disk_reads_nothing_on_the_driver() {
+        let store = rkv_storage::fetch::ColdStore::new();
+        let mut prefixes = Prefixes::open(store.clone(), std::iter::empty()).unwrap();
+        prefixes.abandoned(PrefixRange::full(1));
+        store.evict_all();
+        let step = prefixes.step(0);
+        assert_eq!(store.take_cold_reads(), 0);
+        assert!(matches!(step, Some(Effect::Task(task)) if task.length() == TaskLength::Long));
+    }
 
     #[test]
     fn many_flushes_of_a_small_keyspace_take_one_step() {
@@ -248,9 +329,11 @@ mod tests {
             prefixes.abandoned(PrefixRange::full(plot));
         }
         // A failed batch is repeated.
-        prefixes.step(0).unwrap();
+        next_batch(&mut prefixes, 0).unwrap();
         prefixes.batch_written(0, &Err(Error::Busy));
-        store.apply(&prefixes.step(RETRY_MS).unwrap()).unwrap();
+        store
+            .apply(&next_batch(&mut prefixes, RETRY_MS).unwrap())
+            .unwrap();
         prefixes.batch_written(RETRY_MS, &Ok(()));
         assert_eq!(prefixes.due(), None);
         assert!(store.is_empty(&[], &[0xff]).unwrap());
@@ -278,7 +361,7 @@ mod tests {
         store.apply(&batch).unwrap();
         let mut prefixes = Prefixes::open(store.clone(), [3, other].into_iter()).unwrap();
         while prefixes.due().is_some() {
-            if let Some(batch) = prefixes.step(0) {
+            if let Some(batch) = next_batch(&mut prefixes, 0) {
                 store.apply(&batch).unwrap();
                 prefixes.batch_written(0, &Ok(()));
             }

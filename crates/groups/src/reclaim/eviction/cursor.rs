@@ -18,9 +18,10 @@ const PAGE_BYTES: usize = 512 << 10;
 const SEEK_COST: usize = 2;
 /// The number of bytes whose reading costs as much as one entry.
 const BYTES_PER_ENTRY: usize = 1 << 10;
+const MAX_SLOW_STEP_BUDGET: usize = 1_024;
 
 /// A position in a shard.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Cursor {
     slots: Range<u16>,
     /// Whether it reads all entries, or only the metadata records of keys.
@@ -28,6 +29,15 @@ pub(super) struct Cursor {
     /// The next store key to read.
     position: Bytes,
     page: usize,
+}
+
+/// Returns the work that one step may do. On a slow disk, its blocks must stay cached after the dry
+/// run.
+pub(super) fn step_budget(table: &Layered<'_>, usual: usize) -> usize {
+    match table.stored.store.fetcher() {
+        Some(_) => usual.min(MAX_SLOW_STEP_BUDGET),
+        None => usual,
+    }
 }
 
 fn start_of(slot: u16) -> Bytes {

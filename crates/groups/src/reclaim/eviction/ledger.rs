@@ -11,7 +11,7 @@ use std::ops::Range;
 use rkv_types::ReadError;
 use rkv_types::reclaim::footprint::{CollectionId, SizeChange, SizeChangeKind};
 
-use super::cursor::Cursor;
+use super::cursor::{Cursor, step_budget};
 use crate::store::overlay::Layered;
 
 /// The usage of an empty shard, which stands for the records of its Raft state.
@@ -20,7 +20,7 @@ const BASE_BYTES: u64 = 256;
 const STEP_BUDGET: usize = 2_048;
 
 /// The size of a shard.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Ledger {
     cursor: Cursor,
     /// The size of the entries behind the cursor.
@@ -61,7 +61,7 @@ impl Ledger {
 
     /// Counts the next entries.
     pub(crate) fn step(&mut self, table: &Layered<'_>) -> Result<(), ReadError> {
-        let mut budget = STEP_BUDGET;
+        let mut budget = step_budget(table, STEP_BUDGET);
         while budget > 0 && !self.is_complete() {
             for entry in self.cursor.read(table, usize::MAX, &mut budget)? {
                 let change = SizeChange::adding(&entry);

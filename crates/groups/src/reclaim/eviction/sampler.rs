@@ -75,7 +75,7 @@ fn shuffled(key: &[u8], salt: u64) -> u64 {
 }
 
 /// The progress of sampling.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Sampler {
     cursor: Cursor,
     /// The sampled keys with their expiry times.

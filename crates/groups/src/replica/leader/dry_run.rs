@@ -16,6 +16,7 @@ use crate::task::TaskLength;
 #[derive(Default)]
 pub(super) struct DryRuns {
     pub(super) expiry: DryRun,
+    pub(super) eviction: DryRun,
     pub(super) purge: DryRun,
     pub(super) marker_scan: DryRun,
 }

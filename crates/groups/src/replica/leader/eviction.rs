@@ -162,6 +162,15 @@ impl LeaderEviction {
         self.paused_until = until;
     }
 
+    /// Returns a copy on which [`LeaderEviction::choose_victims`] reads what it next will on this.
+    pub(super) fn plan_step(&mut self) -> LeaderEviction {
+        LeaderEviction {
+            evictor: self.evictor.as_mut().map(Evictor::plan_step),
+            accesses: self.accesses.clone(),
+            ..LeaderEviction::default()
+        }
+    }
+
     /// Measures the next entries or, once all are counted, returns the next victims.
     pub(super) fn choose_victims(
         &mut self,

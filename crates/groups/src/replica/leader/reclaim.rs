@@ -229,7 +229,7 @@ impl Leader {
         }
     }
 
-    fn step_eviction(&mut self, cx: &mut RequestContext<'_, '_>) {
+    pub(super) fn step_eviction(&mut self, cx: &mut RequestContext<'_, '_>) {
         self.reclaimer
             .schedule_eviction(&self.tail, self.may_write(), cx);
         let due = self.reclaimer.eviction.due();
@@ -242,6 +242,13 @@ impl Leader {
     fn take_eviction_step(&mut self, cx: &mut RequestContext<'_, '_>) {
         let now_ms = self.tail.shard.mirror.data_ms(cx.log_time_ms());
         let (eviction, keys) = (&mut self.reclaimer.eviction, self.tail.key_count());
+        let copy = || {
+            let mut copy = eviction.plan_step();
+            move |table: &Layered<'_>| drop(copy.choose_victims(table, keys, now_ms))
+        };
+        if self.reclaimer.dry_runs.eviction.poll(cx, copy).is_none() {
+            return eviction.pause_until(cx.env.now + DRY_RUN_POLL_MS);
+        }
         let choose = |table: &Layered<'_>| eviction.choose_victims(table, keys, now_ms);
         let pause = match self.tail.read(cx.state, choose) {
             Ok(victims) if victims.is_empty() => return,

@@ -89,7 +89,7 @@ impl Leader {
     // ---- evaluation -----------------------------------------------------------------------------
 
     /// Returns the context for one evaluation as of the last appended entry.
-    fn next_eval_context(&self, cx: &mut RequestContext<'_, '_>) -> EvalContext {
+    pub(crate) fn next_eval_context(&self, cx: &mut RequestContext<'_, '_>) -> EvalContext {
         let mut context = cx.next_eval_context();
         self.complete_context(&mut context);
         (context.index, context.slots) = (cx.raft.last(), self.tail.shard.bounds());
