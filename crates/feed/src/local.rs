@@ -1,5 +1,7 @@
 //! Implements [`Replicas`] on the vnodes of this node.
 
+mod fetch;
+
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,10 +14,12 @@ use rkv_changes::quorum::Entry;
 use rkv_kv::NodeCore;
 use rkv_kv::replica::KV;
 use rkv_ring::{NodeName, Partition, RingId, SLOTS, Slot};
+use rkv_storage::fetch::Read;
 use rkv_storage::{Done, Space, Store, StoreKey};
 use rkv_vnode::actor::{LockedReplica, MarkedEntries};
 use rkv_vnode::{Host, View};
 
+use self::fetch::{fetch, fetch_first, lookups};
 use crate::reaped::without_reaped;
 use crate::{Backlog, EntryPage, Export, LogLimits, Pending, Replicas, Ticket};
 
@@ -23,6 +27,8 @@ use crate::{Backlog, EntryPage, Export, LogLimits, Pending, Replicas, Ticket};
 const SCAN_BYTES: usize = 1 << 20;
 const SCAN_SEEKS: usize = 64;
 const ENTRIES_PER_SEEK: usize = 64;
+/// The most marks that an export takes from one replica, which is locked meanwhile.
+const MAX_EXPORTED_MARKS: usize = 1_024;
 
 /// Set in the keyspace number of an element's store key.
 const ELEMENT_BIT: u32 = 1 << 31;
@@ -146,41 +152,85 @@ fn seek(from: Bytes, keyspace: u32) -> Option<Bytes> {
         .find(|it| *it >= from)
 }
 
-/// Reads a page of a replica whose slots end before `end`.
-fn scan_replica(
-    replica: &LockedReplica<'_>,
-    keyspace: u32,
-    from: Bytes,
-    end: u16,
-) -> Result<EntryPage, Error> {
-    let (mut entries, mut next, mut bytes) = (Vec::new(), seek(from, keyspace), 0);
-    for _ in 0..SCAN_SEEKS {
-        let Some(from) = next
-            .as_ref()
-            .filter(|it| bytes < SCAN_BYTES && slot_of(it) < Some(end))
-        else {
-            break;
-        };
-        let page = replica
-            .page(from, ENTRIES_PER_SEEK, SCAN_BYTES - bytes)
-            .map_err(unavailable)?;
-        for (key, entry) in page.entries {
-            bytes += key.len() + entry.len();
-            if StoreKey::keyspace_of(&key) == Some(keyspace) {
-                entries.push((key, entry));
-            }
-        }
-        next = page
-            .next
-            .map_or_else(|| first_key(end, keyspace), |it| seek(it, keyspace));
-    }
-    Ok(EntryPage { entries, next })
-}
-
 impl LocalReplicas {
     fn view_of(&self, ring: RingId) -> Result<Arc<View>, Error> {
         let view = Some(self.0.view()).filter(|it| it.id() == ring);
         view.ok_or_else(|| unavailable("the ring has changed"))
+    }
+
+    /// Returns how many of a replica's due marks an export may take. On a slow disk, it fetches
+    /// their entries, up to about `max_bytes`.
+    async fn prepare_export(
+        &self,
+        view: &View,
+        partition: Partition,
+        keyspace: u32,
+        min_age_ms: u64,
+        max_bytes: usize,
+    ) -> usize {
+        let store = &**self.0.store();
+        if store.fetcher().is_none() {
+            return MAX_EXPORTED_MARKS;
+        }
+        let keys = self.0.with_replica(view, partition, |replica| {
+            let due = replica.due_keys(keyspace, min_age_ms);
+            Vec::from_iter(due.take(MAX_EXPORTED_MARKS).cloned())
+        });
+        fetch_first(store, &keys.unwrap_or_default(), max_bytes).await
+    }
+
+    /// Reads a page of the partition that contains `from`. The replica is locked for one seek at a
+    /// time.
+    async fn scan_replica(
+        &self,
+        view: &View,
+        keyspace: u32,
+        from: Bytes,
+        barrier: &mut SyncBarrier<'_>,
+    ) -> Result<EntryPage, Error> {
+        let partition = partition_of(view, &from)?;
+        let slots = view.ring().partitions.slots(partition);
+        let (end, (_, end_key)) = (slots.end() + 1, StoreKey::range(Space::Data, KV.0, slots));
+        let not_serving = || unavailable(format!("partition {partition} is not serving"));
+        let is_readable = self
+            .0
+            .with_replica(view, partition, |it| it.is_readable(view.id()));
+        if is_readable != Some(true) {
+            return Err(not_serving());
+        }
+        let (mut entries, mut next, mut bytes) = (Vec::new(), seek(from, keyspace), 0);
+        for _ in 0..SCAN_SEEKS {
+            let Some(from) = next.take_if(|it| bytes < SCAN_BYTES && slot_of(it) < Some(end))
+            else {
+                break;
+            };
+            let max_bytes = SCAN_BYTES - bytes;
+            let reads = || vec![Read::page(&from, &end_key, ENTRIES_PER_SEEK, max_bytes)];
+            fetch(barrier.store, reads).await;
+            let page = self.0.with_replica(view, partition, |replica| {
+                let read = || replica.page(&from, ENTRIES_PER_SEEK, max_bytes);
+                let mut page = replica.is_readable(view.id()).then(read)?;
+                if let Ok(page) = &mut page {
+                    bytes += page
+                        .entries
+                        .iter()
+                        .map(|it| it.0.len() + it.1.len())
+                        .sum::<usize>();
+                    (page.entries).retain(|(key, _)| StoreKey::keyspace_of(key) == Some(keyspace));
+                    barrier.include_if_marked(replica, &page.entries);
+                }
+                Some(page)
+            });
+            let page = page
+                .flatten()
+                .ok_or_else(not_serving)?
+                .map_err(unavailable)?;
+            entries.extend(page.entries);
+            next = page
+                .next
+                .map_or_else(|| first_key(end, keyspace), |it| seek(it, keyspace));
+        }
+        Ok(EntryPage { entries, next })
     }
 }
 
@@ -211,12 +261,15 @@ impl Replicas for LocalReplicas {
             }
             due.sort_unstable();
             for (_, partition, min_ms) in due {
+                let room = max_bytes.saturating_sub(marked.bytes);
+                let max_marks =
+                    (self.prepare_export(&view, partition, keyspace, min_ms, room)).await;
                 let has_more = host.with_replica(&view, partition, |replica| {
                     barrier.include(replica);
-                    replica.export(keyspace, min_ms, max_bytes, &mut marked)
+                    replica.export(keyspace, min_ms, max_marks, max_bytes, &mut marked)
                 });
-                if has_more.transpose().map_err(unavailable)? == Some(true) {
-                    export.has_more = true;
+                export.has_more |= has_more.transpose().map_err(unavailable)? == Some(true);
+                if export.has_more && marked.bytes >= max_bytes {
                     break;
                 }
             }
@@ -274,22 +327,16 @@ impl Replicas for LocalReplicas {
             let from = first_key(0, keyspace)
                 .filter(|_| from.is_empty())
                 .unwrap_or(from);
-            let partition = partition_of(&view, &from)?;
-            let end = view.ring().partitions.slots(partition).end() + 1;
-            let page = self.0.with_replica(&view, partition, |replica| {
-                let page = replica
-                    .is_readable(ring)
-                    .then(|| scan_replica(replica, keyspace, from, end))?;
-                Some(page.inspect(|it| barrier.include_if_marked(replica, &it.entries)))
-            });
+            let page = (self.scan_replica(&view, keyspace, from, &mut barrier)).await?;
             barrier.wait().await?;
-            page.flatten()
-                .ok_or_else(|| unavailable(format!("partition {partition} is not serving")))?
+            Ok(page)
         })
     }
 
     fn read(&self, ring: RingId, keys: Vec<Bytes>) -> Pending<'_, (Vec<Entry>, Vec<Partition>)> {
         Box::pin(async move {
+            let reads = || keys.iter().cloned().map(Read::Key).collect();
+            fetch(&**self.0.store(), reads).await;
             let (view, mut barrier) = (self.view_of(ring)?, SyncBarrier::new(&self.0));
             let (mut entries, mut failed) = (Vec::new(), Vec::new());
             for (partition, keys) in by_partition(&view, keys, |it| it)? {
@@ -308,6 +355,20 @@ impl Replicas for LocalReplicas {
             }
             barrier.wait().await?;
             Ok((entries, failed))
+        })
+    }
+
+    fn prepare_merge<'a>(&'a self, entries: &'a [Entry], has_hints: bool) -> Pending<'a, ()> {
+        let reads = move || {
+            let keys = || entries.iter().map(|(key, _)| key);
+            let hinted = keys().filter(|key| has_hints && slot_of(key).is_some());
+            let mut reads = lookups(keys());
+            reads.extend(hinted.map(|key| Read::Key(StoreKey::respace(key, Space::Hint))));
+            reads
+        };
+        Box::pin(async move {
+            fetch(&**self.0.store(), reads).await;
+            Ok(())
         })
     }
 

@@ -228,6 +228,7 @@ impl Feed {
                 entries,
                 missing,
             } => {
+                (self.replicas.prepare_merge(&entries, !missing.is_empty())).await?;
                 if !self.admits(view.ring(), keyspace, origin).await? {
                     return Err(Error::Unavailable(format!(
                         "{} has rejected outdated entries",

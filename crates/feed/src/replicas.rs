@@ -78,6 +78,13 @@ pub trait Replicas: Send + Sync {
     /// Returns the existing entries of `keys`, and the partitions that could not be read.
     fn read(&self, ring: RingId, keys: Vec<Bytes>) -> Pending<'_, (Vec<Entry>, Vec<Partition>)>;
 
+    /// Brings into the caches what a merge of `entries` reads, with or without hints. A merge itself
+    /// must not wait for that, because its entries were admitted only for a limited time.
+    #[doc(hidden)]
+    fn prepare_merge<'a>(&'a self, _entries: &'a [Entry], _has_hints: bool) -> Pending<'a, ()> {
+        Box::pin(async { Ok(()) })
+    }
+
     /// Merges and syncs entries, with hints for those of their owners that are in `missing`.
     /// Returns the partitions that could not be written.
     fn merge(

@@ -10,6 +10,7 @@ use rkv_ring::Ring;
 use rkv_ring::keyspace::{Keyspace, Rule};
 use rkv_ring::quorum_log::Pairing;
 use rkv_storage::DiskFault;
+use rkv_storage::fetch::ColdStore;
 use rkv_vnode::Settings;
 use rkv_vnode::test_ring::{SETTINGS, TestRing};
 
@@ -444,4 +445,62 @@ fn large_siblings_are_exported_in_several_records_before_their_removals() {
         (values.len(), removals.len(), export.has_more)
     });
     assert_eq!(records, [(1, 0, true), (1, 0, true), (1, 8, false)]);
+}
+
+#[test]
+fn export_takes_a_bounded_number_of_the_oldest_marks_from_a_replica() {
+    let ring = cluster(&[]);
+    let entries = (0..MAX_EXPORTED_MARKS).map(|it| (key(&it.to_string()), value(100_000)));
+    merge(&ring, "a", entries);
+    ring.pass(100);
+    merge(&ring, "a", [(key("late"), value(100_000))]);
+    let first = export(&ring, "a");
+    assert!(first.has_more && first.entries.iter().all(|it| it.0 != key("late")));
+    assert_eq!([drain(&ring), drain(&ring)], [MAX_EXPORTED_MARKS, 1]);
+}
+
+#[test]
+fn replicas_on_a_slow_disk_read_only_fetched_entries() {
+    use rkv_kv::test_node::{TestNetwork, open_host};
+
+    let (ring, store) = (cluster(&[]).ring.clone(), ColdStore::new());
+    let env = Arc::new(TestNetwork::with_virtual_time().attach("a".into()));
+    let open = |boot, kind| {
+        let host = open_host(
+            ("a".into(), boot),
+            ring.clone(),
+            store.clone(),
+            env.clone(),
+            kind,
+        );
+        store.evict_all();
+        (0..10).for_each(|_| host.tick());
+        assert_eq!(store.take_cold_reads(), 0, "the load of the marks");
+        LocalReplicas(host, Mutex::default())
+    };
+    let assert_fetched = |operation: &str| {
+        assert_eq!(store.take_cold_reads(), 0, "{operation}");
+        store.evict_all();
+    };
+    let keys = Vec::from_iter((0..100).map(|it| key(&it.to_string())));
+    let entry = |key: &Bytes| (key.clone(), value(1_000_000).encode().into());
+    let entries = Vec::from_iter(keys.iter().map(entry));
+
+    let replicas = open(1, rkv_vnode::BootKind::Founded);
+    ready(replicas.prepare_merge(&entries, false)).unwrap();
+    ready(replicas.merge(ring.id(), entries, Vec::new())).unwrap();
+    assert_fetched("merge");
+
+    let replicas = open(2, rkv_vnode::BootKind::Intact);
+    let export = ready(replicas.export(0, vec![0; 2], 1 << 20)).unwrap();
+    assert_eq!(export.entries.len(), keys.len());
+    assert_fetched("export");
+    replicas.ticket_for(&export.digests);
+    assert_fetched("ticket");
+    let page = ready(replicas.scan(ring.id(), 0, Bytes::new())).unwrap();
+    assert_eq!(page.entries, export.entries);
+    assert_fetched("scan");
+    let (entries, _) = ready(replicas.read(ring.id(), keys)).unwrap();
+    assert_eq!(entries.len(), page.entries.len());
+    assert_fetched("read");
 }

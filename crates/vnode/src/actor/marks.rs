@@ -78,18 +78,26 @@ impl LockedReplica<'_> {
     }
 
     /// Returns the age of an owner's oldest mark, which is `u64::MAX` if unknown.
-    pub fn oldest_age_ms(&mut self, keyspace: u32) -> Option<u64> {
+    pub fn oldest_age_ms(&self, keyspace: u32) -> Option<u64> {
         let oldest = self.actor.replica.marks.oldest(keyspace);
         let oldest = oldest.filter(|_| self.is_owned());
         oldest.map(|since| self.age_ms(since))
     }
 
-    /// Adds an owner's oldest marked entries to `into`, until it has `max_bytes`. Returns whether
-    /// further marks are due.
+    /// Returns the keys of the marks that have the age `min_age_ms`, oldest first.
+    pub fn due_keys(&self, keyspace: u32, min_age_ms: u64) -> impl Iterator<Item = &Bytes> {
+        let marks = self.actor.replica.marks.by_age(keyspace);
+        let due = marks.take_while(move |(since, _)| self.age_ms(*since) >= min_age_ms);
+        due.map(|(_, key)| key)
+    }
+
+    /// Adds the entries of an owner's oldest `max_marks` marks to `into`, until it has `max_bytes`.
+    /// Returns whether further marks are due.
     pub fn export(
         &self,
         keyspace: u32,
         min_age_ms: u64,
+        max_marks: usize,
         max_bytes: usize,
         into: &mut MarkedEntries,
     ) -> Result<bool, Error> {
@@ -97,27 +105,23 @@ impl LockedReplica<'_> {
         let Some(index) = index.filter(|_| self.is_owned()) else {
             return Ok(false);
         };
-        let due = index
-            .iter()
-            .filter(|it| self.age_ms(it.1.since) >= min_age_ms);
-        let mut due = Vec::from_iter(due);
-        due.sort_by_key(|it| it.1.since);
-        for (key, mark) in due {
+        for (number, key) in self.due_keys(keyspace, min_age_ms).enumerate() {
             if into.marks.contains_key(key) {
                 continue;
             }
-            if into.bytes >= max_bytes {
+            if number >= max_marks || into.bytes >= max_bytes {
                 return Ok(true);
             }
+            let mark = index.get(key);
             let Some((head, kind, ..)) = StoreKey::split_part(key) else {
-                self.collect(key, Some(mark), into)?;
+                self.collect(key, mark, into)?;
                 continue;
             };
             if !into.entries.contains_key(&head) {
                 self.collect(&head, index.get(&head), into)?;
             }
             if kind != Collection::Text as u8 {
-                self.collect(key, Some(mark), into)?;
+                self.collect(key, mark, into)?;
                 continue;
             }
             let (start, end) = StoreKey::parts_from(&head, kind, 0);
@@ -181,9 +185,14 @@ impl LockedReplica<'_> {
     }
 
     /// Returns the number of the last change of `key`, if it is marked and known to have `digest`.
+    /// It does not wait for the disk to find that out: the replica can export the entry itself.
     pub fn change_with(&self, key: &[u8], digest: u64) -> Option<u64> {
         let mark = self.actor.replica.marks.get(key)?;
-        let read = || Some(self.actor.vnode.digest(&self.get(key).ok()??));
+        let read = || {
+            let is_cached = self.cx.store.fetcher().is_none_or(|it| it.is_cached(key));
+            let entry = is_cached.then(|| self.get(key).ok())???;
+            Some(self.actor.vnode.digest(&entry))
+        };
         (mark.digest.or_else(read) == Some(digest)).then_some(mark.change)
     }
 

@@ -12,6 +12,7 @@ use std::collections::btree_map::Entry;
 use bytes::Bytes;
 use rkv_quorum::clock::Timestamp;
 use rkv_ring::PartitionCount;
+use rkv_storage::fetch::{Read, ReadAhead};
 use rkv_storage::{Error, Space, Store, StoreKey};
 
 use super::{ReplicaStore, Write};
@@ -25,7 +26,7 @@ pub(crate) const MARK_SPACE: Space = Space::Foreign;
 /// writes cannot starve it. A keyspace may fill its reserve even if the others have used it all.
 const INDEX_BYTES: usize = 32 << 20;
 /// The memory of an indexed mark, without its key.
-const MARK_BYTES: usize = 128;
+const MARK_BYTES: usize = 192;
 /// Stands for all keyspaces without a log. Loading their marks deletes them.
 const UNLOGGED: u32 = u32::MAX;
 /// Limits on the reads of one step.
@@ -42,6 +43,24 @@ pub(crate) struct Mark {
     pub(crate) change: u64,
     /// The entry's digest. `None` after a load or a failed write.
     pub(crate) digest: Option<u64>,
+    /// The number of the change with which it was indexed. It orders the marks of one age.
+    first_change: u64,
+}
+
+impl Mark {
+    fn new(since: Since, change: u64, digest: Option<u64>) -> Mark {
+        Mark {
+            since,
+            change,
+            digest,
+            first_change: change,
+        }
+    }
+
+    /// Returns its key in [`KeyspaceMarks::by_age`].
+    fn rank(&self) -> (Since, u64) {
+        (self.since, self.first_change)
+    }
 }
 
 /// A pass over the stored marks.
@@ -59,9 +78,10 @@ struct KeyspaceMarks {
     /// By the key of the entry.
     index: BTreeMap<Bytes, Mark>,
     bytes: usize,
-    /// The lowest time in the index, if it has been computed.
-    oldest: Option<Since>,
+    /// The keys of the index, oldest first.
+    by_age: BTreeMap<(Since, u64), Bytes>,
     load: Option<Load>,
+    read_ahead: ReadAhead,
 }
 
 impl KeyspaceMarks {
@@ -69,7 +89,7 @@ impl KeyspaceMarks {
     fn add(&mut self, key: Bytes, mark: Mark) {
         if let Entry::Vacant(entry) = self.index.entry(key) {
             self.bytes += entry.key().len() + MARK_BYTES;
-            self.oldest = self.oldest.map(|it| it.min(mark.since));
+            self.by_age.insert(mark.rank(), entry.key().clone());
             entry.insert(mark);
         }
     }
@@ -98,6 +118,7 @@ pub(crate) struct Marks {
     reserve_bytes: usize,
     /// The next entry to mark again, after the store has lost marks. Empty at the start.
     recovery: Option<Bytes>,
+    recovery_read_ahead: ReadAhead,
     /// Whether the current write belongs to a handoff or rebuild.
     pub(crate) is_filling: bool,
 }
@@ -162,6 +183,13 @@ impl Marks {
         self.keyspaces.get(&keyspace).map(|it| &it.index)
     }
 
+    /// Returns the times and keys of a keyspace's indexed marks, oldest first.
+    pub(crate) fn by_age(&self, keyspace: u32) -> impl Iterator<Item = (Since, &Bytes)> {
+        let marks = self.keyspaces.get(&keyspace).into_iter();
+        let ranked = marks.flat_map(|it| &it.by_age);
+        ranked.map(|((since, _), key)| (*since, key))
+    }
+
     /// Returns the indexed mark of `key`.
     pub(crate) fn get(&self, key: &[u8]) -> Option<&Mark> {
         self.index(StoreKey::keyspace_of(key)?)?.get(key)
@@ -181,13 +209,13 @@ impl Marks {
     }
 
     /// Returns the time of a keyspace's oldest mark, if it may have any.
-    pub(crate) fn oldest(&mut self, keyspace: u32) -> Option<Since> {
-        let unloaded = self.unloaded_since(keyspace);
-        let marks = self.keyspaces.get_mut(&keyspace)?;
-        if marks.oldest.is_none() {
-            marks.oldest = marks.index.values().map(|it| it.since).min();
-        }
-        marks.oldest.into_iter().chain(unloaded).min()
+    pub(crate) fn oldest(&self, keyspace: u32) -> Option<Since> {
+        let indexed = self.keyspaces.get(&keyspace)?.by_age.keys().next();
+        let indexed = indexed.map(|(since, _)| *since);
+        indexed
+            .into_iter()
+            .chain(self.unloaded_since(keyspace))
+            .min()
     }
 
     fn is_logged(&self, key: &[u8]) -> bool {
@@ -246,11 +274,7 @@ impl Marks {
         // The key shares its buffer with a whole message.
         marks.add(
             Bytes::copy_from_slice(key),
-            Mark {
-                since,
-                change,
-                digest,
-            },
+            Mark::new(since, change, digest),
         );
         true
     }
@@ -260,11 +284,12 @@ impl Marks {
     pub(crate) fn clear(&mut self, key: &[u8], change: u64, issued_ms: u64) -> Option<Write> {
         let marks = self.keyspaces.get_mut(&StoreKey::keyspace_of(key)?)?;
         let mark = marks.index.get_mut(key)?;
-        if marks.oldest == Some(mark.since) {
-            marks.oldest = None;
-        }
+        let ranked_key = marks.by_age.remove(&mark.rank());
         if mark.change != change {
             mark.since = mark.since.max(Some(issued_ms));
+            marks
+                .by_age
+                .extend(ranked_key.map(|key| (mark.rank(), key)));
             return None;
         }
         marks.index.remove(key);
@@ -350,13 +375,12 @@ impl ReplicaStore {
         let (start, end) = self.range(MARK_SPACE);
         let (from, since, next_since) =
             (start.max(load.cursor.clone()), load.since, load.next_since);
-        let page = self.stored(
-            store,
-            &from,
-            &end,
-            PAGE_ENTRIES.min(room / MARK_BYTES),
-            room,
-        )?;
+        let entries = PAGE_ENTRIES.min(room / MARK_BYTES);
+        let read_ahead = &mut self.marks.keyspaces.entry(keyspace).or_default().read_ahead;
+        if !read_ahead.is_ready(store, || vec![Read::page(&from, &end, entries, room)]) {
+            return Ok(Vec::new());
+        }
+        let page = self.stored(store, &from, &end, entries, room)?;
         let mut deletes = Vec::new();
         let marks = self.marks.keyspaces.entry(keyspace).or_default();
         for (stored, _) in page.entries {
@@ -369,12 +393,7 @@ impl ReplicaStore {
                 deletes.push(Write::delete(stored));
                 continue;
             }
-            let mark = Mark {
-                since,
-                change: logs.next_change(),
-                digest: None,
-            };
-            marks.add(key, mark);
+            marks.add(key, Mark::new(since, logs.next_change(), None));
         }
         marks.load = page.next.map(|cursor| Load {
             since,
@@ -387,13 +406,19 @@ impl ReplicaStore {
         Ok(deletes)
     }
 
-    /// Returns the marks of the next page of a recovery, or `None` after the last one.
+    /// Returns the marks of the next page of a recovery, or `None` after the last one. There are none
+    /// while the page is being fetched.
     pub(crate) fn recover_marks(&mut self, store: &dyn Store) -> Result<Option<Vec<Write>>, Error> {
         let (start, end) = self.range(Space::Data);
         let Some(cursor) = self.marks.recovery.clone().filter(|it| *it < end) else {
             return Ok(None);
         };
-        let page = self.page(store, &start.max(cursor), &end, PAGE_ENTRIES, PAGE_BYTES)?;
+        let from = start.max(cursor);
+        let reads = || vec![Read::page(&from, &end, PAGE_ENTRIES, PAGE_BYTES)];
+        if !self.marks.recovery_read_ahead.is_ready(store, reads) {
+            return Ok(Some(Vec::new()));
+        }
+        let page = self.page(store, &from, &end, PAGE_ENTRIES, PAGE_BYTES)?;
         self.marks.recovery = Some(page.next.unwrap_or(end));
         self.marks.schedule_load(None);
         let logged = page.entries.iter().filter(|it| self.marks.is_logged(&it.0));
