@@ -58,9 +58,7 @@ impl LockedReplica<'_> {
     /// Returns a page of the entries of all keyspaces.
     pub fn page(&self, from: &Bytes, entries: usize, bytes: usize) -> Result<Page, Error> {
         let end = self.actor.replica.range(Space::Data).1;
-        self.actor
-            .replica
-            .page(self.cx.store, from, &end, entries, bytes)
+        self.actor.replica.page(self.cx.store, from, &end, entries, bytes)
     }
 
     /// Returns whether the entry of `key` may be marked.
@@ -283,10 +281,10 @@ impl Actor {
             return;
         }
         let writes = match self.replica.marks.is_recovering() {
-            true => self.replica.recover_marks(cx.store),
+            true => self.replica.recover_marks(cx),
             false => self
                 .replica
-                .load_marks(cx.store, self.phase == Phase::Absent)
+                .load_marks(cx, self.phase == Phase::Absent)
                 .map(Some),
         };
         match writes {

@@ -13,9 +13,11 @@ use bytes::Bytes;
 use rkv_quorum::clock::Timestamp;
 use rkv_ring::PartitionCount;
 use rkv_storage::fetch::{Read, ReadAhead};
-use rkv_storage::{Error, Space, Store, StoreKey};
+use rkv_storage::{Error, Space, StoreKey};
 
 use super::{ReplicaStore, Write};
+use crate::background::Activity;
+use crate::cx::Cx;
 use crate::logs::Logs;
 use crate::service::EntryMeta;
 
@@ -30,7 +32,7 @@ const MARK_BYTES: usize = 192;
 /// Stands for all keyspaces without a log. Loading their marks deletes them.
 const UNLOGGED: u32 = u32::MAX;
 /// Limits on the reads of one step.
-const PAGE_ENTRIES: usize = 1_024;
+const PAGE_ENTRIES: usize = 512;
 const PAGE_BYTES: usize = 1 << 20;
 
 /// The monotonic time of the oldest unexported change. `None`, which sorts first, if unknown.
@@ -346,13 +348,12 @@ impl ReplicaStore {
     /// of those without a log, or of all if the replica `is_absent`.
     pub(crate) fn load_marks(
         &mut self,
-        store: &dyn Store,
-        is_absent: bool,
+        cx: &Cx<'_>, is_absent: bool,
     ) -> Result<Vec<Write>, Error> {
         let loading = self.marks.keyspaces.iter().filter(|it| it.1.load.is_some());
         let loading: Vec<u32> = loading.map(|it| *it.0).collect();
         for keyspace in loading {
-            let deletes = self.load_marks_of(keyspace, store, is_absent)?;
+            let deletes = self.load_marks_of(keyspace, cx, is_absent)?;
             if !deletes.is_empty() {
                 return Ok(deletes);
             }
@@ -363,8 +364,7 @@ impl ReplicaStore {
     fn load_marks_of(
         &mut self,
         keyspace: u32,
-        store: &dyn Store,
-        is_absent: bool,
+        cx: &Cx<'_>, is_absent: bool,
     ) -> Result<Vec<Write>, Error> {
         let marks = &self.marks.keyspaces[&keyspace];
         let room = (2 * self.marks.limit(keyspace)).saturating_sub(marks.bytes);
@@ -375,12 +375,13 @@ impl ReplicaStore {
         let (start, end) = self.range(MARK_SPACE);
         let (from, since, next_since) =
             (start.max(load.cursor.clone()), load.since, load.next_since);
-        let entries = PAGE_ENTRIES.min(room / MARK_BYTES);
+        let entries = self.page_entries(PAGE_ENTRIES).min(room / MARK_BYTES);
         let read_ahead = &mut self.marks.keyspaces.entry(keyspace).or_default().read_ahead;
-        if !read_ahead.is_ready(store, || vec![Read::page(&from, &end, entries, room)]) {
+        if !cx.is_fetched(Activity::Marks, read_ahead, || vec![Read::page(&from, &end, entries, room)]) {
             return Ok(Vec::new());
         }
-        let page = self.stored(store, &from, &end, entries, room)?;
+        let (page, _) = self.bounded_page(cx.store, &from..&end, entries, room)?;
+cx.slices.request(Activity::Marks);
         let mut deletes = Vec::new();
         let marks = self.marks.keyspaces.entry(keyspace).or_default();
         for (stored, _) in page.entries {
@@ -408,17 +409,22 @@ impl ReplicaStore {
 
     /// Returns the marks of the next page of a recovery, or `None` after the last one. There are none
     /// while the page is being fetched.
-    pub(crate) fn recover_marks(&mut self, store: &dyn Store) -> Result<Option<Vec<Write>>, Error> {
+    pub(crate) fn recover_marks(&mut self, cx: &Cx<'_>) -> Result<Option<Vec<Write>>, Error> {
         let (start, end) = self.range(Space::Data);
         let Some(cursor) = self.marks.recovery.clone().filter(|it| *it < end) else {
             return Ok(None);
         };
         let from = start.max(cursor);
-        let reads = || vec![Read::page(&from, &end, PAGE_ENTRIES, PAGE_BYTES)];
-        if !self.marks.recovery_read_ahead.is_ready(store, reads) {
+        let entries = self.page_entries(PAGE_ENTRIES);
+let reads = || vec![Read::page(&from, &end, entries, PAGE_BYTES)];
+        if !cx.is_fetched(Activity::Marks, &mut self.marks.recovery_read_ahead, reads) {
             return Ok(Some(Vec::new()));
         }
-        let page = self.page(store, &from, &end, PAGE_ENTRIES, PAGE_BYTES)?;
+        let page = self.page_step(cx.store, &from..&end, entries, PAGE_BYTES)?;
+        // A failed write starts the recovery over, and then limits it to a page per tick.
+        if self.is_exact() {
+            cx.slices.request(Activity::Marks);
+        }
         self.marks.recovery = Some(page.next.unwrap_or(end));
         self.marks.schedule_load(None);
         let logged = page.entries.iter().filter(|it| self.marks.is_logged(&it.0));
