@@ -23,12 +23,6 @@ const MAX_DELAY: Duration = Duration::from_secs(4);
 
 #[test]
 fn increments_timers_and_messages_apply_once_through_twenty_planned_changes() -> Result<()> {
-    run_planned_changes(40)
-}
-
-#[test]
-#[ignore = "hands off the tombstones of 10,000 timers and messages under load"]
-fn ten_thousand_timers_and_messages_apply_once_through_planned_changes() -> Result<()> {
     run_planned_changes(250)
 }
 

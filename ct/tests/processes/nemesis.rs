@@ -64,10 +64,7 @@ fn join_under_load(backend: &str, keys: usize) -> Result<()> {
             .into_iter()
             .map(|prefix| scope.spawn(move || load(port, own_keys(prefix, 200), stop)))
             .collect();
-        // Handoffs yield to the clients, and so can take longer than `join` waits.
-        let timeout_s = (keys / 200).max(60).to_string();
-        let wait = ["cluster", "wait", "--timeout", &timeout_s];
-        let joined = (cluster.commit_joins()).and_then(|()| cluster.nodes[0].cli(&wait));
+        let joined = (cluster.commit_joins()).and_then(|()| cluster.settle());
         stop.store(true, Ordering::Relaxed);
         let loads = writers
             .into_iter()

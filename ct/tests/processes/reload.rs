@@ -188,7 +188,8 @@ fn reloaded_transfer_rate_applies_to_a_running_handoff() -> Result<()> {
     let (code, _) = source.cli_raw(&["cluster", "wait", "--timeout", "1s"])?;
     ensure!(code == Some(5), "{code:?}");
     for node in &cluster.nodes {
-        ensure!(reload(node, "")?["applied"] == json!(["transfers.bytes_per_s"]));
+        let applied = json!(["transfers.bytes_per_s", "background.min_share"]);
+        ensure!(reload(node, "background.min_share = 100")?["applied"] == applied);
     }
     cluster.settle()
 }

@@ -58,7 +58,9 @@ impl LockedReplica<'_> {
     /// Returns a page of the entries of all keyspaces.
     pub fn page(&self, from: &Bytes, entries: usize, bytes: usize) -> Result<Page, Error> {
         let end = self.actor.replica.range(Space::Data).1;
-        self.actor.replica.page(self.cx.store, from, &end, entries, bytes)
+        self.actor
+            .replica
+            .page(self.cx.store, from, &end, entries, bytes)
     }
 
     /// Returns whether the entry of `key` may be marked.

@@ -14,7 +14,9 @@ impl Actor {
             Activity::Import => self.advance_import(cx, effects),
             _ if self.is_importing() => {}
             Activity::Hints => self.pump_hints(cx, effects),
-            Activity::CatchUp | Activity::Repair => self.exchange_advanced(cx, effects),
+            Activity::Settlement | Activity::CatchUp | Activity::Repair => {
+                self.exchange_advanced(cx, effects)
+            }
             Activity::Handoff => self.pump_handoff(cx, effects),
             Activity::Marks => self.run_marks(cx, effects),
             Activity::Deletion => self.advance_deletion(cx, effects),

@@ -3,13 +3,15 @@
 /// Work of a replica that proceeds page by page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Activity {
+    /// Runs the exchanges that a service's commands wait for.
+    Settlement,
     /// Counts entries and hints.
     Count,
     /// Converts the data of another cluster to hints.
     Import,
     /// Delivers hints.
     Hints,
-    /// Runs the exchanges that reads or a service's commands wait for.
+    /// Runs the exchanges that rebuild the replica.
     CatchUp,
     /// Sends the replica to the target of a handoff.
     Handoff,
@@ -34,7 +36,8 @@ pub enum Activity {
 }
 
 impl Activity {
-    pub(super) const ALL: [Activity; 14] = [
+    pub(super) const ALL: [Activity; 15] = [
+        Activity::Settlement,
         Activity::Count,
         Activity::Import,
         Activity::Hints,
@@ -54,6 +57,7 @@ impl Activity {
     /// Returns the name in the log line of a slow slice.
     pub(crate) fn name(self) -> &'static str {
         match self {
+            Activity::Settlement => "settlement",
             Activity::Count => "count",
             Activity::Import => "import",
             Activity::Hints => "hints",
@@ -73,6 +77,7 @@ impl Activity {
 
     pub(super) fn class(self) -> Class {
         match self {
+            Activity::Settlement => Class::Immediate,
             Activity::Count | Activity::Import | Activity::Hints | Activity::CatchUp => {
                 Class::Recovery
             }
@@ -91,6 +96,8 @@ impl Activity {
 /// A group of jobs that take turns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Class {
+    /// Work that commands wait for. It goes first, whatever the share.
+    Immediate,
     /// Pages from other replicas. They hold memory, and their senders wait.
     Incoming,
     /// Work that requests, or other jobs, may be waiting for.
@@ -101,17 +108,19 @@ pub(super) enum Class {
 }
 
 impl Class {
-    pub(super) const ALL: [Class; 4] = [
+    pub(super) const ALL: [Class; 5] = [
+        Class::Immediate,
         Class::Incoming,
         Class::Recovery,
         Class::Transfer,
         Class::Cleanup,
     ];
 
-    /// Returns the factor by which the class is charged for its time. If all classes are busy, they
-    /// share it 4:4:2:1.
+    /// Returns the factor by which the class is charged for its time. If the last four are
+    /// busy, they share it 4:4:2:1.
     pub(super) fn price(self) -> u64 {
         match self {
+            Class::Immediate => 0,
             Class::Incoming | Class::Recovery => 1,
             Class::Transfer => 2,
             Class::Cleanup => 4,

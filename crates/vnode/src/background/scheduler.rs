@@ -81,7 +81,7 @@ impl<P> Scheduler<P> {
     pub(crate) fn ready(&mut self, job: Job) {
         if self.queued.insert(job) {
             self.jobs[job.1.class() as usize].push_back(job);
-            self.wake();
+            self.wake_for(job);
         }
     }
 
@@ -90,7 +90,7 @@ impl<P> Scheduler<P> {
     pub(crate) fn fetched(&mut self, job: Job) {
         if self.queued.insert(job) {
             self.jobs[job.1.class() as usize].push_front(job);
-            self.wake();
+            self.wake_for(job);
         }
     }
 
@@ -112,6 +112,12 @@ impl<P> Scheduler<P> {
         if self.has_work() {
             self.wake();
         }
+    }
+
+    fn wake_for(&mut self, (_, activity): Job) {
+        // Such a job also ends a pause.
+        self.must_wake |= activity.class() == Class::Immediate;
+        self.wake();
     }
 
     fn wake(&mut self) {
@@ -143,6 +149,8 @@ impl<P> Scheduler<P> {
         let after = |wait_us| NextSlice::After(Duration::from_micros(wait_us));
         let class = if page_wait_us == Some(0) {
             Class::Incoming
+        } else if self.is_busy(Class::Immediate) {
+            Class::Immediate
         } else if !self.has_work() || self.writing_slices >= MAX_WRITING_SLICES {
             self.is_waiting = true;
             return Err(page_wait_us.map_or(NextSlice::WhenWoken, after));

@@ -275,15 +275,12 @@ impl Exchange {
 
     /// Returns whether the exchange may perform `reads` in this step.
     fn may_read(&mut self, cx: &Cx<'_>, reads: impl FnOnce() -> Vec<Read>) -> bool {
-        let activity = self.activity();
-        // A service's commands wait for its exchanges of this kind, so those wait for no slice.
-        let is_urgent = activity == Activity::CatchUp && cx.has_executor();
-        (is_urgent || cx.slices.take(activity))
-            && cx.is_fetched(activity, &mut self.read_ahead, reads)
+        cx.may_read(self.activity(cx), &mut self.read_ahead, reads)
     }
 
-    fn activity(&self) -> Activity {
+    fn activity(&self, cx: &Cx<'_>) -> Activity {
         match self.mode {
+            ExchangeMode::Fill if cx.has_executor() => Activity::Settlement,
             ExchangeMode::Fill => Activity::CatchUp,
             ExchangeMode::Resume => Activity::Handoff,
             ExchangeMode::Cover | ExchangeMode::Mend(_) => Activity::Repair,
@@ -634,7 +631,7 @@ impl Exchange {
         }
         if items.is_empty() {
             self.advance(upto, replica);
-            cx.slices.request(self.activity());
+            cx.slices.request(self.activity(cx));
             return Ok(());
         }
         cx.spend(self.urgency(), items.bytes());

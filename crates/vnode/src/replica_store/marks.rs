@@ -346,10 +346,7 @@ impl Marks {
 impl ReplicaStore {
     /// Indexes the next page of unloaded marks of each keyspace that has room. Returns the deletions
     /// of those without a log, or of all if the replica `is_absent`.
-    pub(crate) fn load_marks(
-        &mut self,
-        cx: &Cx<'_>, is_absent: bool,
-    ) -> Result<Vec<Write>, Error> {
+    pub(crate) fn load_marks(&mut self, cx: &Cx<'_>, is_absent: bool) -> Result<Vec<Write>, Error> {
         let loading = self.marks.keyspaces.iter().filter(|it| it.1.load.is_some());
         let loading: Vec<u32> = loading.map(|it| *it.0).collect();
         for keyspace in loading {
@@ -364,7 +361,8 @@ impl ReplicaStore {
     fn load_marks_of(
         &mut self,
         keyspace: u32,
-        cx: &Cx<'_>, is_absent: bool,
+        cx: &Cx<'_>,
+        is_absent: bool,
     ) -> Result<Vec<Write>, Error> {
         let marks = &self.marks.keyspaces[&keyspace];
         let room = (2 * self.marks.limit(keyspace)).saturating_sub(marks.bytes);
@@ -377,11 +375,13 @@ impl ReplicaStore {
             (start.max(load.cursor.clone()), load.since, load.next_since);
         let entries = self.page_entries(PAGE_ENTRIES).min(room / MARK_BYTES);
         let read_ahead = &mut self.marks.keyspaces.entry(keyspace).or_default().read_ahead;
-        if !cx.is_fetched(Activity::Marks, read_ahead, || vec![Read::page(&from, &end, entries, room)]) {
+        if !cx.is_fetched(Activity::Marks, read_ahead, || {
+            vec![Read::page(&from, &end, entries, room)]
+        }) {
             return Ok(Vec::new());
         }
         let (page, _) = self.bounded_page(cx.store, &from..&end, entries, room)?;
-cx.slices.request(Activity::Marks);
+        cx.slices.request(Activity::Marks);
         let mut deletes = Vec::new();
         let marks = self.marks.keyspaces.entry(keyspace).or_default();
         for (stored, _) in page.entries {
@@ -416,7 +416,7 @@ cx.slices.request(Activity::Marks);
         };
         let from = start.max(cursor);
         let entries = self.page_entries(PAGE_ENTRIES);
-let reads = || vec![Read::page(&from, &end, entries, PAGE_BYTES)];
+        let reads = || vec![Read::page(&from, &end, entries, PAGE_BYTES)];
         if !cx.is_fetched(Activity::Marks, &mut self.marks.recovery_read_ahead, reads) {
             return Ok(Some(Vec::new()));
         }

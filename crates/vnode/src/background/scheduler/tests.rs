@@ -150,6 +150,24 @@ fn slices_wait_for_the_writer_but_an_overdue_page_does_not() {
 }
 
 #[test]
+fn settlement_waits_neither_for_a_pause_nor_for_the_writer() {
+    let mut node = Node::with(&[job(0, Activity::Handoff)]);
+    (node.has_requests, node.write_delay_us) = (true, LONG_DELAY_US);
+    node.run(3 * SECOND_US);
+    let (scheduler, settlement) = (&mut node.scheduler, job(1, Activity::Settlement));
+    scheduler.charge(node.now_us - 10 * SLICE_US, node.now_us);
+    assert!(matches!(
+        scheduler.next(node.now_us),
+        Err(NextSlice::After(_))
+    ));
+    (0..MAX_WRITING_SLICES).for_each(|_| scheduler.writes_submitted());
+    scheduler.take_wakeup();
+    scheduler.ready(settlement);
+    assert!(scheduler.take_wakeup());
+    assert_eq!(scheduler.next(node.now_us), Ok(Slice::Job(settlement)));
+}
+
+#[test]
 fn fetched_job_goes_first_and_no_job_is_queued_twice() {
     let mut scheduler = Scheduler::<()>::default();
     let (first, second) = (job(0, Activity::Count), job(1, Activity::Count));
