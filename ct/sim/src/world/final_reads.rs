@@ -41,6 +41,10 @@ impl World {
         if self.departures.has_shutdown() {
             return self.not_yet("a shutdown never ended".to_owned());
         }
+        // It could drop a keyspace during the final reads.
+        if !self.keyspace_changes.is_empty() {
+            return self.not_yet("a change of the keyspaces never ended".to_owned());
+        }
         if self.rollback_steps > 0 {
             return Ok(false);
         }

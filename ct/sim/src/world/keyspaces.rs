@@ -1,5 +1,7 @@
 //! A second keyspace that clients use in addition to `default`, and repeatedly drop and recreate.
 
+use std::sync::Arc;
+
 use rkv_kv::Keyspace;
 use rkv_quorum::policy::Defaults;
 use rkv_ring::KeyspaceChange;
@@ -11,6 +13,16 @@ use crate::check::no_lost_writes::keyspace_of;
 
 /// The keyspace's name. Its ID changes each time that it is recreated.
 const SECOND: &str = "second";
+
+/// Each request to drop or create the keyspace holds a reference until it ends, or its node does.
+#[derive(Default)]
+pub(super) struct PendingChanges(Arc<()>);
+
+impl PendingChanges {
+    pub(super) fn is_empty(&self) -> bool {
+        Arc::strong_count(&self.0) == 1
+    }
+}
 
 /// Returns the keyspace of `key`.
 pub(super) fn keyspace_with(key: &str) -> Keyspace {
@@ -62,6 +74,9 @@ impl World {
         };
         self.count(what.to_owned());
         let request = AdminRequest::Keyspace(change);
-        self.with(node, |engine| engine.admin(request, Box::new(|_| ())));
+        let pending = Arc::clone(&self.keyspace_changes.0);
+        self.with(node, |engine| {
+            engine.admin(request, Box::new(move |_| drop(pending)))
+        });
     }
 }

@@ -43,37 +43,38 @@ fn assert_caught(
 fn known_seed(fault: Fault) -> u64 {
     match fault {
         Fault::OverwriteInsteadOfMerge => 1,
-        Fault::AckBeforeForward => 40,
-        Fault::DeleteSourceEarly => 9,
-        Fault::EmptiedCopyVotes => 1,
-        Fault::HintToOldOwner => 5,
+        Fault::AckBeforeForward => 9,
+        Fault::DeleteSourceEarly => 11,
+        Fault::EmptiedCopyVotes => 2,
+        Fault::HintToOldOwner => 2,
         Fault::ExpireRewritesValue => 2,
-        Fault::FloorNotAppliedAtOpening => 47,
+        Fault::FloorNotAppliedAtOpening => 42,
         Fault::MergeIgnoresFloor => 1,
         Fault::FloorOfOneClock => 18,
-        Fault::MajoritySkipped => 11,
+
         Fault::ReapByAgeAlone => 8,
         Fault::FallbackAbsenceVotes => 5,
         Fault::GetNeverHedges => 1,
         Fault::MergeIntoLeftover => 1,
         Fault::DeadIdentityReused => 101,
         Fault::ReapDespiteHints => 2,
-        Fault::UntriedTakenForDead => 4,
+        Fault::UntriedTakenForDead => 2,
         Fault::OwnClockAlone => 27,
-        Fault::PartsOutliveDelete => 28,
-        Fault::NewReplicasCountAtOnce => 4,
-        Fault::NoStones => 38,
-        Fault::NumberReused => 8,
+        Fault::PartsOutliveDelete => 4,
+        Fault::NewReplicasCountAtOnce => 21,
+        Fault::ReadyByGossip => 19,
+        Fault::NoStones => 12,
+        Fault::NumberReused => 35,
         Fault::SessionForgotten => 1,
-        Fault::FirstClockTrusted => 191,
-        Fault::ExecuteUnsettled => 1,
+        Fault::FirstClockTrusted => 295,
+        Fault::ExecuteUnsettled => 3,
         Fault::FallbackStoresNothing => 5,
         Fault::ClaimWithoutGrants => 8,
-        Fault::GrantBeforeBatchesFinish => 34,
+        Fault::GrantBeforeBatchesFinish => 48,
         Fault::MessageDeletedUndelivered => 3,
         Fault::PromiseNotPersisted => 5,
         Fault::ForcedOwnerVotes => 3,
-        Fault::DriftCheckOnMerges => 9,
+        Fault::DriftCheckOnMerges => 24,
         _ => 0,
     }
 }
@@ -124,12 +125,14 @@ fn every_known_fault_of_services_is_caught() {
 
 fn known_seed_of_groups(fault: GroupFault) -> u64 {
     match fault {
-        GroupFault::BlockedStayWithOldLeader => 34,
-        GroupFault::NoRelay => 6,
+        GroupFault::BlockedStayWithOldLeader => 57,
+        GroupFault::NoRelay => 19,
+        GroupFault::PopWithoutClaim => 80,
+        GroupFault::MirrorPositionIgnored => 18,
         GroupFault::MergeDropsChanges => 4,
-        GroupFault::TimeClosedInMemory => 5,
+        GroupFault::TimeClosedInMemory => 3,
         GroupFault::UnacknowledgedTrimmed => 1,
-        GroupFault::FenceIgnored => 1,
+        GroupFault::FenceIgnored => 2,
         GroupFault::CopyReplacedInPlace => 2,
         _ => 0,
     }
@@ -166,7 +169,7 @@ fn every_known_fault_of_the_change_log_is_caught() {
 #[test]
 fn unnoticed_rollback_is_caught_in_both_kinds_of_keyspace() {
     for (fault, group_fault, seed) in [
-        (Fault::None, GroupFault::RollbackUnnoticed, 8),
+        (Fault::None, GroupFault::RollbackUnnoticed, 3),
         (Fault::DeadIdentityReused, GroupFault::None, 17),
     ] {
         let inject = |run| {
@@ -188,10 +191,10 @@ fn every_known_bug_of_storage_faults_is_caught() {
     for bug in StorageBug::ALL {
         let seed = match bug {
             StorageBug::CorruptionReadAsMissing => 6,
-            StorageBug::SoleCopyDiscarded => 31,
-            StorageBug::FailedSyncIgnored => 57,
+            StorageBug::SoleCopyDiscarded => 62,
+            StorageBug::FailedSyncIgnored => 35,
             StorageBug::LogDamageLosesStore => 7,
-            StorageBug::StoreReplacedAtOnce => 70,
+            StorageBug::StoreReplacedAtOnce => 7,
         };
         let storage_bug = Some(bug);
         let inject = |run: Options| {
@@ -206,7 +209,7 @@ fn every_known_bug_of_storage_faults_is_caught() {
 
 #[test]
 fn every_known_fault_of_two_sites_is_caught() {
-    for (feed_fault, seed) in FEED_FAULTS.into_iter().zip([25, 18]) {
+    for (feed_fault, seed) in FEED_FAULTS.into_iter().zip([33, 18]) {
         // The seed modulo 8 selects the scenario.
         let inject = |run: Options| {
             (run.seed % 8 == seed % 8).then(|| Options {
@@ -225,7 +228,7 @@ fn every_known_fault_of_two_sites_is_caught() {
 
 #[test]
 fn every_known_fault_of_comparisons_is_caught() {
-    let cases = [(0, "41 "), (10, "48 "), (2, "40 ")];
+    let cases = [(0, "41 "), (15, "48 "), (2, "40 ")];
     for (feed_fault, (seed, check)) in COMPARISON_FAULTS.into_iter().zip(cases) {
         // The seed modulo 5 selects the scenario.
         let inject = |run: Options| {
@@ -273,7 +276,7 @@ fn counting_a_replica_that_awaits_hints_or_is_quarantined_is_caught() {
             ..run.with_power_failures()
         })
     };
-    for (event, seed) in [("after a hinted write", 0), ("long power failure", 0)] {
+    for (event, seed) in [("after a hinted write", 3), ("long power failure", 1)] {
         let is_symptom = |why: &str| why.contains(&format!("{event}: a get missed"));
         assert_caught("CatchingUpCounts", seed, inject, is_symptom);
     }
@@ -301,7 +304,7 @@ fn reordering_without_a_handoff_is_caught() {
         })
     };
     let is_stale_read = |why: &str| why.starts_with("27 ");
-    assert_caught("ReorderWithoutHandoff", 0, inject, is_stale_read);
+    assert_caught("ReorderWithoutHandoff", 1, inject, is_stale_read);
 }
 
 #[test]
