@@ -436,15 +436,22 @@ mod tests {
 
     #[test]
     fn requests_are_rejected_while_too_many_fetched_values_are_unused() {
-        let engine = Memory::new();
-        let mut batch = Batch::default();
-        (0..16).for_each(|key| batch.put(vec![key].into(), vec![0; 1 << 20].into()));
-        engine.apply(&batch).unwrap();
-        let pool = ReaderPool::new(Arc::new(Cached::new(engine)));
-        submit(&pool, 16, 0).recv().unwrap();
+        struct Unused {
+            engine: Memory,
+        }
+
+        impl Backend for Unused {
+            forward!([engine] get, apply, push, sync, scan, stats);
+
+            fn awaited_bytes(&self) -> usize {
+                MAX_AWAITED_BYTES
+            }
+        }
+
+        let pool = ReaderPool::new(Arc::new(Unused {
+            engine: Memory::new(),
+        }));
         assert!(pool.is_full(Priority::Request) && !pool.is_full(Priority::Background));
-        pool.backend.get(&[0]).unwrap();
-        assert!(!pool.is_full(Priority::Request));
     }
 
     #[test]

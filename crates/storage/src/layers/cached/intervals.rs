@@ -147,9 +147,7 @@ impl IntervalCache {
 
     /// See [`Backend::awaited_bytes`].
     pub(super) fn awaited_bytes(&self) -> usize {
-        let mut state = self.state.write();
-        state.retained.expire(Instant::now());
-        state.retained.awaited_bytes()
+        self.state.read().retained.awaited_bytes(Instant::now())
     }
 
     /// Reads a span from `engine`, and caches it if the request allows that.

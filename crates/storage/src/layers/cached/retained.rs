@@ -4,8 +4,8 @@
 //! block cache evicts under the load of other fetches.
 //!
 //! A result is *awaited* from a request's fetch until its first use. The others are evicted first,
-//! and the reader pool admits no request while too much is awaited. A write drops the result that
-//! covers its key.
+//! and the reader pool admits no request while too many recent ones are awaited. A write drops the
+//! result that covers its key.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
@@ -24,6 +24,8 @@ use crate::stall_factor;
 const MAX_BYTES: usize = 2 * MAX_AWAITED_BYTES;
 /// The time after which a result is dropped, because its request has timed out or was rejected.
 const LIFETIME: Duration = Duration::from_secs(5);
+/// An older result does not count for admission: its request may have been rejected meanwhile.
+const MAX_RECENT_AGE: Duration = Duration::from_millis(500);
 /// Maximum number of awaited results that one eviction passes.
 const MAX_PASSED_RESULTS: usize = 1_024;
 
@@ -80,9 +82,21 @@ impl RetainedReads {
         self.bytes
     }
 
-    /// Returns the part of [`RetainedReads::bytes`] that requests have yet to use.
-    pub(super) fn awaited_bytes(&self) -> usize {
-        self.awaited_bytes.load(Relaxed)
+    /// Returns the part of [`RetainedReads::bytes`] that requests have yet to use. From
+    /// [`MAX_AWAITED_BYTES`] on, only recent results count.
+    pub(super) fn awaited_bytes(&self, now: Instant) -> usize {
+        let total = self.awaited_bytes.load(Relaxed);
+        if total < MAX_AWAITED_BYTES {
+            return total;
+        }
+        let max_age = stall_factor::scale(MAX_RECENT_AGE);
+        let newest_first = self.by_age.values().rev();
+        newest_first
+            .take_while(|(_, fetched_at)| now.saturating_duration_since(*fetched_at) < max_age)
+            .map(|(start, _)| &self.by_start[start])
+            .filter(|fetched| fetched.is_awaited.load(Relaxed))
+            .map(|fetched| fetched.bytes)
+            .sum()
     }
 
     /// Returns the result in which a read from the bound `position` begins.
@@ -112,6 +126,20 @@ impl RetainedReads {
         }
     }
 
+    /// Records the use of the adjacent results from `position` on. Their reader may need only the
+    /// first, and reads any others at once.
+    fn release_from<'a>(&'a self, mut position: &'a [u8], direction: Direction) {
+        while let Some((start, fetched)) = self.entered_at(position, direction)
+            && fetched.is_awaited.load(Relaxed)
+        {
+            self.set_awaited(fetched, false);
+            position = match direction {
+                Direction::Forward => fetched.interval.end(),
+                Direction::Backward => start,
+            };
+        }
+    }
+
     /// Uses the value of `key`. Returns `Some(None)` if it has none, or `None` if no result knows.
     pub(super) fn get(&self, key: &[u8]) -> Option<Option<Bytes>> {
         let (_, fetched) = self.entered_at(key, Direction::Forward)?;
@@ -130,8 +158,10 @@ impl RetainedReads {
         let Some((start, fetched)) = self.entered_at(request.position(), request.direction) else {
             return false;
         };
-        if fetch != Some(Priority::Background) {
-            self.set_awaited(fetched, fetch.is_some());
+        match fetch {
+            Some(Priority::Request) => self.set_awaited(fetched, true),
+            Some(Priority::Background) => {}
+            None => self.release_from(request.position(), request.direction),
         }
         let mut limit = request.limit;
         fetched.interval.append_to(start, request, &mut limit, span);
@@ -197,7 +227,7 @@ impl RetainedReads {
     }
 
     /// Drops the results that have reached their lifetime.
-    pub(super) fn expire(&mut self, now: Instant) {
+    fn expire(&mut self, now: Instant) {
         while let Some((_, (start, fetched_at))) = self.by_age.first_key_value()
             && now.saturating_duration_since(*fetched_at) >= stall_factor::scale(LIFETIME)
         {
@@ -245,11 +275,13 @@ mod tests {
         (2..100).for_each(|key| insert(&mut retained, key, Priority::Background, now));
         let covers = |key| retained.covers(&[key], Direction::Forward);
         assert_eq!([0, 1, 2, 99].map(covers), [true, false, false, true]);
-        assert_eq!(retained.awaited_bytes() / MIB, 1);
+        assert_eq!(retained.awaited_bytes(now) / MIB, 1);
 
         (100..150).for_each(|key| insert(&mut retained, key, Priority::Request, now));
         assert!((MAX_AWAITED_BYTES..=MAX_BYTES).contains(&retained.bytes()));
+        assert!(retained.awaited_bytes(now) >= MAX_AWAITED_BYTES);
+        assert_eq!(retained.awaited_bytes(now + MAX_RECENT_AGE), 0);
         retained.expire(now + LIFETIME);
-        assert_eq!((retained.bytes(), retained.awaited_bytes()), (0, 0));
+        assert_eq!((retained.bytes(), retained.awaited_bytes(now)), (0, 0));
     }
 }

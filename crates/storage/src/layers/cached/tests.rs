@@ -451,3 +451,16 @@ fn write_during_or_after_a_fetch_is_not_hidden_by_it() {
         }
     }
 }
+
+#[test]
+fn page_whose_reader_stops_early_is_no_longer_awaited() {
+    let (engine, mut batch) = (Counting::default(), Batch::default());
+    (0..3).for_each(|key| batch.put(vec![key].into(), vec![key; 300_000].into()));
+    engine.apply(&batch).unwrap();
+    let (start, end) = (Bytes::from_static(&[0]), Bytes::from_static(&[9]));
+    let (cached, read) = (Cached::new(engine), Read::page(&start, &end, 9, usize::MAX));
+    cached.fetch(&read, Priority::Request).unwrap();
+    assert!(cached.awaited_bytes() > 900_000);
+    cached.page(&start, &end, 1, usize::MAX).unwrap();
+    assert_eq!(cached.awaited_bytes(), 0);
+}
