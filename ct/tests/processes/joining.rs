@@ -63,6 +63,7 @@ pub(super) fn expect_no_service(node: &Node) -> Result<()> {
         "MGET key other",
         "HGETALL hash",
         "HSET hash field value",
+        "INCR counter",
         "TTL key",
         "DBSIZE",
         "SCAN 0",

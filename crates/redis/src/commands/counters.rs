@@ -39,6 +39,10 @@ fn add(
 ) -> CommandResult<Work> {
     reject_if_siblings(scope, args)?;
     if scope.keyspace.strings != StringMode::Counted {
+        // The cluster that this node is joining may have counters.
+        if let Err(error) = scope.node_core.join_gate().check_joined() {
+            return Ok(Work::Reply(failed(&error)));
+        }
         return Err(CommandError::NotCounted {
             what: args.name().spec().text.to_ascii_uppercase(),
             keyspace: scope.keyspace.name.clone(),
