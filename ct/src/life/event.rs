@@ -73,6 +73,8 @@ pub(super) struct Completion {
     pub(super) duration: Duration,
     /// The amount of work, or the affected nodes.
     pub(super) detail: String,
+    /// When the failed nodes were running again. No get should fail afterwards.
+    pub(super) nodes_returned: Option<Instant>,
 }
 
 impl Completion {
@@ -81,6 +83,7 @@ impl Completion {
         Completion {
             duration: began.elapsed(),
             detail: detail.into(),
+            nodes_returned: None,
         }
     }
 }

@@ -83,6 +83,10 @@ pub(super) fn fail_power(trial: &mut Trial<'_>) -> Result<Completion> {
         cluster.host.change_boot_id(name)?;
         cluster.member_mut(index).start()?;
     }
+    let nodes_returned = Some(Instant::now());
     cluster.await_recovery()?;
-    Ok(Completion::since(began, names.join(" and ")))
+    Ok(Completion {
+        nodes_returned,
+        ..Completion::since(began, names.join(" and "))
+    })
 }

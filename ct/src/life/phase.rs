@@ -96,9 +96,18 @@ impl<'a> Phases<'a> {
         };
         // A crash is the likely cause of any other error.
         match trial.cluster.expect_no_crash().and(result) {
-            Ok(Completion { duration, detail }) => {
+            Ok(Completion {
+                duration,
+                detail,
+                nodes_returned,
+            }) => {
                 phase.seconds = Some(duration.as_secs_f64());
                 phase.detail = detail;
+                let gets = phase.workloads.iter().find(|it| it.name == "get");
+                if let Some((gets, returned)) = gets.zip(nodes_returned) {
+                    let failed = gets.failed_at.iter().filter(|it| **it > returned).count();
+                    phase.detail += &format!("; {failed} gets failed after their restart");
+                }
             }
             Err(error) => {
                 phase.status = Status::Failed;
@@ -181,6 +190,12 @@ impl<'a> Phases<'a> {
             name,
             statistics: Statistics::of(&samples, load.begin, end),
             windows: self.windows(&samples, load.begin),
+            failed_at: Vec::from_iter(
+                samples
+                    .iter()
+                    .filter(|it| it.result.is_err())
+                    .map(|it| it.ended),
+            ),
         });
         Ok(results.collect())
     }

@@ -104,6 +104,9 @@ pub(super) struct WorkloadResults {
     #[serde(flatten)]
     pub(super) statistics: Statistics,
     pub(super) windows: Vec<Window>,
+    /// When each failed request ended.
+    #[serde(skip)]
+    pub(super) failed_at: Vec<std::time::Instant>,
 }
 
 /// The requests of one workload that ended in one second.
@@ -254,6 +257,7 @@ mod tests {
             name: "get",
             statistics: Statistics::of(&[sample], now, now),
             windows: Vec::new(),
+            failed_at: vec![now],
         });
         let mut check = Check::new("put");
         check.record(String::new, final_read);
