@@ -101,12 +101,18 @@ fn flushed_keys_are_hidden_immediately_and_deleted_later() {
         for i in 0..10_000 {
             assert_eq!(one.put(&format!("old{i}"), &value(5)), Answer::Stored);
         }
-        // With keys above the watermark the replica is recounted. Without any, it is known to be
-        // empty.
+        // With keys above the watermark, the others are subtracted in the background. Without any, the
+        // replica is known to be empty.
         for i in 0..later {
             assert_eq!(one.put(&format!("new{i}"), &value(9)), Answer::Stored);
         }
+        // Each call then has time for one slice of background work.
+        one.trial.steps_take(10_000);
         one.raise(7);
+        assert_eq!(one.copy().counting, later > 0);
+        while one.copy().counting {
+            one.trial.tick();
+        }
         assert_eq!(one.copy().live, later);
         assert_eq!(one.copy().totals.entries, later);
         assert_eq!(one.get("old1"), None);
