@@ -9,8 +9,8 @@ use rkv_ct::pending_unless;
 use rkv_ct::processes::{Node, use_production_timings};
 use rkv_ct::transient::{check_reply, retry};
 
-/// 32 MB in each database, which exceeds the caches.
-const KEYS: usize = 8_000;
+/// 40 MB in each database, which exceeds the caches.
+const KEYS: usize = 10_000;
 const VALUE_BYTES: usize = 4_000;
 const SAMPLED_KEYS: usize = 100;
 
@@ -44,7 +44,10 @@ fn empty_caches(node: &mut Node) -> Result<()> {
 #[test]
 fn cold_keys_are_fetched_in_both_kinds_of_keyspace() -> Result<()> {
     let disk = BadDisk::new()?;
-    let mut cluster = start_cluster(1, disk.environment())?;
+    let mut environment = disk.environment();
+    // Replicas of this size restart from their summaries. A count would fill the block cache.
+    environment.push(("RKV_RING__PARTITIONS".into(), "8".into()));
+    let mut cluster = start_cluster(1, environment)?;
     let node = &mut cluster.nodes[0];
     load(node, 0)?;
     load(node, 1)?;
