@@ -216,7 +216,7 @@ pub struct World {
     node_violation: Option<String>,
     /// Whether any clock has been set since the run began.
     has_set_clock: bool,
-    keyspace_changes: keyspaces::PendingChanges,
+    keyspace_requests: Vec<keyspaces::KeyspaceRequest>,
     observer: Observer,
     operator: operator::Operator,
     upheaval: membership_faults::Stage,
@@ -301,7 +301,7 @@ impl World {
             had_several_wrong_clocks: false,
             node_violation: None,
             has_set_clock: false,
-            keyspace_changes: Default::default(),
+            keyspace_requests: Vec::new(),
             observer: Observer::default(),
             operator: operator::Operator::default(),
             upheaval: membership_faults::Stage::default(),

@@ -42,7 +42,7 @@ impl World {
             return self.not_yet("a shutdown never ended".to_owned());
         }
         // It could drop a keyspace during the final reads.
-        if !self.keyspace_changes.is_empty() {
+        if self.is_changing_keyspaces() {
             return self.not_yet("a change of the keyspaces never ended".to_owned());
         }
         if self.rollback_steps > 0 {

@@ -1,6 +1,7 @@
 //! A second keyspace that clients use in addition to `default`, and repeatedly drop and recreate.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use rkv_kv::Keyspace;
 use rkv_quorum::policy::Defaults;
@@ -14,14 +15,11 @@ use crate::check::no_lost_writes::keyspace_of;
 /// The keyspace's name. Its ID changes each time that it is recreated.
 const SECOND: &str = "second";
 
-/// Each request to drop or create the keyspace holds a reference until it ends, or its node does.
-#[derive(Default)]
-pub(super) struct PendingChanges(Arc<()>);
-
-impl PendingChanges {
-    pub(super) fn is_empty(&self) -> bool {
-        Arc::strong_count(&self.0) == 1
-    }
+/// A request to drop or create the keyspace.
+pub(super) struct KeyspaceRequest {
+    node: usize,
+    boot: u64,
+    has_ended: Arc<AtomicBool>,
 }
 
 /// Returns the keyspace of `key`.
@@ -74,9 +72,20 @@ impl World {
         };
         self.count(what.to_owned());
         let request = AdminRequest::Keyspace(change);
-        let pending = Arc::clone(&self.keyspace_changes.0);
-        self.with(node, |engine| {
-            engine.admin(request, Box::new(move |_| drop(pending)))
+        let has_ended = Arc::<AtomicBool>::default();
+        self.keyspace_requests.push(KeyspaceRequest {
+            node,
+            boot: self.nodes[node].boot,
+            has_ended: has_ended.clone(),
         });
+        let done = Box::new(move |_| has_ended.store(true, Ordering::Relaxed));
+        self.with(node, |engine| engine.admin(request, done));
+    }
+
+    /// Returns whether a running node awaits the result of such a change.
+    pub(super) fn is_changing_keyspaces(&self) -> bool {
+        self.keyspace_requests.iter().any(|request| {
+            self.runs(request.node, request.boot) && !request.has_ended.load(Ordering::Relaxed)
+        })
     }
 }
