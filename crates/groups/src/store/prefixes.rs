@@ -6,7 +6,7 @@
 //!
 //! One *pass* removes all ranges that are waiting when it starts, and then their markers. A store
 //! that can do so removes the data on its own thread (see [`Store::discard`]). Otherwise the pass
-//! deletes it one batch at a time, whose keys a task reads.
+//! deletes it one batch at a time, whose keys a task reads if the disk is slow.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -66,6 +66,16 @@ struct Deletes {
     batch: Batch,
     /// The key at which to continue; `None` if no data is left.
     next: Option<Bytes>,
+}
+
+impl Deletes {
+    /// Reads the next keys of `discard`, from the key `from` onwards.
+    fn read(store: &dyn Store, discard: &Discard, from: Bytes) -> Result<Deletes, Error> {
+        let page = |from: &[u8], to: &[u8], entries, bytes| store.page(from, to, entries, bytes);
+        let mut next = Some(from);
+        let (batch, _) = (discard.set).next_deletes(&mut next, MAX_SEEKS_PER_STEP, page)?;
+        Ok(Deletes { batch, next })
+    }
 }
 
 fn name(
@@ -163,6 +173,11 @@ impl Prefixes {
         let store = &self.store;
         let begin = || Pass::begin(std::mem::take(&mut self.waiting), &**store, now);
         let pass = self.pass.get_or_insert_with(begin);
+        if let Stage::Reading(from) = &pass.stage
+            && store.fetcher().is_none()
+        {
+            pass.stage = Stage::Deleting(Deletes::read(&**store, &pass.discard, from.clone())?);
+        }
         let (mut batch, is_gone) = match &mut pass.stage {
             Stage::Discarding => {
                 let is_gone = pass.discard.result().transpose()?.is_some();
@@ -234,24 +249,13 @@ impl Prefixes {
 }
 
 impl Pass {
-    /// Returns the task that finds the next [`Deletes`]. It leaves the driver if reads are slow.
+    /// Returns the task that finds the next [`Deletes`], off the driver.
     fn read_task(&self, store: &Arc<dyn Store>, from: Bytes) -> Task {
         let (store, discard) = (store.clone(), self.discard.clone());
-        let length = match store.fetcher() {
-            Some(_) => TaskLength::Long,
-            None => TaskLength::Short,
-        };
-        let read = move || -> Result<Deletes, Error> {
-            let page =
-                |from: &[u8], to: &[u8], entries, bytes| store.page(from, to, entries, bytes);
-            let mut next = Some(from);
-            let (batch, _) = (discard.set).next_deletes(&mut next, MAX_SEEKS_PER_STEP, page)?;
-            Ok(Deletes { batch, next })
-        };
         Task {
             by: Writer::Plots,
-            length,
-            work: Box::new(|_| Box::new(read())),
+            length: TaskLength::Long,
+            work: Box::new(move |_| Box::new(Deletes::read(&*store, &discard, from))),
             awaits: None,
         }
     }
@@ -285,18 +289,11 @@ mod tests {
     use crate::event::Event;
     use crate::store::layout;
 
-    /// Takes a step and executes its task. Returns the batch of that step or of the next.
+    /// Takes a step on a fast disk, and returns its batch.
     fn next_batch(prefixes: &mut Prefixes, now: u64) -> Option<Arc<Batch>> {
         match prefixes.step(now)? {
             Effect::Write { batch, .. } => Some(batch),
-            Effect::Task(task) => {
-                let Event::TaskDone(result) = task.run(&|| false) else {
-                    unreachable!()
-                };
-                prefixes.page_read(now, result);
-                next_batch(prefixes, now)
-            }
-            _ => unreachable!(),
+            _ => unreachable!("a fast disk needs no task"),
         }
     }
 
@@ -308,7 +305,15 @@ mod tests {
         store.evict_all();
         let step = prefixes.step(0);
         assert_eq!(store.take_cold_reads(), 0);
-        assert!(matches!(step, Some(Effect::Task(task)) if task.length() == TaskLength::Long));
+        let Some(Effect::Task(task)) = step else {
+            panic!("no task was started");
+        };
+        assert_eq!(task.length(), TaskLength::Long);
+        let Event::TaskDone(result) = task.run(&|| false) else {
+            panic!("the task did not finish");
+        };
+        prefixes.page_read(0, result);
+        assert!(matches!(prefixes.step(0), Some(Effect::Write { .. })));
     }
 
     #[test]
