@@ -54,7 +54,7 @@ fn known_seed(fault: Fault) -> u64 {
 
         Fault::ReapByAgeAlone => 8,
         Fault::FallbackAbsenceVotes => 5,
-        Fault::GetNeverHedges => 1,
+        Fault::GetNeverHedges => 2,
         Fault::MergeIntoLeftover => 1,
         Fault::DeadIdentityReused => 101,
         Fault::ReapDespiteHints => 2,
@@ -62,11 +62,13 @@ fn known_seed(fault: Fault) -> u64 {
         Fault::OwnClockAlone => 27,
         Fault::PartsOutliveDelete => 4,
         Fault::NewReplicasCountAtOnce => 21,
-        Fault::ReadyByGossip => 19,
-        Fault::NoStones => 12,
+        Fault::ReadyByGossip => 22,
+        Fault::HintAckedBeforeSync => 31,
+        Fault::ResumeByCursorAlone => 7,
+        Fault::NoStones => 7,
         Fault::NumberReused => 35,
         Fault::SessionForgotten => 1,
-        Fault::FirstClockTrusted => 295,
+        Fault::FirstClockTrusted => 49,
         Fault::ExecuteUnsettled => 3,
         Fault::FallbackStoresNothing => 5,
         Fault::ClaimWithoutGrants => 8,
@@ -74,7 +76,7 @@ fn known_seed(fault: Fault) -> u64 {
         Fault::MessageDeletedUndelivered => 3,
         Fault::PromiseNotPersisted => 5,
         Fault::ForcedOwnerVotes => 3,
-        Fault::DriftCheckOnMerges => 24,
+        Fault::DriftCheckOnMerges => 27,
         _ => 0,
     }
 }
@@ -126,14 +128,13 @@ fn every_known_fault_of_services_is_caught() {
 fn known_seed_of_groups(fault: GroupFault) -> u64 {
     match fault {
         GroupFault::BlockedStayWithOldLeader => 57,
-        GroupFault::NoRelay => 19,
-        GroupFault::PopWithoutClaim => 80,
-        GroupFault::MirrorPositionIgnored => 18,
-        GroupFault::MergeDropsChanges => 4,
-        GroupFault::TimeClosedInMemory => 3,
+        GroupFault::PopWithoutClaim => 22,
+        GroupFault::FullStoreBlocksGroup => 80,
+        GroupFault::MirrorPositionIgnored => 2,
+        GroupFault::TimeClosedInMemory => 1,
         GroupFault::UnacknowledgedTrimmed => 1,
         GroupFault::FenceIgnored => 2,
-        GroupFault::CopyReplacedInPlace => 2,
+        GroupFault::CopyReplacedInPlace => 3,
         _ => 0,
     }
 }
@@ -169,7 +170,7 @@ fn every_known_fault_of_the_change_log_is_caught() {
 #[test]
 fn unnoticed_rollback_is_caught_in_both_kinds_of_keyspace() {
     for (fault, group_fault, seed) in [
-        (Fault::None, GroupFault::RollbackUnnoticed, 3),
+        (Fault::None, GroupFault::RollbackUnnoticed, 0),
         (Fault::DeadIdentityReused, GroupFault::None, 17),
     ] {
         let inject = |run| {
@@ -192,7 +193,7 @@ fn every_known_bug_of_storage_faults_is_caught() {
         let seed = match bug {
             StorageBug::CorruptionReadAsMissing => 6,
             StorageBug::SoleCopyDiscarded => 62,
-            StorageBug::FailedSyncIgnored => 35,
+            StorageBug::FailedSyncIgnored => 38,
             StorageBug::LogDamageLosesStore => 7,
             StorageBug::StoreReplacedAtOnce => 7,
         };
@@ -209,7 +210,7 @@ fn every_known_bug_of_storage_faults_is_caught() {
 
 #[test]
 fn every_known_fault_of_two_sites_is_caught() {
-    for (feed_fault, seed) in FEED_FAULTS.into_iter().zip([33, 18]) {
+    for (feed_fault, seed) in FEED_FAULTS.into_iter().zip([17, 18]) {
         // The seed modulo 8 selects the scenario.
         let inject = |run: Options| {
             (run.seed % 8 == seed % 8).then(|| Options {
@@ -228,7 +229,7 @@ fn every_known_fault_of_two_sites_is_caught() {
 
 #[test]
 fn every_known_fault_of_comparisons_is_caught() {
-    let cases = [(0, "41 "), (15, "48 "), (2, "40 ")];
+    let cases = [(0, "41 "), (25, "48 "), (2, "40 ")];
     for (feed_fault, (seed, check)) in COMPARISON_FAULTS.into_iter().zip(cases) {
         // The seed modulo 5 selects the scenario.
         let inject = |run: Options| {
