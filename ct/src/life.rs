@@ -75,7 +75,7 @@ pub struct Options {
     /// Duration of the steady phase before the events
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
     pub steady: Duration,
-    /// Time for which a node stays killed or hung, or a link cut
+    /// Time for which nodes stay killed or hung, or a link cut
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
     pub outage: Duration,
     /// Time after which an event counts as timed out, and may finish without load

@@ -65,6 +65,8 @@ pub struct Settings {
 /// A request that has ended.
 #[derive(Debug, Clone)]
 pub struct Sample {
+    /// When it was due.
+    pub due: Instant,
     /// When it ended.
     pub ended: Instant,
     /// The time since it was due, or its error.
@@ -175,8 +177,9 @@ impl Shared {
         if result.is_err() {
             records.last_failure = Some(ended);
         }
-        let result = result.map(|()| ended - turn.from).map_err(Box::new);
-        records.samples[operation].push(Sample { ended, result });
+        let due = turn.from;
+        let result = result.map(|()| ended - due).map_err(Box::new);
+        records.samples[operation].push(Sample { due, ended, result });
     }
 }
 
@@ -256,6 +259,7 @@ mod tests {
     fn failures_do_not_end_a_gap() {
         let begin = Instant::now();
         let sample = |ended_ms, result| Sample {
+            due: begin,
             ended: begin + MILLI * ended_ms,
             result,
         };

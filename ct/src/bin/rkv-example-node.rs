@@ -21,6 +21,10 @@ mod store;
 #[path = "rkv-example-node/user_state.rs"]
 mod user_state;
 
+/// The allocator of `rkv`, because `scripts/life` measures this program in its place.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// A successor of `store` that cannot decode its commands.
 #[derive(Default, serde::Serialize, serde::Deserialize)]
 struct Incompatible(BTreeMap<String, String>);

@@ -64,8 +64,8 @@ pub(super) fn cut_link(trial: &mut Trial<'_>) -> Result<Completion> {
     ))
 }
 
-/// Kills two nodes, and starts them with a new boot ID, so that they must assume that they have
-/// lost their unsynced writes. The page cache still has those.
+/// Kills two nodes, and starts them after the outage with a new boot ID, so that they must assume
+/// that they have lost their unsynced writes. The page cache still has those.
 pub(super) fn fail_power(trial: &mut Trial<'_>) -> Result<Completion> {
     // Two nodes without disks would lose acknowledged writes by design.
     let victims = match trial.options.backend.as_str() {
@@ -79,6 +79,7 @@ pub(super) fn fail_power(trial: &mut Trial<'_>) -> Result<Completion> {
         cluster.member_mut(index).kill()?;
         names.push(cluster.members()[index].name.clone());
     }
+    std::thread::sleep(trial.options.outage);
     for (index, name) in victims.zip(&names) {
         cluster.host.change_boot_id(name)?;
         cluster.member_mut(index).start()?;

@@ -105,8 +105,12 @@ impl<'a> Phases<'a> {
                 phase.detail = detail;
                 let gets = phase.workloads.iter().find(|it| it.name == "get");
                 if let Some((gets, returned)) = gets.zip(nodes_returned) {
-                    let failed = gets.failed_at.iter().filter(|it| **it > returned).count();
-                    phase.detail += &format!("; {failed} gets failed after their restart");
+                    let failed = gets
+                        .failures_due
+                        .iter()
+                        .filter(|it| **it > returned)
+                        .count();
+                    phase.detail += &format!("; {failed} failed gets began after their restart");
                 }
             }
             Err(error) => {
@@ -190,11 +194,11 @@ impl<'a> Phases<'a> {
             name,
             statistics: Statistics::of(&samples, load.begin, end),
             windows: self.windows(&samples, load.begin),
-            failed_at: Vec::from_iter(
+            failures_due: Vec::from_iter(
                 samples
                     .iter()
                     .filter(|it| it.result.is_err())
-                    .map(|it| it.ended),
+                    .map(|it| it.due),
             ),
         });
         Ok(results.collect())

@@ -104,9 +104,9 @@ pub(super) struct WorkloadResults {
     #[serde(flatten)]
     pub(super) statistics: Statistics,
     pub(super) windows: Vec<Window>,
-    /// When each failed request ended.
+    /// When each failed request was due.
     #[serde(skip)]
-    pub(super) failed_at: Vec<std::time::Instant>,
+    pub(super) failures_due: Vec<std::time::Instant>,
 }
 
 /// The requests of one workload that ended in one second.
@@ -249,6 +249,7 @@ mod tests {
     fn report(read: Anomaly, final_read: Result<(), Anomaly>) -> Report {
         let now = Instant::now();
         let sample = Sample {
+            due: now,
             ended: now,
             result: Err(Box::new(Failed::new(read.kind(), "a key"))),
         };
@@ -257,7 +258,7 @@ mod tests {
             name: "get",
             statistics: Statistics::of(&[sample], now, now),
             windows: Vec::new(),
-            failed_at: vec![now],
+            failures_due: vec![now],
         });
         let mut check = Check::new("put");
         check.record(String::new, final_read);
