@@ -34,10 +34,10 @@ impl Actor {
             return;
         }
         if lost && !self.replica.may_have_entries() {
-            effects.push(Effect::Warn(format!(
-                "partition {} is empty after its rebuild: no owner had any entries",
-                self.id.partition
-            )));
+            // Without the partition's number, the host logs this once for all of them.
+            let text =
+                "a rebuilt partition is empty on all owners; this is normal if it had no keys";
+            effects.push(Effect::Warn(text.to_owned()));
         }
         self.catch_up = None;
         self.catch_up_permit = None;

@@ -56,13 +56,9 @@ impl Actor {
                 Err(reply) => return self.reject_executed(cx, call.caller, reply, effects),
             }
         }
-        if let Some((error, counters)) = outcome
-            .final_rejection
-            .zip(cx.figures.service(self.id.service))
-        {
+        if let Some(error) = outcome.final_rejection {
             effects.push(Effect::Warn(format!(
-                "service '{}' rejected a timer or message for the key '{}'; dropping it: {error}",
-                counters.name(),
+                "rejected a timer or message for the key '{}'; dropping it: {error}",
                 call.key.escape_ascii()
             )));
         }

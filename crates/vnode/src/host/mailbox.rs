@@ -637,9 +637,19 @@ impl Host {
             Effect::MoveBroken { attempt } => outbox.broken.push((vnode_id.partition, attempt)),
             Effect::Pull(from) => outbox.pulls.push(from),
             Effect::Start(work) => outbox.work.push((vnode_id, *work)),
-            Effect::Warn(text) => outbox.warnings.push(text),
+            Effect::Warn(text) => outbox.warnings.push(self.name_service(vnode_id, text)),
         }
         None
+    }
+
+    /// Prefixes a replica's warning with its service, unless that is the key-value store.
+    fn name_service(&self, vnode_id: VnodeId, text: String) -> String {
+        match self.running(vnode_id.service).map(|it| &it.service) {
+            Some(service) if !service.is_coordinated() => {
+                format!("service '{}': {text}", service.name())
+            }
+            _ => text,
+        }
     }
 
     pub(super) fn when_landed(&self, vnode_id: VnodeId, token: u64) -> Done {

@@ -91,10 +91,6 @@ impl ServiceCounters {
         }
     }
 
-    pub(crate) fn name(&self) -> &'static str {
-        self.name
-    }
-
     pub(crate) fn count_command(&self, outcome: &Outcome, duration: Duration) {
         let counter = match outcome.error().or(outcome.final_rejection.as_deref()) {
             None => &self.succeeded,
