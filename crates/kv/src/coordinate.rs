@@ -41,7 +41,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use rkv_messages::message::{Answer, Command, RequestId, Role};
-use rkv_messages::rebuilding::ACCEPTS_REBUILDING;
+use rkv_messages::rebuilding;
 use rkv_quorum::{
     Clock, Get, GetOutcome, Object, PutOutcome, PutPolicy, ReplicaRequestId, Timestamp, WriteOp,
 };
@@ -168,13 +168,14 @@ impl Coordinator {
         &self.versions
     }
 
-    /// Returns the body with which a full read of `slot` queries the owners. `None` if the members
-    /// do not support that, so that the read can only wait until enough owners have caught up.
-    pub(crate) fn full_read_body(&self, slot: Slot) -> Option<Bytes> {
+    /// Returns the body with which a full read of `slot` queries the owners after it has read
+    /// `fallbacks`. `None` if the members do not support that, so that the read can only wait until
+    /// enough owners have caught up.
+    pub(crate) fn full_read_body(&self, slot: Slot, fallbacks: &[NodeName]) -> Option<Bytes> {
         let view = self.router.view();
         let preflist = view.preflist(view.ring().partition_of(slot));
         let is_supported = self.versions.allow_full_read(&view, preflist);
-        is_supported.then_some(Bytes::from_static(ACCEPTS_REBUILDING))
+        is_supported.then(|| rebuilding::request(fallbacks))
     }
 
     pub(crate) fn order(&self) -> &SharedOrder {
@@ -479,12 +480,12 @@ impl Coordinator {
                 self.counters.repaired();
             }
             let (to, command) = (send.to, send.command);
-            let body = match send.object {
-                Some(at) => bodies[at].clone(),
-                None if output.is_full_read && send.role == rkv_quorum::Role::Owner => {
-                    self.full_read_body(send.slot).unwrap_or_default()
-                }
-                None => Bytes::new(),
+            let body = match (send.object, &output.read_fallbacks) {
+                (Some(at), _) => bodies[at].clone(),
+                (None, Some(fallbacks)) if send.role == rkv_quorum::Role::Owner => self
+                    .full_read_body(send.slot, fallbacks)
+                    .unwrap_or_default(),
+                (None, _) => Bytes::new(),
             };
             if let Some((reply, body)) = self.router.deliver(&self.me, &to, route, command, body)
                 && send.sub_request != FIRE_AND_FORGET

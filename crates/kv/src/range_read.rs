@@ -127,8 +127,12 @@ impl RangeReader {
         done: Done<Result<Pages, KvError>>,
     ) {
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
+        let mut quorum = PageQuorum::new(request.policy, turn);
+        if matches!(request.command, Command::Parts { .. }) {
+            quorum.allow_hint_reads();
+        }
         let shared = Arc::new(Mutex::new(Some(RangeRead {
-            quorum: PageQuorum::new(request.policy, turn),
+            quorum,
             request,
             began_ms: self.node.now_ms(),
             last_slot: u16::MAX,
@@ -187,11 +191,10 @@ impl RangeReader {
                         },
                         timeout_ms: read.remaining_ms(now_ms).max(1),
                     };
-                    let is_full_read = read.quorum.is_full_read();
+                    let read_fallbacks = read.quorum.read_fallbacks();
                     drop(state);
-                    let full_read_body = is_full_read
-                        .then(|| self.coordinator.full_read_body(slot))
-                        .flatten();
+                    let full_read_body =
+                        read_fallbacks.and_then(|it| self.coordinator.full_read_body(slot, &it));
                     // The local replica may read on this thread, so the others start first.
                     queries.sort_by_key(|query: &Query| query.node == *self.node.me());
                     for query in queries {

@@ -364,6 +364,9 @@ impl Get {
             version,
             state: owner_state,
         });
+        if state.role == Role::Fallback {
+            self.fallback_replied();
+        }
         // Invariant: a flushed element never displaces a survivor, even with a later timestamp.
         if version.is_some_and(|it| it.is_part() && it.above(self.flush_watermark).is_none()) {
             return;

@@ -32,6 +32,14 @@ impl BarrierTime {
     }
 }
 
+/// The reachable members that hold counted hints for a replica, according to their reports.
+#[derive(Debug)]
+pub struct HintHolders {
+    pub(crate) nodes: Vec<NodeName>,
+    /// When the oldest report was requested.
+    pub(crate) polled_ms: u64,
+}
+
 /// The context of one step.
 pub struct Cx<'a> {
     /// The monotonic time in milliseconds.
@@ -57,9 +65,9 @@ pub struct Cx<'a> {
     pub budget: &'a Budget,
     /// The metrics.
     pub figures: &'a Counters,
-    /// The time since which no reachable member holds a counted hint for this replica. `None` if
-    /// one does or has not reported yet.
-    pub hints_clear_since: Option<u64>,
+    /// The members that hold counted hints for this replica. `None` if it is not catching up, or a
+    /// reachable member has not reported yet.
+    pub hint_holders: Option<&'a HintHolders>,
     /// A time at which, under the current ring, no node held a hint or stray replica of this
     /// partition. `None` if unknown.
     pub quiet_at: Option<BarrierTime>,

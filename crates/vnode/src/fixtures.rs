@@ -167,7 +167,7 @@ impl Fixture {
             slices: &self.slices,
             budget: &self.budget,
             figures: &self.counters,
-            hints_clear_since: None,
+            hint_holders: None,
             quiet_at: self.quiet_at,
             clock_fits: true,
             has_entries: true,

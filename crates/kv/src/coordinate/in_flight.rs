@@ -76,8 +76,8 @@ pub(super) struct Output {
     pub(super) is_finished: bool,
     /// Whether a get queried its deferred owners in this step.
     pub(super) has_hedged: bool,
-    /// See [`Get::is_full_read`].
-    pub(super) is_full_read: bool,
+    /// See [`Get::read_fallbacks`].
+    pub(super) read_fallbacks: Option<Vec<NodeName>>,
     /// Set if a get succeeded after replies were overdue. Lists the owners that still owe them.
     pub(super) stragglers: Option<Vec<NodeName>>,
 }
@@ -137,7 +137,7 @@ impl InFlight {
                     output.completion = done.take().map(|done| Completion::Get(done, result));
                 }
                 output.has_hedged = was_sparing && !get.is_sparing();
-                output.is_full_read = get.is_full_read();
+                output.read_fallbacks = get.read_fallbacks();
                 output.take_of_get(get, &self.location, &mut effects);
             }
             Machine::Ask(to, on_suspicion, done) => {

@@ -83,6 +83,8 @@ pub(super) struct PageQuorum {
     queries_sent: u32,
     has_hedged: bool,
     full_read: Option<FullRead>,
+    /// Whether fallbacks can list the range in their hints.
+    reads_hints: bool,
 }
 
 impl PageQuorum {
@@ -95,7 +97,13 @@ impl PageQuorum {
             queries_sent: 0,
             has_hedged: false,
             full_read: None,
+            reads_hints: false,
         }
+    }
+
+    /// Lets a full read query the fallbacks, instead of waiting until their hints are delivered.
+    pub(super) fn allow_hint_reads(&mut self) {
+        self.reads_hints = true;
     }
 
     /// Records the result of a query. One that was resent has several, and keeps its first page.
@@ -105,6 +113,11 @@ impl PageQuorum {
                 Ok(page) => (Status::Listed, Some(page)),
                 Err(status) => (status, None),
             };
+        }
+        let is_last_fallback =
+            query.role == Role::Fallback && self.votes(Role::Fallback, Status::Pending) == 0;
+        if is_last_fallback && let Some(full_read) = &mut self.full_read {
+            full_read.record_hints_read(self.queries_sent);
         }
     }
 
@@ -123,9 +136,13 @@ impl PageQuorum {
         attempts.find(|it| it.query == *query && it.page.is_none())
     }
 
-    /// Returns whether the queries to owners should accept the pages of rebuilding ones.
-    pub(super) fn is_full_read(&self) -> bool {
-        self.full_read.is_some()
+    /// Returns the fallbacks that a full read has read so far. `None` if this is no full read, so
+    /// that its queries must not accept the pages of rebuilding owners.
+    pub(super) fn read_fallbacks(&self) -> Option<Vec<NodeName>> {
+        self.full_read?;
+        let attempts = self.attempts.iter();
+        let read = attempts.filter(|it| it.query.role == Role::Fallback && it.page.is_some());
+        Some(read.map(|it| it.query.node.clone()).collect())
     }
 
     /// Returns whether all owners of the ring may still return a page.
@@ -145,8 +162,10 @@ impl PageQuorum {
             attempt.was_overdue |= is_pending(attempt) && now_ms >= attempt.due_ms;
         }
         if !self.attempts.iter().any(is_pending) {
+            // The pages of rebuilding owners rely on those of the fallbacks.
+            let is_full_read = self.full_read.is_some();
             self.attempts
-                .retain(|it| it.query.role == Role::Owner && it.page.is_some());
+                .retain(|it| (it.query.role == Role::Owner || is_full_read) && it.page.is_some());
         } else if self.overdue().count() == self.attempts.iter().filter(|it| is_pending(it)).count()
         {
             self.attempts
@@ -277,13 +296,21 @@ impl PageQuorum {
         if let Some(next) = owners().find(|node| self.owner(node).is_none()) {
             return Some(self.query_owner(next, order, now_ms));
         }
+        let is_not_ready = |it| verdict(it) == Some(Verdict::RepeatLater);
+        let mut fallbacks = preflist.fallbacks.iter().take(preflist.places.len());
+        if self.reads_hints
+            && self.attempts.iter().any(is_not_ready)
+            && let Some(next) = fallbacks.find(|node| self.fallback(node).is_none())
+        {
+            return Some(self.query(next, Role::Fallback, 1, now_ms, u64::MAX));
+        }
         let counts = |node: &NodeName| {
             let mut attempts = self.attempts.iter();
             attempts.any(|it| it.query.node == *node && verdict(it) == Some(Verdict::Counts))
         };
         Some(if owners().all(counts) {
             Step::Done { is_partial: false }
-        } else if owners().any(|node| self.owner(node) == Some(Status::Pending)) {
+        } else if self.attempts.iter().any(|it| it.status == Status::Pending) {
             self.wait_or_resend(now_ms)
         } else {
             Step::Retry

@@ -11,6 +11,9 @@ use crate::tracker::{ReplicaRequestId, ReplicaState, Status};
 
 /// The pause before owners that are not ready are queried again.
 const RETRY_INTERVAL_MS: u64 = 100;
+/// The position of a fallback that is read for its hint. It is beyond any n, so that the reply is
+/// merged but never counts towards r.
+const HINT_POSITION: u8 = u8::MAX;
 
 /// The state of a get that may become a full read.
 #[derive(Debug, Clone, Copy)]
@@ -52,10 +55,37 @@ impl Get {
         }
     }
 
-    /// Returns whether the requests to owners should accept the replies of rebuilding ones.
+    /// Returns the fallbacks that a full read has read so far. `None` if this is no full read, so
+    /// that its requests must not accept the replies of rebuilding owners.
     #[doc(hidden)]
-    pub fn is_full_read(&self) -> bool {
-        self.catch_up_wait.is_some_and(|it| it.full_read.is_some())
+    pub fn read_fallbacks(&self) -> Option<Vec<NodeName>> {
+        self.catch_up_wait?.full_read?;
+        let read = self
+            .fallbacks()
+            .filter(|it| it.reply().is_some_and(View::is_serving));
+        Some(read.map(|state| state.node.clone()).collect())
+    }
+
+    fn fallbacks(&self) -> impl Iterator<Item = &ReplicaState<View>> {
+        let states = self.tracker.states.iter();
+        states.filter(|state| state.role == Role::Fallback)
+    }
+
+    /// Lets a full read repeat its requests at once if the last fallback has replied.
+    pub(super) fn fallback_replied(&mut self) {
+        if !self.fallbacks().any(ReplicaState::is_open)
+            && let Some(full_read) =
+                (self.catch_up_wait.as_mut()).and_then(|it| it.full_read.as_mut())
+        {
+            full_read.record_hints_read(self.tracker.last_request().0);
+        }
+    }
+
+    /// Queries the first `count` fallbacks, on which puts store their hints.
+    fn read_hints(&mut self, count: usize) {
+        for _ in self.fallbacks().count()..count {
+            self.tracker.add_fallback(HINT_POSITION);
+        }
     }
 
     /// Like [`Get::step`], for the reply of a rebuilding owner.
@@ -121,6 +151,9 @@ impl Get {
                 Some(Verdict::Repeat | Verdict::RepeatLater) => owner.status = Status::Idle,
                 Some(Verdict::Keep) | None => {}
             }
+        }
+        if wait.retry_at_ms.is_some() {
+            self.read_hints(wait.positions);
         }
         match may_progress {
             _ if counted == wait.positions => Progress::Complete,

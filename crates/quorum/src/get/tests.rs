@@ -604,7 +604,7 @@ fn full_read() -> Script {
     t.begin();
     t.reply("a", found(7));
     assert_eq!(t.catches_up("b", "abc"), "");
-    assert!(!t.get.is_full_read());
+    assert_eq!(t.get.read_fallbacks(), None);
     assert_eq!(t.catches_up("c", "abc"), "b, c");
     t
 }
@@ -625,6 +625,8 @@ fn owner_that_is_not_rebuilding_is_queried_until_the_deadline_and_never_counts()
     let mut t = full_read();
     t.rebuilds("b", None);
     t.reply("a", found(7));
+    assert_eq!(t.catches_up("c", "abc"), "d fallback");
+    assert_eq!(t.reply("d", found(7)), "c");
     for at_ms in [100, 200] {
         assert_eq!(t.catches_up("c", "abc"), "");
         assert_eq!(t.get.next_tick_ms(), Some(5000 + at_ms));
@@ -632,6 +634,19 @@ fn owner_that_is_not_rebuilding_is_queried_until_the_deadline_and_never_counts()
     }
     t.catches_up("c", "abc");
     assert!(t.at(1000).starts_with("TRYAGAIN 1 of 2"));
+}
+
+#[test]
+fn full_read_merges_the_hints_and_then_queries_all_owners_again() {
+    let mut t = full_read();
+    assert_eq!(t.catches_up("b", "abc"), "d fallback");
+    assert_eq!(t.get.read_fallbacks(), Some(vec![]));
+    assert_eq!(t.reply("d", found(9)), "b");
+    assert_eq!(t.get.read_fallbacks(), Some(vec!["d".into()]));
+    assert_eq!(t.catches_up("c", "abc"), "c");
+    assert_eq!(t.rebuilds("b", None), "a");
+    t.rebuilds("c", None);
+    assert!(t.reply("a", found(7)).starts_with("9 [a0:stale b1:"));
 }
 
 #[test]

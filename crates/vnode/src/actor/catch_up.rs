@@ -1,6 +1,7 @@
 //! Catches a replica up after a restart or data loss, before it counts towards read quorums again.
 
-use rkv_messages::rebuilding::ACCEPTS_REBUILDING;
+use rkv_messages::rebuilding;
+use rkv_ring::NodeName;
 
 use super::Actor;
 use super::writes::Continuation;
@@ -30,7 +31,7 @@ impl Actor {
         let done = self.catch_up.as_ref().is_some_and(|c| {
             c.is_done(cx.view, self.id) && c.is_stored(self.writes.oldest_token())
         });
-        if !done || !self.lacks_only_exchanges(cx) {
+        if !done || !self.lacks_only_entries_of(cx, &[]) {
             return;
         }
         if lost && !self.replica.may_have_entries() {
@@ -44,10 +45,9 @@ impl Actor {
         self.enter(cx, Phase::Serving, Continuation::Nothing, effects);
     }
 
-    /// Returns whether the catch-up awaits nothing but entries that the other owners have.
-    fn lacks_only_exchanges(&self, cx: &Cx<'_>) -> bool {
-        let has_all_hints =
-            |it: &CatchUp| it.has_all_hints(cx.now_ms, cx.view, cx.hints_clear_since);
+    /// Returns whether the catch-up awaits only entries of the other owners and of `fallbacks`.
+    fn lacks_only_entries_of(&self, cx: &Cx<'_>, fallbacks: &[NodeName]) -> bool {
+        let has_all_hints = |it: &CatchUp| it.has_all_hints(cx, fallbacks);
         self.catch_up.as_ref().is_some_and(has_all_hints) && self.replica.count_error().is_none()
     }
 
@@ -56,9 +56,9 @@ impl Actor {
     ///
     /// [rebuilding]: rkv_messages::rebuilding
     pub(super) fn replies_as_rebuilding(&self, cx: &Cx<'_>, body: &[u8]) -> bool {
-        body == ACCEPTS_REBUILDING
-            && matches!(self.phase, Phase::CatchingUp { .. })
-            && self.lacks_only_exchanges(cx)
+        matches!(self.phase, Phase::CatchingUp { .. })
+            && rebuilding::parse_request(body)
+                .is_some_and(|fallbacks| self.lacks_only_entries_of(cx, &fallbacks))
     }
 
     /// Has a rebuild repeat its exchanges, because entries that they relied on were not stored.

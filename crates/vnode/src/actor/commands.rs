@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use rkv_messages::listing::WITH_EVIDENCE;
 use rkv_messages::message::{Answer, Command, Role};
-use rkv_messages::rebuilding::{self, ACCEPTS_REBUILDING};
+use rkv_messages::rebuilding;
 use rkv_messages::service::{CallExtras, CallScope, VnodeRequest};
 use rkv_ring::NodeName;
 use rkv_storage::{Error, Store, StoreKey};
@@ -81,7 +81,8 @@ impl Actor {
                 from,
                 to,
                 limit: limit as usize,
-                with_evidence: [WITH_EVIDENCE, ACCEPTS_REBUILDING].contains(&&request.body[..]),
+                with_evidence: request.body == WITH_EVIDENCE
+                    || rebuilding::parse_request(&request.body).is_some(),
                 is_rebuilding: self.replies_as_rebuilding(cx, &request.body),
             };
             return self.list_keys(cx, request.to, query, effects);

@@ -500,9 +500,9 @@ impl Host {
             self.track_inline_writes(actor);
         }
         let now_ms = self.env.now_ms();
-        let hints_clear_since = match actor.phase() {
+        let hint_holders = match actor.phase() {
             Phase::CatchingUp { .. } if !actor.is_closed() => {
-                self.hints_clear_since(view, actor.id(), now_ms)
+                self.hint_holders(view, actor.id(), now_ms)
             }
             _ => None,
         };
@@ -529,7 +529,7 @@ impl Host {
             slices: &slices,
             budget: &self.budget,
             figures: &self.counters,
-            hints_clear_since,
+            hint_holders: hint_holders.as_ref(),
             quiet_at,
             clock_fits: self.clock_fits.load(Ordering::Relaxed),
             has_entries: running.is_some_and(|running| running.service.has_entries()),

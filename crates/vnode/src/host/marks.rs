@@ -62,7 +62,7 @@ impl Host {
             slices: &slices,
             budget: &self.budget,
             figures: &self.counters,
-            hints_clear_since: None,
+            hint_holders: None,
             quiet_at: None,
             clock_fits: self.clock_fits.load(Ordering::Relaxed),
             has_entries: true,

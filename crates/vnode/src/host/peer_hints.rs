@@ -10,6 +10,7 @@ use rkv_ring::NodeName;
 
 use super::Host;
 use crate::actor::Actor;
+use crate::cx::HintHolders;
 use crate::phase::Phase;
 use crate::view::View;
 
@@ -113,24 +114,26 @@ impl Host {
         }
     }
 
-    /// Returns the time since which no reachable peer holds hints for `vnode_id`. `None` if one
-    /// does or has not replied.
-    pub(super) fn hints_clear_since(
+    /// Returns the reachable peers that hold hints for `vnode_id`. `None` if one has not replied.
+    pub(super) fn hint_holders(
         &self,
         view: &View,
         vnode_id: VnodeId,
         now_ms: u64,
-    ) -> Option<u64> {
+    ) -> Option<HintHolders> {
         let hints = self.hints.lock();
-        let mut since = now_ms;
+        let mut holders = HintHolders {
+            nodes: Vec::new(),
+            polled_ms: now_ms,
+        };
         for node in view.peers_up() {
             let (polled_ms, counted) = hints.reports.get(node)?;
             if counted.contains(&vnode_id) {
-                return None;
+                holders.nodes.push(node.clone());
             }
-            since = since.min(*polled_ms);
+            holders.polled_ms = holders.polled_ms.min(*polled_ms);
         }
-        Some(since)
+        Some(holders)
     }
 
     pub(super) fn fresh_id(&self) -> RequestId {

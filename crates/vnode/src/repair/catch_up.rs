@@ -14,6 +14,7 @@
 use rkv_messages::message::VnodeId;
 use rkv_ring::{NodeName, Status};
 
+use crate::cx::{Cx, HintHolders};
 use crate::repair::anti_entropy::{Exchange, ExchangeMode};
 use crate::replica_store::ReplicaStore;
 use crate::view::View;
@@ -132,9 +133,12 @@ impl CatchUp {
             || now_ms.saturating_sub(self.since_ms) >= SETTLE_MS
     }
 
-    /// Returns whether no hint is left to wait for, given [`Cx::hints_clear_since`](crate::cx::Cx).
-    pub(crate) fn has_all_hints(&self, now_ms: u64, view: &View, clear_since: Option<u64>) -> bool {
-        self.has_settled(now_ms, view) && clear_since >= Some(self.since_ms)
+    /// Returns whether no hint is left to wait for, except on the nodes `except`.
+    pub(crate) fn has_all_hints(&self, cx: &Cx<'_>, except: &[NodeName]) -> bool {
+        let are_excepted = |holders: &HintHolders| {
+            holders.polled_ms >= self.since_ms && holders.nodes.iter().all(|it| except.contains(it))
+        };
+        self.has_settled(cx.now_ms, cx.view) && cx.hint_holders.is_some_and(are_excepted)
     }
 
     /// Returns whether enough exchanges have completed. The caller must check for hints itself.

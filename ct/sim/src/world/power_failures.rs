@@ -18,7 +18,7 @@ use rand::seq::SliceRandom;
 use rkv_kv::collections::ElementSelection;
 use rkv_kv::{Done, KvError, NodeCore, Write};
 use rkv_messages::message::{Answer, Command, Message, RequestId};
-use rkv_messages::rebuilding::{self, ACCEPTS_REBUILDING};
+use rkv_messages::rebuilding;
 use rkv_quorum::policy::{GetOptions, PutOptions};
 use rkv_quorum::{GetOutcome, PutOutcome};
 use rkv_ring::Slot;
@@ -254,7 +254,7 @@ impl World {
                 command: Command::Get { .. },
                 body,
                 ..
-            } if self.options.catching_up_counts && *body == ACCEPTS_REBUILDING => {
+            } if self.options.catching_up_counts && rebuilding::parse_request(body).is_some() => {
                 self.power_failure.full_reads.insert((from, *id));
             }
             Message::Answer { id, answer, body } => {

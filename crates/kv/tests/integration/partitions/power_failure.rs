@@ -82,18 +82,38 @@ fn collections_counters_and_siblings_are_read_and_written() {
     }
 }
 
-#[test]
-fn read_waits_for_a_write_that_only_hints_have() {
-    let mut cluster = start(&[]);
+/// Runs `write` while two owners are cut off. The third then loses it, and no hint is delivered.
+fn with_write_in_hints(properties: &[(&str, &str)], write: fn(&mut Cluster)) -> Cluster {
+    let mut cluster = start(properties);
     cluster.isolate(&[1, 2]);
-    cluster.set(3, "value", None);
-    cluster.isolate(&[]);
+    write(&mut cluster);
     cluster.drop_messages(|it| is_exchange(it) || matches!(it, Message::Fill { .. }));
+    cluster.isolate(&[]);
     cluster.fail_power(&[0, 1, 2]);
-    cluster.assert_get_fails(3);
+    cluster
+}
+
+#[test]
+fn write_that_only_hints_have_is_read_from_the_fallbacks() {
+    for node in [0, 3] {
+        let mut cluster = with_write_in_hints(&[], |it| it.set(3, "value", None));
+        assert_eq!(cluster.get(node).as_deref(), Some("value"));
+        let mut cluster = with_write_in_hints(COLLECTIONS, |it| {
+            it.change(3, Collection::Hash, "a", true);
+        });
+        assert_eq!(cluster.elements(node), ["a"]);
+        let mut cluster = with_write_in_hints(COUNTERS, |it| assert_eq!(it.add(3, 2), 2));
+        assert_eq!(cluster.add(node, 1), 3);
+    }
+}
+
+#[test]
+fn scan_waits_for_a_write_that_only_hints_have() {
+    let mut cluster = with_write_in_hints(&[], |it| it.set(3, "value", None));
     assert!(cluster.scan(3).is_err());
     cluster.drop_messages(is_exchange);
-    assert_eq!(cluster.get(3).as_deref(), Some("value"));
+    cluster.pass(5_000);
+    assert_eq!(cluster.scan(3).unwrap(), [KEY]);
 }
 
 #[test]

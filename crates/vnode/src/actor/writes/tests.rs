@@ -167,11 +167,14 @@ fn run_rebuild(
     let mut writes = Vec::new();
     for tick in 1..=100 {
         node.now_ms += 50;
-        let hints_clear_since = Some(node.now_ms);
+        let no_holders = crate::cx::HintHolders {
+            nodes: Vec::new(),
+            polled_ms: node.now_ms,
+        };
         let contexts = [
             Cx {
                 store,
-                hints_clear_since,
+                hint_holders: Some(&no_holders),
                 ..node.cx()
             },
             node.cx(),
