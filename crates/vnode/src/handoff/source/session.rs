@@ -41,7 +41,7 @@ const MAX_PAGES_IN_FLIGHT: u64 = 8;
 const PAGE_ENTRIES: usize = 128;
 const PAGE_BYTES: usize = 256 << 10;
 /// A large replica is sent in longer pages, because each costs a seek on both nodes.
-const LARGE_REPLICA_ENTRIES: u64 = 16_384;
+const LARGE_REPLICA_ENTRIES: u64 = 4_096;
 const LARGE_PAGE_ENTRIES: usize = 512;
 
 /// The stage of a session.
