@@ -102,6 +102,10 @@ fn main() -> ExitCode {
         (None, true) => draw_first_seed(&args),
         (from, false) => from.and_then(|seed| seed.parse().ok()).unwrap_or(0),
     };
+    if args.iter().any(|arg| arg == "--digests") {
+        print_digests(from..from + count, faults, &args);
+        return ExitCode::SUCCESS;
+    }
     let is_success = match has_fault {
         true => catches_fault(from..from + count, faults, &args),
         false => passes(from..from + count, &args),
@@ -125,6 +129,14 @@ fn report_violation(seed: u64, violation: &str, args: &[String]) {
     let options = args.iter().map(String::as_str).filter(|arg| !is_range(arg));
     let options = Vec::from_iter(options).join(" ");
     println!("seed {seed}: {violation}\n  to reproduce it: rkv-sim --seed {seed} {options}");
+}
+
+/// Prints each seed, the digest of its trace and its number of steps.
+fn print_digests(seeds: Range<u64>, faults: Faults, args: &[String]) {
+    let runs = seeds.map(|seed| options(seed, faults, args));
+    for (seed, outcome) in in_parallel(runs.collect()) {
+        println!("{seed} {:016x} {}", outcome.digest, outcome.steps);
+    }
 }
 
 /// Returns whether one of `seeds` exposes the injected bug.
