@@ -7,11 +7,11 @@
 //!
 //! The actor owns the phase and the order of events. The state of each background task belongs to a
 //! component that cannot reach the actor: see `gc`, [`repair`](crate::repair) and
-//! [`handoff`](crate::handoff) at the top of the crate, and the last group below.
+//! [`handoff`](crate::handoff) at the top of the crate.
 //!
 //! Commands:
 //!
-//! - `event`, `reply`: the inputs, and the replies to commands.
+//! - `event`: the inputs.
 //! - `commands`, `inline`: reads and writes, and those that need no waiting.
 //! - `writes`: continuations of completed writes.
 //! - `hints`: writes that owners missed.
@@ -29,7 +29,7 @@
 //!
 //! - `ring_change`: adapts to a new ring.
 //! - `handoff`: performs what the source and the target of a handoff decide.
-//! - `forwarding`: holds replies and relays reads while the replica is handed off.
+//! - `forwarding`, `gates`: hold replies and relay reads while the replica is handed off.
 //! - `drop_replica`: drops a replica that this node no longer owns.
 //! - `import`: imports data from another cluster.
 //! - `resize`: closes a replica and creates its successors when the partition count changes.
@@ -43,11 +43,6 @@
 //! - `marks`: exports and merges entries for the change log.
 //! - `report`: the progress of that work, for operators.
 //! - `step`: the current transfer steps, for the simulator.
-//!
-//! Components that hold waiting requests:
-//!
-//! - `pending_writes`: writes that the store has yet to complete.
-//! - `gates`: replies that depend on the target of a handoff.
 
 mod calls;
 mod catch_up;
@@ -66,10 +61,8 @@ mod inline;
 mod jobs;
 pub(crate) mod listing;
 mod marks;
-mod pending_writes;
 mod repair;
 mod replicate;
-mod reply;
 mod report;
 mod resize;
 mod ring_change;
@@ -100,11 +93,13 @@ use crate::replica_store::{Contents, ReplicaStore, Summary};
 use crate::service::Vnode;
 use crate::transfer::permits::TransferPermit;
 use crate::view::View;
+use crate::writer::{Continuation, PendingWrites};
 
 pub use crate::cx::{BarrierTime, Cx};
-pub use crate::effect::{Effect, ReplyTo};
+pub use crate::effect::Effect;
 pub use crate::ids::{Ids, asking_copy};
 pub use crate::phase::phase_key;
+pub use crate::reply::ReplyTo;
 pub(crate) use commands::CommandEnv;
 pub use event::{Event, Request};
 pub use import::ImportOptions;
@@ -119,9 +114,7 @@ pub(crate) use resize::Successor;
 use drop_replica::Leaving;
 use gates::Gates;
 use import::Import;
-use pending_writes::PendingWrites;
 use ring_change::Assignment;
-use writes::Continuation;
 
 #[doc(hidden)]
 pub use crate::compat::actor_names::*;

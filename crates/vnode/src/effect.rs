@@ -6,26 +6,7 @@ use rkv_ring::NodeName;
 use rkv_storage::Batch;
 
 use crate::execution::Work;
-use crate::view::View;
-
-/// The destination of a reply.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ReplyTo {
-    /// A request from this node.
-    Local(RequestId),
-    /// A request from another node.
-    Remote(NodeName, RequestId),
-}
-
-impl ReplyTo {
-    /// Returns the node that expects the reply.
-    pub(crate) fn node<'a>(&'a self, view: &'a View) -> &'a NodeName {
-        match self {
-            ReplyTo::Remote(node, _) => node,
-            ReplyTo::Local(_) => view.me(),
-        }
-    }
-}
+use crate::reply::ReplyTo;
 
 /// An action for the host to execute. Effects are executed in order.
 pub enum Effect {
@@ -112,10 +93,12 @@ pub(crate) fn send_reply(to: ReplyTo, answer: Answer, effects: &mut Vec<Effect>)
     effects.push(Effect::Answer { to, answer, body });
 }
 
-/// Returns the error reply for a command of which nothing was applied.
-pub(crate) fn rejected(text: impl Into<String>) -> Answer {
-    Answer::Failed {
-        text: text.into(),
-        maybe_applied: false,
-    }
+/// Returns the reply to a peer's entries, of which `changed` have changed this replica.
+pub(crate) fn filled(to: NodeName, id: RequestId, changed: u32, answer: Answer) -> Effect {
+    let message = Message::Filled {
+        id,
+        changed,
+        answer,
+    };
+    Effect::send(to, message)
 }

@@ -36,10 +36,11 @@ use bytes::Bytes;
 use rkv_messages::handler::{BoxFuture, HandlerError};
 use rkv_ring::NodeName;
 
-use crate::effect::ReplyTo;
 use crate::repair::anti_entropy::Exchange;
 use crate::replica_store::Write;
+use crate::reply::ReplyTo;
 use crate::service::scheduled::Delivery;
+use crate::writer::MergeListener;
 
 use call::Output;
 use confirmation::Confirmation;
@@ -113,18 +114,6 @@ impl Execution {
         }
     }
 
-    /// Records that entries of another node change the replica. `exchange_peer` is set if an
-    /// exchange has read them from that owner.
-    pub(crate) fn merged(&mut self, writes: &[Write], exchange_peer: Option<&NodeName>) {
-        if writes.is_empty() {
-            return;
-        }
-        self.settlement.unsettle(exchange_peer);
-        if let Some(runner) = &mut self.runner {
-            runner.entries_changed(writes);
-        }
-    }
-
     /// Records that any entry may have changed, or may be missing from a majority.
     pub(crate) fn invalidate(&mut self) {
         self.settlement.unsettle(None);
@@ -143,5 +132,14 @@ impl Execution {
     pub(crate) fn exchanges_mut(&mut self) -> impl Iterator<Item = &mut Exchange> {
         let confirming = self.confirmation.exchange_mut().into_iter();
         confirming.chain(self.settlement.exchange_mut())
+    }
+}
+
+impl MergeListener for Execution {
+    fn merged(&mut self, writes: &[Write], exchange_peer: Option<&NodeName>) {
+        self.settlement.unsettle(exchange_peer);
+        if let Some(runner) = &mut self.runner {
+            runner.entries_changed(writes);
+        }
     }
 }

@@ -70,12 +70,12 @@ use rkv_storage::{Error, Space, Store};
 
 use crate::actor::{Actor, Event};
 use crate::background::Background;
-use crate::effect::ReplyTo;
 use crate::fault::Fault;
 use crate::ids::asking_copy;
 use crate::logs::NodeLogs;
 use crate::metrics::{Counters, Metrics};
 use crate::phase::Phase;
+use crate::reply::ReplyTo;
 use crate::service::Service;
 use crate::service::scheduled::Delivery;
 use crate::settings::Settings;

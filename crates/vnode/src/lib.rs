@@ -18,11 +18,12 @@
 //! - [`phase`]: a replica's persisted state. `resize` converts it to another partition count.
 //! - [`transfer`]: limits on the concurrency and the bandwidth of transfers.
 //! - `background`: runs all work that grows with the data in short slices.
-//! - `cx`, `effect`, `ids`: the context, the output and the request IDs of a replica's step.
+//! - `cx`, `effect`, `reply`, `ids`: the context, the output and the request IDs of a replica's step.
 //! - `logs`: what the change logs of quorum keyspaces require of the replicas.
 //! - [`replica_store`]: a replica's entries and hints.
 //! - [`repair`]: anti-entropy and catch-up.
 //! - [`handoff`]: ownership handoff and hinted handoff.
+//! - `writer`: submits a replica's writes, and passes merged entries to a handoff target.
 //! - `gc`: frees expired, deleted and flushed data.
 //! - `history`: recognises an older copy of the store.
 //! - `execution`: executes and replicates the commands of user-defined services.
@@ -67,6 +68,7 @@ pub mod metrics;
 pub mod phase;
 pub mod repair;
 pub mod replica_store;
+mod reply;
 pub(crate) mod resize;
 pub mod router;
 pub mod service;
@@ -77,6 +79,7 @@ pub mod test_ring;
 pub mod transfer;
 pub mod view;
 pub mod world;
+mod writer;
 
 #[doc(hidden)]
 pub use compat::*;

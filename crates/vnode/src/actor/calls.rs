@@ -11,7 +11,7 @@ use rkv_ring::NodeName;
 use super::Actor;
 use super::commands::CommandEnv;
 use crate::cx::Cx;
-use crate::effect::{Effect, is_writing, rejected, send_reply};
+use crate::effect::{Effect, is_writing, send_reply};
 use crate::execution::call::{Caller, Mode, Outcome, PendingCall};
 use crate::execution::election::{Candidate, Election};
 use crate::execution::job::JobKind;
@@ -20,6 +20,7 @@ use crate::execution::settlement::{Effort, SettlingReplica};
 use crate::fault::Fault;
 use crate::ids::Ids;
 use crate::phase::Phase;
+use crate::reply::rejected;
 use crate::service::partition_reader::PartitionReader;
 use crate::service::{Call, Context};
 

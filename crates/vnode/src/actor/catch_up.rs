@@ -4,13 +4,13 @@ use rkv_messages::rebuilding;
 use rkv_ring::NodeName;
 
 use super::Actor;
-use super::writes::Continuation;
 use crate::cx::Cx;
 use crate::effect::Effect;
 use crate::phase::Phase;
 use crate::repair::anti_entropy::Exchange;
 use crate::repair::catch_up::CatchUp;
 use crate::repair::schedule::RepairSchedule;
+use crate::writer::Continuation;
 
 impl Actor {
     /// Advances the catch-up. The replica starts serving once enough exchanges have completed and

@@ -14,16 +14,16 @@ use rkv_storage::{Error, Store, StoreKey};
 
 use super::elements::element_of;
 use super::listing::KeyQuery;
-use super::reply::{PendingReply, bad_key, failed, rejected, send_reply};
-use super::writes::Continuation;
 use super::{Actor, Request};
 use crate::cx::Cx;
-use crate::effect::Effect;
+use crate::effect::{Effect, send_reply};
 use crate::fault::Fault;
 use crate::phase::Phase;
 use crate::replica_store::{ReplicaStore, Write};
+use crate::reply::{PendingReply, bad_key, failed, rejected};
 use crate::service::{Context, Decision, Vnode};
 use crate::view::View;
+use crate::writer::{Continuation, SyncMode, capacity_error};
 
 /// The inputs from which a service's [`Context`] is built.
 #[derive(Clone, Copy)]
@@ -273,11 +273,8 @@ impl Actor {
         call(&mut *self.vnode, &context, replica)
     }
 
-    /// Returns the error if the store has no capacity for this write. Rejecting it early is cheap,
-    /// whereas a failed write forces a recount of the replica.
-    pub(super) fn capacity_error(&self, store: &dyn Store, write: &Write) -> Option<Error> {
-        let error = store.refusal()?;
-        write.needs_capacity(&*self.vnode).then_some(error)
+    pub(super) fn capacity_error(&self, store: &dyn Store, writes: &[Write]) -> Option<Error> {
+        capacity_error(store, &*self.vnode, writes)
     }
 
     /// Writes an entry and a hint for the owners in `hint_for`. Replies once both have completed
@@ -290,7 +287,7 @@ impl Actor {
         pending: PendingReply,
         effects: &mut Vec<Effect>,
     ) {
-        if let Some(error) = self.capacity_error(cx.store, &write) {
+        if let Some(error) = self.capacity_error(cx.store, std::slice::from_ref(&write)) {
             return send_reply(pending.to, failed(&error), effects);
         }
         let mut hint = None;
@@ -309,8 +306,13 @@ impl Actor {
         };
         let then = Continuation::Answer(pending, gate);
         match hint {
-            Some(hint) => self.write(cx, [hint, write], false, then, effects),
-            None => self.write(cx, [write], false, then, effects),
+            Some(hint) => {
+                self.writer()
+                    .write(cx, [hint, write], SyncMode::Configured, then, effects)
+            }
+            None => self
+                .writer()
+                .write(cx, [write], SyncMode::Configured, then, effects),
         }
     }
 
@@ -331,6 +333,7 @@ impl Actor {
             }
         }
         let then = Continuation::Answer(pending, self.source.last_gate(&self.phase));
-        self.write_and_confirm(cx, hint, false, then, effects);
+        self.writer()
+            .write_and_confirm(cx, hint, SyncMode::Configured, then, effects);
     }
 }

@@ -13,7 +13,6 @@
 use rkv_ring::NodeName;
 
 use super::Actor;
-use super::writes::Continuation;
 use crate::cx::Cx;
 use crate::effect::Effect;
 use crate::fault::Fault;
@@ -22,6 +21,7 @@ use crate::phase::Phase;
 use crate::repair::anti_entropy::{Exchange, ExchangeMode};
 use crate::repair::schedule::RepairSchedule;
 use crate::replica_store::Contents;
+use crate::writer::Continuation;
 
 /// How many anti-entropy intervals to wait for members that do not adopt the ring. A member with a
 /// full disk cannot, and is then treated as unreachable: its requests under the old ring are
@@ -171,7 +171,9 @@ impl Actor {
         };
         match deletion.run(cx, Contents::new(&self.replica, &*self.vnode), progress) {
             Ok(DeletionAction::Wait) => return,
-            Ok(DeletionAction::Write(writes)) => self.write_in_background(cx, writes, effects),
+            Ok(DeletionAction::Write(writes)) => {
+                self.writer().write_in_background(cx, writes, effects)
+            }
             Ok(DeletionAction::SyncPhase) => {
                 self.enter(cx, self.phase.clone(), Continuation::Nothing, effects);
             }

@@ -10,12 +10,12 @@ use rkv_storage::StoreKey;
 
 use super::Actor;
 use super::commands::CommandEnv;
-use super::reply::{PendingReply, failed, send_reply};
-use super::writes::Continuation;
 use crate::cx::Cx;
-use crate::effect::Effect;
+use crate::effect::{Effect, send_reply};
 use crate::replica_store::Write;
+use crate::reply::{PendingReply, failed};
 use crate::service::Decision;
+use crate::writer::{Continuation, SyncMode};
 
 /// An element as a coordinator has sent it.
 pub(super) struct Element {
@@ -85,10 +85,7 @@ impl Actor {
             }
             writes.extend(value.map(|value| Write::put(key, value).knowing(known)));
         }
-        if let Some(error) = writes
-            .iter()
-            .find_map(|it| self.capacity_error(cx.store, it))
-        {
+        if let Some(error) = self.capacity_error(cx.store, &writes) {
             return send_reply(pending.to, failed(&error), effects);
         }
         let writes_both = writes.len() == 2;
@@ -98,9 +95,14 @@ impl Actor {
         );
         let batch = hints.into_iter().chain(writes);
         match writes_both {
-            true => self.write(cx, batch, false, then, effects),
+            true => self
+                .writer()
+                .write(cx, batch, SyncMode::Configured, then, effects),
             // The other entry may still be in flight.
-            false => self.write_and_confirm(cx, batch, false, then, effects),
+            false => {
+                self.writer()
+                    .write_and_confirm(cx, batch, SyncMode::Configured, then, effects)
+            }
         }
     }
 }

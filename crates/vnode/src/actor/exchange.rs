@@ -9,10 +9,8 @@ use rkv_messages::message::{Answer, Message, RequestId, SpanHash};
 use rkv_ring::NodeName;
 
 use super::Actor;
-use super::reply::{filled, rejected};
-use super::writes::Continuation;
 use crate::cx::Cx;
-use crate::effect::Effect;
+use crate::effect::{Effect, filled};
 use crate::fault::Fault;
 use crate::phase::Phase;
 use crate::repair::anti_entropy::{Compared, with_permit};
@@ -21,8 +19,10 @@ use crate::repair::range_diff::{self, FILL_BYTES, RangeDiff, RangeRequest};
 use crate::repair::{chunk_diff, merkle_diff};
 use crate::replica_store::due::Due;
 use crate::replica_store::{Contents, OnFailure};
+use crate::reply::rejected;
 use crate::transfer::budget::Urgency;
 use crate::transfer::permits::TransferClass;
+use crate::writer::{Continuation, Merge, SyncMode};
 
 /// Returns the replica's exchange that awaits the reply to `$id`. Unlike a method, this leaves the
 /// actor's other fields available.
@@ -181,7 +181,8 @@ impl Actor {
             to,
             message: Box::new(message),
         };
-        self.write_and_confirm(cx, Vec::new(), true, then, effects);
+        self.writer()
+            .write_and_confirm(cx, Vec::new(), SyncMode::Forced, then, effects);
     }
 
     /// Handles a peer's range hashes.
@@ -311,21 +312,20 @@ impl Actor {
         };
         match merged {
             Ok(writes) => {
-                self.source.forward_merged(&writes, effects);
-                self.execution.merged(&writes, None);
                 let changed = writes.len() as u32;
                 self.count_repairs(if mends { changed } else { 0 });
                 if cx.settings.fault.active() == Fault::HintAckedBeforeSync {
                     effects.push(filled(to, id, changed, Answer::Stored));
-                    return self.write(cx, writes, false, Continuation::Nothing, effects);
+                    return self.merge(cx, Merge::in_background(writes), effects);
                 }
-                self.write_and_confirm(
-                    cx,
-                    writes,
-                    true,
-                    Continuation::Filled { to, id, changed },
-                    effects,
-                );
+                let merge = Merge {
+                    sync: SyncMode::Forced,
+                    then: self
+                        .writer()
+                        .unless_failed(Continuation::Filled { to, id, changed }),
+                    ..Merge::in_background(writes)
+                };
+                self.merge(cx, merge, effects);
             }
             Err(rejection) => effects.push(filled(to, id, 0, rejection)),
         }
@@ -344,8 +344,8 @@ impl Actor {
             return;
         }
         let merged = self.contents().merge_items(cx, body, OnFailure::KeepOwn);
-        let fits = |write| self.capacity_error(cx.store, write).is_none();
-        let is_storable = merged.as_ref().is_ok_and(|it| it.iter().all(fits));
+        let fits = |writes: &Vec<_>| self.capacity_error(cx.store, writes).is_none();
+        let is_storable = merged.as_ref().is_ok_and(fits);
         if !is_storable
             && self
                 .catching_up_with()
@@ -367,13 +367,12 @@ impl Actor {
         let contents = Contents::new(&self.replica, &*self.vnode);
         match exchange.compared(cx, contents, compared, &mut self.ids, effects) {
             Ok(true) => {
-                if !writes.is_empty() {
-                    let peer = exchange.with.clone();
-                    self.execution.merged(&writes, Some(&peer));
-                    self.count_repairs(writes.len() as u32);
-                    self.source.forward_merged(&writes, effects);
-                    self.write(cx, writes, false, Continuation::Nothing, effects);
-                }
+                let merge = Merge {
+                    exchange_peer: Some(exchange.with.clone()),
+                    ..Merge::in_background(writes)
+                };
+                self.count_repairs(merge.writes.len() as u32);
+                self.merge(cx, merge, effects);
                 self.exchange_advanced(cx, effects);
             }
             Ok(false) => {}

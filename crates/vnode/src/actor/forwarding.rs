@@ -9,13 +9,13 @@ use rkv_messages::message::{Answer, Command, Message, Role};
 use rkv_ring::Slot;
 use rkv_storage::StoreKey;
 
-use super::reply::{PendingReply, bad_key, send_reply};
 use super::{Actor, Request};
 use crate::cx::Cx;
-use crate::effect::Effect;
+use crate::effect::{Effect, send_reply};
 use crate::fault::Fault;
 use crate::handoff::source::Gate;
 use crate::phase::Phase;
+use crate::reply::{PendingReply, bad_key};
 
 impl Actor {
     /// Acknowledges a completed write if its gate is open. Otherwise it keeps waiting.

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use rkv_messages::message::{Answer, RequestId};
 use rkv_ring::RingId;
 
-use super::reply::{PendingReply, send_reply};
-use crate::effect::{Effect, ReplyTo};
+use crate::effect::{Effect, send_reply};
 use crate::handoff::source::Gate;
+use crate::reply::{PendingReply, ReplyTo};
 
 /// The writes that wait for the target's confirmation, and the reads that wait for its reply.
 #[derive(Default)]

@@ -1,9 +1,9 @@
 //! Decides when the scans of [`crate::gc`] may run, and submits their writes.
 
 use super::Actor;
-use super::writes::Continuation;
 use crate::cx::Cx;
 use crate::effect::{Effect, is_writing};
+use crate::writer::{Continuation, SyncMode};
 
 use crate::phase::Phase;
 
@@ -30,7 +30,13 @@ impl Actor {
         match self.gc.sweep.run(cx, replica, &*self.vnode, oldest_write) {
             Ok(deletes) if deletes.is_empty() => {}
             Ok(deletes) => {
-                self.write(cx, deletes, false, Continuation::Nothing, effects);
+                self.writer().write(
+                    cx,
+                    deletes,
+                    SyncMode::Configured,
+                    Continuation::Nothing,
+                    effects,
+                );
                 self.gc.sweep.submitted(self.replica.last_token());
             }
             Err(error) => effects.push(Effect::Warn(error.to_string())),
@@ -56,17 +62,17 @@ impl Actor {
         if self.may_rewrite(cx, effects) {
             let (replica, vnode) = (&mut self.replica, &*self.vnode);
             let writes = self.gc.early_purge_scan.run(cx, replica, vnode, effects);
-            self.write_in_background(cx, writes, effects);
+            self.writer().write_in_background(cx, writes, effects);
         }
         if self.may_rewrite(cx, effects) {
             let (replica, vnode) = (&mut self.replica, &*self.vnode);
             let writes = self.gc.expiry_scan.run(cx, replica, vnode, effects);
-            self.write_in_background(cx, writes, effects);
+            self.writer().write_in_background(cx, writes, effects);
         }
         if self.may_rewrite(cx, effects) {
             let (replica, vnode) = (&mut self.replica, &*self.vnode);
             let writes = self.gc.purge.run(cx, replica, vnode, effects);
-            self.write_in_background(cx, writes, effects);
+            self.writer().write_in_background(cx, writes, effects);
         }
     }
 
@@ -78,7 +84,13 @@ impl Actor {
         let mut writes = self.gc.reaping.run(cx, self.id, replica, vnode, effects);
         if !writes.is_empty() {
             writes.push(self.record(&self.phase));
-            self.write(cx, writes, false, Continuation::Nothing, effects);
+            self.writer().write(
+                cx,
+                writes,
+                SyncMode::Configured,
+                Continuation::Nothing,
+                effects,
+            );
         }
     }
 
@@ -86,7 +98,13 @@ impl Actor {
     pub(super) fn learn_reaped(&mut self, cx: &Cx<'_>, reaped: u64, effects: &mut Vec<Effect>) {
         if self.gc.reaping.adopt_watermark(cx, reaped) {
             let record = self.record(&self.phase);
-            self.write(cx, [record], false, Continuation::Nothing, effects);
+            self.writer().write(
+                cx,
+                [record],
+                SyncMode::Configured,
+                Continuation::Nothing,
+                effects,
+            );
         }
     }
 }

@@ -7,13 +7,13 @@ use rkv_messages::message::Message;
 use rkv_ring::NodeName;
 
 use super::Actor;
-use super::writes::Continuation;
 use crate::cx::Cx;
 use crate::effect::Effect;
 use crate::execution::runner::Lifecycle;
 use crate::handoff::source::{HandoffSource, SourceActions, SourceReplica};
 use crate::handoff::target::{Preparation, TargetAction, TargetReplica};
 use crate::replica_store::Contents;
+use crate::writer::{Continuation, Merge, SyncMode};
 
 impl Actor {
     /// Runs one step of the source, and performs the actions that it returns.
@@ -128,15 +128,17 @@ impl Actor {
                 let Some((writes, then)) = next else {
                     break;
                 };
-                self.execution.merged(&writes, None);
-                self.write(cx, writes, false, Continuation::Target(then), effects);
+                let merge = Merge {
+                    then: Continuation::Target(then),
+                    ..Merge::in_background(writes)
+                };
+                self.merge(cx, merge, effects);
                 self.check_barrier(cx, effects);
             },
             TargetAction::CheckBarrier => self.check_barrier(cx, effects),
             TargetAction::DeleteEntries => self.drop_replica(cx, effects),
             TargetAction::MergeLate(writes) => {
-                self.execution.merged(&writes, None);
-                self.write_in_background(cx, writes, effects);
+                self.merge(cx, Merge::in_background(writes), effects)
             }
         }
     }
@@ -149,7 +151,13 @@ impl Actor {
         let totals = self.replica.totals();
         if let Some((phase, then)) = self.target.check_barrier(cx, &self.phase, totals, effects) {
             let record = self.record(&phase);
-            self.write(cx, [record], true, Continuation::Target(then), effects);
+            self.writer().write(
+                cx,
+                [record],
+                SyncMode::Forced,
+                Continuation::Target(then),
+                effects,
+            );
         }
     }
 }

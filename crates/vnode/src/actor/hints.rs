@@ -5,14 +5,14 @@ use rkv_messages::message::{Answer, Command};
 use rkv_storage::{Space, StoreKey};
 
 use super::elements::{Element, element_of};
-use super::reply::{PendingReply, bad_key, failed, send_reply};
-use super::writes::Continuation;
 use super::{Actor, Request};
 use crate::cx::Cx;
-use crate::effect::Effect;
+use crate::effect::{Effect, send_reply};
 use crate::replica_store::hint::Hint;
 use crate::replica_store::{Contents, Write};
+use crate::reply::{PendingReply, bad_key, failed};
 use crate::service::{Context, Decision, Vnode};
+use crate::writer::{Continuation, Merge, SyncMode};
 
 impl Actor {
     /// Executes a command as a fallback, on the key's hint instead of its data.
@@ -71,11 +71,12 @@ impl Actor {
         match write {
             Some(write) => {
                 let writes = record.into_iter().chain([write]);
-                self.write_then_reply(cx, writes, pending, None, effects);
+                self.writer().write_then_reply(cx, writes, pending, effects);
             }
             None => {
                 let then = Continuation::Answer(pending, None);
-                self.write_and_confirm(cx, record, false, then, effects);
+                self.writer()
+                    .write_and_confirm(cx, record, SyncMode::Configured, then, effects);
             }
         }
     }
@@ -141,7 +142,7 @@ impl Actor {
         match entries.map(hint).collect::<Result<Vec<_>, _>>() {
             Ok(writes) => {
                 let pending = PendingReply::stored(request.to, until_ms);
-                self.write_then_reply(cx, writes, pending, None, effects);
+                self.writer().write_then_reply(cx, writes, pending, effects);
             }
             Err(error) => send_reply(request.to, failed(&error), effects),
         }
@@ -154,12 +155,6 @@ impl Actor {
             .hint_delivery
             .pump(cx, self.id, contents, &mut self.ids, effects);
         // A fallback that has become an owner merges its hints into its own entries.
-        if writes
-            .iter()
-            .any(|write| self.replica.is_place_of(&write.key))
-        {
-            self.execution.merged(&writes, None);
-        }
-        self.write_in_background(cx, writes, effects);
+        self.merge(cx, Merge::in_background(writes), effects);
     }
 }

@@ -18,7 +18,6 @@ use rkv_ring::{DEFAULT_KEYSPACE, FlushWatermarks};
 use rkv_storage::{Batch, Error, Space, Store, StoreKey};
 
 use super::Actor;
-use super::writes::Continuation;
 use crate::background::Activity;
 use crate::cx::Cx;
 use crate::effect::Effect;
@@ -26,6 +25,7 @@ use crate::phase::Phase;
 use crate::replica_store::{PagedScan, StoredEntries, Write};
 use crate::service::Vnode;
 use crate::view::View;
+use crate::writer::{Continuation, SyncMode};
 
 /// The delay before an import starts over after a failure.
 const RETRY_DELAY_MS: u64 = 1_000;
@@ -131,7 +131,13 @@ impl Actor {
         let default = cx.view.default_of(self.id.service);
         let writes = self.convert_page(cx.store, page.unwrap_or_default(), &options, default)?;
         if !writes.is_empty() {
-            self.write(cx, writes, false, Continuation::Nothing, effects);
+            self.writer().write(
+                cx,
+                writes,
+                SyncMode::Configured,
+                Continuation::Nothing,
+                effects,
+            );
             if let Some(Effect::Write { batch, .. }) = effects.last_mut() {
                 // This only moves data, so a full store must accept it.
                 batch.without_values = true;

@@ -16,8 +16,8 @@ use rkv_storage::{Error, Store, StoreKey};
 use super::Actor;
 use super::commands::CommandEnv;
 use super::elements::element_of;
-use super::reply::failed;
 use crate::replica_store::Write;
+use crate::reply::failed;
 use crate::service::Decision;
 use crate::view::View;
 
@@ -121,7 +121,7 @@ impl Actor {
 
     /// Applies `writes` as one batch. Returns `reply`, or the reply that reports their failure.
     fn write_inline(&mut self, store: &dyn Store, writes: &[Write], reply: Answer) -> Answer {
-        if let Some(error) = writes.iter().find_map(|it| self.capacity_error(store, it)) {
+        if let Some(error) = self.capacity_error(store, writes) {
             return failed(&error);
         }
         match self.replica.write_all_inline(store, &*self.vnode, writes) {

@@ -8,11 +8,12 @@ use super::Actor;
 use super::calls::NEEDS_UPGRADE;
 use super::service_requests::send_page;
 use crate::cx::Cx;
-use crate::effect::{Effect, rejected, send_reply};
+use crate::effect::{Effect, send_reply};
 use crate::execution::Work;
 use crate::execution::call::{Caller, Mode, PendingCall};
 use crate::execution::job::{FinishedJob, JobId, JobKind, JobResult};
 use crate::fault::Fault;
+use crate::reply::rejected;
 use crate::service::PANICKED;
 use crate::service::transaction::Invocation;
 

@@ -11,14 +11,14 @@ use rkv_storage::fetch::Read;
 use rkv_storage::key_encoding::{HEADER_BYTES, after};
 use rkv_storage::{Error, Space, StoreKey};
 
-use super::reply::{bad_key, failed, send_reply};
 use super::{Actor, Request};
 use crate::cx::Cx;
-use crate::effect::{Effect, ReplyTo};
+use crate::effect::{Effect, send_reply};
 use crate::phase::Phase;
 use crate::repair::range_diff::FILL_BYTES;
 use crate::replica_store::hint::Hint;
 use crate::replica_store::{Contents, read_cost};
+use crate::reply::{ReplyTo, bad_key, failed};
 
 /// Maximum number of entries scanned for one reply.
 const MAX_SCANNED_ENTRIES: usize = 4096;

@@ -8,7 +8,6 @@ use rkv_ring::{NodeName, RingId};
 use rkv_storage::{Done, Error, Space, StoreKey};
 
 use super::Actor;
-use super::writes::Continuation;
 use crate::background::Activity;
 use crate::cx::Cx;
 use crate::effect::{Effect, is_writing};
@@ -16,6 +15,7 @@ use crate::phase::Phase;
 use crate::replica_store::OnFailure;
 use crate::replica_store::Page;
 use crate::replica_store::marks::{Mark, Since};
+use crate::writer::{Continuation, Merge, SyncMode};
 
 /// Marked entries, collected from several replicas.
 #[derive(Default)]
@@ -204,6 +204,7 @@ impl LockedReplica<'_> {
             .filter_map(|(key, change)| marks.clear(key, *change, issued_ms));
         let deletes = deletes.collect();
         self.actor
+            .writer()
             .write_in_background(self.cx, deletes, self.effects);
     }
 
@@ -260,15 +261,11 @@ impl LockedReplica<'_> {
         ) else {
             return Ok(false);
         };
-        if let Some(error) = writes
-            .iter()
-            .find_map(|it| actor.capacity_error(cx.store, it))
-        {
+        if let Some(error) = actor.capacity_error(cx.store, &writes) {
             return Err(error);
         }
-        actor.source.forward_merged(&writes, self.effects);
         writes.extend(hints.into_values());
-        actor.write_in_background(cx, writes, self.effects);
+        actor.merge(cx, Merge::in_background(writes), self.effects);
         Ok(true)
     }
 }
@@ -290,10 +287,14 @@ impl Actor {
                 .map(Some),
         };
         match writes {
-            Ok(Some(writes)) => self.write_in_background(cx, writes, effects),
-            Ok(None) => {
-                self.write_and_confirm(cx, None, true, Continuation::MarksRecovered, effects)
-            }
+            Ok(Some(writes)) => self.writer().write_in_background(cx, writes, effects),
+            Ok(None) => self.writer().write_and_confirm(
+                cx,
+                None,
+                SyncMode::Forced,
+                Continuation::MarksRecovered,
+                effects,
+            ),
             Err(error) => effects.push(Effect::Warn(error.to_string())),
         }
     }
@@ -320,7 +321,13 @@ impl Actor {
             return Err(format!("anti-entropy with {peer}"));
         }
         if let Some(began_ms) = proof.completed(cx, self.id) {
-            self.write_and_confirm(cx, None, true, Continuation::ProofSynced(began_ms), effects);
+            self.writer().write_and_confirm(
+                cx,
+                None,
+                SyncMode::Forced,
+                Continuation::ProofSynced(began_ms),
+                effects,
+            );
         }
         Err("earlier requests to time out".to_owned())
     }

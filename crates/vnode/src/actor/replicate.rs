@@ -10,17 +10,17 @@ use rkv_messages::message::Answer;
 use rkv_storage::Error;
 
 use super::Actor;
-use super::reply::{PendingReply, failed, rejected, send_reply};
-use super::writes::Continuation;
 use crate::cx::Cx;
-use crate::effect::Effect;
+use crate::effect::{Effect, send_reply};
 use crate::execution::Work;
 use crate::execution::call::{Caller, CommandReply, Mode, Outcome, Output, PendingCall};
 use crate::execution::output_gate::BatchProgress;
 use crate::execution::replications::{BatchOptions, Missing, Replication};
 use crate::fault::Fault;
 use crate::replica_store::Write;
+use crate::reply::{PendingReply, failed, rejected};
 use crate::service::Merged;
+use crate::writer::{Continuation, SyncMode};
 
 const FOREIGN_WRITE: &str = "the service wrote a key that does not belong to this partition";
 
@@ -118,10 +118,10 @@ impl Actor {
         let progress = replication.progress();
         let replications = &mut self.execution.replications;
         let number = replications.start(cx, self.id, replication, &mut self.ids, effects);
-        self.write(
+        self.writer().write(
             cx,
             writes,
-            false,
+            SyncMode::Configured,
             Continuation::Batch(number, gate),
             effects,
         );
@@ -158,10 +158,7 @@ impl Actor {
     }
 
     fn check_capacity(&self, cx: &Cx<'_>, writes: Vec<Write>) -> Result<Vec<Write>, Answer> {
-        match writes
-            .iter()
-            .find_map(|write| self.capacity_error(cx.store, write))
-        {
+        match self.capacity_error(cx.store, &writes) {
             Some(error) => Err(failed(&error)),
             None => Ok(writes),
         }
@@ -200,7 +197,13 @@ impl Actor {
         let hints =
             hints.filter_map(|(key, nodes)| self.contents().hint_of_key(cx, key, nodes, None).ok());
         let hints: Vec<Write> = hints.collect();
-        self.write(cx, hints, false, Continuation::Nothing, effects);
+        self.writer().write(
+            cx,
+            hints,
+            SyncMode::Configured,
+            Continuation::Nothing,
+            effects,
+        );
     }
 
     /// Merges the only entry of a command that another owner has executed.
@@ -228,15 +231,12 @@ impl Actor {
         effects: &mut Vec<Effect>,
     ) {
         match self.merged_writes(cx, entries) {
-            // Even without a change, the reply waits for the writes that are still in flight.
             Ok(writes) => {
                 self.execution
                     .confirmation
                     .record_write(pending.to.node(cx.view));
-                self.execution.merged(&writes, None);
-                let gate = self.source.forward_batch(&self.phase, &writes, effects);
-                let then = Continuation::Answer(pending, gate);
-                self.write_and_confirm(cx, writes, false, then, effects);
+                let (mut writer, execution) = self.split_writer();
+                writer.merge_batch(cx, writes, pending, execution, effects);
             }
             Err(rejection) => send_reply(pending.to, rejection, effects),
         }

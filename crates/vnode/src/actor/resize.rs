@@ -8,10 +8,9 @@ use rkv_messages::message::{Answer, VnodeId};
 use rkv_ring::PartitionCount;
 
 use super::drop_replica::Leaving;
-use super::reply::send_reply;
 use super::{Actor, Event};
 use crate::cx::Cx;
-use crate::effect::Effect;
+use crate::effect::{Effect, send_reply};
 use crate::execution::Completion;
 use crate::gc::sweep::Sweep;
 use crate::handoff::hint_delivery::HintDelivery;

@@ -3,7 +3,6 @@
 use rkv_ring::{Move, NodeName, Partition};
 
 use super::Actor;
-use super::writes::Continuation;
 use crate::cx::Cx;
 use crate::effect::Effect;
 use crate::execution::job::Callback;
@@ -11,6 +10,7 @@ use crate::execution::runner::Lifecycle;
 use crate::fault::Fault;
 use crate::phase::Phase;
 use crate::view::View;
+use crate::writer::Continuation;
 
 /// This node's assignment for a partition under one ring.
 #[derive(Debug, Clone, Copy, Default)]

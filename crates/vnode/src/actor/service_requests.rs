@@ -15,17 +15,17 @@ use rkv_storage::Store;
 use serde::Serialize;
 
 use super::calls::NOT_A_HANDLER;
-use super::reply::{PendingReply, rejected, send_reply};
-use super::writes::Continuation;
 use super::{Actor, ReplyTo, Request};
 use crate::cx::Cx;
-use crate::effect::Effect;
+use crate::effect::{Effect, send_reply};
 use crate::execution::call::{Caller, Mode, PendingCall};
 use crate::execution::job::{CoveragePage, JobKind};
 use crate::execution::owners::Owners;
 use crate::phase::Phase;
+use crate::reply::{PendingReply, rejected};
 use crate::service::Merged;
 use crate::service::partition_reader::{PartitionReader, position, user_key};
+use crate::writer::{Continuation, MergeListener, SyncMode};
 
 /// Replies with a page of a coverage call.
 pub(super) fn send_page(
@@ -89,8 +89,10 @@ impl Actor {
             VnodeRequest::Merge(entries) => self.merge_replicated(cx, entries, pending, effects),
             VnodeRequest::Hint(entries) => match self.fallback_writes(cx, &entries) {
                 Ok(writes) => {
-                    self.execution.merged(&writes, None);
-                    self.write_then_reply(cx, writes, pending, None, effects);
+                    if !writes.is_empty() {
+                        self.execution.merged(&writes, None);
+                    }
+                    self.writer().write_then_reply(cx, writes, pending, effects);
                 }
                 Err(rejection) => send_reply(pending.to, rejection, effects),
             },
@@ -206,7 +208,13 @@ impl Actor {
         if self.replica.in_flight() == 0 && gate.is_none() {
             return send_reply(pending.to, pending.reply, effects);
         }
-        self.write_and_confirm(cx, [], false, Continuation::Answer(pending, gate), effects);
+        self.writer().write_and_confirm(
+            cx,
+            [],
+            SyncMode::Configured,
+            Continuation::Answer(pending, gate),
+            effects,
+        );
     }
 
     /// Returns read access to the entries, or to the hints of a fallback.

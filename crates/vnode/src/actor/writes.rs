@@ -1,123 +1,38 @@
-//! Submits writes and runs their continuations when they complete or fail.
-//!
-//! Reads see in-flight writes, which can still fail. A replica confirms only entries that its store
-//! has, so a reply that relies on such a read must go through [`Actor::write_and_confirm`].
+//! Persists the phase, and runs the continuations of writes that have completed or failed.
 
 use bytes::Bytes;
-use rkv_messages::message::{Answer, Message, RequestId, SessionId};
-use rkv_ring::NodeName;
+use rkv_messages::message::Answer;
 use rkv_storage::{Batch, Error, Store};
 
 use super::Actor;
-use super::reply::{PendingReply, failed, failed_here, filled, send_reply};
 use crate::cx::Cx;
-use crate::effect::Effect;
-use crate::handoff::source::Gate;
-use crate::handoff::target::PendingAck;
+use crate::effect::{Effect, filled, send_reply};
 use crate::logs::KV;
 use crate::phase::{Phase, Record, phase_key};
 use crate::replica_store::Write;
-
-/// The action to take when a write completes.
-pub(super) enum Continuation {
-    Nothing,
-    /// Count a loss of entries as recorded.
-    LossRecorded,
-    /// End the recovery of lost marks.
-    MarksRecovered,
-    /// Complete the requested proof that began at this time.
-    ProofSynced(u64),
-    /// Send a reply. With a gate, wait until the handoff target has confirmed the forwarded write.
-    Answer(PendingReply, Option<Gate>),
-    /// Count the write towards the replication with this number, once the gate is open.
-    Batch(u64, Option<Gate>),
-    /// Confirm the write to the source of a handoff.
-    Target(PendingAck),
-    /// Tell the claimant that the handoff target is ready.
-    Forwarding {
-        session: SessionId,
-    },
-    /// Tell a peer that its entries are stored and synced.
-    Filled {
-        to: NodeName,
-        id: RequestId,
-        changed: u32,
-    },
-    /// Send a comparison result to a peer.
-    Compared {
-        to: NodeName,
-        message: Box<Message>,
-    },
-    /// Run `then` if the number of failed writes is still `failures`, and fail it otherwise.
-    UnlessFailed {
-        then: Box<Continuation>,
-        failures: u64,
-    },
-}
+use crate::reply::{failed, failed_here};
+use crate::writer::{Continuation, Merge, ReplicaWriter, SyncMode};
 
 impl Actor {
-    pub(super) fn write(
-        &mut self,
-        cx: &Cx<'_>,
-        writes: impl IntoIterator<Item = Write>,
-        sync: bool,
-        then: Continuation,
-        effects: &mut Vec<Effect>,
-    ) {
-        self.replica.marks.is_filling = matches!(
-            self.phase,
-            Phase::Receiving { .. } | Phase::CatchingUp { lost: true, .. }
-        );
-        let token = self
-            .replica
-            .write(cx.store, &*self.vnode, writes, sync, effects);
-        self.replica.marks.is_filling = false;
-        self.writes.push(token, then);
+    pub(super) fn writer(&mut self) -> ReplicaWriter<'_> {
+        self.split_writer().0
     }
 
-    /// Like [`Actor::write`], for a continuation that also confirms entries which the replica
-    /// seemed to have already. It fails if any write that is now in flight does.
-    pub(super) fn write_and_confirm(
-        &mut self,
-        cx: &Cx<'_>,
-        writes: impl IntoIterator<Item = Write>,
-        sync: bool,
-        then: Continuation,
-        effects: &mut Vec<Effect>,
-    ) {
-        let (then, failures) = (Box::new(then), self.writes.failures());
-        let then = Continuation::UnlessFailed { then, failures };
-        self.write(cx, writes, sync, then, effects);
+    /// Writes entries of another node. See [`ReplicaWriter::merge`].
+    pub(super) fn merge(&mut self, cx: &Cx<'_>, merge: Merge, effects: &mut Vec<Effect>) {
+        let (mut writer, execution) = self.split_writer();
+        writer.merge(cx, merge, execution, effects);
     }
 
-    /// Submits writes that nothing waits for, if there are any.
-    pub(super) fn write_in_background(
-        &mut self,
-        cx: &Cx<'_>,
-        writes: Vec<Write>,
-        effects: &mut Vec<Effect>,
-    ) {
-        if !writes.is_empty() {
-            self.write(cx, writes, false, Continuation::Nothing, effects);
-        }
-    }
-
-    /// Submits writes, and sends `pending` once they have completed and `gate` is open.
-    pub(super) fn write_then_reply(
-        &mut self,
-        cx: &Cx<'_>,
-        writes: impl IntoIterator<Item = Write>,
-        pending: PendingReply,
-        gate: Option<Gate>,
-        effects: &mut Vec<Effect>,
-    ) {
-        self.write(
-            cx,
-            writes,
-            false,
-            Continuation::Answer(pending, gate),
-            effects,
-        );
+    pub(super) fn split_writer(&mut self) -> (ReplicaWriter<'_>, &mut crate::execution::Execution) {
+        let writer = ReplicaWriter {
+            phase: &self.phase,
+            entries: &mut self.replica,
+            vnode: &mut *self.vnode,
+            source: &mut self.source,
+            pending: &mut self.writes,
+        };
+        (writer, &mut self.execution)
     }
 
     /// Returns the write that persists `phase`.
@@ -164,7 +79,8 @@ impl Actor {
             self.execution.invalidate();
         }
         self.phase = phase;
-        self.write(cx, [record], true, then, effects);
+        self.writer()
+            .write(cx, [record], SyncMode::Forced, then, effects);
     }
 
     /// Persists the phase chosen at startup before the first event, so that the next restart sees

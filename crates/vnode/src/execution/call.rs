@@ -7,7 +7,7 @@ use rkv_messages::handler::{BoxFuture, HandlerError};
 use rkv_messages::message::Answer;
 use rkv_messages::service::{CallExtras, CallScope};
 
-use crate::effect::ReplyTo;
+use crate::reply::ReplyTo;
 use crate::service::scheduled::Delivery;
 use crate::service::{CallDecision, Decision};
 

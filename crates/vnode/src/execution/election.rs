@@ -21,9 +21,10 @@ use rkv_storage::stall_factor;
 
 use super::owners::Owners;
 use crate::cx::Cx;
-use crate::effect::{Effect, ReplyTo, send_reply};
+use crate::effect::{Effect, send_reply};
 use crate::fault::Fault;
 use crate::ids::Ids;
+use crate::reply::ReplyTo;
 
 /// The interval at which an owner that has not granted the claim is asked again.
 const RESEND_MS: u64 = 100;

@@ -9,8 +9,8 @@ use rkv_messages::message::{Answer, RequestId, VnodeId};
 use rkv_ring::{NodeName, PartitionCount};
 
 use super::call::{Outcome, PendingCall};
-use crate::effect::{ReplyTo, rejected};
 use crate::metrics::services::ServiceCounters;
+use crate::reply::{ReplyTo, rejected};
 use crate::service::transaction::{EntrySource, Invocation};
 use crate::service::{Vnode, catch_panic};
 

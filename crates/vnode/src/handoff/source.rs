@@ -490,7 +490,7 @@ impl HandoffSource {
     ) -> Option<Gate> {
         if let Some(session) = self.session.as_mut().filter(|it| it.is_open()) {
             let mut items = ItemsWriter::new();
-            puts(writes).for_each(|(key, value)| items.push(key, value));
+            puts(writes.iter()).for_each(|(key, value)| items.push(key, value));
             if !items.is_empty() {
                 session.forward_items(items.finish(), effects);
             }
@@ -499,7 +499,11 @@ impl HandoffSource {
     }
 
     /// Forwards entries that were merged from a peer, and for which no client waits.
-    pub(crate) fn forward_merged(&mut self, writes: &[Write], effects: &mut Vec<Effect>) {
+    pub(crate) fn forward_merged<'a>(
+        &mut self,
+        writes: impl Iterator<Item = &'a Write>,
+        effects: &mut Vec<Effect>,
+    ) {
         if let Some(session) = self.session.as_mut().filter(|it| it.is_open()) {
             for (key, value) in puts(writes) {
                 session.forward(key, value, effects);
@@ -574,7 +578,8 @@ fn forwarding_phase(session: &HandoffOut) -> Phase {
     }
 }
 
-fn puts(writes: &[Write]) -> impl Iterator<Item = (&Bytes, &Bytes)> {
-    let writes = writes.iter();
+fn puts<'a>(
+    writes: impl Iterator<Item = &'a Write>,
+) -> impl Iterator<Item = (&'a Bytes, &'a Bytes)> {
     writes.filter_map(|write| Some((&write.key, write.value.as_ref()?)))
 }

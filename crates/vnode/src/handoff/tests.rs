@@ -10,10 +10,11 @@ use rkv_ring::{Epoch, Member, Ring, Status, moves};
 use rkv_storage::{Space, Store, StoreKey};
 
 use crate::actor::{Actor, Event, Request};
-use crate::effect::{Effect, ReplyTo};
+use crate::effect::Effect;
 use crate::fault::Fault;
 use crate::fixtures::{Fixture, ID};
 use crate::phase::Phase;
+use crate::reply::ReplyTo;
 use crate::service::{Context, Decision, Merged, Vnode};
 use crate::view::View;
 

@@ -10,7 +10,7 @@ use rkv_ring::{NodeName, RingId, Slot};
 use super::Host;
 use super::mailbox::Outbox;
 use crate::actor::{Event, Request};
-use crate::effect::ReplyTo;
+use crate::reply::ReplyTo;
 
 /// Maximum number of commands waiting for a newer ring.
 const MAX_PARKED: usize = 4096;

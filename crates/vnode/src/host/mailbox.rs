@@ -20,12 +20,13 @@ use super::{Host, HostEvents};
 use crate::actor::{Actor, CommandEnv, Event, PendingCommit, Request};
 use crate::background::{Activity, Slices};
 use crate::cx::Cx;
-use crate::effect::{Effect, ReplyTo};
+use crate::effect::Effect;
 use crate::execution::Work;
 use crate::execution::job::CommandCheck;
 use crate::gc::reaping::has_old_tombstones;
 use crate::phase::Phase;
 use crate::replica_store::MAX_QUEUED_WRITES;
+use crate::reply::ReplyTo;
 use crate::service::Service;
 use crate::view::View;
 

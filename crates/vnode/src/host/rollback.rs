@@ -13,9 +13,9 @@ use super::mailbox::Outbox;
 use super::opening::Opening;
 use super::{BootKind, Host};
 use crate::actor::{Event, Request};
-use crate::effect::ReplyTo;
 use crate::fault::Fault;
 use crate::history::{History, Stage};
+use crate::reply::ReplyTo;
 use crate::view::View;
 
 /// The number of peers that get each checkpoint at once. The others get it with their next probe.

@@ -15,8 +15,8 @@ use super::Host;
 use super::mailbox::Outbox;
 use super::runner::Task;
 use crate::actor::Event;
-use crate::effect::ReplyTo;
 use crate::execution::{Completion, Work};
+use crate::reply::ReplyTo;
 use crate::service::catch_panic;
 use crate::service::scheduled::Delivery;
 

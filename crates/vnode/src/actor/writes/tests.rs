@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rkv_messages::items::one_item;
-use rkv_messages::message::{Command, Role};
+use rkv_messages::message::{Command, Message, RequestId, Role};
+use rkv_ring::NodeName;
 use rkv_storage::engines::memory::Memory;
 use rkv_storage::store::commit::Writer;
 use rkv_storage::{Backend, Durability, Faults, Scan, Stats};

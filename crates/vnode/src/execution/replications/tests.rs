@@ -1,9 +1,9 @@
 use rkv_ring::Ring;
 
 use super::*;
-use crate::effect::rejected;
 use crate::execution::output_gate::OutputGate;
 use crate::fixtures::{Fixture, ID, VALUE, key};
+use crate::reply::rejected;
 
 /// An entry that is stored on `a`, and is being replicated to `b` and `c`.
 struct Scenario {

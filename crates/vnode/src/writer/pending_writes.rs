@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use rkv_storage::{Done, Error};
 
 /// The in-flight writes, each with a continuation `C`. They may complete in any order.
-pub(super) struct PendingWrites<C> {
+pub(crate) struct PendingWrites<C> {
     /// In token order.
     continuations: VecDeque<(u64, C)>,
     /// Callbacks that wait for all writes up to a token, in token order.
@@ -14,7 +14,7 @@ pub(super) struct PendingWrites<C> {
 }
 
 impl<C> PendingWrites<C> {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         PendingWrites {
             continuations: VecDeque::new(),
             waiters: Vec::new(),
@@ -23,26 +23,26 @@ impl<C> PendingWrites<C> {
     }
 
     /// Adds a write, whose `token` must exceed all earlier ones.
-    pub(super) fn push(&mut self, token: u64, continuation: C) {
+    pub(crate) fn push(&mut self, token: u64, continuation: C) {
         self.continuations.push_back((token, continuation));
     }
 
-    pub(super) fn oldest_token(&self) -> Option<u64> {
+    pub(crate) fn oldest_token(&self) -> Option<u64> {
         self.continuations.front().map(|(token, _)| *token)
     }
 
     /// Returns the number of writes that have failed.
-    pub(super) fn failures(&self) -> u64 {
+    pub(crate) fn failures(&self) -> u64 {
         self.failures
     }
 
     /// Counts the failure of an inline write, which was never added.
-    pub(super) fn count_inline_failure(&mut self) {
+    pub(crate) fn count_inline_failure(&mut self) {
         self.failures += 1;
     }
 
     /// Calls `done` when the writes now in flight have completed, or any write fails before that.
-    pub(super) fn after_all(&mut self, done: Done) {
+    pub(crate) fn after_all(&mut self, done: Done) {
         match self.continuations.back() {
             Some((token, _)) => self.waiters.push((*token, done)),
             None => done(Ok(())),
@@ -51,7 +51,7 @@ impl<C> PendingWrites<C> {
 
     /// Records the result of a write, calls the waiters that it decides, and returns its
     /// continuation if it has one.
-    pub(super) fn complete(&mut self, token: u64, result: &Result<(), Error>) -> Option<C> {
+    pub(crate) fn complete(&mut self, token: u64, result: &Result<(), Error>) -> Option<C> {
         let index = self.continuations.binary_search_by_key(&token, |it| it.0);
         let write = index.ok().and_then(|it| self.continuations.remove(it));
         let oldest = self.oldest_token().unwrap_or(u64::MAX);
