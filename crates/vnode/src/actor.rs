@@ -16,14 +16,7 @@
 //! - `writes`: continuations of completed writes.
 //! - `hints`: writes that owners missed.
 //! - `listing`: lists keys and collection elements.
-//!
-//! User-defined services, whose components are in `execution`:
-//!
-//! - `service_requests`: the requests that only they receive.
-//! - `calls`: admits commands, and decides when each runs.
-//! - `jobs`: runs a handler outside the lock.
-//! - `replicate`: stores and replicates a command's writes, and releases its output.
-//! - `scheduled`: timers and messages.
+//! - `service_requests`: passes the requests of user-defined services to `execution`.
 //!
 //! Ownership:
 //!
@@ -44,7 +37,6 @@
 //! - `report`: the progress of that work, for operators.
 //! - `step`: the current transfer steps, for the simulator.
 
-mod calls;
 mod catch_up;
 mod commands;
 mod drop_replica;
@@ -58,15 +50,12 @@ mod handoff;
 mod hints;
 mod import;
 mod inline;
-mod jobs;
 pub(crate) mod listing;
 mod marks;
 mod repair;
-mod replicate;
 mod report;
 mod resize;
 mod ring_change;
-mod scheduled;
 mod service_requests;
 mod slices;
 mod step;
@@ -78,8 +67,7 @@ use rkv_messages::message::{Message, ReplicaState, Totals, VnodeId};
 use rkv_ring::{ClusterId, NodeName, PartitionCount, RingId};
 use rkv_storage::{Error, Store};
 
-use crate::execution::runner::Runner;
-use crate::execution::{Completion, Execution};
+use crate::execution::Execution;
 use crate::gc::Collector;
 use crate::gc::reaping::Reaping;
 use crate::handoff::hint_delivery::HintDelivery;
@@ -185,10 +173,9 @@ impl Actor {
         vnode: Box<dyn Vnode>,
         seed: u64,
     ) -> Actor {
-        let mut execution = Box::<Execution>::default();
-        execution.runner = vnode.detach().map(Runner::new);
+        let handler = vnode.detach();
         let mut replica = ReplicaStore::new(id, partitions, vnode.cut());
-        replica.schedule.is_enabled = execution.runner.is_some();
+        replica.schedule.is_enabled = handler.is_some();
         Actor {
             id,
             cluster,
@@ -204,7 +191,7 @@ impl Actor {
             gates: Gates::default(),
             source: HandoffSource::new(id, seed),
             target: HandoffTarget::new(id),
-            execution,
+            execution: Box::new(Execution::new(handler)),
             hint_delivery: HintDelivery::default(),
             leaving: Leaving::default(),
             catch_up: None,
@@ -360,7 +347,7 @@ impl Actor {
             || self.gc.is_in_progress()
             || self.replica.next_buried().is_some()
             || !self.gates.is_empty()
-            || self.execution.needs_ticks
+            || self.execution.needs_ticks()
     }
 
     /// Returns whether the ring of `view` has not been applied yet. If so, [`Event::View`] must be
@@ -376,11 +363,11 @@ impl Actor {
             "the current ring must be applied first"
         );
         let may_postpone = cx.has_executor()
-            && !self.execution.needs_step
+            && !self.execution.needs_step()
             && self.serves_by_itself(cx.view)
             && matches!(event, Event::Command(_) | Event::Landed { .. });
         if cx.has_executor() {
-            self.execution.needs_step = !matches!(event, Event::Confirmed);
+            self.execution.request_step();
         }
         if self.is_closed {
             return self.closed_step(cx, event, effects);
@@ -391,10 +378,7 @@ impl Actor {
             Event::Message { from, message } => self.message(cx, from, *message, effects),
             Event::Landed { token, result } => self.landed(cx, token, result, effects),
             Event::Confirmed => self.advance_calls(cx, effects),
-            Event::Completed(Completion::Job(job)) => self.finish_job(cx, *job, effects),
-            Event::Completed(Completion::Delivery(key, result)) => {
-                self.delivery_ended(cx, key, result)
-            }
+            Event::Completed(completion) => self.work_completed(cx, completion, effects),
             Event::View => self.view_changed(cx, effects),
             Event::Tick => self.tick(cx, effects),
             Event::Slice(activity) => self.slice(cx, activity, effects),
@@ -477,7 +461,7 @@ impl Actor {
         self.pump_hints(cx, effects);
         self.run_purges(cx, effects);
         if cx.has_executor() {
-            self.execution.is_tick_due = true;
+            self.execution.tick();
         }
         if let Some(text) = self.vnode.take_failure() {
             cx.report_failure(self.id, &text);

@@ -5,8 +5,8 @@ use rkv_messages::message::{Answer, Message, RequestId};
 use rkv_ring::NodeName;
 use rkv_storage::Batch;
 
-use crate::execution::Work;
 use crate::reply::ReplyTo;
+use crate::service::work::Work;
 
 /// An action for the host to execute. Effects are executed in order.
 pub enum Effect {

@@ -12,106 +12,330 @@
 //! - No reply, message or future leaves before a majority has every write that its command could
 //!   see.
 //!
-//! The actor sequences these components, none of which can reach it:
+//! [`Execution`] sequences these components. The actor passes it events, and lends it the replica
+//! as a `Turn`. Nothing but the actor imports this module.
 //!
-//! - `owners`, `call`: the other owners, and a command with its result.
+//! - `turn`, `owners`: the replica and the other owners, during one step.
 //! - `election`: chooses the *executor*, the owner that runs the commands.
-//! - `confirmation`: holds commands until this replica has the writes of other owners.
+//! - `confirmation`, `read_barrier`: hold commands until this replica has other owners' writes.
 //! - `settlement`: ensures that a majority has the entries that this replica did not write itself.
-//! - `runner`, `job`: run a handler outside the actor's lock.
-//! - `replications`: sends each command's batch to the other owners.
-//! - `output_gate`: holds a command's output until the batches before it are on a majority.
+//! - `runner`: lends a handler to one job at a time. `inline` runs other vnodes.
+//! - `commits`: stores a command's batch. `replications` sends it to the other owners, and
+//!   `output_gate` holds the command's output until the batches before it are on a majority.
+//! - `scheduled`: timers and messages.
+//! - `coverage`: the pages of coverage calls.
+//!
+//! The sequence itself is here, in `requests` for what arrives, and in `commands` for what runs.
 
-pub(crate) mod call;
-pub(crate) mod confirmation;
-pub(crate) mod election;
-pub(crate) mod job;
-pub(crate) mod output_gate;
-pub(crate) mod owners;
-pub(crate) mod replications;
-pub(crate) mod runner;
-pub(crate) mod settlement;
+mod commands;
+mod commits;
+mod confirmation;
+mod coverage;
+mod election;
+mod inline;
+mod output_gate;
+mod owners;
+mod read_barrier;
+mod replications;
+mod requests;
+mod runner;
+mod scheduled;
+mod settlement;
+#[cfg(test)]
+mod tests;
+mod turn;
 
 use bytes::Bytes;
-use rkv_messages::handler::{BoxFuture, HandlerError};
-use rkv_ring::NodeName;
+use rkv_messages::message::{Answer, RequestId};
+use rkv_ring::{NodeName, RingId};
 
+use crate::effect::is_writing;
+use crate::fault::Fault;
+use crate::handoff::source::Gate;
+use crate::metrics::ServiceMetrics;
 use crate::repair::anti_entropy::Exchange;
-use crate::replica_store::Write;
-use crate::reply::ReplyTo;
-use crate::service::scheduled::Delivery;
+use crate::replica_store::{ReplicaStore, Write};
+use crate::service::call::Mode;
+use crate::service::job::{CommandCheck, DetachedVnode, JobId};
+use crate::service::lifecycle::CallbackQueue;
 use crate::writer::MergeListener;
 
-use call::Output;
+use commits::Commits;
 use confirmation::Confirmation;
-use election::Election;
-use job::{FinishedJob, Job};
-use output_gate::OutputGate;
-use replications::Replications;
+use election::{Candidate, Election};
+use owners::Owners;
 use runner::Runner;
-use settlement::Settlement;
+use scheduled::Dispatcher;
+use settlement::{Effort, Settlement, SettlingReplica};
 
-/// Work that the host starts once it holds no lock.
-pub enum Work {
-    /// Run a handler, then deliver [`Completion::Job`].
-    Job(Box<Job>),
-    /// Run a future.
-    Future(BoxFuture),
-    /// Run a future until the call's deadline, and reply with its result.
-    DeferredReply {
-        to: ReplyTo,
-        future: BoxFuture<Result<Bytes, HandlerError>>,
-        until_ms: u64,
-    },
-    /// Send a message, then deliver [`Completion::Delivery`].
-    Delivery(Delivery),
+pub(crate) use requests::{CallRequest, NOT_A_HANDLER};
+pub(crate) use turn::Turn;
+
+/// How long a command waits for this owner's claim before it is left to another owner.
+const MAX_CLAIM_WAIT_MS: u64 = 500;
+
+/// What the actor must do after an event of [`Execution`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[must_use]
+pub(crate) enum FollowUp {
+    Nothing,
+    /// Send the first request of an exchange that has just started.
+    PumpExchanges,
+    /// Advance the outgoing handoff, because the handler has decided whether it may start.
+    AdvanceHandoff,
 }
 
-/// The result of [`Work`].
-pub enum Completion {
-    /// A handler has returned.
-    Job(Box<FinishedJob>),
-    /// The delivery of the message under this store key has ended.
-    Delivery(Bytes, Result<(), String>),
+/// When [`Execution::advance`] must run next.
+#[derive(Default)]
+struct Wakeups {
+    /// Whether an event may have enabled a component to make progress.
+    needs_step: bool,
+    /// Whether time has passed or the view has changed since the batches were last reviewed.
+    is_tick_due: bool,
+    /// Whether a component waits for a time within about a second.
+    needs_ticks: bool,
 }
 
 /// The components of one replica. They stay idle for the key-value service.
 #[derive(Default)]
 pub(crate) struct Execution {
-    pub(crate) election: Election,
-    pub(crate) confirmation: Confirmation,
-    pub(crate) settlement: Settlement,
+    election: Election,
+    confirmation: Confirmation,
+    settlement: Settlement,
     /// `None` for a vnode that runs inline.
-    pub(crate) runner: Option<Runner>,
-    pub(crate) replications: Replications,
-    pub(crate) gate: OutputGate<Output>,
-    /// The store keys of the messages that were delivered, and have yet to be deleted.
-    pub(crate) delivered: Vec<Bytes>,
-    /// Whether an event may have enabled a component to make progress.
-    pub(crate) needs_step: bool,
-    /// Whether time has passed or the view has changed since the batches were last reviewed.
-    pub(crate) is_tick_due: bool,
-    /// Whether a component waits for a time within about a second.
-    pub(crate) needs_ticks: bool,
+    runner: Option<Runner>,
+    commits: Commits,
+    dispatcher: Dispatcher,
+    wakeups: Wakeups,
 }
 
+/// The sequence of a step.
 impl Execution {
-    /// Returns whether every batch of this executor has reached a majority or has failed.
-    pub(crate) fn is_drained(&self) -> bool {
-        self.gate.is_open() && !self.replications.awaits_majority()
+    /// `handler` is the instance that runs outside the actor's lock, if the vnode has one.
+    pub(crate) fn new(handler: Option<Box<dyn DetachedVnode>>) -> Execution {
+        Execution {
+            runner: handler.map(Runner::new),
+            ..Execution::default()
+        }
+    }
+
+    /// Lets each component make the progress that the last event has enabled, and starts at most
+    /// one command.
+    ///
+    /// The order matters:
+    ///
+    /// 1. Outputs come first. The election grants a claim only once the batches have ended, and a
+    ///    failed batch unsettles the replica.
+    /// 2. The election precedes settlement, because a new executor must settle again.
+    /// 3. Timers are queued before the read barrier advances, so that they join its next round.
+    /// 4. A command comes last, and only if nothing was written, because a volatile store does not
+    ///    show a write until the step has ended.
+    pub(crate) fn advance(&mut self, turn: &mut Turn<'_>) {
+        let cx = turn.cx;
+        self.wakeups.needs_step = false;
+        let is_tick = std::mem::take(&mut self.wakeups.is_tick_due) && !turn.is_closed;
+        if self.commits.advance(turn, is_tick).is_err() {
+            self.invalidate();
+        }
+        if turn.is_closed {
+            return self.advance_runner(turn, None);
+        }
+        let owners = Owners::of(cx.view, turn.id);
+        self.advance_election(turn, &owners);
+        if turn.is_serving() {
+            let effort = self.settling_effort(turn);
+            let replica = SettlingReplica::of(&turn.writer, &owners, effort);
+            (self.settlement).advance(cx.now_ms, replica, turn.ids, turn.effects);
+        }
+        self.advance_scheduled(turn, is_tick);
+        let mode = self.confirm_calls(turn, &owners);
+        if is_writing(turn.effects) {
+            self.wakeups.needs_step = true;
+        } else if self.runner.is_some() {
+            self.advance_runner(turn, mode);
+        } else if let Some(call) = mode.and_then(|mode| self.next_confirmed_call(turn, mode)) {
+            self.execute_inline(turn, call);
+        }
+        self.wakeups.needs_ticks = self.waits_for_time(turn);
+    }
+
+    fn advance_election(&mut self, turn: &mut Turn<'_>, owners: &Owners<'_>) {
+        let candidate = self.candidate(turn.is_serving(), turn.writer.entries, owners);
+        if !(self.election).advance(turn.cx, candidate, turn.ids, turn.effects) {
+            return;
+        }
+        if self.is_executor() {
+            self.invalidate();
+        } else if let Some(runner) = &mut self.runner {
+            runner.invalidate();
+        }
+    }
+
+    fn candidate<'a>(
+        &self,
+        is_serving: bool,
+        entries: &'a ReplicaStore,
+        owners: &'a Owners<'a>,
+    ) -> Candidate<'a> {
+        Candidate {
+            owners,
+            is_serving,
+            has_calls: self.confirmation.len() > 0,
+            have_batches_ended: self.have_batches_ended(),
+            hints: entries.addressed(),
+        }
+    }
+
+    fn advance_scheduled(&mut self, turn: &mut Turn<'_>, is_tick: bool) {
+        if self.is_settled_executor(turn) && scheduled::may_start(turn.cx) {
+            while let Some(timer) = scheduled::next_timer(turn) {
+                self.confirmation.push(timer);
+            }
+            while let Some(delivery) = self.dispatcher.next_message(turn) {
+                self.commits.send_behind_batches(delivery);
+                self.wakeups.needs_step = true;
+            }
+        }
+        let Some(delivered) = self.dispatcher.take_delivered(turn, is_tick) else {
+            return;
+        };
+        if self.is_executor() {
+            self.write_unawaited(turn, delivered.tombstones(turn));
+        }
+        delivered.retry_remaining(turn);
+    }
+
+    /// Advances the read barrier, and rejects the commands that cannot run here in time. Returns
+    /// the mode in which confirmed commands may run now, if any.
+    fn confirm_calls(&mut self, turn: &mut Turn<'_>, owners: &Owners<'_>) -> Option<Mode> {
+        let now_ms = turn.cx.now_ms;
+        let is_cut_off = turn.is_serving() && !owners.has_live_majority();
+        let max_wait_ms = if self.is_executor() || is_cut_off {
+            let failures = turn.writer.pending.failures();
+            (self.confirmation).advance(now_ms, owners, failures, turn.ids, turn.effects);
+            u64::MAX
+        } else if self.election.is_claiming() {
+            MAX_CLAIM_WAIT_MS
+        } else {
+            self.confirmation.suspend();
+            0
+        };
+        while let Some(call) = self.confirmation.pop_overdue(now_ms, max_wait_ms) {
+            self.reject(turn, call.caller, Answer::Busy);
+        }
+        match is_cut_off {
+            true => Some(Mode::ReadOnly),
+            false => self.is_settled_executor(turn).then_some(Mode::Executor),
+        }
+    }
+
+    fn has_settled(&self, turn: &Turn<'_>) -> bool {
+        self.settlement.is_settled() || turn.cx.settings.fault.active() == Fault::ExecuteUnsettled
+    }
+
+    fn is_settled_executor(&self, turn: &Turn<'_>) -> bool {
+        self.is_executor() && self.has_settled(turn)
+    }
+
+    fn settling_effort(&self, turn: &Turn<'_>) -> Effort {
+        let has_commands = self.confirmation.len() > 0 || self.has_scheduled_work(turn);
+        match self.is_executor() {
+            true if has_commands => Effort::Immediate,
+            true if self.runner.is_some() => Effort::ExchangeWhenIdle,
+            _ => Effort::CompareWhenIdle,
+        }
+    }
+
+    fn has_scheduled_work(&self, turn: &Turn<'_>) -> bool {
+        (self.is_executor() && scheduled::is_due_soon(turn)) || self.dispatcher.has_delivered()
+    }
+
+    fn waits_for_time(&self, turn: &Turn<'_>) -> bool {
+        let now_ms = turn.cx.now_ms;
+        let is_settling = || self.settling_effort(turn) != Effort::CompareWhenIdle;
+        self.confirmation.is_in_progress()
+            || !self.commits.is_empty()
+            || self.election.needs_ticks(now_ms)
+            || self.settlement.awaits_idleness(now_ms)
+            || (!self.settlement.is_settled() && is_settling())
+            || self.queued_jobs() > 0
+            || self.has_scheduled_work(turn)
+    }
+
+    fn queued_jobs(&self) -> usize {
+        self.runner.as_ref().map_or(0, Runner::queued)
+    }
+}
+
+/// Events of the replica.
+impl Execution {
+    /// Has [`Execution::advance`] run after the current event.
+    pub(crate) fn request_step(&mut self) {
+        self.wakeups.needs_step = true;
     }
 
     /// Leaves the next step to a tick if the replica only stores another executor's batches.
     pub(crate) fn postpone_idle_step(&mut self) {
-        let is_idle = |runner: &Runner| runner.queued() == 0 && runner.busy_since_ms().is_none();
         if self.election.is_idle()
             && !self.confirmation.is_in_progress()
-            && self.replications.is_empty()
-            && self.gate.is_empty()
-            && self.runner.as_ref().is_none_or(is_idle)
+            && self.commits.is_empty()
+            && self.runner.as_ref().is_none_or(Runner::is_idle)
         {
-            (self.needs_step, self.needs_ticks) = (false, true);
+            self.wakeups.needs_step = false;
+            self.wakeups.needs_ticks = true;
         }
+    }
+
+    /// Records that time has passed, or that the view has changed.
+    pub(crate) fn tick(&mut self) {
+        self.wakeups.is_tick_due = true;
+    }
+
+    /// Passes another node's reply to the component that awaits it. Returns `None` if none does.
+    pub(crate) fn handle_reply(
+        &mut self,
+        turn: &mut Turn<'_>,
+        id: RequestId,
+        reply: &Answer,
+    ) -> Option<FollowUp> {
+        let entries = &*turn.writer.entries;
+        if let Some(must_sync) = self.confirmation.handle_reply(id, reply, turn.id, entries) {
+            return Some(match must_sync {
+                true => FollowUp::PumpExchanges,
+                false => FollowUp::Nothing,
+            });
+        }
+        if self.commits.handle_reply(turn, id, reply) {
+            return Some(FollowUp::Nothing);
+        }
+        if let Some(peer) = self.settlement.peer_of(id) {
+            let owners = Owners::of(turn.cx.view, turn.id);
+            let replica = SettlingReplica::of(&turn.writer, &owners, self.settling_effort(turn));
+            self.settlement.handle_reply(peer, reply, replica);
+            return Some(FollowUp::PumpExchanges);
+        }
+        let is_vote = self.election.handle_reply(turn.cx.now_ms, id, reply);
+        is_vote.then_some(FollowUp::Nothing)
+    }
+
+    /// Records the end of an attempt to deliver the message under the store key `key`.
+    pub(crate) fn delivery_ended(
+        &mut self,
+        turn: &mut Turn<'_>,
+        key: Bytes,
+        result: Result<(), String>,
+    ) {
+        self.dispatcher.delivery_ended(turn, key, result);
+    }
+
+    /// Records that the local write of a batch has completed. It counts once `gate` is open.
+    pub(crate) fn batch_written(&mut self, number: u64, gate: Option<Gate>) {
+        self.commits.written(number, gate);
+    }
+
+    /// Records that the local write of a batch has failed.
+    pub(crate) fn batch_failed(&mut self, number: u64, error: String) {
+        self.commits.write_failed(number, error);
     }
 
     /// Records that any entry may have changed, or may be missing from a majority.
@@ -128,10 +352,89 @@ impl Execution {
         self.invalidate();
     }
 
+    /// Has the waiting commands routed again, unless they have arrived under `ring`.
+    pub(crate) fn reroute_calls(&mut self, turn: &mut Turn<'_>, ring: Option<RingId>) {
+        for call in self.confirmation.reset(ring) {
+            self.reject(turn, call.caller, Answer::NotOwner(turn.cx.view.id()));
+        }
+    }
+
+    /// Gives up the role of executor, because successors take over the replica.
+    pub(crate) fn close(&mut self, turn: &mut Turn<'_>) {
+        self.reroute_calls(turn, None);
+        self.election.resign();
+        self.invalidate();
+        self.wakeups.needs_ticks = false;
+    }
+
+    /// Takes over the batches of a closed `predecessor` whose keys satisfy `is_mine`.
+    pub(crate) fn take_over(
+        &mut self,
+        predecessor: &mut Execution,
+        is_mine: impl Fn(&Bytes) -> bool,
+    ) {
+        self.commits.take_over(&mut predecessor.commits, is_mine);
+    }
+
+    /// Records that a job reads `key`, or a range for `None`. Returns `false` if it was aborted.
+    pub(crate) fn record_read(&mut self, id: JobId, key: Option<&Bytes>) -> bool {
+        let runner = self.runner.as_mut();
+        runner.is_some_and(|runner| runner.record_read(id, key))
+    }
+
     /// Returns the exchanges for which commands wait.
     pub(crate) fn exchanges_mut(&mut self) -> impl Iterator<Item = &mut Exchange> {
         let confirming = self.confirmation.exchange_mut().into_iter();
         confirming.chain(self.settlement.exchange_mut())
+    }
+
+    /// Returns the queue of a handler's lifecycle callbacks.
+    pub(crate) fn callbacks_mut(&mut self) -> Option<&mut CallbackQueue> {
+        self.runner.as_mut().map(Runner::callbacks_mut)
+    }
+}
+
+/// Status.
+impl Execution {
+    pub(crate) fn is_executor(&self) -> bool {
+        self.election.is_executor()
+    }
+
+    /// Returns whether [`Execution::advance`] must run before the next event.
+    pub(crate) fn needs_step(&self) -> bool {
+        self.wakeups.needs_step
+    }
+
+    pub(crate) fn needs_ticks(&self) -> bool {
+        self.wakeups.needs_ticks
+    }
+
+    /// Returns whether every batch of this executor has reached a majority or has failed.
+    pub(crate) fn have_batches_ended(&self) -> bool {
+        self.commits.have_batches_ended()
+    }
+
+    /// Returns whether a reply, message or future waits for a batch.
+    pub(crate) fn holds_outputs(&self) -> bool {
+        self.commits.holds_outputs()
+    }
+
+    /// Returns whether the job `id` has this replica's handler.
+    pub(crate) fn is_running(&self, id: JobId) -> bool {
+        self.runner
+            .as_ref()
+            .is_some_and(|runner| runner.is_running(id))
+    }
+
+    /// Returns `None` unless the vnode is an idle handler.
+    pub(crate) fn command_check(&self) -> Option<CommandCheck> {
+        self.runner.as_ref()?.command_check()
+    }
+
+    /// Adds this replica's share to the metrics of its service.
+    pub(crate) fn add_to(&self, metrics: &mut ServiceMetrics) {
+        metrics.queued += (self.confirmation.len() + self.queued_jobs()) as u64;
+        metrics.executors += u64::from(self.is_executor());
     }
 }
 

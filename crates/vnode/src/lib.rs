@@ -83,8 +83,6 @@ mod writer;
 
 #[doc(hidden)]
 pub use compat::*;
-#[doc(hidden)]
-pub use execution::job::DetachedVnode;
 pub use fault::Fault;
 #[doc(hidden)]
 pub use host::runner::Task;
@@ -95,6 +93,8 @@ pub use phase::Phase;
 pub use rkv_messages::handler::{Entries, Handler, HandlerError};
 pub use router::Router;
 pub use service::handler::HandlerService;
+#[doc(hidden)]
+pub use service::job::DetachedVnode;
 #[doc(hidden)]
 pub use service::scheduled::{Delivery, is_scheduled};
 pub use service::{

@@ -6,7 +6,6 @@
 //! - `schedule`: when a serving replica compares itself with which peer.
 //! - `backfill`: sends all entries to the other owners while a keyspace's n changes.
 //! - [`catch_up`]: when a recovering replica counts towards read quorums again.
-//! - `read_barrier`: when an owner may execute a command of a user-defined service.
 
 pub mod anti_entropy;
 pub(crate) mod backfill;
@@ -14,5 +13,4 @@ pub mod catch_up;
 pub(crate) mod chunk_diff;
 pub mod merkle_diff;
 pub mod range_diff;
-pub(crate) mod read_barrier;
 pub(crate) mod schedule;

@@ -13,16 +13,21 @@
 //! itself implements the equivalents of `is_empty`, `delete` and the fold.
 //!
 //! - [`handler`]: hosts a [`Handler`](crate::Handler) on these traits.
+//! - `call`, `job`, `lifecycle`, `work`: a command, and the calls of a handler outside the lock.
 //! - `transaction`: buffers a handler's writes.
 //! - `scheduled`: the stored form of its timers, messages and receipts.
 //! - [`partition_reader`]: reads a service's entries by prefix.
 //! - [`ping`]: a minimal service.
 
+pub(crate) mod call;
 pub mod handler;
+pub(crate) mod job;
+pub(crate) mod lifecycle;
 pub mod partition_reader;
 pub mod ping;
 pub(crate) mod scheduled;
 pub(crate) mod transaction;
+pub(crate) mod work;
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -33,7 +38,7 @@ use rkv_messages::message::{Answer, Command, ServiceId};
 use rkv_quorum::clock::Timestamp;
 use rkv_ring::{FlushWatermarks, NodeName, Partition};
 
-use crate::execution::job::DetachedVnode;
+use crate::service::job::DetachedVnode;
 use crate::service::partition_reader::PartitionReader;
 
 #[doc(hidden)]

@@ -17,9 +17,10 @@ use super::listing::KeyQuery;
 use super::{Actor, Request};
 use crate::cx::Cx;
 use crate::effect::{Effect, send_reply};
+use crate::execution::CallRequest;
 use crate::fault::Fault;
 use crate::phase::Phase;
-use crate::replica_store::{ReplicaStore, Write};
+use crate::replica_store::Write;
 use crate::reply::{PendingReply, bad_key, failed, rejected};
 use crate::service::{Context, Decision, Vnode};
 use crate::view::View;
@@ -102,14 +103,16 @@ impl Actor {
         if !self.may_answer(cx, request.role) {
             return send_reply(request.to, Answer::NotOwner(cx.view.id()), effects);
         }
-        if cx.has_executor() && matches!(request.command, Command::Custom(_)) {
-            return self.call(
-                cx,
-                request,
-                CallScope::default(),
-                CallExtras::default(),
-                effects,
-            );
+        if cx.has_executor()
+            && let Command::Custom(command) = &request.command
+        {
+            let call = CallRequest {
+                key: request.body.clone(),
+                command: command.clone(),
+                scope: CallScope::default(),
+                extras: CallExtras::default(),
+            };
+            return self.call(cx, call, request, effects);
         }
         let writes = matches!(
             request.command,
@@ -147,9 +150,10 @@ impl Actor {
             {
                 send_reply(request.to, bad_key(), effects);
             }
+            // An executor replicates a batch of one entry in this form, which every release accepts.
             Command::Repair { key } if !cx.is_coordinated => {
                 let pending = PendingReply::stored(request.to, until_ms);
-                self.merge_replicated_entry(cx, (key, request.body), pending, effects);
+                self.merge_replicated_entry(cx, key, request.body, pending, effects);
             }
             _ => self.execute_locally(cx, request, effects),
         }
@@ -242,7 +246,7 @@ impl Actor {
         body: Bytes,
     ) -> Decision {
         self.counters.commands_handled += 1;
-        self.with_context(env, |vnode, context, _| {
+        self.with_context(env, |vnode, context| {
             vnode.handle_command(context, command, body)
         })
     }
@@ -250,7 +254,7 @@ impl Actor {
     pub(super) fn with_context<T>(
         &mut self,
         env: CommandEnv<'_>,
-        call: impl FnOnce(&mut dyn Vnode, &Context<'_>, &ReplicaStore) -> T,
+        call: impl FnOnce(&mut dyn Vnode, &Context<'_>) -> T,
     ) -> T {
         let CommandEnv {
             view,
@@ -270,7 +274,7 @@ impl Actor {
             held: &lookup,
             look: &look,
         };
-        call(&mut *self.vnode, &context, replica)
+        call(&mut *self.vnode, &context)
     }
 
     pub(super) fn capacity_error(&self, store: &dyn Store, writes: &[Write]) -> Option<Error> {

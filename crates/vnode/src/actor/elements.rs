@@ -50,7 +50,7 @@ impl Actor {
         decision: &Decision,
     ) -> Option<Decision> {
         let element = element.filter(|_| !matches!(decision, Decision::Answer(..)))?;
-        self.with_context(env, |vnode, context, _| {
+        self.with_context(env, |vnode, context| {
             vnode.update_record(context, &element.key, &element.entry)
         })
     }

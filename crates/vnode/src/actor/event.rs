@@ -8,8 +8,8 @@ use rkv_storage::steps::{Step, StepKind};
 
 use crate::background::{Activity, has_page};
 use crate::cx::Cx;
-use crate::execution::Completion;
 use crate::reply::ReplyTo;
+use crate::service::work::Completion;
 
 /// A command for a replica, with its reply address.
 pub struct Request {

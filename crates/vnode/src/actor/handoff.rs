@@ -9,10 +9,10 @@ use rkv_ring::NodeName;
 use super::Actor;
 use crate::cx::Cx;
 use crate::effect::Effect;
-use crate::execution::runner::Lifecycle;
 use crate::handoff::source::{HandoffSource, SourceActions, SourceReplica};
 use crate::handoff::target::{Preparation, TargetAction, TargetReplica};
 use crate::replica_store::Contents;
+use crate::service::lifecycle::Lifecycle;
 use crate::writer::{Continuation, Merge, SyncMode};
 
 impl Actor {
@@ -28,7 +28,7 @@ impl Actor {
             entries: &self.replica,
             lifecycle: Lifecycle {
                 vnode: &mut *self.vnode,
-                runner: self.execution.runner.as_mut(),
+                queue: self.execution.callbacks_mut(),
             },
             ids: &mut self.ids,
             reap_watermark: self.gc.reaping.watermark(),

@@ -11,13 +11,14 @@ use super::drop_replica::Leaving;
 use super::{Actor, Event};
 use crate::cx::Cx;
 use crate::effect::{Effect, send_reply};
-use crate::execution::Completion;
+use crate::execution::Execution;
 use crate::gc::sweep::Sweep;
 use crate::handoff::hint_delivery::HintDelivery;
 use crate::phase::{Phase, Record};
 use crate::repair::backfill::Backfill;
 use crate::repair::schedule::RepairSchedule;
 use crate::service::Vnode;
+use crate::service::work::Completion;
 
 /// The parameters of a replica that takes over slots from closed replicas.
 pub(crate) struct Successor {
@@ -43,10 +44,7 @@ impl Actor {
         self.is_closed = true;
         self.set_started(false);
         self.applied_ring = None;
-        self.reroute_calls(cx, effects);
-        self.execution.election.resign();
-        self.execution.invalidate();
-        self.execution.needs_ticks = false;
+        self.with_execution(cx, effects, Execution::close);
         self.source.take_session();
         self.target.end_session();
         self.catch_up = None;
@@ -76,7 +74,7 @@ impl Actor {
                 self.gates.fail_writes(cx.view.id(), effects);
             }
             Event::Confirmed => self.advance_calls(cx, effects),
-            Event::Completed(Completion::Job(job)) => self.finish_job(cx, *job, effects),
+            Event::Completed(job @ Completion::Job(_)) => self.work_completed(cx, job, effects),
             _ => {}
         }
     }
@@ -115,10 +113,9 @@ impl Actor {
         for predecessor in predecessors {
             let replica = &successor.replica;
             let is_mine = |key: &bytes::Bytes| replica.is_place_of(key);
-            let execution = &mut successor.execution;
-            (execution.replications).take_over(&mut predecessor.execution.replications, is_mine);
-            // An output may depend on the batches of any successor, so the first takes them all.
-            execution.gate.append(&mut predecessor.execution.gate);
+            successor
+                .execution
+                .take_over(&mut predecessor.execution, is_mine);
             successor.counters.repairs += std::mem::take(&mut predecessor.counters.repairs);
         }
         successor

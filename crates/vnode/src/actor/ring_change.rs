@@ -5,10 +5,10 @@ use rkv_ring::{Move, NodeName, Partition};
 use super::Actor;
 use crate::cx::Cx;
 use crate::effect::Effect;
-use crate::execution::job::Callback;
-use crate::execution::runner::Lifecycle;
 use crate::fault::Fault;
 use crate::phase::Phase;
+use crate::service::job::Callback;
+use crate::service::lifecycle::Lifecycle;
 use crate::view::View;
 use crate::writer::Continuation;
 
@@ -46,7 +46,9 @@ impl Actor {
     /// Applies the current ring to the replica.
     pub(super) fn view_changed(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
         self.applied_ring = Some(cx.view.id());
-        self.reroute_calls(cx, effects);
+        self.with_execution(cx, effects, |execution, turn| {
+            execution.reroute_calls(turn, Some(cx.view.id()));
+        });
         let cluster = cx.view.id().cluster;
         if !cx.has_entries {
             // Without entries there is nothing to hand off or lose, so ownership applies
@@ -90,7 +92,7 @@ impl Actor {
         self.execution.invalidate();
         let lifecycle = Lifecycle {
             vnode: &mut *self.vnode,
-            runner: self.execution.runner.as_mut(),
+            queue: self.execution.callbacks_mut(),
         };
         lifecycle.notify(if is_started {
             Callback::Start

@@ -1,50 +1,67 @@
-//! Handles the requests that only user-defined services receive: calls, the requests of other
-//! owners, and the pages of coverage calls.
-
-use std::collections::BTreeMap;
+//! Checks the requests that only user-defined services receive, and lends the replica to
+//! [`Execution`] for them and for its other events.
 
 use bytes::Bytes;
-use rkv_messages::MAX_BODY;
-use rkv_messages::coverage::{EntryPage, PageRange};
-use rkv_messages::machine::check_size;
-use rkv_messages::message::{Answer, Command, Role};
-use rkv_messages::service::{
-    CallExtras, CallScope, StoredTotals, UNKNOWN_REQUEST, VnodeRequest, pack, unpack,
-};
+use rkv_messages::message::{Answer, Command, RequestId, Role};
+use rkv_messages::service::{UNKNOWN_REQUEST, VnodeRequest, unpack};
 use rkv_storage::Store;
-use serde::Serialize;
 
-use super::calls::NOT_A_HANDLER;
-use super::{Actor, ReplyTo, Request};
+use super::{Actor, Request};
 use crate::cx::Cx;
 use crate::effect::{Effect, send_reply};
-use crate::execution::call::{Caller, Mode, PendingCall};
-use crate::execution::job::{CoveragePage, JobKind};
-use crate::execution::owners::Owners;
+use crate::execution::{CallRequest, Execution, FollowUp, NOT_A_HANDLER, Turn};
 use crate::phase::Phase;
 use crate::reply::{PendingReply, rejected};
-use crate::service::Merged;
-use crate::service::partition_reader::{PartitionReader, position, user_key};
-use crate::writer::{Continuation, MergeListener, SyncMode};
-
-/// Replies with a page of a coverage call.
-pub(super) fn send_page(
-    to: ReplyTo,
-    page: Result<impl Serialize, Answer>,
-    effects: &mut Vec<Effect>,
-) {
-    let checked = |body: Bytes| check_size("the page", body.len(), MAX_BODY).map(|()| body);
-    match page.and_then(|page| checked(pack(&page)).map_err(rejected)) {
-        Ok(body) => effects.push(Effect::Answer {
-            to,
-            answer: Answer::Custom(Bytes::new()),
-            body,
-        }),
-        Err(rejection) => send_reply(to, rejection, effects),
-    }
-}
+use crate::service::job::JobId;
+use crate::service::partition_reader::PartitionReader;
+use crate::service::work::Completion;
+use crate::writer::ReplicaWriter;
 
 impl Actor {
+    /// Returns whether this replica is the one that runs its partition's commands.
+    #[doc(hidden)]
+    pub fn is_executor(&self) -> bool {
+        self.execution.is_executor()
+    }
+
+    pub(super) fn with_execution<T>(
+        &mut self,
+        cx: &Cx<'_>,
+        effects: &mut Vec<Effect>,
+        handle: impl FnOnce(&mut Execution, &mut Turn<'_>) -> T,
+    ) -> T {
+        let mut turn = Turn {
+            cx,
+            id: self.id,
+            is_closed: self.is_closed,
+            is_importing: self.is_importing(),
+            reap_watermark: self.gc.reaping.watermark(),
+            writer: ReplicaWriter {
+                phase: &self.phase,
+                entries: &mut self.replica,
+                vnode: &mut *self.vnode,
+                source: &mut self.source,
+                pending: &mut self.writes,
+            },
+            ids: &mut self.ids,
+            effects,
+            commands_handled: &mut self.counters.commands_handled,
+        };
+        handle(&mut self.execution, &mut turn)
+    }
+
+    fn follow_up(&mut self, cx: &Cx<'_>, follow_up: FollowUp, effects: &mut Vec<Effect>) {
+        match follow_up {
+            FollowUp::Nothing => {}
+            FollowUp::PumpExchanges => self.pump_exchanges(cx, effects),
+            FollowUp::AdvanceHandoff => {
+                self.step_source(cx, effects, |source, replica, effects| {
+                    source.tick(cx, replica, effects)
+                })
+            }
+        }
+    }
+
     /// Handles a command that carries a [`VnodeRequest`].
     pub(super) fn service_request(
         &mut self,
@@ -58,81 +75,15 @@ impl Actor {
         if let Err(rejection) = self.check_request(cx, &decoded, request.role) {
             return send_reply(request.to, rejection, effects);
         }
-        let pending = PendingReply::stored(request.to.clone(), request.until_ms(cx));
-        let as_call = |key, command| Request {
-            command: Command::Custom(command),
-            body: key,
-            ..request
-        };
-        match decoded {
-            VnodeRequest::Call {
-                key,
-                command,
-                scope,
-            } => {
-                self.call(
-                    cx,
-                    as_call(key, command),
-                    scope,
-                    CallExtras::default(),
-                    effects,
-                );
-            }
-            VnodeRequest::CallWith {
-                key,
-                command,
-                scope,
-                extras,
-            } => {
-                self.call(cx, as_call(key, command), scope, extras, effects);
-            }
-            VnodeRequest::Merge(entries) => self.merge_replicated(cx, entries, pending, effects),
-            VnodeRequest::Hint(entries) => match self.fallback_writes(cx, &entries) {
-                Ok(writes) => {
-                    if !writes.is_empty() {
-                        self.execution.merged(&writes, None);
-                    }
-                    self.writer().write_then_reply(cx, writes, pending, effects);
-                }
-                Err(rejection) => send_reply(pending.to, rejection, effects),
-            },
-            VnodeRequest::Claim { rank, skipped } => {
-                let owners = Owners::of(cx.view, self.id);
-                self.with_election(cx, &owners, |election, candidate, _| {
-                    election.handle_claim(cx, candidate, pending.to, rank, &skipped, effects);
+        match CallRequest::of(decoded) {
+            Ok(call) => self.call(cx, call, request, effects),
+            Err(other) => {
+                let until_ms = request.until_ms(cx);
+                let pending = PendingReply::stored(request.to, until_ms);
+                self.with_execution(cx, effects, |execution, turn| {
+                    execution.handle_request(turn, other, pending);
                 });
             }
-            VnodeRequest::Nominate => self.execution.election.nominated(),
-            VnodeRequest::Mark => {
-                // This frequent request changes nothing.
-                self.execution.needs_step = false;
-                let peer = pending.to.node(cx.view);
-                let confirmation = &self.execution.confirmation;
-                let sequence = confirmation.sequence_for(peer, cx.settings.boot, &self.replica);
-                send_reply(pending.to, Answer::Custom(pack(&sequence)), effects);
-            }
-            VnodeRequest::Totals => self.report_totals(cx, pending, effects),
-            VnodeRequest::Read(range) => send_page(pending.to, self.read_page(cx, &range), effects),
-            VnodeRequest::Cover {
-                range,
-                query,
-                others,
-            } => match self.merged_page(cx, &range, others) {
-                Ok(EntryPage { entries, next }) => {
-                    let PendingReply { to, until_ms, .. } = pending;
-                    self.cover(
-                        CoveragePage {
-                            to,
-                            query,
-                            entries,
-                            next,
-                            until_ms,
-                        },
-                        effects,
-                    );
-                }
-                Err(rejection) => send_reply(pending.to, rejection, effects),
-            },
         }
     }
 
@@ -160,123 +111,106 @@ impl Actor {
         }
     }
 
-    /// Handles a [`Command::Custom`], whose body is its key.
+    /// Handles `call`, which `request` has carried.
     pub(super) fn call(
         &mut self,
         cx: &Cx<'_>,
+        call: CallRequest,
         request: Request,
-        scope: CallScope,
-        extras: CallExtras,
         effects: &mut Vec<Effect>,
     ) {
-        let until_ms = request.until_ms(cx);
-        let command = match request.command {
-            Command::Custom(command) if cx.has_executor() => command,
-            _ if extras.id.is_some() => {
-                return send_reply(request.to, rejected(NOT_A_HANDLER), effects);
-            }
-            _ => return self.decide(cx, request, effects),
-        };
-        let mode = if request.role == Role::Fallback {
-            Mode::Fallback
-        } else if scope.has_majority(cx.view.ring().replicas) && !extras.is_sloppy {
-            Mode::Executor
+        if cx.has_executor() {
+            let until_ms = request.until_ms(cx);
+            let pending = PendingReply::stored(request.to, until_ms);
+            self.with_execution(cx, effects, |execution, turn| {
+                execution.call(turn, call, request.role, pending);
+            });
+        } else if call.extras.id.is_some() {
+            send_reply(request.to, rejected(NOT_A_HANDLER), effects);
         } else {
-            Mode::AnyOwner
-        };
-        let call = PendingCall {
-            caller: Caller::Request(request.to),
-            key: request.body,
-            command,
-            scope,
-            extras,
-            mode,
-            since_ms: cx.now_ms,
-            until_ms,
-        };
-        self.admit(cx, call, effects);
-    }
-
-    /// Replies with the current totals, once the store and any handoff target have those entries.
-    fn report_totals(&mut self, cx: &Cx<'_>, mut pending: PendingReply, effects: &mut Vec<Effect>) {
-        pending.reply = Answer::Custom(pack(&StoredTotals {
-            boot: cx.settings.boot,
-            failed_writes: self.writes.failures(),
-            totals: self.replica.exact_totals(),
-        }));
-        let gate = self.source.last_gate(&self.phase);
-        if self.replica.in_flight() == 0 && gate.is_none() {
-            return send_reply(pending.to, pending.reply, effects);
+            let request = Request {
+                command: Command::Custom(call.command),
+                body: call.key,
+                ..request
+            };
+            self.decide(cx, request, effects);
         }
-        self.writer().write_and_confirm(
-            cx,
-            [],
-            SyncMode::Configured,
-            Continuation::Answer(pending, gate),
-            effects,
-        );
     }
 
-    /// Returns read access to the entries, or to the hints of a fallback.
-    pub(crate) fn reader<'a>(
-        &'a self,
+    /// Merges the only entry of a command that another owner has executed.
+    pub(super) fn merge_replicated_entry(
+        &mut self,
+        cx: &Cx<'_>,
+        key: Bytes,
+        entry: Bytes,
+        pending: PendingReply,
+        effects: &mut Vec<Effect>,
+    ) {
+        let Some(unflushed) = self.contents().above(cx, &key, entry) else {
+            return send_reply(pending.to, Answer::Stored, effects);
+        };
+        // Copy the entry, because it shares its buffer with other messages.
+        let entries = [(key, Bytes::copy_from_slice(&unflushed))].into();
+        self.with_execution(cx, effects, |execution, turn| {
+            execution.merge_batch(turn, entries, pending);
+        });
+    }
+
+    /// Passes another node's reply to the execution. Returns `false` if that does not await it.
+    pub(super) fn handle_peer_reply(
+        &mut self,
+        cx: &Cx<'_>,
+        id: RequestId,
+        reply: &Answer,
+        effects: &mut Vec<Effect>,
+    ) -> bool {
+        let follow_up = self.with_execution(cx, effects, |execution, turn| {
+            execution.handle_reply(turn, id, reply)
+        });
+        follow_up
+            .map(|follow_up| self.follow_up(cx, follow_up, effects))
+            .is_some()
+    }
+
+    pub(super) fn advance_calls(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
+        if cx.has_executor() {
+            self.with_execution(cx, effects, Execution::advance);
+        }
+    }
+
+    pub(super) fn work_completed(
+        &mut self,
+        cx: &Cx<'_>,
+        completion: Completion,
+        effects: &mut Vec<Effect>,
+    ) {
+        let follow_up = self.with_execution(cx, effects, |execution, turn| match completion {
+            Completion::Job(job) => execution.finish_job(turn, *job),
+            Completion::Delivery(key, result) => {
+                execution.delivery_ended(turn, key, result);
+                FollowUp::Nothing
+            }
+        });
+        self.follow_up(cx, follow_up, effects);
+    }
+
+    /// Returns the reader for a job's access to `key`, or to a range for `None`. Returns `None` if
+    /// the job was aborted.
+    pub(crate) fn job_reader<'a>(
+        &'a mut self,
+        id: JobId,
+        key: Option<&Bytes>,
         store: &'a dyn Store,
         is_fallback: bool,
-    ) -> PartitionReader<'a> {
-        PartitionReader {
-            service: self.id.service,
-            replica: &self.replica,
-            store,
-            is_sorted: self.vnode.has_sorted_keys(),
-            is_fallback,
-        }
-    }
-
-    /// Reads a page. Fails with [`Answer::Busy`] if another replica should be asked.
-    fn read_page(&self, cx: &Cx<'_>, range: &PageRange) -> Result<EntryPage, Answer> {
-        if matches!(self.phase, Phase::CatchingUp { .. }) {
-            return Err(Answer::Busy);
-        }
-        self.reader(cx.store, false)
-            .page(range)
-            .map_err(|_| Answer::Busy)
-    }
-
-    /// Returns the live entries of the range that this replica's page and all `others` cover, by
-    /// their user keys.
-    fn merged_page(
-        &self,
-        cx: &Cx<'_>,
-        range: &PageRange,
-        others: Vec<EntryPage>,
-    ) -> Result<EntryPage, Answer> {
-        let local = self.read_page(cx, range)?;
-        let ends = others.iter().map(|page| &page.next);
-        let next = ends.fold(&local.next, Ord::min).clone();
-        let end = position(self.id.service, &next);
-        let mut merged: BTreeMap<Bytes, Bytes> = local.entries.into_iter().collect();
-        for (key, entry) in others.into_iter().flat_map(|page| page.entries) {
-            if let Merged::Changed(entry) = self.vnode.merge(merged.get(&key), &entry) {
-                merged.insert(key, entry);
-            }
-        }
-        let covered = merged.into_iter().take_while(|(key, _)| *key < end);
-        let live = covered.filter(|(_, entry)| self.vnode.nature(entry).is_live(cx.wall_ms));
-        let entries = live.filter_map(|(key, entry)| Some((user_key(&key)?, entry)));
-        let entries = entries.collect();
-        Ok(EntryPage { entries, next })
-    }
-
-    /// Runs a query on a page, or queues it for the handler.
-    fn cover(&mut self, page: CoveragePage, effects: &mut Vec<Effect>) {
-        self.counters.commands_handled += 1;
-        match &mut self.execution.runner {
-            Some(runner) if runner.is_full() => send_reply(page.to, Answer::Busy, effects),
-            Some(runner) => runner.push(JobKind::Coverage(page)),
-            None => {
-                let (to, page) = page.evaluate(&mut *self.vnode);
-                send_page(to, page, effects);
-            }
-        }
+    ) -> Option<PartitionReader<'a>> {
+        self.execution
+            .record_read(id, key)
+            .then(|| PartitionReader {
+                service: self.id.service,
+                replica: &self.replica,
+                store,
+                is_sorted: self.vnode.has_sorted_keys(),
+                is_fallback,
+            })
     }
 }

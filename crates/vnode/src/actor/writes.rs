@@ -7,6 +7,7 @@ use rkv_storage::{Batch, Error, Store};
 use super::Actor;
 use crate::cx::Cx;
 use crate::effect::{Effect, filled, send_reply};
+use crate::execution::Execution;
 use crate::logs::KV;
 use crate::phase::{Phase, Record, phase_key};
 use crate::replica_store::Write;
@@ -24,7 +25,7 @@ impl Actor {
         writer.merge(cx, merge, execution, effects);
     }
 
-    pub(super) fn split_writer(&mut self) -> (ReplicaWriter<'_>, &mut crate::execution::Execution) {
+    fn split_writer(&mut self) -> (ReplicaWriter<'_>, &mut Execution) {
         let writer = ReplicaWriter {
             phase: &self.phase,
             entries: &mut self.replica,
@@ -129,7 +130,7 @@ impl Actor {
                 self.pass_gate(cx, (gate, pending), effects)
             }
             Continuation::Answer(pending, None) => send_reply(pending.to, pending.reply, effects),
-            Continuation::Batch(number, gate) => self.execution.replications.written(number, gate),
+            Continuation::Batch(number, gate) => self.execution.batch_written(number, gate),
             Continuation::Target(ack) => self.target.written(ack, &mut self.phase, effects),
             Continuation::Forwarding { session } => {
                 self.source.forwarding_written(cx, session, effects)
@@ -158,9 +159,7 @@ impl Actor {
         match then {
             Continuation::Answer(pending, None) => send_reply(pending.to, failed(error), effects),
             Continuation::Batch(number, _) => {
-                self.execution
-                    .replications
-                    .write_failed(number, error.to_string());
+                self.execution.batch_failed(number, error.to_string())
             }
             // The handoff target received the write and may have stored it.
             Continuation::Answer(pending, _) => send_reply(pending.to, failed_here(error), effects),

@@ -7,20 +7,20 @@ use rkv_messages::message::{Answer, RequestId, VnodeId};
 use rkv_messages::service::{VnodeRequest, WriteSequence, unpack};
 use rkv_ring::{NodeName, RingId};
 
-use super::call::PendingCall;
 use super::owners::Owners;
+use super::read_barrier::{ReadBarrier, WriteCounts};
 use crate::effect::Effect;
 use crate::ids::Ids;
 use crate::repair::anti_entropy::{Exchange, ExchangeMode};
-use crate::repair::read_barrier::{ReadBarrier, WriteCounts};
 use crate::replica_store::{MAX_QUEUED_WRITES, ReplicaStore};
+use crate::service::call::PendingCall;
 
 /// How long a command waits for an exchange before it is left to another owner.
 const MAX_EXCHANGE_WAIT_MS: u64 = 250;
 
 /// A replica's read barrier and write counts, which are valid under one ring.
 #[derive(Default)]
-pub(crate) struct Confirmation {
+pub(super) struct Confirmation {
     ring: Option<RingId>,
     barrier: ReadBarrier<PendingCall>,
     writes: WriteCounts,
@@ -31,21 +31,21 @@ pub(crate) struct Confirmation {
 }
 
 impl Confirmation {
-    pub(crate) fn is_in_progress(&self) -> bool {
+    pub(super) fn is_in_progress(&self) -> bool {
         self.barrier.len() > 0 || self.sync.is_some()
     }
 
-    pub(crate) fn exchange_mut(&mut self) -> Option<&mut Exchange> {
+    pub(super) fn exchange_mut(&mut self) -> Option<&mut Exchange> {
         self.sync.as_mut().map(|(exchange, _)| exchange)
     }
 
     /// Counts a write that the owner `executor` has executed.
-    pub(crate) fn record_write(&mut self, executor: &NodeName) {
+    pub(super) fn record_write(&mut self, executor: &NodeName) {
         self.writes.record(executor);
     }
 
     /// Returns this replica's write sequence for `peer`.
-    pub(crate) fn sequence_for(
+    pub(super) fn sequence_for(
         &self,
         peer: &NodeName,
         boot: u64,
@@ -58,31 +58,31 @@ impl Confirmation {
         }
     }
 
-    pub(crate) fn is_full(&self) -> bool {
+    pub(super) fn is_full(&self) -> bool {
         self.barrier.len() >= MAX_QUEUED_WRITES
     }
 
-    pub(crate) fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.barrier.len()
     }
 
     /// Holds a command back until a later round confirms it.
-    pub(crate) fn push(&mut self, call: PendingCall) {
+    pub(super) fn push(&mut self, call: PendingCall) {
         self.barrier.push(call);
     }
 
-    pub(crate) fn has_confirmed(&self) -> bool {
+    pub(super) fn has_confirmed(&self) -> bool {
         self.barrier.has_confirmed()
     }
 
     /// Removes the next confirmed command.
-    pub(crate) fn pop_confirmed(&mut self) -> Option<PendingCall> {
+    pub(super) fn pop_confirmed(&mut self) -> Option<PendingCall> {
         self.barrier.pop_confirmed()
     }
 
     /// Removes a command that is past its deadline, or has waited for `max_wait_ms` or for a long
     /// exchange.
-    pub(crate) fn pop_overdue(&mut self, now_ms: u64, max_wait_ms: u64) -> Option<PendingCall> {
+    pub(super) fn pop_overdue(&mut self, now_ms: u64, max_wait_ms: u64) -> Option<PendingCall> {
         let is_overdue = |call: &PendingCall, max_wait_ms| {
             now_ms >= call.until_ms || now_ms.saturating_sub(call.since_ms) >= max_wait_ms
         };
@@ -102,13 +102,13 @@ impl Confirmation {
     }
 
     /// Ends the exchange, because this replica runs no commands now.
-    pub(crate) fn suspend(&mut self) {
+    pub(super) fn suspend(&mut self) {
         self.sync = None;
     }
 
     /// Starts afresh under a new ring, or under none if the replica is closed. Returns the waiting
     /// commands, which must be routed again.
-    pub(crate) fn reset(&mut self, ring: Option<RingId>) -> VecDeque<PendingCall> {
+    pub(super) fn reset(&mut self, ring: Option<RingId>) -> VecDeque<PendingCall> {
         if self.ring == ring {
             return VecDeque::new();
         }
@@ -118,7 +118,7 @@ impl Confirmation {
     }
 
     /// Advances the exchange and the round. `failures` is the replica's number of failed writes.
-    pub(crate) fn advance(
+    pub(super) fn advance(
         &mut self,
         now_ms: u64,
         owners: &Owners<'_>,
@@ -148,7 +148,7 @@ impl Confirmation {
 
     /// Handles a peer's reply to a request for its write sequence. Returns whether that has started
     /// an exchange, or `None` if `id` is not such a request.
-    pub(crate) fn handle_reply(
+    pub(super) fn handle_reply(
         &mut self,
         id: RequestId,
         reply: &Answer,
@@ -185,8 +185,8 @@ mod tests {
     use rkv_messages::message::Totals;
 
     use super::*;
-    use crate::execution::call::{Caller, Mode};
     use crate::fixtures::{Fixture, ID, VALUE};
+    use crate::service::call::{Caller, Mode};
 
     #[test]
     fn command_is_confirmed_by_a_peer_with_equal_totals_and_otherwise_waits_for_an_exchange() {

@@ -24,6 +24,7 @@ use crate::cx::Cx;
 use crate::effect::{Effect, send_reply};
 use crate::fault::Fault;
 use crate::ids::Ids;
+use crate::replica_store::hint::HintCounts;
 use crate::reply::ReplyTo;
 
 /// The interval at which an owner that has not granted the claim is asked again.
@@ -68,21 +69,26 @@ struct Deferral {
 
 /// The state of the replica that the election depends on.
 #[derive(Clone, Copy)]
-pub(crate) struct Candidate<'a> {
-    pub(crate) owners: &'a Owners<'a>,
+pub(super) struct Candidate<'a> {
+    pub(super) owners: &'a Owners<'a>,
     /// Whether the replica is a serving owner.
-    pub(crate) is_serving: bool,
+    pub(super) is_serving: bool,
     /// Whether commands wait.
-    pub(crate) has_calls: bool,
-    /// Whether its batches have ended.
-    pub(crate) is_drained: bool,
-    /// Returns whether the replica holds hints for an owner.
-    pub(crate) has_hints_for: &'a dyn Fn(&NodeName) -> bool,
+    pub(super) has_calls: bool,
+    pub(super) have_batches_ended: bool,
+    pub(super) hints: &'a HintCounts,
+}
+
+impl Candidate<'_> {
+    fn has_hints_for(&self, peer: &NodeName) -> bool {
+        let targets = self.hints.targets(self.owners.view.id(), &self.owners.all);
+        targets.contains_key(peer)
+    }
 }
 
 /// One owner's side of the election.
 #[derive(Debug, Default)]
-pub(crate) struct Election {
+pub(super) struct Election {
     role: Role,
     /// Whether the role has been gained or lost since [`Election::advance`] last returned.
     has_changed: bool,
@@ -98,44 +104,44 @@ pub(crate) struct Election {
 }
 
 impl Election {
-    pub(crate) fn is_executor(&self) -> bool {
+    pub(super) fn is_executor(&self) -> bool {
         self.role == Role::Executor
     }
 
-    pub(crate) fn is_claiming(&self) -> bool {
+    pub(super) fn is_claiming(&self) -> bool {
         self.role == Role::Claiming
     }
 
     /// Returns whether this owner neither has nor wants the role, and owes no grant.
-    pub(crate) fn is_idle(&self) -> bool {
+    pub(super) fn is_idle(&self) -> bool {
         self.role == Role::Idle && self.claims.is_empty() && !self.is_nominated && !self.has_changed
     }
 
     /// Returns the owner that probably has the role instead.
-    pub(crate) fn other_executor(&self, now_ms: u64) -> Option<&NodeName> {
+    pub(super) fn other_executor(&self, now_ms: u64) -> Option<&NodeName> {
         let deferral = self.deferral.as_ref()?;
         (now_ms < deferral.until_ms && !deferral.is_suspected).then_some(&deferral.to)
     }
 
     /// Returns whether a request or a claim is due soon.
-    pub(crate) fn needs_ticks(&self, now_ms: u64) -> bool {
+    pub(super) fn needs_ticks(&self, now_ms: u64) -> bool {
         let deferral = self.deferral.as_ref();
         self.is_claiming() || deferral.is_some_and(|deferral| now_ms < deferral.until_ms)
     }
 
     /// Lets the other owners take the role for a while, because a write has failed.
-    pub(crate) fn step_aside(&mut self, now_ms: u64) {
+    pub(super) fn step_aside(&mut self, now_ms: u64) {
         self.unfit_until_ms = now_ms + STEP_ASIDE_MS;
     }
 
     /// Records that an earlier owner cannot execute.
-    pub(crate) fn nominated(&mut self) {
+    pub(super) fn nominated(&mut self) {
         self.is_nominated = true;
         self.deferral.take_if(|deferral| !deferral.is_suspected);
     }
 
     /// Gives up the role or the claim.
-    pub(crate) fn resign(&mut self) {
+    pub(super) fn resign(&mut self) {
         self.has_changed |= self.is_executor();
         self.role = Role::Idle;
         self.votes.clear();
@@ -152,7 +158,7 @@ impl Election {
     }
 
     /// Resigns, grants, claims and nominates as due. Returns whether the role was gained or lost.
-    pub(crate) fn advance(
+    pub(super) fn advance(
         &mut self,
         cx: &Cx<'_>,
         candidate: Candidate<'_>,
@@ -169,7 +175,9 @@ impl Election {
         if !can_execute {
             self.resign();
         }
-        if candidate.is_drained || cx.settings.fault.active() == Fault::GrantBeforeBatchesFinish {
+        if candidate.have_batches_ended
+            || cx.settings.fault.active() == Fault::GrantBeforeBatchesFinish
+        {
             self.grant_claims(cx, effects);
         }
 
@@ -209,7 +217,7 @@ impl Election {
     fn rank(&self, cx: &Cx<'_>, candidate: Candidate<'_>, peer: &NodeName) -> ClaimRank {
         if self.is_degraded(cx, candidate.owners) {
             ClaimRank::Degraded
-        } else if self.is_executor() && (candidate.has_hints_for)(peer) {
+        } else if self.is_executor() && candidate.has_hints_for(peer) {
             ClaimRank::Ahead
         } else {
             ClaimRank::Normal
@@ -217,8 +225,8 @@ impl Election {
     }
 
     fn grant_claims(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
-        while let Some((claimant, to)) = self.claims.pop_first() {
-            let reply = match cx.view.is_down(&claimant) {
+        while let Some((contender, to)) = self.claims.pop_first() {
+            let reply = match cx.view.is_down(&contender) {
                 true => ClaimReply::Suspected,
                 false => ClaimReply::Granted,
             };
@@ -322,30 +330,30 @@ impl Election {
     }
 
     /// Handles another owner's claim. The next [`Election::advance`] grants it, if it is accepted.
-    pub(crate) fn handle_claim(
+    pub(super) fn handle_claim(
         &mut self,
         cx: &Cx<'_>,
         candidate: Candidate<'_>,
         to: ReplyTo,
-        claimant_rank: ClaimRank,
+        contender_rank: ClaimRank,
         skipped: &[NodeName],
         effects: &mut Vec<Effect>,
     ) {
-        let claimant = to.node(cx.view).clone();
-        let rank = self.rank(cx, candidate, &claimant);
-        let has_priority =
-            rank > claimant_rank || (rank == claimant_rank && candidate.owners.precedes(&claimant));
-        let reply = if cx.view.is_down(&claimant) {
-            // This owner's own next claim would skip the claimant.
+        let contender = to.node(cx.view).clone();
+        let rank = self.rank(cx, candidate, &contender);
+        let has_priority = rank > contender_rank
+            || (rank == contender_rank && candidate.owners.precedes(&contender));
+        let reply = if cx.view.is_down(&contender) {
+            // This owner's own next claim would skip the contender.
             ClaimReply::Suspected
         } else if self.role != Role::Idle && has_priority {
             ClaimReply::Denied
         } else if skipped.iter().any(|node| cx.view.is_up(node)) {
             ClaimReply::Disputed
         } else {
-            self.defer_to(claimant.clone(), false, cx.now_ms);
-            self.claims.insert(claimant, to.clone());
-            if candidate.is_drained {
+            self.defer_to(contender.clone(), false, cx.now_ms);
+            self.claims.insert(contender, to.clone());
+            if candidate.have_batches_ended {
                 return;
             }
             ClaimReply::Resigning
@@ -354,7 +362,7 @@ impl Election {
     }
 
     /// Handles the reply to a claim. Returns `false` if `id` is not such a request.
-    pub(crate) fn handle_reply(&mut self, now_ms: u64, id: RequestId, reply: &Answer) -> bool {
+    pub(super) fn handle_reply(&mut self, now_ms: u64, id: RequestId, reply: &Answer) -> bool {
         let awaited = self.votes.iter_mut().find_map(|(peer, vote)| match vote {
             Vote::Awaited {
                 id: awaited,

@@ -14,38 +14,38 @@ use crate::replica_store::MAX_QUEUED_WRITES;
 /// The progress of one batch. It is shared, because a resize can give a batch and the outputs that
 /// depend on it to different replicas.
 #[derive(Debug, Default)]
-pub(crate) struct BatchProgress {
+pub(super) struct BatchProgress {
     is_on_majority: OnceLock<bool>,
     /// Set once the call's own quorum is met, or cannot be.
     result: OnceLock<Result<(), Answer>>,
 }
 
 impl BatchProgress {
-    pub(crate) fn awaits_majority(&self) -> bool {
+    pub(super) fn awaits_majority(&self) -> bool {
         self.is_on_majority.get().is_none()
     }
 
-    pub(crate) fn reached_majority(&self) {
+    pub(super) fn reached_majority(&self) {
         self.is_on_majority.get_or_init(|| true);
     }
 
     /// Sets the result, unless it is known already.
-    pub(crate) fn finish(&self, result: Result<(), Answer>) {
+    pub(super) fn finish(&self, result: Result<(), Answer>) {
         let is_stored = self.result.get_or_init(|| result).is_ok();
         self.is_on_majority.get_or_init(|| is_stored);
     }
 }
 
 /// The outputs that [`OutputGate::advance`] has decided.
-pub(crate) struct Released<O> {
+pub(super) struct Released<O> {
     /// Each output, and the error that replaces it if it has failed.
-    pub(crate) outputs: Vec<(O, Result<(), Answer>)>,
+    pub(super) outputs: Vec<(O, Result<(), Answer>)>,
     /// Whether a batch has failed to reach a majority.
-    pub(crate) has_failure: bool,
+    pub(super) has_failure: bool,
 }
 
 /// The outputs of type `O` that may not leave yet.
-pub(crate) struct OutputGate<O> {
+pub(super) struct OutputGate<O> {
     /// Each output with its command's batch, if it has one.
     held: VecDeque<(O, Option<Arc<BatchProgress>>)>,
     /// The outputs that wait only for their own batch.
@@ -63,36 +63,36 @@ impl<O> Default for OutputGate<O> {
 
 impl<O> OutputGate<O> {
     /// Returns whether a new output would wait for no earlier batch.
-    pub(crate) fn is_open(&self) -> bool {
+    pub(super) fn is_open(&self) -> bool {
         self.held.is_empty()
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.held.is_empty() && self.passed.is_empty()
     }
 
-    pub(crate) fn is_full(&self) -> bool {
+    pub(super) fn is_full(&self) -> bool {
         self.held.len() >= MAX_QUEUED_WRITES
     }
 
     /// Holds an output behind all earlier batches, and its own.
-    pub(crate) fn hold(&mut self, output: O, batch: Option<Arc<BatchProgress>>) {
+    pub(super) fn hold(&mut self, output: O, batch: Option<Arc<BatchProgress>>) {
         self.held.push_back((output, batch));
     }
 
     /// Holds an output behind its own batch, for which no other output waits.
-    pub(crate) fn bypass(&mut self, output: O, batch: Arc<BatchProgress>) {
+    pub(super) fn bypass(&mut self, output: O, batch: Arc<BatchProgress>) {
         self.passed.push((output, batch));
     }
 
     /// Takes over all outputs of `other`.
-    pub(crate) fn append(&mut self, other: &mut OutputGate<O>) {
+    pub(super) fn append(&mut self, other: &mut OutputGate<O>) {
         self.held.append(&mut other.held);
         self.passed.append(&mut other.passed);
     }
 
     /// Removes and returns the outputs that may leave or have failed.
-    pub(crate) fn advance(&mut self) -> Released<O> {
+    pub(super) fn advance(&mut self) -> Released<O> {
         let mut outputs = Vec::new();
         let mut has_failure = false;
         while let Some((output, batch)) = self.held.pop_front() {

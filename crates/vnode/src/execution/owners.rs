@@ -11,15 +11,15 @@ use crate::view::View;
 const REQUEST_TIMEOUT_MS: u32 = 1_000;
 
 /// The owners that run a replica's service.
-pub(crate) struct Owners<'a> {
-    pub(crate) view: &'a View,
-    pub(crate) vnode_id: VnodeId,
+pub(super) struct Owners<'a> {
+    pub(super) view: &'a View,
+    pub(super) vnode_id: VnodeId,
     /// In the order of the preference list.
-    pub(crate) all: Vec<NodeName>,
+    pub(super) all: Vec<NodeName>,
 }
 
 impl<'a> Owners<'a> {
-    pub(crate) fn of(view: &'a View, vnode_id: VnodeId) -> Owners<'a> {
+    pub(super) fn of(view: &'a View, vnode_id: VnodeId) -> Owners<'a> {
         Owners {
             view,
             vnode_id,
@@ -28,36 +28,36 @@ impl<'a> Owners<'a> {
     }
 
     /// Returns the owners that are not known to be down.
-    pub(crate) fn live(&self) -> impl Iterator<Item = &NodeName> {
+    pub(super) fn live(&self) -> impl Iterator<Item = &NodeName> {
         self.all.iter().filter(|node| !self.view.is_down(node))
     }
 
     /// Returns [`Owners::live`] without this node.
-    pub(crate) fn live_peers(&self) -> impl Iterator<Item = &NodeName> {
+    pub(super) fn live_peers(&self) -> impl Iterator<Item = &NodeName> {
         self.live().filter(|node| *node != self.view.me())
     }
 
-    pub(crate) fn is_live(&self, node: &NodeName) -> bool {
+    pub(super) fn is_live(&self, node: &NodeName) -> bool {
         self.all.contains(node) && !self.view.is_down(node)
     }
 
     /// Returns the number of owners that store an acknowledged write.
-    pub(crate) fn majority(&self) -> usize {
+    pub(super) fn majority(&self) -> usize {
         usize::from(self.view.ring().replicas / 2 + 1).min(self.all.len())
     }
 
-    pub(crate) fn has_live_majority(&self) -> bool {
+    pub(super) fn has_live_majority(&self) -> bool {
         self.live().count() >= self.majority()
     }
 
     /// Returns whether this node comes before `other` in the preference list.
-    pub(crate) fn precedes(&self, other: &NodeName) -> bool {
+    pub(super) fn precedes(&self, other: &NodeName) -> bool {
         let mut before = self.all.iter().take_while(|node| *node != other);
         before.any(|node| node == self.view.me())
     }
 
     /// Returns the effect that sends `request` to the replica on `peer`.
-    pub(crate) fn request(&self, peer: &NodeName, id: RequestId, request: &VnodeRequest) -> Effect {
+    pub(super) fn request(&self, peer: &NodeName, id: RequestId, request: &VnodeRequest) -> Effect {
         let (command, body) = request.to_command();
         let slots = self.view.ring().partitions.slots(self.vnode_id.partition);
         let message = Message::Command {

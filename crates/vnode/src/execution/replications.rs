@@ -4,7 +4,7 @@
 //! owner that is down or times out gets a hint for each key. For a sloppy call, a fallback also
 //! stores the batch for each position of an owner that is down, and counts towards the quorum.
 
-mod owners;
+mod quorum;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -16,15 +16,15 @@ use rkv_quorum::tally::Tally;
 use rkv_ring::{NodeName, RingId, Slot};
 use rkv_storage::{StoreKey, stall_factor};
 
-use super::call::Mode;
 use super::output_gate::BatchProgress;
 use crate::cx::Cx;
 use crate::effect::Effect;
 use crate::handoff::source::Gate;
 use crate::ids::Ids;
 use crate::replica_store::MAX_QUEUED_WRITES;
+use crate::service::call::Mode;
 use crate::view::View;
-use owners::Owners;
+use quorum::BatchQuorum;
 
 /// The minimum time for a batch to reach a majority. Later commands depend on it, so an impatient
 /// caller must not abort it.
@@ -33,16 +33,16 @@ const MAJORITY_TIMEOUT_MS: u64 = 5_000;
 const FIRST_RESEND_MS: u64 = 500;
 
 /// The owners that need a hint, by store key.
-pub(crate) type Missing = BTreeMap<Bytes, Vec<NodeName>>;
+pub(super) type Missing = BTreeMap<Bytes, Vec<NodeName>>;
 
 /// Where a batch is stored, and when it is complete.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct BatchOptions {
-    pub(crate) scope: CallScope,
-    pub(crate) mode: Mode,
-    pub(crate) is_sloppy: bool,
+pub(super) struct BatchOptions {
+    pub(super) scope: CallScope,
+    pub(super) mode: Mode,
+    pub(super) is_sloppy: bool,
     /// The caller's deadline.
-    pub(crate) until_ms: u64,
+    pub(super) until_ms: u64,
 }
 
 /// Another node's part in a replication.
@@ -64,13 +64,13 @@ impl Target {
 }
 
 /// A batch that is being replicated.
-pub(crate) struct Replication {
+pub(super) struct Replication {
     /// The entries by store key.
-    pub(crate) entries: BTreeMap<Bytes, Bytes>,
+    pub(super) entries: BTreeMap<Bytes, Bytes>,
     options: BatchOptions,
     /// The ring to which `owners` and the requests belong.
     ring: RingId,
-    owners: Owners,
+    owners: BatchQuorum,
     targets: BTreeMap<NodeName, Target>,
     /// Whether the local write has completed, and any handoff target has it.
     is_stored_locally: bool,
@@ -81,7 +81,7 @@ pub(crate) struct Replication {
 
 impl Replication {
     /// Plans a replication. Returns `None` if too few nodes are up for its quorum.
-    pub(crate) fn plan(
+    pub(super) fn plan(
         cx: &Cx<'_>,
         vnode_id: VnodeId,
         entries: BTreeMap<Bytes, Bytes>,
@@ -91,7 +91,7 @@ impl Replication {
             entries,
             options,
             ring: cx.view.id(),
-            owners: Owners::of(cx.view, vnode_id, options.scope.n),
+            owners: BatchQuorum::of(cx.view, vnode_id, options.scope.n),
             targets: BTreeMap::new(),
             is_stored_locally: false,
             progress: Arc::default(),
@@ -107,12 +107,12 @@ impl Replication {
         replication.can_reach_quorum(cx.view).then_some(replication)
     }
 
-    pub(crate) fn progress(&self) -> Arc<BatchProgress> {
+    pub(super) fn progress(&self) -> Arc<BatchProgress> {
         self.progress.clone()
     }
 
     /// Returns the owners that are down.
-    pub(crate) fn absent_owners(&self, view: &View) -> Vec<NodeName> {
+    pub(super) fn absent_owners(&self, view: &View) -> Vec<NodeName> {
         let owners = self.owners.nodes().iter();
         owners.filter(|node| view.is_down(node)).cloned().collect()
     }
@@ -253,7 +253,7 @@ impl Replication {
             // The owners may have changed, and they accept only requests under their own ring. A
             // former owner and its successor must not count as two replicas.
             self.ring = view.id();
-            self.owners = Owners::of(view, vnode_id, self.options.scope.n);
+            self.owners = BatchQuorum::of(view, vnode_id, self.options.scope.n);
             self.targets
                 .retain(|node, target| *target == Target::Stored && self.owners.contains(node));
         }
@@ -306,7 +306,7 @@ impl Replication {
 
 /// All replications in progress, by number.
 #[derive(Default)]
-pub(crate) struct Replications {
+pub(super) struct Replications {
     open: BTreeMap<u64, Replication>,
     /// The batches whose local write has completed, and which a handoff target has yet to confirm.
     written: VecDeque<(u64, Option<Gate>)>,
@@ -314,22 +314,22 @@ pub(crate) struct Replications {
 }
 
 impl Replications {
-    pub(crate) fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.open.is_empty()
     }
 
-    pub(crate) fn is_full(&self) -> bool {
+    pub(super) fn is_full(&self) -> bool {
         self.open.len() >= MAX_QUEUED_WRITES
     }
 
     /// Returns whether a batch of the executor may still reach a majority.
-    pub(crate) fn awaits_majority(&self) -> bool {
+    pub(super) fn awaits_majority(&self) -> bool {
         self.open.values().rev().any(Replication::awaits_majority)
     }
 
     /// Takes over the replications of `other` whose keys satisfy `is_mine`. Their local writes must
     /// have completed. A batch that the resize has divided fails.
-    pub(crate) fn take_over(&mut self, other: &mut Replications, is_mine: impl Fn(&Bytes) -> bool) {
+    pub(super) fn take_over(&mut self, other: &mut Replications, is_mine: impl Fn(&Bytes) -> bool) {
         for (number, mut replication) in std::mem::take(&mut other.open) {
             if replication.entries.keys().all(&is_mine) {
                 replication.is_stored_locally = true;
@@ -349,7 +349,7 @@ impl Replications {
     }
 
     /// Sends a batch to its targets, and returns its number.
-    pub(crate) fn start(
+    pub(super) fn start(
         &mut self,
         cx: &Cx<'_>,
         vnode_id: VnodeId,
@@ -362,19 +362,19 @@ impl Replications {
     }
 
     /// Records the completion of a local write, which counts once `gate` is open.
-    pub(crate) fn written(&mut self, number: u64, gate: Option<Gate>) {
+    pub(super) fn written(&mut self, number: u64, gate: Option<Gate>) {
         self.written.push_back((number, gate));
     }
 
     /// Ends a replication whose local write has failed. Other nodes may have stored the batch.
-    pub(crate) fn write_failed(&mut self, number: u64, error: String) {
+    pub(super) fn write_failed(&mut self, number: u64, error: String) {
         if let Some(replication) = self.open.remove(&number) {
             replication.fail(error);
         }
     }
 
     /// Counts the completed local writes whose handoff gates are open.
-    pub(crate) fn count_local_writes(&mut self, view: &View, is_closed: impl Fn(Gate) -> bool) {
+    pub(super) fn count_local_writes(&mut self, view: &View, is_closed: impl Fn(Gate) -> bool) {
         while let Some((number, gate)) = self.written.front().copied()
             && !gate.is_some_and(&is_closed)
         {
@@ -390,7 +390,7 @@ impl Replications {
 
     /// Records a node's reply. Returns the hints to store, or `None` if `id` belongs to no
     /// replication.
-    pub(crate) fn handle_reply(
+    pub(super) fn handle_reply(
         &mut self,
         view: &View,
         id: RequestId,
@@ -417,7 +417,7 @@ impl Replications {
 
     /// Adapts the replications to the current view, then retries or expires them. Returns all hints
     /// to store together, because a second write of one hint in a step would not see the first.
-    pub(crate) fn tick(
+    pub(super) fn tick(
         &mut self,
         cx: &Cx<'_>,
         vnode_id: VnodeId,

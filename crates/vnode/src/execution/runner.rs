@@ -7,19 +7,17 @@
 //! the entries that it did not make itself.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::task::Poll;
 
 use bytes::Bytes;
-use rkv_ring::NodeName;
 
-use super::call::{Mode, PendingCall};
-use super::job::{
-    Callback, CommandCheck, DetachedVnode, FinishedJob, Job, JobId, JobKind, JobResult,
-};
 use crate::cx::Cx;
 use crate::fault::Fault;
 use crate::replica_store::{MAX_QUEUED_WRITES, Write};
-use crate::service::Vnode;
+use crate::service::call::{Mode, PendingCall};
+use crate::service::job::{
+    Callback, CommandCheck, DetachedVnode, FinishedJob, Job, JobId, JobKind, JobResult,
+};
+use crate::service::lifecycle::CallbackQueue;
 use crate::service::transaction::Invocation;
 use crate::settings::Limits;
 use crate::transfer::backoff::Backoff;
@@ -37,85 +35,89 @@ enum Activation {
     Stale,
 }
 
-/// The handler's consent to a handoff to a node.
-struct Consent {
-    to: NodeName,
-    result: Poll<Result<(), String>>,
-}
-
 /// The job that has the handler.
-pub(crate) struct RunningJob {
+pub(super) struct RunningJob {
     id: JobId,
     since_ms: u64,
     /// `None` if it is no command, or the command has been rejected meanwhile.
-    pub(crate) call: Option<PendingCall>,
+    pub(super) call: Option<PendingCall>,
     /// The store keys that it has read. `None` if any change aborts it.
     reads: Option<BTreeSet<Bytes>>,
     /// Whether one of `reads` has changed. It may still reply, if it neither reads nor writes.
     has_conflict: bool,
-    pub(crate) is_aborted: bool,
+    pub(super) is_aborted: bool,
 }
 
 /// The queue and the state of one partition's handler.
-pub(crate) struct Runner {
+pub(super) struct Runner {
     /// `None` while a job has it.
     vnode: Option<Box<dyn DetachedVnode>>,
     running: Option<RunningJob>,
     /// The lifecycle callbacks, which go first.
-    callbacks: VecDeque<JobKind>,
+    callbacks: CallbackQueue,
     /// The coverage pages, and the commands that need no executor.
     requests: VecDeque<JobKind>,
     /// Whether the last job was the executor's command. Those take turns with `requests`.
     was_gated: bool,
     activation: Activation,
     activation_backoff: Backoff,
-    consent: Option<Consent>,
-    pub(crate) futures: Limits,
+    futures: Limits,
 }
 
 impl Runner {
-    pub(crate) fn new(vnode: Box<dyn DetachedVnode>) -> Runner {
+    pub(super) fn new(vnode: Box<dyn DetachedVnode>) -> Runner {
         Runner {
             vnode: Some(vnode),
             running: None,
-            callbacks: VecDeque::new(),
+            callbacks: CallbackQueue::default(),
             requests: VecDeque::new(),
             was_gated: false,
             activation: Activation::Inactive,
             activation_backoff: Backoff::default(),
-            consent: None,
             futures: Limits::new(MAX_FUTURES),
         }
     }
 
     /// Returns the time at which the running job started, if there is one.
-    pub(crate) fn busy_since_ms(&self) -> Option<u64> {
+    pub(super) fn busy_since_ms(&self) -> Option<u64> {
         self.running.as_ref().map(|job| job.since_ms)
     }
 
-    pub(crate) fn is_running(&self, id: JobId) -> bool {
+    pub(super) fn is_idle(&self) -> bool {
+        self.running.is_none() && self.requests.is_empty()
+    }
+
+    pub(super) fn callbacks_mut(&mut self) -> &mut CallbackQueue {
+        &mut self.callbacks
+    }
+
+    pub(super) fn future_permits(&self) -> Limits {
+        self.futures.clone()
+    }
+
+    pub(super) fn is_running(&self, id: JobId) -> bool {
         self.running.as_ref().is_some_and(|job| job.id == id)
     }
 
     /// `None` while a job has the handler.
-    pub(crate) fn command_check(&self) -> Option<CommandCheck> {
+    pub(super) fn command_check(&self) -> Option<CommandCheck> {
         self.vnode.as_ref().map(|vnode| vnode.command_check())
     }
 
-    pub(crate) fn queued(&self) -> usize {
+    pub(super) fn queued(&self) -> usize {
         self.requests.len()
     }
 
-    pub(crate) fn is_full(&self) -> bool {
+    pub(super) fn is_full(&self) -> bool {
         self.requests.len() >= MAX_QUEUED_WRITES
     }
 
-    pub(crate) fn push(&mut self, request: JobKind) {
+    pub(super) fn push(&mut self, request: JobKind) {
         self.requests.push_back(request);
     }
 
     /// Removes the oldest request if its deadline is before `now_ms`.
-    pub(crate) fn pop_overdue(&mut self, now_ms: u64) -> Option<JobKind> {
+    pub(super) fn pop_overdue(&mut self, now_ms: u64) -> Option<JobKind> {
         let until_ms = match self.requests.front()? {
             JobKind::Command(call) => call.until_ms,
             JobKind::Coverage(page) => page.until_ms,
@@ -125,27 +127,27 @@ impl Runner {
     }
 
     /// Removes the next queued work, unless it is the turn of a waiting command of the executor.
-    pub(crate) fn pop(&mut self, has_gated_call: bool) -> Option<JobKind> {
+    pub(super) fn pop(&mut self, has_gated_call: bool) -> Option<JobKind> {
         let is_requests_turn = self.was_gated || !has_gated_call;
-        let callback = self.callbacks.pop_front();
+        let callback = self.callbacks.pop();
         callback.or_else(|| is_requests_turn.then(|| self.requests.pop_front())?)
     }
 
     /// Returns the error of the last activation, until the next attempt is due.
-    pub(crate) fn activation_error(&self, now_ms: u64) -> Option<&String> {
+    pub(super) fn activation_error(&self, now_ms: u64) -> Option<&String> {
         let backoff = &self.activation_backoff;
         backoff.trouble().filter(|_| !backoff.is_over(now_ms))
     }
 
     /// Returns whether the activation is outdated, or missing although it `is_wanted`.
-    pub(crate) fn needs_activation_job(&self, is_wanted: bool) -> bool {
+    pub(super) fn needs_activation_job(&self, is_wanted: bool) -> bool {
         self.activation == Activation::Stale
             || (is_wanted && self.activation == Activation::Inactive)
     }
 
     /// Lends the handler to a new job, which first activates it if `needs_activation` is set.
     /// Returns `None` if another job has the handler.
-    pub(crate) fn start(
+    pub(super) fn start(
         &mut self,
         cx: &Cx<'_>,
         id: JobId,
@@ -197,7 +199,7 @@ impl Runner {
     }
 
     /// Records that a job reads `key`, or a range for `None`. Returns whether it may.
-    pub(crate) fn record_read(&mut self, id: JobId, key: Option<&Bytes>) -> bool {
+    pub(super) fn record_read(&mut self, id: JobId, key: Option<&Bytes>) -> bool {
         let Some(job) = self.running.as_mut().filter(|job| job.id == id) else {
             return false;
         };
@@ -212,7 +214,7 @@ impl Runner {
     }
 
     /// Takes the handler back. Returns `None` if the job is not this runner's.
-    pub(crate) fn finish(
+    pub(super) fn finish(
         &mut self,
         now_ms: u64,
         finished: FinishedJob,
@@ -232,25 +234,21 @@ impl Runner {
                 }
             }
             JobResult::Panicked(_) => self.expire_activation(),
-            JobResult::HandoffStarting(result) => {
-                if let Some(consent) = &mut self.consent {
-                    consent.result = Poll::Ready(result.clone());
-                }
-            }
+            JobResult::HandoffStarting(result) => self.callbacks.record_consent(result.clone()),
             _ => {}
         }
         Some((job, finished.result))
     }
 
     /// Has the handler deactivated before its next job, because its cache may be wrong.
-    pub(crate) fn expire_activation(&mut self) {
+    pub(super) fn expire_activation(&mut self) {
         if self.activation == Activation::Active {
             self.activation = Activation::Stale;
         }
     }
 
     /// Records that another node's writes change the entries.
-    pub(crate) fn entries_changed(&mut self, writes: &[Write]) {
+    pub(super) fn entries_changed(&mut self, writes: &[Write]) {
         self.expire_activation();
         if let Some(job) = &mut self.running {
             match &job.reads {
@@ -263,7 +261,7 @@ impl Runner {
     }
 
     /// Aborts the running job, and expires the activation.
-    pub(crate) fn invalidate(&mut self) {
+    pub(super) fn invalidate(&mut self) {
         self.expire_activation();
         if let Some(job) = &mut self.running {
             job.is_aborted = true;
@@ -271,68 +269,11 @@ impl Runner {
     }
 
     /// Removes the command of an aborted job, so that its caller need not wait for the handler.
-    pub(crate) fn take_aborted_call(&mut self) -> Option<PendingCall> {
+    pub(super) fn take_aborted_call(&mut self) -> Option<PendingCall> {
         self.running
             .as_mut()
             .filter(|job| job.is_aborted)?
             .call
             .take()
-    }
-
-    /// Cancels a handoff to which the handler has consented, unless its target is still `listed`.
-    pub(crate) fn review_consent(&mut self, listed: Option<&NodeName>) {
-        let is_obsolete =
-            |consent: &mut Consent| consent.result.is_ready() && Some(&consent.to) != listed;
-        if self
-            .consent
-            .take_if(is_obsolete)
-            .is_some_and(|consent| consent.result == Poll::Ready(Ok(())))
-        {
-            self.callbacks
-                .push_back(JobKind::Callback(Callback::HandoffCancelled));
-        }
-    }
-}
-
-/// Calls the lifecycle methods of a vnode: at once, or through its runner if it has one.
-pub(crate) struct Lifecycle<'a> {
-    pub(crate) vnode: &'a mut dyn Vnode,
-    pub(crate) runner: Option<&'a mut Runner>,
-}
-
-impl Lifecycle<'_> {
-    pub(crate) fn notify(self, callback: Callback) {
-        match self.runner {
-            Some(runner) => runner.callbacks.push_back(JobKind::Callback(callback)),
-            None => callback.call(self.vnode),
-        }
-    }
-
-    /// Returns whether a call of `handoff_starting` has yet to return.
-    pub(crate) fn awaits_consent(&self) -> bool {
-        let consent = self
-            .runner
-            .as_ref()
-            .and_then(|runner| runner.consent.as_ref());
-        consent.is_some_and(|consent| consent.result.is_pending())
-    }
-
-    /// Returns the result of [`Vnode::handoff_starting`], or requests it.
-    pub(crate) fn handoff_starting(self, to: &NodeName) -> Poll<Result<(), String>> {
-        let Some(runner) = self.runner else {
-            return Poll::Ready(self.vnode.handoff_starting(to));
-        };
-        runner.review_consent(Some(to));
-        if runner.consent.is_none() {
-            runner
-                .callbacks
-                .push_back(JobKind::HandoffStarting(to.clone()));
-            runner.consent = Some(Consent {
-                to: to.clone(),
-                result: Poll::Pending,
-            });
-        }
-        let consent = runner.consent.take_if(|consent| consent.result.is_ready());
-        consent.map_or(Poll::Pending, |consent| consent.result)
     }
 }

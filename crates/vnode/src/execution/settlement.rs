@@ -19,6 +19,7 @@ use crate::effect::Effect;
 use crate::ids::Ids;
 use crate::repair::anti_entropy::{Exchange, ExchangeMode};
 use crate::replica_store::ReplicaStore;
+use crate::writer::ReplicaWriter;
 
 /// The interval at which a peer is asked again while commands wait.
 const RESEND_MS: u64 = 100;
@@ -28,7 +29,7 @@ const IDLE_RESEND_MS: u64 = 1_000;
 
 /// What a replica does to become settled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Effort {
+pub(super) enum Effort {
     /// Compares totals once the partition is idle, so that it can serve reads if it is cut off.
     CompareWhenIdle,
     /// Also runs exchanges then, because the other owners may have timers that it must run.
@@ -53,17 +54,32 @@ struct Round {
 
 /// The replica that settles.
 #[derive(Clone, Copy)]
-pub(crate) struct SettlingReplica<'a> {
-    pub(crate) owners: &'a Owners<'a>,
-    pub(crate) entries: &'a ReplicaStore,
+pub(super) struct SettlingReplica<'a> {
+    pub(super) owners: &'a Owners<'a>,
+    pub(super) entries: &'a ReplicaStore,
     /// The token of its oldest write in flight.
-    pub(crate) oldest_token: Option<u64>,
-    pub(crate) effort: Effort,
+    pub(super) oldest_token: Option<u64>,
+    pub(super) effort: Effort,
+}
+
+impl<'a> SettlingReplica<'a> {
+    pub(super) fn of(
+        writer: &'a ReplicaWriter<'_>,
+        owners: &'a Owners<'a>,
+        effort: Effort,
+    ) -> SettlingReplica<'a> {
+        SettlingReplica {
+            owners,
+            entries: writer.entries,
+            oldest_token: writer.pending.oldest_token(),
+            effort,
+        }
+    }
 }
 
 /// The progress of a replica towards being settled.
 #[derive(Debug, Default)]
-pub(crate) struct Settlement {
+pub(super) struct Settlement {
     is_settled: bool,
     round: Option<Round>,
     probes: BTreeMap<NodeName, Probe>,
@@ -74,22 +90,22 @@ pub(crate) struct Settlement {
 }
 
 impl Settlement {
-    pub(crate) fn is_settled(&self) -> bool {
+    pub(super) fn is_settled(&self) -> bool {
         self.is_settled
     }
 
     /// Returns whether the replica has changed too recently to count as idle.
-    pub(crate) fn awaits_idleness(&self, now_ms: u64) -> bool {
+    pub(super) fn awaits_idleness(&self, now_ms: u64) -> bool {
         self.round
             .is_some_and(|round| now_ms < round.since_ms + IDLE_MS)
     }
 
-    pub(crate) fn exchange_mut(&mut self) -> Option<&mut Exchange> {
+    pub(super) fn exchange_mut(&mut self) -> Option<&mut Exchange> {
         self.exchange.as_mut().map(|(exchange, _)| exchange)
     }
 
     /// Starts afresh. Exchanges with `source` stay valid, because the new entries are its own.
-    pub(crate) fn unsettle(&mut self, source: Option<&NodeName>) {
+    pub(super) fn unsettle(&mut self, source: Option<&NodeName>) {
         self.is_settled = false;
         self.round = None;
         self.probes.clear();
@@ -99,7 +115,7 @@ impl Settlement {
     }
 
     /// Sends the requests that are due, or finds that the replica is settled.
-    pub(crate) fn advance(
+    pub(super) fn advance(
         &mut self,
         now_ms: u64,
         replica: SettlingReplica<'_>,
@@ -155,7 +171,7 @@ impl Settlement {
     }
 
     /// Returns the peer that was asked with `id`, if its reply is awaited.
-    pub(crate) fn peer_of(&self, id: RequestId) -> Option<NodeName> {
+    pub(super) fn peer_of(&self, id: RequestId) -> Option<NodeName> {
         self.probes.iter().find_map(|(peer, probe)| match probe {
             Probe::Open { id: awaited, .. } if *awaited == id => Some(peer.clone()),
             _ => None,
@@ -163,7 +179,7 @@ impl Settlement {
     }
 
     /// Handles a peer's reply to a request for its totals, which may start an exchange.
-    pub(crate) fn handle_reply(
+    pub(super) fn handle_reply(
         &mut self,
         peer: NodeName,
         reply: &Answer,

@@ -21,13 +21,13 @@ use crate::actor::{Actor, CommandEnv, Event, PendingCommit, Request};
 use crate::background::{Activity, Slices};
 use crate::cx::Cx;
 use crate::effect::Effect;
-use crate::execution::Work;
-use crate::execution::job::CommandCheck;
 use crate::gc::reaping::has_old_tombstones;
 use crate::phase::Phase;
 use crate::replica_store::MAX_QUEUED_WRITES;
 use crate::reply::ReplyTo;
 use crate::service::Service;
+use crate::service::job::CommandCheck;
+use crate::service::work::Work;
 use crate::view::View;
 
 /// An actor and its queued events.
@@ -169,12 +169,11 @@ const PARTITION_COUNTS: usize = 12;
 impl Running {
     /// Creates a running service from one actor per partition.
     pub(super) fn new(service: Arc<dyn Service>, actors: Vec<Actor>) -> Running {
-        let runner = actors
-            .first()
-            .and_then(|actor| actor.execution().runner.as_ref());
         let running = Running {
             service,
-            command_check: runner.and_then(|runner| runner.command_check()),
+            command_check: actors
+                .first()
+                .and_then(|actor| actor.execution().command_check()),
             has_sorted_keys: actors.first().is_some_and(Actor::has_sorted_keys),
             tables: Default::default(),
         };
@@ -559,7 +558,7 @@ impl Host {
             } else if waiting.is_some() && actor.is_behind(view) {
                 waiting.take_if(|event| matches!(event, Event::View));
                 Some(Event::View)
-            } else if cx.has_executor() && actor.execution().needs_step {
+            } else if cx.has_executor() && actor.execution().needs_step() {
                 Some(Event::Confirmed)
             } else {
                 waiting.take()
@@ -734,7 +733,7 @@ impl Host {
             self.look(mailbox, |actor| match actor.phase() {
                 Phase::Forwarding {
                     attempt: current, ..
-                } => *current == attempt && actor.execution().is_drained(),
+                } => *current == attempt && actor.execution().have_batches_ended(),
                 _ => false,
             })
         })

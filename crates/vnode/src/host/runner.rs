@@ -14,11 +14,11 @@ use rkv_storage::fetch::Read;
 use super::Host;
 use super::mailbox::{Mailbox, Outbox};
 use crate::actor::{Actor, Event};
-use crate::execution::job::{FinishedJob, Job, JobId};
-use crate::execution::{Completion, Work};
 use crate::fault::Fault;
+use crate::service::job::{FinishedJob, Job, JobId};
 use crate::service::partition_reader::{PartitionReader, first_read};
 use crate::service::transaction::EntrySource;
+use crate::service::work::{Completion, Work};
 
 enum Stage {
     Run(Box<Job>),
@@ -125,8 +125,8 @@ impl JobSource<'_> {
             fetcher.fetch_now(&to_fetch());
         }
         let read_from = |actor: &mut Actor| {
-            let is_allowed = actor.record_read(self.id, key);
-            is_allowed.then(|| read(actor.reader(&*host.store, self.is_fallback)))
+            let reader = actor.job_reader(self.id, key, &*host.store, self.is_fallback);
+            reader.map(read)
         };
         let result = match &self.injected_lock {
             Some(actor) => read_from(&mut actor.borrow_mut()),
@@ -184,8 +184,7 @@ impl Host {
         let mailbox = self.mailbox_of(finished.id)?;
         let actor = mailbox.actor.lock();
         // Two resizes may have put another actor in its place.
-        let runner = actor.execution().runner.as_ref();
-        if !runner.is_some_and(|runner| runner.is_running(finished.id)) {
+        if !actor.execution().is_running(finished.id) {
             drop(actor);
             self.serve_queued(mailbox);
             return None;

@@ -28,14 +28,8 @@ impl Host {
             let mut metrics = counters.read();
             for mailbox in self.mailboxes_of(*service) {
                 self.look(mailbox, |actor| {
-                    let execution = actor.execution();
-                    let for_runner = execution
-                        .runner
-                        .as_ref()
-                        .map_or(0, |runner| runner.queued());
-                    metrics.queued += (execution.confirmation.len() + for_runner) as u64;
+                    actor.execution().add_to(&mut metrics);
                     if actor.is_executor() {
-                        metrics.executors += 1;
                         metrics.scheduled += actor.replica().schedule.len() as u64;
                     }
                 });
@@ -87,7 +81,9 @@ impl Host {
             self.look(mailbox, |actor| match actor.is_executor() {
                 // A sole owner has no successor, and executes until it stops.
                 true => view.others_of(actor.id()).is_empty(),
-                false => actor.execution().is_drained() && actor.execution().gate.is_empty(),
+                false => {
+                    actor.execution().have_batches_ended() && !actor.execution().holds_outputs()
+                }
             })
         };
         let mut services = self.counters.services().keys();

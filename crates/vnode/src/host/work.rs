@@ -15,10 +15,10 @@ use super::Host;
 use super::mailbox::Outbox;
 use super::runner::Task;
 use crate::actor::Event;
-use crate::execution::{Completion, Work};
 use crate::reply::ReplyTo;
 use crate::service::catch_panic;
 use crate::service::scheduled::Delivery;
+use crate::service::work::{Completion, Work};
 
 /// Sends the reply of a deferred command when it is dropped, even if its future did not complete.
 struct DeferredReply {

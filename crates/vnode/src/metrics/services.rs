@@ -7,8 +7,8 @@ use parking_lot::Mutex;
 use rkv_messages::service::HANDLER_BUSY;
 
 use super::{add, read};
-use crate::execution::call::Outcome;
 use crate::service::PANICKED;
+use crate::service::call::Outcome;
 use crate::settings::Limits;
 
 /// How long a failure keeps its alarm active. Every retry is due earlier.

@@ -11,9 +11,9 @@ use rkv_messages::handler::{Entries, Handler, HandlerError, decode, encode};
 use rkv_messages::message::{Command, ServiceId, VnodeId};
 use rkv_ring::{NodeName, Partition};
 
-use crate::execution::call::{Outcome, PendingCall};
-use crate::execution::job::{CommandCheck, DetachedVnode};
 use crate::reply::rejected;
+use crate::service::call::{Outcome, PendingCall};
+use crate::service::job::{CommandCheck, DetachedVnode};
 use crate::service::partition_reader::PartitionReader;
 use crate::service::transaction::{
     EntrySource, Invocation, Transaction, deleted_ms, time_of, value_of,

@@ -9,8 +9,8 @@ use rkv_messages::message::Answer;
 use rkv_messages::service::{ALREADY_APPLIED, CallId};
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::execution::call::{Caller, CommandReply, Outcome, PendingCall};
 use crate::reply::rejected;
+use crate::service::call::{Caller, CommandReply, Outcome, PendingCall};
 use crate::service::scheduled::receipt_key;
 use crate::service::transaction::{
     Buffer, EntrySource, Invocation, MAX_KEY_BYTES, Transaction, reply_of,

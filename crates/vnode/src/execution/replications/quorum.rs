@@ -11,20 +11,20 @@ use rkv_ring::NodeName;
 use crate::view::View;
 
 /// The owners of the first n replica positions that run the service.
-pub(super) struct Owners {
+pub(super) struct BatchQuorum {
     nodes: Vec<NodeName>,
     /// The number of positions that each of `nodes` holds.
     positions: Vec<usize>,
 }
 
-impl Owners {
-    pub(super) fn of(view: &View, vnode_id: VnodeId, n: Option<u8>) -> Owners {
+impl BatchQuorum {
+    pub(super) fn of(view: &View, vnode_id: VnodeId, n: Option<u8>) -> BatchQuorum {
         let nodes = view.first_owners_of(vnode_id, n);
         let replica_set = view.ring().row(vnode_id.partition).iter();
         let replica_set = replica_set.take(n.map_or(usize::MAX, usize::from));
         let positions_of = |node| replica_set.clone().filter(|owner| *owner == node).count();
         let positions = nodes.iter().map(positions_of).collect();
-        Owners { nodes, positions }
+        BatchQuorum { nodes, positions }
     }
 
     pub(super) fn nodes(&self) -> &[NodeName] {

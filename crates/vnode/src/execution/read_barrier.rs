@@ -28,10 +28,10 @@ const FULL_ROUND_MS: u64 = 1_000;
 
 /// Counts the writes that a replica has stored, by the owner that executed them.
 #[derive(Debug, Default)]
-pub(crate) struct WriteCounts(BTreeMap<NodeName, u64>);
+pub(super) struct WriteCounts(BTreeMap<NodeName, u64>);
 
 impl WriteCounts {
-    pub(crate) fn record(&mut self, executor: &NodeName) {
+    pub(super) fn record(&mut self, executor: &NodeName) {
         match self.0.get_mut(executor) {
             Some(count) => *count += 1,
             None => drop(self.0.insert(executor.clone(), 1)),
@@ -39,7 +39,7 @@ impl WriteCounts {
     }
 
     /// Returns the number of writes that owners other than `node` have executed.
-    pub(crate) fn of_others(&self, node: &NodeName) -> u64 {
+    pub(super) fn of_others(&self, node: &NodeName) -> u64 {
         let others = self.0.iter().filter(|(executor, _)| *executor != node);
         others.map(|(_, count)| count).sum()
     }
@@ -60,7 +60,7 @@ enum Probe {
 
 /// The commands of type `C` that wait for confirmation, and what is known of the peers.
 #[derive(Debug)]
-pub(crate) struct ReadBarrier<C> {
+pub(super) struct ReadBarrier<C> {
     /// The commands in order of arrival.
     commands: VecDeque<C>,
     /// The number of leading commands that are confirmed.
@@ -88,17 +88,17 @@ impl<C> Default for ReadBarrier<C> {
 }
 
 impl<C> ReadBarrier<C> {
-    pub(crate) fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         self.commands.len()
     }
 
-    pub(crate) fn push(&mut self, command: C) {
+    pub(super) fn push(&mut self, command: C) {
         self.commands.push_back(command);
     }
 
     /// Ends the round if `needed` peers have confirmed it, or all that can. Then starts the next if
     /// commands wait. `peers` are the other owners that are not down. Returns the requests to send.
-    pub(crate) fn advance(
+    pub(super) fn advance(
         &mut self,
         now_ms: u64,
         (peers, needed): (&[NodeName], usize),
@@ -158,7 +158,7 @@ impl<C> ReadBarrier<C> {
     }
 
     /// Returns the peer that was asked with `id`, if its reply is awaited.
-    pub(crate) fn peer_of(&self, id: RequestId) -> Option<NodeName> {
+    pub(super) fn peer_of(&self, id: RequestId) -> Option<NodeName> {
         let is_it = |probe: &Probe| matches!(probe, Probe::Open { id: open, .. } if *open == id);
         let matching = self.probes.iter().find(|(_, probe)| is_it(probe));
         matching
@@ -169,7 +169,7 @@ impl<C> ReadBarrier<C> {
     /// Handles a peer's write sequence. `local` are the local totals, if they are exact. Returns
     /// whether the peer has confirmed the round; if not, it may have writes that the local replica
     /// lacks.
-    pub(crate) fn sequence_reported(
+    pub(super) fn sequence_reported(
         &mut self,
         peer: &NodeName,
         sequence: WriteSequence,
@@ -188,13 +188,13 @@ impl<C> ReadBarrier<C> {
     }
 
     /// Records that `peer` cannot report a write sequence.
-    pub(crate) fn unsupported(&mut self, peer: NodeName) {
+    pub(super) fn unsupported(&mut self, peer: NodeName) {
         self.probes.insert(peer, Probe::Unsupported);
     }
 
     /// Records a complete exchange with `peer` that began after it had reported `sequence`. The
     /// peer is asked again at once, because another owner may still be executing commands.
-    pub(crate) fn exchanged(&mut self, peer: NodeName, sequence: WriteSequence) {
+    pub(super) fn exchanged(&mut self, peer: NodeName, sequence: WriteSequence) {
         if let Some(Probe::Open { due_ms, .. }) = self.probes.get_mut(&peer) {
             *due_ms = 0;
         }
@@ -202,26 +202,26 @@ impl<C> ReadBarrier<C> {
     }
 
     /// Forgets which peers' entries the local replica has, because it may have lost some.
-    pub(crate) fn forget_peers(&mut self) {
+    pub(super) fn forget_peers(&mut self) {
         self.synced.clear();
     }
 
-    pub(crate) fn has_confirmed(&self) -> bool {
+    pub(super) fn has_confirmed(&self) -> bool {
         self.confirmed > 0
     }
 
-    pub(crate) fn next_confirmed(&self) -> Option<&C> {
+    pub(super) fn next_confirmed(&self) -> Option<&C> {
         self.commands.front().filter(|_| self.has_confirmed())
     }
 
     /// Removes and returns the next command that may run.
-    pub(crate) fn pop_confirmed(&mut self) -> Option<C> {
+    pub(super) fn pop_confirmed(&mut self) -> Option<C> {
         self.confirmed = self.confirmed.checked_sub(1)?;
         self.commands.pop_front()
     }
 
     /// Removes and returns the oldest unconfirmed command, if it satisfies `is_overdue`.
-    pub(crate) fn pop_unconfirmed_if(&mut self, is_overdue: impl Fn(&C) -> bool) -> Option<C> {
+    pub(super) fn pop_unconfirmed_if(&mut self, is_overdue: impl Fn(&C) -> bool) -> Option<C> {
         self.commands
             .get(self.confirmed)
             .filter(|it| is_overdue(it))?;
@@ -230,7 +230,7 @@ impl<C> ReadBarrier<C> {
     }
 
     /// Returns all commands.
-    pub(crate) fn into_commands(self) -> VecDeque<C> {
+    pub(super) fn into_commands(self) -> VecDeque<C> {
         self.commands
     }
 }
