@@ -93,7 +93,7 @@ impl Log {
             None => state.complete_ms,
         };
         LogLimits {
-            exported_ms: exported_ms.saturating_sub(peers.void_ms()),
+            exported_ms: exported_ms.saturating_sub(peers.max_request_age_ms()),
             horizon_ms: match (fault.active(), ring.is_read_only()) {
                 (Fault::NoStandbyHorizon, true) | (Fault::NoPrimaryHorizon, false) => u64::MAX,
                 _ => state.horizon_ms,

@@ -266,7 +266,7 @@ impl Feed {
             Origin::WriteBack { until_ms } => self.node().host().wall_ms() <= until_ms,
             Origin::Follower { .. } if ring.change_log.quorum.link(keyspace).is_none() => false,
             Origin::Follower { revision } => {
-                let (log, max_ms) = (self.log_of(keyspace)?, self.peers.void_ms() / 2);
+                let (log, max_ms) = (self.log_of(keyspace)?, self.peers.max_request_age_ms() / 2);
                 let until_ms = self.node().now_ms() + max_ms;
                 let state = log.state(self.node(), max_ms).await?;
                 revision >= state.horizon_revision && self.node().now_ms() <= until_ms

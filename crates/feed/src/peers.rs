@@ -61,7 +61,7 @@ impl Peers {
         self.node.host().vnode_settings().boot
     }
 
-    pub(crate) fn void_ms(&self) -> u64 {
+    pub(crate) fn max_request_age_ms(&self) -> u64 {
         self.node.host().vnode_settings().void_after_ms
     }
 

@@ -192,7 +192,7 @@ async fn read_once(peers: &Peers, layout: Layout, keys: &[Bytes]) -> Result<Vec<
     // Owners reject the write-back after this time. If it were delayed for longer than reaping
     // waits for requests in flight, it could resurrect a key whose tombstone has been reaped. The
     // time is fixed before the read, because it must limit the age of the versions read.
-    let until_ms = peers.node.host().wall_ms() + timeout_ms.min(peers.void_ms());
+    let until_ms = peers.node.host().wall_ms() + timeout_ms.min(peers.max_request_age_ms());
     let mut round = Round::default();
     for (owner, keys) in layout.by_owner(keys, |key| key) {
         round.send(peers, &layout, owner, Request::Read { keys });

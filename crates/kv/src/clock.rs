@@ -196,7 +196,7 @@ impl ClockGuard {
         let ((now_ms, wall_ms), view) = (self.read_clocks(), self.node.view());
         let is_confirmed = self.majority.lock().tick(now_ms, wall_ms, &view);
         let may_purge = is_confirmed && self.drift().1 && !self.node.role_gate().clocks_differ();
-        self.node.host().clock_fits(may_purge);
+        self.node.host().set_clock_agreement(may_purge);
     }
 
     /// Accounts for a step of the wall clock, applies `update` and publishes the result. Returns the

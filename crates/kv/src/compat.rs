@@ -364,3 +364,29 @@ impl Coordinator {
         fn ask(to: &NodeName, call: VnodeCommand, now: Now, done: Done<Option<Reply>>) => call_owner
     );
 }
+
+impl crate::service::ServiceRouter {
+    #[doc(hidden)]
+    #[deprecated(note = "use `route`")]
+    pub fn call_with(
+        self: &Arc<Self>,
+        (service, name): (ServiceId, Option<String>),
+        key: &[u8],
+        (command, scope): (Bytes, CallScope),
+        extras: rkv_messages::service::CallExtras,
+        timeout_ms: u64,
+        done: Done<Option<(Partition, Reply)>>,
+    ) {
+        let key = Bytes::copy_from_slice(key);
+        let request = crate::service::RoutedCall {
+            service,
+            name,
+            key,
+            command,
+            scope,
+            extras,
+            timeout_ms,
+        };
+        self.route(request, done);
+    }
+}

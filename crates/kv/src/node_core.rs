@@ -394,7 +394,7 @@ impl NodeCore {
         if !up {
             self.clock.forget(node);
         }
-        self.host().suspect(node, up);
+        self.host().set_liveness(node, up);
         if !up {
             self.coordinator.node_suspected(node, self.node.now_ms());
             self.queries.suspect(node);
@@ -476,7 +476,7 @@ impl NodeCore {
             .tick(now_ms, &self.view(), &self.queries, &self.ring_requests);
         self.ring_requests.fail_overdue(now_ms);
         self.node.send_ring_event(Event::Tick);
-        if !self.view().serves() && self.host().is_drained() {
+        if !self.view().serves() && self.host().is_empty() {
             self.node.send_ring_event(Event::Drained);
         }
     }

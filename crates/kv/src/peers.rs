@@ -204,7 +204,7 @@ mod tests {
         let base = Foundation::new(&ring_of_three());
         let peers = PeerTracker::new(&base.node);
         for peer in ["b", "c"] {
-            base.node.host().suspect(&peer.into(), true);
+            base.node.host().set_liveness(&peer.into(), true);
         }
         for _ in 0..100 {
             base.network.advance(50);

@@ -59,49 +59,18 @@ impl KvVnode {
         };
         let keyspace = StoreKey::keyspace_of(&key);
         let flushed = keyspace.map_or(0, |keyspace| cx.floors.of(keyspace));
-        if flushed == DROPPED {
-            return dropped();
-        }
-        if keyspace.is_some_and(|keyspace| cx.floors.is_fenced(keyspace)) {
-            return failed("a restore is replacing the keyspace".to_owned());
-        }
-        let is_earlier = |it: &CollectionVersion| incoming.is_part() && it.time < incoming.newest();
-        if let Some(collection) = incoming.linked_collection().filter(is_earlier) {
-            match is_gone(cx, &key, collection) {
-                Ok(false) => {}
-                Ok(true) => return Decision::Answer(Answer::NotFound, Bytes::new()),
-                Err(error) => return failed(error.to_string()),
-            }
+        if let Some(rejection) = reject_for_its_container(cx, &key, &incoming, flushed) {
+            return rejection;
         }
         let mut existing = None;
         let looked = (cx.look)(&key, &mut |entry| existing = entry.map(StoredEntry::look));
         if let Err(error) = looked {
             return failed(error.to_string());
         }
-        // An element can be stored while its metadata record is not.
-        let may_be_reaped = cx.reaped > 0 && (existing.is_none() || incoming.is_part());
-        let reaped = may_be_reaped.then(|| Timestamp::last_of(cx.reaped));
-        let dead = (flushed > 0).then(|| Timestamp::last_of(flushed));
-        let floor = cx.floor.max(dead).max(reaped);
-        let floor = floor.filter(|floor| incoming.written() <= Some(*floor));
+        if let Some(decision) = decide_without_write(cx, &key, existing, &incoming, flushed) {
+            return decision;
+        }
         let stored_version = existing.and_then(|existing| existing.version);
-        if let Some(newer) = stored_version.and_then(|existing| existing.refuses(&incoming)) {
-            // A timestamp above `newer` must also be above the writes that this replica has lost.
-            let reply = match floor {
-                Some(floor) if floor > newer => Answer::Floor(floor),
-                _ => Answer::Newer(newer),
-            };
-            return Decision::Answer(reply, Bytes::new());
-        }
-        if stored_version.is_some_and(|existing| existing.covers(&incoming))
-            && stored_version.and_then(|v| v.stamp()) == incoming.stamp()
-        {
-            // A duplicate of the stored write.
-            return Decision::Held { key };
-        }
-        if let Some(floor) = floor {
-            return Decision::Answer(Answer::Floor(floor), Bytes::new());
-        }
         let (object, incoming) = match flushed {
             0 => (object, incoming),
             flushed => match above(&object, flushed) {
@@ -110,13 +79,14 @@ impl KvVnode {
                 None => return Decision::Held { key },
             },
         };
-        let forgets = existing.is_none() && cx.floor.is_none();
+        // A complete replica lacks a key only if it never existed or its tombstones were reaped.
+        let is_surely_absent = existing.is_none() && cx.floor.is_none();
         let (object, incoming) = match incoming.collection() {
             // Only the record that precedes a collection's first element qualifies. Any other may
             // belong to old live data that this replica lacks, for example while n is raised. A
             // flushed watermark must not be stored, since no other replica accepts it.
             Some(collection)
-                if forgets
+                if is_surely_absent
                     && flushed < cx.reaped
                     && cx.reaped < collection.time
                     && incoming.deadline().is_none()
@@ -410,6 +380,63 @@ fn is_gone(
             Some(head) => collection.time <= head.delete_watermark(),
             None => cx.floor.is_none() && collection.time <= cx.reaped,
         })
+}
+
+/// Returns the reply to a put whose keyspace or collection accepts no writes. `flushed` is the
+/// keyspace's flush watermark.
+#[inline]
+fn reject_for_its_container(
+    cx: &Context<'_>,
+    key: &Bytes,
+    incoming: &Version,
+    flushed: u64,
+) -> Option<Decision> {
+    if flushed == DROPPED {
+        return Some(dropped());
+    }
+    if StoreKey::keyspace_of(key).is_some_and(|keyspace| cx.floors.is_fenced(keyspace)) {
+        return Some(failed("a restore is replacing the keyspace".to_owned()));
+    }
+    let is_earlier = |it: &CollectionVersion| incoming.is_part() && it.time < incoming.newest();
+    let collection = incoming.linked_collection().filter(is_earlier)?;
+    match is_gone(cx, key, collection) {
+        Ok(false) => None,
+        Ok(true) => Some(Decision::Answer(Answer::NotFound, Bytes::new())),
+        Err(error) => Some(failed(error.to_string())),
+    }
+}
+
+/// Returns the decision for a put that is a duplicate, or whose timestamp is too low: below that of
+/// the stored version, or of a version that the replica may have lost, flushed or reaped.
+#[inline]
+fn decide_without_write(
+    cx: &Context<'_>,
+    key: &Bytes,
+    existing: Option<StoredEntry>,
+    incoming: &Version,
+    flushed: u64,
+) -> Option<Decision> {
+    // An element can be stored while its metadata record is not.
+    let may_be_reaped = cx.reaped > 0 && (existing.is_none() || incoming.is_part());
+    let reaped = may_be_reaped.then(|| Timestamp::last_of(cx.reaped));
+    let dead = (flushed > 0).then(|| Timestamp::last_of(flushed));
+    let floor = cx.floor.max(dead).max(reaped);
+    let floor = floor.filter(|floor| incoming.written() <= Some(*floor));
+    let stored_version = existing.and_then(|existing| existing.version);
+    if let Some(newer) = stored_version.and_then(|existing| existing.refuses(incoming)) {
+        // A timestamp above `newer` must also be above the writes that this replica has lost.
+        let reply = match floor {
+            Some(floor) if floor > newer => Answer::Floor(floor),
+            _ => Answer::Newer(newer),
+        };
+        return Some(Decision::Answer(reply, Bytes::new()));
+    }
+    let is_duplicate =
+        |stored: Version| stored.covers(incoming) && stored.stamp() == incoming.stamp();
+    if stored_version.is_some_and(is_duplicate) {
+        return Some(Decision::Held { key: key.clone() });
+    }
+    floor.map(|floor| Decision::Answer(Answer::Floor(floor), Bytes::new()))
 }
 
 /// Merges the reap watermark into the metadata of a new collection, so that the reaped elements of

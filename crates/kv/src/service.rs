@@ -20,6 +20,8 @@ use crate::coordinate::{Coordinator, Reply, VnodeCommand};
 use crate::environment::Done;
 use crate::local_node::LocalNode;
 
+#[doc(hidden)]
+pub use call::RoutedCall;
 pub use call::ServiceError;
 pub use each::EachResult;
 

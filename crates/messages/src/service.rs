@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use rkv_quorum::clock::Timestamp;
+use rkv_quorum::policy::majority;
 use rkv_ring::NodeName;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -133,7 +134,7 @@ impl CallScope {
     #[doc(hidden)]
     pub fn majority_of(replicas: u8) -> CallScope {
         CallScope {
-            w: Some(replicas / 2 + 1),
+            w: Some(majority(replicas)),
             ..CallScope::default()
         }
     }
@@ -143,7 +144,7 @@ impl CallScope {
     pub fn has_majority(&self, replicas: u8) -> bool {
         self.each.is_none()
             && self.n.is_none_or(|n| n >= replicas)
-            && self.w.is_none_or(|w| w > replicas / 2)
+            && self.w.is_none_or(|w| w >= majority(replicas))
     }
 }
 

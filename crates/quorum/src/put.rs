@@ -240,7 +240,7 @@ impl Put {
             self.send(effects);
         }
         if let Phase::Lingering { acked } = self.phase {
-            self.settle(acked, late, effects);
+            self.hint_missing_owners(acked, late, effects);
         }
         decided
     }
@@ -596,7 +596,7 @@ impl Put {
 
     /// Requests hints for owners that will no longer store the write, and finishes once no reply is
     /// awaited.
-    fn settle(&mut self, acked: bool, late: bool, effects: &mut Effects) {
+    fn hint_missing_owners(&mut self, acked: bool, late: bool, effects: &mut Effects) {
         self.tracker.abandon_suspects();
         // A failed put retries nothing; only in-flight replies are awaited.
         let awaits = |state: &ReplicaState<Reply>| {

@@ -125,7 +125,7 @@ pub struct Actor {
     replica: ReplicaStore,
     vnode: Box<dyn Vnode>,
     writes: PendingWrites<Continuation>,
-    gates: Gates,
+    handoff_gates: Gates,
     source: HandoffSource,
     target: HandoffTarget,
     execution: Box<Execution>,
@@ -188,7 +188,7 @@ impl Actor {
             replica,
             vnode,
             writes: PendingWrites::new(),
-            gates: Gates::default(),
+            handoff_gates: Gates::default(),
             source: HandoffSource::new(id, seed),
             target: HandoffTarget::new(id),
             execution: Box::new(Execution::new(handler)),
@@ -346,7 +346,7 @@ impl Actor {
             || self.backfill.next_peer().is_some()
             || self.gc.is_in_progress()
             || self.replica.next_buried().is_some()
-            || !self.gates.is_empty()
+            || !self.handoff_gates.is_empty()
             || self.execution.needs_ticks()
     }
 
@@ -425,7 +425,7 @@ impl Actor {
                 if !self.handle_peer_reply(cx, id, &answer, effects) =>
             {
                 // A rejection is passed on too, because this node may not answer the read itself.
-                if let Some(to) = self.gates.take_read(id) {
+                if let Some(to) = self.handoff_gates.take_read(id) {
                     effects.push(Effect::Answer { to, answer, body });
                 }
             }
@@ -443,7 +443,7 @@ impl Actor {
         self.run_marks(cx, effects);
         self.run_reaping(cx, effects);
         self.release_gates(cx, effects);
-        self.gates.expire_reads(cx.now_ms);
+        self.handoff_gates.expire_reads(cx.now_ms);
         self.run_sweep(cx, effects);
         self.step_source(cx, effects, |source, replica, effects| {
             source.tick(cx, replica, effects)

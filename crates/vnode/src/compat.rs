@@ -286,6 +286,20 @@ impl crate::handoff::source::HandoffOut {
 }
 
 impl crate::handoff::target::HandoffIn {
+    rkv_ring::renamed!(fn took() -> (u64, u64) => stored_counts);
+
+    #[doc(hidden)]
+    #[deprecated(note = "use `buffer_message`")]
+    pub fn came(&mut self, stream: crate::handoff::target::Stream, seq: u64, body: bytes::Bytes) {
+        self.buffer_message(stream, seq, body);
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "use `release_permit`")]
+    pub fn give_place_back(&mut self) {
+        self.release_permit();
+    }
+
     #[doc(hidden)]
     #[deprecated(note = "use `set_barrier`")]
     pub fn marked(&mut self, barrier: crate::handoff::target::HandoffBarrier) {
@@ -351,12 +365,33 @@ mod host_status {
     }
 }
 
+impl crate::Host {
+    rkv_ring::renamed!(fn has_lost() => record_inline_failure);
+    rkv_ring::renamed!(fn suspect(node: &rkv_ring::NodeName, up: bool) => set_liveness);
+    rkv_ring::renamed!(fn clock_fits(fits: bool) => set_clock_agreement);
+    rkv_ring::renamed!(fn is_drained() -> bool => is_empty);
+}
+
+impl crate::repair::catch_up::CatchUp {
+    rkv_ring::renamed!(fn has_settled(now_ms: u64, view: &crate::View) -> bool => has_waited_for_peers);
+}
+
 impl crate::actor::Actor {
     rkv_ring::renamed!(fn is_restless() -> bool => has_background_work);
 }
 
 impl crate::replica_store::ReplicaStore {
     rkv_ring::renamed!(fn expect(key: &[u8]) => prefetch);
+    rkv_ring::renamed!(fn is_place_of(key: &[u8]) -> bool => owns_key);
+    rkv_ring::renamed!(fn is_leaving(key: &[u8]) -> bool => has_write_in_flight);
+    rkv_ring::renamed!(fn addressed() -> &crate::replica_store::hint::HintCounts => hint_counts);
+
+    #[doc(hidden)]
+    #[deprecated(note = "use `record_inline_failure`")]
+    pub fn has_lost(&mut self) {
+        self.record_inline_failure();
+    }
+
     rkv_ring::renamed!(
         fn leaving(space: rkv_storage::Space) -> Vec<(bytes::Bytes, bytes::Bytes)> => in_flight_puts
     );
@@ -435,7 +470,7 @@ mod whole_replica {
             let (token, (start, end)) = (self.begin_commit(), self.range(space));
             match space {
                 Space::Data => self.entries_deleted(),
-                _ => self.has_lost(),
+                _ => self.record_inline_failure(),
             }
             #[allow(deprecated)]
             effects.push(Effect::Drop { token, start, end });

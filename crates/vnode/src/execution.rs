@@ -182,7 +182,7 @@ impl Execution {
             is_serving,
             has_calls: self.confirmation.len() > 0,
             have_batches_ended: self.have_batches_ended(),
-            hints: entries.addressed(),
+            hints: entries.hint_counts(),
         }
     }
 

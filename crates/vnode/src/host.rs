@@ -88,7 +88,7 @@ use crate::world::World;
 use cold_reads::is_cold;
 use fence::{Parked, no_such_service};
 use gc_barrier::GcBarrier;
-use mailbox::{Mailbox, Outbox, Persistence, Running};
+use mailbox::{Fence, Mailbox, Outbox, Persistence, Running};
 use opening::Opening;
 use peer_hints::PeerHints;
 use resize::ResizeState;
@@ -316,8 +316,11 @@ impl Host {
         let Some(mailbox) = self.mailbox_in(&view, VnodeId { service, partition }) else {
             return Some((no_such_service(service), Bytes::new()));
         };
-        let fence = (route.ring, route.role);
-        let (command, body) = match self.try_inline(mailbox, fence, (command, body)) {
+        let fence = Fence {
+            ring: route.ring,
+            role: route.role,
+        };
+        let (command, body) = match self.try_inline(mailbox, fence, command, body) {
             Ok(answered) => return Some(answered),
             Err(returned) => returned,
         };
@@ -348,16 +351,19 @@ impl Host {
         }
         let service = route.service;
         let mailbox = self.mailbox(VnodeId { service, partition })?;
-        let fence = (route.ring, route.role);
-        let (command, wall_ms) = ((command, body), || self.wall_ms());
-        self.execute_inline(mailbox, fence, command, Persistence::Caller, wall_ms)
+        let fence = Fence {
+            ring: route.ring,
+            role: route.role,
+        };
+        let wall_ms = || self.wall_ms();
+        self.execute_inline(mailbox, fence, command, body, Persistence::Caller, wall_ms)
             .ok()
     }
 
     /// Records that inline writes failed to persist, so the totals of any replica may be wrong.
-    pub fn has_lost(&self) {
+    pub fn record_inline_failure(&self) {
         let mailboxes = self.mailboxes();
-        mailboxes.for_each(|mailbox| mailbox.actor.lock().has_lost());
+        mailboxes.for_each(|mailbox| mailbox.actor.lock().record_inline_failure());
     }
 
     /// Returns whether entries sent by this incarnation of `node` may be merged. They may if it is
@@ -485,7 +491,7 @@ impl Host {
             Message::AskUnsettled { id } => {
                 self.record_reaping();
                 let ring = self.view.load().id();
-                let copies = self.unsettled();
+                let copies = self.replicas_that_block_reaping();
                 self.env
                     .send(from, Message::UnsettledAre { id, ring, copies });
             }
@@ -554,7 +560,7 @@ impl Host {
     }
 
     /// Records that `node` is up, or is suspected to be down.
-    pub fn suspect(&self, node: &NodeName, up: bool) {
+    pub fn set_liveness(&self, node: &NodeName, up: bool) {
         if self.view.load().known(node) == Some(up) {
             return;
         }
@@ -606,7 +612,7 @@ impl Host {
 
     /// Sets whether this node's clock agrees with its peers' clocks. While it does not, no expired
     /// value or tombstone is removed.
-    pub fn clock_fits(&self, fits: bool) {
+    pub fn set_clock_agreement(&self, fits: bool) {
         self.clock_fits.store(fits, Ordering::Relaxed);
     }
 
@@ -669,7 +675,7 @@ impl Host {
     }
 
     /// Returns whether this node has no replicas and no hints left to hand off.
-    pub fn is_drained(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         let is_empty = |actor: &Actor| {
             matches!(actor.phase(), Phase::Absent) && !actor.replica().may_have_hints()
         };

@@ -61,7 +61,7 @@ use crate::replica_store::hint::{Hint, HintCounts};
 use crate::replica_store::mask::Mask;
 use crate::service::{EntryMeta, FlushFilter, SizedMeta, Vnode, WriteMeta};
 
-use count::{Tally, newest_of_hint, note_newest};
+use count::{EntryCounts, newest_of_hint, note_newest};
 use counting::Counting;
 use due::{Due, DueIndex};
 use keyspace_slots::KeyspaceSlots;
@@ -227,7 +227,7 @@ pub struct ReplicaStore {
     /// The token of the last write that later writes must not overtake: a phase, a hint, a deletion
     /// or a synced write.
     barrier: u64,
-    tally: Tally,
+    tally: EntryCounts,
     hints: HintCounts,
     pub(crate) due: DueIndex,
     pub(crate) sizes: LargeSizes,
@@ -263,7 +263,7 @@ impl ReplicaStore {
             in_flight: 0,
             last_token: 0,
             barrier: 0,
-            tally: Tally::new(partitions.slots(id.partition)),
+            tally: EntryCounts::new(partitions.slots(id.partition)),
             hints: HintCounts::default(),
             due: DueIndex::new(id.service.0, partitions.slots(id.partition)),
             sizes: LargeSizes::DEFAULT,
@@ -288,7 +288,7 @@ impl ReplicaStore {
     }
 
     /// Returns whether `key` is a data key that belongs to this replica.
-    pub fn is_place_of(&self, key: &[u8]) -> bool {
+    pub fn owns_key(&self, key: &[u8]) -> bool {
         let [space, service, high, low, ..] = *key else {
             return false;
         };
@@ -341,8 +341,8 @@ impl ReplicaStore {
     }
 
     /// Returns an empty tally for this replica's slots.
-    fn empty_tally(&self) -> Tally {
-        Tally::new(self.partitions.slots(self.id.partition))
+    fn empty_tally(&self) -> EntryCounts {
+        EntryCounts::new(self.partitions.slots(self.id.partition))
     }
 
     /// Returns the span of all slots of this replica.
@@ -407,7 +407,7 @@ impl ReplicaStore {
     }
 
     /// Returns the hint counts by recipient.
-    pub fn addressed(&self) -> &HintCounts {
+    pub fn hint_counts(&self) -> &HintCounts {
         &self.hints
     }
 
@@ -422,7 +422,7 @@ impl ReplicaStore {
     }
 
     /// Returns whether a write of `key` is in flight.
-    pub fn is_leaving(&self, key: &[u8]) -> bool {
+    pub fn has_write_in_flight(&self, key: &[u8]) -> bool {
         self.leaving.contains_key(key)
     }
 
@@ -466,7 +466,7 @@ impl ReplicaStore {
         see: &mut dyn FnMut(Option<&[u8]>),
     ) -> Result<(), Error> {
         // A disk store would hold its memtable lock, and the closure of a service may read again.
-        if self.mask.is_on() || self.is_leaving(key) || !store.is_volatile() {
+        if self.mask.is_on() || self.has_write_in_flight(key) || !store.is_volatile() {
             see(self.get(store, key)?.as_deref());
             return Ok(());
         }
@@ -632,7 +632,7 @@ impl ReplicaStore {
             batch.without_values &= !write.needs_capacity(vnode);
             let Write { key, value, .. } = write;
             if !volatile {
-                let is_put = value.is_some() && self.is_place_of(&key);
+                let is_put = value.is_some() && self.owns_key(&key);
                 if sync || !(is_put || StoreKey::space_of(&key) == Some(MARK_SPACE)) {
                     self.barrier = token;
                 }
@@ -658,7 +658,7 @@ impl ReplicaStore {
         let is_behind_barrier = |(token, _): &(u64, _)| *token > self.barrier;
         self.in_flight == self.keys.len()
             && self.keys.front().is_none_or(is_behind_barrier)
-            && !self.is_leaving(key)
+            && !self.has_write_in_flight(key)
             && !self.is_mark_in_flight(key)
     }
 
@@ -710,7 +710,7 @@ impl ReplicaStore {
         self.last_token
     }
 
-    /// Returns whether a write is in flight whose keys [`ReplicaStore::is_leaving`] does not know.
+    /// Returns whether a write is in flight whose keys [`ReplicaStore::has_write_in_flight`] does not know.
     pub(crate) fn is_committing(&self) -> bool {
         self.keys.iter().any(|(_, keys)| keys.is_empty())
     }
@@ -858,7 +858,7 @@ impl ReplicaStore {
     }
 
     /// Records that inline writes failed to persist. The next completed write triggers a recount.
-    pub fn has_lost(&mut self) {
+    pub fn record_inline_failure(&mut self) {
         self.marks.write_failed();
         self.miscounted = true;
         self.mask.set(true);
@@ -902,6 +902,6 @@ impl ReplicaStore {
     /// while this node also holds counted hints as a fallback. A write stored only on these two
     /// nodes would be left with one replica although two acknowledged it.
     pub(crate) fn may_cover(&self) -> bool {
-        self.are_hints_counted() && !self.addressed().has_votes()
+        self.are_hints_counted() && !self.hint_counts().has_votes()
     }
 }

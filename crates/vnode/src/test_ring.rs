@@ -243,8 +243,8 @@ impl TestRing {
         .expect("an in-memory store opens");
         host.start(env);
         for (other, running) in &self.hosts {
-            running.suspect(&me, true);
-            host.suspect(other, true);
+            running.set_liveness(&me, true);
+            host.set_liveness(other, true);
             running.heard_ring(&me, self.ring.id());
             host.heard_ring(other, self.ring.id());
         }

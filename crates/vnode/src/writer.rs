@@ -194,7 +194,7 @@ impl ReplicaWriter<'_> {
         if merge.writes.is_empty() && matches!(merge.then, Continuation::Nothing) {
             return;
         }
-        let is_entry = |write: &&Write| self.entries.is_place_of(&write.key);
+        let is_entry = |write: &&Write| self.entries.owns_key(&write.key);
         let mut entries = merge.writes.iter().filter(is_entry).peekable();
         if entries.peek().is_some() {
             listener.merged(&merge.writes, merge.exchange_peer.as_ref());

@@ -35,7 +35,7 @@ fn cluster_with_grace(others: &[&str], delete_grace_ms: u64) -> TestRing {
     ring.set_clocks(100_000);
     others.iter().for_each(|name| ring.join(name));
     for name in others.iter().chain(&["a"]) {
-        ring.host(name).clock_fits(true);
+        ring.host(name).set_clock_agreement(true);
     }
     edit(&mut ring, |it| {
         let log = Keyspace {

@@ -145,8 +145,8 @@ mod tests {
     #[test]
     fn reports_are_requested_from_live_members_only() {
         let base = Foundation::new(&ring_of_three());
-        base.node.host().suspect(&"b".into(), true);
-        base.node.host().suspect(&"c".into(), false);
+        base.node.host().set_liveness(&"b".into(), true);
+        base.node.host().set_liveness(&"c".into(), false);
         let queries = ClusterQueries::new(&base.node, &base.coordinator);
         let (done, reports) = callback();
         queries.reports(1_000, done);

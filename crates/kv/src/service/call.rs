@@ -52,6 +52,19 @@ pub enum ServiceError {
     },
 }
 
+/// The arguments of [`ServiceRouter::route`].
+#[doc(hidden)]
+pub struct RoutedCall {
+    pub service: ServiceId,
+    /// The name that an owner must have for the service; `None`: the same as this node.
+    pub name: Option<String>,
+    pub key: Bytes,
+    pub command: Bytes,
+    pub scope: CallScope,
+    pub extras: CallExtras,
+    pub timeout_ms: u64,
+}
+
 /// A command that is being routed to an owner of its key.
 pub(super) struct ServiceCall {
     pub(super) service: ServiceId,
@@ -131,7 +144,16 @@ impl ServiceRouter {
         timeout_ms: u64,
         done: Done<Option<(Partition, Reply)>>,
     ) {
-        self.call_with(service, key, call, CallExtras::default(), timeout_ms, done);
+        let request = RoutedCall {
+            service: service.0,
+            name: service.1,
+            key: Bytes::copy_from_slice(key),
+            command: call.0,
+            scope: call.1,
+            extras: CallExtras::default(),
+            timeout_ms,
+        };
+        self.route(request, done);
     }
 
     /// Sends a handler's message to the executor of its key.
@@ -147,27 +169,33 @@ impl ServiceRouter {
         };
         let message = delivery.message;
         let scope = CallScope::majority_of(self.node.view().ring().replicas);
-        self.call_with(
-            (service, Some(message.service)),
-            &message.key,
-            (message.command, scope),
+        let request = RoutedCall {
+            service,
+            name: Some(message.service),
+            key: message.key,
+            command: message.command,
+            scope,
             extras,
-            DELIVERY_TIMEOUT_MS,
+            timeout_ms: DELIVERY_TIMEOUT_MS,
+        };
+        self.route(
+            request,
             Box::new(|reply| done(reply.map(|(_, reply)| reply.answer))),
         );
     }
 
     /// Like [`ServiceRouter::call`]. A sloppy call goes to the first fallback if no owner is up.
     #[doc(hidden)]
-    pub fn call_with(
-        self: &Arc<Self>,
-        (service, name): (ServiceId, Option<String>),
-        key: &[u8],
-        (command, scope): (Bytes, CallScope),
-        extras: CallExtras,
-        timeout_ms: u64,
-        done: Done<Option<(Partition, Reply)>>,
-    ) {
+    pub fn route(self: &Arc<Self>, request: RoutedCall, done: Done<Option<(Partition, Reply)>>) {
+        let RoutedCall {
+            service,
+            name,
+            key,
+            command,
+            scope,
+            extras,
+            timeout_ms,
+        } = request;
         // A shutdown need not wait for a message, which the next executor sends again.
         let done = match extras.id {
             Some(CallId::Message(_)) => done,
@@ -176,7 +204,7 @@ impl ServiceRouter {
         self.run_call(ServiceCall {
             service,
             name,
-            key: Bytes::copy_from_slice(key),
+            key,
             command,
             scope,
             extras,

@@ -94,7 +94,9 @@ impl ServiceRouter {
         let view = self.node.view();
         let (ring, partition) = (view.id(), view.ring().partition_of(page.slot));
         let (up, owners) = owners_running(&view, partition, (query.service, &query.name), None);
-        let r = query.r.unwrap_or(view.ring().replicas / 2 + 1);
+        let r = query
+            .r
+            .unwrap_or(rkv_quorum::policy::majority(view.ring().replicas));
         let needed = usize::from(r).min(owners).max(1);
         if up.len() < needed {
             if is_late || !self.coordinator.has_suspect(view.preflist(partition), None) {

@@ -17,7 +17,7 @@ use crate::environment::Done;
 pub type EachResult = Result<Vec<(NodeName, Bytes)>, ServiceError>;
 
 /// Counts the replies to one call.
-struct Tally {
+struct EachReplies {
     needed: usize,
     /// The number of owners that have neither replied nor timed out.
     pending: usize,
@@ -28,7 +28,7 @@ struct Tally {
     rejection: Option<ServiceError>,
 }
 
-impl Tally {
+impl EachReplies {
     /// Records one owner's reply, or its absence. Returns the call's result once it is decided. A
     /// failure waits for all owners, so that it can tell whether any has executed the command.
     fn record(&mut self, reply: Option<Reply>) -> Option<EachResult> {
@@ -86,7 +86,7 @@ impl ServiceRouter {
         let view = self.node.view();
         let partition = view.ring().partition_of(Slot::of(&key));
         let (up, owners) = owners_running(&view, partition, (service, &name), n);
-        let majority = n.unwrap_or(view.ring().replicas) / 2 + 1;
+        let majority = rkv_quorum::policy::majority(n.unwrap_or(view.ring().replicas));
         let needed = usize::from(w.unwrap_or(majority)).min(owners).max(1);
         if up.len() < needed {
             if timeout_ms > 0 && self.coordinator.has_suspect(view.preflist(partition), n) {
@@ -99,7 +99,7 @@ impl ServiceRouter {
             let up = up.len();
             return done((partition, Err(ServiceError::TooFewOwners { up, needed })));
         }
-        let tally = Tally {
+        let tally = EachReplies {
             needed,
             pending: up.len(),
             replies: Vec::new(),
@@ -142,7 +142,7 @@ mod tests {
 
     /// Returns the results after each of three replies, of which two must succeed.
     fn results(answers: [Option<Answer>; 3]) -> [Option<EachResult>; 3] {
-        let mut tally = Tally {
+        let mut tally = EachReplies {
             needed: 2,
             pending: 3,
             replies: Vec::new(),

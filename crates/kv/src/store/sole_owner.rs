@@ -118,7 +118,7 @@ impl RecordStore {
     fn handle_persist_result(&self, result: &Result<(), Error>) {
         if let Err(error) = result {
             tracing::warn!(target: LOG_TARGET, %error, "failed to persist inline writes; none of them was acknowledged");
-            self.node.host().has_lost();
+            self.node.host().record_inline_failure();
         }
     }
 

@@ -80,7 +80,8 @@ impl Pair {
         let engine = CountingEngine::default();
         let reads = engine.reads.clone();
         ring.join_on("b", Arc::new(engine));
-        BOTH.iter().for_each(|it| ring.host(it).clock_fits(true));
+        BOTH.iter()
+            .for_each(|it| ring.host(it).set_clock_agreement(true));
         ring.pass(6_000);
         Pair { ring, reads }
     }
@@ -242,7 +243,7 @@ fn collection_without_elements_is_reaped_with_a_tombstone_of_another_slot() {
         pair.put(BOTH, &key(3, "deleted"), &Object::tombstone(pair.now()));
         for node in BOTH.iter().filter(|_| restarts) {
             pair.ring.restart(node);
-            pair.ring.host(node).clock_fits(true);
+            pair.ring.host(node).set_clock_agreement(true);
         }
         pair.pass(REAPING_MS);
         assert!(!pair.has(&empty));
@@ -285,7 +286,7 @@ fn elements_count_as_tombstones_only_once_deleted() {
 #[test]
 fn replica_whose_purging_is_paused_does_not_resend_deleted_elements() {
     let (mut pair, set) = (Pair::new(1_000), key(3, "set"));
-    pair.ring.host("a").clock_fits(false);
+    pair.ring.host("a").set_clock_agreement(false);
     pair.add_set(&set, 5);
     pair.pass(50);
     pair.put(BOTH, &set, &Object::tombstone(pair.now()));
@@ -315,7 +316,7 @@ fn keys_purged_by_a_clock_that_was_ahead_are_restored_after_its_correction() {
         };
         let intact = entries(&pair);
 
-        pair.ring.host("a").clock_fits(false);
+        pair.ring.host("a").set_clock_agreement(false);
         pair.ring.set_clocks(2 * HOUR_MS);
         pair.pass(7_000);
         assert_eq!(pair.tombstones(), 3);
@@ -324,7 +325,7 @@ fn keys_purged_by_a_clock_that_was_ahead_are_restored_after_its_correction() {
             pair.ring.restart("b");
         }
         BOTH.iter()
-            .for_each(|it| pair.ring.host(it).clock_fits(true));
+            .for_each(|it| pair.ring.host(it).set_clock_agreement(true));
         pair.pass(10_000);
         assert_eq!(entries(&pair), intact);
     }

@@ -31,7 +31,7 @@ impl SingleNode {
             ..SETTINGS
         };
         let trial = TestRing::found("a", 1, settings, services);
-        trial.host("a").clock_fits(true);
+        trial.host("a").set_clock_agreement(true);
         let whole = StoreKey::entry(Space::Data, KV.0, SLOT.0, DEFAULT_KEYSPACE, b"h");
         SingleNode { trial, whole }
     }

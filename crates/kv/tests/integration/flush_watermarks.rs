@@ -223,7 +223,7 @@ fn reap_watermark_is_handed_off_to_the_next_owner() {
         ..SETTINGS
     };
     let mut trial = TestRing::found("a", 1, settings, services);
-    trial.host("a").clock_fits(true);
+    trial.host("a").set_clock_agreement(true);
     let moving = *trial.joined("b").moves.keys().next().unwrap();
     let slot = Slot(*trial.ring.partitions.slots(moving).start());
     let key = StoreKey::entry(Space::Data, KV.0, slot.0, DEFAULT_KEYSPACE, b"k");
@@ -269,7 +269,7 @@ fn tombstone_written_after_clock_correction_gets_full_grace_period() {
     };
     let trial = TestRing::found("a", 1, settings, services);
     let mut one = SingleNode { trial };
-    one.trial.host("a").clock_fits(true);
+    one.trial.host("a").set_clock_agreement(true);
     one.trial.set_clocks(wrong_ms);
     let long_gone = Object::tombstone(at(0));
     assert_eq!(one.put("long gone", &long_gone), Answer::Stored);

@@ -96,6 +96,10 @@ impl WriteCheck {
 
     /// Returns the number of nodes that have the writes, as soon as it reaches the requested number
     /// or the timeout expires.
+    ///
+    /// `poll_timeout` limits one poll of the owners. `polls_for` is the time for which a sweep may
+    /// repeat its polls, and `polls_until` the end of that time. It is zero in the first sweep, so
+    /// that one lagging range does not keep the others from being compared.
     pub(crate) async fn run(self) -> Result<usize, KvError> {
         let (mut count, mut poll_timeout, mut polls_for) = (0, POLL_TIMEOUT, Duration::ZERO);
         loop {
@@ -227,6 +231,8 @@ impl WriteCheck {
         }
     }
 
+    /// Returns the versions of `target` on each owner that replies within the poll's timeout. Returns
+    /// earlier if enough owners already have the writes.
     async fn poll(&self, target: &Target, sweep: &Sweep) -> Result<Vec<OwnerVersions>, KvError> {
         let (node_core, keyspace) = (&self.scope.node_core, &self.scope.keyspace);
         let left = self.deadline.duration_since(Instant::now());

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rkv_kv::service::RoutedCall;
 use rkv_kv::service::coverage::{PageQuery, PageResult};
 use rkv_kv::{EachResult, NodeCore, ServiceError, coordinate};
 use rkv_messages::message::Answer;
@@ -130,11 +131,16 @@ pub(super) fn call(
         };
         done(reply, Bytes::new());
     });
-    let service = (id, Some(service.to_owned()));
-    let call = (command, scope);
-    node_core
-        .services()
-        .call_with(service, key, call, extras, u64::from(within_ms), callback);
+    let request = RoutedCall {
+        service: id,
+        name: Some(service.to_owned()),
+        key: Bytes::copy_from_slice(key),
+        command,
+        scope,
+        extras,
+        timeout_ms: u64::from(within_ms),
+    };
+    node_core.services().route(request, callback);
 }
 
 fn to_reply(partition: Partition, reply: coordinate::Reply) -> Reply {

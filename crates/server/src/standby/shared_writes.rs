@@ -108,9 +108,9 @@ async fn await_drained(site: &LocalSite, links: &LinkCache, name: &str) -> Resul
     let mut obstacle = "the standby does not reply".to_owned();
     let attempts = async {
         loop {
-            match try_drain(site, links, name, &mut obstacle).await {
-                Ok(true) => return Ok(()),
-                Ok(false) => {}
+            match try_drain(site, links, name).await {
+                Ok(None) => return Ok(()),
+                Ok(Some(text)) => text.clone_into(&mut obstacle),
                 Err(Error::Failed(text)) => return Err(Error::Failed(text)),
                 Err(error) => obstacle = error.to_string(),
             }
@@ -121,45 +121,45 @@ async fn await_drained(site: &LocalSite, links: &LinkCache, name: &str) -> Resul
     result.unwrap_or_else(|_| Err(Error::Failed(format!("in keyspace {name}, {obstacle}"))))
 }
 
-/// Returns whether the keyspace is drained. Sets `obstacle` to the condition that it waits for.
+/// Returns the condition that a drain still waits for, or `None` if the keyspace is drained.
 async fn try_drain(
     site: &LocalSite,
     links: &LinkCache,
     name: &str,
-    obstacle: &mut String,
-) -> Result<bool, Error> {
+) -> Result<Option<&'static str>, Error> {
     let snapshot = site.snapshot()?;
     let local = SiteView::of_ring(&snapshot.ring, 0);
     let description = describe_standby(links, &snapshot).await?;
     let standby = description.quorum.unwrap_or_default();
-    let (Some(number), Some(source), Some(partner)) = (
+    let (Some(number), Some(standby_number), Some(partner)) = (
         local.number(name),
         standby.number(name),
         &snapshot.state.partner,
     ) else {
-        return Ok(true);
+        // Writes can arrive only while both sites have the keyspace and are paired.
+        return Ok(None);
     };
     if standby.property(name, SITES).is_some() {
-        "the standby has not adopted sites=primary".clone_into(obstacle);
-        return Ok(false);
+        return Ok(Some("the standby has not adopted sites=primary"));
     }
     let feed = site.strong.feed()?;
     let log = feed.log(number)?;
     let link = links.to(partner);
-    let source = link.keyspace(snapshot.ring.cluster, name, source);
-    "the standby's last writes have not arrived".clone_into(obstacle);
+    let source = link.keyspace(snapshot.ring.cluster, name, standby_number);
     let sites = Comparison::read(name, (&local, log.clone()), (&standby, source.clone())).await?;
-    match sites {
-        None => Ok(false),
+    let has_arrived = match sites {
+        None => false,
         Some(sites) if sites.has_diverged() => {
-            Err(Error::Failed(format!("in keyspace {name}, {FORKED}")))
+            return Err(Error::Failed(format!("in keyspace {name}, {FORKED}")));
         }
         // The standby's log becomes complete only while its members agree on the ring.
         Some(_) => {
-            let timeout_ms = DRAIN_TIMEOUT.as_millis() as u64;
-            sites::await_applied(&*feed, &source, &*log, timeout_ms).await
+            // Half of the drain's time, so that its error can name this obstacle.
+            let timeout_ms = DRAIN_TIMEOUT.as_millis() as u64 / 2;
+            sites::await_applied(&*feed, &source, &*log, timeout_ms).await?
         }
-    }
+    };
+    Ok((!has_arrived).then_some("the standby's last writes have not arrived"))
 }
 
 /// Maintains [`SiteState::undrained`](super::phase::SiteState::undrained) until the future is dropped.

@@ -78,12 +78,19 @@ struct Pass {
     resume_at: Instant,
 }
 
+/// The numbers of one keyspace in both clusters.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct KeyspaceNumbers {
+    standby: u32,
+    primary: u32,
+}
+
 /// The progress in one keyspace.
 #[derive(Default)]
 struct KeyspacePass {
     name: String,
-    /// Its numbers in the standby and the primary, to which the cursor belongs.
-    numbers: (u32, u32),
+    /// The cursor is valid only for these.
+    numbers: KeyspaceNumbers,
     /// `None` after the last key.
     cursor: Option<Bytes>,
     findings: Findings,
@@ -336,8 +343,12 @@ impl Pass {
         if state.outdated.contains(&number) || state.needs_copy.contains(&number) {
             return Ok(false);
         }
-        if keyspace.numbers != (number, source) {
-            keyspace.begin((number, source));
+        let numbers = KeyspaceNumbers {
+            standby: number,
+            primary: source,
+        };
+        if keyspace.numbers != numbers {
+            keyspace.begin(numbers);
         }
         let (is_quorum, started) = (definition.rule.is_eventual(), Instant::now());
         let Some(cursor) = keyspace.cursor.clone() else {
@@ -363,9 +374,11 @@ impl Pass {
     async fn conclude(&mut self, site: &LocalSite, is_quorum: bool) -> Result<(), Error> {
         let keyspace = &self.queue[0];
         let (name, findings) = (keyspace.name.clone(), keyspace.findings.clone());
-        // The standby may have the only copy of an entry that the primary lacks.
-        if !is_quorum && findings.remaining > 0 && findings.surplus == 0 && !keyspace.is_copied {
-            let number = keyspace.numbers.0;
+        // A new copy replaces the standby's entries. It must not if the standby may have the only
+        // copy of an entry that the primary lacks.
+        let may_replace = !is_quorum && findings.surplus == 0 && !keyspace.is_copied;
+        if findings.remaining > 0 && may_replace {
+            let number = keyspace.numbers.standby;
             self.record(site, &name, Some(Differing::Repairing), Some(number))
                 .await?;
             let keyspace = &mut self.queue[0];
@@ -448,7 +461,7 @@ impl Pass {
 
 impl KeyspacePass {
     /// Starts at the first key of the keyspaces with these numbers.
-    fn begin(&mut self, numbers: (u32, u32)) {
+    fn begin(&mut self, numbers: KeyspaceNumbers) {
         self.numbers = numbers;
         self.cursor = Some(Bytes::new());
         self.findings = Findings {
@@ -466,7 +479,11 @@ impl Context<'_> {
         cursor: Bytes,
         is_quorum: bool,
     ) -> Result<(Findings, Option<Bytes>), Error> {
-        let (name, (number, source)) = (&keyspace.name, keyspace.numbers);
+        let name = &keyspace.name;
+        let KeyspaceNumbers {
+            standby: number,
+            primary: source,
+        } = keyspace.numbers;
         let standby = self.snapshot.ring.cluster;
         let mirror: Box<dyn Mirror> = match is_quorum {
             true => Box::new(QuorumMirror {

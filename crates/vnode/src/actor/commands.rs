@@ -146,7 +146,7 @@ impl Actor {
             Command::Put { ref key, .. }
             | Command::Get { ref key }
             | Command::Repair { ref key }
-                if !self.replica.is_place_of(key) =>
+                if !self.replica.owns_key(key) =>
             {
                 send_reply(request.to, bad_key(), effects);
             }
@@ -224,7 +224,8 @@ impl Actor {
                 // The entry may still be in flight to the disk or the handoff target, and the reply
                 // must wait for both. A forwarding replica may have entries that its target lacks,
                 // even after their session has ended.
-                let is_stored = !self.replica.is_leaving(&key) && !self.replica.is_committing();
+                let is_stored =
+                    !self.replica.has_write_in_flight(&key) && !self.replica.is_committing();
                 let has_target =
                     self.source.has_session() || self.source.last_gate(&self.phase).is_some();
                 if is_stored && hint_for.is_empty() && !has_target {

@@ -71,7 +71,7 @@ impl Actor {
         self.leaving.begin_proof();
         self.leaving.since_ms = cx.now_ms;
         self.enter(cx, Phase::Draining { to }, Continuation::Nothing, effects);
-        self.gates.reject_reads(cx.view.id(), effects);
+        self.handoff_gates.reject_reads(cx.view.id(), effects);
     }
 
     /// Verifies that the owners have all entries, then drops the replica.

@@ -40,6 +40,14 @@ macro_rules! exchange_awaiting {
 
 const HOLDS_HINTS: &str = "it must first deliver the hints that it holds for an unreachable owner";
 
+/// The fields of [`Message::AskSums`] that a replica needs.
+struct HashRequest<'a> {
+    id: RequestId,
+    both_ways: bool,
+    sums: Vec<SpanHash>,
+    chunks: Option<&'a ChunkHashes>,
+}
+
 impl Actor {
     /// Handles an anti-entropy message from a peer.
     pub(super) fn handle_exchange_message(
@@ -56,7 +64,15 @@ impl Actor {
                 sums,
                 chunks,
                 ..
-            } => self.answer_sums(cx, from, (id, both_ways, sums), chunks.as_deref(), effects),
+            } => {
+                let request = HashRequest {
+                    id,
+                    both_ways,
+                    sums,
+                    chunks: chunks.as_deref(),
+                };
+                self.answer_sums(cx, from, &request, effects);
+            }
             Message::SumsAre {
                 id,
                 refused,
@@ -65,7 +81,7 @@ impl Actor {
                 equal_chunks,
             } => {
                 self.learn_reaped(cx, reaped, effects);
-                self.surveyed(cx, id, refused, differ, equal_chunks.as_deref(), effects);
+                self.handle_range_hashes(cx, id, refused, differ, equal_chunks.as_deref(), effects);
             }
             Message::Compare {
                 id,
@@ -107,7 +123,7 @@ impl Actor {
             }
             Message::Fill {
                 id, mends, body, ..
-            } => self.fill(cx, from, (id, mends), body, effects),
+            } => self.fill(cx, from, id, mends, body, effects),
             Message::Filled {
                 id,
                 changed,
@@ -128,10 +144,15 @@ impl Actor {
         &mut self,
         cx: &Cx<'_>,
         to: NodeName,
-        (id, both_ways, sums): (RequestId, bool, Vec<SpanHash>),
-        chunks: Option<&ChunkHashes>,
+        request: &HashRequest<'_>,
         effects: &mut Vec<Effect>,
     ) {
+        let HashRequest {
+            id,
+            both_ways,
+            chunks,
+            ..
+        } = *request;
         let refused = if !self.is_comparable(cx, &to) {
             Some(Answer::NotOwner(cx.view.id()))
         } else if !self.replica.is_counted() {
@@ -145,7 +166,7 @@ impl Actor {
             self.repair.defer_to(cx.view.me(), &to, cx.now_ms);
         }
         let differ = match refused {
-            None => merkle_diff::answer(&self.replica, &sums),
+            None => merkle_diff::answer(&self.replica, &request.sums),
             Some(_) => Vec::new(),
         };
         // After a failed read, the initiator sends digests, and the reply to those has the error.
@@ -186,7 +207,7 @@ impl Actor {
     }
 
     /// Handles a peer's range hashes.
-    fn surveyed(
+    fn handle_range_hashes(
         &mut self,
         cx: &Cx<'_>,
         id: RequestId,
@@ -289,7 +310,8 @@ impl Actor {
         &mut self,
         cx: &Cx<'_>,
         to: NodeName,
-        (id, mends): (RequestId, bool),
+        id: RequestId,
+        mends: bool,
         body: Bytes,
         effects: &mut Vec<Effect>,
     ) {

@@ -27,14 +27,17 @@ impl Actor {
     ) {
         let is_closed = self.source.is_closed(&self.phase, write.0)
             && cx.settings.fault.active() != Fault::AckBeforeForward;
-        if let Some(pending) = self.gates.pass(write, is_closed, cx.view.id(), effects) {
+        if let Some(pending) = self
+            .handoff_gates
+            .pass(write, is_closed, cx.view.id(), effects)
+        {
             send_reply(pending.to, pending.reply, effects);
         }
     }
 
     /// Sends the replies whose gates have opened, and drops those whose deadline has passed.
     pub(super) fn release_gates(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
-        for write in self.gates.take_writes(cx.now_ms) {
+        for write in self.handoff_gates.take_writes(cx.now_ms) {
             self.pass_gate(cx, write, effects);
         }
     }
@@ -58,7 +61,7 @@ impl Actor {
         };
         let id = self.ids.fresh();
         let until_ms = request.until_ms(cx);
-        self.gates.add_read(id, request.to, until_ms);
+        self.handoff_gates.add_read(id, request.to, until_ms);
         let message = Message::Command {
             id,
             service: self.id.service,

@@ -50,7 +50,7 @@ impl Actor {
             self.enter(cx, phase, Continuation::Forwarding { session }, effects);
         }
         if let Some(confirmed) = actions.completed {
-            self.gates.handoff_completed(confirmed);
+            self.handoff_gates.handoff_completed(confirmed);
         }
         if actions.release_replies {
             self.release_gates(cx, effects);

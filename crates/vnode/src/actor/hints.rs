@@ -31,7 +31,7 @@ impl Actor {
             Command::Get { key } => (key.clone(), Vec::new()),
             _ => return send_reply(to, Answer::NotOwner(cx.view.id()), effects),
         };
-        if !self.replica.is_place_of(&key) {
+        if !self.replica.owns_key(&key) {
             return send_reply(to, bad_key(), effects);
         }
         let hint_key = StoreKey::respace(&key, Space::Hint);
@@ -123,7 +123,7 @@ impl Actor {
         let Command::Hint { key, missing } = request.command else {
             unreachable!("expected a hint command");
         };
-        if !self.replica.is_place_of(&key) {
+        if !self.replica.owns_key(&key) {
             return send_reply(request.to, bad_key(), effects);
         }
         let Some(body) = self.contents().above(cx, &key, request.body) else {

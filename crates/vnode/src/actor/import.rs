@@ -82,7 +82,7 @@ impl Actor {
         self.leaving.deletion = None;
         self.source.take_session();
         self.target.end_session();
-        self.gates.clear();
+        self.handoff_gates.clear();
         self.advance_import(cx, effects);
     }
 

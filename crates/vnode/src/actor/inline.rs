@@ -60,7 +60,7 @@ impl Actor {
                 .floors()
                 .is_same(view.floors_of(self.id.service))
             && !self.replica.is_full()
-            && self.replica.is_place_of(key)
+            && self.replica.owns_key(key)
     }
 
     /// Returns whether a put of `key` may update its metadata record, if it is an element.
@@ -70,9 +70,9 @@ impl Actor {
     }
 
     /// Records that inline writes failed to persist.
-    pub(crate) fn has_lost(&mut self) {
+    pub(crate) fn record_inline_failure(&mut self) {
         self.writes.count_inline_failure();
-        self.replica.has_lost();
+        self.replica.record_inline_failure();
     }
 
     /// Executes a command for which [`Actor::can_execute_inline`] holds, and returns the reply.

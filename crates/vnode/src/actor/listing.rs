@@ -214,7 +214,7 @@ fn element_page(
     let (replica, from, to) = (contents.holding, *from, *to);
     if ![&collection_key, &from]
         .into_iter()
-        .all(|key| replica.is_place_of(key))
+        .all(|key| replica.owns_key(key))
     {
         return Ok(None);
     }

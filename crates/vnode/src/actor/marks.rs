@@ -218,10 +218,10 @@ impl LockedReplica<'_> {
             Phase::Draining { .. } => owners(),
             _ => Vec::new(),
         };
-        if replica.addressed().has_votes() {
+        if replica.hint_counts().has_votes() {
             lacking.extend(
                 replica
-                    .addressed()
+                    .hint_counts()
                     .targets(view.id(), &owners())
                     .into_keys(),
             );

@@ -91,7 +91,7 @@ impl Reporter<'_> {
             return;
         }
         let owners = self.view.owners_of(self.actor.id);
-        let mut targets = replica.addressed().targets(self.view.id(), &owners);
+        let mut targets = replica.hint_counts().targets(self.view.id(), &owners);
         targets.remove(self.view.me());
         for (to, amount) in &targets {
             report.transfers.push(self.hinted(to, *amount));

@@ -54,8 +54,8 @@ impl Actor {
         self.hint_delivery = HintDelivery::default();
         self.gc.sweep = Sweep::default();
         self.leaving = Leaving::default();
-        self.gates.reject_reads(cx.view.id(), effects);
-        self.gates.fail_writes(cx.view.id(), effects);
+        self.handoff_gates.reject_reads(cx.view.id(), effects);
+        self.handoff_gates.fail_writes(cx.view.id(), effects);
     }
 
     /// Returns whether the replica is closed.
@@ -71,7 +71,7 @@ impl Actor {
             }
             Event::Landed { token, result } => {
                 self.landed(cx, token, result, effects);
-                self.gates.fail_writes(cx.view.id(), effects);
+                self.handoff_gates.fail_writes(cx.view.id(), effects);
             }
             Event::Confirmed => self.advance_calls(cx, effects),
             Event::Completed(job @ Completion::Job(_)) => self.work_completed(cx, job, effects),
@@ -80,7 +80,7 @@ impl Actor {
     }
 
     /// Returns the replica's current record.
-    pub(crate) fn kept(&self) -> Option<Record> {
+    pub(crate) fn current_record(&self) -> Option<Record> {
         self.record_in(&self.phase)
     }
 
@@ -112,7 +112,7 @@ impl Actor {
         successor.replica.inherit(&replicas);
         for predecessor in predecessors {
             let replica = &successor.replica;
-            let is_mine = |key: &bytes::Bytes| replica.is_place_of(key);
+            let is_mine = |key: &bytes::Bytes| replica.owns_key(key);
             successor
                 .execution
                 .take_over(&mut predecessor.execution, is_mine);

@@ -35,7 +35,7 @@ pub(super) struct BatchFailed;
 #[derive(Default)]
 pub(super) struct Commits {
     replications: Replications,
-    gate: OutputGate<Output>,
+    output_gate: OutputGate<Output>,
 }
 
 impl Commits {
@@ -78,8 +78,8 @@ impl Commits {
         let is_gated =
             call.mode.is_gated() && turn.cx.settings.fault.active() != Fault::ReplyBeforeMajority;
         match batch {
-            batch if is_gated => self.gate.hold(output, batch),
-            Some(batch) => self.gate.bypass(output, batch),
+            batch if is_gated => self.output_gate.hold(output, batch),
+            Some(batch) => self.output_gate.bypass(output, batch),
             None => emit(output, turn.effects),
         }
         Ok(())
@@ -87,7 +87,7 @@ impl Commits {
 
     /// Sends a message once a majority has all batches so far, which include the one that stored it.
     pub(super) fn send_behind_batches(&mut self, delivery: Delivery) {
-        self.gate.hold(Output::Message(delivery), None);
+        self.output_gate.hold(Output::Message(delivery), None);
     }
 
     /// Writes entries locally, and sends them to the other nodes. After an error, none has them.
@@ -98,7 +98,7 @@ impl Commits {
         options: BatchOptions,
     ) -> Result<Arc<BatchProgress>, Answer> {
         let (cx, replica) = (turn.cx, &*turn.writer.entries);
-        if !entries.keys().all(|key| replica.is_place_of(key)) {
+        if !entries.keys().all(|key| replica.owns_key(key)) {
             return Err(rejected(FOREIGN_WRITE));
         }
         if replica.is_full() || self.replications.is_full() || options.mode == Mode::ReadOnly {
@@ -131,7 +131,7 @@ impl Commits {
         }
         let is_closed = |gate| turn.writer.source.is_closed(turn.writer.phase, gate);
         self.replications.count_local_writes(cx.view, is_closed);
-        let released = self.gate.advance();
+        let released = self.output_gate.advance();
         for (output, result) in released.outputs {
             match (output, result) {
                 (output, Ok(())) => emit(output, turn.effects),
@@ -176,24 +176,24 @@ impl Commits {
     pub(super) fn take_over(&mut self, other: &mut Commits, is_mine: impl Fn(&Bytes) -> bool) {
         self.replications
             .take_over(&mut other.replications, is_mine);
-        self.gate.append(&mut other.gate);
+        self.output_gate.append(&mut other.output_gate);
     }
 
     /// Returns whether every batch has reached a majority or has failed.
     pub(super) fn have_batches_ended(&self) -> bool {
-        self.gate.is_open() && !self.replications.awaits_majority()
+        self.output_gate.is_open() && !self.replications.awaits_majority()
     }
 
     pub(super) fn holds_outputs(&self) -> bool {
-        !self.gate.is_empty()
+        !self.output_gate.is_empty()
     }
 
     pub(super) fn is_gate_full(&self) -> bool {
-        self.gate.is_full()
+        self.output_gate.is_full()
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.replications.is_empty() && self.gate.is_empty()
+        self.replications.is_empty() && self.output_gate.is_empty()
     }
 }
 
@@ -227,7 +227,7 @@ pub(super) fn fallback_writes(
     let owners = cx.view.owners_of(turn.id);
     let mut writes = Vec::new();
     for (key, entry) in entries {
-        if !turn.writer.entries.is_place_of(key) {
+        if !turn.writer.entries.owns_key(key) {
             return Err(rejected(FOREIGN_WRITE));
         }
         let hinted = reader.get(key).map_err(|error| failed(&error))?;
@@ -251,7 +251,7 @@ pub(super) fn merged_writes(
     let (cx, contents, replica) = (turn.cx, turn.writer.contents(), &*turn.writer.entries);
     let mut writes = Vec::new();
     for (key, entry) in entries {
-        if !replica.is_place_of(&key) {
+        if !replica.owns_key(&key) {
             return Err(rejected(FOREIGN_WRITE));
         }
         let Some(entry) = contents.above(cx, &key, entry) else {

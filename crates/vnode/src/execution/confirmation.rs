@@ -7,7 +7,7 @@ use rkv_messages::message::{Answer, RequestId, VnodeId};
 use rkv_messages::service::{VnodeRequest, WriteSequence, unpack};
 use rkv_ring::{NodeName, RingId};
 
-use super::owners::Owners;
+use super::owners::{Owners, cannot_take_part};
 use super::read_barrier::{ReadBarrier, WriteCounts};
 use crate::effect::Effect;
 use crate::ids::Ids;
@@ -158,7 +158,7 @@ impl Confirmation {
         let peer = self.barrier.peer_of(id)?;
         let sequence = match reply {
             Answer::Custom(sequence) => unpack(sequence),
-            Answer::Failed { .. } => None,
+            reply if cannot_take_part(reply) => None,
             // The peer is busy or has another ring, and is asked again.
             _ => return Some(false),
         };

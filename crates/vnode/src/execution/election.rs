@@ -19,7 +19,7 @@ use rkv_messages::service::{ClaimRank, ClaimReply, VnodeRequest, pack, unpack};
 use rkv_ring::NodeName;
 use rkv_storage::stall_factor;
 
-use super::owners::Owners;
+use super::owners::{Owners, cannot_take_part};
 use crate::cx::Cx;
 use crate::effect::{Effect, send_reply};
 use crate::fault::Fault;
@@ -376,8 +376,7 @@ impl Election {
         };
         let reply = match reply {
             Answer::Custom(reply) => unpack(reply),
-            // It runs a release without executors, or lacks the service.
-            Answer::Failed { .. } => Some(ClaimReply::Granted),
+            reply if cannot_take_part(reply) => Some(ClaimReply::Granted),
             // It has another ring, and is asked again.
             Answer::NotOwner(_) | Answer::Behind(_) => Some(ClaimReply::Resigning),
             _ => None,

@@ -1,7 +1,8 @@
 //! The owners of a replica's partition, as this node sees them in one step.
 
-use rkv_messages::message::{Message, RequestId, Role, VnodeId};
+use rkv_messages::message::{Answer, Message, RequestId, Role, VnodeId};
 use rkv_messages::service::VnodeRequest;
+use rkv_quorum::policy;
 use rkv_ring::{NodeName, Slot};
 
 use crate::effect::Effect;
@@ -43,7 +44,7 @@ impl<'a> Owners<'a> {
 
     /// Returns the number of owners that store an acknowledged write.
     pub(super) fn majority(&self) -> usize {
-        usize::from(self.view.ring().replicas / 2 + 1).min(self.all.len())
+        usize::from(policy::majority(self.view.ring().replicas)).min(self.all.len())
     }
 
     pub(super) fn has_live_majority(&self) -> bool {
@@ -72,4 +73,10 @@ impl<'a> Owners<'a> {
         };
         Effect::send(peer.clone(), message)
     }
+}
+
+/// Returns whether `reply` comes from an owner whose release does not know the request. Any other
+/// error, such as that of a failed write, proves nothing about that owner.
+pub(super) fn cannot_take_part(reply: &Answer) -> bool {
+    VnodeRequest::is_unknown(reply)
 }

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rkv_messages::message::{Answer, Command, Message, RequestId, Role, VnodeId};
 use rkv_messages::service::{CallScope, VnodeRequest};
+use rkv_quorum::policy;
 use rkv_quorum::tally::Tally;
 use rkv_ring::{NodeName, RingId, Slot};
 use rkv_storage::{StoreKey, stall_factor};
@@ -139,7 +140,7 @@ impl Replication {
     /// Returns the counts in a quorum of `w`, or in a majority.
     fn quorum(&self, view: &View, w: Option<u8>) -> Tally {
         let scope = self.options.scope;
-        let majority = scope.n.unwrap_or(view.ring().replicas) / 2 + 1;
+        let majority = policy::majority(scope.n.unwrap_or(view.ring().replicas));
         self.owners.quorum(match scope.each {
             Some(_) => 1,
             None => w.unwrap_or(majority).into(),

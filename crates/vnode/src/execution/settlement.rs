@@ -14,7 +14,7 @@ use rkv_messages::message::{Answer, RequestId};
 use rkv_messages::service::{StoredTotals, VnodeRequest, unpack};
 use rkv_ring::NodeName;
 
-use super::owners::Owners;
+use super::owners::{Owners, cannot_take_part};
 use crate::effect::Effect;
 use crate::ids::Ids;
 use crate::repair::anti_entropy::{Exchange, ExchangeMode};
@@ -188,7 +188,7 @@ impl Settlement {
         let stored: Option<StoredTotals> = match reply {
             Answer::Custom(stored) => unpack(stored),
             // An older release cannot tell, and must not block the partition.
-            reply if VnodeRequest::is_unknown(reply) => {
+            reply if cannot_take_part(reply) => {
                 self.probes.insert(peer, Probe::Confirmed);
                 return;
             }

@@ -107,7 +107,7 @@ mod tests {
             assert_eq!(Vec::from_iter(deletes), [(key(1), None)]);
             sweep.submitted(7);
             if has_failure {
-                replica.has_lost();
+                replica.record_inline_failure();
             }
             for oldest_write in [Some(7), Some(7), Some(7), Some(8)] {
                 assert!(replica.is_masked());

@@ -99,7 +99,7 @@ impl HintDelivery {
         if replica.hints() == 0 || cx.is_paused() || !self.backoff.is_over(cx.now_ms) {
             return false;
         }
-        let (owners, counts) = (cx.view.owners_of(vnode_id), replica.addressed());
+        let (owners, counts) = (cx.view.owners_of(vnode_id), replica.hint_counts());
         counts.can_leave(cx.view.id(), &owners, |node| cx.view.is_up(node))
     }
 

@@ -45,7 +45,7 @@ struct InFlightHint {
 }
 
 impl InFlightHint {
-    /// Returns the lookups of [`HintDrain::settle`].
+    /// Returns the lookups of [`HintDrain::retire_delivered`].
     fn settling_reads(&self) -> impl Iterator<Item = Read> + use<> {
         let entry = (self.merge_locally).then(|| StoreKey::respace(&self.key, Space::Data));
         entry.into_iter().chain([self.key.clone()]).map(Read::Key)
@@ -117,7 +117,7 @@ impl HintDrain {
         now_ms < self.not_before_ms
     }
 
-    /// Sends the next page once the previous one is settled. Returns the local writes to apply:
+    /// Sends the next page once the previous one is retired. Returns the local writes to apply:
     /// deleted or rewritten hints, and merged entries. Fails if the store cannot be read.
     pub fn pump(
         &mut self,
@@ -148,7 +148,7 @@ impl HintDrain {
                 return Ok(Vec::new());
             }
             cx.slices.request(Activity::Hints);
-            return self.settle(cx, contents);
+            return self.retire_delivered(cx, contents);
         }
         if !cx.is_paused() && cx.budget.allows(Urgency::Hint, now_ms) {
             self.send_page(cx, contents.holding, ids, effects)?;
@@ -286,7 +286,11 @@ impl HintDrain {
     }
 
     /// Returns the writes that delete or rewrite the delivered hints.
-    fn settle(&mut self, cx: &Cx<'_>, contents: Contents<'_>) -> Result<Vec<Write>, Error> {
+    fn retire_delivered(
+        &mut self,
+        cx: &Cx<'_>,
+        contents: Contents<'_>,
+    ) -> Result<Vec<Write>, Error> {
         let Contents {
             holding: replica,
             vnode,

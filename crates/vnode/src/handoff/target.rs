@@ -100,6 +100,14 @@ struct OpenRequest {
     reap_watermark: u64,
 }
 
+/// A page or a forwarded write.
+struct IncomingEntries {
+    session: SessionId,
+    stream: Stream,
+    seq: u64,
+    body: Bytes,
+}
+
 impl OpenRequest {
     /// Returns whether the session keeps the entries of a replica in `phase`.
     fn resumes(&self, cx: &Cx<'_>, phase: &Phase, listed_since: u32) -> bool {
@@ -189,14 +197,24 @@ impl HandoffTarget {
             Message::HandoffItems {
                 session, seq, body, ..
             } => {
-                let entries = (Stream::Items, seq, body);
-                self.receive_entries(cx, replica, (from, session), entries, effects)
+                let entries = IncomingEntries {
+                    session,
+                    stream: Stream::Items,
+                    seq,
+                    body,
+                };
+                self.receive_entries(cx, replica, from, entries, effects)
             }
             Message::HandoffForward {
                 session, seq, body, ..
             } => {
-                let entries = (Stream::Forwards, seq, body);
-                self.receive_entries(cx, replica, (from, session), entries, effects)
+                let entries = IncomingEntries {
+                    session,
+                    stream: Stream::Forwards,
+                    seq,
+                    body,
+                };
+                self.receive_entries(cx, replica, from, entries, effects)
             }
             Message::HandoffMark {
                 session,
@@ -385,13 +403,19 @@ impl HandoffTarget {
         &mut self,
         cx: &Cx<'_>,
         replica: TargetReplica<'_>,
-        (from, session): (NodeName, SessionId),
-        (stream, seq, body): (Stream, u64, Bytes),
+        from: NodeName,
+        entries: IncomingEntries,
         effects: &mut Vec<Effect>,
     ) -> TargetAction {
+        let IncomingEntries {
+            session,
+            stream,
+            seq,
+            body,
+        } = entries;
         if let Some(current) = self.session_of(&from, session) {
             current.note_heard(cx.now_ms);
-            current.came(stream, seq, body);
+            current.buffer_message(stream, seq, body);
             TargetAction::Merge(stream)
         } else if replica.phase.answers() && cx.view.owns(self.vnode_id.partition) {
             // The new owner still merges the writes that the old one forwarded before it learned of
@@ -491,7 +515,7 @@ impl HandoffTarget {
             }
             (Subject::Entries { stream, seq }, Some(current)) => {
                 current.stored(stream, seq);
-                let (items, forwards) = current.took();
+                let (items, forwards) = current.stored_counts();
                 let message = Message::HandoffTook {
                     copy: self.vnode_id,
                     session,
@@ -501,7 +525,7 @@ impl HandoffTarget {
                 effects.push(Effect::send(current.from.clone(), message));
             }
             (Subject::Barrier { forwards }, Some(current)) => {
-                current.give_place_back();
+                current.release_permit();
                 let from = current.from.clone();
                 match phase {
                     Phase::Receiving {

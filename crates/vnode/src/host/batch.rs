@@ -18,7 +18,7 @@ use rkv_storage::{Error, defer_wakeup};
 use smallvec::SmallVec;
 
 use super::cold_reads::is_cold;
-use super::mailbox::Persistence;
+use super::mailbox::{Fence, Persistence};
 use super::{Host, Route};
 use crate::actor::{Actor, Event, PendingCommit};
 use crate::fault::Fault;
@@ -46,11 +46,15 @@ impl Host {
         let inline = |item: &PackedCommand<'_>, persistence: Persistence<'_>| {
             let partition = view.ring().partition_of(item.slot);
             let mailbox = self.mailbox_in(&view, VnodeId { service, partition })?;
-            let (fence, command) = ((commands.ring, Role::Owner), commands.unpack(item));
-            if fetcher.is_some_and(|fetcher| is_cold(fetcher, &command.0)) {
+            let fence = Fence {
+                ring: commands.ring,
+                role: Role::Owner,
+            };
+            let (command, body) = commands.unpack(item);
+            if fetcher.is_some_and(|fetcher| is_cold(fetcher, &command)) {
                 return None;
             }
-            self.execute_inline(mailbox, fence, command, persistence, || wall_ms)
+            self.execute_inline(mailbox, fence, command, body, persistence, || wall_ms)
                 // The attempt may have held the actor, and a fenced command does not return to it.
                 .inspect_err(|_| self.serve_queued(mailbox))
                 .ok()

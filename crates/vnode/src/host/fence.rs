@@ -8,7 +8,7 @@ use rkv_messages::message::{Answer, Command, RequestId, Role, ServiceId, VnodeId
 use rkv_ring::{NodeName, RingId, Slot};
 
 use super::Host;
-use super::mailbox::Outbox;
+use super::mailbox::{Fence, Outbox};
 use crate::actor::{Event, Request};
 use crate::reply::ReplyTo;
 
@@ -102,8 +102,11 @@ impl Host {
             let reply = no_such_service(service);
             return self.reply_remote(from, route.id, reply, Bytes::new());
         };
-        let fence = (route.ring, route.role);
-        let (command, body) = match self.try_inline(mailbox, fence, (command, body)) {
+        let fence = Fence {
+            ring: route.ring,
+            role: route.role,
+        };
+        let (command, body) = match self.try_inline(mailbox, fence, command, body) {
             Ok((reply, body)) => return self.reply_remote(from, route.id, reply, body),
             Err(returned) => returned,
         };

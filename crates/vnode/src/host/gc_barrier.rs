@@ -50,7 +50,7 @@ struct RoundResult {
 
 impl Host {
     /// Returns the local replicas that hold hints, or are neither plainly serving nor absent.
-    pub(super) fn unsettled(&self) -> Vec<VnodeId> {
+    pub(super) fn replicas_that_block_reaping(&self) -> Vec<VnodeId> {
         let copies = self.active_replicas();
         let ignores_hints = self.settings.fault.active() == Fault::ReapDespiteHints;
         let is_unsettled = |actor: &Actor| {
@@ -86,7 +86,7 @@ impl Host {
         }
         // An actor step locks `gc_barrier` while holding its actor, so no actor may be locked while
         // `gc_barrier` is held.
-        let unsettled = self.unsettled().into_iter().collect();
+        let unsettled = self.replicas_that_block_reaping().into_iter().collect();
         let wall_ms = self.wall_ms();
         let mut gc_barrier = self.gc_barrier.lock();
         let ignores_down = self.settings.fault.active() == Fault::ReapDespiteHints;

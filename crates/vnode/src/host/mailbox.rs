@@ -127,6 +127,13 @@ fn reject_outdated(view: &View, ring: RingId, event: &mut Option<Event>, outbox:
     }
 }
 
+/// The ring by which a command was routed, and the role in which it addresses the replica.
+#[derive(Clone, Copy)]
+pub(super) struct Fence {
+    pub(super) ring: RingId,
+    pub(super) role: Role,
+}
+
 /// Who persists an inline write to a disk-backed store.
 #[derive(Clone, Copy)]
 pub(super) enum Persistence<'a> {
@@ -409,11 +416,12 @@ impl Host {
     pub(super) fn try_inline(
         &self,
         mailbox: &Mailbox,
-        fence: (RingId, Role),
-        command: (Command, Bytes),
+        fence: Fence,
+        command: Command,
+        body: Bytes,
     ) -> Result<(Answer, Bytes), (Command, Bytes)> {
         let wall_ms = || self.wall_ms();
-        self.execute_inline(mailbox, fence, command, Persistence::None, wall_ms)
+        self.execute_inline(mailbox, fence, command, body, Persistence::None, wall_ms)
     }
 
     /// Executes a command inline, which requires an idle actor and a matching ring.
@@ -421,8 +429,9 @@ impl Host {
     pub(super) fn execute_inline(
         &self,
         mailbox: &Mailbox,
-        (ring, role): (RingId, Role),
-        (command, body): (Command, Bytes),
+        fence: Fence,
+        command: Command,
+        body: Bytes,
         persistence: Persistence<'_>,
         wall_ms: impl FnOnce() -> u64,
     ) -> Result<(Answer, Bytes), (Command, Bytes)> {
@@ -431,8 +440,8 @@ impl Host {
         };
         let (view, store) = (self.view.load(), &*self.store);
         let is_landed_by_caller = !matches!(persistence, Persistence::None);
-        let is_inline = role == Role::Owner
-            && view.id() == ring
+        let is_inline = fence.role == Role::Owner
+            && view.id() == fence.ring
             && actor.can_execute_inline(&view, store, &command, is_landed_by_caller)
             && mailbox.queue.lock().is_empty()
             && !self.is_quarantined()

@@ -50,7 +50,7 @@ impl Host {
                 && (!replica.is_exact()
                     || !owners.contains(peer)
                     || replica
-                        .addressed()
+                        .hint_counts()
                         .can_leave(view.id(), &owners, is_reachable))
         };
         let holds = |vnode_id: &VnodeId| {

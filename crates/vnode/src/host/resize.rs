@@ -153,7 +153,7 @@ impl Host {
         for running in self.services.iter().filter(|r| r.service.has_entries()) {
             for mailbox in running.mailboxes(from) {
                 let actor = mailbox.actor.lock();
-                match actor.kept() {
+                match actor.current_record() {
                     Some(record) => before.insert(actor.id(), record),
                     None => before.remove(&actor.id()),
                 };

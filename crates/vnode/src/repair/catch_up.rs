@@ -110,7 +110,7 @@ impl CatchUp {
         }
         let ring = view.ring();
         let n = usize::from(ring.replicas);
-        let w = n / 2 + 1;
+        let w = usize::from(rkv_quorum::policy::majority(ring.replicas));
         let counted = |node: &&NodeName| {
             ring.members
                 .get(*node)
@@ -128,7 +128,7 @@ impl CatchUp {
     }
 
     /// Returns whether all peers are up, or have had enough time to connect.
-    pub fn has_settled(&self, now_ms: u64, view: &View) -> bool {
+    pub fn has_waited_for_peers(&self, now_ms: u64, view: &View) -> bool {
         view.peers().all(|node| view.is_up(node))
             || now_ms.saturating_sub(self.since_ms) >= SETTLE_MS
     }
@@ -138,7 +138,7 @@ impl CatchUp {
         let are_excepted = |holders: &HintHolders| {
             holders.polled_ms >= self.since_ms && holders.nodes.iter().all(|it| except.contains(it))
         };
-        self.has_settled(cx.now_ms, cx.view) && cx.hint_holders.is_some_and(are_excepted)
+        self.has_waited_for_peers(cx.now_ms, cx.view) && cx.hint_holders.is_some_and(are_excepted)
     }
 
     /// Returns whether enough exchanges have completed. The caller must check for hints itself.

@@ -7,7 +7,7 @@
 use rkv_storage::{Error, Space};
 
 use super::ReplicaStore;
-use super::count::Tally;
+use super::count::EntryCounts;
 use super::paged_scan::PagedScan;
 use crate::background::Activity;
 use crate::cx::Cx;
@@ -27,7 +27,7 @@ pub(super) enum Audit {
 #[derive(Debug, Clone)]
 pub(super) struct SecondCount {
     scan: PagedScan,
-    tally: Tally,
+    tally: EntryCounts,
 }
 
 impl Audit {
@@ -44,7 +44,7 @@ impl Audit {
 
     /// Returns the second tally, if it must follow a write of `key`.
     #[inline]
-    pub(super) fn tally_for(&mut self, key: &[u8]) -> Option<&mut Tally> {
+    pub(super) fn tally_for(&mut self, key: &[u8]) -> Option<&mut EntryCounts> {
         match self {
             Audit::Running(count) if count.scan.has_passed(key) => Some(&mut count.tally),
             _ => None,

@@ -18,7 +18,7 @@ use crate::service::{EntryMeta, SizedMeta, Vnode};
 
 /// Aggregate statistics of a set of entries.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Tally {
+pub(super) struct EntryCounts {
     pub(super) totals: Totals,
     /// Value counts per keyspace. There is usually only one keyspace.
     pub(super) keys: Vec<KeyCount>,
@@ -30,10 +30,10 @@ pub(super) struct Tally {
     pub(super) audit: Audit,
 }
 
-impl Tally {
+impl EntryCounts {
     /// Creates an empty tally for `slots`.
-    pub(super) fn new(slots: RangeInclusive<u16>) -> Tally {
-        Tally {
+    pub(super) fn new(slots: RangeInclusive<u16>) -> EntryCounts {
+        EntryCounts {
             totals: Totals::default(),
             keys: Vec::new(),
             parts: 0,
@@ -114,8 +114,8 @@ impl Tally {
     }
 
     /// Returns whether two tallies of the same slots describe the same entries.
-    pub(super) fn has_same_counts(&self, other: &Tally) -> bool {
-        let has_counts_of = |tally: &Tally, source: &Tally| {
+    pub(super) fn has_same_counts(&self, other: &EntryCounts) -> bool {
+        let has_counts_of = |tally: &EntryCounts, source: &EntryCounts| {
             source
                 .keys
                 .iter()

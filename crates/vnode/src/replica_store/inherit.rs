@@ -8,7 +8,7 @@ use rkv_storage::Space;
 
 use super::ReplicaStore;
 use super::audit::Audit;
-use super::count::Tally;
+use super::count::EntryCounts;
 
 impl ReplicaStore {
     /// Takes over this replica's slots from `parts`, which must have no writes in flight.
@@ -31,7 +31,7 @@ impl ReplicaStore {
                 .purge_queue
                 .iter()
                 .chain(deferred)
-                .filter(|key| self.is_place_of(key));
+                .filter(|key| self.owns_key(key));
             let purge_queue: Vec<_> = purge_queue.cloned().collect();
             self.purge_queue.extend(purge_queue);
             self.mask.set_floors(part.mask.floors().clone());
@@ -47,10 +47,10 @@ impl ReplicaStore {
     }
 }
 
-impl Tally {
+impl EntryCounts {
     /// Adds the share of `other` that falls in this tally's slots. Returns whether it is an
     /// estimate.
-    fn inherit(&mut self, other: &Tally) -> bool {
+    fn inherit(&mut self, other: &EntryCounts) -> bool {
         if !matches!(other.audit, Audit::Unneeded) {
             self.audit.require();
         }

@@ -443,6 +443,8 @@ impl ReplicaStore {
 
     /// Returns whether a put or deletion of the mark of `key` is in flight.
     pub(super) fn is_mark_in_flight(&self, key: &[u8]) -> bool {
-        !self.leaving.is_empty() && self.marks.is_logged(key) && self.is_leaving(&mark_key(key))
+        !self.leaving.is_empty()
+            && self.marks.is_logged(key)
+            && self.has_write_in_flight(&mark_key(key))
     }
 }

@@ -72,7 +72,7 @@ impl Contents<'_> {
         items.sort_by(|(one, _), (other, _)| one.cmp(other));
         let mut writes: Vec<Write> = Vec::with_capacity(items.len());
         for (key, entry) in items {
-            if !self.holding.is_place_of(&key) {
+            if !self.holding.owns_key(&key) {
                 return Err("received an entry of another partition".to_owned());
             }
             let Some(entry) = self.above(cx, &key, entry) else {

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::ReplicaStore;
-use super::count::Tally;
+use super::count::EntryCounts;
 use super::due::DueTimes;
 use crate::phase::Record;
 
@@ -26,7 +26,7 @@ const MAX_PURGES: usize = 256;
 /// All that a count learns from a replica's entries.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Summary {
-    tally: Tally,
+    tally: EntryCounts,
     due: DueTimes,
     newest: BTreeMap<u32, u64>,
     /// The flush watermark of each keyspace in `newest`.

@@ -159,7 +159,7 @@ impl ReplicaStore {
         stored: &Bytes,
         vnode: &dyn Vnode,
     ) -> Write {
-        if !self.is_place_of(&write.key) {
+        if !self.owns_key(&write.key) {
             return write;
         }
         match self.visible(&write.key, stored.clone()) {

@@ -49,7 +49,7 @@ impl PartitionReader<'_> {
             true => sorted_key(self.service, slot, key),
             false => StoreKey::entry(Space::Data, self.service.0, slot, 0, key),
         };
-        self.replica.is_place_of(&store_key).then_some(store_key)
+        self.replica.owns_key(&store_key).then_some(store_key)
     }
 
     /// Returns the position after the partition's last entry.

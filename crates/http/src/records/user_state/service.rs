@@ -82,7 +82,9 @@ impl RingService {
         Replies {
             replies: replies.into_iter().flatten().flatten().collect(),
             owners: owners.len(),
-            majority: owners.len().min(usize::from(view.ring().replicas) / 2 + 1),
+            majority: owners
+                .len()
+                .min(rkv_quorum::policy::majority(view.ring().replicas).into()),
         }
     }
 

@@ -181,7 +181,7 @@ impl Cluster {
     pub(super) fn heal(&mut self) {
         self.partition(&[]);
         self.pass(3_000);
-        let is_busy = |node: &Arc<NodeCore>| !node.host().is_drained();
+        let is_busy = |node: &Arc<NodeCore>| !node.host().is_empty();
         assert!(!self.nodes[3..].iter().any(is_busy), "hints remain");
     }
 

@@ -156,7 +156,8 @@ impl<'a> Pages<'a> {
         let Some(from) = self.cursor else {
             return Ok(None);
         };
-        let permit = if self.version.is_none() {
+        let is_first_page = self.version.is_none();
+        let permit = if is_first_page {
             // A small collection never waits for large ones.
             self.scope.page_permits.try_acquire().ok()
         } else {

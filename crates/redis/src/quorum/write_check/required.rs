@@ -73,6 +73,8 @@ impl Required {
         holders.map(|it| it.node.clone()).collect()
     }
 
+    /// Returns whether `owner` counts for WAIT. It must have the required record, and of each required
+    /// element that version or a later one, unless its record has deleted the element's collection.
     fn is_met_by(&self, owner: &OwnerVersions, wall_ms: u64) -> bool {
         let record = owner.record.unwrap_or_default();
         let has_element = |(key, required): (&Bytes, &Version)| {

@@ -89,7 +89,7 @@ impl HandoffIn {
     }
 
     /// Releases the permit so that another incoming handoff can start.
-    pub fn give_place_back(&mut self) {
+    pub fn release_permit(&mut self) {
         self.permit = None;
     }
 
@@ -108,7 +108,7 @@ impl HandoffIn {
     }
 
     /// Buffers a received message. [`HandoffIn::next`] returns buffered messages in order.
-    pub fn came(&mut self, stream: Stream, seq: u64, body: Bytes) {
+    pub fn buffer_message(&mut self, stream: Stream, seq: u64, body: Bytes) {
         let early = &mut self.early[stream as usize];
         if seq > self.merged[stream as usize] && early.len() < MAX_BUFFERED {
             early.insert(seq, body);
@@ -131,7 +131,7 @@ impl HandoffIn {
     }
 
     /// Returns the numbers of pages and forwarded writes that can be acknowledged.
-    pub fn took(&self) -> (u64, u64) {
+    pub fn stored_counts(&self) -> (u64, u64) {
         (self.stored[0], self.stored[1])
     }
 
@@ -161,7 +161,7 @@ impl HandoffIn {
     /// Releases the permit if the source is down or silent.
     pub(crate) fn watch_source(&mut self, cx: &Cx<'_>) {
         if !cx.view.is_up(&self.from) {
-            self.give_place_back();
+            self.release_permit();
         } else if cx.is_paused() {
             self.note_heard(cx.now_ms);
         } else {
@@ -194,26 +194,26 @@ mod tests {
             forwards: 2,
             totals: totals(7),
         };
-        handoff.came(Stream::Forwards, 2, Bytes::from("second"));
+        handoff.buffer_message(Stream::Forwards, 2, Bytes::from("second"));
         handoff.set_barrier(barrier);
         assert_eq!(handoff.next(Stream::Forwards), None, "the first is missing");
         assert_eq!(handoff.at_barrier(totals(7)), None);
-        handoff.came(Stream::Forwards, 1, Bytes::from("first"));
+        handoff.buffer_message(Stream::Forwards, 1, Bytes::from("first"));
         assert_eq!(handoff.next(Stream::Forwards).map(|(seq, _)| seq), Some(1));
         assert_eq!(handoff.next(Stream::Forwards).map(|(seq, _)| seq), Some(2));
         assert_eq!(handoff.at_barrier(totals(7)), None, "an item is missing");
-        handoff.came(Stream::Items, 1, Bytes::from("page"));
+        handoff.buffer_message(Stream::Items, 1, Bytes::from("page"));
         assert_eq!(handoff.next(Stream::Items).map(|(seq, _)| seq), Some(1));
         assert_eq!(handoff.at_barrier(totals(7)), Some((2, true)));
         handoff.set_barrier(barrier);
-        handoff.came(Stream::Forwards, 3, Bytes::from("third"));
+        handoff.buffer_message(Stream::Forwards, 3, Bytes::from("third"));
         assert!(handoff.next(Stream::Forwards).is_some());
         assert_eq!(
             handoff.at_barrier(totals(7)),
             None,
             "the barrier was passed"
         );
-        handoff.came(Stream::Forwards, 3, Bytes::from("again"));
+        handoff.buffer_message(Stream::Forwards, 3, Bytes::from("again"));
         assert_eq!(
             handoff.next(Stream::Forwards),
             None,

@@ -110,7 +110,7 @@ fn replica_with_an_unfinished_or_failed_write_has_no_summary() {
     replica.begin_commit();
     assert!(replica.summary().is_none());
     let mut replica = node.replica_with(&[]);
-    replica.has_lost();
+    replica.record_inline_failure();
     assert!(replica.summary().is_none());
 }
 

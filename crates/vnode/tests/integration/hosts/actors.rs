@@ -242,8 +242,8 @@ impl Cluster {
     fn connect(&self, owner: usize, is_up: bool) {
         let owner = &self.owners[owner];
         for node in self.ring.ring.members.keys().filter(|node| *node != owner) {
-            self.ring.host(node.as_str()).suspect(owner, is_up);
-            self.ring.host(owner.as_str()).suspect(node, is_up);
+            self.ring.host(node.as_str()).set_liveness(owner, is_up);
+            self.ring.host(owner.as_str()).set_liveness(node, is_up);
         }
     }
 
@@ -311,12 +311,12 @@ fn successor_executes_only_after_the_batches_of_a_stopping_executor() {
 fn suspicion_by_one_owner_creates_a_second_executor_only_if_it_lasts() {
     let cluster = Cluster::three();
     let second = cluster.ring.host(cluster.owners[1].as_str());
-    second.suspect(&cluster.owners[0], false);
+    second.set_liveness(&cluster.owners[0], false);
     cluster.ring.pass(2_900);
     assert_eq!(cluster.executors(), [true, false, false]);
     cluster.ring.pass(1_500);
     assert_eq!(cluster.executors(), [true, true, false]);
-    second.suspect(&cluster.owners[0], true);
+    second.set_liveness(&cluster.owners[0], true);
     cluster.ring.pass(1_500);
     assert_eq!(cluster.executors(), [true, false, false]);
 }
@@ -332,10 +332,10 @@ fn second_executor_resigns_only_if_it_asks_the_owner_that_it_skipped() {
         assert_eq!(cluster.executors(), [true, false, false], "{fault:?}");
         // The first owner notices nothing, so it has no reason to claim again.
         let second = cluster.ring.host(cluster.owners[1].as_str());
-        second.suspect(&cluster.owners[0], false);
+        second.set_liveness(&cluster.owners[0], false);
         cluster.ring.pass(5_000);
         assert_eq!(cluster.executors(), [true, true, false], "{fault:?}");
-        second.suspect(&cluster.owners[0], true);
+        second.set_liveness(&cluster.owners[0], true);
         cluster.ring.pass(10_000);
         assert_eq!(cluster.executors(), executors, "{fault:?}");
     }

@@ -305,7 +305,7 @@ fn handoff_finishes_beside_a_flush_every_second() {
 fn replica_is_counted_in_pages_after_a_resize_or_a_failed_write() {
     let mut cluster = Cluster::new();
     let exact = cluster.replica("b").1;
-    cluster.ring.host("b").has_lost();
+    cluster.ring.host("b").record_inline_failure();
     cluster.put(0, ENTRIES);
     cluster.pass(40);
     assert_eq!(cluster.replica("b").1.entries, exact.entries + 1);

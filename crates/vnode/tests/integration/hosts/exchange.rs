@@ -412,7 +412,7 @@ fn old_replica_is_kept_while_the_new_owner_holds_fallback_hints() {
             .iter()
             .filter(|node| **node != away.as_str())
         {
-            trial.host(node).suspect(&away, up);
+            trial.host(node).set_liveness(&away, up);
         }
     };
     set_liveness(&trial, false);

@@ -257,12 +257,12 @@ fn owners_and_handoff_target_store_a_batch_whole() {
 #[test]
 fn owner_that_was_down_receives_the_whole_batch() {
     let mut ring = three();
-    ring.host("a").suspect(&"c".into(), false);
+    ring.host("a").set_liveness(&"c".into(), false);
     call(&mut ring, "a", &[put("x{t}", 1), put("y{t}", 2)]).unwrap();
     let hints = ring.host("a").report().hints;
     assert_eq!(hints.iter().map(|it| it.keys).sum::<u64>(), 2);
     assert_eq!(stored(&ring, "c", "t"), 0);
-    ring.host("a").suspect(&"c".into(), true);
+    ring.host("a").set_liveness(&"c".into(), true);
     ring.pass(500);
     assert_eq!(stored(&ring, "c", "t"), 2);
 }
@@ -422,7 +422,7 @@ fn coverage_page_merges_the_entries_of_other_replicas() {
     let mut ring = three();
     let old = ["1{t}", "2{t}", "4{t}", "5{t}"].map(|key| put(key, 1));
     call(&mut ring, "a", &old).unwrap();
-    ring.host("a").suspect(&"c".into(), false);
+    ring.host("a").set_liveness(&"c".into(), false);
     let ops = [Op::Delete("1{t}".into()), put("2{t}", 2), put("3{t}", 2)];
     call(&mut ring, "a", &ops).unwrap();
 
@@ -462,7 +462,7 @@ fn tombstones_are_reaped() {
     call(&mut ring, "b", &[Op::Delete("x{t}".into())]).unwrap();
     for node in ["a", "b", "c"] {
         assert_eq!(stored(&ring, node, "t"), 2);
-        ring.host(node).clock_fits(true);
+        ring.host(node).set_clock_agreement(true);
     }
     ring.pass(30_000);
     assert_eq!(["a", "b", "c"].map(|node| stored(&ring, node, "t")), [1; 3]);

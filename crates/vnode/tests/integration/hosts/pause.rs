@@ -68,13 +68,13 @@ fn no_transfer_starts_while_paused() {
     apply_change(&mut two, HandoffChange::Resume);
     two.complete();
     two.pass(2_000);
-    two.trial.host("a").suspect(&"b".into(), false);
+    two.trial.host("a").set_liveness(&"b".into(), false);
     for i in 0..3 {
         let answer = two.put(Role::Fallback, i, 200, vec!["b".into()]);
         assert_eq!(answer, Answer::Stored);
     }
     apply_change(&mut two, HandoffChange::Pause);
-    two.trial.host("a").suspect(&"b".into(), true);
+    two.trial.host("a").set_liveness(&"b".into(), true);
     two.pass(5_000);
     let hinted = two.transfer(TransferKind::Hinted);
     assert_eq!((hinted.keys_done, hinted.keys_total), (0, 3), "{hinted:?}");

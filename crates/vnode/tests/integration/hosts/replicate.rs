@@ -147,7 +147,7 @@ fn withhold_writes(trial: &TestRing) -> Vec<InFlightMessage> {
 
 fn suspect(trial: &TestRing, at: &[&str], node: &str, up: bool) {
     for host in at {
-        trial.host(host).suspect(&NodeName::from(node), up);
+        trial.host(host).set_liveness(&NodeName::from(node), up);
     }
 }
 

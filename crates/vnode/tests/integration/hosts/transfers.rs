@@ -99,7 +99,7 @@ fn hint_reports_name_their_recipients() {
     two.pass(5_000);
     assert_eq!(two.report().transfers, []);
 
-    two.trial.host("a").suspect(&"b".into(), false);
+    two.trial.host("a").set_liveness(&"b".into(), false);
     for i in 0..3 {
         let answer = two.put(Role::Fallback, i, 200, vec!["b".into()]);
         assert_eq!(answer, Answer::Stored);
@@ -118,7 +118,7 @@ fn hint_reports_name_their_recipients() {
     );
     assert_eq!(waiting.last_error, None);
 
-    two.trial.host("a").suspect(&"b".into(), true);
+    two.trial.host("a").set_liveness(&"b".into(), true);
     two.pass(5_000);
     assert_eq!(
         (two.report().hints, two.report().transfers),

@@ -5,6 +5,7 @@ use std::ops::Range;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 use rkv_kv::coordinate::Reply;
+use rkv_kv::service::RoutedCall;
 use rkv_messages::message::Answer;
 use rkv_messages::service::{CallExtras, CallId, CallScope, pack};
 use rkv_ring::Partition;
@@ -159,22 +160,21 @@ impl World {
                 .then_some(CallId::Request(number.0 as u128)),
             is_sloppy: operation.is_sloppy(),
         };
-        let service = (operation.service(), None);
+        let service = operation.service();
         let command = pack(&ServiceCommand {
             call: number,
             operation,
         });
-        self.with(node, |node_core| {
-            let router = node_core.services();
-            router.call_with(
-                service,
-                key.as_bytes(),
-                (command, scope),
-                extras,
-                timeout_ms,
-                done,
-            );
-        });
+        let request = RoutedCall {
+            service,
+            name: None,
+            key: key.into(),
+            command,
+            scope,
+            extras,
+            timeout_ms,
+        };
+        self.with(node, |node_core| node_core.services().route(request, done));
     }
 }
 
