@@ -1,10 +1,12 @@
 //! Accepts HTTP connections and closes slow ones.
 //!
-//! The number of connections is limited; further clients wait in the accept backlog. A client that
-//! is too slow to send its request or read the response is disconnected, which frees its permit.
+//! The number of connections is limited. A further client closes the oldest ones, each after its
+//! current response, so that idle connections cannot block a health check. A client that is too slow
+//! to send its request or read the response is disconnected.
 //!
-//! `stream` times out writes. `hosts` and `auth` check the `Host` header and the token.
+//! `admission` applies the limit, and `stream` times out writes. `hosts` and `auth` check the `Host` header and the token.
 
+mod admission;
 pub(crate) mod auth;
 pub(crate) mod hosts;
 pub(crate) mod stream;
@@ -12,7 +14,6 @@ pub(crate) mod stream;
 use std::future::Future;
 use std::net::SocketAddr;
 use std::pin::pin;
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
@@ -21,11 +22,12 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::task::JoinSet;
 
 use super::error::ApiError;
 use super::listener::stream::Stream;
+use admission::{Admission, Admitted};
 use rkv_kv::Caller;
 use rkv_server::caller;
 use rkv_storage::file_budget::FileBudget;
@@ -67,35 +69,32 @@ pub async fn serve(
     timeouts: Timeouts,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) {
-    let permits = Arc::new(Semaphore::new(FileBudget::current().http_sockets));
-    let (stop, stopped) = watch::channel(false);
+    let mut admission = Admission::new(FileBudget::current().http_sockets);
     let mut connections = JoinSet::new();
     let mut shutdown = pin!(shutdown);
     loop {
         tokio::select! {
             () = &mut shutdown => break,
-            Some(_) = connections.join_next() => {}
-            (stream, address, permit) = accept(&listener, &permits) => {
+            (stream, address, (permit, stopped)) = accept(&listener, &mut admission) => {
+                while connections.try_join_next().is_some() {}
                 let (tls, router) = (tls.clone(), router.clone());
-                let connection = serve_connection(stream, permit, tls, router, timeouts, stopped.clone());
+                let connection = serve_connection(stream, permit, tls, router, timeouts, stopped);
                 connections.spawn(caller::scope(Caller::Http(address), connection));
             }
         }
     }
     drop(listener);
-    stop.send_replace(true);
+    admission.close_all();
     while connections.join_next().await.is_some() {}
 }
 
 async fn accept(
     listener: &TcpListener,
-    permits: &Arc<Semaphore>,
-) -> (TcpStream, SocketAddr, OwnedSemaphorePermit) {
-    let permit = permits.clone().acquire_owned().await;
-    let permit = permit.expect("the semaphore is never closed");
+    admission: &mut Admission,
+) -> (TcpStream, SocketAddr, Admitted) {
     loop {
         match listener.accept().await {
-            Ok((stream, address)) => return (stream, address, permit),
+            Ok((stream, address)) => return (stream, address, admission.admit().await),
             Err(error) => {
                 tracing::warn!(target: "rkv_node::http::listener", "failed to accept an HTTP connection: {error}; retrying");
                 tokio::time::sleep(ACCEPT_RETRY_DELAY).await;

@@ -55,8 +55,8 @@ fn idle_connections_beyond_the_file_limit_do_not_fail_the_store() -> Result<()> 
     surplus.read_exact(&mut rejection)?;
     ensure!(rejection.starts_with(b"-ERR max number of clients"));
 
-    drop(idle_others);
     node.metrics()?;
+    drop(idle_others);
     let log = std::fs::read_to_string(node.log())?;
     ensure!(!log.contains("Too many open files"), "{log}");
 
