@@ -212,7 +212,12 @@ impl QuorumError {
         maybe_applied: bool,
         replicas: Replicas,
     ) -> QuorumError {
-        let counted = format!("{got} of {needed} answered");
+        let counted = match kind {
+            ErrorKind::Busy if maybe_applied => {
+                format!("{got} of {needed} answered, and others are overloaded")
+            }
+            _ => format!("{got} of {needed} answered"),
+        };
         let message = match kind {
             _ if maybe_applied => format!("{counted}; the write may have been applied"),
             ErrorKind::NoReplicas => {
@@ -247,7 +252,10 @@ mod tests {
         };
         let unknown = "UNKNOWN 1 of 2 answered; the write may have been applied";
         assert_eq!(text(ErrorKind::Timeout, true, true), unknown);
-        assert_eq!(text(ErrorKind::Busy, true, true), unknown);
+        assert_eq!(
+            text(ErrorKind::Busy, true, true),
+            "UNKNOWN 1 of 2 answered, and others are overloaded; the write may have been applied"
+        );
         let not = "1 of 2 answered; the write was not applied";
         assert_eq!(
             text(ErrorKind::QuorumNotMet, true, false),

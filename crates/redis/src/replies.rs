@@ -30,7 +30,8 @@ pub(crate) fn text_of(failure: &Failure) -> String {
     match failure {
         Failure::NoLeader => {
             // Redis clients treat LOADING as temporary and may retry.
-            "LOADING no majority of the keyspace's replicas was reached in time; nothing was applied"
+            "LOADING no majority of the keyspace's replicas was reached in time, or its leader is \
+             overloaded; nothing was applied"
         }
         Failure::Unknown => UNKNOWN_OUTCOME,
         Failure::Refused(text) => text,

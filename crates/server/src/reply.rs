@@ -107,8 +107,8 @@ pub(crate) fn from_kv_error(error: &KvError) -> Reply {
 pub(crate) fn from_raft_failure(failure: Failure) -> Reply {
     match failure {
         Failure::NoLeader => {
-            let text =
-                "no majority of the keyspace's replicas was reached in time; nothing was applied";
+            let text = "no majority of the keyspace's replicas was reached in time, or its leader is \
+                 overloaded; nothing was applied";
             error(Remedy::Again, "refused", "no_leader", text)
         }
         Failure::Unknown => {

@@ -142,10 +142,16 @@ impl Actor {
             Continuation::UnlessFailed { then, failures } if failures == self.writes.failures() => {
                 self.run_continuation(cx, *then, effects);
             }
-            Continuation::UnlessFailed { then, .. } => {
-                let error = Error::Broken("an earlier write was not stored".to_owned());
-                self.write_failed(cx, *then, &error, effects);
-            }
+            Continuation::UnlessFailed { then, .. } => match *then {
+                // Its own write has completed, so the reply must not be `Answer::Busy`.
+                Continuation::Answer(pending, _) if self.writes.was_overloaded() => {
+                    send_reply(pending.to, failed_here(&Error::Busy), effects);
+                }
+                then => {
+                    let error = Error::Broken("an earlier write was not stored".to_owned());
+                    self.write_failed(cx, then, &error, effects);
+                }
+            },
         }
     }
 

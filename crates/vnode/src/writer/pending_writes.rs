@@ -11,6 +11,8 @@ pub(crate) struct PendingWrites<C> {
     /// Callbacks that wait for all writes up to a token, in token order.
     waiters: Vec<(u64, Done)>,
     failures: u64,
+    /// The error of the last write that failed, unless that was an inline one.
+    last_error: Option<Error>,
 }
 
 impl<C> PendingWrites<C> {
@@ -19,6 +21,7 @@ impl<C> PendingWrites<C> {
             continuations: VecDeque::new(),
             waiters: Vec::new(),
             failures: 0,
+            last_error: None,
         }
     }
 
@@ -39,6 +42,12 @@ impl<C> PendingWrites<C> {
     /// Counts the failure of an inline write, which was never added.
     pub(crate) fn count_inline_failure(&mut self) {
         self.failures += 1;
+        self.last_error = None;
+    }
+
+    /// Returns whether the last write that failed has met a full queue, and not a fault.
+    pub(crate) fn was_overloaded(&self) -> bool {
+        matches!(self.last_error, Some(Error::Busy))
     }
 
     /// Calls `done` when the writes now in flight have completed, or any write fails before that.
@@ -60,7 +69,10 @@ impl<C> PendingWrites<C> {
         for (_, done) in self.waiters.drain(..decided) {
             done(result.clone());
         }
-        self.failures += u64::from(result.is_err());
+        if let Err(error) = result {
+            self.failures += 1;
+            self.last_error = Some(error.clone());
+        }
         write.map(|(_, continuation)| continuation)
     }
 }
