@@ -8,6 +8,7 @@
 //! - [`live_import`]: those that mirror a running Redis server
 //! - [`watch`]: those of `rkv watch`
 //! - [`raft`]: those that inspect and control Raft groups
+//! - [`services`]: those that inspect and control user-defined services
 //! - [`backup`]: those of continuous backup
 //! - [`snapshot`]: the point in time of a backup
 //!
@@ -23,6 +24,8 @@ pub mod live_import;
 pub mod maintenance;
 pub mod raft;
 pub mod scrub;
+#[doc(hidden)]
+pub mod services;
 pub mod snapshot;
 pub mod watch;
 

@@ -4,6 +4,7 @@
 //! - [`top`]: the full-screen view
 //! - [`cluster`], [`join`]: stage and commit membership changes; [`wait`] waits for their end
 //! - [`keyspace`], [`raft`]: manage keyspaces and their Raft groups
+//! - [`service`]: pauses user-defined services, and manages their timers and messages
 //! - [`standby`]: follows another cluster, and changes roles
 //! - [`repair`], [`scrub`]: check and repair replicas
 //! - [`maintenance`]: format upgrades and compactions
@@ -16,6 +17,7 @@ pub(crate) mod maintenance;
 pub(crate) mod raft;
 pub(crate) mod repair;
 pub(crate) mod scrub;
+pub(crate) mod service;
 pub(crate) mod show;
 pub(crate) mod standby;
 mod status;

@@ -20,7 +20,7 @@ use rkv_config::{Config, Sources};
 use rkv_server::Services;
 use rkv_storage::BackendKind;
 
-use crate::admin::{keyspace, raft, repair, show, standby, top};
+use crate::admin::{keyspace, raft, repair, service, show, standby, top};
 use crate::api::target::Target;
 use crate::failure::Failure;
 use crate::output::Output;
@@ -172,6 +172,9 @@ Examples:
     /// Inspect the Raft groups of a keyspace, choose their members, or force an election
     #[command(subcommand)]
     Raft(raft::Command),
+    /// Pause user-defined services, and list, retry or drop their timers and messages
+    #[command(subcommand, after_help = service::HELP)]
+    Service(service::Command),
     /// Mirror another cluster, and take over from it
     #[command(subcommand)]
     Standby(standby::Command),
@@ -446,6 +449,7 @@ fn run(cli: Cli, program: Program<'_>, run_node: RunNode) -> Result<Outcome, Fai
         Command::Watch { args } => watch::run(global, args),
         Command::Keyspace(command) => keyspace::run(global, command),
         Command::Raft(command) => raft::run(global, command),
+        Command::Service(command) => service::run(global, command),
         Command::Standby(command) => standby::run(global, command),
         Command::Backup { args } => backup::backup(global, &args),
         Command::Restore { args } => backup::restore(global, &args),

@@ -8,6 +8,7 @@
 mod digests;
 mod links;
 mod membership;
+mod timers;
 
 use std::net::UdpSocket;
 use std::ops::Range;
@@ -125,6 +126,10 @@ pub struct TestCluster {
     dir: TempDir,
     /// The one-way latency of the links between nodes.
     link_delay: Duration,
+    /// The pairs of nodes whose link is cut, by index.
+    cut_links: Vec<[usize; 2]>,
+    /// The time by which the timers have been advanced.
+    timer_offset_ms: u64,
 }
 
 /// A node of the cluster, running or not.
@@ -179,6 +184,8 @@ impl TestCluster {
             backend,
             dir: tempfile::tempdir().map_err(error)?,
             link_delay: Duration::ZERO,
+            cut_links: Vec::new(),
+            timer_offset_ms: 0,
         };
         for _ in 0..nodes {
             cluster.start_standalone().await?;
@@ -460,6 +467,7 @@ impl TestCluster {
     async fn run(&mut self, i: usize) -> Result<()> {
         let (secret, dir) = (self.secret.clone(), self.dir.path().to_owned());
         let (Program { services, commands }, backend) = (self.program.clone(), self.backend);
+        let timer_offset_ms = self.timer_offset_ms;
         let entry = self.member_mut(i)?;
         let data_dir = dir.join(entry.name.as_str());
         let mut settings = Settings {
@@ -486,6 +494,8 @@ impl TestCluster {
             let listener = TcpListener::bind(address).await.map_err(error)?;
             let started = Node::start(&settings, listener, switches);
             let node = started.await.map_err(error)?;
+            let resources = node.node_core().host().service_resources();
+            resources.set_timer_offset(timer_offset_ms);
             node.serve_local(&local);
             Ok((start_redis(&node, commands), node))
         });

@@ -54,6 +54,10 @@ impl ApiError {
         matches!(self.document.kind, "busy" | "timeout")
     }
 
+    pub(crate) fn message(&self) -> &str {
+        &self.document.message
+    }
+
     /// Returns the error as the text of a Redis error reply.
     pub(crate) fn redis_text(&self) -> String {
         let code = if self.is_transient() {

@@ -17,6 +17,7 @@
 //! - `status`, `health`: the summary of the cluster, and the health checks
 //! - `kv`, `watch`, `keyspaces`, `raft`, `standby`, `ping`, `faults`, `reload`: the routes of those
 //!   names
+//! - `service_control`: pauses user-defined services, and manages their timers and messages
 //! - `bulk`: export and import, through `records`
 //! - `telemetry`: the last hour and the slow commands of all members
 //! - `metrics`, `dashboard`: Prometheus metrics and the web page
@@ -44,6 +45,7 @@ mod records;
 mod reload;
 mod report;
 mod route;
+mod service_control;
 mod standby;
 mod status;
 mod telemetry;
@@ -143,6 +145,11 @@ pub fn router(http: Arc<Http>, hosts: AllowedHosts) -> Router {
         .route("/history", get(history::show))
         .route("/slowlog", get(slow_log::show))
         .route("/services", get(services::show))
+        .route("/services/commands", get(service_control::list))
+        .route("/services/pause", post(service_control::pause))
+        .route("/services/resume", post(service_control::resume))
+        .route("/services/retry", post(service_control::retry))
+        .route("/services/drop", post(service_control::drop))
         .route("/cluster/members", get(members::show))
         .route("/cluster/status", get(settled::show))
         .route("/cluster/plan", get(plan::show))

@@ -610,6 +610,13 @@ impl HostEvents for HostEventForwarder {
         clock.is_some_and(|clock| clock.check_drift().is_err())
     }
 
+    fn do_members_support(&self, version: u16) -> bool {
+        let parts = self.node.upgrade().zip(self.coordinator.upgrade());
+        parts.is_some_and(|(node, coordinator)| {
+            coordinator.versions().are_at_least(&node.view(), version)
+        })
+    }
+
     fn deliver(&self, service: ServiceId, delivery: Delivery, done: Delivered) {
         if let Some(services) = self.services.upgrade() {
             services.deliver(service, delivery, done);

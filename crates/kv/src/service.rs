@@ -1,12 +1,13 @@
 //! Routes the commands of any service to its vnodes.
 //!
-//! - `call`: executes a command on one owner of its key.
+//! - `call`: executes a command on one owner of its key. `routing` chooses that owner.
 //! - `each`: executes it on each owner.
 //! - [`coverage`]: runs a query on one page of a service's entries.
 
 mod call;
 pub mod coverage;
 mod each;
+mod routing;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

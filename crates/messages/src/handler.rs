@@ -226,6 +226,11 @@ pub trait RawEntries {
     fn is_fallback(&self) -> bool {
         false
     }
+    /// Returns whether a scan may omit `key`, whose value cannot be decoded.
+    fn may_skip(&self, key: &Bytes, error: &HandlerError) -> bool {
+        let _ = (key, error);
+        false
+    }
     /// Buffers an action of the command on `call_key`.
     fn perform(&mut self, call_key: &[u8], action: Action<'_>) -> Result<(), HandlerError> {
         let _ = (call_key, action);
@@ -279,10 +284,12 @@ impl<'a, V: Serialize + DeserializeOwned> Entries<'a, V> {
         self.raw.is_fallback()
     }
 
-    /// Returns the value of `key`, or `None` if it does not exist.
+    /// Returns the value of `key`, or `None` if it does not exist. Fails if the value cannot be
+    /// decoded.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<V>, HandlerError> {
-        let value = self.raw.get(key.as_ref())?;
-        value.map(|it| decode(&it, "a stored value")).transpose()
+        let key = key.as_ref();
+        let value = self.raw.get(key)?;
+        value.map(|value| decode_value(key, &value)).transpose()
     }
 
     /// Sets the value of `key`. Fails if the key exceeds 4 KiB, or the command's writes exceed
@@ -301,6 +308,9 @@ impl<'a, V: Serialize + DeserializeOwned> Entries<'a, V> {
     /// at `from` or, for `None`, at the first one.
     ///
     /// The work per page is bounded, so a page can be short or empty without being the last one.
+    ///
+    /// A value that cannot be decoded fails the scan, except in [`Handler::activate`]. There it is
+    /// omitted, and the commands that use its key fail instead.
     pub fn scan(
         &self,
         prefix: impl AsRef<[u8]>,
@@ -309,10 +319,16 @@ impl<'a, V: Serialize + DeserializeOwned> Entries<'a, V> {
     ) -> Result<ScanPage<V>, HandlerError> {
         let from = from.unwrap_or_default();
         let ScanPage { entries, next } = self.raw.scan(prefix.as_ref(), from, limit)?;
-        let decoded = |(key, value): (Bytes, Bytes)| Ok((key, decode(&value, "a stored value")?));
-        let entries: Result<_, HandlerError> = entries.into_iter().map(decoded).collect();
+        let mut decoded = Vec::with_capacity(entries.len());
+        for (key, value) in entries {
+            match decode_value(&key, &value) {
+                Ok(value) => decoded.push((key, value)),
+                Err(error) if self.raw.may_skip(&key, &error) => {}
+                Err(error) => return Err(error),
+            }
+        }
         Ok(ScanPage {
-            entries: entries?,
+            entries: decoded,
             next,
         })
     }
@@ -341,4 +357,18 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8], description: &str) -> Result<T,
         let text = format!("cannot decode {description}: {error}");
         HandlerError::Codec(text.chars().take(MAX_ERROR_CHARS).collect())
     })
+}
+
+/// Decodes the stored value of `key`. The error names the key.
+#[doc(hidden)]
+pub fn decode_value<T: DeserializeOwned>(key: &[u8], value: &[u8]) -> Result<T, HandlerError> {
+    rmp_serde::from_slice(value).map_err(|error| undecodable_value(key, &error))
+}
+
+fn undecodable_value(key: &[u8], error: &rmp_serde::decode::Error) -> HandlerError {
+    let cause: String = error.to_string().chars().take(MAX_ERROR_CHARS).collect();
+    let key = key.escape_ascii();
+    HandlerError::Codec(format!(
+        "cannot decode a stored value, of the key '{key}': {cause}"
+    ))
 }

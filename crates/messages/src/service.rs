@@ -7,6 +7,9 @@
 //! Both requests are MessagePack with named fields, wrapped in messages that every release can
 //! decode. A node that does not support them replies with an error and executes nothing.
 
+#[doc(hidden)]
+pub mod admin;
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -114,6 +117,15 @@ pub struct CallExtras {
     pub id: Option<CallId>,
     /// Whether fallbacks stand in for the owners that are down.
     pub is_sloppy: bool,
+    /// The HLC time of a timer's or message's entry, and otherwise 0. It changes when an operator
+    /// retries the command, so that its earlier aborts no longer count.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub revision: u64,
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]
+fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 /// Where the writes of a call are stored, and when it is acknowledged.
@@ -200,6 +212,40 @@ pub enum VnodeRequest {
     /// Has a fallback store entries, by store key, as hints for the owners.
     #[doc(hidden)]
     Hint(BTreeMap<Bytes, Bytes>),
+    /// Has the receiver pass a request to the owner `to`, which the sender cannot reach, and pass
+    /// the reply back. [`Answer::Busy`] means that it was not passed on.
+    #[doc(hidden)]
+    Relay {
+        to: NodeName,
+        request: Box<VnodeRequest>,
+    },
+    /// Like [`VnodeRequest::Claim`], for a `contender` whose claim another owner has relayed.
+    #[doc(hidden)]
+    RelayedClaim {
+        contender: NodeName,
+        rank: ClaimRank,
+    },
+    /// Asks what the receiver has of the partition. [`Answer::Custom`] carries a [`Custody`]. A node
+    /// that does not run the service replies too.
+    #[doc(hidden)]
+    Custody,
+    /// An operator's request. [`Answer::Custom`] carries an [`admin::AdminPage`].
+    #[doc(hidden)]
+    Admin(admin::AdminOp),
+}
+
+/// An owner's reply to [`VnodeRequest::Custody`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(hidden)]
+pub enum Custody {
+    /// It runs the service, and has lost no write.
+    Complete,
+    /// It runs the service, and may lack writes.
+    Incomplete,
+    /// It does not run the service, but has entries from when it did.
+    Retained,
+    /// It does not run the service, and has no entries.
+    Empty,
 }
 
 /// Of two owners that want the role of executor, the one of higher rank gets it. At equal rank, the

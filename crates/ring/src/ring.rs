@@ -15,7 +15,7 @@
 #[doc(hidden)]
 pub mod ancestry;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -53,8 +53,11 @@ pub use crate::compat::ring_names::*;
 /// 14. Quorum keyspaces that are logged, staged or written in two sites ([`WITH_QUORUM_LOG`]).
 /// 15. Writes of collections, counters and siblings in timestamp order ([`WITH_TIMESTAMP_ORDER`]);
 ///     timers, messages, request IDs and fallbacks of services.
-/// 16. Reads from replicas that are being rebuilt ([`WITH_FULL_READS`]). The document is unchanged.
+/// 16. Reads from replicas that are being rebuilt ([`WITH_FULL_READS`]); paused services and dead
+///     letters ([`WITH_SERVICE_CONTROL`]).
 pub const RING_VERSION: u16 = WITH_FULL_READS;
+/// The first version that supports [`Ring::paused_services`], and parks dead letters.
+pub const WITH_SERVICE_CONTROL: u16 = 16;
 /// The first version whose replicas serve reads from all owners while they are being rebuilt.
 pub const WITH_FULL_READS: u16 = 16;
 /// The first version that supports [`Ring::timestamp_order`].
@@ -308,6 +311,9 @@ pub struct Ring {
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub low_default_n: Option<u8>,
+    /// The names of the user-defined services that an operator has paused.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub paused_services: BTreeSet<String>,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]
@@ -362,6 +368,7 @@ impl Ring {
             lasting_ttls: false,
             timestamp_order: false,
             low_default_n: None,
+            paused_services: BTreeSet::new(),
         }
     }
 
@@ -396,6 +403,9 @@ impl Ring {
     /// Returns the ring version that a node must support to read this ring. An older node would
     /// drop the unknown fields and compute a different digest.
     pub fn version(&self) -> u16 {
+        if !self.paused_services.is_empty() {
+            return WITH_SERVICE_CONTROL;
+        }
         if self.timestamp_order {
             return WITH_TIMESTAMP_ORDER;
         }

@@ -3,8 +3,10 @@
 //! - [`files`] and [`permissions`]: atomic writes and file modes.
 //! - [`identity`]: the node's identity.
 //! - [`ring_file`]: the ring. `ring_disk` injects faults into its writes.
+//! - `abort_file`: the code of user-defined services that was running when the process ended.
 //! - `downgrade_guard`: keeps old releases from rewriting a ring that is too new for them.
 
+pub(crate) mod abort_file;
 pub(crate) mod downgrade_guard;
 pub mod files;
 pub mod identity;

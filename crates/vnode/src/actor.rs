@@ -243,6 +243,11 @@ impl Actor {
         &self.execution
     }
 
+    #[cfg(test)]
+    pub(crate) fn execution_mut(&mut self) -> &mut Execution {
+        &mut self.execution
+    }
+
     /// Loads the totals from the store. Call once, before the first event.
     pub fn load(&mut self, store: &dyn Store) -> Result<(), Error> {
         self.replica.count(store, &*self.vnode)
@@ -422,7 +427,7 @@ impl Actor {
             | Message::Fill { .. }
             | Message::Filled { .. } => self.handle_exchange_message(cx, from, message, effects),
             Message::Answer { id, answer, body }
-                if !self.handle_peer_reply(cx, id, &answer, effects) =>
+                if !self.handle_peer_reply(cx, &from, id, &answer, effects) =>
             {
                 // A rejection is passed on too, because this node may not answer the read itself.
                 if let Some(to) = self.handoff_gates.take_read(id) {

@@ -1,6 +1,6 @@
 //! The inputs that a replica's state machines borrow for one step.
 
-use rkv_messages::message::VnodeId;
+use rkv_messages::message::{ServiceId, VnodeId};
 use rkv_ring::NodeName;
 use rkv_storage::Store;
 use rkv_storage::fetch::{Read, ReadAhead};
@@ -8,6 +8,7 @@ use rkv_storage::fetch::{Read, ReadAhead};
 use crate::background::{Activity, Slices};
 use crate::metrics::Counters;
 use crate::phase::Phase;
+use crate::service::resources::{ServiceResources, TimerClock};
 use crate::settings::{Limits, Settings};
 use crate::transfer::budget::{Budget, Urgency};
 use crate::transfer::permits::{TransferClass, TransferPermit, TransferPermits};
@@ -83,6 +84,12 @@ pub struct Cx<'a> {
     /// Whether the peers contradict this node's wall clock. Set only for a service with an executor.
     #[doc(hidden)]
     pub is_clock_disputed: bool,
+    /// Whether all members support dead letters. Set only for a step that may park one.
+    #[doc(hidden)]
+    pub may_park: bool,
+    /// What the node's user-defined services share.
+    #[doc(hidden)]
+    pub services: &'a ServiceResources,
 }
 
 impl Cx<'_> {
@@ -97,6 +104,17 @@ impl Cx<'_> {
             let description = format!("partition {}: {description}", vnode_id.partition);
             counters.record_failure(self.now_ms, description);
         }
+    }
+
+    /// Raises the same alarm for a few seconds. `description` follows the service's name.
+    pub(crate) fn report_condition(&self, service: ServiceId, description: String) {
+        if let Some(counters) = self.figures.service(service) {
+            counters.record_condition(self.now_ms, description);
+        }
+    }
+
+    pub(crate) fn timer_clock(&self) -> TimerClock {
+        self.services.timer_clock(self.now_ms, self.wall_ms)
     }
 
     /// Returns whether an operator has paused transfers.

@@ -18,24 +18,32 @@
 //! - `turn`, `owners`: the replica and the other owners, during one step.
 //! - `election`: chooses the *executor*, the owner that runs the commands.
 //! - `confirmation`, `read_barrier`: hold commands until this replica has other owners' writes.
+//! - `relay`: passes claims and calls over a cut link.
+//! - `call_queue`: orders the confirmed commands.
 //! - `settlement`: ensures that a majority has the entries that this replica did not write itself.
 //! - `runner`: lends a handler to one job at a time. `inline` runs other vnodes.
 //! - `commits`: stores a command's batch. `replications` sends it to the other owners, and
 //!   `output_gate` holds the command's output until the batches before it are on a majority.
-//! - `scheduled`: timers and messages.
+//! - `scheduled`, `dispatcher`: timers, dead letters and messages.
+//! - `admin`, `conditions`: an operator's requests, and the alarms that call for them.
 //! - `coverage`: the pages of coverage calls.
 //!
 //! The sequence itself is here, in `requests` for what arrives, and in `commands` for what runs.
 
+mod admin;
+mod call_queue;
 mod commands;
 mod commits;
+mod conditions;
 mod confirmation;
 mod coverage;
+mod dispatcher;
 mod election;
 mod inline;
 mod output_gate;
 mod owners;
 mod read_barrier;
+mod relay;
 mod replications;
 mod requests;
 mod runner;
@@ -56,16 +64,19 @@ use crate::metrics::ServiceMetrics;
 use crate::repair::anti_entropy::Exchange;
 use crate::replica_store::{ReplicaStore, Write};
 use crate::service::call::Mode;
+use crate::service::failure::Failure;
 use crate::service::job::{CommandCheck, DetachedVnode, JobId};
 use crate::service::lifecycle::CallbackQueue;
+use crate::service::memory::Charge;
 use crate::writer::MergeListener;
 
 use commits::Commits;
 use confirmation::Confirmation;
+use dispatcher::Dispatcher;
 use election::{Candidate, Election};
 use owners::Owners;
+use relay::Relay;
 use runner::Runner;
-use scheduled::Dispatcher;
 use settlement::{Effort, Settlement, SettlingReplica};
 
 pub(crate) use requests::{CallRequest, NOT_A_HANDLER};
@@ -96,6 +107,13 @@ struct Wakeups {
     needs_ticks: bool,
 }
 
+/// The replica's parts of the node's memory for services.
+#[derive(Default)]
+struct Charges {
+    queues: Charge,
+    schedule: Charge,
+}
+
 /// The components of one replica. They stay idle for the key-value service.
 #[derive(Default)]
 pub(crate) struct Execution {
@@ -106,6 +124,8 @@ pub(crate) struct Execution {
     runner: Option<Runner>,
     commits: Commits,
     dispatcher: Dispatcher,
+    relay: Relay,
+    charges: Charges,
     wakeups: Wakeups,
 }
 
@@ -128,8 +148,8 @@ impl Execution {
     ///    failed batch unsettles the replica.
     /// 2. The election precedes settlement, because a new executor must settle again.
     /// 3. Timers are queued before the read barrier advances, so that they join its next round.
-    /// 4. A command comes last, and only if nothing was written, because a volatile store does not
-    ///    show a write until the step has ended.
+    /// 4. An operator's request and then a command come last, each only if nothing was written,
+    ///    because a volatile store does not show a write until the step has ended.
     pub(crate) fn advance(&mut self, turn: &mut Turn<'_>) {
         let cx = turn.cx;
         self.wakeups.needs_step = false;
@@ -138,7 +158,12 @@ impl Execution {
             self.invalidate();
         }
         if turn.is_closed {
+            self.charges = Charges::default();
             return self.advance_runner(turn, None);
+        }
+        if is_tick {
+            self.relay.expire(cx.now_ms);
+            self.report_conditions(turn);
         }
         let owners = Owners::of(cx.view, turn.id);
         self.advance_election(turn, &owners);
@@ -149,6 +174,9 @@ impl Execution {
         }
         self.advance_scheduled(turn, is_tick);
         let mode = self.confirm_calls(turn, &owners);
+        if let Some(mode) = mode.filter(|_| !is_writing(turn.effects)) {
+            self.execute_admin(turn, mode);
+        }
         if is_writing(turn.effects) {
             self.wakeups.needs_step = true;
         } else if self.runner.is_some() {
@@ -157,6 +185,9 @@ impl Execution {
             self.execute_inline(turn, call);
         }
         self.wakeups.needs_ticks = self.waits_for_time(turn);
+        let (memory, queued_bytes) = (&cx.services.memory, self.queued_bytes());
+        self.charges.queues.set(&memory.queues, queued_bytes);
+        (self.charges.schedule).set(&memory.schedules, turn.writer.entries.schedule.size().bytes);
     }
 
     fn advance_election(&mut self, turn: &mut Turn<'_>, owners: &Owners<'_>) {
@@ -187,13 +218,15 @@ impl Execution {
     }
 
     fn advance_scheduled(&mut self, turn: &mut Turn<'_>, is_tick: bool) {
-        if self.is_settled_executor(turn) && scheduled::may_start(turn.cx) {
+        if self.is_settled_executor(turn) && scheduled::may_start(turn) {
             while let Some(timer) = scheduled::next_timer(turn) {
                 self.confirmation.push(timer);
             }
-            while let Some(delivery) = self.dispatcher.next_message(turn) {
-                self.commits.send_behind_batches(delivery);
-                self.wakeups.needs_step = true;
+            if self.commits.has_room_for_messages() {
+                for delivery in self.dispatcher.next_messages(turn) {
+                    self.commits.send_behind_batches(delivery);
+                    self.wakeups.needs_step = true;
+                }
             }
         }
         let Some(delivered) = self.dispatcher.take_delivered(turn, is_tick) else {
@@ -265,6 +298,12 @@ impl Execution {
     fn queued_jobs(&self) -> usize {
         self.runner.as_ref().map_or(0, Runner::queued)
     }
+
+    /// Returns the estimated memory of the waiting commands, and of the batches in flight.
+    fn queued_bytes(&self) -> usize {
+        let requests = self.runner.as_ref().map_or(0, Runner::queued_bytes);
+        requests + self.confirmation.bytes() + self.commits.bytes()
+    }
 }
 
 /// Events of the replica.
@@ -295,6 +334,7 @@ impl Execution {
     pub(crate) fn handle_reply(
         &mut self,
         turn: &mut Turn<'_>,
+        from: &NodeName,
         id: RequestId,
         reply: &Answer,
     ) -> Option<FollowUp> {
@@ -314,8 +354,11 @@ impl Execution {
             self.settlement.handle_reply(peer, reply, replica);
             return Some(FollowUp::PumpExchanges);
         }
-        let is_vote = self.election.handle_reply(turn.cx.now_ms, id, reply);
-        is_vote.then_some(FollowUp::Nothing)
+        // A claim's reply counts as contact even if the claim has ended.
+        self.relay.record_contact(from, turn.cx.now_ms);
+        let is_awaited = self.relay.handle_reply(turn, id, reply)
+            || self.election.handle_reply(turn.cx.now_ms, id, reply);
+        is_awaited.then_some(FollowUp::Nothing)
     }
 
     /// Records the end of an attempt to deliver the message under the store key `key`.
@@ -323,9 +366,14 @@ impl Execution {
         &mut self,
         turn: &mut Turn<'_>,
         key: Bytes,
-        result: Result<(), String>,
+        result: Result<(), Failure>,
     ) {
-        self.dispatcher.delivery_ended(turn, key, result);
+        match result {
+            Err(failure) if turn.cx.settings.fault.active() != Fault::MessageDeletedUndelivered => {
+                self.record_failure(turn, &key, &failure);
+            }
+            _ => self.dispatcher.record_delivered(key),
+        }
     }
 
     /// Records that the local write of a batch has completed. It counts once `gate` is open.

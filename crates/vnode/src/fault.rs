@@ -102,6 +102,14 @@ pub enum Fault {
     HandlerUnderLock,
     /// A fallback acknowledges a service's batch without storing it.
     FallbackStoresNothing,
+    /// An owner skips one that it cannot reach, although a third owner reaches both.
+    ClaimNotRelayed,
+    /// A message waits for those to other partitions.
+    MessagesShareOneWindow,
+    /// A timer's delay counts from the start of its command.
+    TimerFromJobStart,
+    /// A node does not record the timers and messages that it runs.
+    AbortsNotRecorded,
 }
 
 rkv_ring::gate_injected_bugs!(Fault);

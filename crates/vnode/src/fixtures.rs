@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rkv_messages::message::{Answer, Command, ServiceId, VnodeId};
+use rkv_messages::message::{Answer, Command, RequestId, ServiceId, VnodeId};
 use rkv_ring::{ClusterId, FlushWatermarks, Member, Partition, PartitionCount, Ring, Status};
 use rkv_storage::engines::memory::Memory;
 use rkv_storage::store::direct::Direct;
@@ -15,6 +15,9 @@ use crate::effect::Effect;
 use crate::fault::Fault;
 use crate::metrics::Counters;
 use crate::replica_store::{ReplicaStore, Write};
+use crate::reply::ReplyTo;
+use crate::service::call::{Caller, Mode, PendingCall};
+use crate::service::resources::ServiceResources;
 use crate::service::{Context, Decision, ElementAction, EntryMeta, FlushFilter, Merged, Vnode};
 use crate::settings::Settings;
 use crate::transfer::budget::Budget;
@@ -52,6 +55,29 @@ pub(crate) fn replies(effects: &[Effect]) -> Vec<Answer> {
         _ => None,
     };
     effects.iter().filter_map(reply).collect()
+}
+
+/// Returns a client's call that arrives at a new [`Fixture`], with a timeout of 100 ms.
+pub(crate) fn client_call() -> PendingCall {
+    PendingCall {
+        caller: Caller::Request(ReplyTo::Local(RequestId(1))),
+        key: VALUE,
+        command: VALUE,
+        scope: Default::default(),
+        extras: Default::default(),
+        mode: Mode::Executor,
+        since_ms: 1_000,
+        until_ms: 1_100,
+        admin: None,
+    }
+}
+
+/// Like [`client_call`], for a timer.
+pub(crate) fn timer_call() -> PendingCall {
+    PendingCall {
+        caller: Caller::Timer(VALUE),
+        ..client_call()
+    }
 }
 
 pub(crate) struct TestVnode;
@@ -105,6 +131,7 @@ pub(crate) struct Fixture {
     slices: Slices<'static>,
     budget: Budget,
     counters: Counters,
+    services: ServiceResources,
 }
 
 impl Fixture {
@@ -145,6 +172,7 @@ impl Fixture {
             slices: Slices::default(),
             budget: Budget::new(0),
             counters: Counters::default(),
+            services: ServiceResources::default(),
         };
         owners.iter().for_each(|owner| fixture.set_up(owner, true));
         fixture
@@ -174,6 +202,8 @@ impl Fixture {
             is_coordinated: true,
             is_stopping: false,
             is_clock_disputed: false,
+            may_park: true,
+            services: &self.services,
         }
     }
 

@@ -75,8 +75,9 @@ use crate::ids::asking_copy;
 use crate::logs::NodeLogs;
 use crate::metrics::{Counters, Metrics};
 use crate::phase::Phase;
-use crate::reply::ReplyTo;
+use crate::reply::{ReplyTo, no_such_service};
 use crate::service::Service;
+use crate::service::resources::ServiceResources;
 use crate::service::scheduled::Delivery;
 use crate::settings::Settings;
 use crate::status::{Alarms, NodeStatus};
@@ -86,7 +87,7 @@ use crate::view::{ServiceNames, View};
 use crate::world::World;
 
 use cold_reads::is_cold;
-use fence::{Parked, no_such_service};
+use fence::Parked;
 use gc_barrier::GcBarrier;
 use mailbox::{Fence, Mailbox, Outbox, Persistence, Running};
 use opening::Opening;
@@ -97,6 +98,8 @@ use resize::ResizeState;
 pub use crate::compat::host_names::*;
 pub use fence::Route;
 pub use losses::is_replicated;
+#[doc(hidden)]
+pub use services::TimerState;
 
 /// Every replica, even an idle one, receives a tick at least once in this many host ticks.
 const SWEEP_TICKS: usize = 20;
@@ -113,6 +116,7 @@ pub struct Host {
     counters: Counters,
     view: ArcSwap<View>,
     services: Vec<Running>,
+    service_resources: Arc<ServiceResources>,
     /// Replicas with background work, which receive every tick.
     active: Mutex<BTreeSet<VnodeId>>,
     parked: Mutex<Vec<Parked>>,
@@ -176,6 +180,13 @@ pub trait HostEvents: Send + Sync {
     fn is_clock_disputed(&self) -> bool {
         false
     }
+    /// Returns whether all members are known to support the ring version `version`. Called under a
+    /// replica's lock.
+    #[doc(hidden)]
+    fn do_members_support(&self, version: u16) -> bool {
+        let _ = version;
+        true
+    }
 }
 
 /// The state of this node's data at startup.
@@ -218,6 +229,7 @@ impl Host {
             wall_ms: env.wall_ms(),
         };
         opening.resize_records(&services)?;
+        opening.mark_retained_replicas(&services)?;
         let counters = Counters::new(&services);
         let running: Result<Vec<Running>, Error> = services
             .into_iter()
@@ -244,6 +256,7 @@ impl Host {
             settings,
             view: ArcSwap::from_pointee(view),
             services,
+            service_resources: Arc::default(),
             active: Mutex::new(BTreeSet::new()),
             parked: Mutex::new(Vec::new()),
             hints: Mutex::new(PeerHints::default()),

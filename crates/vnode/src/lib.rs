@@ -92,6 +92,8 @@ pub use logs::LogLimits;
 pub use phase::Phase;
 pub use rkv_messages::handler::{Entries, Handler, HandlerError};
 pub use router::Router;
+#[doc(hidden)]
+pub use service::aborts::{AbortFile, MemoryAbortFile};
 pub use service::handler::HandlerService;
 #[doc(hidden)]
 pub use service::job::DetachedVnode;

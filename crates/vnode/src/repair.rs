@@ -6,11 +6,13 @@
 //! - `schedule`: when a serving replica compares itself with which peer.
 //! - `backfill`: sends all entries to the other owners while a keyspace's n changes.
 //! - [`catch_up`]: when a recovering replica counts towards read quorums again.
+//! - `custody`: whether a node that no longer runs a service has the only copy of its entries.
 
 pub mod anti_entropy;
 pub(crate) mod backfill;
 pub mod catch_up;
 pub(crate) mod chunk_diff;
+pub(crate) mod custody;
 pub mod merkle_diff;
 pub mod range_diff;
 pub(crate) mod schedule;

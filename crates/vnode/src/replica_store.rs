@@ -39,7 +39,7 @@ pub(crate) mod marks;
 pub mod mask;
 mod merge;
 mod paged_scan;
-mod schedule;
+pub(crate) mod schedule;
 mod stored_range;
 mod summary;
 mod tree;
@@ -267,7 +267,7 @@ impl ReplicaStore {
             hints: HintCounts::default(),
             due: DueIndex::new(id.service.0, partitions.slots(id.partition)),
             sizes: LargeSizes::DEFAULT,
-            schedule: Schedule::default(),
+            schedule: Schedule::new(partitions),
             newest: BTreeMap::new(),
             has_unstamped: false,
             purge_queue: BTreeSet::new(),

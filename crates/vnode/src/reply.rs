@@ -1,6 +1,6 @@
 //! The destination of a reply, and the error replies that several components send.
 
-use rkv_messages::message::{Answer, RequestId};
+use rkv_messages::message::{Answer, RequestId, ServiceId};
 use rkv_ring::NodeName;
 use rkv_storage::Error;
 
@@ -72,4 +72,9 @@ pub(crate) fn failed_here(error: &Error) -> Answer {
         text: error.to_string(),
         maybe_applied: true,
     }
+}
+
+/// Returns the reply of a node that does not run `service`. Other nodes recognise its text.
+pub(crate) fn no_such_service(service: ServiceId) -> Answer {
+    rejected(format!("service {} does not run on this node", service.0))
 }

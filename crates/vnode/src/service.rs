@@ -15,16 +15,22 @@
 //! - [`handler`]: hosts a [`Handler`](crate::Handler) on these traits.
 //! - `call`, `job`, `lifecycle`, `work`: a command, and the calls of a handler outside the lock.
 //! - `transaction`: buffers a handler's writes.
-//! - `scheduled`: the stored form of its timers, messages and receipts.
+//! - `scheduled`: the stored form of its timers, messages and receipts. `failure`: why they fail.
+//! - `resources`: what a node's services share, namely the limits in `memory` and the journal of
+//!   `aborts`.
 //! - [`partition_reader`]: reads a service's entries by prefix.
 //! - [`ping`]: a minimal service.
 
+pub(crate) mod aborts;
 pub(crate) mod call;
+pub(crate) mod failure;
 pub mod handler;
 pub(crate) mod job;
 pub(crate) mod lifecycle;
+pub(crate) mod memory;
 pub mod partition_reader;
 pub mod ping;
+pub(crate) mod resources;
 pub(crate) mod scheduled;
 pub(crate) mod transaction;
 pub(crate) mod work;

@@ -21,6 +21,7 @@ use rkv_storage::engines::memory::Memory;
 use rkv_storage::store::direct::Direct;
 use rkv_storage::{Backend, Faults, Store};
 
+use crate::Task;
 use crate::fault::Fault;
 use crate::host::{BootKind, Delivered, Host, HostEvents, Route};
 use crate::service::Service;
@@ -95,6 +96,11 @@ impl World for NodeWorld {
     fn send(&self, to: &NodeName, message: Message) {
         let mut queue = self.net.queue.lock();
         queue.push_back((self.me.clone(), to.clone(), message));
+    }
+
+    fn spawn(&self, task: Task) {
+        let ready = self.net.background.lock().delay(task, self.now_ms());
+        ready.into_iter().for_each(Task::run);
     }
 
     fn spawn_future(&self, future: BoxFuture, timeout_ms: Option<u64>) {

@@ -7,14 +7,16 @@
 //! lists it. An unknown member is not treated as down: it receives requests, which reveal its
 //! state. But no decision relies on it being up.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-use rkv_messages::message::{ServiceId, VnodeId};
+use rkv_messages::message::{Message, RequestId, Role, ServiceId, VnodeId};
+use rkv_messages::service::VnodeRequest;
 use rkv_ring::preflist::{self, Preflist};
 use rkv_ring::walk::Walk;
 use rkv_ring::{
-    DEFAULT_KEYSPACE, FlushWatermarks, Move, NodeName, Partition, Ring, RingId, Status,
+    DEFAULT_KEYSPACE, FlushWatermarks, Move, NodeName, Partition, Ring, RingId, Slot, Status,
 };
 
 #[doc(hidden)]
@@ -38,6 +40,10 @@ pub struct View {
     offered: Arc<BTreeMap<NodeName, ServiceNames>>,
     /// The preference list of each partition, computed on first use.
     preflists: Box<[OnceLock<Arc<Preflist>>]>,
+    /// The distinct owners of each partition, computed on first use.
+    owners: Box<[OnceLock<Vec<NodeName>>]>,
+    /// Whether all nodes have announced the same services, as they have outside of a deployment.
+    is_uniform: OnceLock<bool>,
 }
 
 /// Data derived from the ring alone and cached because every request needs it.
@@ -106,6 +112,8 @@ impl View {
         View {
             me,
             preflists: partitions.map(|_| OnceLock::new()).collect(),
+            owners: by_ring.ring.rows.iter().map(|_| OnceLock::new()).collect(),
+            is_uniform: OnceLock::new(),
             by_ring,
             liveness,
             seen,
@@ -204,6 +212,20 @@ impl View {
         let mut owners = self.owners(vnode_id.partition);
         owners.retain(|node| self.offers(node, vnode_id.service));
         owners
+    }
+
+    /// Like [`View::owners_of`], for a service that this node runs. It rarely allocates.
+    pub(crate) fn owners_of_local(&self, vnode_id: VnodeId) -> Cow<'_, [NodeName]> {
+        let is_uniform = || {
+            self.offered
+                .values()
+                .all(|names| Some(names) == self.offered(&self.me))
+        };
+        let owners = &self.owners[vnode_id.partition.index()];
+        match self.is_uniform.get_or_init(is_uniform) {
+            true => Cow::Borrowed(owners.get_or_init(|| self.owners(vnode_id.partition))),
+            false => Cow::Owned(self.owners_of(vnode_id)),
+        }
     }
 
     /// Like [`View::owners_of`], for the first `n` positions of the replica set. `None` means all.
@@ -372,6 +394,39 @@ impl View {
                 |node| !self.is_down(node),
             ))
         })
+    }
+
+    /// Returns the message that carries `request` to another owner of `vnode_id` under this ring.
+    pub(crate) fn vnode_request(
+        &self,
+        vnode_id: VnodeId,
+        id: RequestId,
+        request: &VnodeRequest,
+        timeout_ms: u64,
+    ) -> Message {
+        let (command, body) = request.to_command();
+        Message::Command {
+            id,
+            service: vnode_id.service,
+            slot: Slot(*self.ring().partitions.slots(vnode_id.partition).start()),
+            ring: self.id(),
+            role: Role::Owner,
+            within_ms: u32::try_from(timeout_ms).unwrap_or(u32::MAX),
+            command,
+            body,
+        }
+    }
+
+    /// Returns the name of a service that this node runs.
+    pub(crate) fn local_name(&self, service: ServiceId) -> &str {
+        let name = self.offered(&self.me).and_then(|names| names.get(&service));
+        name.map_or("", String::as_str)
+    }
+
+    /// Returns whether an operator has paused a service that this node runs.
+    pub(crate) fn is_paused(&self, service: ServiceId) -> bool {
+        let paused = &self.ring().paused_services;
+        !paused.is_empty() && paused.contains(self.local_name(service))
     }
 
     /// Returns whether this node is the source of `handoff` and the target runs `service`.

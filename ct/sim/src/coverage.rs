@@ -129,7 +129,7 @@ const SERVICE: [&str; 31] = [
 ];
 
 /// The events that a long run with `--services` must cover.
-pub const SERVICES: [&str; 13] = [
+pub const SERVICES: [&str; 15] = [
     "graceful restart",
     "late join",
     "left",
@@ -137,6 +137,8 @@ pub const SERVICES: [&str; 13] = [
     "partitions joined",
     "network partition",
     "crash PowerCut",
+    "single link cut",
+    "timer aborted its node",
     "handler stalled",
     "executed Defer",
     "executed Fire",

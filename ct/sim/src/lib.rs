@@ -120,7 +120,7 @@ pub const COMPARISON_FAULTS: [rkv_feed::Fault; 3] = [
 
 /// Faults of user-defined services, each with the invariant that must catch it in runs with
 /// `--services`.
-pub const SERVICE_FAULTS: [(Fault, &str); 10] = [
+pub const SERVICE_FAULTS: [(Fault, &str); 14] = [
     (Fault::ReplyBeforeMajority, "50 output gate"),
     (Fault::ExecuteUnsettled, "50 output gate"),
     (Fault::FallbackStoresNothing, "50 output gate"),
@@ -131,6 +131,10 @@ pub const SERVICE_FAULTS: [(Fault, &str); 10] = [
     (Fault::MessageDeletedUndelivered, "53 at least once"),
     (Fault::StaleActivation, "54 cache"),
     (Fault::HandlerUnderLock, "55 isolation"),
+    (Fault::ClaimNotRelayed, "51 one executor"),
+    (Fault::MessagesShareOneWindow, "55 isolation"),
+    (Fault::TimerFromJobStart, "60 timers"),
+    (Fault::AbortsNotRecorded, "61 aborts"),
 ];
 
 /// Faults that show in few runs, or only in a directed scenario.

@@ -173,7 +173,10 @@ impl Options {
 
     /// Returns whether the run has services, and neither crashes nor false suspicion.
     pub fn is_planned_only(&self) -> bool {
-        self.services == Some(ServiceScenario::Planned)
+        matches!(
+            self.services,
+            Some(ServiceScenario::Planned | ServiceScenario::CutLink)
+        )
     }
 
     /// Returns whether the nodes find each other through seeds.

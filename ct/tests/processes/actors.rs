@@ -1,5 +1,6 @@
 //! Handlers, timers and messages through planned changes, crashes and restores.
 
+mod aborting_timer;
 mod blocked_handler;
 mod cluster;
 #[path = "../../src/bin/rkv-example-node/counters.rs"]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rkv_wire::Faults;
 
-use super::{NodeSelector, Result, TestCluster};
+use super::{NodeSelector, Result, TestCluster, error};
 
 impl TestCluster {
     /// Cuts `nodes` off from all other nodes, and waits until the sides consider each other down.
@@ -35,6 +35,23 @@ impl TestCluster {
         self.wait_until_resolved(Self::outdated_liveness).await
     }
 
+    /// Cuts the link between two nodes, which both still reach all others. Waits until they consider
+    /// each other down. The cut outlasts restarts, until [`heal`](Self::heal).
+    ///
+    /// # Errors
+    ///
+    /// Fails if a node does not exist, if both are the same, or if the cut is not detected within
+    /// 60 s.
+    pub async fn cut(&mut self, one: impl NodeSelector, other: impl NodeSelector) -> Result<()> {
+        let (one, other) = (self.number(one)?, self.number(other)?);
+        if one == other {
+            return Err(error("a link needs two different nodes"));
+        }
+        self.cut_links.push([one, other]);
+        self.apply_link_faults();
+        self.wait_until_resolved(Self::outdated_liveness).await
+    }
+
     /// Delays every message between two nodes by `one_way`, so a round trip takes twice as long.
     ///
     /// The delay replaces an earlier one, and also applies to nodes that start later. Clients and
@@ -44,7 +61,7 @@ impl TestCluster {
         self.apply_link_faults();
     }
 
-    /// Removes all network partitions and the delay, and waits until the running nodes consider
+    /// Removes all network partitions, cuts and the delay, and waits until the running nodes consider
     /// each other up. Fails after 60 s.
     ///
     /// Call [`settled`](Self::settled) to wait until the replicas have caught up.
@@ -52,16 +69,22 @@ impl TestCluster {
         for node in &mut self.nodes {
             node.side = 0;
         }
+        self.cut_links.clear();
         self.delay(Duration::ZERO);
         self.wait_until_resolved(Self::outdated_liveness).await
     }
 
-    /// Sets each node's faults from the sides and the delay.
+    fn are_connected(&self, i: usize, j: usize) -> bool {
+        let is_cut = self.cut_links.contains(&[i, j]) || self.cut_links.contains(&[j, i]);
+        self.nodes[i].side == self.nodes[j].side && !is_cut
+    }
+
+    /// Sets each node's faults from the sides, the cuts and the delay.
     pub(super) fn apply_link_faults(&self) {
         for (i, node) in self.nodes.iter().enumerate() {
             let mut faults = Faults::default();
             for (j, peer) in self.nodes.iter().enumerate() {
-                if peer.side != node.side {
+                if !self.are_connected(i, j) {
                     faults.dropped.insert(peer.name.clone());
                 } else if i < j && !self.link_delay.is_zero() {
                     // One end of a link delays both directions.
@@ -74,10 +97,15 @@ impl TestCluster {
 
     /// Describes a running node that is wrong about whether it reaches another, if there is one.
     fn outdated_liveness(&self) -> Option<String> {
-        self.nodes.iter().find_map(|node| {
+        self.nodes.iter().enumerate().find_map(|(i, node)| {
             let view = node.running.as_ref()?.node.node_core().view();
-            let mut peers = self.nodes.iter().filter(|peer| peer.running.is_some());
-            let peer = peers.find(|peer| view.is_up(&peer.name) != (peer.side == node.side))?;
+            let mut peers = self
+                .nodes
+                .iter()
+                .enumerate()
+                .filter(|(_, peer)| peer.running.is_some());
+            let (_, peer) =
+                peers.find(|(j, peer)| view.is_up(&peer.name) != self.are_connected(i, *j))?;
             Some(format!(
                 "{} has an outdated liveness state for {}",
                 node.name, peer.name

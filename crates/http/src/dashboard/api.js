@@ -128,8 +128,8 @@
 
 /**
  * @typedef {Record<'ok' | 'rejected' | 'busy' | 'panicked' | 'duration_us' | 'activations' | 'executors'
- *   | 'queued' | 'scheduled' | 'futures', number> & {name: string}} ServiceActivity
- * @typedef {{nodes: Record<string, ServiceActivity[]>, missing: string[]}} Services
+ *   | 'queued' | 'scheduled' | 'dead_letters' | 'futures', number> & {name: string}} ServiceActivity
+ * @typedef {{nodes: Record<string, ServiceActivity[]>, missing: string[], paused: string[]}} Services
  */
 
 /** Well above the second for which the node waits for a silent member. */

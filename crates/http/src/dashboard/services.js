@@ -11,7 +11,7 @@ import { count, latency, plural, rate } from './format.js'
  * @typedef {{now: Reading, before: Reading | null}} ServiceReadings
  */
 
-const TITLES = ['Commands/s', 'Failed/s', 'Mean time', 'Queued', 'Executors', 'Activations', 'Scheduled', 'Futures']
+const TITLES = ['Commands/s', 'Failed/s', 'Mean time', 'Queued', 'Executors', 'Activations', 'Scheduled', 'Dead letters', 'Futures']
 /** Readings that are further apart, as in a tab that was hidden, yield no current rate. */
 const MAX_READING_GAP_MS = 15_000
 
@@ -53,9 +53,10 @@ function row({ now, before }, nodes, name) {
   const rates = [commands, failures].map(counter =>
     before ? rate(1000 * increase(counter) / (now.atMs - before.atMs)) : unknown('Waiting for a second reading'))
   const mean = increase(commands) > 0 ? latency(increase(service => service.duration_us) / increase(commands)) : '–'
-  const totals = [total('queued'), total('executors'), total('activations'), total('scheduled'), total('futures')]
+  const totals = [total('queued'), total('executors'), total('activations'), total('scheduled'), total('dead_letters'), total('futures')]
   return html('tr', { 'data-service': name },
     html('td', {}, html('b', {}, name), ' ',
+      now.paused.includes(name) && html('span', { class: 'badge is-warn' }, 'paused'), ' ',
       total('panicked') > 0 && html('span', { class: 'badge is-warn' }, plural(total('panicked'), 'panic'))),
     [...rates, mean, ...totals.map(count)].map((value, index) => html('td', { class: 'number', 'data-label': TITLES[index] }, value)))
 }

@@ -12,6 +12,7 @@ pub(super) fn write(http: &Http, text: &mut Text) {
     let store = node_core.host().store().memory_use();
     let strong = parts.strong.as_ref();
     let log_bytes = strong.map_or(0, |strong| strong.figures().log_bytes);
+    let services = &node_core.host().service_resources().memory;
     let in_store = |part, limit: u64, used: u64| (part, limit as f64, used as f64);
     let other = |part, limit: usize, used: usize| (part, limit as f64, used as f64);
     let all = [
@@ -41,6 +42,16 @@ pub(super) fn write(http: &Http, text: &mut Text) {
             "quorum_requests",
             budget.quorum_request_bytes,
             node_core.coordinator().in_flight_bytes(),
+        ),
+        other(
+            "service_queues",
+            budget.service_queue_bytes(),
+            services.queue_bytes(),
+        ),
+        other(
+            "service_schedules",
+            budget.service_schedule_bytes(),
+            services.schedule_bytes(),
         ),
     ];
     let help = "The node's memory budget, limits.memory_budget_bytes.";

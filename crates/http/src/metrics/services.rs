@@ -33,6 +33,11 @@ pub(super) fn write(services: &[ServiceMetrics], text: &mut Text) {
     );
     samples(text, |service| service.scheduled);
     text.gauge_family(
+        "rkv_service_dead_letters",
+        "Parked timers and messages in the partitions whose executor is this node.",
+    );
+    samples(text, |service| service.dead_letters);
+    text.gauge_family(
         "rkv_service_futures",
         "Running futures that the service has spawned or deferred.",
     );

@@ -1,42 +1,15 @@
 //! Serves the activity of the user-defined services on all members.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
-use rkv_ring::NodeName;
-use serde::{Deserialize, Serialize};
+pub(super) use rkv_api::services::ServiceActivity;
+use rkv_api::services::Services;
 
 use super::PeerMessage;
 use crate::Http;
 use crate::error::ApiError;
-
-/// The activity of one service on one node. [`rkv_vnode::metrics::ServiceMetrics`] describes the
-/// fields.
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(super) struct ServiceActivity {
-    name: String,
-    ok: u64,
-    rejected: u64,
-    busy: u64,
-    panicked: u64,
-    duration_us: u64,
-    activations: u64,
-    executors: u64,
-    queued: u64,
-    scheduled: u64,
-    futures: u64,
-}
-
-/// The response of `GET /v1/services`.
-#[derive(Debug, Serialize)]
-pub(crate) struct ServicesDocument {
-    nodes: BTreeMap<NodeName, Vec<ServiceActivity>>,
-    /// The members whose activity is unknown.
-    missing: Vec<NodeName>,
-}
 
 /// Returns the activity of this node's services.
 pub(super) fn local_activity(http: &Http) -> Vec<ServiceActivity> {
@@ -52,15 +25,14 @@ pub(super) fn local_activity(http: &Http) -> Vec<ServiceActivity> {
         executors: metrics.executors,
         queued: metrics.queued,
         scheduled: metrics.scheduled,
+        dead_letters: metrics.dead_letters,
         futures: metrics.futures,
     });
     activity.collect()
 }
 
 /// `GET /v1/services`
-pub(crate) async fn show(
-    State(http): State<Arc<Http>>,
-) -> Result<Json<ServicesDocument>, ApiError> {
+pub(crate) async fn show(State(http): State<Arc<Http>>) -> Result<Json<Services>, ApiError> {
     let local = local_activity(&http);
     let request = |id| PeerMessage::GetServices { id };
     let mut nodes = http.telemetry.services.ask_peers(&http, request).await?;
@@ -68,6 +40,12 @@ pub(crate) async fn show(
     nodes.insert(view.me().clone(), local);
     let members = view.ring().members.keys();
     let missing = members.filter(|node| !nodes.contains_key(*node));
-    let missing = missing.cloned().collect();
-    Ok(Json(ServicesDocument { nodes, missing }))
+    Ok(Json(Services {
+        missing: missing.map(ToString::to_string).collect(),
+        paused: view.ring().paused_services.iter().cloned().collect(),
+        nodes: nodes
+            .into_iter()
+            .map(|(node, activity)| (node.to_string(), activity))
+            .collect(),
+    }))
 }

@@ -121,6 +121,10 @@ fn describe(request: &AdminRequest, ring: &Ring) -> Option<String> {
         AdminRequest::Cancel => "cancel the transfers".to_owned(),
         AdminRequest::Recover { without, .. } => format!("recover without {}", list(without)),
         AdminRequest::Upgrade => "upgrade the formats".to_owned(),
+        AdminRequest::PauseService { name, is_paused } => match is_paused {
+            true => format!("pause the service {name}"),
+            false => format!("resume the service {name}"),
+        },
         AdminRequest::Flush { keyspace, .. } => format!("flush {}", name_of(ring, *keyspace)),
         AdminRequest::Handoff(HandoffChange::Pause) => "pause the transfers".to_owned(),
         AdminRequest::Handoff(HandoffChange::Resume) => "resume the transfers".to_owned(),

@@ -1,7 +1,6 @@
 //! An in-flight request: its state machine, its callback and the output of each step.
 
-use bytes::Bytes;
-use rkv_messages::message::{Answer, Command};
+use rkv_messages::message::Command;
 use rkv_quorum::clock::Clock;
 use rkv_quorum::object::Object;
 use rkv_quorum::outcome::{ErrorKind, GetOutcome, PutOutcome, QuorumError};
@@ -47,11 +46,7 @@ pub(crate) enum OnSuspicion {
 impl OnSuspicion {
     /// Returns the result of a command that was never sent to `node`.
     fn unsent(self, node: NodeName) -> Option<Reply> {
-        (self == OnSuspicion::Wait).then(|| Reply {
-            node,
-            answer: Answer::Busy,
-            body: Bytes::new(),
-        })
+        (self == OnSuspicion::Wait).then(|| Reply::unsent(node))
     }
 }
 

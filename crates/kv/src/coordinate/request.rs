@@ -64,6 +64,24 @@ pub struct Reply {
     pub body: Bytes,
 }
 
+/// The body of [`Reply::unsent`]. That of a replica's [`Answer::Busy`] is empty or a node's name.
+const UNSENT: &[u8] = b"\0";
+
+impl Reply {
+    /// Returns the reply that stands for a command which was never sent to `node`.
+    pub(super) fn unsent(node: NodeName) -> Reply {
+        Reply {
+            node,
+            answer: Answer::Busy,
+            body: Bytes::from_static(UNSENT),
+        }
+    }
+
+    pub(crate) fn is_unsent(&self) -> bool {
+        self.answer == Answer::Busy && self.body == UNSENT
+    }
+}
+
 /// A command addressed to a single vnode.
 #[derive(Debug, Clone)]
 pub struct VnodeCommand {

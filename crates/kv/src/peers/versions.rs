@@ -17,6 +17,13 @@ impl PeerVersions {
         }
     }
 
+    /// Returns whether all members are known to support `version`.
+    pub(crate) fn are_at_least(&self, view: &View, version: u16) -> bool {
+        let versions = self.0.read();
+        view.peers()
+            .all(|peer| versions.get(peer).is_some_and(|theirs| *theirs >= version))
+    }
+
     /// Returns whether a read may ask the owners in `preflist` for the replies of rebuilding
     /// replicas: they are known to support that, and no member is known not to. After a power
     /// failure, other members may never have gossiped.

@@ -5,12 +5,14 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use rkv_messages::message::{Answer, Command, Role, ServiceId};
+use rkv_messages::service::admin::AdminOp;
 use rkv_messages::service::{CallExtras, CallId, CallScope, VnodeRequest};
-use rkv_ring::{NodeName, Partition};
+use rkv_ring::{NodeName, Partition, Slot};
 use rkv_vnode::host::Delivered;
 use rkv_vnode::{Delivery, View};
 
 use super::ServiceRouter;
+use super::routing::{Attempt, Candidates, Round};
 use crate::coordinate::{OnSuspicion, Reply, VnodeCommand};
 use crate::environment::Done;
 
@@ -19,6 +21,8 @@ use crate::environment::Done;
 const MIN_RETRY_MS: u64 = 100;
 /// The timeout of one attempt to deliver a handler's message.
 const DELIVERY_TIMEOUT_MS: u64 = 5_000;
+/// The timeout of an operator's request to one partition.
+const ADMIN_TIMEOUT_MS: u64 = 3_000;
 
 /// The reason why a call on several owners of a partition failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -70,43 +74,85 @@ pub(super) struct ServiceCall {
     pub(super) service: ServiceId,
     /// The name that an owner must have for the service; `None`: the same as this node.
     pub(super) name: Option<String>,
-    pub(super) key: Bytes,
-    pub(super) command: Bytes,
-    pub(super) scope: CallScope,
-    pub(super) extras: CallExtras,
+    pub(super) slot: Slot,
+    pub(super) request: VnodeRequest,
     /// The only owner that may execute the command, if the choice is not free.
     pub(super) only: Option<NodeName>,
     pub(super) until_ms: u64,
-    /// Owners that have replied that they are busy, or to which the call could not be sent.
-    pub(super) busy_owners: Vec<NodeName>,
+    pub(super) round: Round,
     /// The most recent rejection.
     pub(super) rejection: Option<(Partition, Reply)>,
     pub(super) done: Done<Option<(Partition, Reply)>>,
 }
 
-impl ServiceCall {
-    /// Returns the command and its body. A call without options is one that every version accepts.
-    fn to_command(&self) -> (Command, Bytes) {
-        let (key, command, scope) = (self.key.clone(), self.command.clone(), self.scope);
-        if self.extras != CallExtras::default() {
-            let extras = self.extras.clone();
-            return VnodeRequest::CallWith {
-                key,
-                command,
-                scope,
-                extras,
-            }
-            .to_command();
-        }
-        if scope == CallScope::default() {
-            return (Command::Custom(command), key);
-        }
-        let request = VnodeRequest::Call {
+/// Returns the oldest kind of request that can carry a call.
+pub(super) fn call_request(
+    key: Bytes,
+    command: Bytes,
+    scope: CallScope,
+    extras: CallExtras,
+) -> VnodeRequest {
+    match extras == CallExtras::default() {
+        true => VnodeRequest::Call {
             key,
             command,
             scope,
+        },
+        false => VnodeRequest::CallWith {
+            key,
+            command,
+            scope,
+            extras,
+        },
+    }
+}
+
+impl ServiceCall {
+    /// Returns the call's scope, and whether it is sloppy.
+    fn options(&self) -> (CallScope, bool) {
+        match &self.request {
+            VnodeRequest::Call { scope, .. } => (*scope, false),
+            VnodeRequest::CallWith { scope, extras, .. } => (*scope, extras.is_sloppy),
+            _ => (CallScope::default(), false),
+        }
+    }
+
+    fn next_attempt(&self, view: &View) -> Option<Attempt> {
+        let (scope, is_sloppy) = self.options();
+        let is_eligible = |node: &NodeName| {
+            let runs_service = match &self.name {
+                Some(name) => view.offers_named(node, self.service, name),
+                None => view.offers(node, self.service),
+            };
+            runs_service && self.only.as_ref().is_none_or(|only| only == node)
         };
-        request.to_command()
+        self.round.next(&Candidates {
+            me: view.me(),
+            preflist: view.preflist(view.ring().partition_of(self.slot)),
+            n: scope.n.map_or(usize::MAX, usize::from),
+            is_eligible: &is_eligible,
+            may_use_fallback: is_sloppy && view.ring().has_actors(),
+            needs_executor: !is_sloppy && scope.has_majority(view.ring().replicas),
+        })
+    }
+
+    /// Returns the command and its body. A call without options is one that every version accepts.
+    fn to_command(&self, attempt: &Attempt) -> (Command, Bytes) {
+        match (attempt, &self.request) {
+            (Attempt::Relayed { to, .. }, request) => {
+                let (to, request) = (to.clone(), Box::new(request.clone()));
+                VnodeRequest::Relay { to, request }.to_command()
+            }
+            (
+                _,
+                VnodeRequest::Call {
+                    key,
+                    command,
+                    scope,
+                },
+            ) if *scope == CallScope::default() => (Command::Custom(command.clone()), key.clone()),
+            (_, request) => request.to_command(),
+        }
     }
 }
 
@@ -163,10 +209,7 @@ impl ServiceRouter {
         delivery: Delivery,
         done: Delivered,
     ) {
-        let extras = CallExtras {
-            id: Some(delivery.id()),
-            is_sloppy: false,
-        };
+        let extras = delivery.extras();
         let message = delivery.message;
         let scope = CallScope::majority_of(self.node.view().ring().replicas);
         let request = RoutedCall {
@@ -204,83 +247,99 @@ impl ServiceRouter {
         self.run_call(ServiceCall {
             service,
             name,
-            key,
-            command,
-            scope,
-            extras,
+            slot: Slot::of(&key),
+            request: call_request(key, command, scope, extras),
             only: None,
             until_ms: self.node.now_ms() + timeout_ms,
-            busy_owners: Vec::new(),
+            round: Round::default(),
+            rejection: None,
+            done,
+        });
+    }
+
+    /// Sends an operator's request to the partition of `slot`, like a call of the service `name`.
+    #[doc(hidden)]
+    pub fn administer(
+        self: &Arc<Self>,
+        (service, name): (ServiceId, &str),
+        slot: Slot,
+        op: AdminOp,
+        done: Done<Option<(Partition, Reply)>>,
+    ) {
+        self.run_call(ServiceCall {
+            service,
+            name: Some(name.to_owned()),
+            slot,
+            request: VnodeRequest::Admin(op),
+            only: None,
+            until_ms: self.node.now_ms() + ADMIN_TIMEOUT_MS,
+            round: Round::default(),
             rejection: None,
             done,
         });
     }
 
     pub(super) fn run_call(self: &Arc<Self>, mut call: ServiceCall) {
-        let (slot, preflist) = self.node.preflist(&call.key);
         let timeout_ms = call.until_ms.saturating_sub(self.node.now_ms());
         if timeout_ms == 0 {
             return (call.done)(call.rejection);
         }
         let view = self.node.view();
-        let n = call.scope.n.map_or(usize::MAX, usize::from);
-        let runs_service = |node: &&NodeName| match &call.name {
-            Some(name) => view.offers_named(node, call.service, name),
-            None => view.offers(node, call.service),
-        };
-        let is_eligible = |node: &&NodeName| {
-            !call.busy_owners.contains(node) && call.only.as_ref().is_none_or(|only| only == *node)
-        };
-        let live = preflist.places.iter().take(n).filter(|owner| owner.up);
-        let mut live = live
-            .map(|owner| &owner.node)
-            .filter(runs_service)
-            .peekable();
-        let to = if live.peek().is_none() && call.extras.is_sloppy && view.ring().has_actors() {
-            let first = preflist.fallbacks.iter().find(runs_service);
-            first.filter(is_eligible).zip(Some(Role::Fallback))
-        } else {
-            live.find(is_eligible).zip(Some(Role::Owner))
-        };
-        let Some(to) = to else {
-            if call.busy_owners.is_empty() && !self.coordinator.has_suspect(&preflist, call.scope.n)
-            {
+        let partition = view.ring().partition_of(call.slot);
+        let Some(attempt) = call.next_attempt(&view) else {
+            let n = call.options().0.n;
+            if call.round.is_empty() && !self.coordinator.has_suspect(view.preflist(partition), n) {
                 return (call.done)(call.rejection);
             }
-            call.busy_owners.clear();
+            call.round = Round::default();
             return self.run_call_later(call);
         };
-        let (command, body) = call.to_command();
+        let (command, body) = call.to_command(&attempt);
         let request = VnodeCommand {
             service: call.service,
-            slot,
-            ring: preflist.ring,
+            slot: call.slot,
+            ring: view.id(),
             command,
             body,
             timeout_ms,
         };
-        let partition = preflist.partition;
+        let (to, role) = match &attempt {
+            Attempt::Direct(node, role) => (node.clone(), *role),
+            Attempt::Relayed { via, .. } => (via.clone(), Role::Owner),
+        };
         let router = Arc::downgrade(self);
-        let on_reply = Box::new(move |reply: Option<Reply>| match reply {
-            Some(reply) if matches!(reply.answer, Answer::NotOwner(_) | Answer::Behind(_)) => {
-                call.rejection = Some((partition, reply));
-                match router.upgrade() {
-                    Some(router) => router.run_call_later(call),
-                    None => (call.done)(call.rejection),
+        let on_reply = Box::new(move |reply: Option<Reply>| {
+            let Some(mut reply) = reply else {
+                return (call.done)(None);
+            };
+            if let Attempt::Relayed { to, .. } = &attempt {
+                reply.node = to.clone();
+                if VnodeRequest::is_unknown(&reply.answer) {
+                    reply.answer = Answer::Busy;
                 }
             }
-            Some(reply) if matches!(reply.answer, Answer::Busy) => {
-                call.busy_owners.push(reply.node.clone());
-                call.rejection = Some((partition, reply));
-                match router.upgrade() {
-                    Some(router) => router.run_call(call),
-                    None => (call.done)(call.rejection),
-                }
+            let is_busy = match reply.answer {
+                Answer::Busy => true,
+                Answer::NotOwner(_) | Answer::Behind(_) => false,
+                _ => return (call.done)(Some((partition, reply))),
+            };
+            if is_busy {
+                call.round.record(attempt, !reply.is_unsent());
             }
-            reply => (call.done)(reply.map(|reply| (partition, reply))),
+            call.rejection = Some((partition, reply));
+            match router.upgrade() {
+                Some(router) if is_busy => router.run_call(call),
+                Some(router) => router.run_call_later(call),
+                None => (call.done)(call.rejection),
+            }
         });
-        self.coordinator
-            .call_as(to, OnSuspicion::Wait, request, self.node.now(), on_reply);
+        (self.coordinator).call_as(
+            (&to, role),
+            OnSuspicion::Wait,
+            request,
+            self.node.now(),
+            on_reply,
+        );
     }
 
     /// Retries the call on the next tick, because the ring is changing or no owner can take it.

@@ -9,7 +9,8 @@ use rkv_messages::service::{CallScope, HANDLER_BUSY, VnodeRequest};
 use rkv_ring::{NodeName, Partition, Slot};
 
 use super::ServiceRouter;
-use super::call::{ServiceCall, ServiceError, owners_running};
+use super::call::{ServiceCall, ServiceError, call_request, owners_running};
+use super::routing::Round;
 use crate::coordinate::Reply;
 use crate::environment::Done;
 
@@ -122,13 +123,16 @@ impl ServiceRouter {
             self.run_call(ServiceCall {
                 service,
                 name: Some(name.clone()),
-                key: key.clone(),
-                command: command.clone(),
-                scope: CallScope { n, w, each },
-                extras: Default::default(),
+                slot: Slot::of(&key),
+                request: call_request(
+                    key.clone(),
+                    command.clone(),
+                    CallScope { n, w, each },
+                    Default::default(),
+                ),
                 only: Some(node),
                 until_ms: self.node.now_ms() + timeout_ms,
-                busy_owners: Vec::new(),
+                round: Round::default(),
                 rejection: None,
                 done: self.counted(on_reply),
             });

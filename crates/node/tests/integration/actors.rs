@@ -4,3 +4,4 @@ mod durability;
 mod isolation;
 mod metrics;
 mod services;
+mod test_cluster;

@@ -116,6 +116,7 @@ fn header(ring: &Ring, before: Option<&Ring>) -> Header {
             lasting_ttls: ring.lasting_ttls,
             timestamp_order: ring.timestamp_order,
             low_default_n: ring.low_default_n,
+            paused_services: ring.paused_services.clone(),
         },
         gone: members_before.keys().filter(is_gone).cloned().collect(),
         members: BTreeMap::new(),

@@ -334,6 +334,14 @@ pub enum AdminRequest {
     ChangeLog(ChangeLogChange),
     /// Stages a placement rule. Sent only to a claimant that supports it.
     Placement(Placement),
+    /// Pauses or resumes a user-defined service. Not staged, and sent only to a claimant that
+    /// supports it.
+    PauseService {
+        /// The service's name.
+        name: String,
+        /// `false` resumes it.
+        is_paused: bool,
+    },
 }
 
 /// The result of a successful operator request.

@@ -80,12 +80,16 @@ impl Operation {
         matches!(self, Operation::Admin(AdminRequest::Commit { .. }))
     }
 
-    /// Returns whether this changes the transfer settings or the change log's state, which should
-    /// take effect without delay.
+    /// Returns whether this changes the transfer settings, the change log's state or that of a
+    /// service, which should take effect without delay.
     fn is_urgent(&self) -> bool {
         matches!(
             self,
-            Operation::Admin(AdminRequest::Handoff(_) | AdminRequest::ChangeLog(_))
+            Operation::Admin(
+                AdminRequest::Handoff(_)
+                    | AdminRequest::ChangeLog(_)
+                    | AdminRequest::PauseService { .. }
+            )
         )
     }
 
@@ -527,6 +531,9 @@ impl Cluster {
             AdminRequest::Keyspace(change) => self.change_keyspaces(ring, change),
             AdminRequest::ChangeLog(change) => self.update_change_log(ring, change),
             AdminRequest::Upgrade => self.upgrade(ring),
+            AdminRequest::PauseService { name, is_paused } => {
+                self.pause_service(ring, name, *is_paused)
+            }
             AdminRequest::Handoff(change) => {
                 let mut proposed = ring.clone();
                 proposed.handoff = proposed.handoff.after(*change);

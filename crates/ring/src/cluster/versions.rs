@@ -14,7 +14,7 @@ use crate::member::{Incarnation, NodeName, Status};
 use crate::plan::{self, AdminError};
 use crate::ring::{
     RING_VERSION, Ring, WITH_BRANCHES, WITH_CHANGE_LOG, WITH_FORMAT_2, WITH_LASTING_TTLS,
-    WITH_QUORUM_LOG, WITH_RESIZE, WITH_TIMESTAMP_ORDER, WITH_ZONE_PLACEMENT,
+    WITH_QUORUM_LOG, WITH_RESIZE, WITH_SERVICE_CONTROL, WITH_TIMESTAMP_ORDER, WITH_ZONE_PLACEMENT,
 };
 use crate::slot::PartitionCount;
 
@@ -131,6 +131,22 @@ impl Cluster {
             self.check_all_reachable(ring)?;
         }
         Ok(proposed)
+    }
+
+    /// Returns `ring` with the service `name` paused or resumed. Members may be down, because a
+    /// service that crashes its nodes must be possible to pause.
+    pub(super) fn pause_service(
+        &self,
+        ring: &Ring,
+        name: &str,
+        is_paused: bool,
+    ) -> Result<Ring, AdminError> {
+        let mut proposed = ring.clone();
+        match is_paused {
+            true => proposed.paused_services.insert(name.to_owned()),
+            false => proposed.paused_services.remove(name),
+        };
+        self.check_support(ring, proposed)
     }
 
     /// Returns `ring` with a new partition count staged.
@@ -254,6 +270,7 @@ fn version_of(request: &AdminRequest, ring: &Ring) -> Option<u16> {
         AdminRequest::ChangeLog(ChangeLogChange::Quorum(_)) => Some(WITH_QUORUM_LOG),
         AdminRequest::ChangeLog(_) => Some(WITH_CHANGE_LOG),
         AdminRequest::Placement(_) => Some(WITH_ZONE_PLACEMENT),
+        AdminRequest::PauseService { .. } => Some(WITH_SERVICE_CONTROL),
         AdminRequest::Upgrade if ring.lasting_ttls && !ring.change_log.awaits_upgrade() => {
             Some(WITH_TIMESTAMP_ORDER)
         }

@@ -88,6 +88,7 @@ fn extras_of(op: &ServiceOp) -> CallExtras {
         } => CallExtras {
             id: request_id.map(CallId::Request),
             is_sloppy,
+            revision: 0,
         },
         _ => CallExtras::default(),
     }

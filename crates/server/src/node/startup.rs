@@ -24,6 +24,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use crate::clock::TICK;
+use crate::data_dir::abort_file;
 use crate::data_dir::downgrade_guard::DowngradeGuard;
 use crate::data_dir::files::FileError;
 use crate::data_dir::identity::{self, Identity};
@@ -324,6 +325,19 @@ pub(crate) async fn open(
         beginning,
     )?;
     host.set_min_share(settings.min_background_share);
+    let service_memory = &host.service_resources().memory;
+    service_memory.set_limits(
+        memory.service_queue_bytes(),
+        memory.service_schedule_bytes(),
+    );
+    // A full disk must not keep the node from serving reads.
+    if !settings.services.on_ring.is_empty()
+        && let Err(error) = abort_file::open(dir, &host)
+    {
+        host.status().add_warning(format!(
+            "failed to open the file `aborts`, so a timer could abort this node repeatedly: {error}"
+        ));
+    }
     let backend = settings.backend_name().to_owned();
     host.status()
         .update_store_report(|report| report.backend = Some(backend));

@@ -86,6 +86,16 @@ impl MemoryBudget {
         usize::try_from(self.total_bytes / 8).unwrap_or(usize::MAX)
     }
 
+    /// Returns the limit for the waiting commands and the messages of user-defined services.
+    pub fn service_queue_bytes(&self) -> usize {
+        usize::try_from(self.total_bytes / 16).unwrap_or(usize::MAX)
+    }
+
+    /// Returns the limit for the indexes of their timers and messages.
+    pub fn service_schedule_bytes(&self) -> usize {
+        usize::try_from(self.total_bytes / 8).unwrap_or(usize::MAX)
+    }
+
     /// Returns for how many of `cores` the thread pools may be sized.
     #[doc(hidden)]
     pub fn usable_cores(&self, cores: usize) -> usize {

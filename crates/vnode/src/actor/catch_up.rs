@@ -27,11 +27,14 @@ impl Actor {
         if !catch_up.is_backing_off(cx.now_ms) {
             catch_up.advance(self.id, cx.view, &self.replica);
         }
+        if lost && self.replica.schedule.is_enabled {
+            (catch_up.custody).advance(cx, self.id, &mut self.ids, effects);
+        }
         self.pump_exchanges(cx, effects);
         let done = self.catch_up.as_ref().is_some_and(|c| {
             c.is_done(cx.view, self.id) && c.is_stored(self.writes.oldest_token())
         });
-        if !done || !self.lacks_only_entries_of(cx, &[]) {
+        if !done || !self.lacks_only_entries_of(cx, &[]) || self.is_stranded(cx) {
             return;
         }
         if lost && !self.replica.may_have_entries() {
@@ -43,6 +46,15 @@ impl Actor {
         self.catch_up = None;
         self.catch_up_permit = None;
         self.enter(cx, Phase::Serving, Continuation::Nothing, effects);
+    }
+
+    /// Returns whether the replica waits for an owner that no longer runs its handler.
+    pub(super) fn is_stranded(&self, cx: &Cx<'_>) -> bool {
+        let has_obstacle =
+            |catch_up: &CatchUp| catch_up.custody.obstacle(cx.view, self.id).is_some();
+        matches!(self.phase, Phase::CatchingUp { lost: true, .. })
+            && self.replica.schedule.is_enabled
+            && self.catch_up.as_ref().is_some_and(has_obstacle)
     }
 
     /// Returns whether the catch-up awaits only entries of the other owners and of `fallbacks`.

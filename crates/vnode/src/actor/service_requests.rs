@@ -3,7 +3,9 @@
 
 use bytes::Bytes;
 use rkv_messages::message::{Answer, Command, RequestId, Role};
-use rkv_messages::service::{UNKNOWN_REQUEST, VnodeRequest, unpack};
+use rkv_messages::service::admin::{AdminOp, AdminPage};
+use rkv_messages::service::{Custody, UNKNOWN_REQUEST, VnodeRequest, pack, unpack};
+use rkv_ring::NodeName;
 use rkv_storage::Store;
 
 use super::{Actor, Request};
@@ -72,6 +74,9 @@ impl Actor {
         let Some(decoded) = unpack(&request.body) else {
             return send_reply(request.to, rejected(UNKNOWN_REQUEST), effects);
         };
+        if let Some(reply) = self.reply_in_any_phase(cx, &decoded) {
+            return send_reply(request.to, reply, effects);
+        }
         if let Err(rejection) = self.check_request(cx, &decoded, request.role) {
             return send_reply(request.to, rejection, effects);
         }
@@ -87,6 +92,39 @@ impl Actor {
         }
     }
 
+    /// Handles `request` if it needs no executor and no complete replica, and returns the reply.
+    fn reply_in_any_phase(&mut self, cx: &Cx<'_>, request: &VnodeRequest) -> Option<Answer> {
+        let admin_reply = |has_changed| {
+            Answer::Custom(pack(&AdminPage {
+                has_changed,
+                ..AdminPage::default()
+            }))
+        };
+        Some(match request {
+            VnodeRequest::Custody => Answer::Custom(pack(&match self.is_whole() {
+                true => Custody::Complete,
+                false => Custody::Incomplete,
+            })),
+            VnodeRequest::Admin(AdminOp::AcceptLoss) => {
+                let is_stranded = self.is_stranded(cx);
+                if let Some(catch_up) = self.catch_up.as_mut().filter(|_| is_stranded) {
+                    catch_up.custody.accept_loss();
+                }
+                admin_reply(is_stranded)
+            }
+            VnodeRequest::Admin(AdminOp::ForgetAborts) => {
+                match cx.services.aborts.forget(self.id.service) {
+                    Ok(()) => admin_reply(false),
+                    Err(error) => rejected(format!("failed to write the abort journal: {error}")),
+                }
+            }
+            VnodeRequest::Admin(_) if !cx.has_executor() => {
+                rejected("the service stores no entries")
+            }
+            _ => return None,
+        })
+    }
+
     /// Fails with the reply if the replica may not handle `request` in `role` now.
     fn check_request(&self, cx: &Cx<'_>, request: &VnodeRequest, role: Role) -> Result<(), Answer> {
         let has_lost_writes = matches!(
@@ -95,7 +133,10 @@ impl Actor {
         );
         match request {
             // An election waits for every owner, whatever its state.
-            VnodeRequest::Claim { .. } | VnodeRequest::Nominate => Ok(()),
+            VnodeRequest::Claim { .. }
+            | VnodeRequest::RelayedClaim { .. }
+            | VnodeRequest::Relay { .. }
+            | VnodeRequest::Nominate => Ok(()),
             _ if self.is_importing() || self.replica.is_full() => Err(Answer::Busy),
             VnodeRequest::Hint(_) | VnodeRequest::CallWith { .. }
                 if role == Role::Fallback && cx.has_executor() =>
@@ -156,16 +197,23 @@ impl Actor {
         });
     }
 
-    /// Passes another node's reply to the execution. Returns `false` if that does not await it.
+    /// Passes another node's reply to the catch-up or the execution. Returns `false` if neither awaits
+    /// it.
     pub(super) fn handle_peer_reply(
         &mut self,
         cx: &Cx<'_>,
+        from: &NodeName,
         id: RequestId,
         reply: &Answer,
         effects: &mut Vec<Effect>,
     ) -> bool {
+        if let Some(catch_up) = &mut self.catch_up
+            && catch_up.custody.handle_reply(cx.view, self.id, id, reply)
+        {
+            return true;
+        }
         let follow_up = self.with_execution(cx, effects, |execution, turn| {
-            execution.handle_reply(turn, id, reply)
+            execution.handle_reply(turn, from, id, reply)
         });
         follow_up
             .map(|follow_up| self.follow_up(cx, follow_up, effects))

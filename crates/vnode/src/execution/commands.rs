@@ -8,14 +8,15 @@ use rkv_messages::service::handler_busy;
 
 use super::coverage::send_page;
 use super::replications::BatchOptions;
-use super::{Execution, FollowUp, Turn, inline, scheduled};
+use super::{Execution, FollowUp, Turn, admin, inline, scheduled};
 use crate::effect::Effect;
 use crate::fault::Fault;
 use crate::reply::rejected;
 use crate::service::PANICKED;
 use crate::service::call::{Caller, Mode, Outcome, PendingCall};
+use crate::service::failure::Failure;
 use crate::service::job::{FinishedJob, JobId, JobKind, JobResult};
-use crate::service::transaction::Invocation;
+use crate::service::transaction::{Invocation, ScheduleCounts};
 use crate::service::work::Work;
 
 /// The time after which a handler that has not returned raises an alarm.
@@ -47,11 +48,33 @@ impl Execution {
             return None;
         }
         if let Caller::Timer(key) = &call.caller {
-            let timer = scheduled::load(turn, key)?;
+            let (timer, revision) = scheduled::load(turn, key)?;
+            call.extras.revision = revision;
             call.key = timer.key;
             call.command = timer.command;
         }
         Some(call)
+    }
+
+    /// Executes the next confirmed request of an operator, even while the handler is blocked.
+    pub(super) fn execute_admin(&mut self, turn: &mut Turn<'_>, mode: Mode) {
+        let Some(mut call) = self.confirmation.pop_admin() else {
+            return;
+        };
+        self.wakeups.needs_step = true;
+        // A cut-off owner may lack dead letters, and must not report that there are none.
+        let Some(op) = call
+            .admin
+            .take()
+            .filter(|_| mode == Mode::Executor && !self.commits.is_gate_full())
+        else {
+            return self.reject(turn, call.caller, Answer::Busy);
+        };
+        let outcome = admin::execute(turn, &op);
+        if let Some(runner) = self.runner.as_mut().filter(|_| !outcome.entries.is_empty()) {
+            runner.invalidate();
+        }
+        self.commit(turn, call, outcome);
     }
 
     /// Executes and commits a command of a vnode that is no handler.
@@ -80,7 +103,8 @@ impl Execution {
         let handoff = cx.view.ring().moves.get(&turn.id.partition);
         (runner.callbacks_mut()).review_consent(handoff.map(|handoff| &handoff.to));
         let activation_error = runner.activation_error(cx.now_ms).cloned();
-        let should_be_active = mode == Some(Mode::Executor) && activation_error.is_none();
+        let should_be_active =
+            mode == Some(Mode::Executor) && activation_error.is_none() && !turn.is_paused();
         let mode = mode.filter(|_| self.confirmation.has_confirmed());
         let kind = match (runner.pop(mode.is_some()), mode) {
             (Some(kind), _) => Some(kind),
@@ -138,10 +162,14 @@ impl Execution {
             vnode_id: turn.id,
             slots: turn.writer.entries.span(),
             wall_ms: cx.wall_ms,
+            timer_wall_ms: cx.timer_clock().wall_ms,
+            now_ms: cx.now_ms,
             is_clock_disputed: cx.is_clock_disputed,
             is_fallback: call.is_some_and(|call| call.mode == Mode::Fallback),
             unique_id: (u128::from(cx.settings.boot) << 64) | u128::from(id.number.0),
-            schedule_capacity: call.map_or(Ok(0), |call| scheduled::capacity(turn, call)),
+            schedule_capacity: call.map_or(Ok(ScheduleCounts::default()), |call| {
+                scheduled::capacity(turn, call)
+            }),
             futures: Ok(runner.future_permits()),
             ignores_receipts: cx.settings.fault.active() == Fault::ReceiptIgnored,
         };
@@ -159,6 +187,8 @@ impl Execution {
         else {
             return FollowUp::Nothing;
         };
+        let duration_ms = turn.cx.now_ms.saturating_sub(job.since_ms);
+        self.confirmation.record_job(job.is_for_client, duration_ms);
         match (result, job.call) {
             (_, Some(call)) if job.is_aborted || !turn.may_run(&call) => {
                 self.reject_executed(turn, call.caller, Answer::Busy);
@@ -183,13 +213,22 @@ impl Execution {
     fn commit(&mut self, turn: &mut Turn<'_>, call: PendingCall, outcome: Outcome) {
         *turn.commands_handled += 1;
         if let (Caller::Timer(key), Some(error)) = (&call.caller, outcome.error()) {
-            return scheduled::retry(turn, key, error);
+            return self.record_failure(turn, key, &Failure::of_error(error));
         }
         let is_replicated = !outcome.entries.is_empty() && call.scope.each.is_none();
         match self.commits.commit(turn, &call, outcome) {
             Ok(()) if is_replicated => self.confirmation.record_write(turn.cx.view.me()),
             Ok(()) => {}
             Err(reply) => self.reject_executed(turn, call.caller, reply),
+        }
+    }
+
+    /// Has a timer or message run again later, or parks it as a dead letter.
+    pub(super) fn record_failure(&mut self, turn: &mut Turn<'_>, key: &Bytes, failure: &Failure) {
+        if let Some(parked) = scheduled::record_failure(turn, key, failure)
+            && self.is_settled_executor(turn)
+        {
+            self.write_unawaited(turn, [(key.clone(), parked)].into());
         }
     }
 

@@ -15,7 +15,7 @@ use super::{Turn, scheduled};
 use crate::effect::Effect;
 use crate::fault::Fault;
 use crate::handoff::source::Gate;
-use crate::replica_store::Write;
+use crate::replica_store::{MAX_QUEUED_WRITES, Write};
 use crate::reply::{failed, rejected};
 use crate::service::Merged;
 use crate::service::call::{Caller, CommandReply, Mode, Outcome, Output, PendingCall};
@@ -130,7 +130,7 @@ impl Commits {
             store_hints(turn, &missing);
         }
         let is_closed = |gate| turn.writer.source.is_closed(turn.writer.phase, gate);
-        self.replications.count_local_writes(cx.view, is_closed);
+        self.replications.count_local_writes(cx, is_closed);
         let released = self.output_gate.advance();
         for (output, result) in released.outputs {
             match (output, result) {
@@ -159,7 +159,7 @@ impl Commits {
         id: RequestId,
         reply: &Answer,
     ) -> bool {
-        let missing = self.replications.handle_reply(turn.cx.view, id, reply);
+        let missing = self.replications.handle_reply(turn.cx, id, reply);
         missing.map(|missing| store_hints(turn, &missing)).is_some()
     }
 
@@ -190,6 +190,16 @@ impl Commits {
 
     pub(super) fn is_gate_full(&self) -> bool {
         self.output_gate.is_full()
+    }
+
+    /// Returns whether more messages may wait in the gate. Half of it is kept for commands.
+    pub(super) fn has_room_for_messages(&self) -> bool {
+        self.output_gate.len() < MAX_QUEUED_WRITES / 2
+    }
+
+    /// Returns the estimated memory of the batches in flight.
+    pub(super) fn bytes(&self) -> usize {
+        self.replications.bytes()
     }
 
     pub(super) fn is_empty(&self) -> bool {

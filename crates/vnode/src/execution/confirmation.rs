@@ -1,12 +1,11 @@
 //! Holds back the commands of user-defined services until the [`ReadBarrier`] confirms them, and
 //! reports this replica's write sequence to the other owners.
 
-use std::collections::VecDeque;
-
 use rkv_messages::message::{Answer, RequestId, VnodeId};
 use rkv_messages::service::{VnodeRequest, WriteSequence, unpack};
 use rkv_ring::{NodeName, RingId};
 
+use super::call_queue::CallQueue;
 use super::owners::{Owners, cannot_take_part};
 use super::read_barrier::{ReadBarrier, WriteCounts};
 use crate::effect::Effect;
@@ -17,12 +16,43 @@ use crate::service::call::PendingCall;
 
 /// How long a command waits for an exchange before it is left to another owner.
 const MAX_EXCHANGE_WAIT_MS: u64 = 250;
+/// Limits on the messages that wait. The rest of the queue is for clients.
+const MAX_MESSAGES: usize = 1_024;
+const MAX_MESSAGE_BYTES: usize = 512 << 10;
+
+/// The sizes of the waiting commands.
+#[derive(Default)]
+struct Load {
+    bytes: usize,
+    messages: usize,
+    message_bytes: usize,
+}
+
+impl Load {
+    fn add(&mut self, call: &PendingCall) {
+        self.bytes += call.bytes();
+        if call.is_message() {
+            self.messages += 1;
+            self.message_bytes += call.bytes();
+        }
+    }
+
+    fn remove(&mut self, call: &PendingCall) {
+        self.bytes -= call.bytes();
+        if call.is_message() {
+            self.messages -= 1;
+            self.message_bytes -= call.bytes();
+        }
+    }
+}
 
 /// A replica's read barrier and write counts, which are valid under one ring.
 #[derive(Default)]
 pub(super) struct Confirmation {
     ring: Option<RingId>,
     barrier: ReadBarrier<PendingCall>,
+    confirmed: CallQueue,
+    load: Load,
     writes: WriteCounts,
     /// The exchange with a peer that may have other writes, and the sequence that it had reported.
     sync: Option<(Exchange, WriteSequence)>,
@@ -32,7 +62,7 @@ pub(super) struct Confirmation {
 
 impl Confirmation {
     pub(super) fn is_in_progress(&self) -> bool {
-        self.barrier.len() > 0 || self.sync.is_some()
+        self.len() > 0 || self.sync.is_some()
     }
 
     pub(super) fn exchange_mut(&mut self) -> Option<&mut Exchange> {
@@ -59,25 +89,49 @@ impl Confirmation {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.barrier.len() >= MAX_QUEUED_WRITES
+        self.len() >= MAX_QUEUED_WRITES
+    }
+
+    pub(super) fn is_full_of_messages(&self) -> bool {
+        self.load.messages >= MAX_MESSAGES || self.load.message_bytes >= MAX_MESSAGE_BYTES
+    }
+
+    /// Returns the estimated memory of the waiting commands.
+    pub(super) fn bytes(&self) -> usize {
+        self.load.bytes
     }
 
     pub(super) fn len(&self) -> usize {
-        self.barrier.len()
+        self.barrier.len() + self.confirmed.len()
     }
 
     /// Holds a command back until a later round confirms it.
     pub(super) fn push(&mut self, call: PendingCall) {
+        self.load.add(&call);
         self.barrier.push(call);
     }
 
     pub(super) fn has_confirmed(&self) -> bool {
-        self.barrier.has_confirmed()
+        self.confirmed.has_commands()
     }
 
     /// Removes the next confirmed command.
     pub(super) fn pop_confirmed(&mut self) -> Option<PendingCall> {
-        self.barrier.pop_confirmed()
+        self.confirmed
+            .pop_command()
+            .inspect(|call| self.load.remove(call))
+    }
+
+    /// Removes the next confirmed request of an operator.
+    pub(super) fn pop_admin(&mut self) -> Option<PendingCall> {
+        self.confirmed
+            .pop_admin()
+            .inspect(|call| self.load.remove(call))
+    }
+
+    /// See [`CallQueue::record_job`].
+    pub(super) fn record_job(&mut self, is_for_client: bool, duration_ms: u64) {
+        self.confirmed.record_job(is_for_client, duration_ms);
     }
 
     /// Removes a command that is past its deadline, or has waited for `max_wait_ms` or for a long
@@ -86,19 +140,16 @@ impl Confirmation {
         let is_overdue = |call: &PendingCall, max_wait_ms| {
             now_ms >= call.until_ms || now_ms.saturating_sub(call.since_ms) >= max_wait_ms
         };
-        if self
-            .barrier
-            .next_confirmed()
-            .is_some_and(|call| is_overdue(call, max_wait_ms))
-        {
-            return self.barrier.pop_confirmed();
-        }
-        let max_wait_ms = match self.sync {
+        let unconfirmed_wait_ms = match self.sync {
             Some(_) => max_wait_ms.min(MAX_EXCHANGE_WAIT_MS),
             None => max_wait_ms,
         };
-        self.barrier
-            .pop_unconfirmed_if(|call| is_overdue(call, max_wait_ms))
+        let confirmed = self.confirmed.pop_if(|call| is_overdue(call, max_wait_ms));
+        let unconfirmed =
+            || (self.barrier).pop_unconfirmed_if(|call| is_overdue(call, unconfirmed_wait_ms));
+        confirmed
+            .or_else(unconfirmed)
+            .inspect(|call| self.load.remove(call))
     }
 
     /// Ends the exchange, because this replica runs no commands now.
@@ -108,11 +159,12 @@ impl Confirmation {
 
     /// Starts afresh under a new ring, or under none if the replica is closed. Returns the waiting
     /// commands, which must be routed again.
-    pub(super) fn reset(&mut self, ring: Option<RingId>) -> VecDeque<PendingCall> {
+    pub(super) fn reset(&mut self, ring: Option<RingId>) -> Vec<PendingCall> {
         if self.ring == ring {
-            return VecDeque::new();
+            return Vec::new();
         }
-        let calls = std::mem::take(self).barrier.into_commands();
+        let mut calls = Vec::from_iter(std::iter::from_fn(|| self.confirmed.pop_if(|_| true)));
+        calls.extend(std::mem::take(self).barrier.into_commands());
         self.ring = ring;
         calls
     }
@@ -126,7 +178,7 @@ impl Confirmation {
         ids: &mut Ids,
         effects: &mut Vec<Effect>,
     ) {
-        if !self.is_in_progress() {
+        if self.barrier.len() == 0 && self.sync.is_none() {
             return;
         }
         // This number of the other owners includes one that has any given acknowledged write.
@@ -143,6 +195,9 @@ impl Confirmation {
         sync.take_if(|(it, _)| it.is_refused() || !peers.contains(&it.with));
         for (peer, id) in barrier.advance(now_ms, (&peers, needed), || ids.fresh()) {
             effects.push(owners.request(&peer, id, &VnodeRequest::Mark));
+        }
+        while let Some(call) = barrier.pop_confirmed() {
+            self.confirmed.push(call);
         }
     }
 
@@ -185,8 +240,7 @@ mod tests {
     use rkv_messages::message::Totals;
 
     use super::*;
-    use crate::fixtures::{Fixture, ID, VALUE};
-    use crate::service::call::{Caller, Mode};
+    use crate::fixtures::{Fixture, ID, VALUE, timer_call};
 
     #[test]
     fn command_is_confirmed_by_a_peer_with_equal_totals_and_otherwise_waits_for_an_exchange() {
@@ -195,16 +249,7 @@ mod tests {
             let replica = node.replica_with(&[(1, VALUE)]);
             let mut confirmation = Confirmation::default();
             let owners = Owners::of(&node.view, ID);
-            confirmation.push(PendingCall {
-                caller: Caller::Timer(VALUE),
-                key: VALUE,
-                command: VALUE,
-                scope: Default::default(),
-                extras: Default::default(),
-                mode: Mode::Executor,
-                since_ms: node.now_ms,
-                until_ms: node.now_ms + 100,
-            });
+            confirmation.push(timer_call());
             let (mut ids, mut effects) = (Ids::new(ID, 0), Vec::new());
             confirmation.advance(node.now_ms, &owners, 0, &mut ids, &mut effects);
             let totals = Some(if is_equal {

@@ -4,8 +4,11 @@
 //! only while it neither executes nor claims, and once its batches have ended. Of two owners that
 //! want the role, each therefore needs a grant for which the other has to give up.
 //!
-//! **Invariant:** two owners execute at once only if one has skipped the other as down or silent.
-//! It keeps asking the skipped owner, so one of them resigns once they are in contact again.
+//! An owner that is down or silent is also asked through the other owners, which *relay* the claim.
+//!
+//! **Invariant:** two owners execute at once only if one has skipped the other, because it reached
+//! that one neither directly nor through a third. It keeps asking the skipped owner, so one of them
+//! resigns once they are in contact again.
 //!
 //! An owner withholds its grant for a while if it considers a skipped owner up. A brief suspicion by
 //! one node, as after its boot or under overload, thus creates no second executor.
@@ -29,6 +32,10 @@ use crate::reply::ReplyTo;
 
 /// The interval at which an owner that has not granted the claim is asked again.
 const RESEND_MS: u64 = 100;
+/// The silence after which an owner is also asked through the others.
+const RELAY_AFTER_MS: u64 = 2 * RESEND_MS;
+/// The interval at which an executor asks a skipped owner through the others.
+const EXECUTOR_RELAY_MS: u64 = 1_000;
 /// How long a claim waits for an owner that does not reply, or whose liveness is disputed.
 const MAX_SILENCE_MS: u64 = 3_000;
 /// How long an owner that has given way to another makes no claim.
@@ -58,6 +65,24 @@ enum Vote {
     Granted,
 }
 
+/// The request with which an owner is asked through the others.
+#[derive(Debug)]
+struct RelayedRequest {
+    id: RequestId,
+    due_ms: u64,
+}
+
+/// Another owner's claim.
+#[derive(Debug)]
+pub(super) struct Claim {
+    pub(super) contender: NodeName,
+    /// The destination of the reply: the contender, or the owner that has relayed the claim.
+    pub(super) to: ReplyTo,
+    pub(super) rank: ClaimRank,
+    /// The owners that the contender is about to skip.
+    pub(super) skipped: Vec<NodeName>,
+}
+
 /// The owner to which this one has given way.
 #[derive(Debug)]
 struct Deferral {
@@ -65,6 +90,19 @@ struct Deferral {
     until_ms: u64,
     /// Whether it considers this node down, instead of wanting the role.
     is_suspected: bool,
+    /// Whether a third owner has relayed its message, so that it is up whatever the view says.
+    is_relayed: bool,
+}
+
+impl Deferral {
+    fn to(owner: NodeName, now_ms: u64) -> Deferral {
+        Deferral {
+            to: owner,
+            until_ms: now_ms + DEFER_MS,
+            is_suspected: false,
+            is_relayed: false,
+        }
+    }
 }
 
 /// The state of the replica that the election depends on.
@@ -93,6 +131,7 @@ pub(super) struct Election {
     /// Whether the role has been gained or lost since [`Election::advance`] last returned.
     has_changed: bool,
     votes: BTreeMap<NodeName, Vote>,
+    relayed: BTreeMap<NodeName, RelayedRequest>,
     /// The owners that are down and have not granted the claim, and when the last was added.
     skipped: (Vec<NodeName>, u64),
     /// The claims to grant once this owner's batches have ended.
@@ -145,16 +184,13 @@ impl Election {
         self.has_changed |= self.is_executor();
         self.role = Role::Idle;
         self.votes.clear();
+        self.relayed.clear();
         self.skipped.0.clear();
     }
 
-    fn defer_to(&mut self, to: NodeName, is_suspected: bool, now_ms: u64) {
+    fn give_way(&mut self, deferral: Deferral) {
         self.resign();
-        self.deferral = Some(Deferral {
-            to,
-            until_ms: now_ms + DEFER_MS,
-            is_suspected,
-        });
+        self.deferral = Some(deferral);
     }
 
     /// Resigns, grants, claims and nominates as due. Returns whether the role was gained or lost.
@@ -181,8 +217,10 @@ impl Election {
             self.grant_claims(cx, effects);
         }
 
-        self.deferral
-            .take_if(|deferral| !owners.is_live(&deferral.to));
+        self.deferral.take_if(|deferral| {
+            let is_known_up = deferral.is_relayed && cx.now_ms < deferral.until_ms;
+            !is_known_up && !owners.is_live(&deferral.to)
+        });
         let deferral = self.deferral.as_ref();
         let is_deferring = deferral.is_some_and(|deferral| cx.now_ms < deferral.until_ms);
         let is_suspected = deferral.is_some_and(|deferral| deferral.is_suspected);
@@ -225,8 +263,8 @@ impl Election {
     }
 
     fn grant_claims(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
-        while let Some((contender, to)) = self.claims.pop_first() {
-            let reply = match cx.view.is_down(&contender) {
+        while let Some((_, to)) = self.claims.pop_first() {
+            let reply = match cx.view.is_down(to.node(cx.view)) {
                 true => ClaimReply::Suspected,
                 false => ClaimReply::Granted,
             };
@@ -293,6 +331,54 @@ impl Election {
                 effects.push(owners.request(peer, id, &VnodeRequest::Claim { rank, skipped }));
             }
         }
+        if sceptic.is_none() && cx.settings.fault.active() != Fault::ClaimNotRelayed {
+            self.relay_claims(cx, candidate, ids, effects);
+        }
+    }
+
+    /// Asks the owners that are down or silent through the others.
+    fn relay_claims(
+        &mut self,
+        cx: &Cx<'_>,
+        candidate: Candidate<'_>,
+        ids: &mut Ids,
+        effects: &mut Vec<Effect>,
+    ) {
+        let owners = candidate.owners;
+        let interval_ms = if self.is_executor() {
+            EXECUTOR_RELAY_MS
+        } else {
+            RESEND_MS
+        };
+        for peer in owners.all.iter() {
+            let is_unreachable = match self.votes.get(peer) {
+                Some(Vote::Granted) => false,
+                Some(Vote::Awaited { silent_ms, .. }) if *silent_ms >= RELAY_AFTER_MS => true,
+                _ => cx.view.is_down(peer),
+            };
+            if !is_unreachable {
+                continue;
+            }
+            let new = || RelayedRequest {
+                id: ids.fresh(),
+                due_ms: 0,
+            };
+            let relayed = self.relayed.entry(peer.clone()).or_insert_with(new);
+            if cx.now_ms < relayed.due_ms {
+                continue;
+            }
+            relayed.due_ms = cx.now_ms + interval_ms;
+            let id = relayed.id;
+            let request = VnodeRequest::Relay {
+                to: peer.clone(),
+                request: Box::new(VnodeRequest::RelayedClaim {
+                    contender: cx.view.me().clone(),
+                    rank: self.rank(cx, candidate, peer),
+                }),
+            };
+            let relays = owners.live_peers().filter(|relay| *relay != peer);
+            effects.extend(relays.map(|relay| owners.request(relay, id, &request)));
+        }
     }
 
     /// Returns the skipped owners that the others may dispute. If there is a new one, those that
@@ -334,48 +420,53 @@ impl Election {
         &mut self,
         cx: &Cx<'_>,
         candidate: Candidate<'_>,
-        to: ReplyTo,
-        contender_rank: ClaimRank,
-        skipped: &[NodeName],
+        claim: Claim,
         effects: &mut Vec<Effect>,
     ) {
-        let contender = to.node(cx.view).clone();
-        let rank = self.rank(cx, candidate, &contender);
-        let has_priority = rank > contender_rank
-            || (rank == contender_rank && candidate.owners.precedes(&contender));
-        let reply = if cx.view.is_down(&contender) {
-            // This owner's own next claim would skip the contender.
+        let sender = claim.to.node(cx.view);
+        let rank = self.rank(cx, candidate, &claim.contender);
+        let has_priority = rank > claim.rank
+            || (rank == claim.rank && candidate.owners.precedes(&claim.contender));
+        let reply = if cx.view.is_down(sender) {
+            // This owner's own next claim would not reach the contender that way.
             ClaimReply::Suspected
         } else if self.role != Role::Idle && has_priority {
             ClaimReply::Denied
-        } else if skipped.iter().any(|node| cx.view.is_up(node)) {
+        } else if claim.skipped.iter().any(|node| cx.view.is_up(node)) {
             ClaimReply::Disputed
         } else {
-            self.defer_to(contender.clone(), false, cx.now_ms);
-            self.claims.insert(contender, to.clone());
+            self.give_way(Deferral {
+                is_relayed: *sender != claim.contender,
+                ..Deferral::to(claim.contender.clone(), cx.now_ms)
+            });
+            self.claims.insert(claim.contender, claim.to.clone());
             if candidate.have_batches_ended {
                 return;
             }
             ClaimReply::Resigning
         };
-        send_reply(to, Answer::Custom(pack(&reply)), effects);
+        send_reply(claim.to, Answer::Custom(pack(&reply)), effects);
+    }
+
+    /// Returns the owner that was asked with `id`, and whether that was through the others.
+    fn asked_with(&self, id: RequestId) -> Option<(NodeName, bool)> {
+        let is_asked =
+            |vote: &Vote| matches!(vote, Vote::Awaited { id: awaited, .. } if *awaited == id);
+        let direct = self.votes.iter().find(|(_, vote)| is_asked(vote));
+        let relayed = self.relayed.iter().find(|(_, request)| request.id == id);
+        let direct = direct.map(|(peer, _)| (peer.clone(), false));
+        direct.or_else(|| relayed.map(|(peer, _)| (peer.clone(), true)))
     }
 
     /// Handles the reply to a claim. Returns `false` if `id` is not such a request.
     pub(super) fn handle_reply(&mut self, now_ms: u64, id: RequestId, reply: &Answer) -> bool {
-        let awaited = self.votes.iter_mut().find_map(|(peer, vote)| match vote {
-            Vote::Awaited {
-                id: awaited,
-                silent_ms,
-                ..
-            } if *awaited == id => Some((peer.clone(), silent_ms)),
-            _ => None,
-        });
-        let Some((peer, silent_ms)) = awaited else {
+        let Some((peer, is_relayed)) = self.asked_with(id) else {
             return false;
         };
         let reply = match reply {
             Answer::Custom(reply) => unpack(reply),
+            // Any other reply may be that of the relaying owner.
+            _ if is_relayed => None,
             reply if cannot_take_part(reply) => Some(ClaimReply::Granted),
             // It has another ring, and is asked again.
             Answer::NotOwner(_) | Answer::Behind(_) => Some(ClaimReply::Resigning),
@@ -384,13 +475,30 @@ impl Election {
         match reply {
             Some(ClaimReply::Granted) => {
                 self.deferral.take_if(|deferral| deferral.to == peer);
+                self.relayed.remove(&peer);
                 self.votes.insert(peer, Vote::Granted);
             }
-            Some(ClaimReply::Resigning | ClaimReply::Disputed) => *silent_ms = 0,
-            Some(ClaimReply::Denied) => self.defer_to(peer, false, now_ms),
-            Some(ClaimReply::Suspected) => self.defer_to(peer, true, now_ms),
-            None => {}
+            Some(ClaimReply::Resigning | ClaimReply::Disputed) => {
+                if let Some(Vote::Awaited { silent_ms, .. }) = self.votes.get_mut(&peer) {
+                    *silent_ms = 0;
+                }
+                if is_relayed {
+                    self.skipped.1 = now_ms;
+                }
+            }
+            Some(ClaimReply::Denied) => self.give_way(Deferral {
+                is_relayed,
+                ..Deferral::to(peer, now_ms)
+            }),
+            Some(ClaimReply::Suspected) if !is_relayed => self.give_way(Deferral {
+                is_suspected: true,
+                ..Deferral::to(peer, now_ms)
+            }),
+            Some(ClaimReply::Suspected) | None => {}
         }
         true
     }
 }
+
+#[cfg(test)]
+mod tests;

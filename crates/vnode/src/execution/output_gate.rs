@@ -25,6 +25,10 @@ impl BatchProgress {
         self.is_on_majority.get().is_none()
     }
 
+    pub(super) fn has_result(&self) -> bool {
+        self.result.get().is_some()
+    }
+
     pub(super) fn reached_majority(&self) {
         self.is_on_majority.get_or_init(|| true);
     }
@@ -69,6 +73,11 @@ impl<O> OutputGate<O> {
 
     pub(super) fn is_empty(&self) -> bool {
         self.held.is_empty() && self.passed.is_empty()
+    }
+
+    /// Returns the number of outputs that wait for earlier batches.
+    pub(super) fn len(&self) -> usize {
+        self.held.len()
     }
 
     pub(super) fn is_full(&self) -> bool {

@@ -1,22 +1,24 @@
 //! The owners of a replica's partition, as this node sees them in one step.
 
-use rkv_messages::message::{Answer, Message, RequestId, Role, VnodeId};
+use std::borrow::Cow;
+
+use rkv_messages::message::{Answer, RequestId, VnodeId};
 use rkv_messages::service::VnodeRequest;
 use rkv_quorum::policy;
-use rkv_ring::{NodeName, Slot};
+use rkv_ring::NodeName;
 
 use crate::effect::Effect;
 use crate::view::View;
 
 /// The timeout of a request to another owner.
-const REQUEST_TIMEOUT_MS: u32 = 1_000;
+const REQUEST_TIMEOUT_MS: u64 = 1_000;
 
 /// The owners that run a replica's service.
 pub(super) struct Owners<'a> {
     pub(super) view: &'a View,
     pub(super) vnode_id: VnodeId,
     /// In the order of the preference list.
-    pub(super) all: Vec<NodeName>,
+    pub(super) all: Cow<'a, [NodeName]>,
 }
 
 impl<'a> Owners<'a> {
@@ -24,7 +26,7 @@ impl<'a> Owners<'a> {
         Owners {
             view,
             vnode_id,
-            all: view.owners_of(vnode_id),
+            all: view.owners_of_local(vnode_id),
         }
     }
 
@@ -59,19 +61,22 @@ impl<'a> Owners<'a> {
 
     /// Returns the effect that sends `request` to the replica on `peer`.
     pub(super) fn request(&self, peer: &NodeName, id: RequestId, request: &VnodeRequest) -> Effect {
-        let (command, body) = request.to_command();
-        let slots = self.view.ring().partitions.slots(self.vnode_id.partition);
-        let message = Message::Command {
-            id,
-            service: self.vnode_id.service,
-            slot: Slot(*slots.start()),
-            ring: self.view.id(),
-            role: Role::Owner,
-            within_ms: REQUEST_TIMEOUT_MS,
-            command,
-            body,
-        };
-        Effect::send(peer.clone(), message)
+        self.request_within(peer, id, request, REQUEST_TIMEOUT_MS)
+    }
+
+    /// Like [`Owners::request`], with the timeout of a caller.
+    pub(super) fn request_within(
+        &self,
+        peer: &NodeName,
+        id: RequestId,
+        request: &VnodeRequest,
+        timeout_ms: u64,
+    ) -> Effect {
+        Effect::send(
+            peer.clone(),
+            self.view
+                .vnode_request(self.vnode_id, id, request, timeout_ms),
+        )
     }
 }
 

@@ -206,14 +206,6 @@ impl<C> ReadBarrier<C> {
         self.synced.clear();
     }
 
-    pub(super) fn has_confirmed(&self) -> bool {
-        self.confirmed > 0
-    }
-
-    pub(super) fn next_confirmed(&self) -> Option<&C> {
-        self.commands.front().filter(|_| self.has_confirmed())
-    }
-
     /// Removes and returns the next command that may run.
     pub(super) fn pop_confirmed(&mut self) -> Option<C> {
         self.confirmed = self.confirmed.checked_sub(1)?;
@@ -307,7 +299,7 @@ mod tests {
         advance(&mut barrier, 1);
         barrier.unsupported("b".into());
         advance(&mut barrier, 2);
-        assert!(!barrier.has_confirmed(), "c may still confirm");
+        assert_eq!(barrier.pop_confirmed(), None, "c may still confirm");
         barrier.unsupported("c".into());
         advance(&mut barrier, 3);
         assert_eq!(barrier.pop_confirmed(), Some(1));

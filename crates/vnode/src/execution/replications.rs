@@ -3,10 +3,13 @@
 //! By default a batch is complete once every reachable owner, and at least a majority, has it. An
 //! owner that is down or times out gets a hint for each key. For a sloppy call, a fallback also
 //! stores the batch for each position of an owner that is down, and counts towards the quorum.
+//!
+//! An owner that takes much longer than the majority is *late*. No call waits for it by default,
+//! until it stores a batch in time again. Acknowledged batches wait for it within a limit.
 
 mod quorum;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -32,6 +35,12 @@ use quorum::BatchQuorum;
 const MAJORITY_TIMEOUT_MS: u64 = 5_000;
 /// The time after which a request without a reply is sent again. It doubles each time.
 const FIRST_RESEND_MS: u64 = 500;
+/// The time after a majority has stored a batch at which the other owners are late.
+const LATE_AFTER_MS: u64 = 250;
+/// The estimated memory of a batch, without its entries.
+const BATCH_BYTES: usize = 1 << 10;
+/// The size of all batches above which the acknowledged ones no longer wait for a late owner.
+const MAX_LINGERING_BYTES: usize = 256 << 10;
 
 /// The owners that need a hint, by store key.
 pub(super) type Missing = BTreeMap<Bytes, Vec<NodeName>>;
@@ -77,6 +86,8 @@ pub(super) struct Replication {
     is_stored_locally: bool,
     progress: Arc<BatchProgress>,
     since_ms: u64,
+    /// The time from which the owners that lack the batch are late. `None` until a majority has it.
+    late_from_ms: Option<u64>,
     resend_after_ms: u64,
 }
 
@@ -97,6 +108,7 @@ impl Replication {
             is_stored_locally: false,
             progress: Arc::default(),
             since_ms: cx.now_ms,
+            late_from_ms: None,
             resend_after_ms: FIRST_RESEND_MS,
         };
         replication.add_targets(cx.view, vnode_id);
@@ -110,6 +122,24 @@ impl Replication {
 
     pub(super) fn progress(&self) -> Arc<BatchProgress> {
         self.progress.clone()
+    }
+
+    fn bytes(&self) -> usize {
+        let entries = self.entries.iter();
+        BATCH_BYTES
+            + entries
+                .map(|(key, entry)| key.len() + entry.len())
+                .sum::<usize>()
+    }
+
+    fn awaited(&self) -> impl Iterator<Item = &NodeName> {
+        let targets = self.targets.iter();
+        targets.filter_map(|(node, target)| target.is_awaited().then_some(node))
+    }
+
+    fn is_late(&self, now_ms: u64) -> bool {
+        self.late_from_ms
+            .is_some_and(|late_from_ms| now_ms >= late_from_ms)
     }
 
     /// Returns the owners that are down.
@@ -275,18 +305,21 @@ impl Replication {
     }
 
     /// Publishes the progress. Returns whether nothing is left to wait for.
-    fn evaluate(&self, view: &View) -> bool {
+    fn evaluate(&mut self, cx: &Cx<'_>, late: &BTreeSet<NodeName>) -> bool {
+        let view = cx.view;
         if !self.is_stored_locally || self.ring != view.id() {
             return false;
         }
         let stored = self.tally(view, |_, target| target == Target::Stored);
         if stored.meets(&self.quorum(view, None)) {
             self.progress.reached_majority();
+            (self.late_from_ms).get_or_insert(cx.now_ms + stall_factor::scale_ms(LATE_AFTER_MS));
         }
         let w = self.options.scope.w;
         let needed = self.quorum(view, w);
-        let is_over = !self.targets.values().any(|target| target.is_awaited());
-        if stored.meets(&needed) && (is_over || w.is_some()) {
+        let is_over = self.awaited().next().is_none();
+        if stored.meets(&needed) && (w.is_some() || self.awaited().all(|node| late.contains(node)))
+        {
             self.progress.finish(Ok(()));
         } else if is_over {
             let (stored, needed) = stored.of(&needed);
@@ -312,6 +345,9 @@ pub(super) struct Replications {
     /// The batches whose local write has completed, and which a handoff target has yet to confirm.
     written: VecDeque<(u64, Option<Gate>)>,
     last: u64,
+    /// The estimated memory of `open`.
+    bytes: usize,
+    late: BTreeSet<NodeName>,
 }
 
 impl Replications {
@@ -323,6 +359,10 @@ impl Replications {
         self.open.len() >= MAX_QUEUED_WRITES
     }
 
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// Returns whether a batch of the executor may still reach a majority.
     pub(super) fn awaits_majority(&self) -> bool {
         self.open.values().rev().any(Replication::awaits_majority)
@@ -331,6 +371,7 @@ impl Replications {
     /// Takes over the replications of `other` whose keys satisfy `is_mine`. Their local writes must
     /// have completed. A batch that the resize has divided fails.
     pub(super) fn take_over(&mut self, other: &mut Replications, is_mine: impl Fn(&Bytes) -> bool) {
+        other.bytes = 0;
         for (number, mut replication) in std::mem::take(&mut other.open) {
             if replication.entries.keys().all(&is_mine) {
                 replication.is_stored_locally = true;
@@ -338,6 +379,7 @@ impl Replications {
             } else if replication.entries.keys().any(&is_mine) {
                 replication.fail("the partition count changed during the request");
             } else {
+                other.bytes += replication.bytes();
                 other.open.insert(number, replication);
             }
         }
@@ -345,8 +387,14 @@ impl Replications {
 
     fn insert(&mut self, replication: Replication) -> u64 {
         self.last += 1;
+        self.bytes += replication.bytes();
         self.open.insert(self.last, replication);
         self.last
+    }
+
+    fn remove(&mut self, number: u64) -> Option<Replication> {
+        let replication = self.open.remove(&number);
+        replication.inspect(|replication| self.bytes -= replication.bytes())
     }
 
     /// Sends a batch to its targets, and returns its number.
@@ -369,21 +417,21 @@ impl Replications {
 
     /// Ends a replication whose local write has failed. Other nodes may have stored the batch.
     pub(super) fn write_failed(&mut self, number: u64, error: String) {
-        if let Some(replication) = self.open.remove(&number) {
+        if let Some(replication) = self.remove(number) {
             replication.fail(error);
         }
     }
 
     /// Counts the completed local writes whose handoff gates are open.
-    pub(super) fn count_local_writes(&mut self, view: &View, is_closed: impl Fn(Gate) -> bool) {
+    pub(super) fn count_local_writes(&mut self, cx: &Cx<'_>, is_closed: impl Fn(Gate) -> bool) {
         while let Some((number, gate)) = self.written.front().copied()
             && !gate.is_some_and(&is_closed)
         {
             self.written.pop_front();
             if let Some(replication) = self.open.get_mut(&number) {
                 replication.is_stored_locally = true;
-                if replication.evaluate(view) {
-                    self.open.remove(&number);
+                if replication.evaluate(cx, &self.late) {
+                    self.remove(number);
                 }
             }
         }
@@ -393,7 +441,7 @@ impl Replications {
     /// replication.
     pub(super) fn handle_reply(
         &mut self,
-        view: &View,
+        cx: &Cx<'_>,
         id: RequestId,
         reply: &Answer,
     ) -> Option<Missing> {
@@ -405,13 +453,18 @@ impl Replications {
         let (number, node, replication) = matching?;
         let mut missing = Missing::new();
         match reply {
-            Answer::Stored => drop(replication.targets.insert(node, Target::Stored)),
+            Answer::Stored => {
+                if !replication.is_late(cx.now_ms) {
+                    self.late.remove(&node);
+                }
+                replication.targets.insert(node, Target::Stored);
+            }
             Answer::Failed { .. } => replication.give_up_on(node, Target::Failed, &mut missing),
             // The rings differ or the node is busy. Retry on the next tick.
             _ => drop(replication.targets.insert(node, Target::Unsent)),
         }
-        if replication.evaluate(view) {
-            self.open.remove(&number);
+        if replication.evaluate(cx, &self.late) {
+            self.remove(number);
         }
         Some(missing)
     }
@@ -436,10 +489,24 @@ impl Replications {
             }
             let is_overdue = replication.deadline_ms() < cx.now_ms;
             replication.retarget(cx, vnode_id, &mut missing);
+            if replication.is_late(cx.now_ms) {
+                self.late.extend(replication.awaited().cloned());
+            }
+            if self.bytes > MAX_LINGERING_BYTES && replication.progress.has_result() {
+                let late = replication
+                    .awaited()
+                    .filter(|node| self.late.contains(*node));
+                for node in Vec::from_iter(late.cloned()) {
+                    replication.give_up_on(node, Target::Skipped, &mut missing);
+                }
+            }
             replication.send(cx, vnode_id, ids, effects);
-            let is_over = replication.evaluate(cx.view);
+            let is_over = replication.evaluate(cx, &self.late);
             if is_overdue && !is_over {
                 replication.fail("timed out waiting for the executing node to store the write");
+            }
+            if is_over || is_overdue {
+                self.bytes -= replication.bytes();
             }
             !is_over && !is_overdue
         });

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use rkv_messages::message::{Answer, Role};
+use rkv_messages::service::admin::AdminOp;
 use rkv_messages::service::{
     CallExtras, CallScope, StoredTotals, VnodeRequest, handler_busy, pack,
 };
@@ -12,11 +13,13 @@ use rkv_ring::NodeName;
 
 use super::commits::{fallback_writes, merged_writes};
 use super::coverage::{merged_page, read_page, send_page};
+use super::election::Claim;
 use super::owners::Owners;
 use super::{Execution, Turn, scheduled};
 use crate::effect::Effect;
 use crate::reply::{PendingReply, ReplyTo, rejected};
 use crate::service::call::{Caller, Mode, PendingCall};
+use crate::service::failure::NO_MESSAGES;
 use crate::service::job::{CoveragePage, JobKind};
 use crate::writer::{Continuation, MergeListener, SyncMode};
 
@@ -84,16 +87,67 @@ impl Execution {
             mode,
             since_ms: turn.cx.now_ms,
             until_ms: pending.until_ms,
+            admin: None,
         };
         if let Err(rejection) = self.check_call(turn, &call) {
             return self.reject(turn, call.caller, rejection);
         }
         match (call.mode, &mut self.runner) {
-            (Mode::Executor, _) if !self.confirmation.is_full() => self.confirmation.push(call),
-            (Mode::Executor, _) => self.reject(turn, call.caller, Answer::Busy),
-            (_, Some(runner)) if !runner.is_full() => runner.push(JobKind::Command(call)),
-            (_, Some(_)) => self.reject(turn, call.caller, Answer::Busy),
+            (Mode::Executor, _) => self.confirmation.push(call),
+            (_, Some(runner)) => runner.push(JobKind::Command(call)),
             (_, None) => self.execute_inline(turn, call),
+        }
+    }
+
+    /// Returns whether the queue of `call`, and the node's memory, have room for it.
+    fn has_room_for(&self, turn: &Turn<'_>, call: &PendingCall) -> bool {
+        let is_full = match (call.mode, &self.runner) {
+            (Mode::Executor, _) => self.confirmation.is_full(),
+            (_, Some(runner)) => runner.is_full(),
+            (_, None) => false,
+        };
+        !is_full
+            && turn
+                .cx
+                .services
+                .memory
+                .may_queue(self.queued_bytes(), call.bytes())
+    }
+
+    /// Returns why the partition accepts no message now, if it does not.
+    fn obstacle_to_message(&self, turn: &Turn<'_>, call: &PendingCall) -> Option<&'static str> {
+        if turn.is_paused() {
+            Some("the service is paused")
+        } else if self.confirmation.is_full_of_messages() || !self.has_room_for(turn, call) {
+            Some("its queue is full")
+        } else if turn
+            .cx
+            .services
+            .aborts
+            .has_suspended_commands(turn.id.service)
+        {
+            Some("the service has aborted its executor repeatedly")
+        } else {
+            None
+        }
+    }
+
+    /// Queues an operator's request for the executor. A full queue does not keep it out.
+    fn handle_admin(&mut self, turn: &mut Turn<'_>, op: AdminOp, pending: PendingReply) {
+        let call = PendingCall {
+            caller: Caller::Request(pending.to),
+            key: Bytes::new(),
+            command: Bytes::new(),
+            scope: CallScope::default(),
+            extras: CallExtras::default(),
+            mode: Mode::Executor,
+            since_ms: turn.cx.now_ms,
+            until_ms: pending.until_ms,
+            admin: Some(Box::new(op)),
+        };
+        match turn.may_run(&call) {
+            true => self.confirmation.push(call),
+            false => self.reject(turn, call.caller, Answer::Busy),
         }
     }
 
@@ -115,6 +169,17 @@ impl Execution {
                 "no owner of the key is up, and the service does not run on fallbacks",
             ))
         } else if !turn.may_run(call) {
+            Err(Answer::Busy)
+        } else if let Some(obstacle) = call
+            .is_message()
+            .then(|| self.obstacle_to_message(turn, call))
+            .flatten()
+        {
+            // The sender backs off, whereas a coordinator would try the other owners.
+            Err(handler_busy(&format!("{NO_MESSAGES}: {obstacle}")))
+        } else if turn.is_paused() {
+            Err(paused(turn))
+        } else if !self.has_room_for(turn, call) {
             Err(Answer::Busy)
         } else {
             Ok(())
@@ -150,23 +215,32 @@ impl Execution {
     ) {
         let cx = turn.cx;
         match request {
-            VnodeRequest::Call { .. } | VnodeRequest::CallWith { .. } => {
-                unreachable!("calls are passed to `Execution::call`")
+            VnodeRequest::Call { .. } | VnodeRequest::CallWith { .. } | VnodeRequest::Custody => {
+                unreachable!("the actor handles these, or passes them to `Execution::call`")
             }
             VnodeRequest::Merge(entries) => self.merge_batch(turn, entries, pending),
             VnodeRequest::Hint(entries) => self.store_as_fallback(turn, &entries, pending),
             VnodeRequest::Claim { rank, skipped } => {
-                let owners = Owners::of(cx.view, turn.id);
-                let candidate = self.candidate(turn.is_serving(), turn.writer.entries, &owners);
-                (self.election).handle_claim(
-                    cx,
-                    candidate,
-                    pending.to,
+                let claim = Claim {
+                    contender: pending.to.node(cx.view).clone(),
+                    to: pending.to,
                     rank,
-                    &skipped,
-                    turn.effects,
-                );
+                    skipped,
+                };
+                self.handle_claim(turn, claim);
             }
+            VnodeRequest::RelayedClaim { contender, rank } => {
+                let claim = Claim {
+                    contender,
+                    to: pending.to,
+                    rank,
+                    skipped: Vec::new(),
+                };
+                self.handle_claim(turn, claim);
+            }
+            VnodeRequest::Relay { to, request } => self.relay.pass_on(turn, &to, &request, pending),
+            VnodeRequest::Admin(op) => self.handle_admin(turn, op, pending),
+            VnodeRequest::Cover { .. } if turn.is_paused() => turn.reply(pending.to, paused(turn)),
             VnodeRequest::Nominate => self.election.nominated(),
             VnodeRequest::Mark => self.report_sequence(turn, pending.to),
             VnodeRequest::Totals => report_totals(turn, pending),
@@ -191,6 +265,12 @@ impl Execution {
                 Err(rejection) => turn.reply(pending.to, rejection),
             },
         }
+    }
+
+    fn handle_claim(&mut self, turn: &mut Turn<'_>, claim: Claim) {
+        let owners = Owners::of(turn.cx.view, turn.id);
+        let candidate = self.candidate(turn.is_serving(), turn.writer.entries, &owners);
+        (self.election).handle_claim(turn.cx, candidate, claim, turn.effects);
     }
 
     /// Merges the batch of a command that another owner has executed: all of it, or nothing.
@@ -242,8 +322,15 @@ impl Execution {
     /// Runs a query on a page, or queues it for the handler.
     fn cover(&mut self, turn: &mut Turn<'_>, page: CoveragePage) {
         *turn.commands_handled += 1;
+        let has_memory = turn
+            .cx
+            .services
+            .memory
+            .may_queue(self.queued_bytes(), usize::MAX);
         match &mut self.runner {
-            Some(runner) if runner.is_full() => turn.reply(page.to, Answer::Busy),
+            Some(runner) if runner.is_full() || !(has_memory || runner.is_idle()) => {
+                turn.reply(page.to, Answer::Busy)
+            }
             Some(runner) => runner.push(JobKind::Coverage(page)),
             None => {
                 let (to, page) = page.evaluate(turn.writer.vnode);
@@ -251,6 +338,13 @@ impl Execution {
             }
         }
     }
+}
+
+fn paused(turn: &Turn<'_>) -> Answer {
+    let name = turn.service_name();
+    handler_busy(&format!(
+        "the service is paused until `rkv service resume {name}`"
+    ))
 }
 
 /// Replies with the current totals, once the store and any handoff target have those entries.

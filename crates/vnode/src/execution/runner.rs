@@ -9,6 +9,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
+use rkv_messages::handler::HandlerError;
 
 use crate::cx::Cx;
 use crate::fault::Fault;
@@ -38,7 +39,9 @@ enum Activation {
 /// The job that has the handler.
 pub(super) struct RunningJob {
     id: JobId,
-    since_ms: u64,
+    pub(super) since_ms: u64,
+    /// `false` for a timer or message, and for an activation that one of those has made necessary.
+    pub(super) is_for_client: bool,
     /// `None` if it is no command, or the command has been rejected meanwhile.
     pub(super) call: Option<PendingCall>,
     /// The store keys that it has read. `None` if any change aborts it.
@@ -57,10 +60,15 @@ pub(super) struct Runner {
     callbacks: CallbackQueue,
     /// The coverage pages, and the commands that need no executor.
     requests: VecDeque<JobKind>,
+    request_bytes: usize,
     /// Whether the last job was the executor's command. Those take turns with `requests`.
     was_gated: bool,
     activation: Activation,
     activation_backoff: Backoff,
+    /// Whether a timer or message has spoilt the cache since the last activation.
+    is_spoilt_by_scheduled: bool,
+    /// See [`DetachedVnode::skipped_value`].
+    skipped_value: Option<HandlerError>,
     futures: Limits,
 }
 
@@ -71,9 +79,12 @@ impl Runner {
             running: None,
             callbacks: CallbackQueue::default(),
             requests: VecDeque::new(),
+            request_bytes: 0,
             was_gated: false,
             activation: Activation::Inactive,
             activation_backoff: Backoff::default(),
+            is_spoilt_by_scheduled: false,
+            skipped_value: None,
             futures: Limits::new(MAX_FUTURES),
         }
     }
@@ -108,12 +119,28 @@ impl Runner {
         self.requests.len()
     }
 
+    /// Returns the estimated memory of the queued requests.
+    pub(super) fn queued_bytes(&self) -> usize {
+        self.request_bytes
+    }
+
+    /// Returns the error of a value that the handler's cache lacks, if there is one.
+    pub(super) fn skipped_value(&self) -> Option<&HandlerError> {
+        self.skipped_value.as_ref()
+    }
+
     pub(super) fn is_full(&self) -> bool {
         self.requests.len() >= MAX_QUEUED_WRITES
     }
 
     pub(super) fn push(&mut self, request: JobKind) {
+        self.request_bytes += request.bytes();
         self.requests.push_back(request);
+    }
+
+    fn pop_request(&mut self) -> Option<JobKind> {
+        let request = self.requests.pop_front();
+        request.inspect(|request| self.request_bytes -= request.bytes())
     }
 
     /// Removes the oldest request if its deadline is before `now_ms`.
@@ -123,14 +150,14 @@ impl Runner {
             JobKind::Coverage(page) => page.until_ms,
             _ => return None,
         };
-        (until_ms < now_ms).then(|| self.requests.pop_front())?
+        (until_ms < now_ms).then(|| self.pop_request())?
     }
 
     /// Removes the next queued work, unless it is the turn of a waiting command of the executor.
     pub(super) fn pop(&mut self, has_gated_call: bool) -> Option<JobKind> {
         let is_requests_turn = self.was_gated || !has_gated_call;
         let callback = self.callbacks.pop();
-        callback.or_else(|| is_requests_turn.then(|| self.requests.pop_front())?)
+        callback.or_else(|| is_requests_turn.then(|| self.pop_request())?)
     }
 
     /// Returns the error of the last activation, until the next attempt is due.
@@ -180,8 +207,10 @@ impl Runner {
             activation => activation,
         };
         self.was_gated = mode.is_some_and(Mode::is_gated);
+        let is_reloading = must_activate && std::mem::take(&mut self.is_spoilt_by_scheduled);
         self.running = Some(RunningJob {
             id,
+            is_for_client: !is_reloading && !call.as_ref().is_some_and(PendingCall::is_scheduled),
             since_ms: cx.now_ms,
             call,
             reads: (mode == Some(Mode::AnyOwner)).then(BTreeSet::new),
@@ -220,6 +249,7 @@ impl Runner {
         finished: FinishedJob,
     ) -> Option<(RunningJob, JobResult)> {
         let mut job = self.running.take_if(|job| job.id == finished.id)?;
+        self.skipped_value = finished.vnode.skipped_value().cloned();
         self.vnode = Some(finished.vnode);
         match &finished.result {
             JobResult::ActivationFailed(text) if !job.is_aborted => {
@@ -230,6 +260,8 @@ impl Runner {
                 self.activation_backoff.reset();
                 job.is_aborted |= job.has_conflict && !outcome.entries.is_empty();
                 if outcome.has_lost_writes {
+                    self.is_spoilt_by_scheduled |=
+                        job.call.as_ref().is_some_and(PendingCall::is_scheduled);
                     self.expire_activation();
                 }
             }

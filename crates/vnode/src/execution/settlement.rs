@@ -216,3 +216,51 @@ impl Settlement {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use rkv_messages::service::pack;
+
+    use super::*;
+    use crate::fixtures::{Fixture, ID, VALUE};
+    use crate::reply::rejected;
+
+    #[test]
+    fn replica_settles_once_a_peer_and_its_own_store_have_all_its_entries() {
+        let node = Fixture::new(&["a", "b", "c"]);
+        let (entries, owners) = (node.replica_with(&[(1, VALUE)]), Owners::of(&node.view, ID));
+        let replica = SettlingReplica {
+            owners: &owners,
+            entries: &entries,
+            oldest_token: None,
+            effort: Effort::Immediate,
+        };
+        let totals = |entries: &ReplicaStore| {
+            let totals = entries.exact_totals();
+            Answer::Custom(pack(&StoredTotals {
+                boot: 2,
+                failed_writes: 0,
+                totals,
+            }))
+        };
+        let (mut settlement, mut ids) = (Settlement::default(), Ids::new(ID, 0));
+        let mut is_settled_after = |reply: Answer, oldest_token| {
+            settlement.handle_reply("b".into(), &reply, replica);
+            let replica = SettlingReplica {
+                oldest_token,
+                ..replica
+            };
+            settlement.advance(node.now_ms, replica, &mut ids, &mut Vec::new());
+            settlement.is_settled()
+        };
+        assert!(!is_settled_after(rejected("the disk is full"), None));
+        assert!(!is_settled_after(totals(&node.replica_with(&[])), None));
+        assert!(!is_settled_after(
+            totals(&entries),
+            Some(entries.last_token())
+        ));
+        assert!(is_settled_after(totals(&entries), None));
+        settlement.unsettle(None);
+        assert!(!settlement.is_settled());
+    }
+}

@@ -38,6 +38,15 @@ impl Turn<'_> {
             && self.cx.view.owns(self.id.partition)
     }
 
+    pub(super) fn service_name(&self) -> &str {
+        self.cx.view.local_name(self.id.service)
+    }
+
+    /// Returns whether an operator has paused the service.
+    pub(super) fn is_paused(&self) -> bool {
+        self.cx.view.is_paused(self.id.service)
+    }
+
     /// Returns whether the phase and the ring let this replica run `call`.
     pub(super) fn may_run(&self, call: &PendingCall) -> bool {
         let view = self.cx.view;

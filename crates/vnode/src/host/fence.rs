@@ -99,7 +99,7 @@ impl Host {
         let partition = view.ring().partition_of(route.slot);
         let vnode_id = VnodeId { service, partition };
         let Some(mailbox) = self.mailbox_in(&view, vnode_id) else {
-            let reply = no_such_service(service);
+            let reply = self.reply_without_service(&view, vnode_id, &command, &body);
             return self.reply_remote(from, route.id, reply, Bytes::new());
         };
         let fence = Fence {
@@ -158,12 +158,5 @@ impl Host {
         self.parked
             .lock()
             .retain(|request| request.until_ms > now_ms);
-    }
-}
-
-pub(super) fn no_such_service(service: ServiceId) -> Answer {
-    Answer::Failed {
-        text: format!("service {} does not run on this node", service.0),
-        maybe_applied: false,
     }
 }

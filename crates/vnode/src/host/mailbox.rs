@@ -11,7 +11,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use rkv_messages::message::{Answer, Command, Message, RequestId, Role, ServiceId, VnodeId};
-use rkv_ring::{NodeName, Partition, PartitionCount, RingId};
+use rkv_ring::{NodeName, Partition, PartitionCount, RingId, WITH_SERVICE_CONTROL};
 use rkv_storage::steps::{Step, StepKind};
 use rkv_storage::{Done, Error, Job, Listener, WriteResult, WriteTicket, defer_wakeup};
 use smallvec::SmallVec;
@@ -545,6 +545,9 @@ impl Host {
             is_coordinated: running.is_some_and(|running| running.service.is_coordinated()),
             is_stopping: self.is_stopping.load(Ordering::Acquire),
             is_clock_disputed: false,
+            may_park: matches!(event, Event::Completed(completion) if completion.has_failed())
+                && self.events().do_members_support(WITH_SERVICE_CONTROL),
+            services: &self.service_resources,
         };
         // This follows the reading of the clock, so that it covers a step just before that.
         cx.is_clock_disputed = cx.has_executor() && self.events().is_clock_disputed();

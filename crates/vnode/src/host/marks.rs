@@ -69,6 +69,8 @@ impl Host {
             is_coordinated: true,
             is_stopping: false,
             is_clock_disputed: false,
+            may_park: false,
+            services: &self.service_resources,
         };
         let is_open =
             actor.answers() && !actor.is_closed() && !self.is_quarantined() && !self.has_ended();

@@ -57,6 +57,37 @@ impl Opening<'_> {
             .apply(&resize::batch(before.keys(), &successors, to))
     }
 
+    /// Marks the replicas of the services that this program lacks as incomplete. The other owners
+    /// form quorums without them from now on: see [`custody`](crate::repair::custody).
+    pub(super) fn mark_retained_replicas(
+        &self,
+        services: &[Arc<dyn Service>],
+    ) -> Result<(), Error> {
+        let mut retained = match resize::stored(self.store) {
+            Ok(records) => records,
+            // The repair of the store has all replicas rebuilt.
+            Err(Error::Corrupt(_)) => return Ok(()),
+            Err(error) => return Err(error),
+        };
+        retained.retain(|vnode_id, record| {
+            services
+                .iter()
+                .all(|service| service.id() != vnode_id.service)
+                && matches!(
+                    record.phase,
+                    Phase::Serving | Phase::CatchingUp { lost: false, .. }
+                )
+        });
+        if retained.is_empty() {
+            return Ok(());
+        }
+        for record in retained.values_mut() {
+            record.phase = self.lost();
+        }
+        self.store
+            .apply(&resize::batch([], &retained, self.view.ring().partitions))
+    }
+
     /// Converts entries that belong to no replica of this cluster into hints, so that they do not
     /// become part of a resized replica.
     fn turn_foreign_data_to_hints(

@@ -80,7 +80,12 @@ fn run_job(host: Arc<Host>, job: Job) -> Option<FinishedJob> {
         host: host.this.clone(),
         id: job.id,
         is_fallback: job.invocation.is_fallback,
+        since_ms: job.invocation.now_ms,
         injected_lock: None,
+    };
+    let resources = match host.fault() {
+        Fault::AbortsNotRecorded => Arc::default(),
+        _ => host.service_resources.clone(),
     };
     if host.fault() == Fault::HandlerUnderLock {
         let injected_lock = Some(RefCell::new(host.mailbox_of(job.id)?.actor.lock()));
@@ -90,10 +95,11 @@ fn run_job(host: Arc<Host>, job: Job) -> Option<FinishedJob> {
                 ..source
             },
             &counters,
+            &resources.aborts,
         ));
     }
     drop(host);
-    Some(job.run(&source, &counters))
+    Some(job.run(&source, &counters, &resources.aborts))
 }
 
 /// The entries as a job reads them.
@@ -101,6 +107,8 @@ struct JobSource<'a> {
     host: Weak<Host>,
     id: JobId,
     is_fallback: bool,
+    /// The monotonic time at which the job was created.
+    since_ms: u64,
     injected_lock: Option<RefCell<MutexGuard<'a, Actor>>>,
 }
 
@@ -152,6 +160,14 @@ impl EntrySource for JobSource<'_> {
         let VnodeId { service, partition } = self.id.vnode_id;
         let to_fetch = || first_read(service, self.id.partitions.slots(partition), true, range);
         self.read(None, to_fetch, |reader| reader.page(range))
+    }
+
+    fn elapsed_ms(&self) -> u64 {
+        let host = self
+            .host
+            .upgrade()
+            .filter(|host| host.fault() != Fault::TimerFromJobStart);
+        host.map_or(0, |host| host.env.now_ms().saturating_sub(self.since_ms))
     }
 
     fn check_message(&self, service: &str, command: &[u8]) -> Result<(), HandlerError> {

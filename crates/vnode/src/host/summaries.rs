@@ -12,6 +12,9 @@ impl Host {
     /// After an error, the next boot counts the entries instead.
     #[doc(hidden)]
     pub fn close(&self) -> Result<(), Error> {
+        if let Err(error) = self.service_resources.aborts.close() {
+            self.warn(format!("failed to close the abort journal: {error}"));
+        }
         // A replica with a write in flight would get no summary.
         self.store.apply(&Batch::default())?;
         // A step checks this under its actor's lock, so none follows the summary.

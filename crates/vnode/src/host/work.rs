@@ -17,6 +17,7 @@ use super::runner::Task;
 use crate::actor::Event;
 use crate::reply::ReplyTo;
 use crate::service::catch_panic;
+use crate::service::failure::Failure;
 use crate::service::scheduled::Delivery;
 use crate::service::work::{Completion, Work};
 
@@ -103,12 +104,10 @@ impl Host {
         let host = self.this.clone();
         let key = delivery.store_key.clone();
         let receiver = delivery.message.service.clone();
+        let permit = delivery.permit.clone();
         let done = move |reply| {
-            let result = match reply {
-                Some(Answer::Custom(_)) => Ok(()),
-                Some(Answer::Failed { text, .. }) => Err(format!("'{receiver}' replied: {text}")),
-                _ => Err(format!("'{receiver}' is unavailable")),
-            };
+            drop(permit);
+            let result = Failure::check_delivery(&receiver, reply);
             if let Some((host, slot)) = host.upgrade().zip(StoreKey::slot_of(&key)) {
                 // A resize may have moved the message to another replica.
                 let partition = host.view.load().ring().partition_of(Slot(slot));

@@ -1,5 +1,6 @@
 //! The metrics of each user-defined service, and its latest failure.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
@@ -13,6 +14,10 @@ use crate::settings::Limits;
 
 /// How long a failure keeps its alarm active. Every retry is due earlier.
 const FAILURE_ALARM_MS: u64 = 20_000;
+/// The same for a condition. Each replica reports its conditions once a second.
+const CONDITION_ALARM_MS: u64 = 3_000;
+/// Maximum number of a service's conditions in the alarm.
+const MAX_CONDITIONS: usize = 6;
 
 /// The activity of one user-defined service on this node. The totals count from its boot.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -39,6 +44,8 @@ pub struct ServiceMetrics {
     pub queued: u64,
     /// The timers and messages of the partitions whose executor this node is.
     pub scheduled: u64,
+    /// The dead letters of the same partitions, which `scheduled` omits.
+    pub dead_letters: u64,
     /// The futures that run now.
     pub futures: u64,
 }
@@ -73,6 +80,8 @@ pub(crate) struct ServiceCounters {
     pub(crate) futures: Limits,
     /// The latest failure that no caller sees.
     failure: Mutex<Option<Failure>>,
+    /// The time at which each condition was last reported, and whether it has been logged.
+    conditions: Mutex<BTreeMap<String, (u64, bool)>>,
 }
 
 impl ServiceCounters {
@@ -88,6 +97,7 @@ impl ServiceCounters {
             activations: AtomicU64::default(),
             futures: Limits::new(usize::MAX),
             failure: Mutex::default(),
+            conditions: Mutex::default(),
         }
     }
 
@@ -116,6 +126,24 @@ impl ServiceCounters {
         let failure = latest.get_or_insert_default();
         failure.description = description;
         failure.at_ms = now_ms;
+    }
+
+    pub(crate) fn record_condition(&self, now_ms: u64, description: String) {
+        let mut conditions = self.conditions.lock();
+        if conditions.len() < MAX_CONDITIONS || conditions.contains_key(&description) {
+            conditions.entry(description).or_default().0 = now_ms;
+        }
+    }
+
+    /// Describes the current conditions, and returns whether each is new.
+    pub(crate) fn conditions(&self, now_ms: u64) -> Vec<(String, bool)> {
+        let mut conditions = self.conditions.lock();
+        conditions.retain(|_, (at_ms, _)| now_ms <= *at_ms + CONDITION_ALARM_MS);
+        let describe = |(description, (_, is_logged)): (&String, &mut (u64, bool))| {
+            let is_new = !std::mem::replace(is_logged, true);
+            (format!("service '{}' {description}", self.name), is_new)
+        };
+        conditions.iter_mut().map(describe).collect()
     }
 
     /// Describes the latest failure if it is recent, and returns whether it is due to be logged.

@@ -16,6 +16,7 @@ use rkv_ring::{NodeName, Status};
 
 use crate::cx::{Cx, HintHolders};
 use crate::repair::anti_entropy::{Exchange, ExchangeMode};
+use crate::repair::custody::CustodyCheck;
 use crate::replica_store::ReplicaStore;
 use crate::view::View;
 
@@ -36,6 +37,8 @@ pub struct CatchUp {
     /// The token of the last write before an exchange completed.
     last_token: u64,
     not_before_ms: u64,
+    /// Applies only to a handler's replica that may have lost writes.
+    pub(crate) custody: CustodyCheck,
 }
 
 impl CatchUp {
@@ -49,6 +52,7 @@ impl CatchUp {
             comparison: None,
             last_token: 0,
             not_before_ms: 0,
+            custody: CustodyCheck::default(),
         }
     }
 

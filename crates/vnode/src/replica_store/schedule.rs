@@ -2,16 +2,34 @@
 //!
 //! Every replica builds it while it counts its entries, and updates it with each write. A new
 //! executor thus need not scan the tombstones that finished timers and messages leave.
+//!
+//! The timers share one queue. Messages have one per destination, so that a partition that accepts
+//! none delays no other.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use bytes::Bytes;
+use rkv_ring::{PartitionCount, Slot};
+use xxhash_rust::xxh3::xxh3_64;
 
-use crate::service::scheduled::{Kind, due_ms};
+use crate::service::failure::Cause;
+use crate::service::resources::TimerClock;
+use crate::service::scheduled::{CommandEntry, Destination, Kind, NEVER_MS, due_ms};
+use crate::service::transaction::value_of;
 
 /// The delay after the first failure. It doubles with each further one, up to 64 times this.
 const RETRY_DELAY_MS: u64 = 100;
 const MAX_DOUBLINGS: u32 = 6;
+/// The estimated memory of an item, without its key.
+const ITEM_BYTES: usize = 220;
+
+/// Identifies a queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum QueueId {
+    Timers,
+    Messages(Destination),
+}
 
 #[derive(Debug, Clone, Copy)]
 enum State {
@@ -22,123 +40,152 @@ enum State {
     BackingOff(u64),
 }
 
+/// The failures of a timer or message since it was last written.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Failures {
+    pub(crate) all: u16,
+    /// Those that the handler has caused.
+    pub(crate) by_handler: u16,
+}
+
 #[derive(Debug, Clone, Copy)]
 struct Item {
     due_ms: u64,
-    failures: u32,
+    /// The hash of a message's service, and the slot of its key. `None` for a timer.
+    receiver: Option<(u32, Slot)>,
+    /// The length of its entry.
+    bytes: u32,
+    is_dead: bool,
+    failures: Failures,
     state: State,
 }
 
-/// The timers, or the messages, of one replica.
-#[derive(Debug, Default)]
-pub(crate) struct DueQueue {
-    /// By store key.
-    items: BTreeMap<Bytes, Item>,
-    waiting: BTreeMap<(u64, u64), Bytes>,
-    backing_off: BTreeSet<(u64, Bytes)>,
-    arrivals: u64,
+impl Item {
+    /// Returns the item for an entry, or `None` for a tombstone.
+    fn of(kind: Kind, entry: &Bytes) -> Option<Item> {
+        let value = value_of(entry)?;
+        let parsed = CommandEntry::parse(&value).unwrap_or_default();
+        let service = xxh3_64(parsed.address.service.as_bytes()) as u32;
+        Some(Item {
+            due_ms: due_ms(entry)?,
+            receiver: (kind == Kind::Message).then(|| (service, Slot::of(parsed.address.key))),
+            bytes: u32::try_from(entry.len()).unwrap_or(u32::MAX),
+            is_dead: parsed.is_dead(),
+            failures: Failures::default(),
+            state: State::Running,
+        })
+    }
+
+    fn queue_id(&self, partitions: PartitionCount) -> QueueId {
+        self.receiver.map_or(QueueId::Timers, |(receiver, slot)| {
+            let partition = partitions.partition_of(slot);
+            QueueId::Messages(Destination {
+                receiver,
+                partition,
+            })
+        })
+    }
 }
 
-impl DueQueue {
-    /// Returns the number of items that were taken, and were neither written nor retried since.
-    pub(crate) fn running(&self) -> usize {
-        self.items.len() - self.waiting.len() - self.backing_off.len()
-    }
+/// The store keys of one queue's items, by their state.
+#[derive(Debug, Default)]
+struct Queue {
+    waiting: BTreeMap<(u64, u64), Bytes>,
+    backing_off: BTreeSet<(u64, Bytes)>,
+    running: usize,
+    /// The monotonic time before which no item starts, because the destination is unavailable.
+    paused_until_ms: u64,
+}
 
-    /// Returns whether an item has failed, or is due by the Unix time `wall_ms`.
-    pub(crate) fn has_work_by(&self, wall_ms: u64) -> bool {
-        let first = self.waiting.first_key_value();
-        !self.backing_off.is_empty() || first.is_some_and(|((due_ms, _), _)| *due_ms <= wall_ms)
-    }
-
-    /// Marks the next due item as running, and returns its store key.
-    pub(crate) fn take_due(&mut self, now_ms: u64, wall_ms: u64) -> Option<Bytes> {
-        while self
+impl Queue {
+    /// Returns the next item that may start.
+    fn due(&self, clock: TimerClock) -> Option<&Bytes> {
+        let retried = self
             .backing_off
             .first()
-            .is_some_and(|(until_ms, _)| *until_ms <= now_ms)
-        {
-            let (_, key) = self.backing_off.pop_first()?;
-            let item = *self.items.get(&key)?;
-            self.enqueue(key, item.due_ms, item.failures);
+            .filter(|(until_ms, _)| *until_ms <= clock.now_ms);
+        let first = self.waiting.first_key_value();
+        let first = first.filter(|((due_ms, _), _)| *due_ms <= clock.wall_ms);
+        let due = retried.map(|(_, key)| key).or(first.map(|(_, key)| key));
+        due.filter(|_| self.paused_until_ms <= clock.now_ms)
+    }
+
+    fn insert(&mut self, key: &Bytes, item: &Item) {
+        match item.state {
+            State::Waiting(arrival) => {
+                drop(self.waiting.insert((item.due_ms, arrival), key.clone()))
+            }
+            State::BackingOff(until_ms) => drop(self.backing_off.insert((until_ms, key.clone()))),
+            State::Running => self.running += 1,
         }
-        let first = self.waiting.first_entry()?;
-        let key = (first.key().0 <= wall_ms).then(|| first.remove())?;
-        self.items.get_mut(&key)?.state = State::Running;
-        Some(key)
     }
 
-    /// Has a running item run again after a delay. Returns the number of its failures.
-    fn retry(&mut self, key: &Bytes, now_ms: u64) -> u32 {
-        let Some(
-            item @ Item {
-                state: State::Running,
-                ..
-            },
-        ) = self.items.get_mut(key)
-        else {
-            return 0;
-        };
-        let until_ms = now_ms + (RETRY_DELAY_MS << item.failures.min(MAX_DOUBLINGS));
-        item.failures = item.failures.saturating_add(1);
-        item.state = State::BackingOff(until_ms);
-        self.backing_off.insert((until_ms, key.clone()));
-        item.failures
-    }
-
-    fn enqueue(&mut self, key: Bytes, due_ms: u64, failures: u32) {
-        self.arrivals += 1;
-        let state = State::Waiting(self.arrivals);
-        self.waiting.insert((due_ms, self.arrivals), key.clone());
-        self.items.insert(
-            key,
-            Item {
-                due_ms,
-                failures,
-                state,
-            },
-        );
-    }
-
-    fn remove(&mut self, key: &Bytes) {
-        let Some(item) = self.items.remove(key) else {
-            return;
-        };
+    fn remove(&mut self, key: &Bytes, item: &Item) {
         match item.state {
             State::Waiting(arrival) => drop(self.waiting.remove(&(item.due_ms, arrival))),
             State::BackingOff(until_ms) => drop(self.backing_off.remove(&(until_ms, key.clone()))),
-            State::Running => {}
+            State::Running => self.running -= 1,
         }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.waiting.is_empty() && self.backing_off.is_empty() && self.running == 0
     }
 }
 
+/// The next item of a queue.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct DueItem {
+    /// The length of its entry.
+    pub(crate) bytes: usize,
+    /// The number of the queue's items that were taken, and were neither written nor retried since.
+    pub(crate) running: usize,
+}
+
+/// The sizes of a [`Schedule`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct ScheduleSize {
+    /// The timers and the messages, without the dead letters.
+    pub(crate) timers: usize,
+    pub(crate) messages: usize,
+    /// The estimated memory of the index.
+    pub(crate) bytes: usize,
+}
+
 /// The timers and messages of one replica.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Schedule {
     /// Set for the replicas of a handler. The store keys of other services mean something else.
     pub(crate) is_enabled: bool,
-    pub(crate) timers: DueQueue,
-    pub(crate) messages: DueQueue,
+    partitions: PartitionCount,
+    /// By store key.
+    items: BTreeMap<Bytes, Item>,
+    dead: BTreeSet<Bytes>,
+    /// The queues that have items.
+    queues: BTreeMap<QueueId, Queue>,
+    size: ScheduleSize,
+    arrivals: u64,
 }
 
+/// The entries.
 impl Schedule {
+    pub(super) fn new(partitions: PartitionCount) -> Schedule {
+        Schedule {
+            is_enabled: false,
+            partitions,
+            items: BTreeMap::new(),
+            dead: BTreeSet::new(),
+            queues: BTreeMap::new(),
+            size: ScheduleSize::default(),
+            arrivals: 0,
+        }
+    }
+
     /// Returns an empty index for the same replica.
     pub(super) fn emptied(&self) -> Schedule {
         Schedule {
             is_enabled: self.is_enabled,
-            ..Schedule::default()
-        }
-    }
-
-    pub(crate) fn len(&self) -> usize {
-        self.timers.items.len() + self.messages.items.len()
-    }
-
-    fn queue_of(&mut self, key: &[u8]) -> Option<&mut DueQueue> {
-        match Kind::of(key)? {
-            Kind::Timer => Some(&mut self.timers),
-            Kind::Message => Some(&mut self.messages),
-            Kind::Receipt => None,
+            ..Schedule::new(self.partitions)
         }
     }
 
@@ -146,12 +193,12 @@ impl Schedule {
     #[inline]
     pub(crate) fn observe(&mut self, key: &Bytes, entry: Option<&Bytes>) {
         if self.is_enabled
-            && let Some(queue) = self.queue_of(key)
+            && let Some(kind @ (Kind::Timer | Kind::Message)) = Kind::of(key)
         {
-            queue.remove(key);
-            if let Some(due_ms) = entry.and_then(due_ms) {
+            self.remove(key);
+            if let Some(item) = entry.and_then(|entry| Item::of(kind, entry)) {
                 // The key may share its buffer with a whole page or message.
-                queue.enqueue(Bytes::copy_from_slice(key), due_ms, 0);
+                self.insert(Bytes::copy_from_slice(key), item);
             }
         }
     }
@@ -159,50 +206,261 @@ impl Schedule {
     /// Like [`Schedule::observe`], for an entry that a count has read. One that is indexed already
     /// keeps its state, because it may be running.
     pub(super) fn observe_stored(&mut self, key: &Bytes, entry: &Bytes) {
-        let queue = self.queue_of(key);
-        let indexed = queue.and_then(|queue| queue.items.get(key).map(|item| item.due_ms));
+        let indexed = self.items.get(key).map(|item| item.due_ms);
         if indexed.is_none() || indexed != due_ms(entry) {
             self.observe(key, Some(entry));
         }
     }
 
-    /// Has a running timer or message run again after a delay. Returns the number of its failures.
-    pub(crate) fn retry(&mut self, key: &Bytes, now_ms: u64) -> u32 {
-        self.queue_of(key)
-            .map_or(0, |queue| queue.retry(key, now_ms))
-    }
-
     /// Adds the items of `other` whose store keys are in `from..to`.
     pub(super) fn inherit(&mut self, other: &Schedule, (from, to): (Bytes, Bytes)) {
-        for (queue, other) in [
-            (&mut self.timers, &other.timers),
-            (&mut self.messages, &other.messages),
-        ] {
-            for (key, item) in other.items.range::<Bytes, _>(&from..&to) {
-                queue.enqueue(key.clone(), item.due_ms, 0);
+        for (key, item) in other.items.range::<Bytes, _>(&from..&to) {
+            self.insert(key.clone(), *item);
+        }
+    }
+
+    fn insert(&mut self, key: Bytes, mut item: Item) {
+        self.arrivals += 1;
+        item.state = State::Waiting(self.arrivals);
+        let queue = self.queues.entry(item.queue_id(self.partitions));
+        queue.or_default().insert(&key, &item);
+        self.size.bytes += ITEM_BYTES + key.len();
+        match item.receiver {
+            _ if item.is_dead => drop(self.dead.insert(key.clone())),
+            None => self.size.timers += 1,
+            Some(_) => self.size.messages += 1,
+        }
+        self.items.insert(key, item);
+    }
+
+    fn remove(&mut self, key: &Bytes) {
+        let Some(item) = self.items.remove(key) else {
+            return;
+        };
+        let queue_id = item.queue_id(self.partitions);
+        let queue = self.queues.entry(queue_id).or_default();
+        queue.remove(key, &item);
+        if queue.is_empty() {
+            self.queues.remove(&queue_id);
+        }
+        self.size.bytes -= ITEM_BYTES + key.len();
+        match item.receiver {
+            _ if item.is_dead => drop(self.dead.remove(key)),
+            None => self.size.timers -= 1,
+            Some(_) => self.size.messages -= 1,
+        }
+    }
+
+    pub(crate) fn size(&self) -> ScheduleSize {
+        self.size
+    }
+
+    pub(crate) fn dead_letters(&self) -> usize {
+        self.dead.len()
+    }
+
+    /// Returns the first `limit` store keys in `range`, of all items or of the dead letters.
+    pub(crate) fn keys(
+        &self,
+        range: Range<&Bytes>,
+        is_dead_only: bool,
+        limit: usize,
+    ) -> Vec<Bytes> {
+        match is_dead_only {
+            _ if range.is_empty() => Vec::new(),
+            true => self
+                .dead
+                .range::<Bytes, _>(range)
+                .take(limit)
+                .cloned()
+                .collect(),
+            false => {
+                let items = self.items.range::<Bytes, _>(range).take(limit);
+                items.map(|(key, _)| key.clone()).collect()
             }
         }
+    }
+
+    /// Returns `None` unless `key` is the store key of a timer or message.
+    pub(crate) fn failures(&self, key: &Bytes) -> Option<Failures> {
+        self.items.get(key).map(|item| item.failures)
+    }
+}
+
+/// The executor's progress.
+impl Schedule {
+    /// Returns whether an item has failed, or is due by the Unix time `wall_ms`.
+    pub(crate) fn has_work_by(&self, wall_ms: u64) -> bool {
+        self.queues.values().any(|queue| {
+            let first = queue.waiting.first_key_value();
+            !queue.backing_off.is_empty()
+                || first.is_some_and(|((due_ms, _), _)| *due_ms <= wall_ms)
+        })
+    }
+
+    /// Returns the destinations for which a message may start.
+    pub(crate) fn due_destinations(&self, clock: TimerClock) -> Vec<Destination> {
+        let destination = |(id, queue): (&QueueId, &Queue)| match id {
+            QueueId::Messages(destination) => queue.due(clock).map(|_| *destination),
+            QueueId::Timers => None,
+        };
+        self.queues.iter().filter_map(destination).collect()
+    }
+
+    /// Describes the item that [`Schedule::take_due`] would return.
+    pub(crate) fn peek_due(&self, id: QueueId, clock: TimerClock) -> Option<DueItem> {
+        let queue = self.queues.get(&id)?;
+        Some(DueItem {
+            bytes: self.items.get(queue.due(clock)?)?.bytes as usize,
+            running: queue.running,
+        })
+    }
+
+    /// Marks the next due item of a queue as running, and returns its store key.
+    pub(crate) fn take_due(&mut self, id: QueueId, clock: TimerClock) -> Option<Bytes> {
+        let queue = self.queues.get_mut(&id)?;
+        let key = queue.due(clock)?.clone();
+        let item = self.items.get_mut(&key)?;
+        queue.remove(&key, item);
+        item.state = State::Running;
+        queue.insert(&key, item);
+        Some(key)
+    }
+
+    /// Has a running item run again after a delay, and returns its failures. Returns `None` if it was
+    /// written since it started.
+    pub(crate) fn retry(&mut self, key: &Bytes, cause: Cause, now_ms: u64) -> Option<Failures> {
+        let item = self.items.get_mut(key);
+        let item = item.filter(|item| matches!(item.state, State::Running))?;
+        let queue = self.queues.get_mut(&item.queue_id(self.partitions))?;
+        queue.remove(key, item);
+        let failures = &mut item.failures;
+        let delay_ms = RETRY_DELAY_MS << u32::from(failures.all).min(MAX_DOUBLINGS);
+        failures.all = failures.all.saturating_add(1);
+        match cause {
+            Cause::Unavailable => queue.paused_until_ms = now_ms + RETRY_DELAY_MS,
+            Cause::Transient => {}
+            Cause::Handler | Cause::Abort => {
+                failures.by_handler = failures.by_handler.saturating_add(1)
+            }
+        }
+        item.state = State::BackingOff(now_ms + delay_ms);
+        queue.insert(key, item);
+        Some(item.failures)
+    }
+
+    /// Returns the milliseconds until an item starts, or 0 if one is running or waits for the
+    /// cluster. Returns `None` if none will start by itself.
+    pub(crate) fn idle_for_ms(&self, clock: TimerClock) -> Option<u64> {
+        let backoff_ms = |(until_ms, key): &(u64, Bytes)| match self.failures(key) {
+            Some(failures) if failures.by_handler == failures.all => {
+                until_ms.saturating_sub(clock.now_ms)
+            }
+            _ => 0,
+        };
+        let idle_ms = |queue: &Queue| {
+            let due_ms = queue.waiting.keys().next().map(|(due_ms, _)| *due_ms);
+            let due_ms = due_ms.filter(|due_ms| *due_ms != NEVER_MS);
+            let waiting_ms = due_ms.map(|due_ms| due_ms.saturating_sub(clock.wall_ms));
+            let running_ms = (queue.running > 0).then_some(0);
+            let backoffs_ms = queue.backing_off.iter().map(backoff_ms);
+            backoffs_ms.chain(waiting_ms).chain(running_ms).min()
+        };
+        self.queues.values().filter_map(idle_ms).min()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use rkv_messages::message::ServiceId;
+
     use super::*;
+    use crate::service::scheduled::{ScheduledCommand, message_key, timer_key};
+    use crate::service::transaction::rewritten;
+
+    fn at(ms: u64) -> TimerClock {
+        TimerClock {
+            now_ms: ms,
+            wall_ms: ms,
+        }
+    }
+
+    fn schedule() -> Schedule {
+        Schedule {
+            is_enabled: true,
+            ..Schedule::new(PartitionCount::new(8).unwrap())
+        }
+    }
+
+    fn add(schedule: &mut Schedule, store_key: Bytes, key: &'static str, due_ms: u64) -> Bytes {
+        let command = ScheduledCommand {
+            service: "s".to_owned(),
+            key: key.into(),
+            command: Bytes::new(),
+        };
+        let entry = rewritten(&[], &command.to_value(due_ms), &"a".into(), 0);
+        schedule.observe(&store_key, Some(&entry));
+        store_key
+    }
 
     #[test]
-    fn failing_item_backs_off_without_blocking_later_ones() {
-        let mut queue = DueQueue::default();
-        let [early, late] = ["early", "late"].map(Bytes::from);
-        queue.enqueue(late.clone(), 20, 0);
-        queue.enqueue(early.clone(), 10, 0);
-        assert_eq!(queue.take_due(0, 9), None);
-        assert_eq!(queue.take_due(0, 20), Some(early.clone()));
-        assert_eq!(queue.retry(&early, 0), 1);
-        assert_eq!(queue.take_due(99, 20), Some(late));
-        assert_eq!(queue.take_due(100, 20), Some(early.clone()));
-        assert_eq!(queue.retry(&early, 100), 2);
-        assert_eq!(queue.take_due(299, 20), None);
-        queue.remove(&early);
-        assert_eq!((queue.take_due(300, 20), queue.running()), (None, 1));
+    fn failing_timer_backs_off_without_blocking_later_ones() {
+        let (mut schedule, timers) = (schedule(), QueueId::Timers);
+        let late = add(
+            &mut schedule,
+            timer_key(ServiceId(9), b"k", b"late"),
+            "k",
+            20,
+        );
+        let early = add(
+            &mut schedule,
+            timer_key(ServiceId(9), b"k", b"early"),
+            "k",
+            10,
+        );
+        assert_eq!(schedule.take_due(timers, at(9)), None);
+        assert_eq!(schedule.take_due(timers, at(20)), Some(early.clone()));
+        schedule.retry(&early, Cause::Handler, 20);
+        assert_eq!(schedule.take_due(timers, at(119)), Some(late.clone()));
+        assert_eq!(schedule.take_due(timers, at(120)), Some(early.clone()));
+        let failures = schedule.retry(&early, Cause::Transient, 120);
+        assert_eq!(
+            failures,
+            Some(Failures {
+                all: 2,
+                by_handler: 1
+            })
+        );
+        assert_eq!(schedule.take_due(timers, at(319)), None);
+        [early, late]
+            .iter()
+            .for_each(|key| schedule.observe(key, None));
+        assert_eq!(schedule.size(), ScheduleSize::default());
+        assert!(schedule.queues.is_empty());
+    }
+
+    #[test]
+    fn failure_does_not_count_against_a_timer_that_was_set_again() {
+        let mut schedule = schedule();
+        let key = add(&mut schedule, timer_key(ServiceId(9), b"k", b"t"), "k", 0);
+        schedule.take_due(QueueId::Timers, at(0));
+        add(&mut schedule, key.clone(), "k", 50);
+        assert_eq!(schedule.retry(&key, Cause::Abort, 0), None);
+        assert_eq!(schedule.idle_for_ms(at(10)), Some(40));
+    }
+
+    #[test]
+    fn unavailable_destination_pauses_only_its_own_messages() {
+        let mut schedule = schedule();
+        for (id, key) in [(b"1", "a"), (b"2", "a"), (b"3", "b"), (b"4", "b")] {
+            add(&mut schedule, message_key(ServiceId(9), b"k", id), key, 0);
+        }
+        let [first, second] = schedule.due_destinations(at(0))[..] else {
+            panic!("the keys are in two partitions");
+        };
+        let key = schedule.take_due(QueueId::Messages(first), at(0)).unwrap();
+        schedule.retry(&key, Cause::Unavailable, 0);
+        assert_eq!(schedule.due_destinations(at(99)), [second]);
+        assert_eq!(schedule.due_destinations(at(100)), [first, second]);
     }
 }

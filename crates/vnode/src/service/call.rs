@@ -5,11 +5,15 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use rkv_messages::handler::{BoxFuture, HandlerError};
 use rkv_messages::message::Answer;
-use rkv_messages::service::{CallExtras, CallScope};
+use rkv_messages::service::admin::AdminOp;
+use rkv_messages::service::{CallExtras, CallId, CallScope};
 
 use crate::reply::ReplyTo;
 use crate::service::scheduled::Delivery;
 use crate::service::{CallDecision, Decision};
+
+/// The estimated memory of a waiting command, without its key and its encoded form.
+const CALL_BYTES: usize = 256;
 
 /// The origin of a command.
 #[derive(Debug, Clone)]
@@ -50,6 +54,24 @@ pub struct PendingCall {
     pub(crate) mode: Mode,
     pub(crate) since_ms: u64,
     pub(crate) until_ms: u64,
+    /// An operator's request, which takes the place of `key` and `command`.
+    pub(crate) admin: Option<Box<AdminOp>>,
+}
+
+impl PendingCall {
+    pub(crate) fn is_message(&self) -> bool {
+        matches!(self.extras.id, Some(CallId::Message(_)))
+    }
+
+    /// Returns whether it is a timer or a message, for which no client waits.
+    pub(crate) fn is_scheduled(&self) -> bool {
+        matches!(self.caller, Caller::Timer(_)) || self.is_message()
+    }
+
+    /// Returns its estimated memory.
+    pub(crate) fn bytes(&self) -> usize {
+        CALL_BYTES + self.key.len() + self.command.len()
+    }
 }
 
 /// The reply of a command.

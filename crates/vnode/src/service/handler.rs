@@ -2,12 +2,13 @@
 
 mod command;
 
+use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use rkv_messages::coverage::{EntryPage, PageRange};
-use rkv_messages::handler::{Entries, Handler, HandlerError, decode, encode};
+use rkv_messages::handler::{Entries, Handler, HandlerError, decode, decode_value, encode};
 use rkv_messages::message::{Command, ServiceId, VnodeId};
 use rkv_ring::{NodeName, Partition};
 
@@ -15,6 +16,7 @@ use crate::reply::rejected;
 use crate::service::call::{Outcome, PendingCall};
 use crate::service::job::{CommandCheck, DetachedVnode};
 use crate::service::partition_reader::PartitionReader;
+use crate::service::transaction::skipped::{SkippedValues, Skipping};
 use crate::service::transaction::{
     EntrySource, Invocation, Transaction, deleted_ms, time_of, value_of,
 };
@@ -56,11 +58,7 @@ impl<H: Handler> Service for HandlerService<H> {
     }
 
     fn vnode(&self, partition: Partition) -> Box<dyn Vnode> {
-        Box::new(HandlerVnode {
-            partition,
-            factory: self.factory.clone(),
-            handler: None,
-        })
+        Box::new(HandlerVnode::new(partition, self.factory.clone()))
     }
 }
 
@@ -69,9 +67,20 @@ struct HandlerVnode<H> {
     factory: Factory<H>,
     /// Created on first use, because a node has a vnode even for partitions that it does not own.
     handler: Option<H>,
+    /// The values that the last activation could not decode.
+    skipped: SkippedValues,
 }
 
 impl<H: Handler> HandlerVnode<H> {
+    fn new(partition: Partition, factory: Factory<H>) -> HandlerVnode<H> {
+        HandlerVnode {
+            partition,
+            factory,
+            handler: None,
+            skipped: SkippedValues::new(),
+        }
+    }
+
     fn handler(&mut self) -> &mut H {
         let create = || (self.factory)(self.partition);
         self.handler.get_or_insert_with(create)
@@ -92,6 +101,8 @@ impl<H: Handler> HandlerVnode<H> {
             },
             slots: call.reader.replica.span(),
             wall_ms: cx.wall_ms,
+            timer_wall_ms: cx.wall_ms,
+            now_ms: 0,
             is_clock_disputed: false,
             is_fallback: call.is_fallback(),
             unique_id: 0,
@@ -115,7 +126,8 @@ impl<H: Handler> HandlerVnode<H> {
         let mut page = Vec::with_capacity(entries.len());
         for (key, entry) in entries {
             if let Some(value) = value_of(&entry) {
-                page.push((key, decode(&value, "a stored value")?));
+                let value = decode_value(&key, &value)?;
+                page.push((key, value));
             }
         }
         let items = self.handler().handle_coverage(query, page)?;
@@ -142,6 +154,10 @@ impl EntrySource for PartitionReader<'_> {
     fn check_message(&self, _: &str, _: &[u8]) -> Result<(), HandlerError> {
         Err(HandlerError::Unsupported(WRAPPED.to_owned()))
     }
+
+    fn elapsed_ms(&self) -> u64 {
+        0
+    }
 }
 
 impl<H: Handler> DetachedVnode for HandlerVnode<H> {
@@ -150,9 +166,17 @@ impl<H: Handler> DetachedVnode for HandlerVnode<H> {
         invocation: &Invocation,
         source: &dyn EntrySource,
     ) -> Result<(), HandlerError> {
+        let skipped = RefCell::default();
         let mut transaction = Transaction::new(invocation, source);
+        transaction.skipped = Skipping::Into(&skipped);
         self.handler()
-            .activate(&Entries::new(&[], &mut transaction))
+            .activate(&Entries::new(&[], &mut transaction))?;
+        self.skipped = skipped.take();
+        Ok(())
+    }
+
+    fn skipped_value(&self) -> Option<&HandlerError> {
+        self.skipped.values().next()
     }
 
     fn command_check(&self) -> CommandCheck {
@@ -162,6 +186,7 @@ impl<H: Handler> DetachedVnode for HandlerVnode<H> {
     }
 
     fn deactivate(&mut self) {
+        self.skipped.clear();
         if let Some(handler) = &mut self.handler {
             handler.deactivate();
         }
@@ -173,9 +198,15 @@ impl<H: Handler> DetachedVnode for HandlerVnode<H> {
         source: &dyn EntrySource,
         call: &PendingCall,
     ) -> Outcome {
-        command::execute(invocation, source, call, &mut |transaction| {
-            command::call(self.handler(), transaction, &call.key, &call.command)
-        })
+        let create = || (self.factory)(self.partition);
+        let handler = self.handler.get_or_insert_with(create);
+        command::execute(
+            invocation,
+            source,
+            &self.skipped,
+            call,
+            &mut |transaction| command::call(handler, transaction, &call.key, &call.command),
+        )
     }
 }
 
@@ -211,11 +242,10 @@ impl<H: Handler> Vnode for HandlerVnode<H> {
     }
 
     fn detach(&self) -> Option<Box<dyn DetachedVnode>> {
-        Some(Box::new(HandlerVnode {
-            partition: self.partition,
-            factory: self.factory.clone(),
-            handler: None,
-        }))
+        Some(Box::new(HandlerVnode::new(
+            self.partition,
+            self.factory.clone(),
+        )))
     }
 
     fn merge(&self, stored: Option<&Bytes>, incoming: &Bytes) -> Merged {

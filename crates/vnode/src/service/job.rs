@@ -6,9 +6,11 @@ use bytes::Bytes;
 use rkv_messages::coverage::{Cursor, ResultPage};
 use rkv_messages::handler::HandlerError;
 use rkv_messages::message::{Answer, RequestId, VnodeId};
+use rkv_messages::service::CallId;
 use rkv_ring::{NodeName, PartitionCount};
 
-use super::call::{Outcome, PendingCall};
+use super::aborts::{AbortJournal, Attempt, CodeKind};
+use super::call::{Caller, Outcome, PendingCall};
 use crate::metrics::services::ServiceCounters;
 use crate::reply::{ReplyTo, rejected};
 use crate::service::transaction::{EntrySource, Invocation};
@@ -25,6 +27,9 @@ pub trait DetachedVnode: Vnode {
         invocation: &Invocation,
         source: &dyn EntrySource,
     ) -> Result<(), HandlerError>;
+
+    /// Returns the error of a value that the current activation has skipped, if there is one.
+    fn skipped_value(&self) -> Option<&HandlerError>;
 
     /// Calls [`Handler::deactivate`](crate::Handler::deactivate).
     fn deactivate(&mut self);
@@ -51,6 +56,15 @@ pub(crate) enum Callback {
 }
 
 impl Callback {
+    fn name(&self) -> &'static str {
+        match self {
+            Callback::Start => "start",
+            Callback::Stop => "stop",
+            Callback::HandoffFinished(_) => "handoff_finished",
+            Callback::HandoffCancelled => "handoff_cancelled",
+        }
+    }
+
     pub(crate) fn call(&self, vnode: &mut dyn Vnode) {
         match self {
             Callback::Start => vnode.start(),
@@ -93,10 +107,27 @@ pub(crate) enum JobKind {
     Command(PendingCall),
 }
 
+impl JobKind {
+    /// Returns its estimated memory.
+    pub(crate) fn bytes(&self) -> usize {
+        match self {
+            JobKind::Command(call) => call.bytes(),
+            JobKind::Coverage(page) => {
+                let entries = page.entries.iter();
+                page.query.len()
+                    + entries
+                        .map(|(key, entry)| key.len() + entry.len())
+                        .sum::<usize>()
+            }
+            _ => 0,
+        }
+    }
+}
+
 /// The result of a [`JobKind`].
 pub(crate) enum JobResult {
     Nothing,
-    /// A callback has panicked.
+    /// A callback has panicked, or the node has refused to call it.
     Panicked(String),
     ActivationFailed(String),
     HandoffStarting(Result<(), String>),
@@ -131,35 +162,104 @@ pub struct FinishedJob {
     pub(crate) deactivation_panic: Option<String>,
 }
 
+/// Calls a handler's code so that neither a panic nor repeated aborts can keep the node down.
+struct Containment<'a> {
+    aborts: &'a AbortJournal,
+    invocation: &'a Invocation,
+}
+
+impl Containment<'_> {
+    /// Runs the callback `name`. The outer error is a refusal, and the inner one a panic.
+    fn callback<T>(
+        &self,
+        name: &str,
+        run: impl FnOnce() -> T,
+    ) -> Result<Result<T, String>, String> {
+        let Invocation {
+            vnode_id,
+            slots,
+            wall_ms,
+            ..
+        } = *self.invocation;
+        let attempt = Attempt::new(
+            vnode_id.service,
+            CodeKind::Callback,
+            name.as_bytes(),
+            slots.first.into(),
+        );
+        let result = self.aborts.guard(attempt, wall_ms, || catch_panic(run));
+        result.map_err(|refusal| {
+            format!("`{name}` is not called until `rkv service resume`: {refusal}")
+        })
+    }
+
+    /// Runs a command, and turns its panic or its refusal into an error reply.
+    fn command(&self, call: &PendingCall, run: impl FnOnce() -> Outcome) -> Outcome {
+        let run = || {
+            catch_panic(run).unwrap_or_else(|text| Outcome {
+                has_lost_writes: true,
+                ..Outcome::reply(rejected(text))
+            })
+        };
+        let name = match (&call.caller, &call.extras.id) {
+            (Caller::Timer(name), _) | (_, Some(CallId::Message(name))) => name,
+            _ => return run(),
+        };
+        let Invocation {
+            vnode_id, wall_ms, ..
+        } = *self.invocation;
+        let attempt = Attempt::new(
+            vnode_id.service,
+            CodeKind::Command,
+            name,
+            call.extras.revision,
+        );
+        let outcome = self.aborts.guard(attempt, wall_ms, run);
+        outcome.unwrap_or_else(|refusal| Outcome::reply(rejected(refusal)))
+    }
+}
+
 impl Job {
-    /// Calls the handler, and catches its panics.
+    /// Calls the handler, and contains its failures.
     pub(crate) fn run(
         mut self,
         source: &dyn EntrySource,
         counters: &ServiceCounters,
+        aborts: &AbortJournal,
     ) -> FinishedJob {
-        let vnode = &mut *self.vnode;
+        let (vnode, invocation) = (&mut *self.vnode, &self.invocation);
+        let contained = Containment { aborts, invocation };
         let mut deactivation_panic = None;
         if self.must_deactivate {
-            deactivation_panic = catch_panic(|| vnode.deactivate()).err();
+            deactivation_panic = contained
+                .callback("deactivate", || vnode.deactivate())
+                .flatten()
+                .err();
         }
         let mut activated = Ok(());
         if self.must_activate {
             counters.count_activation();
-            let result = catch_panic(|| vnode.activate(&self.invocation, source));
-            activated = result.and_then(|result| result.map_err(|error| error.to_string()));
+            let result = contained.callback("activate", || vnode.activate(invocation, source));
+            activated = result
+                .flatten()
+                .and_then(|result| result.map_err(|error| error.to_string()));
         }
         let result = match (activated, self.kind) {
             (Err(error), _) => {
                 JobResult::ActivationFailed(format!("failed to activate the handler: {error}"))
             }
             (_, JobKind::Nothing) => JobResult::Nothing,
-            (_, JobKind::Callback(callback)) => match catch_panic(|| callback.call(vnode)) {
-                Ok(()) => JobResult::Nothing,
-                Err(text) => JobResult::Panicked(text),
-            },
+            (_, JobKind::Callback(callback)) => {
+                let result = contained.callback(callback.name(), || callback.call(vnode));
+                result
+                    .flatten()
+                    .map_or_else(JobResult::Panicked, |()| JobResult::Nothing)
+            }
             (_, JobKind::HandoffStarting(to)) => {
-                JobResult::HandoffStarting(catch_panic(|| vnode.handoff_starting(&to)).flatten())
+                // A callback that cannot be called must not prevent changes of the membership.
+                let consent =
+                    contained.callback("handoff_starting", || vnode.handoff_starting(&to));
+                JobResult::HandoffStarting(consent.map_or(Ok(()), Result::flatten))
             }
             (_, JobKind::Coverage(page)) => {
                 let (to, page) = page.evaluate(vnode);
@@ -167,11 +267,7 @@ impl Job {
             }
             (_, JobKind::Command(call)) => {
                 let started = Instant::now();
-                let outcome = catch_panic(|| vnode.execute(&self.invocation, source, &call));
-                let outcome = outcome.unwrap_or_else(|text| Outcome {
-                    has_lost_writes: true,
-                    ..Outcome::reply(rejected(text))
-                });
+                let outcome = contained.command(&call, || vnode.execute(invocation, source, &call));
                 counters.count_command(&outcome, started.elapsed());
                 JobResult::Command(outcome)
             }

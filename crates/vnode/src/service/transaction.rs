@@ -10,6 +10,7 @@
 //! for every key that both wrote.
 
 mod actions;
+pub(crate) mod skipped;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -26,6 +27,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::service::partition_reader::{cursor_of, position, sorted_key, user_key};
 use crate::service::scheduled::Kind;
 use crate::settings::Limits;
+use skipped::Skipping;
 
 pub(crate) const MAX_KEY_BYTES: usize = 4 << 10;
 /// Limits on the writes of one command.
@@ -67,6 +69,11 @@ pub(crate) fn tombstone_of(entry: &[u8], node: &NodeName, wall_ms: u64) -> Bytes
     Version::after(time_of(entry), node, wall_ms).entry(false, &[])
 }
 
+/// Returns the entry with which `node` replaces the value of `entry`.
+pub(crate) fn rewritten(entry: &[u8], value: &[u8], node: &NodeName, wall_ms: u64) -> Bytes {
+    Version::after(time_of(entry), node, wall_ms).entry(true, value)
+}
+
 #[derive(Clone, Copy)]
 struct Version {
     time: u64,
@@ -99,6 +106,15 @@ pub trait EntrySource {
     fn page(&self, range: &PageRange) -> Result<EntryPage, HandlerError>;
     /// Fails if `service` cannot receive `command` as a message.
     fn check_message(&self, service: &str, command: &[u8]) -> Result<(), HandlerError>;
+    /// Returns the milliseconds since the [`Invocation`] was created.
+    fn elapsed_ms(&self) -> u64;
+}
+
+/// The numbers of timers and of messages that a command may add, or has added.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct ScheduleCounts {
+    pub(crate) timers: usize,
+    pub(crate) messages: usize,
 }
 
 /// The circumstances of one call of a handler.
@@ -107,13 +123,17 @@ pub struct Invocation {
     pub(crate) vnode_id: VnodeId,
     pub(crate) slots: Span,
     pub(crate) wall_ms: u64,
+    /// The Unix time as timers see it.
+    pub(crate) timer_wall_ms: u64,
+    /// The monotonic time.
+    pub(crate) now_ms: u64,
     /// Whether the peers contradict `wall_ms`, so that no timer may be set.
     pub(crate) is_clock_disputed: bool,
     pub(crate) is_fallback: bool,
     /// Differs from that of every other invocation.
     pub(crate) unique_id: u128,
-    /// The number of timers and messages that it may add, or why it may not use them.
-    pub(crate) schedule_capacity: Result<usize, &'static str>,
+    /// The timers and messages that it may add, or why it may not use them.
+    pub(crate) schedule_capacity: Result<ScheduleCounts, &'static str>,
     /// The permits for its futures, or why it may not start any.
     pub(crate) futures: Result<Limits, &'static str>,
     /// Set only by an injected bug.
@@ -126,8 +146,8 @@ pub(crate) struct Buffer {
     /// The new value of each store key. `None` deletes it.
     pub(crate) writes: BTreeMap<Bytes, Option<Bytes>>,
     write_bytes: usize,
-    /// The number of new timers and messages.
-    scheduled: usize,
+    /// The new timers and messages.
+    scheduled: ScheduleCounts,
     pub(crate) futures: Vec<BoxFuture>,
     pub(crate) deferred: Option<BoxFuture<Result<Bytes, HandlerError>>>,
 }
@@ -153,6 +173,7 @@ impl Buffer {
 pub(crate) struct Transaction<'a> {
     invocation: &'a Invocation,
     source: &'a dyn EntrySource,
+    pub(crate) skipped: Skipping<'a>,
     /// The last key that was read, and its entry. Most commands write that key next.
     last_read: RefCell<Option<(Bytes, Option<Bytes>)>>,
     pub(crate) buffer: Buffer,
@@ -167,6 +188,7 @@ impl<'a> Transaction<'a> {
         Transaction {
             invocation,
             source,
+            skipped: Skipping::Never,
             last_read: RefCell::default(),
             buffer: Buffer::default(),
             origin: invocation.unique_id,
@@ -248,7 +270,7 @@ impl RawEntries for Transaction<'_> {
     }
 
     fn unix_ms(&self) -> u64 {
-        self.invocation.wall_ms
+        (self.invocation.timer_wall_ms).saturating_add(self.source.elapsed_ms())
     }
 
     fn is_fallback(&self) -> bool {
@@ -260,8 +282,13 @@ impl RawEntries for Transaction<'_> {
     }
 
     fn write(&mut self, key: &[u8], value: Option<Bytes>) -> Result<(), HandlerError> {
+        self.skipped.check(key)?;
         self.has_written = true;
         self.buffer.write(self.store_key(key)?, value)
+    }
+
+    fn may_skip(&self, key: &Bytes, error: &HandlerError) -> bool {
+        self.skipped.skip(key, error)
     }
 
     fn perform(&mut self, call_key: &[u8], action: Action<'_>) -> Result<(), HandlerError> {

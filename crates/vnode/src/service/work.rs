@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use rkv_messages::handler::{BoxFuture, HandlerError};
 
-use super::job::{FinishedJob, Job};
+use super::failure::Failure;
+use super::job::{FinishedJob, Job, JobResult};
 use super::scheduled::Delivery;
 use crate::reply::ReplyTo;
 
@@ -28,5 +29,17 @@ pub enum Completion {
     /// A handler has returned.
     Job(Box<FinishedJob>),
     /// The delivery of the message under this store key has ended.
-    Delivery(Bytes, Result<(), String>),
+    Delivery(Bytes, Result<(), Failure>),
+}
+
+impl Completion {
+    /// Returns whether a command or a delivery has failed.
+    pub(crate) fn has_failed(&self) -> bool {
+        match self {
+            Completion::Job(job) => {
+                matches!(&job.result, JobResult::Command(outcome) if outcome.error().is_some())
+            }
+            Completion::Delivery(_, result) => result.is_err(),
+        }
+    }
 }

@@ -5,10 +5,11 @@ use std::task::{Context, Waker};
 
 use rkv_messages::handler::BoxFuture;
 use rkv_messages::message::{RequestId, Role, ServiceId, VnodeId};
-use rkv_messages::service::{CallExtras, CallScope, VnodeRequest};
-use rkv_ring::Slot;
+use rkv_messages::service::{CallScope, VnodeRequest};
+use rkv_ring::{Partition, Slot};
 
 use super::TestRing;
+use crate::Task;
 use crate::host::{Delivered, Route};
 use crate::service::scheduled::Delivery;
 
@@ -24,11 +25,47 @@ pub(super) struct Background {
     /// The deliveries in flight, each with its deadline.
     sent: BTreeMap<RequestId, (Delivered, u64)>,
     deliveries: u64,
+    /// The time that each job of these partitions' handlers takes.
+    job_ms: BTreeMap<Partition, u64>,
+    /// Those jobs, each with its start time.
+    slow_jobs: Vec<(Task, u64)>,
+}
+
+impl Background {
+    /// Keeps `task` if its handler is slow, and otherwise returns it.
+    pub(super) fn delay(&mut self, task: Task, now_ms: u64) -> Option<Task> {
+        if !self.job_ms.contains_key(&task.vnode_id().partition) {
+            return Some(task);
+        }
+        self.slow_jobs.push((task, now_ms));
+        None
+    }
 }
 
 impl TestRing {
+    /// Has each job of the handlers of `partition` wait for `job_ms` before it runs.
+    #[doc(hidden)]
+    pub fn slow_down_handlers(&self, partition: Partition, job_ms: u64) {
+        self.net.background.lock().job_ms.insert(partition, job_ms);
+    }
+
+    fn run_slow_jobs(&self) {
+        let background = || self.net.background.lock();
+        let jobs = std::mem::take(&mut background().slow_jobs);
+        for (task, since_ms) in jobs {
+            let job_ms = background().job_ms[&task.vnode_id().partition];
+            // The first step runs the job, and the second commits it and returns the next.
+            let waiting = match self.now_ms() - since_ms >= job_ms {
+                true => task.step().and_then(Task::step).zip(Some(self.now_ms())),
+                false => Some((task, since_ms)),
+            };
+            background().slow_jobs.extend(waiting);
+        }
+    }
+
     /// The lock is never held during a callback, which may add more work.
     pub(super) fn run_background(&self) {
+        self.run_slow_jobs();
         let background = || self.net.background.lock();
         let mut futures = std::mem::take(&mut background().futures);
         let context = &mut Context::from_waker(Waker::noop());
@@ -64,10 +101,7 @@ impl TestRing {
             return done(None);
         };
         let request = VnodeRequest::CallWith {
-            extras: CallExtras {
-                id: Some(delivery.id()),
-                is_sloppy: false,
-            },
+            extras: delivery.extras(),
             key: delivery.message.key,
             command: delivery.message.command,
             scope: CallScope::majority_of(self.ring.replicas),

@@ -25,6 +25,8 @@ pub enum ServiceScenario {
     Planned,
     /// The same, with the usual faults and with network partitions.
     Faults,
+    /// The first joins, and then one cut link between two members.
+    CutLink,
 }
 
 /// A known bug in the cursor of a coverage call.

@@ -277,12 +277,19 @@ impl Options {
         if seed % 2 == 1 {
             return with_faults;
         }
-        Options {
-            services: Some(ServiceScenario::Planned),
-            nodes: draws.pick("planned nodes", &[1, 2, 3, 3, 4, 4, 5]),
+        let cut_link = Options {
+            services: Some(ServiceScenario::CutLink),
             delete_grace_ms: RECEIPT_DELETE_GRACE_MS,
             disks_fail: false,
             ..with_faults
+        };
+        if draws.one_in("cut link", 5) {
+            return cut_link;
+        }
+        Options {
+            services: Some(ServiceScenario::Planned),
+            nodes: draws.pick("planned nodes", &[1, 2, 3, 3, 4, 4, 5]),
+            ..cut_link
         }
     }
 

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use rkv_kv::NodeCore;
 use rkv_messages::message::{ServiceId, VnodeId};
 use rkv_ring::{NodeName, Partition};
-use rkv_vnode::{Entries, Handler, HandlerError, HandlerService, Service};
+use rkv_vnode::{Entries, Handler, HandlerError, HandlerService, MemoryAbortFile, Service};
 
 use super::journal::{
     Access, Execution, ExecutionId, Observation, Operation, ServiceCommand, SharedJournal,
@@ -29,10 +29,15 @@ pub(crate) type NodeHandle = Arc<OnceLock<Weak<NodeCore>>>;
 type Cache = BTreeMap<Bytes, ExecutionId>;
 
 /// Returns the service for one boot of a node.
-pub(crate) fn service(journal: SharedJournal, node: NodeHandle) -> Arc<dyn Service> {
+pub(crate) fn service(
+    journal: SharedJournal,
+    node: NodeHandle,
+    abort_file: MemoryAbortFile,
+) -> Arc<dyn Service> {
     Arc::new(HandlerService::new(ID, NAME, move |partition| Counters {
         journal: journal.clone(),
         node: node.clone(),
+        abort_file: abort_file.clone(),
         partition,
         cache: None,
     }))
@@ -41,6 +46,7 @@ pub(crate) fn service(journal: SharedJournal, node: NodeHandle) -> Arc<dyn Servi
 struct Counters {
     journal: SharedJournal,
     node: NodeHandle,
+    abort_file: MemoryAbortFile,
     partition: Partition,
     /// All entries of the partition, while the handler is active.
     cache: Option<Cache>,
@@ -123,6 +129,10 @@ impl Counters {
                 let delay = Duration::from_millis(after_ms);
                 entries.schedule::<Self>(&name, delay, &ServiceCommand { call, operation })?;
             }
+            Operation::ScheduleAbort { after_ms } => {
+                let (delay, operation) = (Duration::from_millis(after_ms), Operation::Abort);
+                entries.schedule::<Self>("abort", delay, &ServiceCommand { call, operation })?;
+            }
             Operation::Cancel { name } => entries.cancel(&name)?,
             Operation::Send { to } => {
                 let operation = Operation::Receive { sender: id };
@@ -162,6 +172,11 @@ impl Handler for Counters {
         command: ServiceCommand,
     ) -> Result<String, HandlerError> {
         self.check_unlocked("handle_command");
+        if command.operation == Operation::Abort {
+            let abort = Observation::Abort(entries.node().clone(), self.abort_file.content());
+            self.journal.lock().unchecked.push(abort);
+            return Err(HandlerError::Busy("the process has aborted".to_owned()));
+        }
         self.check_cache(entries, &command.operation)?;
         if let Operation::Receive { sender } = command.operation {
             self.journal

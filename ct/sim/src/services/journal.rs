@@ -93,6 +93,12 @@ pub(crate) enum Operation {
     Fire {
         name: String,
     },
+    /// Sets a timer whose command is `Abort`.
+    ScheduleAbort {
+        after_ms: u64,
+    },
+    /// Aborts the process.
+    Abort,
     /// Sends a message to another counter.
     Send {
         to: String,
@@ -191,6 +197,8 @@ pub(crate) enum Observation {
     Executed(ExecutionId),
     /// The execution's reply, error or message has left its vnode, or its future has started.
     Output(ExecutionId),
+    /// A handler has aborted this node, whose abort journal had this content.
+    Abort(NodeName, Vec<u8>),
     /// A handler has detected the violation of an invariant.
     Violation(String),
 }

@@ -177,8 +177,13 @@ impl World {
         }
         let node_handle = NodeHandle::default();
         if self.options.services.is_some() {
-            let journal = &self.services.journal;
-            services.push(counters::service(journal.clone(), node_handle.clone()));
+            let (abort_file, journal) =
+                (self.services.aborts.file_of(node), &self.services.journal);
+            services.push(counters::service(
+                journal.clone(),
+                node_handle.clone(),
+                abort_file,
+            ));
             services.push(Arc::new(Sets(journal.clone())));
         }
         let host = Host::open(
@@ -191,6 +196,9 @@ impl World {
             beginning,
         )
         .expect("failed to open a simulated disk");
+        if self.options.services.is_some() {
+            self.services.aborts.open(node, &host);
+        }
         // No simulated slot is large enough for chunks of the production size.
         if let entries @ 1.. = (self.options.draws().below("chunks", 3) + node as u64) % 3 {
             host.use_small_chunks(entries as usize);

@@ -4,8 +4,10 @@
 //! - `tasks`: the steps of handlers, their stalls, and their futures
 //! - `planned_changes`: joins, leaves and resizes; `restarts`: graceful restarts
 //! - `partitions`: network partitions, in runs with faults
+//! - `aborts`: a timer that aborts its node, in some runs with faults
 //! - `verdict`: the checks after each step and at the end
 
+mod aborts;
 mod clients;
 mod partitions;
 mod planned_changes;
@@ -14,10 +16,11 @@ mod tasks;
 mod traffic;
 mod verdict;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rand::RngExt;
-use rkv_ring::{ClusterId, Ring};
+use rkv_ring::{ClusterId, NodeName, Ring};
 
 use super::{FAULTS_FROM_MS, SimEvent, World};
 use crate::check::services::late_timers::LateTimers;
@@ -51,6 +54,9 @@ pub(super) struct ServiceRun {
     stall_probe: Option<verdict::StallProbe>,
     /// The end time of the last random stall of a handler.
     stalled_until_ms: u64,
+    pub(super) aborts: aborts::Aborts,
+    /// The node that has last set each call's timer, and the time at which that is due.
+    due_times: BTreeMap<CallNumber, (NodeName, u64)>,
     late_timers: LateTimers,
     /// Whether one of those timers has outlasted the run.
     pub(super) has_late_timer: bool,

@@ -17,6 +17,10 @@ pub(crate) enum Command {
     Record(String),
     /// Creates this file, and blocks until it is deleted.
     Block(PathBuf),
+    /// Sets a timer whose command is `OverflowStack`.
+    ScheduleOverflow,
+    /// Aborts the process.
+    OverflowStack,
     /// Does nothing.
     Ping,
 }
@@ -24,6 +28,13 @@ pub(crate) enum Command {
 pub(crate) struct Recorder {
     /// Whether `Record` is busy, which keeps all timers and messages pending.
     pub(crate) is_busy: bool,
+}
+
+fn recurse(depth: u64) -> u64 {
+    match depth {
+        0 => 0,
+        _ => std::hint::black_box(recurse(depth - 1)),
+    }
 }
 
 impl Handler for Recorder {
@@ -63,6 +74,14 @@ impl Handler for Recorder {
                     std::thread::sleep(Duration::from_millis(50));
                 }
             }
+            Command::ScheduleOverflow => {
+                entries.schedule::<Self>(
+                    "overflow",
+                    Duration::from_millis(500),
+                    &Command::OverflowStack,
+                )?;
+            }
+            Command::OverflowStack => _ = recurse(u64::MAX),
             Command::Ping => {}
         }
         Ok(())

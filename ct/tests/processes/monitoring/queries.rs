@@ -185,6 +185,7 @@ pub(super) fn check_all(text: &str) -> Result<()> {
         ("rkv_service_executors", "service"),
         ("rkv_service_activations_total", "service"),
         ("rkv_service_scheduled_commands", "service"),
+        ("rkv_service_dead_letters", "service"),
         ("rkv_service_futures", "service"),
     ] {
         let declaration = format!("# TYPE {} ", name.trim_end_matches("_bucket"));

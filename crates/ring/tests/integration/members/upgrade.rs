@@ -4,7 +4,7 @@ use crate::members::network::{Network, name};
 use rkv_ring::cluster::{AdminRequest, Fault};
 use rkv_ring::{
     AdminError, Placement, WITH_CHANGE_LOG, WITH_FORMAT_2, WITH_LASTING_TTLS, WITH_QUORUM_LOG,
-    WITH_TIMESTAMP_ORDER, WITH_ZONE_PLACEMENT,
+    WITH_SERVICE_CONTROL, WITH_TIMESTAMP_ORDER, WITH_ZONE_PLACEMENT,
 };
 
 const NODES: [&str; 3] = ["a", "b", "c"];
@@ -83,4 +83,25 @@ fn timestamp_order_waits_for_all_members_and_an_operator() {
     assert!(!network.ring("c").writes_in_timestamp_order());
     network.answer("c", AdminRequest::Upgrade).unwrap();
     assert!(network.ring("c").writes_in_timestamp_order());
+}
+
+#[test]
+fn paused_service_needs_the_support_of_all_members_until_it_is_resumed() {
+    let request = |is_paused| AdminRequest::PauseService {
+        name: "bank".to_owned(),
+        is_paused,
+    };
+    let mut network = started();
+    (network.old, network.old_version) = ([name("b")].into(), WITH_TIMESTAMP_ORDER);
+    network.run(2_000);
+    let rejected = network.answer("c", request(true));
+    assert_eq!(rejected, Err(AdminError::TooOld { node: name("b") }));
+    network.old.clear();
+    network.run(2_000);
+    network.crash(&name("b"));
+    network.run(5_000);
+    network.answer("c", request(true)).unwrap();
+    assert_eq!(network.ring("c").version(), WITH_SERVICE_CONTROL);
+    network.answer("c", request(false)).unwrap();
+    assert_eq!(network.ring("c").version(), 1);
 }

@@ -30,7 +30,7 @@ impl Scenario {
         let ids = &mut Ids::new(ID, 0);
         let number = replications.start(&node.cx(), ID, replication, ids, &mut Vec::new());
         replications.written(number, None);
-        replications.count_local_writes(&node.view, |_| false);
+        replications.count_local_writes(&node.cx(), |_| false);
         let mut ids = Ids::new(ID, 0);
         let requests = [ids.fresh(), ids.fresh()];
         Scenario {
@@ -44,7 +44,7 @@ impl Scenario {
     fn reply(&mut self, index: usize, reply: &Answer) -> Missing {
         let id = self.requests[index];
         self.replications
-            .handle_reply(&self.node.view, id, reply)
+            .handle_reply(&self.node.cx(), id, reply)
             .unwrap()
     }
 
@@ -72,6 +72,21 @@ fn reply_waits_for_every_owner_until_it_is_down() {
     assert_eq!(scenario.tick().0, [(key(1), vec!["c".into()])].into());
     assert_eq!(scenario.result(), Some(Ok(())));
     assert!(scenario.replications.is_empty());
+}
+
+#[test]
+fn reply_waits_for_a_silent_owner_only_briefly_and_that_owner_gets_a_hint() {
+    let mut scenario = Scenario::start(1_000);
+    scenario.reply(0, &Answer::Stored);
+    scenario.node.now_ms += LATE_AFTER_MS - 1;
+    scenario.tick();
+    assert_eq!(scenario.result(), None);
+    scenario.node.now_ms += 1;
+    assert_eq!(scenario.tick().0, Missing::new());
+    assert_eq!(scenario.result(), Some(Ok(())));
+    scenario.node.now_ms += 1_000;
+    assert_eq!(scenario.tick().0, [(key(1), vec!["c".into()])].into());
+    assert_eq!(scenario.replications.bytes(), 0);
 }
 
 #[test]
@@ -135,7 +150,7 @@ fn replies_until_sloppy_call_succeeds(node: &Fixture, w: Option<u8>) -> Option<u
     let ids = &mut Ids::new(ID, 0);
     let number = replications.start(&node.cx(), ID, replication, ids, &mut Vec::new());
     replications.written(number, None);
-    replications.count_local_writes(&node.view, |_| false);
+    replications.count_local_writes(&node.cx(), |_| false);
     let (mut ids, mut replies) = (Ids::new(ID, 0), 0);
     loop {
         if let Some(((), result)) = gate.advance().outputs.pop() {
@@ -143,7 +158,7 @@ fn replies_until_sloppy_call_succeeds(node: &Fixture, w: Option<u8>) -> Option<u
             return Some(replies);
         }
         replications
-            .handle_reply(&node.view, ids.fresh(), &Answer::Stored)
+            .handle_reply(&node.cx(), ids.fresh(), &Answer::Stored)
             .unwrap();
         replies += 1;
     }

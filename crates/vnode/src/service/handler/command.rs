@@ -6,12 +6,14 @@ use bytes::Bytes;
 use rkv_messages::handler::{Entries, Handler, HandlerError, decode, encode};
 use rkv_messages::machine::{MAX_INLINE_BYTES, check_size};
 use rkv_messages::message::Answer;
-use rkv_messages::service::{ALREADY_APPLIED, CallId};
+use rkv_messages::service::ALREADY_APPLIED;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::reply::rejected;
 use crate::service::call::{Caller, CommandReply, Outcome, PendingCall};
+use crate::service::failure::HANDLER_FAILED;
 use crate::service::scheduled::receipt_key;
+use crate::service::transaction::skipped::{SkippedValues, Skipping};
 use crate::service::transaction::{
     Buffer, EntrySource, Invocation, MAX_KEY_BYTES, Transaction, reply_of,
 };
@@ -39,15 +41,26 @@ pub(super) fn call<H: Handler>(
 pub(super) fn execute(
     invocation: &Invocation,
     source: &dyn EntrySource,
+    skipped: &SkippedValues,
     call: &PendingCall,
     handler: CallHandler<'_>,
 ) -> Outcome {
     let mut transaction = Transaction::new(invocation, source);
+    transaction.skipped = Skipping::After(skipped);
     let outcome = try_execute(invocation, &mut transaction, call, handler);
     outcome.unwrap_or_else(|error| Outcome {
         has_lost_writes: transaction.has_written,
-        ..Outcome::reply(rejected(error.to_string()))
+        ..Outcome::reply(rejected(error_text(call, &error)))
     })
+}
+
+/// Returns the text of a command's error. That of a timer or message tells whether it is to blame.
+fn error_text(call: &PendingCall, error: &HandlerError) -> String {
+    match error {
+        HandlerError::Busy(_) | HandlerError::Storage(_) => error.to_string(),
+        _ if call.is_scheduled() => format!("{HANDLER_FAILED}{error}"),
+        _ => error.to_string(),
+    }
 }
 
 fn try_execute(
@@ -56,8 +69,7 @@ fn try_execute(
     call: &PendingCall,
     handler: CallHandler<'_>,
 ) -> Result<Outcome, HandlerError> {
-    let has_client = matches!(call.caller, Caller::Request(_))
-        && !matches!(call.extras.id, Some(CallId::Message(_)));
+    let has_client = !call.is_scheduled();
     let id = call.extras.id.as_ref();
     let receipt = id.map(|id| receipt_key(invocation.vnode_id.service, &call.key, id));
     if let Some(receipt) = receipt.as_ref().filter(|_| !invocation.ignores_receipts) {
@@ -82,6 +94,7 @@ fn try_execute(
         transaction.origin = xxh3_128(&[&key[..], &timer].concat());
     }
 
+    transaction.skipped.check(&call.key)?;
     let mut outcome = Outcome::reply(Answer::Custom(Bytes::new()));
     let mut kept_reply = Bytes::new();
     match (handler(transaction), transaction.buffer.deferred.take()) {

@@ -1,11 +1,11 @@
 //! Buffers the timers, messages and futures of one command.
 
 use bytes::Bytes;
-use rkv_messages::handler::{Action, BoxFuture, HandlerError};
+use rkv_messages::handler::{Action, BoxFuture, HandlerError, RawEntries};
 use rkv_messages::machine::check_size;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{Buffer, MAX_KEY_BYTES, Transaction};
+use super::{Buffer, MAX_KEY_BYTES, ScheduleCounts, Transaction};
 use crate::service::scheduled::{ScheduledCommand, message_key, timer_key};
 
 impl Transaction<'_> {
@@ -26,7 +26,8 @@ impl Transaction<'_> {
                     return Err(HandlerError::Busy(reason.to_owned()));
                 }
                 if self.value(&store_key)?.is_none() {
-                    self.reserve_scheduled()?;
+                    let capacity = self.schedule_capacity()?;
+                    reserve(&mut self.buffer.scheduled.timers, capacity.timers)?;
                 }
                 let timer = ScheduledCommand {
                     service: String::new(),
@@ -35,7 +36,7 @@ impl Transaction<'_> {
                 };
                 // The clock is rounded down, and a timer must not run early.
                 let delay_ms = u64::try_from(delay.as_millis() + 1).unwrap_or(u64::MAX);
-                let due_ms = self.invocation.wall_ms.saturating_add(delay_ms);
+                let due_ms = self.unix_ms().saturating_add(delay_ms);
                 self.buffer.write(store_key, Some(timer.to_value(due_ms)))?;
             }
             Action::Cancel { name } => {
@@ -75,7 +76,8 @@ impl Transaction<'_> {
     }
 
     fn send(&mut self, call_key: &[u8], message: &ScheduledCommand) -> Result<(), HandlerError> {
-        self.reserve_scheduled()?;
+        let capacity = self.schedule_capacity()?;
+        reserve(&mut self.buffer.scheduled.messages, capacity.messages)?;
         check_size("the message's key", message.key.len(), MAX_KEY_BYTES)
             .map_err(HandlerError::TooLarge)?;
         if message.key.is_empty() {
@@ -85,25 +87,17 @@ impl Transaction<'_> {
             .check_message(&message.service, &message.command)?;
         let value = message.to_value(0);
         // A second execution of the call may send other messages, which must not be ignored.
-        let content = xxh3_64_with_seed(&value, self.buffer.scheduled as u64);
+        let ScheduleCounts { timers, messages } = self.buffer.scheduled;
+        let content = xxh3_64_with_seed(&value, (timers + messages) as u64);
         let id = [&self.origin.to_be_bytes()[..], &content.to_be_bytes()].concat();
         let store_key = message_key(self.invocation.vnode_id.service, call_key, &id);
         self.buffer.write(store_key, Some(value))
     }
 
-    fn schedule_capacity(&self) -> Result<usize, HandlerError> {
+    fn schedule_capacity(&self) -> Result<ScheduleCounts, HandlerError> {
         self.invocation.schedule_capacity.map_err(|reason| {
             HandlerError::Unsupported(format!("cannot use timers or messages: {reason}"))
         })
-    }
-
-    fn reserve_scheduled(&mut self) -> Result<(), HandlerError> {
-        if self.buffer.scheduled >= self.schedule_capacity()? {
-            let reason = "the partition has too many timers and messages";
-            return Err(HandlerError::Busy(reason.to_owned()));
-        }
-        self.buffer.scheduled += 1;
-        Ok(())
     }
 
     fn with_permit<T: 'static>(&self, future: BoxFuture<T>) -> Result<BoxFuture<T>, HandlerError> {
@@ -119,4 +113,15 @@ impl Transaction<'_> {
             future.await
         }))
     }
+}
+
+/// Counts one more timer or message, unless `count` has reached `capacity`.
+fn reserve(count: &mut usize, capacity: usize) -> Result<(), HandlerError> {
+    if *count >= capacity {
+        let reason =
+            "the partition has too many timers and messages, or the node has no memory for more";
+        return Err(HandlerError::Busy(reason.to_owned()));
+    }
+    *count += 1;
+    Ok(())
 }

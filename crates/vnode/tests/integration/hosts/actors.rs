@@ -1,5 +1,12 @@
 //! Tests the executor, the output gate, activation, timers, messages, receipts and futures.
 
+mod cut_link;
+mod dead_letters;
+mod deployments;
+mod flow_control;
+mod memory;
+mod operator;
+
 use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +15,7 @@ use rkv_messages::message::{Answer, Message, RequestId, Role, ServiceId, VnodeId
 use rkv_messages::service::{
     ALREADY_APPLIED, CallExtras, CallId, CallScope, VnodeRequest, pack, unpack,
 };
-use rkv_ring::{NodeName, Ring, Slot};
+use rkv_ring::{NodeName, Partition, Ring, Slot};
 use rkv_storage::DiskFault;
 use rkv_vnode::router::Route;
 use rkv_vnode::test_ring::{InFlightMessage, SETTINGS, Services, TestRing};
@@ -22,6 +29,10 @@ const KEY: &str = "k";
 
 thread_local! {
     static IS_BROKEN: Cell<bool> = const { Cell::new(false) };
+    /// Whether the nodes that start from now on run the service.
+    static IS_DEPLOYED: Cell<bool> = const { Cell::new(true) };
+    /// Called by [`Op::Abort`].
+    static ON_ABORT: Cell<fn(&NodeName)> = const { Cell::new(|_| ()) };
     static FUTURES_RUN: Cell<u32> = const { Cell::new(0) };
 }
 
@@ -29,6 +40,12 @@ thread_local! {
 enum Op {
     Add(u64),
     Schedule(u64, Vec<Op>),
+    /// Sets this many timers for the next day.
+    ScheduleMany(String, u32),
+    /// Makes its command large.
+    Padding(bytes::Bytes),
+    /// Stands for an abort of the process, which the test completes.
+    Abort,
     Cancel,
     Send(String, Vec<Op>),
     /// Sends a command of another handler to this service.
@@ -87,6 +104,15 @@ impl Handler for Counters {
                 Schedule(ms, ops) => {
                     entries.schedule::<Self>("t", Duration::from_millis(ms), &ops)?
                 }
+                ScheduleMany(prefix, count) => (0..count).try_for_each(|number| {
+                    let name = format!("{prefix}/{number}");
+                    entries.schedule::<Self>(&name, Duration::from_secs(86_400), &vec![])
+                })?,
+                Padding(_) => {}
+                Abort => {
+                    ON_ABORT.get()(entries.node());
+                    return Err(HandlerError::Busy("aborted".to_owned()));
+                }
                 Cancel => entries.cancel("t")?,
                 Send(to, ops) => entries.send::<Self>("counters", to, &ops)?,
                 Misaddress(service) => entries.send::<Other>(&service, KEY, &true)?,
@@ -144,6 +170,7 @@ fn decoded(reply: Answer) -> Result<u64, String> {
 const SLOPPY: CallExtras = CallExtras {
     id: None,
     is_sloppy: true,
+    revision: 0,
 };
 
 impl Cluster {
@@ -153,9 +180,15 @@ impl Cluster {
 
     fn with_fault(nodes: &[&str], fault: Fault) -> Cluster {
         let services = || -> Services {
-            vec![Arc::new(HandlerService::new(COUNTERS, "counters", |_| {
-                Counters::default()
-            }))]
+            let service = HandlerService::new(COUNTERS, "counters", |_| Counters::default());
+            match IS_DEPLOYED.get() {
+                true => vec![Arc::new(service)],
+                false => vec![Arc::new(HandlerService::new(
+                    ServiceId(10),
+                    "other",
+                    |_| Other,
+                ))],
+            }
         };
         let mut ring = TestRing::found("a", 3, Settings { fault, ..SETTINGS }, services);
         nodes.iter().for_each(|node| ring.join(node));
@@ -190,6 +223,11 @@ impl Cluster {
 
     /// Starts a call on an owner. Returns its ID, or its reply if that is immediate.
     fn begin(&self, owner: usize, ops: &[Op]) -> Result<RequestId, Answer> {
+        self.send(owner, &request(KEY, ops, CallExtras::default()))
+    }
+
+    /// Like [`Cluster::begin`], for any request to the partition of [`KEY`].
+    fn send(&self, owner: usize, request: &VnodeRequest) -> Result<RequestId, Answer> {
         let id = RequestId(self.requests.replace(self.requests.get() + 1));
         let route = Route {
             id,
@@ -199,7 +237,7 @@ impl Cluster {
             role: Role::Owner,
             within_ms: 2_000,
         };
-        let (command, body) = request(KEY, ops, CallExtras::default()).to_command();
+        let (command, body) = request.to_command();
         let host = self.ring.host(self.owners[owner].as_str());
         host.ask_here(route, command, body)
             .map_or(Ok(id), |(reply, _)| Err(reply))
@@ -245,6 +283,26 @@ impl Cluster {
             self.ring.host(node.as_str()).set_liveness(owner, is_up);
             self.ring.host(owner.as_str()).set_liveness(node, is_up);
         }
+    }
+
+    fn partition_of(&self, key: &str) -> Partition {
+        self.ring.ring.partition_of(Slot::of(key.as_bytes()))
+    }
+
+    /// Returns a key that shares its partition with none of `keys`.
+    fn key_apart_from(&self, keys: &[&str]) -> String {
+        let is_apart = |key: &String| {
+            keys.iter()
+                .all(|other| self.partition_of(other) != self.partition_of(key))
+        };
+        (0..)
+            .map(|number| format!("key{number}"))
+            .find(is_apart)
+            .unwrap()
+    }
+
+    fn call_key(&mut self, key: &str, ops: &[Op]) -> Result<u64, String> {
+        self.call_with(key, ops, CallExtras::default())
     }
 
     fn alarms(&self) -> Vec<String> {
@@ -308,17 +366,14 @@ fn successor_executes_only_after_the_batches_of_a_stopping_executor() {
 }
 
 #[test]
-fn suspicion_by_one_owner_creates_a_second_executor_only_if_it_lasts() {
+fn suspicion_by_one_owner_creates_no_second_executor() {
     let cluster = Cluster::three();
     let second = cluster.ring.host(cluster.owners[1].as_str());
     second.set_liveness(&cluster.owners[0], false);
-    cluster.ring.pass(2_900);
-    assert_eq!(cluster.executors(), [true, false, false]);
-    cluster.ring.pass(1_500);
-    assert_eq!(cluster.executors(), [true, true, false]);
-    second.set_liveness(&cluster.owners[0], true);
-    cluster.ring.pass(1_500);
-    assert_eq!(cluster.executors(), [true, false, false]);
+    for _ in 0..100 {
+        cluster.ring.pass(100);
+        assert_eq!(cluster.executors(), [true, false, false]);
+    }
 }
 
 #[test]
@@ -331,11 +386,15 @@ fn second_executor_resigns_only_if_it_asks_the_owner_that_it_skipped() {
         let cluster = Cluster::with_fault(&["a", "b", "c"], fault);
         assert_eq!(cluster.executors(), [true, false, false], "{fault:?}");
         // The first owner notices nothing, so it has no reason to claim again.
-        let second = cluster.ring.host(cluster.owners[1].as_str());
-        second.set_liveness(&cluster.owners[0], false);
+        let others = [1, 2].map(|owner| cluster.ring.host(cluster.owners[owner].as_str()));
+        others
+            .iter()
+            .for_each(|host| host.set_liveness(&cluster.owners[0], false));
         cluster.ring.pass(5_000);
         assert_eq!(cluster.executors(), [true, true, false], "{fault:?}");
-        second.set_liveness(&cluster.owners[0], true);
+        others
+            .iter()
+            .for_each(|host| host.set_liveness(&cluster.owners[0], true));
         cluster.ring.pass(10_000);
         assert_eq!(cluster.executors(), executors, "{fault:?}");
     }
@@ -437,7 +496,7 @@ fn repeated_request_returns_its_first_reply() {
             ops,
             CallExtras {
                 id,
-                is_sloppy: false,
+                ..CallExtras::default()
             },
         )
     };

@@ -379,6 +379,7 @@ fn source_and_target_of_a_handoff_count_as_one_replica() {
         extras: CallExtras {
             id: None,
             is_sloppy: true,
+            revision: 0,
         },
     };
     send(&ring, &source, &tag, &call);

@@ -15,7 +15,7 @@ use crate::services::counters::SHARED_TIMER;
 use crate::services::journal::{
     CallNumber, CallOutcome, ClientCall, ExecutionId, Operation, ServiceCommand,
 };
-use crate::world::{SimEvent, World};
+use crate::world::{FAULTS_FROM_MS, SimEvent, World};
 
 /// The keys of the counters and sets. Each is also the hash tag of unique keys.
 pub(super) const KEYS: [&str; 4] = ["{a}", "{b}", "{c}", "{d}"];
@@ -78,8 +78,19 @@ impl World {
                     w: [None, Some(2), Some(3)][self.rng.random_range(0..3)],
                 }
             }
+            22 if self.may_arm_abort() => {
+                self.services.aborts.is_armed = true;
+                Operation::ScheduleAbort { after_ms }
+            }
             _ => Operation::Increment,
         }
+    }
+
+    fn may_arm_abort(&self) -> bool {
+        !self.services.aborts.is_armed
+            && !self.options.is_planned_only()
+            && self.now() >= FAULTS_FROM_MS
+            && self.options.draws().one_in("aborting timer", 4)
     }
 
     /// Records a call and makes its first attempt.
@@ -159,6 +170,7 @@ impl World {
             id: (operation == Operation::IncrementOnce)
                 .then_some(CallId::Request(number.0 as u128)),
             is_sloppy: operation.is_sloppy(),
+            revision: 0,
         };
         let service = operation.service();
         let command = pack(&ServiceCommand {

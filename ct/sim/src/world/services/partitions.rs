@@ -1,11 +1,14 @@
 //! Cuts one or two nodes off. The nemesis cuts single links, which rarely leaves an executor without
-//! its majority, or a key without any owner.
+//! its majority, or a key without any owner. Other runs have one cut link as their only fault.
 
 use std::ops::Range;
 
 use rand::RngExt;
+use rand::seq::SliceRandom;
+use rkv_ring::Ring;
 
 use super::ServiceEvent;
+use crate::check::converges;
 use crate::links::Port;
 use crate::world::{SimEvent, World};
 
@@ -28,6 +31,32 @@ impl World {
         }
         let after = self.rng.random_range(DURATION_MS);
         self.push(after, SimEvent::Service(ServiceEvent::PartitionEnds));
+    }
+
+    /// Once the joins are complete, cuts the link between two members until the run heals.
+    pub(super) fn cut_one_link(&mut self, ring: &Ring) {
+        let is_cut = self.links.cuts().next().is_some();
+        if self.healed
+            || is_cut
+            || !ring.moves.is_empty()
+            || converges::settled(&self.nodes).is_err()
+        {
+            return;
+        }
+        let mut members = self.serving_members();
+        members.shuffle(&mut self.rng);
+        let [one, other, ..] = members[..] else {
+            return;
+        };
+        self.count("single link cut");
+        // With its gossip intact, the link is merely silent.
+        let ports = if self.rng.random_bool(0.5) {
+            Port::ALL
+        } else {
+            &[Port::Peer]
+        };
+        self.cut_one_way(one, other, ports);
+        self.cut_one_way(other, one, ports);
     }
 
     pub(super) fn end_partition(&mut self) {

@@ -7,6 +7,7 @@ use rkv_ring::cluster::AdminRequest;
 use rkv_ring::{PartitionCount, Ring, Status};
 
 use super::ServiceEvent;
+use crate::ServiceScenario;
 use crate::world::{SimEvent, World};
 
 const REQUEST_INTERVAL_MS: u64 = 200;
@@ -35,7 +36,11 @@ impl World {
 
     /// Returns the smallest size of the cluster. Below three nodes, one power cut can lose data.
     fn min_members(&self) -> usize {
-        if self.options.is_planned_only() { 1 } else { 3 }
+        if self.options.services == Some(ServiceScenario::Planned) {
+            1
+        } else {
+            3
+        }
     }
 
     /// Stages or commits the current change, or begins the next one.
@@ -99,6 +104,9 @@ impl World {
     }
 
     fn begin_planned_change(&mut self, ring: &Ring) {
+        if self.options.services == Some(ServiceScenario::CutLink) {
+            return self.cut_one_link(ring);
+        }
         let awaits_handoffs = !ring.moves.is_empty() && !self.rng.random_ratio(1, OVERLAP_ONE_IN);
         if self.healed || awaits_handoffs || self.services.restart.is_some() || !self.all_run() {
             return;

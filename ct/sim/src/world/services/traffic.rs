@@ -21,13 +21,18 @@ fn call_of(message: &Message) -> Option<(Bytes, CallExtras)> {
     };
     match command {
         Command::Custom(command) => Some((command.clone(), CallExtras::default())),
-        _ if VnodeRequest::is_carried_by(command) => match unpack(body)? {
-            VnodeRequest::Call { command, .. } => Some((command, CallExtras::default())),
-            VnodeRequest::CallWith {
-                command, extras, ..
-            } => Some((command, extras)),
-            _ => None,
-        },
+        _ if VnodeRequest::is_carried_by(command) => call_in(unpack(body)?),
+        _ => None,
+    }
+}
+
+fn call_in(request: VnodeRequest) -> Option<(Bytes, CallExtras)> {
+    match request {
+        VnodeRequest::Call { command, .. } => Some((command, CallExtras::default())),
+        VnodeRequest::CallWith {
+            command, extras, ..
+        } => Some((command, extras)),
+        VnodeRequest::Relay { request, .. } => call_in(*request),
         _ => None,
     }
 }

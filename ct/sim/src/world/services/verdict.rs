@@ -1,14 +1,15 @@
 //! Applies the checks of services after each step, and ends the run.
 //!
 //! Once the final state is correct, one partition's handler stalls on all nodes. Calls of the other
-//! partitions and of the other service must still succeed (invariant 55).
+//! partitions and of the other service must still succeed, and so must a message that follows one to
+//! the stalled partition (invariant 55).
 
 use rkv_messages::message::VnodeId;
 use rkv_ring::Slot;
 
 use super::clients::{KEYS, MAX_TIMER_MS};
 use crate::check::converges;
-use crate::check::services::{at_least_once, exactly_once, executors, replicas};
+use crate::check::services::{at_least_once, exactly_once, executors, indexes, replicas};
 use crate::node::WALL_START_MS;
 use crate::services::counters;
 use crate::services::journal::{CallNumber, ExecutionId, Journal, Observation, Operation};
@@ -21,6 +22,8 @@ const PROBE_TIMEOUT_MS: u64 = 1_000;
 pub(super) struct StallProbe {
     pub(super) stalled: VnodeId,
     calls: Vec<CallNumber>,
+    /// The call whose message must be received.
+    sender: Option<CallNumber>,
     until_ms: u64,
 }
 
@@ -32,8 +35,10 @@ impl World {
         self.services.late_timers.observe(&self.nodes, wall_ms);
         let journal = self.services.journal.clone();
         let mut journal = journal.lock();
+        let mut aborts = Vec::new();
         for observation in std::mem::take(&mut journal.unchecked) {
             match observation {
+                Observation::Abort(node, content) => aborts.push((node, content)),
                 Observation::Violation(why) => return Err(why),
                 Observation::Executed(id) => self.check_execution(&journal, id)?,
                 Observation::Output(_) if self.observer.is_excused() => {}
@@ -45,6 +50,10 @@ impl World {
                         .check(&self.nodes, &rings, &journal, id)?;
                 }
             }
+        }
+        drop(journal);
+        for (node, content) in aborts {
+            self.abort(&node, content)?;
         }
         self.observer.broken().map_or(Ok(()), Err)
     }
@@ -58,9 +67,25 @@ impl World {
             let (call, wall_ms) = (execution.command.call, WALL_START_MS + self.now());
             let late_timers = &mut self.services.late_timers;
             late_timers.record_timer(&execution.node, call, wall_ms, *after_ms);
+            let due = (execution.node.clone(), self.now() + after_ms);
+            self.services.due_times.insert(call, due);
         }
         if !self.options.is_planned_only() {
             return Ok(());
+        }
+        // Another node's clock may be ahead, and healing steps all clocks.
+        if let (Operation::Fire { .. }, Some((node, due_ms))) = (
+            operation,
+            self.services.due_times.get(&execution.command.call),
+        ) && *node == execution.node
+            && !self.healed
+            && self.now() < *due_ms
+        {
+            let early_ms = due_ms - self.now();
+            return Err(format!(
+                "60 timers: {} is {early_ms} ms early",
+                journal.describe(id)
+            ));
         }
         executors::at_most_one(
             &self.nodes,
@@ -100,6 +125,7 @@ impl World {
             .and_then(|()| replicas::converged(&self.nodes, &ring));
         let entries = entries.map_err(|why| format!("10 converges: {why}"))?;
         executors::exactly_one(&self.nodes, &ring)?;
+        indexes::check(&self.nodes, &entries)?;
         let journal = self.services.journal.lock();
         if !self.observer.is_excused() {
             let due_by_ms =
@@ -149,10 +175,19 @@ impl World {
                 calls.push(self.begin_call(key, Operation::Increment));
             }
         }
+        let healthy = KEYS
+            .into_iter()
+            .find(|key| partition_of(key) != stalled.partition);
+        let sender = healthy.map(|key| {
+            let [blocked, healthy] = [KEYS[0], key].map(|to| Operation::Send { to: to.to_owned() });
+            self.begin_call(key, blocked);
+            self.begin_call(key, healthy)
+        });
         let until_ms = self.now() + PROBE_TIMEOUT_MS;
         self.services.stall_probe = Some(StallProbe {
             stalled,
             calls,
+            sender,
             until_ms,
         });
     }
@@ -160,7 +195,18 @@ impl World {
     fn check_stall_probe(&self, probe: &StallProbe) -> Result<bool, String> {
         let journal = self.services.journal.lock();
         let mut calls = probe.calls.iter().map(|number| &journal.calls[number.0]);
-        match calls.find(|call| !call.is_acknowledged()) {
+        let is_received = |sender: &CallNumber| {
+            let mut commands = journal
+                .executions
+                .iter()
+                .rev()
+                .map(|execution| &execution.command);
+            commands
+                .any(|it| it.call == *sender && matches!(it.operation, Operation::Receive { .. }))
+        };
+        let unreceived = || probe.sender.filter(|sender| !is_received(sender));
+        let pending = calls.find(|call| !call.is_acknowledged());
+        match pending.or_else(|| unreceived().map(|sender| &journal.calls[sender.0])) {
             Some(call) if self.now() > probe.until_ms => Err(format!(
                 "55 isolation: {call:?} does not succeed beside a stalled handler"
             )),

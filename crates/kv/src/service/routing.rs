@@ -1,0 +1,143 @@
+//! Chooses the node that gets the next attempt of a call.
+//!
+//! A *round* tries each live owner in turn. If all are busy, the executor may be one that this node
+//! cannot reach. A busy owner is then asked to relay the call to each of those.
+
+use rkv_messages::message::Role;
+use rkv_ring::{NodeName, Preflist};
+
+/// The recipient of one attempt.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Attempt {
+    Direct(NodeName, Role),
+    Relayed { via: NodeName, to: NodeName },
+}
+
+/// The nodes that a call may use.
+pub(super) struct Candidates<'a> {
+    pub(super) me: &'a NodeName,
+    pub(super) preflist: &'a Preflist,
+    /// The number of leading replica positions.
+    pub(super) n: usize,
+    /// Returns whether a node runs the service, and the call allows it.
+    pub(super) is_eligible: &'a dyn Fn(&NodeName) -> bool,
+    pub(super) may_use_fallback: bool,
+    pub(super) needs_executor: bool,
+}
+
+/// The failed attempts of the current round.
+#[derive(Debug, Default)]
+pub(super) struct Round {
+    /// The nodes that have replied that they are busy.
+    busy: Vec<NodeName>,
+    /// The nodes to which the call could not be sent.
+    unsent: Vec<NodeName>,
+    /// The owners to which it was to be relayed.
+    relayed: Vec<NodeName>,
+}
+
+impl Round {
+    /// Returns the next attempt, or `None` at the end of the round.
+    pub(super) fn next(&self, candidates: &Candidates<'_>) -> Option<Attempt> {
+        let Candidates {
+            me,
+            preflist,
+            is_eligible,
+            ..
+        } = *candidates;
+        let is_untried =
+            |node: &&NodeName| !self.busy.contains(node) && !self.unsent.contains(node);
+        let owners = preflist.places.iter().take(candidates.n);
+        let mut owners = owners.filter(|owner| is_eligible(&owner.node));
+        let mut live = owners
+            .clone()
+            .filter(|owner| owner.up)
+            .map(|owner| &owner.node)
+            .peekable();
+        if live.peek().is_none() && candidates.may_use_fallback {
+            let first = preflist.fallbacks.iter().find(|node| is_eligible(node));
+            return Some(Attempt::Direct(
+                first.filter(is_untried)?.clone(),
+                Role::Fallback,
+            ));
+        }
+        if let Some(owner) = live.find(is_untried) {
+            return Some(Attempt::Direct(owner.clone(), Role::Owner));
+        }
+        let via = self
+            .busy
+            .iter()
+            .find(|node| *node != me && candidates.needs_executor)?;
+        let to = owners.find(|owner| {
+            (!owner.up || self.unsent.contains(&owner.node)) && !self.relayed.contains(&owner.node)
+        })?;
+        Some(Attempt::Relayed {
+            via: via.clone(),
+            to: to.node.clone(),
+        })
+    }
+
+    /// Records that `attempt` has executed nothing. `was_sent` is whether it has left this node.
+    pub(super) fn record(&mut self, attempt: Attempt, was_sent: bool) {
+        match attempt {
+            Attempt::Direct(node, _) if was_sent => self.busy.push(node),
+            Attempt::Direct(node, _) => self.unsent.push(node),
+            Attempt::Relayed { to, .. } => self.relayed.push(to),
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.busy.is_empty() && self.unsent.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use rkv_ring::Partition;
+    use rkv_vnode::View;
+
+    use super::*;
+    use crate::test_node::ring_of_three;
+
+    /// Returns the attempts of a round on `b`, in which every reachable owner is busy.
+    fn attempts(is_a_up: bool, needs_executor: bool) -> Vec<Attempt> {
+        let mut ring = ring_of_three();
+        ring.rows.fill(["a", "b", "c"].map(Into::into).to_vec());
+        let view = View::new("b".into(), Arc::new(ring)).with_node(&"a".into(), is_a_up);
+        let candidates = Candidates {
+            me: view.me(),
+            preflist: view.preflist(Partition(0)),
+            n: 3,
+            is_eligible: &|_| true,
+            may_use_fallback: false,
+            needs_executor,
+        };
+        let mut round = Round::default();
+        let attempt = || {
+            let attempt = round.next(&candidates)?;
+            round.record(
+                attempt.clone(),
+                attempt != Attempt::Direct("a".into(), Role::Owner),
+            );
+            Some(attempt)
+        };
+        std::iter::from_fn(attempt).collect()
+    }
+
+    #[test]
+    fn call_is_relayed_to_an_unreachable_owner_once_the_others_are_busy() {
+        let [a, b, c] = ["a", "b", "c"].map(|node| Attempt::Direct(node.into(), Role::Owner));
+        let relayed = Attempt::Relayed {
+            via: "c".into(),
+            to: "a".into(),
+        };
+        assert_eq!(
+            attempts(true, true),
+            [a, b.clone(), c.clone(), relayed.clone()]
+        );
+        assert_eq!(attempts(false, true), [b.clone(), c.clone(), relayed]);
+        assert_eq!(attempts(false, false), [b, c]);
+    }
+}
