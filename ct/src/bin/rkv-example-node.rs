@@ -48,6 +48,7 @@ fn main() -> ExitCode {
     let node = rkv_node::Node::default();
     let node = match path.rsplit('/').next() {
         Some("counters") => counters::program(),
+        Some("upgraded-counters") => counters::upgraded_program(),
         Some("actors") => counters::program().vnodes("recorder", |_| Recorder { is_busy: false }),
         Some("busy-actors") => {
             counters::program().vnodes("recorder", |_| Recorder { is_busy: true })

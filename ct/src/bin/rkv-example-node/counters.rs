@@ -1,10 +1,11 @@
-//! A program with two counters: a handler and a merging machine.
+//! Programs with counters: a handler, a merging machine, and a handler with timers and messages.
 //!
 //! `scripts/upgrade --services` also builds this file as the `main` of the latest release, so it
 //! must use only released API.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use rkv_node::{Cx, Entries, Handler, HandlerError, Machine, Merging, Node};
 
@@ -29,6 +30,48 @@ impl Handler for Counter {
             entries.put(key, &count)?;
         }
         Ok(count)
+    }
+}
+
+/// The key in which [`LateCounter`] sums its increments.
+pub(crate) const TOTAL: &str = "total";
+
+#[derive(serde::Serialize, serde::Deserialize)]
+pub(crate) enum LateCommand {
+    /// Increments the key's count, and sets a timer for `Forward`.
+    Increment,
+    /// Sends `Add(1)` to [`TOTAL`].
+    Forward,
+    Add(u64),
+}
+
+/// Counts for each key, and three seconds later in the total. Returns the key's count.
+pub(crate) struct LateCounter;
+
+impl Handler for LateCounter {
+    type Value = u64;
+    type Command = LateCommand;
+    type Reply = u64;
+    type Query = ();
+    type Item = ();
+
+    fn handle_command(
+        &mut self,
+        entries: &mut Entries<'_, u64>,
+        command: LateCommand,
+    ) -> Result<u64, HandlerError> {
+        match command {
+            LateCommand::Increment => {
+                let count = Counter.handle_command(entries, 1)?;
+                let delay = Duration::from_secs(3);
+                entries.schedule::<Self>(count.to_string(), delay, &LateCommand::Forward)?;
+                Ok(count)
+            }
+            LateCommand::Forward => entries
+                .send::<Self>("late", TOTAL, &LateCommand::Add(1))
+                .map(|()| 0),
+            LateCommand::Add(amount) => Counter.handle_command(entries, amount),
+        }
     }
 }
 
@@ -66,7 +109,11 @@ pub(crate) fn program() -> Node {
         .merging::<MergingCounter>("merging")
 }
 
+pub(crate) fn upgraded_program() -> Node {
+    program().vnodes("late", |_| LateCounter)
+}
+
 #[allow(dead_code, reason = "only the build of a release uses it")]
 fn main() -> ExitCode {
-    program().main()
+    upgraded_program().main()
 }

@@ -1,20 +1,20 @@
-//! A released program with a handler and a merging machine runs beside this version's build of it.
+//! A released program with handlers and a merging machine runs beside this version's build of it.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use anyhow::{Context, Result, ensure};
-use rkv_client::Client;
+use rkv_client::{CallOptions, Client};
 use rkv_ct::processes::{DEFAULT_TIMEOUT, NodeOptions, Processes, eventually};
 use tokio::runtime::Runtime;
 
 use super::OLD;
-use crate::actors::counters::{Counter, MergingCounter};
+use crate::actors::counters::{Counter, LateCommand, LateCounter, MergingCounter, TOTAL};
 use crate::rolling::restart;
 
 const KEYS: usize = 32;
 
-/// Increments both counters of every key, which must then be at `round`. The calls are sequential,
+/// Increments all counters of every key, which must then be at `round`. The calls are sequential,
 /// because older owners can lose concurrent updates.
 async fn increment_all(client: &Client, round: u64) -> Result<()> {
     for key in (0..KEYS).map(|number| format!("key{number}")) {
@@ -23,6 +23,17 @@ async fn increment_all(client: &Client, round: u64) -> Result<()> {
             count == round,
             "the handler's {key} is {count}, not {round}"
         );
+        // The receipt of the last round may be that of the other release.
+        for round in (round - 1).max(1)..=round {
+            let (late, options) = (
+                client.vnodes::<LateCounter>("late"),
+                CallOptions::default().request_id(round.into()),
+            );
+            let (count, ..) = late
+                .call_with(&key, LateCommand::Increment, &options)
+                .await?;
+            ensure!(count == round, "request {round} of {key} returned {count}");
+        }
         let machine = client.machines::<MergingCounter>("merging").at(&key);
         machine.write(1).await?;
         let count = machine.read(()).await?;
@@ -39,7 +50,7 @@ async fn increment_all(client: &Client, round: u64) -> Result<()> {
 fn counters_stay_exact_through_an_upgrade_and_a_downgrade() -> Result<()> {
     let old = PathBuf::from(std::env::var_os(OLD).context("RKV_OLD is not set")?);
     let directory = tempfile::tempdir()?;
-    let new = directory.path().join("counters");
+    let new = directory.path().join("upgraded-counters");
     std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_rkv-example-node"), &new)?;
     let options = NodeOptions {
         backend: "fjall".to_owned(),
@@ -78,5 +89,15 @@ fn counters_stay_exact_through_an_upgrade_and_a_downgrade() -> Result<()> {
         });
         is_stopping.store(true, Ordering::Relaxed);
         load.join().expect("the load does not panic").and(restarts)
-    })
+    })?;
+
+    let expected = (round.into_inner() - 1) * KEYS as u64;
+    let late = client.vnodes::<LateCounter>("late");
+    eventually("all timers and messages to apply", || {
+        let listing = cluster.nodes[0].cli(&["service", "list", "late"]);
+        listing.is_ok_and(|listing| listing["commands"] == serde_json::json!([]))
+    })?;
+    let total = runtime.block_on(late.call(TOTAL, LateCommand::Add(0)))?;
+    ensure!(total == expected, "the total is {total}, not {expected}");
+    Ok(())
 }
