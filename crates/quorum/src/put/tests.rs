@@ -486,7 +486,8 @@ fn busy_is_returned_only_if_write_was_never_retried() {
     twice.refuses("a", Rejection::Busy);
     twice.at(10);
     twice.refuses("a", Rejection::Busy);
-    let unknown = "UNKNOWN 0 of 1 answered; the write may have been applied";
+    let unknown =
+        "UNKNOWN 0 of 1 answered, and others are overloaded; the write may have been applied";
     assert_eq!(twice.at(15), format!("{unknown}, end"), "it was sent twice");
 }
 
