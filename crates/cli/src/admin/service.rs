@@ -10,7 +10,7 @@ use clap::{ArgGroup, Subcommand};
 use rkv_api::services::{ChangeRequest, Commands, DEFAULT_LIMIT, PauseRequest, PauseState};
 
 use crate::api::Response;
-use crate::failure::{Failure, Kind};
+use crate::failure::Failure;
 use crate::{Global, Outcome};
 
 pub(crate) const HELP: &str = "\
@@ -55,6 +55,7 @@ pub(crate) enum Command {
         accept_data_loss: bool,
     },
     /// Run a dead letter again, or all of them
+    #[command(override_usage = "rkv service retry [OPTIONS] <SERVICE> <ID|--dead>")]
     #[command(group = ArgGroup::new("selection").required(true))]
     Retry {
         /// Name of the service
@@ -67,6 +68,7 @@ pub(crate) enum Command {
         dead: bool,
     },
     /// Permanently delete a timer, a message, all dead letters or an entry
+    #[command(override_usage = "rkv service drop [OPTIONS] <SERVICE> <ID|--dead|--entry <KEY>>")]
     #[command(group = ArgGroup::new("selection").required(true))]
     Drop {
         /// Name of the service
@@ -188,5 +190,6 @@ fn print_commands(
         "the result is incomplete, because {} of the partitions failed; partition {partition}: {error}",
         commands.errors.len()
     );
-    Err(Failure::new(Kind::Busy, "incomplete", message))
+    global.output().warn(&message);
+    Ok(Outcome::Failed)
 }

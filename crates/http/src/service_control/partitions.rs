@@ -92,7 +92,7 @@ impl<'a> Service<'a> {
         let reply = await_callback(|done| router.administer((self.id, self.name), slot, op, done));
         let Some((_, reply)) = reply.await? else {
             return Err(ApiError::timeout(
-                "no owner of the partition replied",
+                "the partition's executor did not reply",
                 !is_listing,
             ));
         };

@@ -10,6 +10,7 @@ use crate::phase::Phase;
 use crate::repair::anti_entropy::Exchange;
 use crate::repair::catch_up::CatchUp;
 use crate::repair::schedule::RepairSchedule;
+use crate::view::View;
 use crate::writer::Continuation;
 
 impl Actor {
@@ -55,6 +56,11 @@ impl Actor {
         matches!(self.phase, Phase::CatchingUp { lost: true, .. })
             && self.replica.schedule.is_enabled
             && self.catch_up.as_ref().is_some_and(has_obstacle)
+    }
+
+    /// Describes why the replica is stranded, once it is clear that it needs an operator.
+    pub(crate) fn stranding_cause(&self, view: &View) -> Option<&str> {
+        self.catch_up.as_ref()?.custody.lasting_cause(view, self.id)
     }
 
     /// Returns whether the catch-up awaits only entries of the other owners and of `fallbacks`.

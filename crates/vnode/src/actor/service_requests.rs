@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use rkv_messages::message::{Answer, Command, RequestId, Role};
 use rkv_messages::service::admin::{AdminOp, AdminPage};
-use rkv_messages::service::{Custody, UNKNOWN_REQUEST, VnodeRequest, pack, unpack};
+use rkv_messages::service::{Custody, UNKNOWN_REQUEST, VnodeRequest, handler_busy, pack, unpack};
 use rkv_ring::NodeName;
 use rkv_storage::Store;
 
@@ -80,13 +80,13 @@ impl Actor {
         if let Err(rejection) = self.check_request(cx, &decoded, request.role) {
             return send_reply(request.to, rejection, effects);
         }
-        match CallRequest::of(decoded) {
-            Ok(call) => self.call(cx, call, request, effects),
-            Err(other) => {
+        match CallRequest::of(&decoded) {
+            Some(call) => self.call(cx, call, request, effects),
+            None => {
                 let until_ms = request.until_ms(cx);
                 let pending = PendingReply::stored(request.to, until_ms);
                 self.with_execution(cx, effects, |execution, turn| {
-                    execution.handle_request(turn, other, pending);
+                    execution.handle_request(turn, decoded, pending);
                 });
             }
         }
@@ -160,7 +160,9 @@ impl Actor {
         request: Request,
         effects: &mut Vec<Effect>,
     ) {
-        if cx.has_executor() {
+        if let Some(cause) = self.stranding_cause(cx.view) {
+            send_reply(request.to, handler_busy(cause), effects);
+        } else if cx.has_executor() {
             let until_ms = request.until_ms(cx);
             let pending = PendingReply::stored(request.to, until_ms);
             self.with_execution(cx, effects, |execution, turn| {

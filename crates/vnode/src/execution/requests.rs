@@ -36,8 +36,8 @@ pub(crate) struct CallRequest {
 }
 
 impl CallRequest {
-    /// Returns the call that `request` carries, or else `request`.
-    pub(crate) fn of(request: VnodeRequest) -> Result<CallRequest, VnodeRequest> {
+    /// Returns the call that `request` carries, if it is one.
+    pub(crate) fn of(request: &VnodeRequest) -> Option<CallRequest> {
         let (key, command, scope, extras) = match request {
             VnodeRequest::Call {
                 key,
@@ -49,13 +49,13 @@ impl CallRequest {
                 command,
                 scope,
                 extras,
-            } => (key, command, scope, extras),
-            other => return Err(other),
+            } => (key, command, scope, extras.clone()),
+            _ => return None,
         };
-        Ok(CallRequest {
-            key,
-            command,
-            scope,
+        Some(CallRequest {
+            key: key.clone(),
+            command: command.clone(),
+            scope: *scope,
             extras,
         })
     }

@@ -94,12 +94,15 @@ impl Host {
 
     /// Returns whether every replica that the ring assigns to this node has caught up. Unlike
     /// [`Host::catches_up`] it inspects all replicas, also those that have not seen the ring yet.
+    /// A service that waits for an operator does not count, so that its deployment can continue.
     pub fn is_caught_up(&self) -> bool {
         let view = self.view();
+        let is_behind =
+            |actor: &Actor| actor.needs_catch_up(&view) && actor.stranding_cause(&view).is_none();
         !self.is_quarantined()
             && self
                 .mailboxes()
-                .all(|mailbox| !self.look(mailbox, |actor| actor.needs_catch_up(&view)))
+                .all(|mailbox| !self.look(mailbox, is_behind))
     }
 
     pub(super) fn record_peer_hints(&self, from: &NodeName, id: RequestId, counted: Vec<VnodeId>) {

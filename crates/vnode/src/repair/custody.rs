@@ -34,6 +34,8 @@ pub(crate) struct CustodyCheck {
     owners: BTreeMap<NodeName, (RequestId, Option<Custody>)>,
     since_ms: Option<u64>,
     due_ms: u64,
+    /// Describes the obstacle, once it has raised the alarm.
+    cause: Option<String>,
     is_loss_accepted: bool,
 }
 
@@ -66,6 +68,12 @@ impl CustodyCheck {
             true => None,
             false => others.into_iter().find(may_retain),
         }
+    }
+
+    /// Describes the obstacle, if it is one that needs an operator.
+    pub(crate) fn lasting_cause(&self, view: &View, vnode_id: VnodeId) -> Option<&str> {
+        let cause = self.cause.as_deref();
+        cause.filter(|_| self.obstacle(view, vnode_id).is_some())
     }
 
     /// While there is an obstacle, asks the other owners and raises the alarm.
@@ -101,12 +109,16 @@ impl CustodyCheck {
             }
             _ => return,
         };
-        let name = cx.view.local_name(vnode_id.service);
+        let (cause, name) = (
+            format!("{obstacle} {cause}"),
+            cx.view.local_name(vnode_id.service),
+        );
         let description = format!(
-            "rejects calls, because {obstacle} {cause}. To start without those entries, run \
+            "rejects calls, because {cause}. To start without those entries, run \
              `rkv service resume {name} --accept-data-loss`"
         );
         cx.report_condition(vnode_id.service, description);
+        self.cause = Some(cause);
     }
 
     /// Records an owner's reply. Returns `false` if `id` is not such a request.

@@ -27,10 +27,10 @@ pub(super) fn services(services: &Services) -> String {
         + "State     Executors   Queued  Scheduled  Dead letters  Name\n"
         + &table::rule();
     for (name, [executors, queued, scheduled, dead]) in &totals {
-        let state = if services.paused.contains(name) {
-            "paused"
-        } else {
-            "running"
+        let state = match executors {
+            _ if services.paused.contains(name) => "paused",
+            0 => "inactive",
+            _ => "running",
         };
         let _ = writeln!(
             text,
@@ -110,9 +110,9 @@ pub(super) fn changes(verb: &str, commands: &Commands) -> String {
 pub(super) fn state(service: &str, state: &PauseState) -> String {
     match (state.paused, state.partitions_started) {
         (true, _) => format!("Success: {service} is paused\n"),
-        (false, 0) => format!("Success: {service} is running\n"),
+        (false, 0) => format!("Success: {service} is not paused\n"),
         (false, started) => format!(
-            "Success: {service} is running; {started} of its partitions start without their earlier entries\n"
+            "Success: {service} is not paused; {started} of its partitions start without their earlier entries\n"
         ),
     }
 }

@@ -68,19 +68,18 @@ fn second_canary_waits_for_the_entries_of_the_first() {
     cluster.deploy(1, true);
     assert_eq!(cluster.call_owner(1, &[Add(100)]), Ok(100));
     cluster.deploy(1, false);
-    for owner in [0, 2] {
-        cluster.deploy(owner, true);
-        assert_eq!(cluster.call_owner(owner, &[Add(1)]), Err("Busy".to_owned()));
-    }
     let cause = format!(
         "{} has entries from an earlier deployment",
         cluster.owners[1]
     );
-    assert!(
-        cluster.alarms()[0].contains(&cause),
-        "{:?}",
-        cluster.alarms()
-    );
+    for owner in [0, 2] {
+        cluster.deploy(owner, true);
+        let error = cluster.call_owner(owner, &[Add(1)]).unwrap_err();
+        assert!(error.contains(&cause), "{error}");
+        let host = cluster.ring.host(cluster.owners[owner].as_str());
+        assert!(host.is_caught_up(), "the node must become ready");
+    }
+    assert!(cluster.alarms()[0].contains(&cause));
     cluster.deploy(1, true);
     cluster.ring.pass(4_000);
     assert_eq!(cluster.call(&[Add(1)]), Ok(101));
@@ -96,7 +95,7 @@ fn redeployed_owner_waits_for_the_writes_that_it_has_missed() {
     assert_eq!(cluster.call_owner(1, &[Add(10)]), Ok(110));
     cluster.deploy(1, false);
     cluster.deploy(0, true);
-    assert_eq!(cluster.call(&[Add(1)]), Err("Busy".to_owned()));
+    assert!(cluster.call(&[Add(1)]).unwrap_err().contains("busy"));
     cluster.deploy(1, true);
     assert_eq!(cluster.call(&[Add(1)]), Ok(111));
 }
