@@ -426,8 +426,9 @@ impl NodeCore {
         self.coordinator.connection_opened(node);
     }
 
-    /// Records that the connection to `node` was lost or refused. Routing is unaffected, because
-    /// gossip decides liveness, but clients are not directed to the node for a while.
+    /// Records that the connection to `node` was lost or refused. Gossip still decides liveness,
+    /// but calls of services try other owners first, and clients are not directed to the node for a
+    /// while.
     pub fn connection_lost(&self, node: &NodeName) {
         if self.view().ring().members.contains_key(node) {
             self.peers.connection_lost(node);

@@ -34,6 +34,11 @@ impl Coordinator {
         self.closed.0.write().insert(node.clone());
     }
 
+    /// Returns whether the connection to `node` was lost, and has not been reestablished.
+    pub(crate) fn is_disconnected(&self, node: &NodeName) -> bool {
+        self.closed.contains(node)
+    }
+
     /// Returns whether one of the first `n` owners is down but still connected, so that a request
     /// that lacks replicas should wait for it.
     pub(crate) fn has_suspect(&self, preflist: &Preflist, n: Option<u8>) -> bool {

@@ -13,7 +13,7 @@ use rkv_vnode::{Delivery, View};
 
 use super::ServiceRouter;
 use super::routing::{Attempt, Candidates, Round};
-use crate::coordinate::{OnSuspicion, Reply, VnodeCommand};
+use crate::coordinate::{Coordinator, OnSuspicion, Reply, VnodeCommand};
 use crate::environment::Done;
 
 /// The time that must remain for a retry. One that times out would turn a rejection into an unknown
@@ -117,7 +117,7 @@ impl ServiceCall {
         }
     }
 
-    fn next_attempt(&self, view: &View) -> Option<Attempt> {
+    fn next_attempt(&self, view: &View, coordinator: &Coordinator) -> Option<Attempt> {
         let (scope, is_sloppy) = self.options();
         let is_eligible = |node: &NodeName| {
             let runs_service = match &self.name {
@@ -131,6 +131,7 @@ impl ServiceCall {
             preflist: view.preflist(view.ring().partition_of(self.slot)),
             n: scope.n.map_or(usize::MAX, usize::from),
             is_eligible: &is_eligible,
+            is_disconnected: &|node| coordinator.is_disconnected(node),
             may_use_fallback: is_sloppy && view.ring().has_actors(),
             needs_executor: !is_sloppy && scope.has_majority(view.ring().replicas),
         })
@@ -286,7 +287,7 @@ impl ServiceRouter {
         }
         let view = self.node.view();
         let partition = view.ring().partition_of(call.slot);
-        let Some(attempt) = call.next_attempt(&view) else {
+        let Some(attempt) = call.next_attempt(&view, &self.coordinator) else {
             let n = call.options().0.n;
             if call.round.is_empty() && !self.coordinator.has_suspect(view.preflist(partition), n) {
                 return (call.done)(call.rejection);

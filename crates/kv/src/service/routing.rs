@@ -2,6 +2,9 @@
 //!
 //! A *round* tries each live owner in turn. If all are busy, the executor may be one that this node
 //! cannot reach. A busy owner is then asked to relay the call to each of those.
+//!
+//! Gossip through a third node can keep an owner up although the link to it is cut. A call to such
+//! an owner would wait for the next attempt to connect, so it is the last resort.
 
 use rkv_messages::message::Role;
 use rkv_ring::{NodeName, Preflist};
@@ -21,6 +24,8 @@ pub(super) struct Candidates<'a> {
     pub(super) n: usize,
     /// Returns whether a node runs the service, and the call allows it.
     pub(super) is_eligible: &'a dyn Fn(&NodeName) -> bool,
+    /// Returns whether this node has lost its connection to a node.
+    pub(super) is_disconnected: &'a dyn Fn(&NodeName) -> bool,
     pub(super) may_use_fallback: bool,
     pub(super) needs_executor: bool,
 }
@@ -40,17 +45,16 @@ impl Round {
     /// Returns the next attempt, or `None` at the end of the round.
     pub(super) fn next(&self, candidates: &Candidates<'_>) -> Option<Attempt> {
         let Candidates {
-            me,
             preflist,
             is_eligible,
+            is_disconnected,
             ..
         } = *candidates;
         let is_untried =
             |node: &&NodeName| !self.busy.contains(node) && !self.unsent.contains(node);
         let owners = preflist.places.iter().take(candidates.n);
-        let mut owners = owners.filter(|owner| is_eligible(&owner.node));
+        let owners = owners.filter(|owner| is_eligible(&owner.node));
         let mut live = owners
-            .clone()
             .filter(|owner| owner.up)
             .map(|owner| &owner.node)
             .peekable();
@@ -61,15 +65,30 @@ impl Round {
                 Role::Fallback,
             ));
         }
-        if let Some(owner) = live.find(is_untried) {
-            return Some(Attempt::Direct(owner.clone(), Role::Owner));
+        let direct = |owner: &NodeName| Attempt::Direct(owner.clone(), Role::Owner);
+        let mut untried = live.filter(is_untried);
+        if let Some(owner) = untried.clone().find(|owner| !is_disconnected(owner)) {
+            return Some(direct(owner));
         }
+        self.next_relay(candidates).or_else(|| {
+            untried
+                .find(|owner| !self.relayed.contains(owner))
+                .map(direct)
+        })
+    }
+
+    /// Returns a relay through a busy owner to an owner that this node cannot reach.
+    fn next_relay(&self, candidates: &Candidates<'_>) -> Option<Attempt> {
         let via = self
             .busy
             .iter()
-            .find(|node| *node != me && candidates.needs_executor)?;
+            .find(|node| *node != candidates.me && candidates.needs_executor)?;
+        let mut owners = candidates.preflist.places.iter().take(candidates.n);
         let to = owners.find(|owner| {
-            (!owner.up || self.unsent.contains(&owner.node)) && !self.relayed.contains(&owner.node)
+            let node = &owner.node;
+            let is_unreachable =
+                !owner.up || self.unsent.contains(node) || (candidates.is_disconnected)(node);
+            is_unreachable && (candidates.is_eligible)(node) && !self.relayed.contains(node)
         })?;
         Some(Attempt::Relayed {
             via: via.clone(),
@@ -101,16 +120,26 @@ mod tests {
     use super::*;
     use crate::test_node::ring_of_three;
 
+    /// What `b` knows about `a`, which it cannot reach.
+    #[derive(Clone, Copy, PartialEq)]
+    enum Link {
+        Undetected,
+        Disconnected,
+        Down,
+    }
+
     /// Returns the attempts of a round on `b`, in which every reachable owner is busy.
-    fn attempts(is_a_up: bool, needs_executor: bool) -> Vec<Attempt> {
+    fn attempts(link: Link, needs_executor: bool) -> Vec<Attempt> {
         let mut ring = ring_of_three();
         ring.rows.fill(["a", "b", "c"].map(Into::into).to_vec());
+        let is_a_up = link != Link::Down;
         let view = View::new("b".into(), Arc::new(ring)).with_node(&"a".into(), is_a_up);
         let candidates = Candidates {
             me: view.me(),
             preflist: view.preflist(Partition(0)),
             n: 3,
             is_eligible: &|_| true,
+            is_disconnected: &|node| link != Link::Undetected && node.as_str() == "a",
             may_use_fallback: false,
             needs_executor,
         };
@@ -134,10 +163,24 @@ mod tests {
             to: "a".into(),
         };
         assert_eq!(
-            attempts(true, true),
+            attempts(Link::Undetected, true),
             [a, b.clone(), c.clone(), relayed.clone()]
         );
-        assert_eq!(attempts(false, true), [b.clone(), c.clone(), relayed]);
-        assert_eq!(attempts(false, false), [b, c]);
+        assert_eq!(attempts(Link::Down, true), [b.clone(), c.clone(), relayed]);
+        assert_eq!(attempts(Link::Down, false), [b, c]);
+    }
+
+    #[test]
+    fn live_owner_without_a_connection_is_called_directly_only_as_a_last_resort() {
+        let [a, b, c] = ["a", "b", "c"].map(|node| Attempt::Direct(node.into(), Role::Owner));
+        let relayed = Attempt::Relayed {
+            via: "c".into(),
+            to: "a".into(),
+        };
+        assert_eq!(
+            attempts(Link::Disconnected, true),
+            [b.clone(), c.clone(), relayed]
+        );
+        assert_eq!(attempts(Link::Disconnected, false), [b, c, a]);
     }
 }

@@ -10,7 +10,8 @@ impl Execution {
         if cx.services.aborts.has_suspended_commands(turn.id.service) {
             report(format!(
                 "has aborted this node repeatedly, so the node runs none of its timers and \
-                 messages; deploy a fix or drop them, and run `rkv service resume {name}`"
+                 messages; `rkv service list {name}` shows them, and not every culprit need be a \
+                 dead letter yet; deploy a fix or drop them, and run `rkv service resume {name}`"
             ));
         }
         if !self.is_executor() {

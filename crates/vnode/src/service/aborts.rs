@@ -36,7 +36,7 @@ const MAX_STRIKE_AGE_MS: u64 = 7 * 24 * 60 * 60 * 1_000;
 /// The minimum length of the file, so that a full disk does not prevent a record.
 const MIN_FILE_BYTES: usize = 32 << 10;
 
-/// The file of an [`AbortJournal`].
+/// The file of the abort journal.
 pub trait AbortFile: Send + Sync {
     /// Writes `bytes` at `offset`. They must survive the process, but not the host.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;

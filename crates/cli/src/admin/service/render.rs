@@ -85,7 +85,7 @@ pub(super) fn listing(service: &str, is_dead_only: bool, commands: &Commands) ->
     if commands.truncated {
         text.push_str("There are more; raise --limit to see them\n");
     } else if commands.commands.is_empty() && commands.errors.is_empty() {
-        text.push_str("None\n");
+        text.push_str("None. A message is listed under the service that has sent it.\n");
     }
     text
 }
@@ -154,7 +154,7 @@ mod tests {
             Vec::from_iter(document(json!([dead]), json!({})).lines().skip(1)),
             lines
         );
-        assert!(document(json!([]), json!({})).ends_with("None\n"));
+        assert!(document(json!([]), json!({})).contains("\nNone. "));
         assert!(!document(json!([]), json!({"3": "busy"})).contains("None"));
     }
 }
