@@ -24,12 +24,24 @@ pub(super) struct Relays {
     requests: BTreeMap<NodeName, (NodeName, u64)>,
     /// The relay for replies to each node.
     replies: BTreeMap<NodeName, NodeName>,
+    /// When the last detour to each node ended.
+    ended_at: BTreeMap<NodeName, u64>,
 }
 
 impl Relays {
     /// Sends requests to `node` directly again.
-    pub(super) fn link_works(&mut self, node: &NodeName) {
-        self.requests.remove(node);
+    pub(super) fn link_works(&mut self, now: u64, node: &NodeName) {
+        if self.requests.remove(node).is_some() {
+            self.ended_at.insert(node.clone(), now);
+        }
+    }
+
+    /// Returns whether a request to `node` that times out at `now` has taken the current path. One that
+    /// was lost on an earlier detour must not start the next.
+    fn has_tried_path(&self, now: u64, node: &NodeName) -> bool {
+        let detour_since = self.requests.get(node).map(|(_, chosen_at)| chosen_at);
+        let since = detour_since.or(self.ended_at.get(node));
+        since.is_none_or(|since| now >= since + ATTEMPT_TIMEOUT_MS)
     }
 
     /// Returns whether requests to `node` go through a relay.
@@ -50,6 +62,7 @@ impl Relays {
         self.requests
             .retain(|to, (via, _)| to != node && via != node);
         self.replies.retain(|to, via| to != node && via != node);
+        self.ended_at.remove(node);
     }
 
     /// Rewrites the messages among `effects` that need a detour.
@@ -104,8 +117,7 @@ impl Groups {
     /// Chooses the next relay for a node that left a request unanswered.
     pub(super) fn choose_relay(&mut self, now: u64, node: NodeName) {
         let current = self.relays.requests.get(&node);
-        // The request was sent before the current relay was chosen.
-        let is_untried = current.is_some_and(|(_, chosen_at)| now < chosen_at + ATTEMPT_TIMEOUT_MS);
+        let is_untried = !self.relays.has_tried_path(now, &node);
         if is_untried || node == self.me.node || self.options.fault.active() == Fault::NoRelay {
             return;
         }
@@ -154,5 +166,19 @@ impl Groups {
         } else if let Some((message, body)) = unwrap(body) {
             self.receive_via(now, (from, Some(sender)), message, body);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn request_lost_on_a_detour_does_not_discredit_the_restored_link() {
+        let (mut relays, leader) = (Relays::default(), NodeName::from("leader"));
+        relays.requests.insert(leader.clone(), ("relay".into(), 0));
+        relays.link_works(5_000, &leader);
+        assert!(!relays.has_tried_path(5_001, &leader));
+        assert!(relays.has_tried_path(5_000 + ATTEMPT_TIMEOUT_MS, &leader));
     }
 }

@@ -117,7 +117,7 @@ impl Groups {
         };
         if !hello.asks {
             // It replies to a hello of this node, so the link works in both directions.
-            self.relays.link_works(&from);
+            self.relays.link_works(now, &from);
         }
         self.loss_reporter
             .review(|| self.loss_watch.is_rebuilding());
