@@ -57,6 +57,9 @@ pub struct PauseRequest {
     /// Lets a resumed service start without the entries on nodes that no longer run it.
     #[serde(default)]
     pub accept_data_loss: bool,
+    /// Pauses a service even if no member runs it yet, as a restore must.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_unknown: bool,
 }
 
 /// The response to a [`PauseRequest`].

@@ -41,6 +41,7 @@ pub(crate) mod offline;
 mod omitted;
 mod origin;
 mod point_in_time;
+mod raft_services;
 mod rate_limiter;
 mod restorable;
 mod restore;

@@ -1,28 +1,13 @@
 //! A snapshot of the ring: the members, and the owners of each partition.
 
-use std::sync::LazyLock;
-
 use bytes::Bytes;
 use rkv_messages::request::{Reply, Request, RoutingTable};
-use rkv_ring::slot::SLOTS;
 use rkv_ring::{NodeName, Partition, PartitionCount, Slot};
 
 use crate::client::{Client, unexpected_reply};
 use crate::dispatch::operation::Operation;
 use crate::dispatch::routing::Routing;
 use crate::error::Result;
-
-/// Every slot is the slot of a decimal number below this one.
-const TAG_LIMIT: u32 = 110_000;
-
-/// The smallest decimal number that hashes to each slot.
-static SLOT_TAGS: LazyLock<Vec<u32>> = LazyLock::new(|| {
-    let mut tags = vec![0; usize::from(SLOTS)];
-    for tag in (0..TAG_LIMIT).rev() {
-        tags[usize::from(Slot::of(tag.to_string().as_bytes()).0)] = tag;
-    }
-    tags
-});
 
 /// One node's view of the ring at one moment. Returned by [`Client::ring`].
 ///
@@ -157,7 +142,7 @@ impl RingSnapshot {
     pub fn key_in(&self, partition: Partition) -> Option<String> {
         (partition.0 < self.partition_count.get()).then(|| {
             let slot = *self.partition_count.slots(partition).start();
-            format!("{{{}}}", SLOT_TAGS[usize::from(slot)])
+            Slot(slot).hash_tag()
         })
     }
 }
@@ -191,7 +176,7 @@ mod tests {
 
     #[test]
     fn every_partition_has_a_key_that_can_be_extended() {
-        for count in [8, SLOTS] {
+        for count in [8, rkv_ring::slot::SLOTS] {
             let ring = snapshot(count, [0; 3]).unwrap();
             for partition in ring.partitions() {
                 let key = ring.key_in(partition).unwrap();

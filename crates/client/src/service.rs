@@ -273,7 +273,7 @@ impl Client {
             true => (Bytes::new(), command),
             false => (command, Bytes::new()),
         };
-        let leader_scope = (name == "machine").then(|| Bytes::copy_from_slice(service.as_bytes()));
+        let leader_scope = (name != "ping").then(|| Bytes::copy_from_slice(service.as_bytes()));
         let operation = Operation {
             name,
             leader_scope,
@@ -299,10 +299,12 @@ impl Client {
         timeout: Option<Duration>,
     ) -> Result<Located<Bytes>> {
         let is_repeatable = matches!(op, ServiceOp::Cover { .. });
+        let has_executor = matches!(op, ServiceOp::Call { .. } | ServiceOp::CallWith { .. });
+        let leader_scope = has_executor.then(|| Bytes::copy_from_slice(service.as_bytes()));
         let service = service.to_owned();
         let operation = Operation {
             name: if is_repeatable { "coverage" } else { "call" },
-            leader_scope: None,
+            leader_scope,
             key: key.clone(),
             request: Request::Custom {
                 service: VNODES_SERVICE.to_owned(),

@@ -86,6 +86,7 @@ impl SingleNode {
             change_consumers: Default::default(),
             quorum_consumers: Default::default(),
             has_change_branches: true,
+            paused_services: Default::default(),
             format: rkv_types::Format::V2,
         };
         let mut alone = SingleNode {

@@ -72,6 +72,11 @@ pub trait Environment: Send + 'static {
     fn send(&self, to: &NodeName, message: GroupMessage, body: Bytes);
     /// Runs a background task until it completes or the node stops.
     fn run(&self, later: SideEffect);
+    /// Runs the job of a service's handler on a thread where it may block.
+    #[doc(hidden)]
+    fn run_handler(&self, job: Box<dyn FnOnce() + Send>) {
+        std::thread::spawn(job);
+    }
     /// Executes [`Effect::Notify`](crate::Effect::Notify); never blocks.
     fn notify(&self, keyspace: &str, events: &[KeyEvent]);
     /// Executes [`Effect::Begin`](crate::Effect::Begin).
@@ -283,6 +288,13 @@ impl Driver {
     pub fn notify_of(&self, classes: EventClasses) {
         self.shared.reads.expect_settings();
         self.tell(Event::NotifyOf(classes));
+    }
+
+    /// See [`Event::WakeService`].
+    #[doc(hidden)]
+    pub fn wake_service(&self, keyspace: &str, slot: u16) {
+        let keyspace = keyspace.to_owned();
+        self.tell(Event::WakeService { keyspace, slot });
     }
 
     /// See [`Event::TrimBatch`].

@@ -7,6 +7,7 @@
 //! - `import`: a keyspace that mirrors a running Redis server.
 //! - `mirror`: a keyspace that is being restored, follows another cluster or is fenced.
 //! - `quorum_log`: the log of a quorum keyspace.
+//! - `service`: the commands through which a Raft service reads and writes.
 //! - `memory_status`: a shard's usage of `maxmemory`.
 
 pub(crate) mod budget;
@@ -19,6 +20,7 @@ mod quorum_log;
 pub(crate) mod script_slots;
 pub(crate) mod script_trace;
 mod scripts;
+pub(crate) mod service;
 pub(crate) mod watched_keys;
 pub(crate) mod watches;
 
@@ -81,6 +83,8 @@ pub(crate) struct EvalContext {
     pub(crate) memory: MemoryStatus,
     /// See [`crate::EncodedRequest::without_touching`].
     pub(crate) is_no_touch: bool,
+    /// Whether a running service owns the keys, so that clients may only read them.
+    pub(crate) is_service_owned: bool,
     pub(crate) import: ImportRole,
     pub(crate) mirror: MirrorContext,
 }
@@ -88,13 +92,14 @@ pub(crate) struct EvalContext {
 impl EvalContext {
     /// Returns the error for a client's write; `None` if the shard accepts it.
     #[inline]
-    fn write_error(&self) -> Option<&'static str> {
+    pub(crate) fn write_error(&self) -> Option<&'static str> {
         let import_error = (self.import == ImportRole::Reader).then_some(READ_ONLY);
-        import_error.or(self.mirror.write_error())
+        let service_error = self.is_service_owned.then_some(service::READ_ONLY);
+        import_error.or(self.mirror.write_error()).or(service_error)
     }
 
     /// Returns the context of the commands, whose times are data times.
-    fn context(&self) -> Context {
+    pub(crate) fn context(&self) -> Context {
         Context {
             now_ms: self.mirror.state.data_ms(self.now_ms),
             clock_offset: self.clock_offset.shifted(self.mirror.state.shift_ms),
@@ -131,6 +136,8 @@ pub(crate) struct Evaluated {
     pub(crate) sizes: Option<Vec<SizeChange>>,
     /// Whether a command that may add data has written.
     pub(crate) adds_data: bool,
+    /// See [`StepEffects::must_log`](rkv_messages::service::shard::StepEffects::must_log).
+    pub(crate) must_log: bool,
     /// Whether an import is in progress after the request, if it has been evaluated.
     pub(crate) is_importing: Option<bool>,
     /// Whether the last reply is nil.
@@ -155,6 +162,7 @@ impl Evaluated {
     /// Returns whether the request has any effect besides its replies.
     pub(crate) fn has_effects(&self) -> bool {
         self.outcome.changes()
+            || self.must_log
             || self.outcome.mirror.is_some()
             || self.outcome.record.is_some()
             || !(self.changed.is_empty() && self.events.is_empty() && self.messages.is_empty())
@@ -427,6 +435,7 @@ fn run_commands(
         dropped: made.dropped,
         changed: done.changed,
         adds_data: done.adds_data,
+        must_log: false,
         is_importing: Some(is_importing),
         events: done.events,
         messages,
@@ -556,7 +565,9 @@ impl<'a> Run<'a> {
             KeyspaceCommand::Ping | KeyspaceCommand::Echo => Reply::Bulk(args[1].clone()),
             KeyspaceCommand::Machine(_) => Reply::error("ERR this keyspace has no state machine"),
             KeyspaceCommand::Snapshot(_) => Reply::error("ERR a snapshot needs its own request"),
-            KeyspaceCommand::Endpoint(_) => Reply::error("ERR this command needs its own request"),
+            KeyspaceCommand::Endpoint(_) | KeyspaceCommand::Service(_) => {
+                Reply::error("ERR this command needs its own request")
+            }
             KeyspaceCommand::Stale => Reply::error("ERR stale reads must be sent to a replica"),
             KeyspaceCommand::Unwatch | KeyspaceCommand::Watch | KeyspaceCommand::Script { .. } => {
                 Reply::OK
@@ -775,6 +786,7 @@ mod tests {
             has_feeds: false,
             memory: MemoryStatus::default(),
             is_no_touch: false,
+            is_service_owned: false,
             import: ImportRole::None,
             mirror: MirrorContext::default(),
         };

@@ -109,6 +109,9 @@ pub struct View {
     /// Whether the change logs record the branches of their history.
     #[doc(hidden)]
     pub has_change_branches: bool,
+    /// The names of the services that an operator has paused.
+    #[doc(hidden)]
+    pub paused_services: BTreeSet<String>,
     /// The cluster's data format.
     pub format: Format,
 }
@@ -211,6 +214,9 @@ pub enum Event {
         /// The group in which they wait for a round of heartbeats.
         round: Option<GroupId>,
     },
+    /// The service of a keyspace may have work in the partition that starts at this slot.
+    #[doc(hidden)]
+    WakeService { keyspace: String, slot: u16 },
     /// Sets the space for change logs, which is initially unlimited.
     ChangeLogSpace {
         /// The limit on their total size.
@@ -382,6 +388,7 @@ pub(crate) mod tests {
             change_consumers: BTreeSet::new(),
             quorum_consumers: BTreeSet::new(),
             has_change_branches: true,
+            paused_services: BTreeSet::new(),
             read_only: false,
             format: Format::V2,
         }

@@ -24,6 +24,7 @@
 //! - `reclaim`: chooses the keys to expire and to evict.
 //! - `changes`: the change log.
 //! - [`machine`]: custom replicated state machines.
+//! - `service`: handlers that run on the leaders of a keyspace.
 //! - [`tracking`]: client-side caching.
 //! - [`export`]: snapshots for backups, and the data of a stale generation.
 //! - [`salvage`]: reads the replicas in a damaged store.
@@ -51,6 +52,8 @@ mod reclaim;
 mod replica;
 pub mod request;
 pub mod salvage;
+#[doc(hidden)]
+pub mod service;
 mod shard;
 mod state;
 mod stats;

@@ -33,6 +33,7 @@
 //! - `store_progress`: how much of the applied state is stored.
 //! - `snapshot`: sends and receives snapshots.
 //! - `machine`: hosts a custom state machine.
+//! - `service_binding`: the Raft service of its keyspace.
 //! - `digests`: compares the replicas of a shard.
 //! - `shard_changes`: splits and merges.
 //! - `context` and `request_context`: the inputs that components borrow.
@@ -49,6 +50,7 @@ macro_rules! request_context {
             state: &$replica.state,
             timeline: &$replica.timeline,
             space: &$replica.space,
+            service: &$replica.service,
             env: $env,
         }
     };
@@ -77,6 +79,7 @@ mod reads;
 pub(crate) mod request_context;
 mod requests;
 pub(crate) mod restore;
+mod service_binding;
 mod settle;
 mod shard_changes;
 mod snapshot;
@@ -97,6 +100,7 @@ use crate::evaluator::Evaluator;
 use crate::event::Writer;
 use crate::machine::calls::Results;
 use crate::machine::{Machines, SideEffect};
+use crate::service::job::ServiceJobResult;
 use crate::shard::Shard;
 use crate::state::{Condition, State};
 use crate::store::entry_chunks::EntryChunks;
@@ -124,6 +128,7 @@ use read_publisher::ReadPublisher;
 use reads::ReadPath;
 use request_context::RequestContext;
 use restore::Restores;
+use service_binding::ServiceBinding;
 use shard_changes::ShardChanges;
 use shard_changes::merge::SealedRead;
 use snapshot::receiver::SnapshotReceiver;
@@ -165,6 +170,7 @@ pub(crate) struct Replica {
     snapshot_receiver: SnapshotReceiver,
     pub(crate) machine: MachineHost,
     checkpointer: Checkpointer,
+    service: ServiceBinding,
     pub(crate) digests: Digests,
     pub(crate) shard_changes: ShardChanges,
     /// Estimates its next work: the size of its mail, halved whenever it has been settled. Commands
@@ -191,6 +197,7 @@ enum TaskOutput {
     Fetched(RequestId, Fetched),
     Export(ExportedPage),
     ChangePage(Box<ChangePage>),
+    ServiceJob(Box<ServiceJobResult>),
 }
 
 /// The output of a task during which the applied state has not changed.
@@ -267,6 +274,7 @@ impl Replica {
             snapshot_sender: SnapshotSender::default(),
             snapshot_receiver: SnapshotReceiver::default(),
             machine: MachineHost::default(),
+            service: ServiceBinding::default(),
             digests: Digests::default(),
             shard_changes: ShardChanges::new(now),
             recent_bytes: 0,

@@ -17,6 +17,7 @@ pub(crate) mod script_call;
 pub(crate) mod slots;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use rkv_messages::service::raft::OpClass;
 use rkv_raft::GroupId;
 use rkv_resp::{CommandError, Protocol, Reply};
 use rkv_ring::NodeName;
@@ -45,6 +46,8 @@ const BATCH: u8 = 4;
 const CLAIMS: u8 = 8;
 /// See [`RequestTraits::needs_worker`]. Older versions ignore this flag.
 const NEEDS_WORKER: u8 = 16;
+/// Marks the operations of a service, so that they are not batched with Redis commands.
+const SERVICE: u8 = 32;
 /// See [`EncodedRequest::without_touching`]. Older versions ignore this flag.
 const NO_TOUCH: u8 = 64;
 /// See [`EncodedRequest::with_origin`]. The origin ends the header.
@@ -75,6 +78,8 @@ pub(crate) struct RequestTraits {
     pub(crate) is_stale: bool,
     /// Whether it contains a WATCH.
     pub(crate) has_watch: bool,
+    /// The class of its operations, if it is addressed to a Raft service.
+    pub(crate) service: Option<OpClass>,
     /// Whether it has WATCH conditions.
     pub(crate) is_conditional: bool,
     /// See [`EncodedRequest::into_batch`].
@@ -99,6 +104,9 @@ impl RequestTraits {
         self.has_watch |= command == Some(KeyspaceCommand::Watch);
         self.is_conditional |= command == Some(KeyspaceCommand::Watched);
         self.is_logged |= self.is_write || self.is_long;
+        if let Some(KeyspaceCommand::Service(class)) = command {
+            (self.service, self.is_logged) = (Some(class), true);
+        }
         command
     }
 }
@@ -148,6 +156,9 @@ impl EncodedRequest {
             put_command(&mut body, args);
             let command = traits.add(args);
             is_alone |= command.is_some_and(KeyspaceCommand::stands_alone);
+        }
+        if traits.service.is_some() {
+            body[0] |= SERVICE;
         }
         EncodedRequest {
             body: body.into(),
@@ -630,6 +641,7 @@ pub fn serves(args: &[Bytes], is_in_multi: bool) -> Result<bool, CommandError> {
             | KeyspaceCommand::Endpoint(_)
             | KeyspaceCommand::Trace
             | KeyspaceCommand::Machine(_)
+            | KeyspaceCommand::Service(_)
             | KeyspaceCommand::Snapshot(_)
             | KeyspaceCommand::Script {
                 is_limited: true, ..

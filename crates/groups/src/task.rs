@@ -29,6 +29,8 @@ type Work = Box<dyn FnOnce(ShouldYield<'_>) -> Box<dyn Any + Send> + Send>;
 pub struct Task {
     pub(crate) by: Writer,
     pub(crate) length: TaskLength,
+    /// Whether it runs the handler of a service, which may block for ever.
+    pub(crate) is_handler: bool,
     pub(crate) work: Work,
     /// A driver may ignore this, at the cost of waiting for the reads later.
     pub(crate) awaits: Option<AwaitedReads>,

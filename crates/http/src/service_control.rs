@@ -39,9 +39,7 @@ pub(crate) async fn list(
         limit,
     };
     Ok(Json(
-        Service::named(&http.node_core, &query.service)?
-            .sweep(sweep)
-            .await,
+        Service::named(&http, &query.service)?.sweep(sweep).await,
     ))
 }
 
@@ -50,7 +48,9 @@ pub(crate) async fn pause(
     State(http): State<Arc<Http>>,
     Body(request): Body<PauseRequest>,
 ) -> Result<Json<PauseState>, ApiError> {
-    Service::named(&http.node_core, &request.service)?;
+    if !request.allow_unknown {
+        Service::named(&http, &request.service)?;
+    }
     set_paused(&http, &request.service, true).await?;
     Ok(Json(PauseState {
         ok: true,
@@ -72,7 +72,7 @@ pub(crate) async fn resume(
         missing: Vec::new(),
         partitions_started: 0,
     };
-    match Service::named(&http.node_core, &request.service) {
+    match Service::named(&http, &request.service) {
         Ok(service) => {
             state.missing = service.forget_aborts().await;
             if request.accept_data_loss {
@@ -121,7 +121,7 @@ async fn apply(
     action: CommandAction,
     request: ChangeRequest,
 ) -> Result<Commands, ApiError> {
-    let service = Service::named(&http.node_core, &request.service)?;
+    let service = Service::named(http, &request.service)?;
     let (slot, op, object) = match (&request.id, request.dead, entry_of(&request)?) {
         (None, true, None) => {
             let sweep = Sweep {

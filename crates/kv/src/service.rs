@@ -13,11 +13,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use rkv_messages::message::{Command, ServiceId};
+use rkv_messages::message::{Command, Role, ServiceId};
+use rkv_messages::service::VnodeRequest;
+use rkv_messages::service::raft::ReplyTicket;
 use rkv_ring::{NodeName, Slot};
 
 use crate::clock::ClockGuard;
-use crate::coordinate::{Coordinator, Reply, VnodeCommand};
+use crate::coordinate::{Coordinator, OnSuspicion, Reply, VnodeCommand};
 use crate::environment::Done;
 use crate::local_node::LocalNode;
 
@@ -64,6 +66,23 @@ impl ServiceRouter {
             done(result);
             drop(call);
         })
+    }
+
+    /// Fetches the deferred reply of a Raft service from the node that runs its future. Calls `done`
+    /// with `None` if it does not arrive in time.
+    #[doc(hidden)]
+    pub fn await_reply(&self, ticket: &ReplyTicket, timeout_ms: u64, done: Done<Option<Reply>>) {
+        let (command, body) = VnodeRequest::AwaitReply(ticket.ticket).to_command();
+        let command = VnodeCommand {
+            service: ticket.service,
+            slot: Slot(0),
+            ring: self.node.view().id(),
+            command,
+            body,
+            timeout_ms,
+        };
+        let (to, done) = ((&ticket.node, Role::Owner), self.counted(done));
+        (self.coordinator).call_as(to, OnSuspicion::Wait, command, self.node.now(), done);
     }
 
     /// Sends a command to the vnode of `service` for `slot` on `node`. Calls `done` with the reply,

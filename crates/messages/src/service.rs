@@ -9,6 +9,10 @@
 
 #[doc(hidden)]
 pub mod admin;
+#[doc(hidden)]
+pub mod raft;
+#[doc(hidden)]
+pub mod shard;
 
 use std::collections::BTreeMap;
 
@@ -232,6 +236,9 @@ pub enum VnodeRequest {
     /// An operator's request. [`Answer::Custom`] carries an [`admin::AdminPage`].
     #[doc(hidden)]
     Admin(admin::AdminOp),
+    /// Waits for the reply behind this ticket of a [`raft::ShardReply::Deferred`].
+    #[doc(hidden)]
+    AwaitReply(u128),
 }
 
 /// An owner's reply to [`VnodeRequest::Custody`].

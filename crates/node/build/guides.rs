@@ -4,13 +4,14 @@
 use std::path::PathBuf;
 use std::{env, fs, io};
 
-/// The name of each page, its file, and the directory at which its links start. `services.in` is a
-/// symbolic link, so that a package of this crate contains that page.
-const GUIDES: [(&str, &str, &str); 4] = [
+/// The name of each page, its file, and the directory at which its links start. The `.in` files are
+/// symbolic links, so that a package of this crate contains those pages.
+const GUIDES: [(&str, &str, &str); 5] = [
     ("embedding", "README.md", "crates/node"),
     ("machines", "MACHINES.md", "crates/node"),
     ("upgrading", "UPGRADING.md", "crates/node"),
     ("services", "build/services.in", "crates/vnode"),
+    ("raft_services", "build/raft.in", "crates/vnode"),
 ];
 
 pub(crate) fn write_all() -> io::Result<()> {
@@ -30,6 +31,7 @@ fn item_of(path: &str) -> Option<&'static str> {
         "crates/node/MACHINES.md" => "crate::guides::machines",
         "crates/node/UPGRADING.md" => "crate::guides::upgrading",
         "crates/vnode/README.md" => "crate::guides::services",
+        "crates/vnode/RAFT.md" => "crate::guides::raft_services",
         "crates/client/README.md" => "rkv_client",
         "crates/node/src/storage.rs" => "crate::storage",
         "crates/node/src/commands.rs" if cfg!(feature = "redis") => "crate::commands",

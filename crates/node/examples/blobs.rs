@@ -1,7 +1,7 @@
 //! The smallest key-value store as a vnode service. It measures the cost of a handler's calls.
 //!
 //!     cargo run --release -p rkv-node --example blobs -- start
-//!     rkv bench --driver service --service blobs
+//!     rkv bench --driver service --service blobs      # or raft-blobs
 
 use std::process::ExitCode;
 
@@ -44,5 +44,8 @@ impl Handler for Blobs {
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    Node::default().vnodes("blobs", |_| Blobs).main()
+    Node::default()
+        .vnodes("blobs", |_| Blobs)
+        .raft_vnodes("raft-blobs", 8, |_, _| Blobs)
+        .main()
 }

@@ -6,5 +6,8 @@ pub mod machines {}
 #[doc = include_str!(concat!(env!("OUT_DIR"), "/services.md"))]
 pub mod services {}
 
+#[doc = include_str!(concat!(env!("OUT_DIR"), "/raft_services.md"))]
+pub mod raft_services {}
+
 #[doc = include_str!(concat!(env!("OUT_DIR"), "/upgrading.md"))]
 pub mod upgrading {}

@@ -155,6 +155,29 @@ impl Node {
         self
     }
 
+    /// Like [`vnodes_with`](Node::vnodes_with), but each partition is a Raft group.
+    ///
+    /// Calls are then linearizable, and a command's entries, timers and messages commit together.
+    /// Timers, and messages between such services, apply exactly once.
+    ///
+    /// The first call creates the keyspace `name` with `partitions` shards: a power of two from 8 to
+    /// 1,024. A partition runs one command at a time, and their number never changes afterwards.
+    /// [The guide](guides::raft_services) has the guarantees and their limits.
+    ///
+    #[doc = concat!("```no_run\n", include_str!("../examples/bank.rs"), "```")]
+    pub fn raft_vnodes<H: Handler>(
+        mut self,
+        name: &'static str,
+        partitions: u16,
+        factory: impl Fn(Partition, Client) -> H + Send + Sync + 'static,
+    ) -> Node {
+        let registration = HandlerRegistration::new(name, move |partition, client| {
+            factory(partition, client.get())
+        });
+        self.handlers.push(registration.on_raft(partitions));
+        self
+    }
+
     /// Registers a single-instance state machine, kept in memory and replicated with Raft.
     ///
     /// It tolerates the failure of any minority of its replicas. A member whose program lacks it

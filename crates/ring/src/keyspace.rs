@@ -12,8 +12,8 @@ use crate::error::{AdminError, bad_property};
 use crate::member::NodeName;
 use crate::ring::{
     WITH_CHANGE_LOG, WITH_COUNTERS, WITH_EVICTION, WITH_QUORUM_LOG, WITH_RAFT_CONTROL,
-    WITH_REGISTERED_KEYSPACES, WITH_REPLICA_CHANGES, WITH_SERVER_STATE, WITH_STAGING,
-    WITH_STRICT_QUORUMS, WITH_TIMESTAMP_ORDER,
+    WITH_RAFT_SERVICES, WITH_REGISTERED_KEYSPACES, WITH_REPLICA_CHANGES, WITH_SERVER_STATE,
+    WITH_STAGING, WITH_STRICT_QUORUMS, WITH_TIMESTAMP_ORDER,
 };
 
 mod eviction;
@@ -27,6 +27,8 @@ pub mod policy;
 pub mod properties;
 mod raft_options;
 mod replica_change;
+#[doc(hidden)]
+pub mod service;
 pub mod shards;
 #[doc(hidden)]
 pub mod staging;
@@ -248,6 +250,11 @@ impl KeyspaceChange {
     /// Returns the ring version that a node must support to handle this change.
     pub(crate) fn version(&self) -> u16 {
         match self {
+            KeyspaceChange::Create { settings, .. }
+                if settings.0.contains_key(service::PARTITIONS) =>
+            {
+                WITH_RAFT_SERVICES
+            }
             KeyspaceChange::Create { settings, .. } | KeyspaceChange::Set { settings, .. }
                 if settings.0.contains_key("sites") =>
             {
@@ -348,6 +355,7 @@ impl Keyspaces {
         let is_changing = |keyspace: &Keyspace| keyspace.replica_change.is_some();
         match self.is_plain() {
             true => 1,
+            false if self.has_services() => WITH_RAFT_SERVICES,
             false if self.staged().next().is_some() => WITH_STAGING,
             false if self.retains_changes() => WITH_CHANGE_LOG,
             false if self.has_users() => WITH_SERVER_STATE,
@@ -420,9 +428,9 @@ impl Keyspaces {
                         keyspace.properties.change(settings, replicas)?;
                         keyspace.check_rule()?;
                     }
-                    Rule::Strong => keyspace.policy.change(settings)?,
+                    Rule::Strong => keyspace.policy.alter(settings)?,
                     Rule::Machine => {
-                        keyspace.policy.change(settings)?;
+                        keyspace.policy.alter(settings)?;
                         keyspace.check_machine_policy()?;
                     }
                 }

@@ -54,8 +54,10 @@ pub use crate::compat::ring_names::*;
 /// 15. Writes of collections, counters and siblings in timestamp order ([`WITH_TIMESTAMP_ORDER`]);
 ///     timers, messages, request IDs and fallbacks of services.
 /// 16. Reads from replicas that are being rebuilt ([`WITH_FULL_READS`]); paused services and dead
-///     letters ([`WITH_SERVICE_CONTROL`]).
+///     letters ([`WITH_SERVICE_CONTROL`]); Raft services ([`WITH_RAFT_SERVICES`]).
 pub const RING_VERSION: u16 = WITH_FULL_READS;
+/// The first version that supports the keyspaces of Raft services.
+pub const WITH_RAFT_SERVICES: u16 = 16;
 /// The first version that supports [`Ring::paused_services`], and parks dead letters.
 pub const WITH_SERVICE_CONTROL: u16 = 16;
 /// The first version whose replicas serve reads from all owners while they are being rebuilt.
@@ -405,6 +407,9 @@ impl Ring {
     pub fn version(&self) -> u16 {
         if !self.paused_services.is_empty() {
             return WITH_SERVICE_CONTROL;
+        }
+        if self.keyspaces.has_services() {
+            return WITH_RAFT_SERVICES;
         }
         if self.timestamp_order {
             return WITH_TIMESTAMP_ORDER;

@@ -6,6 +6,7 @@
 
 use memchr::memchr;
 use serde::{Deserialize, Serialize};
+use std::sync::LazyLock;
 
 /// The number of hash slots, as in Redis Cluster.
 pub const SLOTS: u16 = 16384;
@@ -108,6 +109,27 @@ impl Partition {
 impl std::fmt::Display for Partition {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.0.fmt(f)
+    }
+}
+
+/// Every slot is the slot of a decimal number below this one.
+const TAG_LIMIT: u32 = 110_000;
+
+/// The smallest decimal number that hashes to each slot.
+static SLOT_TAGS: LazyLock<Vec<u32>> = LazyLock::new(|| {
+    let mut tags = vec![0; usize::from(SLOTS)];
+    for tag in (0..TAG_LIMIT).rev() {
+        tags[usize::from(Slot::of(tag.to_string().as_bytes()).0)] = tag;
+    }
+    tags
+});
+
+impl Slot {
+    /// Returns the hash tag, with its braces, that puts a key into this slot. It is the smallest such
+    /// decimal number. Stored keys depend on that.
+    #[doc(hidden)]
+    pub fn hash_tag(self) -> String {
+        format!("{{{}}}", SLOT_TAGS[usize::from(self.0)])
     }
 }
 

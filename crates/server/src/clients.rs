@@ -21,6 +21,7 @@ mod machine_call;
 pub mod plain_values;
 mod quorum;
 mod raft_control;
+mod raft_service_call;
 pub mod redis_tunnel;
 mod routing_table;
 mod scan;
@@ -41,7 +42,7 @@ use rkv_kv::{Caller, NodeCore};
 use rkv_messages::batch::{BATCH_SERVICE, SCAN_SERVICE};
 use rkv_messages::message::{Message, RequestId};
 use rkv_messages::request::{Remedy, Reply, Request, STRONG_SERVICE, keyspace_command_args};
-use rkv_messages::service::{CallScope, VNODES_SERVICE};
+use rkv_messages::service::{CallScope, ServiceOp, VNODES_SERVICE};
 use rkv_messages::session::{self, WriteId};
 use rkv_messages::siblings::SIBLINGS_SERVICE;
 use rkv_messages::tunnel::TUNNEL_SERVICE;
@@ -51,6 +52,7 @@ use rkv_wire::handshake::PeerInfo;
 
 use crate::access::user_gate::UserGate;
 use crate::access::users::Users;
+use crate::clients::raft_service_call::RaftServiceCall;
 use crate::clients::redis_tunnel::TunnelHandler;
 use crate::env::NodeEnv;
 use crate::raft::admission::Admission;
@@ -315,7 +317,16 @@ impl Clients {
             name if machine_call::is_raft_machine(node_core, name) => {
                 machine_call::begin(&admission(session), name, key, call_in(command, body), done);
             }
-            VNODES_SERVICE => service_call::begin(node_core, (key, command, body), within_ms, done),
+            VNODES_SERVICE => service_call::begin(&admission(None), (key, command, body), done),
+            service if node_core.host().is_raft_service(service) => {
+                let call = RaftServiceCall {
+                    service,
+                    op: ServiceOp::Call { n: None, w: None },
+                    key,
+                    command: call_in(command, body),
+                };
+                call.begin(&admission(None), done);
+            }
             name => {
                 let call = (call_in(command, body), CallScope::default());
                 let extras = Default::default();

@@ -364,7 +364,11 @@ impl World for NodeEnv {
     }
 
     fn spawn(&self, task: rkv_vnode::Task) {
-        self.handlers.spawn(task);
+        self.handlers.spawn(Box::new(|| task.run()));
+    }
+
+    fn spawn_blocking(&self, work: Box<dyn FnOnce() + Send>) {
+        self.handlers.spawn(work);
     }
 
     fn spawn_future(&self, future: BoxFuture<'static, ()>, timeout_ms: Option<u64>) {

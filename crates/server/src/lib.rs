@@ -82,6 +82,8 @@ pub use raft::{Strong, seen_by_groups};
 pub use rkv_raft::GroupId;
 #[doc(hidden)]
 pub use rkv_storage::stall_factor;
+#[doc(hidden)]
+pub use services::raft_service_names;
 pub use services::{Services, Unnumbered, custom_names, led};
 pub use settings::{FaultSwitches, ScrubSettings, Settings};
 pub use shutdown::reason::{CloneDetected, StopReason};

@@ -7,6 +7,7 @@
 //!   those that wait.
 //! - `admission`: validates the requests of Rust and HTTP clients.
 //! - [`request_metrics`]: classifies commands and their results.
+//! - `services`: sends the operations of Raft services to their partitions.
 //! - `view_feed`: decides when the groups receive a new ring.
 //! - `environment`: performs the effects of the groups.
 //! - `alarms`: raises alarms about the groups.
@@ -34,6 +35,8 @@ mod local_reads;
 pub(crate) mod local_roles;
 pub mod redis_masters;
 pub mod request_metrics;
+#[doc(hidden)]
+pub mod services;
 pub(crate) mod shard_placement;
 pub(crate) mod shard_quorum;
 mod transfer_budget;
@@ -52,6 +55,7 @@ use rkv_groups::{Driver, Groups, Identity, Machines, ReplicaCounts, RequestId, V
 use rkv_kv::{NodeCore, RoleGate};
 use rkv_messages::clock::ClockReading;
 use rkv_messages::groups::{GroupMessage, GroupReport};
+use rkv_messages::service::raft::announced_name;
 use rkv_raft::{GroupId, Options};
 use rkv_ring::quorum_log::source_of;
 use rkv_ring::{NodeName, Ring};
@@ -158,6 +162,11 @@ impl Strong {
             groups.report_losses(sink, node_core.host().rebuilding() > 0);
         }
         let myself = Arc::new(OnceLock::new());
+        let link = services::GroupsLink {
+            node_core: Arc::downgrade(node_core),
+            strong: myself.clone(),
+        };
+        groups.serve_services(node_core.host().link_raft_services(Box::new(link)));
         let environment = GroupsEnvironment {
             env,
             runtime: Handle::current(),
@@ -574,11 +583,12 @@ pub fn seen_by_groups(view: &rkv_vnode::View) -> View {
     View::from_ring(view.ring(), view.me(), |node| view.known(node), may_run)
 }
 
-/// Returns whether a member runs a state machine, or has not announced its services yet.
+/// Returns whether a member runs a state machine or Raft service, or has not announced its services
+/// yet.
 pub(crate) fn may_run(view: &rkv_vnode::View, node: &NodeName, machine: &str) -> bool {
-    let service = led(machine);
+    let announced = [led(machine), announced_name(machine)];
     let offered = view.offered(node);
-    offered.is_none_or(|offered| offered.values().any(|name| *name == service))
+    offered.is_none_or(|offered| offered.values().any(|name| announced.contains(name)))
 }
 
 #[cfg(test)]

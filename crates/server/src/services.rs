@@ -13,7 +13,8 @@ use rkv_groups::Machines;
 use rkv_kv::KvService;
 use rkv_messages::message::ServiceId;
 use rkv_messages::request::{STRONG_SERVICE, is_reserved_service};
-use rkv_ring::keyspace::{DEFAULT_NAME, is_name};
+use rkv_messages::service::raft::NAME_PREFIX as RAFT_SERVICE_PREFIX;
+use rkv_ring::keyspace::{DEFAULT_NAME, is_created_on_first_use, is_name};
 use rkv_ring::{KeyspaceChange, Keyspaces};
 use rkv_storage::CustomBackend;
 use rkv_vnode::service::ping::Ping;
@@ -32,7 +33,10 @@ pub fn led(name: &str) -> String {
 
 /// Returns the name under which the program has registered a service or machine.
 pub(crate) fn registered_name(name: &str) -> &str {
-    name.strip_prefix(RAFT_MACHINE_PREFIX).unwrap_or(name)
+    let mut prefixes = [RAFT_MACHINE_PREFIX, RAFT_SERVICE_PREFIX].into_iter();
+    prefixes
+        .find_map(|prefix| name.strip_prefix(prefix))
+        .unwrap_or(name)
 }
 
 /// A service whose number the node assigns when it starts.
@@ -87,7 +91,7 @@ pub(crate) fn offered(services: &[Arc<dyn Service>]) -> ServiceNames {
         .collect()
 }
 
-/// Rejects machine names that are reserved, invalid or used twice.
+/// Rejects machine names that are reserved, invalid or used twice, and invalid partition counts.
 pub(crate) fn check_names(services: &Services) -> anyhow::Result<()> {
     let numbered = all_services(services).into_iter();
     let mut taken: Vec<&str> = numbered.map(|it| registered_name(it.name())).collect();
@@ -96,7 +100,11 @@ pub(crate) fn check_names(services: &Services) -> anyhow::Result<()> {
         let is_raft_machine = name != service.name;
         anyhow::ensure!(
             !is_raft_machine || (is_name(name) && name != DEFAULT_NAME),
-            "machine '{name}' needs another name: one that a keyspace can have, and not '{DEFAULT_NAME}'"
+            "'{name}' runs on Raft and needs another name: one that a keyspace can have, and not '{DEFAULT_NAME}'"
+        );
+        anyhow::ensure!(
+            !(service.name.starts_with(RAFT_SERVICE_PREFIX) && is_created_on_first_use(name)),
+            "service '{name}' needs another name: a Redis database uses this one"
         );
         anyhow::ensure!(
             !is_reserved_service(name),
@@ -104,6 +112,20 @@ pub(crate) fn check_names(services: &Services) -> anyhow::Result<()> {
         );
         anyhow::ensure!(!taken.contains(&name), "two services are called '{name}'");
         taken.push(name);
+        if service.name.starts_with(RAFT_SERVICE_PREFIX) {
+            check_keyspace(name, &*(service.build)(ServiceId(FIRST_FREE)))?;
+        }
+    }
+    Ok(())
+}
+
+/// Rejects a Raft service whose keyspace could never be created.
+fn check_keyspace(name: &str, service: &dyn Service) -> anyhow::Result<()> {
+    if let Some(raft) = service.raft_handler() {
+        let creation = KeyspaceChange::create_service(name, raft.partitions);
+        if let Err(error) = Keyspaces::default().after(&creation, u8::MAX) {
+            anyhow::bail!("service '{name}' cannot run on Raft: {}", error.message());
+        }
     }
     Ok(())
 }
@@ -139,21 +161,36 @@ pub(crate) fn check(services: &[Arc<dyn Service>]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the names of the user-defined Raft-backed machines, and those of all other user-defined
-/// services, in the programs of this node and of the members that it has heard from.
+/// Returns the names of the user-defined Raft-backed machines, and those of the user-defined
+/// services on the ring, in the programs of this node and of the members that it has heard from.
 pub fn custom_names(view: &View) -> (Vec<String>, Vec<String>) {
-    let members = view.ring().members.keys();
-    let offered = members.filter_map(|member| view.offered(member)).flatten();
-    let custom = offered.filter(|(id, _)| id.0 >= FIRST_FREE);
-    let names: BTreeSet<&String> = custom.map(|(_, name)| name).collect();
     let (mut machines, mut services) = (Vec::new(), Vec::new());
-    for name in names {
+    for name in announced_names(view) {
         match name.strip_prefix(RAFT_MACHINE_PREFIX) {
             Some(machine) => machines.push(machine.to_owned()),
+            None if name.starts_with(RAFT_SERVICE_PREFIX) => {}
             None => services.push(name.clone()),
         }
     }
     (machines, services)
+}
+
+/// Like [`custom_names`], for the Raft services. Includes those that only have a keyspace.
+#[doc(hidden)]
+pub fn raft_service_names(view: &View) -> BTreeSet<String> {
+    let announced = announced_names(view).into_iter();
+    let announced = announced.filter_map(|name| name.strip_prefix(RAFT_SERVICE_PREFIX));
+    let keyspaces = view.ring().keyspaces.visible();
+    let stored = keyspaces.filter(|(_, it)| it.policy.partitions.is_some());
+    let names = announced.chain(stored.map(|(_, it)| it.name.as_str()));
+    names.map(str::to_owned).collect()
+}
+
+fn announced_names(view: &View) -> BTreeSet<&String> {
+    let members = view.ring().members.keys();
+    let offered = members.filter_map(|member| view.offered(member)).flatten();
+    let custom = offered.filter(|(id, _)| id.0 >= FIRST_FREE);
+    custom.map(|(_, name)| name).collect()
 }
 
 /// Rejects machines whose keyspace could not be created.

@@ -25,12 +25,11 @@
 //! - `commits`: stores a command's batch. `replications` sends it to the other owners, and
 //!   `output_gate` holds the command's output until the batches before it are on a majority.
 //! - `scheduled`, `dispatcher`: timers, dead letters and messages.
-//! - `admin`, `conditions`: an operator's requests, and the alarms that call for them.
+//! - `conditions`: the alarms that call for an operator.
 //! - `coverage`: the pages of coverage calls.
 //!
 //! The sequence itself is here, in `requests` for what arrives, and in `commands` for what runs.
 
-mod admin;
 mod call_queue;
 mod commands;
 mod commits;

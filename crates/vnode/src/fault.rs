@@ -110,6 +110,14 @@ pub enum Fault {
     TimerFromJobStart,
     /// A node does not record the timers and messages that it runs.
     AbortsNotRecorded,
+    /// A Raft service stores a page of messages that it has stored before.
+    MessageCursorIgnored,
+    /// A Raft service orders equal due times by their arrival, which a new leader does not know.
+    MessagesUnordered,
+    /// A Raft service sends messages before their command is committed.
+    OutputsBeforeCommit,
+    /// A Raft service keeps its cache and its schedule after a step that was not appended.
+    ExecutorSurvivesReset,
 }
 
 rkv_ring::gate_injected_bugs!(Fault);

@@ -20,6 +20,7 @@
 //! - `slices`: runs background work, page by page.
 //! - `work`, `runner`: start the work of user-defined services, and run their handlers.
 //! - `services`: their metrics, alarm and shutdown.
+//! - `raft_services`: the services that run on Raft shards.
 //! - `opening`: the phase in which a replica starts.
 //! - `summaries`: saves the replicas' counts at shutdown, and has them verified.
 //! - `peer_hints`: which peers hold hints for a replica that is catching up.
@@ -44,6 +45,7 @@ mod mailbox;
 mod marks;
 mod opening;
 mod peer_hints;
+pub(crate) mod raft_services;
 mod repair;
 mod report;
 mod resize;
@@ -117,6 +119,7 @@ pub struct Host {
     view: ArcSwap<View>,
     services: Vec<Running>,
     service_resources: Arc<ServiceResources>,
+    raft: raft_services::RaftServices,
     /// Replicas with background work, which receive every tick.
     active: Mutex<BTreeSet<VnodeId>>,
     parked: Mutex<Vec<Parked>>,
@@ -231,6 +234,7 @@ impl Host {
         opening.resize_records(&services)?;
         opening.mark_retained_replicas(&services)?;
         let counters = Counters::new(&services);
+        let raft = raft_services::RaftServices::new(&services);
         let running: Result<Vec<Running>, Error> = services
             .into_iter()
             .map(|service| opening.service(service))
@@ -257,6 +261,7 @@ impl Host {
             view: ArcSwap::from_pointee(view),
             services,
             service_resources: Arc::default(),
+            raft,
             active: Mutex::new(BTreeSet::new()),
             parked: Mutex::new(Vec::new()),
             hints: Mutex::new(PeerHints::default()),
@@ -320,6 +325,11 @@ impl Host {
         command: Command,
         body: Bytes,
     ) -> Option<(Answer, Bytes)> {
+        if self.raft.has(route.service) {
+            let to = ReplyTo::Local(route.id);
+            let reply = self.answer_for_raft_service(to, route.service, &command, &body);
+            return reply.map(|reply| (reply, Bytes::new()));
+        }
         let view = self.view.load();
         if route.ring != view.id() {
             return Some((Answer::NotOwner(view.id()), Bytes::new()));
@@ -604,6 +614,7 @@ impl Host {
         self.advance_resize();
         self.watch_store();
         self.watch_losses();
+        self.tick_raft_services();
         self.watch_services();
         self.watch_history();
         self.poll_hints();

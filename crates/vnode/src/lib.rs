@@ -27,6 +27,7 @@
 //! - `gc`: frees expired, deleted and flushed data.
 //! - `history`: recognises an older copy of the store.
 //! - `execution`: executes and replicates the commands of user-defined services.
+//! - `raft`: does the same for a handler whose partitions are Raft shards.
 //! - [`actor`]: the state machine of one replica, which sequences all of the above.
 //! - [`host`]: runs the actors of this node.
 //! - [`router`]: sends a command to a local or remote vnode.
@@ -66,6 +67,8 @@ mod ids;
 mod logs;
 pub mod metrics;
 pub mod phase;
+#[doc(hidden)]
+pub mod raft;
 pub mod repair;
 pub mod replica_store;
 mod reply;

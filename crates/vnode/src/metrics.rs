@@ -63,11 +63,14 @@ pub struct Metrics {
 impl Counters {
     /// Creates the counters of a node that runs `services`.
     pub(crate) fn new(services: &[Arc<dyn Service>]) -> Counters {
-        let services = services.iter();
-        let services =
-            services.filter(|service| service.has_entries() && !service.is_coordinated());
-        let services =
-            services.map(|service| (service.id(), ServiceCounters::new(service.name()).into()));
+        let services = services.iter().filter_map(|service| {
+            let name = match service.raft_handler() {
+                Some(raft) => raft.handler.name(),
+                None if service.has_entries() && !service.is_coordinated() => service.name(),
+                None => return None,
+            };
+            Some((service.id(), ServiceCounters::new(name).into()))
+        });
         Counters {
             services: services.collect(),
             ..Counters::default()

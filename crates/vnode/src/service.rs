@@ -16,13 +16,18 @@
 //! - `call`, `job`, `lifecycle`, `work`: a command, and the calls of a handler outside the lock.
 //! - `transaction`: buffers a handler's writes.
 //! - `scheduled`: the stored form of its timers, messages and receipts. `failure`: why they fail.
+//! - `backlog`, `time_share`, `admin`, `conditions`: their limits, their share of the handler's time,
+//!   and what an operator sees and does. The ring and Raft share all of the above.
 //! - `resources`: what a node's services share, namely the limits in `memory` and the journal of
 //!   `aborts`.
 //! - [`partition_reader`]: reads a service's entries by prefix.
 //! - [`ping`]: a minimal service.
 
 pub(crate) mod aborts;
+pub(crate) mod admin;
+pub(crate) mod backlog;
 pub(crate) mod call;
+pub(crate) mod conditions;
 pub(crate) mod failure;
 pub mod handler;
 pub(crate) mod job;
@@ -32,6 +37,7 @@ pub mod partition_reader;
 pub mod ping;
 pub(crate) mod resources;
 pub(crate) mod scheduled;
+pub(crate) mod time_share;
 pub(crate) mod transaction;
 pub(crate) mod work;
 
@@ -44,6 +50,7 @@ use rkv_messages::message::{Answer, Command, ServiceId};
 use rkv_quorum::clock::Timestamp;
 use rkv_ring::{FlushWatermarks, NodeName, Partition};
 
+use crate::raft::RaftHandler;
 use crate::service::job::DetachedVnode;
 use crate::service::partition_reader::PartitionReader;
 
@@ -444,6 +451,12 @@ pub trait Service: Send + Sync + 'static {
     /// acknowledged once every reachable owner, and at least a majority, has stored its write.
     fn is_coordinated(&self) -> bool {
         false
+    }
+
+    /// Returns the handler that runs on Raft, if this service only announces it.
+    #[doc(hidden)]
+    fn raft_handler(&self) -> Option<RaftHandler> {
+        None
     }
 }
 

@@ -49,6 +49,12 @@ pub trait World: Send + Sync + 'static {
         task.run();
     }
 
+    /// Like [`World::spawn`], for the work of a handler on Raft.
+    #[doc(hidden)]
+    fn spawn_blocking(&self, work: Box<dyn FnOnce() + Send>) {
+        work();
+    }
+
     /// Runs a command's future, and drops it after `timeout_ms`. The default has no runtime, and
     /// drops it immediately.
     #[doc(hidden)]

@@ -160,6 +160,7 @@ fn set_state(
     let request = PauseRequest {
         service,
         accept_data_loss,
+        allow_unknown: false,
     };
     let response = global
         .node()?

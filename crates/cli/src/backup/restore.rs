@@ -13,6 +13,7 @@ use super::evictions::EvictionCounters;
 use super::generation_list::GenerationList;
 use super::layers::{KeyOrder, Layers};
 use super::manifest::{KeyspaceBackup, SERVICE_RULE};
+use super::raft_services::{self, PausedServices, is_raft_service};
 use super::server_state::{self, ServerState};
 use super::target_keyspace::{ensure_empty, ensure_not_importing, prepare, restore_properties};
 use super::user_state::{self, is_user_state};
@@ -102,8 +103,18 @@ pub(super) fn restore_layers(
             ensure_empty(&node, &to)?;
         }
     }
-    for (name, stored) in keyspaces.iter().filter(|(_, it)| !is_user_state(it)) {
+    let (services, others): (Vec<_>, Vec<_>) =
+        keyspaces.iter().partition(|(_, it)| is_raft_service(it));
+    for (name, _) in &services {
+        raft_services::ensure_unused(&node, &catalog, &to(name))?;
+    }
+    for (name, stored) in others.iter().filter(|(_, it)| !is_user_state(it)) {
         prepare(&node, &to(name), stored, args.overwrite)?;
+    }
+    let mut paused = PausedServices::default();
+    for (name, stored) in &services {
+        paused.add(&node, &to(name))?;
+        prepare(&node, &to(name), stored, false)?;
     }
     for (name, stored) in &keyspaces {
         user_state::register(&node, &catalog, (&to(name), stored))?;
@@ -143,6 +154,7 @@ pub(super) fn restore_layers(
         held.release(&mut sender)?;
         sender.finish()?;
     }
+    text += &paused.resume(&node)?;
     let restored = Vec::from_iter(keyspaces.iter().map(|(name, _)| to(name)));
     evictions.check(global.output(), &node, &restored, args.accept_data_loss)?;
     let omitted = dir.omitted(args.keyspace.as_ref());

@@ -330,6 +330,9 @@ impl<S: Environment> EventLoop<S> {
                     None => done(),
                 }
             }
+            Effect::Task(task) if task.is_handler => {
+                self.env.run_handler(self.tasks.handler_work(task))
+            }
             Effect::Task(task) => self.tasks.submit(task, &*self.store),
             Effect::Run(later) => self.env.run(later),
             Effect::Send { to, message, body } => self.env.send(&to, message, body),

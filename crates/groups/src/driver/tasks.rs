@@ -27,6 +27,8 @@ use crate::task::{Task, TaskLength};
 const TIME_SLICE: Duration = Duration::from_millis(1);
 /// The same for a task on its own thread. Its replies wait until it returns.
 const LONG_TIME_SLICE: Duration = Duration::from_millis(10);
+/// The same for the job of a service's handler.
+const HANDLER_TIME_SLICE: Duration = Duration::from_millis(2);
 /// Time after which the watchdog replaces a driver thread that is in a task.
 const REPLACE_AFTER: Duration = Duration::from_millis(5);
 /// How long a shutdown waits for running tasks, which keep the store open.
@@ -107,6 +109,18 @@ impl Tasks {
                 state.queue.extend(lock(&slot).take());
             }
         }
+    }
+
+    /// Returns the work of a handler's task. A shutdown does not wait for it.
+    pub(super) fn handler_work(self: &Arc<Tasks>, task: Task) -> Box<dyn FnOnce() + Send> {
+        let tasks = Arc::downgrade(self);
+        Box::new(move || {
+            let started = Instant::now();
+            let event = task.run(&|| started.elapsed() >= HANDLER_TIME_SLICE);
+            if let Some(tasks) = tasks.upgrade() {
+                (tasks.complete)(event);
+            }
+        })
     }
 
     fn complete_detached(&self, event: Option<Event>) {

@@ -1,8 +1,11 @@
 //! Routes events and messages to the replicas and to the node-wide components.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use rkv_messages::clock::ClockReading;
 use rkv_messages::groups::{GroupMessage, GroupReply, LARGE_BODY_BYTES, RaftEnvelope};
+use rkv_messages::service::shard::ShardServices;
 use rkv_raft::{Delivery, Event as RaftEvent, GroupId, Message, ReplicaId, ReplicaTombstone};
 use rkv_ring::NodeName;
 
@@ -91,6 +94,7 @@ impl Groups {
                     self.out.send(to, message, body);
                 }
             }
+            Event::WakeService { keyspace, slot } => self.wake_service(now, &keyspace, slot),
             Event::TrimBatch(entries) => self.settings.limits.trim_batch = entries,
             Event::ChangeLogSpace { max_bytes, is_low } => {
                 (self.change_space.max_bytes, self.change_space.is_low) = (max_bytes, is_low);
@@ -146,6 +150,23 @@ impl Groups {
             Event::CannotBegin { keyspace, text } => {
                 self.coordinator.cannot_begin(&keyspace, &text);
             }
+        }
+    }
+
+    /// Lets the leaders on this node run Raft services. Call it before the first view.
+    #[doc(hidden)]
+    pub fn serve_services(&mut self, services: Arc<dyn ShardServices>) {
+        self.settings.services = Some(services);
+    }
+
+    fn wake_service(&mut self, now: u64, keyspace: &str, slot: u16) {
+        let mut groups = self.view.iter().flat_map(|view| &view.groups);
+        let listed = groups.find(|it| it.slots.0 == slot && it.keyspace == keyspace);
+        let replica = listed.and_then(|listed| self.replicas.get(&listed.group));
+        if let Some(writer) = replica.map(|replica| replica.writer) {
+            self.with_writer(now, writer, |replica, env| {
+                replica.with_leader(env, |leader, _| leader.service.wake())
+            });
         }
     }
 

@@ -53,7 +53,9 @@ enum Need {
 fn need(ring_group: &ListedGroup, usage: Usage) -> Need {
     let (policy, then) = (&ring_group.policy, ring_group.shards.1);
     let percent = policy.percent(usage);
-    if then < policy.least() || percent > 100 && usage.keys > 1 {
+    if policy.partitions.is_some() {
+        Need::Nothing
+    } else if then < policy.least() || percent > 100 && usage.keys > 1 {
         Need::Split
     } else if then > policy.most() || then > policy.least() && percent < policy.merges_below() {
         Need::Merge

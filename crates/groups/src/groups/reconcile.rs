@@ -39,6 +39,13 @@ impl Groups {
         if before.as_ref().is_some_and(|it| it.format != view.format) {
             self.schedule.touched.extend(self.replicas.keys());
         }
+        // A service may have been paused or resumed, or have got its name by a swap.
+        let services = view
+            .groups
+            .iter()
+            .filter(|it| it.policy.partitions.is_some());
+        let local = services.filter(|it| self.replicas.get(&it.group).is_some());
+        self.schedule.touched.extend(local.map(|it| it.group));
         let is_other_ring = before.is_none_or(|before| before.ring != view.ring);
         if is_other_ring {
             self.coordinator.ring_changed();

@@ -7,7 +7,8 @@ use crate::event::ListedGroup;
 
 /// Returns whether the split policy has the shard measured at all times.
 pub(super) fn is_measured_by_policy(ring_group: &ListedGroup) -> bool {
-    ring_group.policy.most() > 1 || ring_group.shards.0 > 1
+    let policy = &ring_group.policy;
+    policy.partitions.is_none() && (policy.most() > 1 || ring_group.shards.0 > 1)
 }
 
 impl Groups {

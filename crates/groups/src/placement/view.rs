@@ -1,6 +1,6 @@
 //! Derives the groups' [`View`] of the cluster from the ring, including the placement of replicas.
 
-use rkv_ring::keyspace::{Keyspace, group_number};
+use rkv_ring::keyspace::{Keyspace, group_number, staging};
 use rkv_ring::{NodeName, Partition, Ring, Slot, Status};
 use rkv_types::Format;
 
@@ -11,7 +11,8 @@ impl View {
     /// Returns the view of node `me`.
     ///
     /// `is_up` returns the failure detector's verdict on a node, or `None` if it has none yet; such
-    /// a node counts as up. `may_run` returns whether a node may host the named state machine.
+    /// a node counts as up. `may_run` returns whether a node may host the named state machine or
+    /// Raft service.
     pub fn from_ring(
         ring: &Ring,
         me: &NodeName,
@@ -48,6 +49,7 @@ impl View {
             change_consumers: ring.change_log.consumers.clone(),
             quorum_consumers: ring.change_log.quorum.all_consumers().cloned().collect(),
             has_change_branches: ring.change_log.has_branches,
+            paused_services: ring.paused_services.clone(),
             format: match ring.format_2 {
                 true => Format::V2,
                 false => Format::V1,
@@ -60,6 +62,7 @@ impl View {
 ///
 /// These are the keyspace's chosen members, or else the owners of that partition. The next nodes on
 /// the ring replace those that are leaving or gone, and those that cannot run the state machine.
+/// The same goes for a Raft service, unless no member runs it, as on some standbys.
 pub fn replica_set(
     ring: &Ring,
     keyspace: &Keyspace,
@@ -68,7 +71,17 @@ pub fn replica_set(
 ) -> Vec<NodeName> {
     let partition = ring.partition_of(home);
     let owners = distinct(target_owners(ring, partition), usize::MAX);
-    let machine = keyspace.machine_name();
+    let service = keyspace
+        .policy
+        .partitions
+        .map(|_| staging::target_of(&keyspace.name).unwrap_or(&keyspace.name));
+    let has_host = |service: &&str| {
+        ring.rows
+            .iter()
+            .flatten()
+            .any(|node| may_run(node, service))
+    };
+    let machine = keyspace.machine_name().or(service.filter(has_host));
     if machine.is_none() && keyspace.members.is_empty() {
         return owners;
     }

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use rkv_messages::groups::Hello;
+use rkv_messages::service::shard::ShardServices;
 use rkv_raft::{CommandId, Fault, GroupId, ReplicaTombstone};
 use rkv_ring::NodeName;
 use rkv_storage::fetch::Read;
@@ -65,21 +66,39 @@ impl<'a> ReplicaContext<'a> {
         length: TaskLength,
         work: impl FnOnce(ShouldYield<'_>) -> TaskOutput + Send + 'static,
     ) {
+        self.out.task(self.task(length, work));
+    }
+
+    /// Like [`ReplicaContext::spawn`], on one of the threads for handlers.
+    pub(super) fn spawn_handler(
+        &mut self,
+        work: impl FnOnce(ShouldYield<'_>) -> TaskOutput + Send + 'static,
+    ) {
         self.out.task(Task {
+            is_handler: true,
+            ..self.task(TaskLength::Long, work)
+        });
+    }
+
+    fn task(
+        &self,
+        length: TaskLength,
+        work: impl FnOnce(ShouldYield<'_>) -> TaskOutput + Send + 'static,
+    ) -> Task {
+        Task {
             by: self.writer,
             length,
+            is_handler: false,
             work: Box::new(|should_yield| Box::new(work(should_yield))),
             awaits: None,
-        });
+        }
     }
 
     /// Has `reads` fetched for a request of `held_bytes`. The replica then receives `output`.
     pub(super) fn fetch(&mut self, reads: Vec<Read>, held_bytes: usize, output: TaskOutput) {
         self.out.task(Task {
-            by: self.writer,
-            length: TaskLength::Short,
-            work: Box::new(|_| Box::new(output)),
             awaits: Some(AwaitedReads { reads, held_bytes }),
+            ..self.task(TaskLength::Short, |_| output)
         });
     }
 
@@ -135,6 +154,7 @@ pub(crate) struct NodeSettings {
     pub(crate) limits: Limits,
     pub(crate) classes: EventClasses,
     pub(crate) subscribers: Option<Arc<dyn Subscribers>>,
+    pub(crate) services: Option<Arc<dyn ShardServices>>,
     pub(crate) transfer_budget: Option<Arc<dyn TransferBudget>>,
 }
 

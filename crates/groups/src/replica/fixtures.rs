@@ -26,6 +26,7 @@ use crate::evaluator::Evaluator;
 use crate::event::{Effect, Event, Writer};
 use crate::machine::Machines;
 use crate::outbox::Outbox;
+use crate::replica::service_binding::ServiceBinding;
 use crate::request::Request;
 use crate::state::State;
 use crate::store::prefixes::Prefixes;
@@ -222,6 +223,7 @@ pub(super) struct Serving {
     pub(super) pending: PendingRequests,
     pub(super) state: State,
     pub(super) space: Space,
+    pub(super) service: ServiceBinding,
     evaluator: Evaluator,
     stats: ReplicaStats,
     timeline: Timeline,
@@ -240,6 +242,7 @@ impl Serving {
             pending: PendingRequests::default(),
             state,
             space: Space::default(),
+            service: ServiceBinding::default(),
             evaluator: Evaluator::new(1),
             stats: ReplicaStats::default(),
             timeline: Timeline::default(),

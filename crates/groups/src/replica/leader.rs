@@ -8,6 +8,7 @@
 //! - `writes`: evaluates and appends requests.
 //! - `blocking`: serves blocking commands.
 //! - `reclaim`: deletes expired, evicted and unreferenced data.
+//! - `service`: runs the handler of a Raft service.
 //! - `shard_entries`: proposes splits, merges and format upgrades.
 //!
 //! The components:
@@ -18,6 +19,7 @@
 //! - `proposal_batch`: group commit.
 //! - `unlogged`: the replies to requests that have changed nothing.
 //! - `background_eval`: the requests that wait for a worker.
+//! - `service_queue`: the requests that wait for a service's handler.
 //! - `blocked_clients` and `reservations`: the queues of blocking commands.
 //! - `invalidation_polls`: reports changed keys to nodes whose clients cache them.
 //! - `change_retention` and `change_reads`: trim the change log, and serve its readers.
@@ -44,6 +46,8 @@ mod reclaim;
 mod reclaimer;
 mod relocation;
 mod reservations;
+mod service;
+mod service_queue;
 mod shard_entries;
 pub(super) mod shard_stats;
 mod sweep;
@@ -81,6 +85,7 @@ use change_retention::ChangeRetention;
 use invalidation_polls::InvalidationPolls;
 use proposal_batch::ProposalBatch;
 use reclaimer::Reclaimer;
+use service_queue::ServiceQueue;
 use shard_stats::{CountTask, ShardStats};
 use tail::LogTail;
 use unlogged::UnloggedReplies;
@@ -98,6 +103,7 @@ pub(crate) struct Leader {
     pub(super) proposal_batch: ProposalBatch,
     pub(super) unlogged: UnloggedReplies,
     background: BackgroundEval,
+    pub(crate) service: ServiceQueue,
     pub(super) blocked: BlockedClients,
     invalidation_polls: InvalidationPolls,
     change_retention: ChangeRetention,
@@ -121,6 +127,7 @@ impl Leader {
             proposal_batch: ProposalBatch::default(),
             unlogged: UnloggedReplies::default(),
             background: BackgroundEval::default(),
+            service: ServiceQueue::default(),
             blocked: BlockedClients::default(),
             invalidation_polls: InvalidationPolls::default(),
             change_retention: ChangeRetention::new(state),
@@ -134,6 +141,7 @@ impl Leader {
     /// Ends the leadership, and redirects the requests that it has not appended.
     pub(super) fn end(self, pending: &mut PendingRequests, env: &mut ReplicaContext<'_>) {
         let ids = self.background.into_all().chain(self.blocked.into_all());
+        let ids = ids.chain(self.service.into_all());
         let ids = ids.chain(self.proposal_batch.into_all());
         let ids = ids.chain(self.unlogged.into_all());
         let ids = ids.chain(self.change_reads.into_all());
@@ -144,7 +152,7 @@ impl Leader {
 
     /// Returns whether a job is running, in which case nothing can be appended.
     pub(super) fn has_job(&self) -> bool {
-        self.background.is_busy()
+        self.background.is_busy() || self.service.is_busy()
     }
 
     /// Returns whether any entry may be appended now.
@@ -166,6 +174,7 @@ impl Leader {
             self.change_retention.due(),
             self.change_reads.due(),
             self.proposal_batch.due(),
+            self.service.due,
             self.reclaimer.expiry.due(),
             self.reclaimer.eviction.due(),
         ];

@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use rkv_messages::groups::GroupReply;
+use rkv_messages::service::raft::OpClass;
 use rkv_raft::{CommandId, Fault, Rejection, RequestId, WriteId};
 use rkv_ring::NodeName;
 
@@ -73,8 +74,10 @@ impl LeaderRequest {
             origin,
             ..body.as_ref().map(Request::traits).unwrap_or_default()
         };
-        let is_prompt =
-            |it: &&Request| traits.is_logged && it.waits_ms.is_none() && !traits.is_long;
+        let is_prompt = |it: &&Request| {
+            let is_query = traits.service == Some(OpClass::Query);
+            traits.is_logged && it.waits_ms.is_none() && !traits.is_long && !is_query
+        };
         let prompt = body.as_ref().filter(is_prompt);
         LeaderRequest {
             writes: prompt.map_or(0, |it| it.commands.len()),

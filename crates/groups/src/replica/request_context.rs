@@ -9,6 +9,7 @@ use rkv_types::{ClockOffset, EventClasses, Limits};
 use super::context::ReplicaContext;
 use super::pending::PendingRequests;
 use super::raft_node::RaftNode;
+use super::service_binding::ServiceBinding;
 use super::stats::ReplicaStats;
 use super::timeline::Timeline;
 use crate::evaluate::import::ImportRole;
@@ -31,6 +32,7 @@ pub(crate) struct RequestContext<'a, 'env> {
     pub(super) state: &'a State,
     pub(super) timeline: &'a Timeline,
     pub(super) space: &'a Space,
+    pub(super) service: &'a ServiceBinding,
     pub(super) env: &'a mut ReplicaContext<'env>,
 }
 
@@ -58,6 +60,7 @@ impl RequestContext<'_, '_> {
             now_ms: self.log_time_ms(),
             seed: self.evaluator.next_seed(),
             classes: env.settings.classes,
+            is_service_owned: self.service.is_service && !self.service.is_paused,
             may_split: env.view.is_some_and(|it| it.groups.iter().any(may_split)),
             memory: MemoryStatus {
                 settings: self.evaluator.eviction(),
@@ -133,6 +136,7 @@ impl EvalContext {
             has_feeds: (state.shard.retention.as_ref()).is_some_and(|it| it.demand.retention_s > 0),
             memory: MemoryStatus::default(),
             is_no_touch: false,
+            is_service_owned: false,
             import: ImportRole::None,
             mirror: MirrorContext {
                 state: state.shard.mirror,

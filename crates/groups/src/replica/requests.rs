@@ -78,6 +78,7 @@ impl Replica {
         env: &mut ReplicaContext<'_>,
     ) {
         request.awaits_fetch = false;
+        self.follow_service(env);
         let (traits, writes) = (request.traits, request.writes);
         if self.raft.has_ended() || traits.is_stale && self.has_lost_state() {
             return request.redirect(env);
@@ -86,7 +87,8 @@ impl Replica {
         } else if let Some(reply) = self.pending.duplicate_reply(&request) {
             return request.reject(reply, env);
         }
-        if self.state.store.fetcher().is_some() {
+        // A handler's thread may wait for the disk.
+        if self.state.store.fetcher().is_some() && traits.service.is_none() {
             if fetched.is_some() && writes > 0 {
                 self.suspend_batching(env.now + UNBATCHED_AFTER_FETCH_MS);
             }

@@ -49,6 +49,7 @@ impl Replica {
     pub(crate) fn settle(&mut self, env: &mut ReplicaContext<'_>) {
         let now = env.now;
         self.recent_bytes /= 2;
+        self.follow_service(env);
         if self.raft.due().is_some_and(|due| due <= now) {
             let allowance_ms = env.storage.lock().disk_load.allowance_ms(now);
             self.raft.group_mut().set_disk_allowance_ms(allowance_ms);
@@ -69,6 +70,7 @@ impl Replica {
             }
         }
         self.with_leader(env, Leader::serve_blocked);
+        self.with_leader(env, Leader::step_service);
         self.snapshot_sender.send_waiting(&mut self.raft, env);
 
         while !self.raft.has_ended() {
@@ -107,6 +109,7 @@ impl Replica {
         self.frozen_reads
             .step(self.leader.as_mut(), &mut self.apply_queue, cx);
         self.with_leader(env, Leader::schedule_background);
+        self.with_leader(env, Leader::schedule_service);
         self.check_reads(env);
         // New groups must be written in the same batch as the applied entries.
         if !self.shard_changes.has_children() {
@@ -118,6 +121,12 @@ impl Replica {
         }
         self.publisher
             .update(self.leader.as_ref(), request_context!(self, env));
+    }
+
+    /// Updates what the replica knows about the service of its keyspace.
+    pub(super) fn follow_service(&mut self, env: &ReplicaContext<'_>) {
+        self.service
+            .update(self.raft.group_id(), self.raft.has_left(), env);
     }
 
     fn execute(&mut self, effect: Effect, env: &mut ReplicaContext<'_>) {
@@ -362,6 +371,9 @@ impl Replica {
             }
             TaskOutput::ChangePage(page) => {
                 self.with_leader(env, |leader, cx| leader.finish_change_read(*page, cx))
+            }
+            TaskOutput::ServiceJob(result) => {
+                self.with_leader(env, |leader, cx| leader.finish_service_job(*result, cx))
             }
             TaskOutput::Export(page) => page.reply(state, &mut self.pending, env),
         }

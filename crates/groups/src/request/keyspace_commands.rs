@@ -4,6 +4,7 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use rkv_changes::Endpoint;
+use rkv_messages::service::raft::OpClass;
 use rkv_resp::names::Names;
 use rkv_resp::{CommandError, Name};
 
@@ -61,6 +62,8 @@ pub(crate) enum KeyspaceCommand {
     Echo,
     /// A request to a custom state machine; see [`crate::machine::MachineCall`].
     Machine(MachineOp),
+    /// An operation of a Raft service; see [`crate::service`].
+    Service(OpClass),
 }
 
 /// An operation on a state machine.
@@ -137,6 +140,24 @@ const fn endpoint_row(endpoint: Endpoint) -> Row {
         endpoint_name(endpoint),
         3,
         KeyspaceCommand::Endpoint(endpoint),
+    )
+}
+
+/// Returns the internal command name of a service's operations. Their arguments are the slot and the
+/// encoded operation.
+pub(crate) const fn service_command_name(class: OpClass) -> &'static str {
+    match class {
+        OpClass::Command => "service|command",
+        OpClass::Query => "service|query",
+        OpClass::Admin => "service|admin",
+    }
+}
+
+const fn service_row(class: OpClass) -> Row {
+    (
+        service_command_name(class),
+        3,
+        KeyspaceCommand::Service(class),
     )
 }
 
@@ -249,6 +270,9 @@ const INTERNAL: &[Row] = &[
     MachineOp::WriteAll.row(),
     MachineOp::Leader.row(),
     MachineOp::HandOver.row(),
+    service_row(OpClass::Command),
+    service_row(OpClass::Query),
+    service_row(OpClass::Admin),
 ];
 
 impl KeyspaceCommand {
@@ -288,6 +312,7 @@ impl KeyspaceCommand {
             KeyspaceCommand::ImportStep | KeyspaceCommand::Endpoint(Endpoint::MirrorWrite) => true,
             KeyspaceCommand::Script { only_reads, .. } => !only_reads,
             KeyspaceCommand::Machine(op) => matches!(op, MachineOp::Write | MachineOp::WriteAll),
+            KeyspaceCommand::Service(class) => class != OpClass::Query,
             _ => false,
         }
     }
@@ -309,6 +334,7 @@ impl KeyspaceCommand {
                 | KeyspaceCommand::Snapshot(_)
                 | KeyspaceCommand::Trace
                 | KeyspaceCommand::Machine(_)
+                | KeyspaceCommand::Service(OpClass::Query | OpClass::Admin)
         )
     }
 

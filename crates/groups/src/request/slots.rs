@@ -54,7 +54,7 @@ impl SlotSpan {
                 let slot = encoded_slot(args.get(2));
                 return SlotSpan::Slots(slot, slot);
             }
-            Some(KeyspaceCommand::Endpoint(_)) => {
+            Some(KeyspaceCommand::Endpoint(_) | KeyspaceCommand::Service(_)) => {
                 let slot = encoded_slot(args.get(1));
                 return SlotSpan::Slots(slot, slot);
             }

@@ -255,6 +255,7 @@ impl Pass {
         Task {
             by: Writer::Plots,
             length: TaskLength::Long,
+            is_handler: false,
             work: Box::new(move |_| Box::new(Deletes::read(&*store, &discard, from))),
             awaits: None,
         }

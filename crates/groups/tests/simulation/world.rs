@@ -375,6 +375,7 @@ impl World {
             change_consumers: self.consumers.clone(),
             quorum_consumers: Default::default(),
             has_change_branches: self.has_branches,
+            paused_services: Default::default(),
             format: self.format,
         }
     }

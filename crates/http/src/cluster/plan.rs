@@ -16,6 +16,7 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use rkv_messages::message::TransferKind;
+use rkv_messages::service::raft::NAME_PREFIX;
 use rkv_ring::{Epoch, NodeName, Partition, PartitionCount, Plan};
 use rkv_vnode::View;
 use serde::Serialize;
@@ -160,7 +161,7 @@ fn lacking(view: &View, members: &[&NodeName]) -> Vec<String> {
         // The names of state machines already have a prefix.
         let named = |name: &&str| match *name {
             machine if machine.starts_with(&rkv_server::led("")) => machine.to_owned(),
-            service => format!("service {service}"),
+            service => format!("service {}", service.trim_start_matches(NAME_PREFIX)),
         };
         let lacking: Vec<String> = all.difference(names).map(named).collect();
         (!lacking.is_empty()).then(|| {

@@ -5,8 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rkv_client::{Builder, Client};
+use rkv_messages::service::raft::announced_name;
 use rkv_server::{Services, Unnumbered};
 use rkv_vnode::HandlerService;
+use rkv_vnode::raft::{RaftHandler, RaftService};
 use rkv_wire::local::LocalListener;
 use tokio::runtime::Handle;
 use tokio::sync::OnceCell;
@@ -57,6 +59,8 @@ type Build = dyn Fn(ServiceId, Arc<HandlerClient>) -> Arc<dyn Service> + Send + 
 pub(crate) struct HandlerRegistration {
     name: &'static str,
     build: Arc<Build>,
+    /// The announced name and the partition count, if it runs on Raft.
+    raft: Option<(&'static str, u16)>,
 }
 
 impl HandlerRegistration {
@@ -67,11 +71,45 @@ impl HandlerRegistration {
         let factory = Arc::new(factory);
         HandlerRegistration {
             name,
+            raft: None,
             build: Arc::new(move |id, client| {
                 let factory = factory.clone();
                 Arc::new(HandlerService::new(id, name, move |partition| {
                     factory(partition, &client)
                 }))
+            }),
+        }
+    }
+
+    /// Has it run on Raft. Call once per service: the name is leaked.
+    pub(crate) fn on_raft(self, partitions: u16) -> HandlerRegistration {
+        HandlerRegistration {
+            raft: Some((String::leak(announced_name(self.name)), partitions)),
+            ..self
+        }
+    }
+
+    fn bind(self, client: Arc<HandlerClient>) -> Unnumbered {
+        let build = move |id| (self.build)(id, client.clone());
+        let Some((announced_name, partitions)) = self.raft else {
+            return Unnumbered {
+                name: self.name,
+                has_entries: true,
+                build: Arc::new(build),
+            };
+        };
+        Unnumbered {
+            name: announced_name,
+            has_entries: false,
+            build: Arc::new(move |id| {
+                let handler = RaftHandler {
+                    handler: build(id),
+                    partitions,
+                };
+                Arc::new(RaftService {
+                    announced_name,
+                    handler,
+                })
             }),
         }
     }
@@ -108,13 +146,7 @@ pub(crate) fn bind(
         local: local.cloned(),
         client: OnceCell::new(),
     });
-    for HandlerRegistration { name, build } in handlers.iter().cloned() {
-        let client = client.clone();
-        services.unnumbered.push(Unnumbered {
-            name,
-            has_entries: true,
-            build: Arc::new(move |id| build(id, client.clone())),
-        });
-    }
+    let bound = handlers.iter().map(|it| it.clone().bind(client.clone()));
+    services.unnumbered.extend(bound);
     services
 }

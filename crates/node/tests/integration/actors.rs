@@ -3,5 +3,6 @@
 mod durability;
 mod isolation;
 mod metrics;
+mod on_raft;
 mod services;
 mod test_cluster;

@@ -1,5 +1,8 @@
-//! Tests the examples `pipeline` and `sessions` through their Redis commands.
+//! Tests the examples `bank`, `pipeline` and `sessions` through their Redis commands.
 
+#[expect(dead_code, reason = "the example has a `main` of its own")]
+#[path = "../../examples/bank.rs"]
+mod bank;
 #[expect(dead_code, reason = "the example has a `main` of its own")]
 #[path = "../../examples/pipeline.rs"]
 mod pipeline;
@@ -78,4 +81,30 @@ async fn session_expires_by_its_latest_timer() {
     assert_eq!(user("SESSION.CLOSE", "long").await.as_deref(), Some("ada"));
     assert_eq!(user("SESSION.TOUCH", "long").await, None);
     node.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn transfer_arrives_at_its_deadline_although_a_node_is_killed() {
+    const DAY: Duration = Duration::from_secs(86_400);
+    let mut cluster = bank::program().test_cluster(3).await.unwrap();
+    let client = cluster.client().await.unwrap();
+    let (redis, accounts) = (client.redis(), client.vnodes::<bank::Bank>("bank"));
+    let balance = async |name| {
+        accounts
+            .call(name, bank::Command::Get)
+            .await
+            .unwrap()
+            .balance
+    };
+    assert_eq!(redis.query(("BANK.DEPOSIT", "ann", 100)).await, Ok(100_i64));
+    let transfer = |amount: i64| ("BANK.TRANSFER", "ann", "bob", amount, 86_400_000);
+    assert_eq!(redis.query(transfer(30)).await, Ok(70_i64));
+    let error = redis.query::<i64>(transfer(71)).await.unwrap_err();
+    assert!(error.to_string().contains("insufficient funds"), "{error}");
+
+    cluster.advance_timers(DAY / 2).await.unwrap();
+    assert_eq!(balance("bob").await, 0);
+    cluster.kill(0).await.unwrap();
+    cluster.advance_timers(DAY / 2).await.unwrap();
+    assert_eq!((balance("ann").await, balance("bob").await), (70, 30));
 }

@@ -5,7 +5,13 @@ use std::path::Path;
 
 #[test]
 fn rustdoc_pages_link_to_no_file() {
-    let guides = ["embedding", "machines", "services", "upgrading"];
+    let guides = [
+        "embedding",
+        "machines",
+        "services",
+        "raft_services",
+        "upgrading",
+    ];
     let guides = guides.map(|name| Path::new(env!("OUT_DIR")).join(format!("{name}.md")));
     for path in guides.into_iter().chain(["../client/README.md".into()]) {
         let page = fs::read_to_string(&path).unwrap();

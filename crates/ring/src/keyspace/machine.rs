@@ -44,6 +44,11 @@ impl Keyspace {
             let reason = "the states of a state machine are never evicted";
             return Err(Eviction::unsupported("eviction", reason));
         }
+        if self.policy.partitions.is_some() {
+            return Err(bad_property(
+                "a state machine has shards, and no partitions",
+            ));
+        }
         if self.policy.change_retention_s.is_some() {
             let reason = "change_retention_s needs rule=strong: a state machine has no change log";
             return Err(bad_property(reason));

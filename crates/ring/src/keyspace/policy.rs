@@ -5,12 +5,14 @@ use serde::{Deserialize, Serialize};
 use super::eviction::Eviction;
 use super::properties::Settings;
 use super::raft_options::RaftOptions;
+use super::service;
 use crate::error::{AdminError, bad_property};
+use crate::slot::PartitionCount;
 
 /// The value that resets a property.
 const UNSET: &str = "default";
 /// Maximum number of shards per keyspace.
-const MAX_SHARDS: u16 = 1_024;
+pub(super) const MAX_SHARDS: u16 = 1_024;
 /// Number of keys above which a shard is split if no limit is configured.
 const DEFAULT_KEYS_PER_SHARD: u64 = 1_000_000;
 /// Default for [`Policy::merge_percent`].
@@ -65,6 +67,9 @@ pub struct Policy {
     /// How long changes are retained for watches. Never 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub change_retention_s: Option<u32>,
+    /// Set for the keyspace of a Raft service, which has one shard per partition. Fixed at creation.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub partitions: Option<PartitionCount>,
 }
 
 /// The size and load of a shard.
@@ -108,13 +113,18 @@ impl Policy {
 
     /// Returns the minimum number of shards.
     pub fn least(&self) -> usize {
-        self.shards.map_or(1, |(min, _)| usize::from(min))
+        usize::from(self.shard_range().0)
     }
 
     /// Returns the maximum number of shards. If it exceeds 1, all keys of a command must share a
     /// slot.
     pub fn most(&self) -> usize {
-        self.shards.map_or(1, |(_, max)| usize::from(max))
+        usize::from(self.shard_range().1)
+    }
+
+    fn shard_range(&self) -> (u16, u16) {
+        let fixed = self.partitions.map(|count| (count.get(), count.get()));
+        fixed.or(self.shards).unwrap_or((1, 1))
     }
 
     /// Returns a shard's utilisation in percent of whichever limit it is closest to.
@@ -181,6 +191,9 @@ impl Policy {
                     let retention_s = within(name, text, 0, MAX_RETENTION_S)?;
                     self.change_retention_s = retention_s.filter(|seconds| *seconds > 0);
                 }
+                service::PARTITIONS => {
+                    self.partitions = text.map(service::partitions).transpose()?
+                }
                 "stale_reads" => self.stale_reads = text.map(boolean).transpose()?,
                 name if RaftOptions::PROPERTIES.contains(&name) => self.raft.change(name, value)?,
                 name if Eviction::PROPERTIES.contains(&name) => {
@@ -203,6 +216,7 @@ impl Policy {
                 }
             }
         }
+        self.check_service()?;
         self.raft.check()
     }
 
@@ -230,6 +244,10 @@ impl Policy {
             ("cooldown_s", small(self.cooldown_s)),
             ("change_retention_s", small(self.change_retention_s)),
             ("stale_reads", self.stale_reads.map(|it| it.to_string())),
+            (
+                service::PARTITIONS,
+                self.partitions.map(|count| count.get().to_string()),
+            ),
         ];
         let raft = self.raft.properties().map(|(name, it)| (name, number(it)));
         let set = all

@@ -69,7 +69,7 @@ impl Keyspaces {
             staged.check_rule()?;
         } else {
             staged.shards = target.shards.of_successor();
-            staged.policy.change(settings)?;
+            staged.policy.alter(settings)?;
         }
         self.unstage(name)?;
         self.add(staged);

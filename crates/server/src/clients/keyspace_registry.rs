@@ -129,7 +129,9 @@ pub(super) fn register(
         return Err(reject("unknown_machine", text));
     };
     // Calls are addressed by name, so the keyspace would hide that machine or service.
-    let is_service = node_core.host().service_named(&name).is_some() || services.contains(&name);
+    let is_service = node_core.host().service_named(&name).is_some()
+        || services.contains(&name)
+        || node_core.host().is_raft_service(&name);
     if is_service || is_reserved_service(&name) || name != machine && machines.contains(&name) {
         let text = format!("'{name}' is the name of a machine or service; choose another");
         return Err(reject("keyspace_exists", text));

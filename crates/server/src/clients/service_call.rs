@@ -13,23 +13,35 @@ use rkv_messages::service::{
     ALREADY_APPLIED, CallExtras, CallId, CallScope, HANDLER_BUSY, ServiceOp, ServiceRequest,
     VnodeRequest, pack, unpack,
 };
-use rkv_ring::Partition;
+use rkv_ring::{NodeName, Partition};
 
 use crate::clients::machine_call::is_raft_machine;
+use crate::clients::raft_service_call::RaftServiceCall;
 use crate::clients::service_checks::{check, check_coverage};
+use crate::raft::admission::Admission;
 use crate::reply::{self, Done, Rejection};
 
 /// Starts a [`ServiceRequest`]. `done` is called exactly once.
 pub(super) fn begin(
-    node_core: &Arc<NodeCore>,
+    admission: &Admission<'_>,
     (key, request, command): (Bytes, Bytes, Bytes),
-    within_ms: u32,
     done: Done,
 ) {
+    let (node_core, within_ms) = (admission.node_core, admission.within_ms);
     let (service, op, quorum) = match parse(node_core, &request) {
         Ok(parsed) => parsed,
         Err(rejection) => return done(*rejection, Bytes::new()),
     };
+    if node_core.host().is_raft_service(&service) {
+        let service = &service;
+        return RaftServiceCall {
+            service,
+            op,
+            key,
+            command,
+        }
+        .begin(admission, done);
+    }
     let checked = match &op {
         ServiceOp::Call { .. } | ServiceOp::CallWith { .. } => {
             let ((n, w), each) = (quorum, None);
@@ -120,7 +132,7 @@ pub(super) fn call(
             Some((_, reply)) if VnodeRequest::is_unknown(&reply.answer) && has_options => {
                 failure(&ServiceError::Unsupported(reply.node))
             }
-            Some((partition, reply)) => to_reply(partition, reply),
+            Some((partition, reply)) => to_reply(partition, reply.node, reply.answer),
             None if is_anyone_up => {
                 let text = "timed out waiting for the reply; the command may have been executed";
                 reply::error(Remedy::Unknown, "timeout", "timeout", text)
@@ -144,9 +156,9 @@ pub(super) fn call(
     node_core.services().route(request, callback);
 }
 
-fn to_reply(partition: Partition, reply: coordinate::Reply) -> Reply {
-    let node = reply.node;
-    match reply.answer {
+/// Converts the reply of `node` to a call into the client's.
+pub(super) fn to_reply(partition: Partition, node: NodeName, answer: Answer) -> Reply {
+    match answer {
         Answer::Custom(encoded) => Reply::Custom {
             node,
             partition,

@@ -19,6 +19,17 @@ pub(super) fn check(
     command: &[u8],
 ) -> Result<ServiceId, Rejection> {
     let id = number_of(node_core, name)?;
+    check_call_sizes(node_core, name, key, command)?;
+    check_owners_agree(node_core, (id, name), Slot::of(key))
+}
+
+/// Fails if the key or the command of a call exceeds its limit, or if the key is empty.
+pub(super) fn check_call_sizes(
+    node_core: &NodeCore,
+    name: &str,
+    key: &[u8],
+    command: &[u8],
+) -> Result<(), Rejection> {
     if key.is_empty() {
         let most = node_core.bounds().key_bytes;
         let reason = KvError::Key { length: 0, most }.reason();
@@ -27,8 +38,7 @@ pub(super) fn check(
         return Err(Box::new(reply::from_kv_error(&error)));
     }
     check_size("the command", command.len(), MAX_INLINE_BYTES)
-        .map_err(|text| usage("value_too_large", text))?;
-    check_owners_agree(node_core, (id, name), Slot::of(key))
+        .map_err(|text| usage("value_too_large", text))
 }
 
 /// Like [`check`], for a page of a coverage call.
@@ -39,6 +49,16 @@ pub(super) fn check_coverage(
     query: &[u8],
 ) -> Result<ServiceId, Rejection> {
     let id = number_of(node_core, name)?;
+    let slot = check_coverage_sizes(node_core, range, query)?;
+    check_owners_agree(node_core, (id, name), slot)
+}
+
+/// Validates the cursor, the prefix and the query of a page, and returns its first slot.
+pub(super) fn check_coverage_sizes(
+    node_core: &NodeCore,
+    range: &PageRange,
+    query: &[u8],
+) -> Result<Slot, Rejection> {
     let slot = Slot::try_from(range.from.slot);
     let slot = slot.map_err(|error| usage("bad_cursor", error.to_string()))?;
     check_size(
@@ -48,7 +68,7 @@ pub(super) fn check_coverage(
     )
     .and_then(|()| check_size("the query", query.len(), MAX_INLINE_BYTES))
     .map_err(|text| usage("value_too_large", text))?;
-    check_owners_agree(node_core, (id, name), slot)
+    Ok(slot)
 }
 
 fn usage(reason: &str, text: String) -> Rejection {

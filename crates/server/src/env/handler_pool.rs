@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use parking_lot::{Condvar, Mutex, MutexGuard};
-use rkv_vnode::Task;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -17,6 +16,9 @@ use crate::task;
 
 /// The time after which an idle thread exits.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The work of one handler, which may block.
+type Task = Box<dyn FnOnce() + Send>;
 
 #[derive(Default)]
 struct Queue {
@@ -62,7 +64,7 @@ impl Shared {
         while !queue.is_closed {
             if let Some(task) = queue.tasks.pop_front() {
                 self.summon_thread(queue);
-                task.run();
+                task();
                 queue = self.queue.lock();
             } else if self.wakeup.wait_for(&mut queue, IDLE_TIMEOUT).timed_out() {
                 return;

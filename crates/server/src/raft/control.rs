@@ -114,9 +114,10 @@ impl RaftControl {
         }
     }
 
-    /// Returns the state machine of the keyspace; `None` if it serves Redis commands.
+    /// Returns the state machine or service of the keyspace; `None` if it has neither.
     fn machine_name<'a>(&'a self, view: &'a View) -> Option<&'a str> {
         match view.ring().keyspaces.named(&self.keyspace) {
+            Some((_, keyspace)) if keyspace.policy.partitions.is_some() => Some(&keyspace.name),
             Some((_, keyspace)) => keyspace.machine_name(),
             None => Some(self.keyspace.as_str()).filter(|name| !is_created_on_first_use(name)),
         }

@@ -85,6 +85,12 @@ impl Environment for GroupsEnvironment {
         }
     }
 
+    fn run_handler(&self, job: Box<dyn FnOnce() + Send>) {
+        if let Some(env) = self.env.upgrade() {
+            env.spawn_blocking(job);
+        }
+    }
+
     fn begin(&self, keyspace: String, group: u32, over: Option<u32>, store: StoreId) {
         let Some(node_core) = self.node_core.upgrade() else {
             return;
@@ -99,7 +105,10 @@ impl Environment for GroupsEnvironment {
         };
         let strong = self.strong.clone();
         let is_listed = node_core.view().ring().keyspaces.named(&keyspace).is_some();
-        let creation = self.creation(&keyspace, node_core.view().ring().format_2);
+        let creation = match node_core.host().raft_service_partitions(&keyspace) {
+            Some(partitions) => Some(KeyspaceChange::create_service(&keyspace, partitions)),
+            None => self.creation(&keyspace, node_core.view().ring().format_2),
+        };
         let creation = creation.filter(|_| !is_listed);
         let done = move |result: Result<AdminReply, AdminError>| {
             let strong = strong.get().and_then(Weak::upgrade);

@@ -16,14 +16,16 @@ use rkv_vnode::actor::phase_key;
 use rkv_vnode::{Host, View};
 
 use crate::data_dir::{files, sync_store};
-use crate::services::Services;
 use crate::services::numbers::{Numbers, candidates, exhausted};
+use crate::services::{Services, raft_service_names};
 
 /// The registry's file in `node.data_dir`.
 const FILE: &str = "services";
 
 const REMEDY: &str = "a new member adopts the claimant's numbers by itself; otherwise remove the \
     node that differs from the others, and let it join again with an empty data directory";
+
+const KIND_REMEDY: &str = "a service cannot change its kind; give one of them another name";
 
 /// The service numbers of a running node.
 pub(crate) struct ServiceRegistry {
@@ -93,10 +95,16 @@ impl ServiceRegistry {
     pub(crate) fn reconcile(&self, host: &Host) -> bool {
         let view = host.view();
         let mut running = self.running.iter();
-        match running.find_map(|(name, id)| conflict(&view, name, *id, view.peers())) {
-            Some(problem) => host
+        let of_numbers = running.find_map(|(name, id)| conflict(&view, name, *id, view.peers()));
+        let of_kinds = || {
+            let names = raft_service_names(&view);
+            names.iter().find_map(|name| kind_conflict(&view, name))
+        };
+        let problem = of_numbers.map(|text| (text, REMEDY));
+        match problem.or_else(|| Some((of_kinds()?, KIND_REMEDY))) {
+            Some((text, remedy)) => host
                 .alarms()
-                .raise(AlarmKind::ServiceConflict, problem, REMEDY),
+                .raise(AlarmKind::ServiceConflict, text, remedy),
             None => host.alarms().clear(AlarmKind::ServiceConflict),
         };
 
@@ -140,6 +148,25 @@ pub(crate) fn conflict<'a>(
             )
         })
     })
+}
+
+/// Describes what else has the name of the Raft service `name`: another kind of keyspace, or a service
+/// on the ring of a running member.
+pub(crate) fn kind_conflict(view: &View, name: &str) -> Option<String> {
+    let keyspace = view.ring().keyspaces.named(name);
+    if keyspace.is_some_and(|(_, it)| it.policy.partitions.is_none()) {
+        return Some(format!(
+            "'{name}' is the name of a Raft service, and of another keyspace"
+        ));
+    }
+    let mut members = view.ring().members.iter();
+    let (node, _) = members.find(|(node, member)| {
+        let is_running = member.status != Status::Joining && view.is_up(node);
+        is_running && number_at(view, node, name).is_some()
+    })?;
+    Some(format!(
+        "'{name}' is a Raft service, but {node} runs it on the ring"
+    ))
 }
 
 /// Returns the number under which `node` has announced the service `name`.

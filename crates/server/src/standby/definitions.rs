@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rkv_feed::sites::adopted_settings;
+use rkv_ring::keyspace::service::PARTITIONS;
 use rkv_ring::keyspace::staging::staged_name;
 use rkv_ring::keyspace::{DEFAULT_NAME, Keyspace, Rule, STRONG_NAME, Settings};
 use rkv_ring::{KeyspaceChange, Keyspaces, Ring};
@@ -138,7 +139,13 @@ pub(super) fn plan(
     let is_paired = primary
         .get(DEFAULT_NAME)
         .is_some_and(|it| rule_of(&it.1) != "strong");
-    for (number, Keyspace { name, rule, .. }) in table.clone().visible() {
+    for (
+        number,
+        Keyspace {
+            name, rule, policy, ..
+        },
+    ) in table.clone().visible()
+    {
         let is_mirror = match rule.is_eventual() {
             true => is_paired,
             false => sources.contains_key(name),
@@ -150,6 +157,10 @@ pub(super) fn plan(
             _ if !is_mirror => {}
             None => plan.apply(&mut table, replicas, name, removal(name)),
             Some(source) if sources.get(name).is_none_or(|it| *it == source.0) => {}
+            // The partitions of a service are fixed, so its replacement needs a new keyspace.
+            Some((_, settings)) if settings.0.get(PARTITIONS) != policy.set().0.get(PARTITIONS) => {
+                plan.apply(&mut table, replicas, name, removal(name))
+            }
             Some(_) => {
                 plan.outdated
                     .extend((*rule == Rule::Strong).then_some(number));

@@ -14,6 +14,7 @@ use crate::effect::{Effect, send_reply};
 use crate::execution::{CallRequest, Execution, FollowUp, NOT_A_HANDLER, Turn};
 use crate::phase::Phase;
 use crate::reply::{PendingReply, rejected};
+use crate::service::admin::forget_aborts;
 use crate::service::job::JobId;
 use crate::service::partition_reader::PartitionReader;
 use crate::service::work::Completion;
@@ -113,10 +114,7 @@ impl Actor {
                 admin_reply(is_stranded)
             }
             VnodeRequest::Admin(AdminOp::ForgetAborts) => {
-                match cx.services.aborts.forget(self.id.service) {
-                    Ok(()) => admin_reply(false),
-                    Err(error) => rejected(format!("failed to write the abort journal: {error}")),
-                }
+                forget_aborts(&cx.services.aborts, self.id.service)
             }
             VnodeRequest::Admin(_) if !cx.has_executor() => {
                 rejected("the service stores no entries")

@@ -1,16 +1,11 @@
 //! Orders the confirmed commands of a partition.
 //!
-//! An operator's requests never wait for the handler. Of the handler's time, clients get four fifths
-//! and timers and messages one fifth, as long as both have commands waiting.
+//! An operator's requests never wait for the handler. The others take turns by [`TimeShare`].
 
 use std::collections::VecDeque;
 
 use crate::service::call::PendingCall;
-
-/// The ratio of the clients' time to that of timers and messages.
-const CLIENT_WEIGHT: i64 = 4;
-/// The cost of a job beside its measured time, so that jobs below a millisecond take turns too.
-const JOB_US: i64 = 10;
+use crate::service::time_share::TimeShare;
 
 /// The commands that may run, by priority.
 #[derive(Debug, Default)]
@@ -18,9 +13,7 @@ pub(super) struct CallQueue {
     admin: VecDeque<PendingCall>,
     clients: VecDeque<PendingCall>,
     scheduled: VecDeque<PendingCall>,
-    /// The time that is owed to the clients, or to timers and messages if it is negative. Only the
-    /// last job of either side counts, so that neither can save up time while the other is idle.
-    owed_us: i64,
+    share: TimeShare,
 }
 
 impl CallQueue {
@@ -47,7 +40,7 @@ impl CallQueue {
 
     /// Removes the command whose turn it is.
     pub(super) fn pop_command(&mut self) -> Option<PendingCall> {
-        let (first, second) = match self.owed_us >= 0 {
+        let (first, second) = match self.share.is_clients_turn() {
             true => (&mut self.clients, &mut self.scheduled),
             false => (&mut self.scheduled, &mut self.clients),
         };
@@ -67,11 +60,7 @@ impl CallQueue {
 
     /// Records that the handler has worked for a client, or else for a timer or message.
     pub(super) fn record_job(&mut self, is_for_client: bool, duration_ms: u64) {
-        let cost_us = JOB_US + 1_000 * i64::from(u32::try_from(duration_ms).unwrap_or(u32::MAX));
-        self.owed_us = match is_for_client {
-            true => self.owed_us.max(0) - cost_us,
-            false => self.owed_us.min(0) + CLIENT_WEIGHT * cost_us,
-        };
+        self.share.record(is_for_client, duration_ms);
     }
 }
 

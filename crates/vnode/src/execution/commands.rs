@@ -4,32 +4,21 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use rkv_messages::message::Answer;
-use rkv_messages::service::handler_busy;
 
 use super::coverage::send_page;
 use super::replications::BatchOptions;
-use super::{Execution, FollowUp, Turn, admin, inline, scheduled};
+use super::{Execution, FollowUp, Turn, inline, scheduled};
 use crate::effect::Effect;
 use crate::fault::Fault;
-use crate::reply::rejected;
-use crate::service::PANICKED;
 use crate::service::call::{Caller, Mode, Outcome, PendingCall};
 use crate::service::failure::Failure;
+use crate::service::failure::activation_failure;
 use crate::service::job::{FinishedJob, JobId, JobKind, JobResult};
 use crate::service::transaction::{Invocation, ScheduleCounts};
 use crate::service::work::Work;
 
 /// The time after which a handler that has not returned raises an alarm.
 const BLOCKED_ALARM_MS: u64 = 30_000;
-
-/// Returns the reply to a command whose handler could not be created or activated. An error may be
-/// temporary, whereas a panic fails a call in the same way wherever it occurs.
-fn activation_failure(text: String) -> Answer {
-    match text.contains(PANICKED) {
-        true => rejected(text),
-        false => handler_busy(&text),
-    }
-}
 
 impl Execution {
     /// Removes the next confirmed command, and returns it unless it had to be rejected.
@@ -70,7 +59,7 @@ impl Execution {
         else {
             return self.reject(turn, call.caller, Answer::Busy);
         };
-        let outcome = admin::execute(turn, &op);
+        let outcome = scheduled::administer(turn, &op);
         if let Some(runner) = self.runner.as_mut().filter(|_| !outcome.entries.is_empty()) {
             runner.invalidate();
         }
@@ -171,6 +160,7 @@ impl Execution {
                 scheduled::capacity(turn, call)
             }),
             futures: Ok(runner.future_permits()),
+            message_ids: None,
             ignores_receipts: cx.settings.fault.active() == Fault::ReceiptIgnored,
         };
         let job = runner.start(cx, id, kind, invocation, needs_activation);

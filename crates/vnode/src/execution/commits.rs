@@ -19,6 +19,7 @@ use crate::replica_store::{MAX_QUEUED_WRITES, Write};
 use crate::reply::{failed, rejected};
 use crate::service::Merged;
 use crate::service::call::{Caller, CommandReply, Mode, Outcome, Output, PendingCall};
+use crate::service::failure::describe_rejection;
 use crate::service::scheduled::Delivery;
 use crate::service::work::Work;
 use crate::writer::{Continuation, SyncMode};
@@ -61,15 +62,13 @@ impl Commits {
             batch = Some(self.write_batch(turn, outcome.entries, options)?);
         }
         if let Some(error) = outcome.final_rejection {
-            turn.effects.push(Effect::Warn(format!(
-                "rejected a timer or message for the key '{}'; dropping it: {error}",
-                call.key.escape_ascii()
-            )));
+            turn.effects
+                .push(Effect::Warn(describe_rejection(&call.key, &error)));
         }
         let output = Output::Command {
             to: match &call.caller {
                 Caller::Request(to) => Some(to.clone()),
-                Caller::Timer(_) => None,
+                Caller::Timer(_) | Caller::Shard => None,
             },
             reply: outcome.reply,
             futures: outcome.futures,

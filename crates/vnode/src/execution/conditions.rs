@@ -1,39 +1,22 @@
-//! Reports the lasting conditions of a replica that need an operator. Each ends once no replica
-//! reports it any more.
+//! Reports the lasting conditions of a replica. Each ends once no replica reports it any more.
 
 use super::{Execution, Turn};
+use crate::service::conditions::Conditions;
 
 impl Execution {
     pub(super) fn report_conditions(&self, turn: &Turn<'_>) {
-        let (cx, name) = (turn.cx, turn.service_name());
-        let report = |description: String| cx.report_condition(turn.id.service, description);
-        if cx.services.aborts.has_suspended_commands(turn.id.service) {
-            report(format!(
-                "has aborted this node repeatedly, so the node runs none of its timers and \
-                 messages; `rkv service list {name}` shows them, and not every culprit need be a \
-                 dead letter yet; deploy a fix or drop them, and run `rkv service resume {name}`"
-            ));
+        let (cx, service) = (turn.cx, turn.id.service);
+        let mut conditions = Conditions {
+            is_suspended: cx.services.aborts.has_suspended_commands(service),
+            ..Conditions::default()
+        };
+        if self.is_executor() {
+            conditions.is_paused = turn.is_paused();
+            conditions.has_dead_letters = turn.writer.entries.schedule.dead_letters() > 0;
+            conditions.skipped_value = self.runner.as_ref().and_then(|it| it.skipped_value());
         }
-        if !self.is_executor() {
-            return;
-        }
-        if turn.is_paused() {
-            report(format!("is paused until `rkv service resume {name}`"));
-        }
-        if turn.writer.entries.schedule.dead_letters() > 0 {
-            report(format!(
-                "has dead letters; `rkv service list {name} --dead` shows them"
-            ));
-        }
-        if let Some(error) = self
-            .runner
-            .as_ref()
-            .and_then(|runner| runner.skipped_value())
-        {
-            report(format!(
-                "{error}; deploy a program that can, or delete the value with \
-                 `rkv service drop {name} --entry KEY`"
-            ));
-        }
+        conditions.describe(turn.service_name(), |text| {
+            cx.report_condition(service, text)
+        });
     }
 }

@@ -13,11 +13,10 @@ use super::scheduled::{load, retry};
 use crate::effect::is_writing;
 use crate::fault::Fault;
 use crate::replica_store::schedule::QueueId;
+use crate::service::backlog::MAX_RUNNING_MESSAGES;
 use crate::service::scheduled::{Delivery, Destination};
 use crate::service::transaction::tombstone_of;
 
-/// Maximum number of messages to one destination that are in flight, or await their deletion.
-const MAX_RUNNING_MESSAGES: usize = 64;
 /// Maximum number of messages that one step reads.
 const MAX_MESSAGES_PER_STEP: usize = 64;
 

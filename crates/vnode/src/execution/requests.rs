@@ -203,6 +203,7 @@ impl Execution {
                 scheduled::retry(turn, &key, &text)
             }
             (Caller::Timer(key), _) => scheduled::retry(turn, &key, "the partition is busy"),
+            (Caller::Shard, _) => unreachable!("a replica on the ring has no shard"),
         }
     }
 
@@ -217,6 +218,9 @@ impl Execution {
         match request {
             VnodeRequest::Call { .. } | VnodeRequest::CallWith { .. } | VnodeRequest::Custody => {
                 unreachable!("the actor handles these, or passes them to `Execution::call`")
+            }
+            VnodeRequest::AwaitReply(_) => {
+                turn.reply(pending.to, rejected("only a Raft service has tickets"))
             }
             VnodeRequest::Merge(entries) => self.merge_batch(turn, entries, pending),
             VnodeRequest::Hint(entries) => self.store_as_fallback(turn, &entries, pending),

@@ -16,15 +16,13 @@ use crate::fault::Fault;
 use crate::replica_store::{MAX_QUEUED_WRITES, Write};
 use crate::service::call::{Mode, PendingCall};
 use crate::service::job::{
-    Callback, CommandCheck, DetachedVnode, FinishedJob, Job, JobId, JobKind, JobResult,
+    Callback, CommandCheck, DetachedVnode, FinishedJob, Job, JobId, JobKind, JobResult, MAX_FUTURES,
 };
 use crate::service::lifecycle::CallbackQueue;
 use crate::service::transaction::Invocation;
 use crate::settings::Limits;
 use crate::transfer::backoff::Backoff;
 
-/// Maximum number of a partition's unfinished futures.
-const MAX_FUTURES: usize = 1_024;
 /// The number of keys after which a job counts as having read all entries.
 const MAX_TRACKED_READS: usize = 1_024;
 

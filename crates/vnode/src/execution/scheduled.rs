@@ -1,35 +1,30 @@
-//! Chooses the timers to run, and decides what follows the failure of a timer or message.
+//! Applies the rules for timers and messages to a replica: chooses the timers to run, records their
+//! failures, and executes an operator's requests.
 //!
 //! **Invariant:** a timer is deleted only in the batch of its command, or by an operator. Parking
 //! keeps the command, and never replaces an entry that was written since the attempt began.
 
 use bytes::Bytes;
+use rkv_messages::message::Answer;
+use rkv_messages::service::admin::AdminOp;
 use rkv_messages::service::{CallExtras, CallScope};
 
 use super::Turn;
 use super::requests::NEEDS_UPGRADE;
 use crate::cx::Cx;
 use crate::replica_store::schedule::QueueId;
-use crate::service::call::{Caller, Mode, PendingCall};
-use crate::service::failure::{Cause, Failure};
-use crate::service::scheduled::{
-    CommandEntry, DeadLetter, Kind, NEVER_MS, ScheduledCommand, due_ms,
-};
-use crate::service::transaction::{ScheduleCounts, rewritten, time_of, value_of};
+use crate::reply::rejected;
+use crate::service::admin::{self, AdminTarget};
+use crate::service::backlog::{self, Escalation};
+use crate::service::call::{Caller, Mode, Outcome, PendingCall};
+use crate::service::failure::Failure;
+use crate::service::scheduled::{ScheduledCommand, due_ms};
+use crate::service::transaction::{ScheduleCounts, time_of};
 
-/// The number of a partition's timers and messages at which a client's command cannot add more.
-const MAX_SCHEDULED: usize = 100_000;
 /// Maximum number of timers that wait for the handler.
 const MAX_RUNNING_TIMERS: usize = 32;
 /// The timeout of a timer's command, and of a write for which no output waits.
 pub(super) const TIMEOUT_MS: u64 = 5_000;
-/// The number of failures in a row after which a timer or message raises an alarm.
-const FAILURES_BEFORE_ALARM: u16 = 6;
-/// The number of the handler's errors and panics after which a command is parked, and for how long.
-const FAILURES_BEFORE_PARKING: u16 = 10;
-const PARKED_MS: u64 = 60 * 60 * 1_000;
-/// Maximum length of a dead letter's error.
-const MAX_ERROR_CHARS: usize = 500;
 /// How long before a timer the replica needs every tick. An idle one gets a tick each second.
 const WAKE_UP_MS: u64 = 1_500;
 
@@ -49,9 +44,6 @@ pub(super) fn is_due_soon(turn: &Turn<'_>) -> bool {
 }
 
 /// Returns how many timers and messages a command may add, or why it may not use them.
-///
-/// Timers and messages must run to make space, so their limits are higher than a client's, and
-/// separate for the two kinds. A full queue of timers thus drains into messages, and the reverse.
 pub(super) fn capacity(
     turn: &Turn<'_>,
     call: &PendingCall,
@@ -63,23 +55,7 @@ pub(super) fn capacity(
     }
     let size = turn.writer.entries.schedule.size();
     let memory = &turn.cx.services.memory.schedules;
-    let free = |used: usize, factor: usize| match memory.used() / factor < memory.limit() {
-        true => (factor * MAX_SCHEDULED).saturating_sub(used),
-        false => 0,
-    };
-    let (timers, messages) = match call.caller {
-        // Its own deletion counts first, and its messages free their memory once they are delivered.
-        Caller::Timer(_) => (
-            free(size.timers, 2) + 1,
-            (2 * MAX_SCHEDULED).saturating_sub(size.messages),
-        ),
-        _ if call.is_message() => (free(size.timers, 2), free(size.messages, 2)),
-        _ => {
-            let free = free(size.timers + size.messages, 1);
-            (free, free)
-        }
-    };
-    Ok(ScheduleCounts { timers, messages })
+    Ok(backlog::capacity(size, memory, call))
 }
 
 /// Marks the next due timer as running, and returns its call.
@@ -133,49 +109,33 @@ pub(super) fn record_failure(turn: &mut Turn<'_>, key: &Bytes, failure: &Failure
     let (cx, clock) = (turn.cx, turn.cx.timer_clock());
     let replica = &mut *turn.writer.entries;
     let failures = replica.schedule.retry(key, failure.cause, clock.now_ms)?;
-    let parked_until_ms = match failure.cause {
-        _ if !cx.may_park => None,
-        Cause::Abort => Some(NEVER_MS),
-        Cause::Handler if failures.by_handler >= FAILURES_BEFORE_PARKING => {
-            Some(clock.wall_ms + PARKED_MS)
-        }
-        _ => None,
-    };
-    if failures.all < FAILURES_BEFORE_ALARM && failure.cause != Cause::Abort {
-        return None;
-    }
-
+    let escalation = Escalation::of(failure, failures, clock, cx.may_park)?;
     let entry = replica
         .get(cx.store, key)
         .ok()
         .flatten()
         .unwrap_or_default();
-    let value = value_of(&entry).unwrap_or_default();
-    let command = CommandEntry::parse(&value);
-    let operation = match Kind::of(key) {
-        Some(Kind::Timer) => "run a timer",
-        _ => "deliver a message",
-    };
-    let consequence = match parked_until_ms {
-        None => "retrying",
-        Some(NEVER_MS) => "parking it as a dead letter",
-        Some(_) => "parking it as a dead letter for an hour",
-    };
-    let call_key = command
-        .as_ref()
-        .map_or(&[][..], |command| command.address.key);
-    turn.report_failure(&format!(
-        "failed to {operation} for the key '{}'; {consequence}: {}",
-        call_key.escape_ascii(),
-        failure.text
-    ));
+    turn.report_failure(&escalation.describe(key, &entry));
+    escalation.parked(&entry, cx.view.me(), cx.wall_ms)
+}
 
-    let (command, due_ms) = command.zip(parked_until_ms)?;
-    let earlier = command.dead_letter().map_or(0, |earlier| earlier.attempts);
-    let dead_letter = DeadLetter {
-        attempts: earlier.saturating_add(failures.all.into()),
-        error: failure.text.chars().take(MAX_ERROR_CHARS).collect(),
+/// Returns the outcome of an operator's request, none of which has taken effect yet.
+pub(super) fn administer(turn: &Turn<'_>, op: &AdminOp) -> Outcome {
+    let replica = &*turn.writer.entries;
+    if !replica.schedule.is_enabled {
+        let text = "only a `Handler` has timers, messages and entries to drop";
+        return Outcome::reply(rejected(text));
+    } else if !replica.is_counted() {
+        // The index lacks the entries that the count has not reached.
+        return Outcome::reply(Answer::Busy);
+    }
+    let target = AdminTarget {
+        service: turn.id.service,
+        slots: replica.span(),
+        schedule: &replica.schedule,
+        source: &turn.reader(false),
+        node: turn.cx.view.me(),
+        wall_ms: turn.cx.wall_ms,
     };
-    let value = command.to_value(due_ms, Some(&dead_letter));
-    Some(rewritten(&entry, &value, cx.view.me(), cx.wall_ms))
+    admin::execute(&target, op)
 }

@@ -80,6 +80,13 @@ impl Host {
         command: Command,
         body: Bytes,
     ) {
+        if self.raft.has(route.service) {
+            let to = ReplyTo::Remote(from.clone(), route.id);
+            if let Some(reply) = self.answer_for_raft_service(to, route.service, &command, &body) {
+                self.reply_remote(from, route.id, reply, Bytes::new());
+            }
+            return;
+        }
         let view = self.view.load();
         let relayed = matches!(route.role, Role::Relayed(_));
         if !relayed && route.ring != view.id() {

@@ -172,20 +172,7 @@ impl EntrySource for JobSource<'_> {
 
     fn check_message(&self, service: &str, command: &[u8]) -> Result<(), HandlerError> {
         let host = self.host.upgrade().ok_or_else(aborted)?;
-        let no_handler = || {
-            let text =
-                format!("cannot send a message: no member runs a handler called '{service}'");
-            HandlerError::Unsupported(text)
-        };
-        let id = host.service_named(service).ok_or_else(no_handler)?;
-        match host
-            .running(id)
-            .filter(|running| running.service.name() == service)
-        {
-            Some(running) => running.command_check.ok_or_else(no_handler)?(command),
-            // Only other members run it, so its commands are unknown.
-            None => Ok(()),
-        }
+        host.check_message(service, command)
     }
 }
 

@@ -34,6 +34,7 @@ impl Host {
     fn mailboxes_of(&self, service: ServiceId) -> &[Mailbox] {
         let partitions = self.view.load().ring().partitions;
         self.running(service)
+            .filter(|_| !self.raft.has(service))
             .map_or(&[], |running| running.mailboxes(partitions))
     }
 
@@ -73,6 +74,7 @@ impl Host {
             }
         }
         self.dispatch(outbox);
+        self.wake_raft_partitions();
     }
 
     /// Returns the state of the timers and messages of each replica that this node owns, unless its
@@ -100,6 +102,7 @@ impl Host {
         let mailboxes = services.flat_map(|service| self.mailboxes_of(*service));
         mailboxes
             .filter_map(|mailbox| self.look(mailbox, state_of))
+            .chain(self.raft_timer_states(clock))
             .collect()
     }
 
@@ -120,6 +123,7 @@ impl Host {
                     }
                 });
             }
+            self.add_raft_metrics(*service, &mut metrics);
             all.push(metrics);
         }
         all

@@ -71,7 +71,7 @@ impl Watched {
 impl Host {
     /// Logs a warning. While the store fails, many replicas produce the same one; each is logged at
     /// most once per minute.
-    pub(super) fn warn(&self, line: String) {
+    pub(crate) fn warn(&self, line: String) {
         let now_ms = self.env.now_ms();
         let mut recent_lines = self.store_watch.recent_lines.lock();
         recent_lines.retain(|_, at_ms| now_ms.saturating_sub(*at_ms) < LOG_EVERY_MS);

@@ -8,12 +8,14 @@ use bytes::Bytes;
 use rkv_messages::handler::{BoxFuture, HandlerError};
 use rkv_messages::machine::{MAX_INLINE_BYTES, check_size};
 use rkv_messages::message::{Answer, ServiceId, VnodeId};
+use rkv_messages::service::raft::ShardOp;
 use rkv_ring::Slot;
 use rkv_storage::StoreKey;
 
-use super::Host;
 use super::mailbox::Outbox;
+use super::raft_services::{DELIVERY_TIMEOUT_MS, Receiver};
 use super::runner::Task;
+use super::{Delivered, Host};
 use crate::actor::Event;
 use crate::reply::ReplyTo;
 use crate::service::catch_panic;
@@ -21,14 +23,29 @@ use crate::service::failure::Failure;
 use crate::service::scheduled::Delivery;
 use crate::service::work::{Completion, Work};
 
+/// Where a deferred reply goes.
+pub(crate) enum ReplyTarget {
+    Caller(ReplyTo),
+    /// To the coordinator that presents this ticket of a Raft service.
+    Ticket(u128),
+}
+
 /// Sends the reply of a deferred command when it is dropped, even if its future did not complete.
-struct DeferredReply {
+pub(crate) struct DeferredReply {
     host: Weak<Host>,
-    to: ReplyTo,
+    target: ReplyTarget,
     result: Option<Result<Bytes, String>>,
 }
 
 impl DeferredReply {
+    pub(super) fn new(host: &Host, target: ReplyTarget) -> DeferredReply {
+        DeferredReply {
+            host: host.downgrade(),
+            target,
+            result: None,
+        }
+    }
+
     fn send(mut self, result: Result<Bytes, String>) {
         let checked =
             |reply: Bytes| check_size("the reply", reply.len(), MAX_INLINE_BYTES).map(|()| reply);
@@ -46,9 +63,16 @@ impl Drop for DeferredReply {
                 maybe_applied: true,
             },
         };
-        if let Some(host) = self.host.upgrade() {
+        let Some(host) = self.host.upgrade() else {
+            return;
+        };
+        let addressed = match &self.target {
+            ReplyTarget::Caller(to) => Some((to.clone(), reply)),
+            ReplyTarget::Ticket(ticket) => host.raft.tickets.lock().resolve(*ticket, reply),
+        };
+        if let Some((to, reply)) = addressed {
             let mut outbox = Outbox::default();
-            outbox.push_reply(self.to.clone(), reply, Bytes::new());
+            outbox.push_reply(to, reply, Bytes::new());
             host.dispatch(outbox);
         }
     }
@@ -75,20 +99,32 @@ impl Host {
                 future,
                 until_ms,
             } => {
-                let reply = DeferredReply {
-                    host: self.this.clone(),
-                    to,
-                    result: None,
-                };
-                let future = async { reply.send(result_of(future).await) };
-                let timeout_ms = until_ms.saturating_sub(self.env.now_ms());
-                self.start_future(service, Box::pin(future), Some(timeout_ms));
+                let reply = DeferredReply::new(self, ReplyTarget::Caller(to));
+                self.start_deferred(service, reply, future, until_ms);
             }
             Work::Delivery(delivery) => self.start_delivery(service, delivery),
         }
     }
 
-    fn start_future(&self, service: ServiceId, future: BoxFuture, timeout_ms: Option<u64>) {
+    /// Runs `future` until the call's deadline, and sends its result.
+    pub(crate) fn start_deferred(
+        &self,
+        service: ServiceId,
+        reply: DeferredReply,
+        future: BoxFuture<Result<Bytes, HandlerError>>,
+        until_ms: u64,
+    ) {
+        let future = async { reply.send(result_of(future).await) };
+        let timeout_ms = until_ms.saturating_sub(self.env.now_ms());
+        self.start_future(service, Box::pin(future), Some(timeout_ms));
+    }
+
+    pub(crate) fn start_future(
+        &self,
+        service: ServiceId,
+        future: BoxFuture,
+        timeout_ms: Option<u64>,
+    ) {
         let permit = self
             .counters
             .service(service)
@@ -104,9 +140,7 @@ impl Host {
         let host = self.this.clone();
         let key = delivery.store_key.clone();
         let receiver = delivery.message.service.clone();
-        let permit = delivery.permit.clone();
-        let done = move |reply| {
-            drop(permit);
+        let done = move |reply: Option<Answer>| {
             let result = Failure::check_delivery(&receiver, reply);
             if let Some((host, slot)) = host.upgrade().zip(StoreKey::slot_of(&key)) {
                 // A resize may have moved the message to another replica.
@@ -115,9 +149,50 @@ impl Host {
                 host.notify(VnodeId { service, partition }, event);
             }
         };
-        match self.service_named(&delivery.message.service) {
-            Some(receiver) => self.events().deliver(receiver, delivery, Box::new(done)),
-            None => done(None),
+        self.send_message(delivery, Box::new(done));
+    }
+
+    /// Delivers one message as a call with a receipt, to a service of either kind.
+    pub(crate) fn send_message(&self, delivery: Delivery, done: Delivered) {
+        let permit = delivery.permit.clone();
+        let done: Delivered = Box::new(move |reply| {
+            drop(permit);
+            done(reply);
+        });
+        match self.receiver(&delivery.message.service) {
+            Some(Receiver::Ring(receiver)) => self.events().deliver(receiver, delivery, done),
+            Some(Receiver::Raft(Some(_))) => {
+                let (extras, message) = (delivery.extras(), delivery.message);
+                let slot = Slot::of(&message.key);
+                let op = ShardOp::Call {
+                    key: message.key,
+                    command: message.command,
+                    extras,
+                    timeout_ms: DELIVERY_TIMEOUT_MS,
+                };
+                self.send_to_raft(&message.service, slot, &op, done);
+            }
+            Some(Receiver::Raft(None)) | None => done(None),
         }
+    }
+
+    /// Fails if `service` cannot receive `command` as a message.
+    pub(crate) fn check_message(&self, service: &str, command: &[u8]) -> Result<(), HandlerError> {
+        let no_handler = || {
+            let text =
+                format!("cannot send a message: no member runs a handler called '{service}'");
+            HandlerError::Unsupported(text)
+        };
+        let check = match self.receiver(service).ok_or_else(no_handler)? {
+            Receiver::Raft(_) => self.raft.command_check(service),
+            Receiver::Ring(id) => {
+                match self.running(id).filter(|it| it.service.name() == service) {
+                    Some(running) => Some(running.command_check.ok_or_else(no_handler)?),
+                    None => None,
+                }
+            }
+        };
+        // If only other members run it, its commands are unknown.
+        check.map_or(Ok(()), |check| check(command))
     }
 }

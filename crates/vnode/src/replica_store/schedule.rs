@@ -4,7 +4,8 @@
 //! executor thus need not scan the tombstones that finished timers and messages leave.
 //!
 //! The timers share one queue. Messages have one per destination, so that a partition that accepts
-//! none delays no other.
+//! none delays no other. The leader of a Raft partition keeps the same index, with a further queue for
+//! the messages that it has accepted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -15,7 +16,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::service::failure::Cause;
 use crate::service::resources::TimerClock;
-use crate::service::scheduled::{CommandEntry, Destination, Kind, NEVER_MS, due_ms};
+use crate::service::scheduled::{CommandEntry, Destination, Kind, MessageIds, NEVER_MS, due_ms};
 use crate::service::transaction::value_of;
 
 /// The delay after the first failure. It doubles with each further one, up to 64 times this.
@@ -28,6 +29,7 @@ const ITEM_BYTES: usize = 220;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum QueueId {
     Timers,
+    Inbox,
     Messages(Destination),
 }
 
@@ -51,8 +53,9 @@ pub(crate) struct Failures {
 #[derive(Debug, Clone, Copy)]
 struct Item {
     due_ms: u64,
-    /// The hash of a message's service, and the slot of its key. `None` for a timer.
-    receiver: Option<(u32, Slot)>,
+    kind: Kind,
+    /// The hash of a message's service, and the slot of its key.
+    receiver: (u32, Slot),
     /// The length of its entry.
     bytes: u32,
     is_dead: bool,
@@ -68,7 +71,8 @@ impl Item {
         let service = xxh3_64(parsed.address.service.as_bytes()) as u32;
         Some(Item {
             due_ms: due_ms(entry)?,
-            receiver: (kind == Kind::Message).then(|| (service, Slot::of(parsed.address.key))),
+            kind,
+            receiver: (service, Slot::of(parsed.address.key)),
             bytes: u32::try_from(entry.len()).unwrap_or(u32::MAX),
             is_dead: parsed.is_dead(),
             failures: Failures::default(),
@@ -77,13 +81,15 @@ impl Item {
     }
 
     fn queue_id(&self, partitions: PartitionCount) -> QueueId {
-        self.receiver.map_or(QueueId::Timers, |(receiver, slot)| {
-            let partition = partitions.partition_of(slot);
-            QueueId::Messages(Destination {
+        let (receiver, slot) = self.receiver;
+        match self.kind {
+            Kind::Message => QueueId::Messages(Destination {
                 receiver,
-                partition,
-            })
-        })
+                partition: partitions.partition_of(slot),
+            }),
+            Kind::Inbound => QueueId::Inbox,
+            Kind::Timer | Kind::Receipt => QueueId::Timers,
+        }
     }
 }
 
@@ -134,8 +140,9 @@ impl Queue {
 }
 
 /// The next item of a queue.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub(crate) struct DueItem {
+    pub(crate) store_key: Bytes,
     /// The length of its entry.
     pub(crate) bytes: usize,
     /// The number of the queue's items that were taken, and were neither written nor retried since.
@@ -148,8 +155,20 @@ pub(crate) struct ScheduleSize {
     /// The timers and the messages, without the dead letters.
     pub(crate) timers: usize,
     pub(crate) messages: usize,
+    /// The accepted messages, likewise.
+    pub(crate) inbound: usize,
     /// The estimated memory of the index.
     pub(crate) bytes: usize,
+}
+
+impl ScheduleSize {
+    fn count_of(&mut self, kind: Kind) -> &mut usize {
+        match kind {
+            Kind::Message => &mut self.messages,
+            Kind::Inbound => &mut self.inbound,
+            Kind::Timer | Kind::Receipt => &mut self.timers,
+        }
+    }
 }
 
 /// The timers and messages of one replica.
@@ -157,6 +176,8 @@ pub(crate) struct ScheduleSize {
 pub(crate) struct Schedule {
     /// Set for the replicas of a handler. The store keys of other services mean something else.
     pub(crate) is_enabled: bool,
+    /// Whether the messages have [`MessageIds`], which then order them.
+    pub(crate) is_numbered: bool,
     partitions: PartitionCount,
     /// By store key.
     items: BTreeMap<Bytes, Item>,
@@ -169,9 +190,10 @@ pub(crate) struct Schedule {
 
 /// The entries.
 impl Schedule {
-    pub(super) fn new(partitions: PartitionCount) -> Schedule {
+    pub(crate) fn new(partitions: PartitionCount) -> Schedule {
         Schedule {
             is_enabled: false,
+            is_numbered: false,
             partitions,
             items: BTreeMap::new(),
             dead: BTreeSet::new(),
@@ -193,7 +215,7 @@ impl Schedule {
     #[inline]
     pub(crate) fn observe(&mut self, key: &Bytes, entry: Option<&Bytes>) {
         if self.is_enabled
-            && let Some(kind @ (Kind::Timer | Kind::Message)) = Kind::of(key)
+            && let Some(kind @ (Kind::Timer | Kind::Message | Kind::Inbound)) = Kind::of(key)
         {
             self.remove(key);
             if let Some(item) = entry.and_then(|entry| Item::of(kind, entry)) {
@@ -221,14 +243,16 @@ impl Schedule {
 
     fn insert(&mut self, key: Bytes, mut item: Item) {
         self.arrivals += 1;
-        item.state = State::Waiting(self.arrivals);
+        item.state = State::Waiting(match item.kind {
+            Kind::Message | Kind::Inbound if self.is_numbered => MessageIds::number_of(&key),
+            _ => self.arrivals,
+        });
         let queue = self.queues.entry(item.queue_id(self.partitions));
         queue.or_default().insert(&key, &item);
         self.size.bytes += ITEM_BYTES + key.len();
-        match item.receiver {
-            _ if item.is_dead => drop(self.dead.insert(key.clone())),
-            None => self.size.timers += 1,
-            Some(_) => self.size.messages += 1,
+        match item.is_dead {
+            true => drop(self.dead.insert(key.clone())),
+            false => *self.size.count_of(item.kind) += 1,
         }
         self.items.insert(key, item);
     }
@@ -244,10 +268,9 @@ impl Schedule {
             self.queues.remove(&queue_id);
         }
         self.size.bytes -= ITEM_BYTES + key.len();
-        match item.receiver {
-            _ if item.is_dead => drop(self.dead.remove(key)),
-            None => self.size.timers -= 1,
-            Some(_) => self.size.messages -= 1,
+        match item.is_dead {
+            true => drop(self.dead.remove(key)),
+            false => *self.size.count_of(item.kind) -= 1,
         }
     }
 
@@ -302,16 +325,54 @@ impl Schedule {
     pub(crate) fn due_destinations(&self, clock: TimerClock) -> Vec<Destination> {
         let destination = |(id, queue): (&QueueId, &Queue)| match id {
             QueueId::Messages(destination) => queue.due(clock).map(|_| *destination),
-            QueueId::Timers => None,
+            QueueId::Timers | QueueId::Inbox => None,
         };
         self.queues.iter().filter_map(destination).collect()
+    }
+
+    /// Returns the destinations that have messages.
+    pub(crate) fn destinations(&self) -> impl Iterator<Item = Destination> {
+        self.queues.keys().filter_map(|id| match id {
+            QueueId::Messages(destination) => Some(*destination),
+            QueueId::Timers | QueueId::Inbox => None,
+        })
+    }
+
+    /// Returns the milliseconds until an item of a queue may start, or `None` if none will by itself.
+    pub(crate) fn starts_in_ms(&self, id: QueueId, clock: TimerClock) -> Option<u64> {
+        let queue = self.queues.get(&id)?;
+        let due_ms = queue.waiting.keys().next().map(|(due_ms, _)| *due_ms);
+        let due_ms = due_ms.filter(|due_ms| *due_ms != NEVER_MS);
+        let waiting_ms = due_ms.map(|due_ms| due_ms.saturating_sub(clock.wall_ms));
+        let backoff = queue.backing_off.first();
+        let backoff_ms = backoff.map(|(until_ms, _)| until_ms.saturating_sub(clock.now_ms));
+        let paused_ms = queue.paused_until_ms.saturating_sub(clock.now_ms);
+        Some(
+            waiting_ms
+                .into_iter()
+                .chain(backoff_ms)
+                .min()?
+                .max(paused_ms),
+        )
+    }
+
+    /// Returns the store keys of a queue's waiting items in order, each with the length of its entry.
+    pub(crate) fn waiting(&self, id: QueueId) -> impl Iterator<Item = (&Bytes, usize)> {
+        let keys = self
+            .queues
+            .get(&id)
+            .into_iter()
+            .flat_map(|queue| queue.waiting.values());
+        keys.filter_map(|key| Some((key, self.items.get(key)?.bytes as usize)))
     }
 
     /// Describes the item that [`Schedule::take_due`] would return.
     pub(crate) fn peek_due(&self, id: QueueId, clock: TimerClock) -> Option<DueItem> {
         let queue = self.queues.get(&id)?;
+        let store_key = queue.due(clock)?;
         Some(DueItem {
-            bytes: self.items.get(queue.due(clock)?)?.bytes as usize,
+            store_key: store_key.clone(),
+            bytes: self.items.get(store_key)?.bytes as usize,
             running: queue.running,
         })
     }

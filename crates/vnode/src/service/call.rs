@@ -20,8 +20,10 @@ const CALL_BYTES: usize = 256;
 pub(crate) enum Caller {
     /// A client, or the sender of a message.
     Request(ReplyTo),
-    /// The timer under this store key. Its key and command are read just before it runs.
+    /// The timer or accepted message under this store key. Its key and command are read just before it runs.
     Timer(Bytes),
+    /// A request to a Raft service, which the shard's leader answers.
+    Shard,
 }
 
 /// The conditions under which a command runs.
@@ -59,6 +61,26 @@ pub struct PendingCall {
 }
 
 impl PendingCall {
+    /// Returns a command that the leader of a Raft partition is about to run.
+    pub(crate) fn on_raft(
+        caller: Caller,
+        key: Bytes,
+        command: Bytes,
+        extras: CallExtras,
+    ) -> PendingCall {
+        PendingCall {
+            caller,
+            key,
+            command,
+            scope: CallScope::default(),
+            extras,
+            mode: Mode::Executor,
+            since_ms: 0,
+            until_ms: u64::MAX,
+            admin: None,
+        }
+    }
+
     pub(crate) fn is_message(&self) -> bool {
         matches!(self.extras.id, Some(CallId::Message(_)))
     }

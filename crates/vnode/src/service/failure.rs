@@ -2,9 +2,10 @@
 //! receiver's error text, which every release passes on.
 
 use rkv_messages::message::Answer;
-use rkv_messages::service::HANDLER_BUSY;
+use rkv_messages::service::{HANDLER_BUSY, handler_busy};
 
 use super::PANICKED;
+use crate::reply::rejected;
 
 /// The start of an error that the command itself has caused.
 pub(crate) const HANDLER_FAILED: &str = "the handler failed: ";
@@ -71,4 +72,20 @@ impl Failure {
             }),
         }
     }
+}
+
+/// Returns the reply to a command whose handler could not be created or activated. An error may be
+/// temporary, whereas a panic fails a call in the same way wherever it occurs.
+pub(crate) fn activation_failure(text: String) -> Answer {
+    match text.contains(PANICKED) {
+        true => rejected(text),
+        false => handler_busy(&text),
+    }
+}
+
+/// Returns the warning about a timer or message that its handler has rejected. It follows the name of
+/// the service.
+pub(crate) fn describe_rejection(key: &[u8], error: &str) -> String {
+    let key = key.escape_ascii();
+    format!("rejected a timer or message for the key '{key}'; dropping it: {error}")
 }

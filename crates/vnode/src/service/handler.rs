@@ -108,6 +108,7 @@ impl<H: Handler> HandlerVnode<H> {
             unique_id: 0,
             schedule_capacity: Err(WRAPPED),
             futures: Err(WRAPPED),
+            message_ids: None,
             ignores_receipts: false,
         };
         let mut transaction = Transaction::new(&invocation, &call.reader);

@@ -16,6 +16,9 @@ use crate::reply::{ReplyTo, rejected};
 use crate::service::transaction::{EntrySource, Invocation};
 use crate::service::{Vnode, catch_panic};
 
+/// Maximum number of a partition's unfinished futures.
+pub(crate) const MAX_FUTURES: usize = 1_024;
+
 /// Fails if a handler cannot decode this command.
 pub(crate) type CommandCheck = fn(&[u8]) -> Result<(), HandlerError>;
 

@@ -19,13 +19,13 @@ use crate::replica_store::{Page, ReplicaStore};
 use crate::service::scheduled::Kind;
 
 /// The size at which a page ends.
-const PAGE_BYTES: usize = 256 << 10;
+pub(crate) const PAGE_BYTES: usize = 256 << 10;
 /// Limits on the entries examined for one page, whether or not they match.
-const MAX_SCANNED_ENTRIES: usize = 2 * MAX_PAGE_ENTRIES as usize;
+pub(crate) const MAX_SCANNED_ENTRIES: usize = 2 * MAX_PAGE_ENTRIES as usize;
 const MAX_SCANNED_BYTES: usize = 16 << 20;
 /// The number of entries read from the store at once: after a seek, and in sequence.
-const SEEK_ENTRIES: usize = 8;
-const SEQUENTIAL_ENTRIES: usize = 256;
+pub(crate) const SEEK_ENTRIES: usize = 8;
+pub(crate) const SEQUENTIAL_ENTRIES: usize = 256;
 /// The length of a store key's space, service and slot.
 const SLOT_PREFIX_BYTES: usize = 4;
 
@@ -147,15 +147,20 @@ impl PartitionReader<'_> {
         if !self.is_sorted || (prefix.is_empty() && !self.is_hidden(from)) {
             return from.clone();
         }
-        let slot = cursor_of(from).slot;
-        let first = sorted_key(self.service, slot, prefix);
-        if *from <= first {
-            first
-        } else if from.starts_with(&first) {
-            from.clone()
-        } else {
-            sorted_key(self.service, slot.saturating_add(1), prefix)
-        }
+        seek_prefix(self.service, from, prefix)
+    }
+}
+
+/// Returns the first position from `from` on at which a sorted key may start with `prefix`.
+pub(crate) fn seek_prefix(service: ServiceId, from: &Bytes, prefix: &[u8]) -> Bytes {
+    let slot = cursor_of(from).slot;
+    let first = sorted_key(service, slot, prefix);
+    if *from <= first {
+        first
+    } else if from.starts_with(&first) {
+        from.clone()
+    } else {
+        sorted_key(service, slot.saturating_add(1), prefix)
     }
 }
 
@@ -215,7 +220,7 @@ pub(crate) fn cursor_of(store_key: &Bytes) -> Cursor {
 }
 
 /// Returns the slot of all keys that start with `prefix`, if it contains a complete hash tag.
-fn slot_of_prefix(prefix: &[u8]) -> Option<Slot> {
+pub(crate) fn slot_of_prefix(prefix: &[u8]) -> Option<Slot> {
     let open = prefix.iter().position(|byte| *byte == b'{')?;
     let length = prefix[open + 1..].iter().position(|byte| *byte == b'}')?;
     (length > 0).then(|| Slot::of(prefix))

@@ -1,6 +1,6 @@
 //! The state that all user-defined services of a node share.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use super::aborts::AbortJournal;
 use super::memory::ServiceMemory;
@@ -12,12 +12,19 @@ pub struct ServiceResources {
     pub aborts: AbortJournal,
     /// The time by which a test has advanced the timers. No other clock sees it.
     timer_offset_ms: AtomicU64,
+    /// Whether a test controls the timers.
+    has_test_clock: AtomicBool,
 }
 
 impl ServiceResources {
     /// Sets the time by which a test has advanced the timers.
     pub fn set_timer_offset(&self, offset_ms: u64) {
         self.timer_offset_ms.store(offset_ms, Ordering::Relaxed);
+        self.has_test_clock.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn has_test_clock(&self) -> bool {
+        self.has_test_clock.load(Ordering::Relaxed)
     }
 
     /// Returns the timers' clock at the given monotonic and Unix time.

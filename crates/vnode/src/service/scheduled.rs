@@ -7,8 +7,11 @@
 //! ```text
 //! timer:    header | length of the key (2) | key | name     due time (8) | ScheduledCommand
 //! message:  header | message ID                             0 (8)        | ScheduledCommand
+//! inbound:  header | message ID                             0 (8)        | ScheduledCommand
 //! receipt:  header | CallId | key                           a tombstone, followed by the reply
 //! ```
+//!
+//! Only a Raft service has *inbound* entries: the messages that it has accepted and not yet run.
 //!
 //! A *dead letter* is a timer or message that is parked after its failures. It has a later due time,
 //! and a `DeadLetter` follows its command. Releases before ring version 16 ignore that.
@@ -40,12 +43,13 @@ pub(crate) enum Kind {
     Timer = 1,
     Message = 2,
     Receipt = 3,
+    Inbound = 4,
 }
 
 impl Kind {
     /// Returns the kind of a handler's store key, or `None` for an ordinary entry.
     pub(crate) fn of(store_key: &[u8]) -> Option<Kind> {
-        let mut kinds = [Kind::Timer, Kind::Message, Kind::Receipt].into_iter();
+        let mut kinds = [Kind::Timer, Kind::Message, Kind::Receipt, Kind::Inbound].into_iter();
         kinds.find(|kind| store_key.get(KIND_AT) == Some(&(*kind as u8)))
     }
 
@@ -98,6 +102,35 @@ pub(crate) fn timer_key_parts(store_key: &[u8]) -> Option<(&[u8], &[u8])> {
 /// Returns the store key of a message that a command on `key` sends.
 pub(crate) fn message_key(service: ServiceId, key: &[u8], id: &[u8]) -> Bytes {
     Kind::Message.store_key(service, key, &[id])
+}
+
+/// Returns the store key of an accepted message to `key`.
+pub(crate) fn inbound_key(service: ServiceId, key: &[u8], id: &[u8]) -> Bytes {
+    Kind::Inbound.store_key(service, key, &[id])
+}
+
+/// Numbers the messages of a Raft partition. An ID is `partition | number`, with 8 bytes each.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct MessageIds {
+    /// A hash of the service's name and the partition.
+    pub(crate) partition: u64,
+    /// No earlier message has a higher number.
+    pub(crate) last: u64,
+}
+
+impl MessageIds {
+    /// Returns the ID of the `n`th further message, counting from 1.
+    pub(crate) fn nth(self, n: u64) -> [u8; 16] {
+        (u128::from(self.partition) << 64 | u128::from(self.last + n)).to_be_bytes()
+    }
+
+    /// Returns the number of the message under `store_key`.
+    pub(crate) fn number_of(store_key: &[u8]) -> u64 {
+        store_key
+            .last_chunk()
+            .copied()
+            .map_or(0, u64::from_be_bytes)
+    }
 }
 
 /// Returns the store key that records the execution of the call `id` on `key`.

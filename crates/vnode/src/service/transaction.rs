@@ -25,7 +25,7 @@ use rkv_ring::{NodeName, Partition, Slot};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::service::partition_reader::{cursor_of, position, sorted_key, user_key};
-use crate::service::scheduled::Kind;
+use crate::service::scheduled::{Kind, MessageIds};
 use crate::settings::Limits;
 use skipped::Skipping;
 
@@ -57,6 +57,11 @@ pub(crate) fn deleted_ms(entry: &[u8]) -> Option<u64> {
 /// Returns an entry's value, or `None` for a tombstone.
 pub(crate) fn value_of(entry: &Bytes) -> Option<Bytes> {
     (entry.get(VERSION_BYTES) == Some(&1)).then(|| entry.slice(VERSION_BYTES + 1..))
+}
+
+/// Returns an entry with `value` that any write supersedes.
+pub(crate) fn unversioned(value: &[u8]) -> Bytes {
+    Version { time: 0, writer: 0 }.entry(true, value)
 }
 
 /// Returns the reply that follows the tombstone of a receipt. It is empty if none was kept.
@@ -136,6 +141,8 @@ pub struct Invocation {
     pub(crate) schedule_capacity: Result<ScheduleCounts, &'static str>,
     /// The permits for its futures, or why it may not start any.
     pub(crate) futures: Result<Limits, &'static str>,
+    /// Set if its messages are numbered, as on Raft.
+    pub(crate) message_ids: Option<MessageIds>,
     /// Set only by an injected bug.
     pub(crate) ignores_receipts: bool,
 }

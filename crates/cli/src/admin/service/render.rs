@@ -85,7 +85,7 @@ pub(super) fn listing(service: &str, is_dead_only: bool, commands: &Commands) ->
     if commands.truncated {
         text.push_str("There are more; raise --limit to see them\n");
     } else if commands.commands.is_empty() && commands.errors.is_empty() {
-        text.push_str("None. A message is listed under the service that has sent it.\n");
+        text.push_str("None. A message may be listed under its sender or its receiver.\n");
     }
     text
 }

@@ -136,6 +136,7 @@ impl Data {
             has_feeds: false,
             memory: Default::default(),
             is_no_touch: false,
+            is_service_owned: false,
             import: crate::evaluate::import::ImportRole::None,
             mirror: Default::default(),
         };

@@ -54,6 +54,9 @@ impl Leader {
     /// Evaluates admitted Redis commands and appends their outcome, after any requests that wait
     /// for a worker.
     pub(crate) fn submit(&mut self, request: LeaderRequest, cx: &mut RequestContext<'_, '_>) {
+        if request.traits.service.is_some() {
+            return self.submit_to_service(request, cx);
+        }
         if self.has_job() {
             request.announce_delay(cx.env);
             return self.background.enqueue(cx.pending.add(request));
@@ -125,7 +128,8 @@ impl Leader {
     ) -> Option<Evaluated> {
         let name = Bytes::from_static(b"unlink");
         let request = Request::single([name].into_iter().chain(keys).collect());
-        let (context, budget) = (self.next_eval_context(cx), budget::unlimited());
+        let (mut context, budget) = (self.next_eval_context(cx), budget::unlimited());
+        context.is_service_owned = false;
         self.evaluate(&request, context, None, &budget, cx.state, cx.env)
             .ok()
     }
@@ -201,6 +205,11 @@ impl Leader {
             }
             None => self.append_all(job.ids.into_iter().zip(result.results), cx),
         }
+        self.resume_after_job(cx);
+    }
+
+    /// Takes the steps that had to wait for a job, and evaluates the requests behind it.
+    pub(super) fn resume_after_job(&mut self, cx: &mut RequestContext<'_, '_>) {
         // The next job may start at once, and nothing can be appended while it runs.
         self.follow_format(cx);
         self.step_expiry(cx);
@@ -272,6 +281,9 @@ impl Leader {
             cx.env.view,
         ) {
             evaluated.encoded = None;
+        }
+        if request.traits.service.is_none() && evaluated.has_effects() {
+            self.invalidate_service(cx);
         }
         let (encoded, origin) = (evaluated.encoded.take(), request.traits.origin);
         let Some(index) = Leader::propose(request, &mut evaluated.outcome, encoded, cx) else {

@@ -86,10 +86,15 @@ impl Transaction<'_> {
         self.source
             .check_message(&message.service, &message.command)?;
         let value = message.to_value(0);
-        // A second execution of the call may send other messages, which must not be ignored.
         let ScheduleCounts { timers, messages } = self.buffer.scheduled;
-        let content = xxh3_64_with_seed(&value, (timers + messages) as u64);
-        let id = [&self.origin.to_be_bytes()[..], &content.to_be_bytes()].concat();
+        let id = match self.invocation.message_ids {
+            Some(ids) => ids.nth(messages as u64).to_vec(),
+            None => {
+                // A second execution of the call may send other messages, which must not be ignored.
+                let content = xxh3_64_with_seed(&value, (timers + messages) as u64);
+                [&self.origin.to_be_bytes()[..], &content.to_be_bytes()].concat()
+            }
+        };
         let store_key = message_key(self.invocation.vnode_id.service, call_key, &id);
         self.buffer.write(store_key, Some(value))
     }
