@@ -147,6 +147,15 @@ pub const SERVICES: [&str; 15] = [
     "executed SloppyInsert",
 ];
 
+/// The events that a sweep with `--raft-services` must cover.
+pub const RAFT_SERVICES: [&str; 5] = [
+    "bank call done",
+    "bank call repeated",
+    "messages accepted",
+    "messages not accepted",
+    "raft handler stalled",
+];
+
 /// The events that a sweep with `--sites` must cover, in place of all others.
 pub const SITES: [&str; 18] = [
     "base after a gap",
@@ -244,6 +253,8 @@ pub fn death_before(what: &str) -> String {
 pub fn of_scenario(run: &Options) -> Vec<&'static str> {
     if run.services.is_some() {
         SERVICES.into()
+    } else if run.raft_services {
+        RAFT_SERVICES.into()
     } else if run.sites && run.comparisons {
         [&SITES[..], &COMPARISONS].concat()
     } else if run.sites {

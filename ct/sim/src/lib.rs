@@ -137,6 +137,17 @@ pub const SERVICE_FAULTS: [(Fault, &str); 14] = [
     (Fault::AbortsNotRecorded, "61 aborts"),
 ];
 
+/// Faults of services on Raft, each with the invariant that must catch it in runs with
+/// `--raft-services`.
+pub const RAFT_SERVICE_FAULTS: [(Fault, &str); 6] = [
+    (Fault::ReceiptIgnored, "62 raft calls"),
+    (Fault::MessageCursorIgnored, "63 once"),
+    (Fault::MessagesUnordered, "63 once"),
+    (Fault::OutputsBeforeCommit, "63 once"),
+    (Fault::MessageDeletedUndelivered, "63 once"),
+    (Fault::ExecutorSurvivesReset, "64 raft cache"),
+];
+
 /// Faults that show in few runs, or only in a directed scenario.
 pub const RARE_FAULTS: [Fault; 5] = [
     Fault::VoteNotSynced,
@@ -157,6 +168,7 @@ pub fn fault_named(name: &str) -> Option<Fault> {
         .chain(STRONG_FAULTS)
         .chain(RARE_FAULTS)
         .chain(DIRECTED_FAULTS)
-        .chain(SERVICE_FAULTS.map(|(fault, _)| fault));
+        .chain(SERVICE_FAULTS.map(|(fault, _)| fault))
+        .chain(RAFT_SERVICE_FAULTS.map(|(fault, _)| fault));
     all.find(|fault| format!("{fault:?}") == name)
 }

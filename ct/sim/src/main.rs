@@ -166,7 +166,8 @@ fn passes(seeds: Range<u64>, args: &[String]) -> bool {
     println!("{} events are required", required.len());
     // The overlap is not measured for the calls of services. The change log has other clients, and
     // comparisons need calm periods.
-    let has_own_load = scenario.services.is_some() || scenario.changes || scenario.comparisons;
+    let has_services = scenario.services.is_some() || scenario.raft_services;
+    let has_own_load = has_services || scenario.changes || scenario.comparisons;
     let requires_overlap = !required.is_empty() && !has_own_load;
     let run_of = |seed| options(seed, NO_FAULTS, args);
     let on_violation = |seed, violation: &str| report_violation(seed, violation, args);
@@ -193,7 +194,10 @@ fn required_events(scenario: &Options, count: u64, args: &[String]) -> Vec<Strin
             .into_iter()
             .map(String::from),
     );
-    let has_usual_clients = !scenario.sites && !scenario.changes && scenario.services.is_none();
+    let has_usual_clients = !scenario.sites
+        && !scenario.changes
+        && scenario.services.is_none()
+        && !scenario.raft_services;
     if has_usual_clients && count >= ENOUGH_SEEDS {
         events.extend(coverage::none_yet().into_keys());
     }
@@ -248,6 +252,9 @@ fn options(seed: u64, faults: Faults, args: &[String]) -> Options {
     let mut options = Options::of_seed(seed);
     (options.fault, options.group_fault, options.storage_bug) = faults;
     options.large_stores = has("--large-stores");
+    if has("--raft-services") {
+        return options.with_raft_services();
+    }
     if has("--services")
         || SERVICE_FAULTS
             .iter()

@@ -17,6 +17,7 @@ use rkv_vnode::{BootKind, World};
 
 use crate::disk::{Crash, SimDisk};
 use crate::strong::Strong;
+use crate::world::LinkRequest;
 
 /// An effect that a node requested during a step. The world executes effects in order and decides
 /// their outcome at random.
@@ -50,6 +51,8 @@ pub enum NodeEffect {
     Superseded,
     /// A warning.
     Warn(String),
+    /// A request of its Raft services to its groups.
+    Link(Box<LinkRequest>),
     /// Work for the end of its turn.
     Defer(Deferred),
     /// Work that runs concurrently with the node's other events.

@@ -94,6 +94,8 @@ pub struct Options {
     pub cursor_fault: Option<CursorFault>,
     /// Set if the clients of user-defined services replace all others.
     pub services: Option<ServiceScenario>,
+    /// Whether clients also use a service that runs on Raft.
+    pub raft_services: bool,
     /// Whether faults are long and come one at a time, on a network that is otherwise reliable.
     pub outages: bool,
     /// Whether every outage is a slow node.

@@ -111,6 +111,8 @@ pub fn fault(fault: rkv_vnode::Fault) -> Fault {
         rkv_vnode::Fault::NoStones => Fault::NoStones,
         rkv_vnode::Fault::NumberReused => Fault::NumberReused,
         rkv_vnode::Fault::SessionForgotten => Fault::SessionForgotten,
+        rkv_vnode::Fault::OutputsBeforeCommit => Fault::OutputsBeforeCommit,
+        rkv_vnode::Fault::ExecutorSurvivesReset => Fault::ExecutorSurvivesReset,
         _ => Fault::None,
     }
 }

@@ -70,6 +70,7 @@ mod operator;
 mod outages;
 mod power_cuts;
 mod power_failures;
+mod raft_services;
 mod replica_changes;
 mod retries;
 mod rollbacks;
@@ -86,6 +87,7 @@ mod strong;
 mod zones;
 
 pub use fault_overlap::OVERLAPPING_FAULTS;
+pub use raft_services::LinkRequest;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -201,6 +203,7 @@ pub struct World {
     scans: scans::Scans,
     coverage: coverage_calls::CoverageClient,
     services: services::ServiceRun,
+    bank: raft_services::BankRun,
     deposed: deposed::Deposed,
     traffic: outages::Traffic,
     availability: Availability,
@@ -291,6 +294,7 @@ impl World {
             scans: scans::Scans::default(),
             coverage: coverage_calls::CoverageClient::default(),
             services: services::ServiceRun::default(),
+            bank: raft_services::BankRun::default(),
             deposed: deposed::Deposed::default(),
             traffic: outages::Traffic::default(),
             availability: Availability::default(),
@@ -355,8 +359,13 @@ impl World {
             world.begin_service_run();
             return world;
         }
-        world.push(500, SimEvent::Client);
-        if world.options.changes {
+        if !world.options.raft_services {
+            world.push(500, SimEvent::Client);
+        }
+        if world.options.raft_services {
+            world.push(500, SimEvent::Bank);
+            world.push(500, SimEvent::Sample);
+        } else if world.options.changes {
             world.push(100, SimEvent::Changes);
         } else if world.options.strong {
             world.push(500, SimEvent::Command);
@@ -470,6 +479,7 @@ impl World {
         if violation.as_ref().is_none_or(is_of_liveness) {
             // A wrong reply is more informative than the liveness failure that it may cause.
             violation = self.check_linearizability().err().or(violation);
+            violation = self.check_bank_history().err().or(violation);
             violation = self.check_change_log().err().or(violation);
         }
         let exemptions = self.exemptions();

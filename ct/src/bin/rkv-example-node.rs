@@ -1,5 +1,4 @@
-//! A node that hosts the state machines of the `limiter` and `store` examples, for the process
-//! tests.
+//! A node that hosts the state machines and services of the examples, for the process tests.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -8,6 +7,9 @@ use limiter::Limiter;
 use recorder::Recorder;
 use rkv_node::{Cx, Machine};
 
+#[expect(dead_code, reason = "the example has a `main` of its own")]
+#[path = "../../../crates/node/examples/bank.rs"]
+mod bank;
 #[path = "rkv-example-node/counters.rs"]
 mod counters;
 #[expect(dead_code, reason = "the example has a `main` of its own")]
@@ -53,6 +55,10 @@ fn main() -> ExitCode {
         Some("busy-actors") => {
             counters::program().vnodes("recorder", |_| Recorder { is_busy: true })
         }
+        Some("raft-actors") => {
+            bank::program().raft_vnodes("recorder", 8, |_, _| Recorder { is_busy: false })
+        }
+        Some("ring-bank") => node.vnodes("bank", |_| bank::Bank { service: "bank" }),
         Some("incompatible") => node.machine::<Incompatible>("store"),
         Some("user-state") => user_state::program(),
         Some("other-user-state") => user_state::incompatible_program(),

@@ -1,14 +1,19 @@
 //! Handlers, timers and messages through planned changes, crashes and restores.
 
 mod aborting_timer;
+#[expect(dead_code, reason = "the example has a `main` of its own")]
+#[path = "../../../crates/node/examples/bank.rs"]
+mod bank;
 mod blocked_handler;
 mod cluster;
 #[path = "../../src/bin/rkv-example-node/counters.rs"]
 pub(crate) mod counters;
 mod increments;
+mod raft_copies;
 #[path = "../../src/bin/rkv-example-node/recorder.rs"]
 mod recorder;
 mod scheduled;
+mod transfers;
 
 use std::time::Duration;
 

@@ -75,6 +75,7 @@ impl Options {
             coverage_calls: false,
             cursor_fault: None,
             services: None,
+            raft_services: false,
             slow_nodes: false,
             power_failures: false,
             catching_up_counts: false,

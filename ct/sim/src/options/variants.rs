@@ -245,6 +245,26 @@ impl Options {
         }
     }
 
+    /// Returns the same run with a bank on Raft, and with few other clients.
+    pub fn with_raft_services(self) -> Options {
+        Options {
+            raft_services: true,
+            strong: true,
+            format: FormatPlan::V2,
+            delete_grace_ms: RECEIPT_DELETE_GRACE_MS,
+            shards: false,
+            collections: false,
+            counters: false,
+            siblings: false,
+            scans: false,
+            keyspace_n: None,
+            long_absence: false,
+            coverage_calls: false,
+            own_keys: 0,
+            ..self
+        }
+    }
+
     /// Returns the run of the same seed with user-defined services. Even seeds have only planned
     /// changes. Of the other options, it keeps `fault` and `trace`.
     pub fn with_services(self) -> Options {

@@ -28,6 +28,7 @@ use crate::node::{
     CrashPoint, Crashing, NodeEffect, NodeWorld, Running, SimRingFile, WALL_START_MS,
 };
 use crate::options::FormatPlan;
+use crate::services::bank;
 use crate::services::counters::{self, NodeHandle};
 use crate::services::sets::Sets;
 
@@ -76,7 +77,13 @@ impl World {
         let holds_groups = Arc::new(AtomicBool::new(false));
         let around = (&wishes, &holds_groups);
         let engine = self.engine(node, &stored, beginning, around);
-        let strong = self.open_strong(node, &stored, &holds_groups, has_lost_writes);
+        let mut strong = self.open_strong(node, &stored, &holds_groups, has_lost_writes);
+        if let Some(strong) = &mut strong {
+            let link = Box::new(super::raft_services::Link(wishes.clone()));
+            strong
+                .groups
+                .serve_services(engine.host().link_raft_services(link));
+        }
         let mortal = Arc::new(CrashPoint::default());
         let file = SimRingFile {
             disk: self.nodes[node].disk.clone(),
@@ -174,6 +181,9 @@ impl World {
         }
         if self.options.coverage_calls {
             services.push(super::coverage_calls::service());
+        }
+        if self.options.raft_services {
+            services.push(bank::service());
         }
         let node_handle = NodeHandle::default();
         if self.options.services.is_some() {
@@ -296,6 +306,8 @@ impl World {
                 Some(deferred) => deferred.push(task),
                 None => self.with(node, |_| task.0()),
             },
+            NodeEffect::Link(_) if !self.runs(node, boot) => {}
+            NodeEffect::Link(request) => self.execute_link_request(node, *request),
             NodeEffect::Spawn(work) => self.schedule_spawned(node, boot, work),
             NodeEffect::DiskJob => self.queued(node, boot),
             NodeEffect::Slice => self.schedule_slice(node, boot),

@@ -141,7 +141,8 @@ impl World {
 
     /// Invariant 27: in runs with only clock faults, no wrong clock enters a log.
     pub(super) fn check_log_times(&mut self) {
-        if !self.options.lone_clock {
+        // The groups of the bank may be founded while all clocks are wrong.
+        if !self.options.lone_clock || self.options.raft_services {
             return;
         }
         for node in 0..self.nodes.len() {

@@ -120,6 +120,8 @@ pub(super) enum SimEvent {
     KeyspaceWithOwnN,
     /// A client uses the Raft keyspace.
     Command,
+    /// A client uses the Raft service.
+    Bank,
     /// A step of a client's disconnect or of a graceful shutdown.
     Departure(departures::DepartureEvent),
     /// The clients of the change log are polled.
@@ -186,6 +188,7 @@ impl SimEvent {
             | SimEvent::GroupsDue { .. }
             | SimEvent::LocalRead { .. }
             | SimEvent::Command
+            | SimEvent::Bank
             | SimEvent::Changes
             | SimEvent::Sample => true,
             SimEvent::Deliver { envelope, .. } => {
@@ -311,6 +314,7 @@ impl World {
             SimEvent::Sibling => self.use_siblings(),
             SimEvent::KeyspaceWithOwnN => self.use_keyspace_with_own_n(),
             SimEvent::Command => self.command(),
+            SimEvent::Bank => self.use_bank(),
             SimEvent::Departure(event) => self.departure_event(event),
             SimEvent::Changes => self.poll_change_clients(),
             SimEvent::Scan => self.use_scans(),

@@ -60,6 +60,7 @@ impl World {
         }
         let settled = self.observer.settled(&self.nodes, &self.history.lock());
         let settled = settled.and_then(|()| self.all_serve());
+        let settled = settled.and_then(|()| self.bank_has_settled());
         match settled.and_then(|()| self.groups_have_settled()) {
             Ok(()) => {
                 self.read_back();

@@ -23,7 +23,7 @@ use crate::changes::SITES;
 use crate::changes::runtime::FIRST_ID;
 use crate::check::{linearizability, placement};
 use crate::commands::{CommandOp, CommandOutcome};
-use crate::node::NodeEffect;
+use crate::node::{NodeEffect, Spawned};
 use crate::strong::{self, Strong};
 
 /// The request timeouts from which a client picks one.
@@ -196,13 +196,16 @@ impl World {
             }
             Effect::Task(task) => {
                 let event = Box::new(task.run(&|| false));
-                let after = self.fetch_ms();
+                let after = self.fetch_ms() + self.draw_handler_stall_ms();
                 self.push(after, SimEvent::Groups { node, boot, event });
             }
             Effect::Notify { .. } | Effect::Publish(_) | Effect::AfterDelivery(_) => {
                 unreachable!("simulated nodes have no subscribers")
             }
-            Effect::Run(_) => unreachable!("simulated nodes run no user-defined state machines"),
+            Effect::Run(future) => {
+                let until_ms = u64::MAX;
+                self.schedule_spawned(node, boot, Spawned::Future { future, until_ms });
+            }
             Effect::Snapshot { by, to, range } => {
                 let (tell, told) = mpsc::channel();
                 let done = Box::new(move |entries| drop(tell.send(entries)));
@@ -222,6 +225,9 @@ impl World {
                 let message = Box::new(message);
                 let message = Message::Raft { message, body };
                 effects.lock().push(NodeEffect::Send(to, message));
+            }
+            Effect::Answer { ask, result } if ask.0 >= super::raft_services::FIRST_ID => {
+                self.bank_answered(node, ask.0, &result)
             }
             Effect::Answer { ask, result } if ask.0 >= FIRST_ID => match &self.site {
                 Some(site) => site.complete(ask.0, result),

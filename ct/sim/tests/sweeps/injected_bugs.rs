@@ -9,8 +9,8 @@ use rkv_raft::Fault as GroupFault;
 use rkv_sim::exemptions::Exemption;
 use rkv_sim::{
     CHANGE_FAULTS, COMPARISON_FAULTS, CursorFault, DIRECTED_FAULTS, FAULTS, FEED_FAULTS, KeyspaceN,
-    OUTAGE_FAULTS, Options, Outcome, RARE_FAULTS, SCRIPTED_FEED_FAULTS, SERVICE_FAULTS,
-    STRONG_FAULTS, StorageBug, World,
+    OUTAGE_FAULTS, Options, Outcome, RAFT_SERVICE_FAULTS, RARE_FAULTS, SCRIPTED_FEED_FAULTS,
+    SERVICE_FAULTS, STRONG_FAULTS, StorageBug, World,
 };
 use rkv_vnode::Fault;
 
@@ -125,6 +125,20 @@ fn every_known_fault_of_services_is_caught() {
                 why.starts_with(check)
             });
         }
+    }
+}
+
+#[test]
+fn every_known_fault_of_raft_services_is_caught() {
+    for (fault, check) in RAFT_SERVICE_FAULTS {
+        let seed = match fault {
+            Fault::OutputsBeforeCommit => 3,
+            Fault::MessageDeletedUndelivered => 2,
+            Fault::ExecutorSurvivesReset => 12,
+            _ => 0,
+        };
+        let inject = |run| Some(Options { fault, ..run }.with_raft_services());
+        assert_caught(fault, seed, inject, |why| why.starts_with(check));
     }
 }
 

@@ -99,6 +99,15 @@ fn runs_with_storage_faults_satisfy_the_invariants() {
 }
 
 #[test]
+fn runs_with_services_on_raft_satisfy_the_invariants() {
+    sweep(
+        21_000..21_010,
+        Options::with_raft_services,
+        &coverage::RAFT_SERVICES,
+    );
+}
+
+#[test]
 fn runs_with_services_satisfy_the_invariants() {
     sweep(9_000..9_024, Options::with_services, &coverage::SERVICES);
 }

@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use rkv_ct::processes::eventually;
 use serde_json::Value;
 
-use super::cluster::{ActorCluster, PROGRAM};
+use super::cluster::{ActorCluster, PROGRAM, RAFT_PROGRAM};
 use super::recorder::{Command, Recorder};
 
 /// Each of three owners may abort twice.
@@ -12,7 +12,16 @@ const MAX_ABORTS: usize = 6;
 
 #[test]
 fn cluster_recovers_by_itself_and_the_command_line_drops_the_dead_letter() -> Result<()> {
-    let mut cluster = ActorCluster::start(PROGRAM)?;
+    abort_and_drop(PROGRAM)
+}
+
+#[test]
+fn cluster_recovers_in_the_same_way_on_raft() -> Result<()> {
+    abort_and_drop(RAFT_PROGRAM)
+}
+
+fn abort_and_drop(program: &str) -> Result<()> {
+    let mut cluster = ActorCluster::start(program)?;
     let call = |cluster: &ActorCluster, command| -> Result<()> {
         let recorder = cluster.connect()?.vnodes::<Recorder>("recorder");
         Ok(cluster.runtime.block_on(recorder.call("poison", command))?)

@@ -15,6 +15,10 @@ use crate::rolling::restart;
 pub(super) const PROGRAM: &str = "actors";
 /// Like [`PROGRAM`], but timers and messages stay pending.
 pub(super) const BUSY_PROGRAM: &str = "busy-actors";
+/// Runs the recorder and the example `bank` on Raft.
+pub(super) const RAFT_PROGRAM: &str = "raft-actors";
+/// Runs that bank on the ring.
+pub(super) const RING_BANK_PROGRAM: &str = "ring-bank";
 /// The delay of a link in each direction.
 const LINK_DELAY_MS: u64 = 10;
 
@@ -27,20 +31,34 @@ pub(super) struct ActorCluster {
 impl ActorCluster {
     /// Starts and joins three nodes on disk, with eight partitions.
     pub(super) fn start(program: &str) -> Result<ActorCluster> {
+        ActorCluster::start_with(program, 3, &[])
+    }
+
+    /// Like [`ActorCluster::start`], with this number of nodes and these environment variables.
+    pub(super) fn start_with(
+        program: &str,
+        nodes: usize,
+        environment: &[(&str, &str)],
+    ) -> Result<ActorCluster> {
         let programs = tempfile::tempdir()?;
-        for name in [PROGRAM, BUSY_PROGRAM] {
+        let environment = environment.iter().chain(&[("RKV_RING__PARTITIONS", "8")]);
+        for name in [PROGRAM, BUSY_PROGRAM, RAFT_PROGRAM, RING_BANK_PROGRAM] {
             let link = programs.path().join(name);
             std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_rkv-example-node"), link)?;
         }
         let options = NodeOptions {
             backend: "fjall".to_owned(),
             durability: "batch".to_owned(),
-            environment: vec![("RKV_RING__PARTITIONS".into(), "8".into())],
+            environment: environment
+                .map(|(name, value)| ((*name).into(), (*value).into()))
+                .collect(),
             faults: true,
             binary: Some(programs.path().join(program)),
         };
-        let processes = Processes::start_shaped(3, options)?;
-        processes.join()?;
+        let processes = Processes::start_shaped(nodes, options)?;
+        if nodes > 1 {
+            processes.join()?;
+        }
         Ok(ActorCluster {
             runtime: Runtime::new()?,
             processes,
