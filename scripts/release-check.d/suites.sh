@@ -82,6 +82,9 @@ run_upgrade() {
     slow_process_tests keyspace_creation_is_rejected_while
 }
 
+suite bank busy 25 '@binary @harness'
+run_bank() { slow_process_tests --nocapture fifty_faults; }
+
 suite chaos busy 10 '@binary @harness'
 run_chaos() { for backend in fjall sled memory; do ct chaos --minutes 1 --backend "$backend"; done; }
 
@@ -177,6 +180,9 @@ run_sites() {
 suite services compute 60 '@sources ct/sim ct/testkit'
 run_services() { sim 400 --services; }
 
+suite raft-services compute 60 '@sources ct/sim ct/testkit'
+run_raft_services() { sim 200 --raft-services; }
+
 suite large-stores compute 60 '@sources ct/sim ct/testkit'
 run_large_stores() { sim 2000 --large-stores; }
 
@@ -233,6 +239,6 @@ run_stalls() {
   ct stalls --max-p99-ms 500 large-requests scripts large-values bitmaps sorted-set list \
     set-and-hash stream-and-geo import
   slow_process_tests slow_replica::
-  slow_process_tests actors::
+  slow_process_tests actors:: --skip fifty_faults --skip new_sample
   slow_process_tests --nocapture set_as_queue::
 }
