@@ -1,13 +1,13 @@
-//! A bank on Raft. A transfer reserves the money, and sends it to the other account when its deadline
-//! has passed. The program is a full node with all `rkv` subcommands.
+//! A bank on Raft. A transfer reserves the money, and sends it to the other account when its
+//! deadline has passed. The program is a full node with all `rkv` subcommands.
 //!
 //!     cargo run -p rkv-node --example bank -- start
 //!     redis-cli BANK.DEPOSIT ann 100
 //!     redis-cli BANK.TRANSFER ann bob 30 5000      # arrives in 5 s
 //!     redis-cli BANK.BALANCE bob
 //!
-//! No failure creates or loses money: a command's balance, timer and message commit together, and each
-//! timer and message applies once.
+//! No failure creates or loses money: a command's balance, timer and message commit together, and
+//! each timer and message applies once.
 
 use std::process::ExitCode;
 use std::time::Duration;

@@ -160,8 +160,8 @@ impl Node {
     /// Calls are then linearizable, and a command's entries, timers and messages commit together.
     /// Timers, and messages between such services, apply exactly once.
     ///
-    /// The first call creates the keyspace `name` with `partitions` shards: a power of two from 8 to
-    /// 1,024. A partition runs one command at a time, and their number never changes afterwards.
+    /// The first call creates the keyspace `name` with `partitions` shards: a power of two from 8
+    /// to 1,024. A partition runs one command at a time, and their number never changes afterwards.
     /// [The guide](guides::raft_services) has the guarantees and their limits.
     ///
     #[doc = concat!("```no_run\n", include_str!("../examples/bank.rs"), "```")]

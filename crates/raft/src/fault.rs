@@ -85,8 +85,8 @@ pub enum Fault {
     HandleKeptAfterFailedRead,
     /// A local read relies on a round of heartbeats that started before it arrived.
     EarlierRoundShared,
-    /// A service's executor carries on after the leader has rejected one of its steps, or has appended
-    /// another write.
+    /// A service's executor carries on after the leader has rejected one of its steps, or has
+    /// appended another write.
     ExecutorSurvivesReset,
     /// A service sends messages and starts futures before their command is committed.
     OutputsBeforeCommit,

@@ -125,8 +125,8 @@ static SLOT_TAGS: LazyLock<Vec<u32>> = LazyLock::new(|| {
 });
 
 impl Slot {
-    /// Returns the hash tag, with its braces, that puts a key into this slot. It is the smallest such
-    /// decimal number. Stored keys depend on that.
+    /// Returns the hash tag, with its braces, that puts a key into this slot. It is the smallest
+    /// such decimal number. Stored keys depend on that.
     #[doc(hidden)]
     pub fn hash_tag(self) -> String {
         format!("{{{}}}", SLOT_TAGS[usize::from(self.0)])

@@ -1,7 +1,8 @@
 //! Runs a [`Handler`](crate::Handler) on the shards of a Raft keyspace.
 //!
-//! Commands, timers, dead letters and an operator's requests run through the same code as on the ring,
-//! in terms of store keys and entries. Only their storage and the delivery of messages differ.
+//! Commands, timers, dead letters and an operator's requests run through the same code as on the
+//! ring, in terms of store keys and entries. Only their storage and the delivery of messages
+//! differ.
 //!
 //! **Invariants:**
 //!

@@ -16,8 +16,8 @@
 //! - `call`, `job`, `lifecycle`, `work`: a command, and the calls of a handler outside the lock.
 //! - `transaction`: buffers a handler's writes.
 //! - `scheduled`: the stored form of its timers, messages and receipts. `failure`: why they fail.
-//! - `backlog`, `time_share`, `admin`, `conditions`: their limits, their share of the handler's time,
-//!   and what an operator sees and does. The ring and Raft share all of the above.
+//! - `backlog`, `time_share`, `admin`, `conditions`: their limits, their share of the handler's
+//!   time, and what an operator sees and does. The ring and Raft share all of the above.
 //! - `resources`: what a node's services share, namely the limits in `memory` and the journal of
 //!   `aborts`.
 //! - [`partition_reader`]: reads a service's entries by prefix.

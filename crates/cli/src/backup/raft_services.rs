@@ -18,8 +18,8 @@ pub(super) fn is_raft_service(stored: &KeyspaceBackup) -> bool {
     stored.properties.contains_key(PARTITIONS)
 }
 
-/// Fails if the keyspace `name` has keys. Merged with a backup, a service would get a state that never
-/// existed, so `--overwrite` does not apply.
+/// Fails if the keyspace `name` has keys. Merged with a backup, a service would get a state that
+/// never existed, so `--overwrite` does not apply.
 pub(super) fn ensure_unused(node: &Node, catalog: &Keyspaces, name: &str) -> Result<(), Failure> {
     let exists = catalog.keyspaces.iter().any(|it| it.name == name);
     if !exists || ExportStream::from(node, name, 0).has_no_key()? {
@@ -43,8 +43,8 @@ pub(super) struct PausedServices {
 }
 
 impl PausedServices {
-    /// Pauses the service `name`, and drops its empty keyspace. The leaders of the new one thus know
-    /// of the pause from their start.
+    /// Pauses the service `name`, and drops its empty keyspace. The leaders of the new one thus
+    /// know of the pause from their start.
     pub(super) fn add(&mut self, node: &Node, name: &str) -> Result<(), Failure> {
         let services: Services = node.get_json("/v1/services")?;
         if services.paused.iter().any(|it| it == name) {

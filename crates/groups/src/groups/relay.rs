@@ -36,8 +36,8 @@ impl Relays {
         }
     }
 
-    /// Returns whether a request to `node` that times out at `now` has taken the current path. One that
-    /// was lost on an earlier detour must not start the next.
+    /// Returns whether a request to `node` that times out at `now` has taken the current path. One
+    /// that was lost on an earlier detour must not start the next.
     fn has_tried_path(&self, now: u64, node: &NodeName) -> bool {
         let detour_since = self.requests.get(node).map(|(_, chosen_at)| chosen_at);
         let since = detour_since.or(self.ended_at.get(node));

@@ -143,8 +143,8 @@ const fn endpoint_row(endpoint: Endpoint) -> Row {
     )
 }
 
-/// Returns the internal command name of a service's operations. Their arguments are the slot and the
-/// encoded operation.
+/// Returns the internal command name of a service's operations. Their arguments are the slot and
+/// the encoded operation.
 pub(crate) const fn service_command_name(class: OpClass) -> &'static str {
     match class {
         OpClass::Command => "service|command",

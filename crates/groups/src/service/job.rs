@@ -1,5 +1,5 @@
-//! Runs consecutive steps of a service on its handler's thread. Each step becomes one log entry, and
-//! sees the writes of the earlier ones.
+//! Runs consecutive steps of a service on its handler's thread. Each step becomes one log entry,
+//! and sees the writes of the earlier ones.
 
 use std::sync::{Arc, Weak};
 

@@ -1,7 +1,7 @@
 //! The requests to one partition of a Raft service, and their replies.
 //!
-//! They travel as commands of the service's keyspace, so the Raft groups route and deduplicate them.
-//! The reply to an operation that writes is part of its log entry.
+//! They travel as commands of the service's keyspace, so the Raft groups route and deduplicate
+//! them. The reply to an operation that writes is part of its log entry.
 
 use bytes::Bytes;
 use rkv_ring::NodeName;
@@ -87,7 +87,8 @@ pub enum ShardReply {
     Deferred(ReplyTicket),
 }
 
-/// Where to fetch a deferred reply, with [`VnodeRequest::AwaitReply`](super::VnodeRequest::AwaitReply).
+/// Where to fetch a deferred reply, with
+/// [`VnodeRequest::AwaitReply`](super::VnodeRequest::AwaitReply).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplyTicket {
     pub node: NodeName,

@@ -1,10 +1,10 @@
 //! The interface between a shard's leader and the Raft service that runs on it.
 //!
-//! `rkv-groups` queues the requests, evaluates Redis commands and logs their writes. `rkv-vnode` runs
-//! the handler, its timers and its messages, and stores them through those commands.
+//! `rkv-groups` queues the requests, evaluates Redis commands and logs their writes. `rkv-vnode`
+//! runs the handler, its timers and its messages, and stores them through those commands.
 //!
-//! **Invariant:** an executor sees only its own steps. If the leader does not append one of them, or
-//! anything else changes the shard, the leader drops the executor and creates another.
+//! **Invariant:** an executor sees only its own steps. If the leader does not append one of them,
+//! or anything else changes the shard, the leader drops the executor and creates another.
 
 use bytes::Bytes;
 use rkv_resp::Reply;
@@ -15,8 +15,8 @@ pub const INTERRUPTED: &str = "the command was interrupted";
 
 /// The Raft services of a node's program.
 pub trait ShardServices: Send + Sync {
-    /// Reports that this node has a replica of a partition, until the result is dropped. Returns `None`
-    /// if the program lacks the service.
+    /// Reports that this node has a replica of a partition, until the result is dropped. Returns
+    /// `None` if the program lacks the service.
     fn open(
         &self,
         service: &str,
@@ -80,7 +80,8 @@ pub type Output = Box<dyn FnOnce() + Send>;
 /// The effects of a step besides its writes.
 #[derive(Default)]
 pub struct StepEffects {
-    /// Called once this step and all earlier ones are committed. Dropped if the leader changes first.
+    /// Called once this step and all earlier ones are committed. Dropped if the leader changes
+    /// first.
     pub outputs: Vec<Output>,
     /// Whether the step needs a log entry even without writes, because it must not run twice.
     pub must_log: bool,

@@ -67,7 +67,8 @@ pub struct Policy {
     /// How long changes are retained for watches. Never 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub change_retention_s: Option<u32>,
-    /// Set for the keyspace of a Raft service, which has one shard per partition. Fixed at creation.
+    /// Set for the keyspace of a Raft service, which has one shard per partition. Fixed at
+    /// creation.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub partitions: Option<PartitionCount>,
 }

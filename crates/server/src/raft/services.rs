@@ -13,8 +13,8 @@ use rkv_vnode::raft::{OnReply, RaftLink};
 use super::{Deadline, RaftCall, Strong};
 
 impl Strong {
-    /// Sends `op` to the partition of `slot`, and calls `done` exactly once. The first operation of a
-    /// service creates its keyspace.
+    /// Sends `op` to the partition of `slot`, and calls `done` exactly once. The first operation of
+    /// a service creates its keyspace.
     #[doc(hidden)]
     pub fn submit_to_service(
         &self,

@@ -150,8 +150,8 @@ pub(crate) fn conflict<'a>(
     })
 }
 
-/// Describes what else has the name of the Raft service `name`: another kind of keyspace, or a service
-/// on the ring of a running member.
+/// Describes what else has the name of the Raft service `name`: another kind of keyspace, or a
+/// service on the ring of a running member.
 pub(crate) fn kind_conflict(view: &View, name: &str) -> Option<String> {
     let keyspace = view.ring().keyspaces.named(name);
     if keyspace.is_some_and(|(_, it)| it.policy.partitions.is_none()) {

@@ -124,7 +124,8 @@ impl Host {
         Arc::new(Opener(self.downgrade()))
     }
 
-    /// Returns the partition count with which this node's program registers the Raft service `name`.
+    /// Returns the partition count with which this node's program registers the Raft service
+    /// `name`.
     #[doc(hidden)]
     pub fn raft_service_partitions(&self, name: &str) -> Option<u16> {
         Some(self.raft.named(name)?.raft.partitions)
@@ -136,8 +137,8 @@ impl Host {
         matches!(self.receiver(name), Some(Receiver::Raft(_)))
     }
 
-    /// Returns the kind of the service `name`, or `None` if it is unknown. A keyspace decides, so that
-    /// a service never starts empty on the ring beside its data.
+    /// Returns the kind of the service `name`, or `None` if it is unknown. A keyspace decides, so
+    /// that a service never starts empty on the ring beside its data.
     pub(crate) fn receiver(&self, name: &str) -> Option<Receiver> {
         let stored = self.view.load().ring().keyspaces.service_partitions(name);
         let registered = || PartitionCount::new(self.raft_service_partitions(name)?).ok();
@@ -213,8 +214,8 @@ impl Host {
         )
     }
 
-    /// Handles a command to a Raft service's number, which concerns this node and no partition. Returns
-    /// `None` if the reply follows later.
+    /// Handles a command to a Raft service's number, which concerns this node and no partition.
+    /// Returns `None` if the reply follows later.
     pub(super) fn answer_for_raft_service(
         &self,
         to: ReplyTo,

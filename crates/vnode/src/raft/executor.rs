@@ -27,7 +27,8 @@ use crate::service::memory::Charge;
 use crate::service::time_share::TimeShare;
 use crate::service::transaction::Invocation;
 
-/// The longest pause while work waits for a time, because a step of the clock may bring that forward.
+/// The longest pause while work waits for a time, because a step of the clock may bring that
+/// forward.
 const MAX_IDLE_MS: u64 = 10_000;
 /// The interval at which an executor checks an obstacle whose end does not wake it.
 pub(super) const POLL_MS: u64 = 100;
@@ -114,7 +115,8 @@ impl Executor {
         })
     }
 
-    /// Returns the milliseconds until there is work of its own, or `None` if none will arise by itself.
+    /// Returns the milliseconds until there is work of its own, or `None` if none will arise by
+    /// itself.
     fn work_in_ms(&mut self, step: &Step<'_>) -> Option<u64> {
         if !self.is_loaded() {
             return Some(0);

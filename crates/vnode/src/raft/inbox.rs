@@ -1,8 +1,8 @@
-//! Accepts the messages of other Raft partitions. No code of the service runs, so a message that fails
-//! later blocks no stream.
+//! Accepts the messages of other Raft partitions. No code of the service runs, so a message that
+//! fails later blocks no stream.
 //!
-//! **Invariant:** a message is stored in the same log entry that raises its stream's last number. It
-//! is thus accepted once, however often it is sent, and leaves no receipt that could expire.
+//! **Invariant:** a message is stored in the same log entry that raises its stream's last number.
+//! It is thus accepted once, however often it is sent, and leaves no receipt that could expire.
 
 use bytes::Bytes;
 use rkv_messages::message::Answer;

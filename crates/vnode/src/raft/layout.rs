@@ -9,8 +9,8 @@
 //! | message numbers | `__rkv__:{N}numbers` | a hash from a stream's name to its last number |
 //!
 //! `{N}` is the hash tag of the partition's first slot. A slot has two bytes, and a kind one.
-//! [`crate::service::scheduled`] describes the kinds, the IDs and the entries. The sorted set exists
-//! because a shard orders its keys by their hashes.
+//! [`crate::service::scheduled`] describes the kinds, the IDs and the entries. The sorted set
+//! exists because a shard orders its keys by their hashes.
 
 use bytes::Bytes;
 use rkv_messages::coverage::{Cursor, EntryPage, MAX_PAGE_ENTRIES, PageRange};

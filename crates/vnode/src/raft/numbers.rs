@@ -1,7 +1,7 @@
 //! Numbers the messages that a Raft partition sends and accepts, in the order of its log.
 //!
-//! A receiver ignores numbers that it has seen, so none may be reused. They therefore follow the Unix
-//! time too, which covers a sender that was restored from a backup or created again.
+//! A receiver ignores numbers that it has seen, so none may be reused. They therefore follow the
+//! Unix time too, which covers a sender that was restored from a backup or created again.
 
 use rkv_ring::Partition;
 use xxhash_rust::xxh3::xxh3_64_with_seed;

@@ -1,11 +1,11 @@
 //! Sends a Raft partition's messages, and deletes those that are delivered.
 //!
-//! The messages of one queue form a *stream*. For a Raft receiver, they are sent in pages that always
-//! start at the oldest one, and the next page waits for the reply. A receiver on the ring gets single
-//! calls with receipts, as from any other service.
+//! The messages of one queue form a *stream*. For a Raft receiver, they are sent in pages that
+//! always start at the oldest one, and the next page waits for the reply. A receiver on the ring
+//! gets single calls with receipts, as from any other service.
 //!
-//! **Invariant:** a message is sent only once it is committed, and deleted only once its receiver has
-//! committed it, or by an operator.
+//! **Invariant:** a message is sent only once it is committed, and deleted only once its receiver
+//! has committed it, or by an operator.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -38,8 +38,8 @@ pub(crate) struct ExecutorStatus {
     /// The requests that waited behind its last job when that started.
     pub(crate) queued: usize,
     pub(crate) skipped_value: Option<HandlerError>,
-    /// For tests: the monotonic time of the timers' clock at which the next timer or message starts.
-    /// 0 while there is work.
+    /// For tests: the monotonic time of the timers' clock at which the next timer or message
+    /// starts. 0 while there is work.
     pub(crate) idle_until_ms: u64,
     /// The number of its steps.
     pub(crate) steps: u64,
@@ -219,8 +219,8 @@ impl RaftPartition {
         (handler, finished.result)
     }
 
-    /// Returns the work that deactivates, starts or stops a handler that no executor has, if that is
-    /// due. The work may block.
+    /// Returns the work that deactivates, starts or stops a handler that no executor has, if that
+    /// is due. The work may block.
     pub(crate) fn lifecycle_work(
         self: &Arc<Self>,
         host: &Host,

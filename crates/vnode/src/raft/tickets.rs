@@ -60,7 +60,8 @@ impl Tickets {
         }
     }
 
-    /// Forgets the results that no coordinator has fetched by their deadline. The others still get one.
+    /// Forgets the results that no coordinator has fetched by their deadline. The others still get
+    /// one.
     pub(crate) fn expire(&mut self, now_ms: u64) {
         self.open.retain(|_, (until_ms, state)| {
             now_ms <= *until_ms || !matches!(state, TicketState::Resolved(_))

@@ -1,7 +1,7 @@
 //! Runs a partition's due timers and accepted messages, and parks those that keep failing.
 //!
-//! Nothing else writes between a failed attempt and its parking, so that never replaces a timer that
-//! was set again.
+//! Nothing else writes between a failed attempt and its parking, so that never replaces a timer
+//! that was set again.
 
 use bytes::Bytes;
 use rkv_messages::service::CallExtras;
@@ -55,7 +55,8 @@ pub(super) fn record_failure(
 }
 
 impl Executor {
-    /// Returns the milliseconds until the handler must be activated, or must run a timer or message.
+    /// Returns the milliseconds until the handler must be activated, or must run a timer or
+    /// message.
     pub(super) fn handler_work_in_ms(&mut self, step: &Step<'_>) -> Option<u64> {
         if !self.handler.acquire() {
             return None;
@@ -77,8 +78,8 @@ impl Executor {
         }
     }
 
-    /// Activates the handler, runs due commands, and returns their number. With `has_request`, it stops
-    /// once it is the clients' turn.
+    /// Activates the handler, runs due commands, and returns their number. With `has_request`, it
+    /// stops once it is the clients' turn.
     pub(super) fn run_due_commands(
         &mut self,
         step: &mut Step<'_>,

@@ -4,8 +4,8 @@
 //! executor thus need not scan the tombstones that finished timers and messages leave.
 //!
 //! The timers share one queue. Messages have one per destination, so that a partition that accepts
-//! none delays no other. The leader of a Raft partition keeps the same index, with a further queue for
-//! the messages that it has accepted.
+//! none delays no other. The leader of a Raft partition keeps the same index, with a further queue
+//! for the messages that it has accepted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -338,7 +338,8 @@ impl Schedule {
         })
     }
 
-    /// Returns the milliseconds until an item of a queue may start, or `None` if none will by itself.
+    /// Returns the milliseconds until an item of a queue may start, or `None` if none will by
+    /// itself.
     pub(crate) fn starts_in_ms(&self, id: QueueId, clock: TimerClock) -> Option<u64> {
         let queue = self.queues.get(&id)?;
         let due_ms = queue.waiting.keys().next().map(|(due_ms, _)| *due_ms);
@@ -356,7 +357,8 @@ impl Schedule {
         )
     }
 
-    /// Returns the store keys of a queue's waiting items in order, each with the length of its entry.
+    /// Returns the store keys of a queue's waiting items in order, each with the length of its
+    /// entry.
     pub(crate) fn waiting(&self, id: QueueId) -> impl Iterator<Item = (&Bytes, usize)> {
         let keys = self
             .queues

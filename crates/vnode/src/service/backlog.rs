@@ -35,7 +35,8 @@ pub(crate) fn capacity(size: ScheduleSize, memory: &Meter, call: &PendingCall) -
         false => 0,
     };
     let (timers, messages) = match call.caller {
-        // Its own deletion counts first, and its messages free their memory once they are delivered.
+        // Its own deletion counts first, and its messages free their memory once they are
+        // delivered.
         Caller::Timer(_) => (
             free(size.timers, 2) + 1,
             (2 * MAX_SCHEDULED).saturating_sub(size.messages),

@@ -20,7 +20,8 @@ const CALL_BYTES: usize = 256;
 pub(crate) enum Caller {
     /// A client, or the sender of a message.
     Request(ReplyTo),
-    /// The timer or accepted message under this store key. Its key and command are read just before it runs.
+    /// The timer or accepted message under this store key. Its key and command are read just before
+    /// it runs.
     Timer(Bytes),
     /// A request to a Raft service, which the shard's leader answers.
     Shard,

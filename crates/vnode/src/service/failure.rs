@@ -83,8 +83,8 @@ pub(crate) fn activation_failure(text: String) -> Answer {
     }
 }
 
-/// Returns the warning about a timer or message that its handler has rejected. It follows the name of
-/// the service.
+/// Returns the warning about a timer or message that its handler has rejected. It follows the name
+/// of the service.
 pub(crate) fn describe_rejection(key: &[u8], error: &str) -> String {
     let key = key.escape_ascii();
     format!("rejected a timer or message for the key '{key}'; dropping it: {error}")

@@ -1,16 +1,18 @@
-//! Divides a handler's time: four fifths for clients, and one fifth for timers and messages, as long
-//! as both have commands waiting.
+//! Divides a handler's time: four fifths for clients, and one fifth for timers and messages, as
+//! long as both have commands waiting.
 
 /// The ratio of the clients' time to that of timers and messages.
 const CLIENT_WEIGHT: i64 = 4;
-/// The cost of a command beside its measured time, so that those below a millisecond take turns too.
+/// The cost of a command beside its measured time, so that those below a millisecond take turns
+/// too.
 const COMMAND_US: i64 = 10;
 
 /// Decides whose command runs next.
 #[derive(Debug, Default)]
 pub(crate) struct TimeShare {
     /// The time that is owed to the clients, or to timers and messages if it is negative. Only the
-    /// last command of either side counts, so that neither can save up time while the other is idle.
+    /// last command of either side counts, so that neither can save up time while the other is
+    /// idle.
     owed_us: i64,
 }
 

@@ -2,7 +2,8 @@
 //!
 //! - Invariant 62: calls are linearizable, also those that fail or are repeated with a request ID.
 //! - Invariants 63 and 64 are checked by the [handler](crate::services::bank).
-//! - Invariant 65: in the end, all timers have run, all messages have arrived, and the total is exact.
+//! - Invariant 65: in the end, all timers have run, all messages have arrived, and the total is
+//!   exact.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,8 +33,8 @@ const ACCOUNTS: usize = 12;
 const TIMEOUT_MS: u64 = 1_500;
 /// Maximum number of attempts of a call with a request ID.
 const MAX_ATTEMPTS: u32 = 3;
-/// The audit does not wait for a timer that is due later than this. It was set while all clocks were
-/// ahead.
+/// The audit does not wait for a timer that is due later than this. It was set while all clocks
+/// were ahead.
 const DISTANT_TIMER_MS: u64 = 10_000;
 /// One in this many tasks of the groups stalls, as a blocked handler does.
 const STALL_ONE_IN: u32 = 500;
@@ -138,7 +139,8 @@ impl BankRun {
 }
 
 impl World {
-    /// Makes a random call, or reads an account from the end of the transfers until the audit passes.
+    /// Makes a random call, or reads an account from the end of the transfers until the audit
+    /// passes.
     pub(super) fn use_bank(&mut self) {
         if self.have_transfers_ended() && self.bank_has_settled().is_ok() {
             return;
@@ -344,8 +346,8 @@ impl World {
         outcome
     }
 
-    /// Records the outcome, or repeats a call that has a request ID. One in four is repeated although
-    /// it has succeeded, as if the client had missed the reply.
+    /// Records the outcome, or repeats a call that has a request ID. One in four is repeated
+    /// although it has succeeded, as if the client had missed the reply.
     fn end_attempt(&mut self, mut attempt: Attempt, outcome: CommandOutcome) {
         let is_done = matches!(outcome, CommandOutcome::Done(_));
         let node = self.rng.random_range(0..self.nodes.len());

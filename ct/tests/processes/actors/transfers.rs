@@ -130,8 +130,8 @@ impl Transfers {
     }
 }
 
-/// Repeats a random transfer under one request ID until it has a result. Returns whether the account
-/// had the money.
+/// Repeats a random transfer under one request ID until it has a result. Returns whether the
+/// account had the money.
 async fn transfer(bank: &Vnodes<Bank>, rng: &mut ChaCha8Rng) -> Result<bool> {
     let [from, to] = [(); 2].map(|()| rng.random_range(0..ACCOUNTS).to_string());
     let (amount, after_ms) = (

@@ -4,8 +4,8 @@
 //! submit_to_service -> queue -> job on the handler's thread -> append -> commit -> reply, outputs
 //! ```
 //!
-//! The next job starts without waiting for that commit. A handler's error is an ordinary reply, so it
-//! too waits for the entries that the command has seen.
+//! The next job starts without waiting for that commit. A handler's error is an ordinary reply, so
+//! it too waits for the entries that the command has seen.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -24,8 +24,8 @@ use crate::replica::request_context::RequestContext;
 use crate::service::NO_SERVICE;
 use crate::service::job::{JobEnd, JobTable, ServiceJob, ServiceJobResult, ServiceStep};
 
-/// The pause before a new executor starts by itself, after its predecessor has failed or a client has
-/// written to the paused keyspace.
+/// The pause before a new executor starts by itself, after its predecessor has failed or a client
+/// has written to the paused keyspace.
 const RESTART_DELAY_MS: u64 = 1_000;
 
 impl Leader {

@@ -90,7 +90,8 @@ impl Transaction<'_> {
         let id = match self.invocation.message_ids {
             Some(ids) => ids.nth(messages as u64).to_vec(),
             None => {
-                // A second execution of the call may send other messages, which must not be ignored.
+                // A second execution of the call may send other messages, which must not be
+                // ignored.
                 let content = xxh3_64_with_seed(&value, (timers + messages) as u64);
                 [&self.origin.to_be_bytes()[..], &content.to_be_bytes()].concat()
             }
