@@ -53,7 +53,8 @@ pub use score::{score_bytes, score_of};
 pub use siblings::{CausalContext, Replaces, Sibling, SiblingStore, Siblings, ending_of};
 pub use write::{Change, ChangeOutcome, Changed, CollectionWriter};
 
-pub(crate) use plan::{Rules, expiry_write};
+pub(crate) use counter::Consolidator;
+pub(crate) use plan::{Rules, default_expiry, expiry_write};
 
 #[doc(hidden)]
 pub use crate::compat::collections_names::*;

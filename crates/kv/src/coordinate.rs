@@ -16,6 +16,7 @@
 //! - `request`: the parameters and inputs of a request.
 //! - `operation`: a put or get as its caller submits it.
 //! - `batch`, `batch_replies`: the start of a batch, and its replies.
+//! - `page`: the read of a few elements, which only a batch can carry.
 //! - `in_flight`: a request with a state machine.
 //! - `table`: all in-flight batches and requests.
 //! - `joint_quorums`: additional write quorums while a keyspace's n changes.
@@ -29,6 +30,7 @@ mod in_flight;
 mod joint_quorums;
 mod operation;
 mod owner_order;
+mod page;
 mod request;
 mod suspicion;
 mod table;
@@ -70,6 +72,7 @@ pub use crate::limits::MAX_REQUEST_BYTES;
 pub(crate) use in_flight::OnSuspicion;
 pub(crate) use operation::{Operation, ReadMode};
 pub(crate) use owner_order::{OwnerOrder, ReadKind, SharedOrder};
+pub(crate) use page::PageReplies;
 pub use request::{KeyLocation, Now, Reply, RequestTiming, VnodeCommand};
 
 #[doc(hidden)]
@@ -442,8 +445,9 @@ impl Coordinator {
             self.send(number, times, output, now);
         }
         if let Some(completion) = output.completion.take() {
-            let end = completion.end(|| self.router.wall_ms());
-            self.count(number, op, times.now, end, now);
+            if let Some(end) = completion.end(|| self.router.wall_ms()) {
+                self.count(number, op, times.now, end, now);
+            }
             completion.call_back();
         }
     }

@@ -15,7 +15,7 @@ use rkv_quorum::put::WriteOp;
 use rkv_vnode::Fault;
 
 use crate::clock::ClockGuard;
-use crate::collections::{CollectionReader, KeyType, Rules, expiry_write};
+use crate::collections::{CollectionReader, KeyType, Rules, default_expiry, expiry_write};
 use crate::environment::Done;
 use crate::error::KvError;
 use crate::keyspace::{Keyspace, StringMode};
@@ -186,6 +186,52 @@ impl KeyExpiry {
             expiry.write(&space, &name, (&record, change.at_ms), policy, callback);
         });
         self.get_existing(keyspace, key, &read, and_write);
+    }
+
+    /// Gives a collection without a TTL the default of its keyspace. `written` is the timestamp of
+    /// the element that needs it.
+    ///
+    /// The expiry is ordered directly after that element. Every EXPIRE and PERSIST that has seen
+    /// the element therefore prevails, even if it arrives first.
+    pub(crate) fn set_default(
+        self: &Arc<Self>,
+        keyspace: &Keyspace,
+        key: &[u8],
+        written: Timestamp,
+        done: Done<Result<(), KvError>>,
+    ) {
+        let (at_ms, options) = (keyspace.ends_ms(self.node.wall_ms()), PutOptions::default());
+        if self.rules() < Rules::TimestampOrder {
+            // An element's version may then precede its timestamp.
+            let when = ExpiryCondition::Unset;
+            let done = Box::new(move |result: Result<_, KvError>| done(result.map(drop)));
+            return self.change(keyspace, key, ExpiryChange { at_ms, when }, &options, done);
+        }
+        let view = self.node.view();
+        let policy = match self.records.put_policy(&view, keyspace, key, 0, &options) {
+            Ok(policy) => policy,
+            Err(error) => return self.records.reject(Op::Put, error, done),
+        };
+        let (records, space, name) = (self.records.clone(), keyspace.clone(), key.to_vec());
+        let and_write = Box::new(move |got: Result<GetOutcome, KvError>| {
+            let record = match got {
+                Ok(got) => got.object,
+                Err(error) => return done(Err(error)),
+            };
+            let Some(object) = record.and_then(|it| default_expiry(it, at_ms, written)) else {
+                return done(Ok(()));
+            };
+            let done = Box::new(move |put: Result<PutOutcome, KvError>| done(put.map(drop)));
+            records.start_put(
+                &space,
+                &name,
+                (WriteOp::Merge(object), written),
+                policy,
+                done,
+            );
+        });
+        self.records
+            .get_record(keyspace, key, &GetOptions::default(), and_write);
     }
 
     /// Reads a key's object, which is `None` if the key does not exist. The flag is set if a

@@ -10,7 +10,7 @@ use rkv_quorum::policy::{GetOptions, PutOptions, PutPolicy};
 use rkv_quorum::put::WriteOp;
 
 use crate::clock::ClockGuard;
-use crate::collections::{CollectionReader, SiblingStore};
+use crate::collections::{CollectionReader, KeyType, SiblingStore};
 use crate::coordinate::KeyLocation;
 use crate::environment::Done;
 use crate::error::KvError;
@@ -116,25 +116,46 @@ impl KeyStore {
         };
         let keys = self.clone();
         let (space, name) = (keyspace.clone(), key.to_vec());
-        let and_put = Box::new(move |got: Result<GetOutcome, KvError>| match got {
-            Ok(got) => {
-                if let Err(error) = keys.clock.check_drift() {
-                    return keys.records.reject(Op::Put, error, done);
-                }
-                let wall_ms = keys.node.wall_ms();
-                let version = got.object.map(|object| *object.version());
-                let live = version.filter(|version| version.is_live(wall_ms));
-                let at_ms = match live {
-                    Some(version) => version.ends_ms(),
-                    None => space.ends_ms(wall_ms),
-                };
-                let write_op = WriteOp::Value { body, at_ms };
-                let stamp = keys.clock.stamp(&keys.node.host().view_now());
-                keys.records
-                    .start_put(&space, &name, (write_op, stamp), policy, done);
+        let and_put = Box::new(move |expiry_ms: Result<Option<u64>, KvError>| {
+            let at_ms = match expiry_ms {
+                Ok(at_ms) => at_ms,
+                Err(error) => return done(Err(error)),
+            };
+            if let Err(error) = keys.clock.check_drift() {
+                return keys.records.reject(Op::Put, error, done);
             }
-            Err(error) => done(Err(error)),
+            let write_op = WriteOp::Value { body, at_ms };
+            let stamp = keys.clock.stamp(&keys.node.host().view_now());
+            keys.records
+                .start_put(&space, &name, (write_op, stamp), policy, done);
         });
-        self.read(keyspace, key, (&options, ReadMode::Quorum), and_put);
+        self.expiry_to_keep(keyspace, key, &options, and_put);
+    }
+
+    /// Returns the expiry time of `key`, whatever its type, or that of a new key if it is missing.
+    fn expiry_to_keep(
+        &self,
+        keyspace: &Keyspace,
+        key: &[u8],
+        options: &GetOptions,
+        done: Done<Result<Option<u64>, KvError>>,
+    ) {
+        let (reader, space, name) = (self.reader.clone(), keyspace.clone(), key.to_vec());
+        let default_ms = keyspace.ends_ms(self.node.wall_ms());
+        let and_check = Box::new(move |got: Result<GetOutcome, KvError>| {
+            let object = match got {
+                Ok(got) => got.object,
+                Err(error) => return done(Err(error)),
+            };
+            let stored_ms = object.as_ref().and_then(|it| it.version().ends_ms());
+            let done = Box::new(move |key_type: Result<KeyType, KvError>| {
+                done(key_type.map(|key_type| match key_type {
+                    KeyType::Nothing => default_ms,
+                    _ => stored_ms,
+                }));
+            });
+            reader.key_type(&space, &name, object.as_ref(), done);
+        });
+        self.read(keyspace, key, (options, ReadMode::Quorum), and_check);
     }
 }

@@ -36,7 +36,9 @@ use crate::cluster::{
     Caller, ClusterQueries, Flusher, JoinGate, Readiness, ReplicaChangeDriver, RingRequests,
     RoleGate,
 };
-use crate::collections::{CollectionReader, CollectionWriter, CounterStore, SiblingStore};
+use crate::collections::{
+    CollectionReader, CollectionWriter, Consolidator, CounterStore, SiblingStore,
+};
 use crate::coordinate::Coordinator;
 use crate::expire::KeyExpiry;
 use crate::key_store::KeyStore;
@@ -112,11 +114,12 @@ impl NodeCore {
         let expiry = KeyExpiry::new(&node, &clock, &records, &reader);
         let writer =
             CollectionWriter::new(&node, &clock, &records, &reader, &expiry, &ring_requests);
+        let consolidator = Consolidator::new(&node, &clock, &records, &reader);
         let siblings = SiblingStore::new(&node, &clock, &records, &reader, &writer, &expiry);
 
         let node_core = Arc::new(NodeCore {
             keys: KeyStore::new(&node, &clock, &records, &reader, &siblings),
-            counters: CounterStore::new(&node, &clock, &records, &reader, &writer),
+            counters: CounterStore::new(&node, &clock, &records, &reader, &writer, &consolidator),
             scanner: KeyScanner::new(
                 &node,
                 &coordinator,

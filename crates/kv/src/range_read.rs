@@ -1,7 +1,8 @@
 //! Reads one page of a range of store keys from a quorum of replicas.
 //!
 //! Collections, scans and searches share this driver, and merge the pages themselves.
-//! `page_quorum` makes its decisions, and `resend` schedules repeated queries.
+//! `page_quorum` makes its decisions, and `resend` schedules repeated queries. A small page of
+//! elements is first tried as part of a batch, which needs neither.
 
 mod page_quorum;
 mod resend;
@@ -14,16 +15,21 @@ use parking_lot::Mutex;
 use rkv_messages::items::read_items;
 use rkv_messages::listing::WITH_EVIDENCE;
 use rkv_messages::message::{Answer, Command, Role};
+use rkv_messages::packed::{MAX_PAGE_ELEMENTS, PackedPage};
 use rkv_messages::rebuilding;
 use rkv_quorum::policy::GetPolicy;
-use rkv_ring::{Preflist, Slot};
+use rkv_ring::{NodeName, Preflist, Slot};
+use rkv_storage::StoreKey;
 use smallvec::SmallVec;
 
-use crate::coordinate::{Coordinator, OnSuspicion, ReadKind, Reply, VnodeCommand};
+use crate::coordinate::{
+    Coordinator, KeyLocation, OnSuspicion, Operation, PageReplies, ReadKind, Reply, VnodeCommand,
+};
 use crate::environment::Done;
 use crate::error::KvError;
 use crate::keyspace::read_watermark;
 use crate::local_node::LocalNode;
+use crate::metrics::Op;
 use crate::replica::KV;
 use crate::trampoline;
 
@@ -58,10 +64,34 @@ pub(crate) struct ReplicaPage {
 pub(crate) struct Pages {
     /// Never empty.
     pub(crate) replies: Vec<ReplicaPage>,
+    /// The node of each reply.
+    pub(crate) nodes: Vec<NodeName>,
     /// Whether they may lack writes that a majority has acknowledged.
     pub(crate) is_partial: bool,
     /// The last slot that all of them cover. A resize may split the partition during the read.
     pub(crate) last_slot: u16,
+}
+
+impl Pages {
+    /// Decodes the replies to a page of the collection in `slot`. `None` if one is malformed.
+    fn of_batch(replies: PageReplies, slot: Slot) -> Option<Pages> {
+        let nodes = replies.iter().map(|reply| reply.node.clone()).collect();
+        let replies = replies.into_iter().map(|reply| {
+            let items = read_items(reply.items).ok()?;
+            let live = items
+                .iter()
+                .filter(|(key, _)| StoreKey::is_part(key))
+                .count() as u32;
+            let next = reply.next;
+            Some(ReplicaPage { items, live, next })
+        });
+        Some(Pages {
+            replies: replies.collect::<Option<_>>()?,
+            nodes,
+            is_partial: false,
+            last_slot: slot.0,
+        })
+    }
 }
 
 /// A read in progress.
@@ -126,6 +156,47 @@ impl RangeReader {
         request: RangeRequest,
         done: Done<Result<Pages, KvError>>,
     ) {
+        let (whole, page) = match &request.command {
+            Command::Parts {
+                whole,
+                from,
+                to,
+                most,
+                bare,
+            } if *most <= MAX_PAGE_ELEMENTS => {
+                let (from, to) = (Bytes::clone(from), Bytes::clone(to));
+                let (most, bare) = (*most as u8, *bare);
+                (
+                    whole.clone(),
+                    PackedPage {
+                        from,
+                        to,
+                        most,
+                        bare,
+                    },
+                )
+            }
+            _ => return self.read_alone(request, done),
+        };
+        let (slot, policy) = (request.slot, request.policy);
+        let reader = Arc::downgrade(self);
+        let done = Box::new(move |replies: Option<PageReplies>| {
+            match (
+                replies.and_then(|it| Pages::of_batch(it, slot)),
+                reader.upgrade(),
+            ) {
+                (Some(pages), _) => done(Ok(pages)),
+                (None, Some(reader)) => reader.read_alone(request, done),
+                (None, None) => {}
+            }
+        });
+        let location = KeyLocation { slot, key: whole };
+        let operation = Operation::page(location, page, (policy, Op::Other), done);
+        let coordinator = self.coordinator.clone();
+        trampoline::run(self.node.env(), move || coordinator.submit(operation));
+    }
+
+    fn read_alone(self: &Arc<Self>, request: RangeRequest, done: Done<Result<Pages, KvError>>) {
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
         let mut quorum = PageQuorum::new(request.policy, turn);
         if matches!(request.command, Command::Parts { .. }) {
@@ -249,6 +320,7 @@ impl RangeReader {
             order.record_hedge(ReadKind::Range, &stragglers, read.began_ms, now_ms);
         }
         let pages = Pages {
+            nodes: read.quorum.nodes_with_pages(),
             replies: read.quorum.into_pages(),
             is_partial,
             last_slot: read.last_slot,

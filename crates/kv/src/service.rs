@@ -68,8 +68,8 @@ impl ServiceRouter {
         })
     }
 
-    /// Fetches the deferred reply of a Raft service from the node that runs its future. Calls `done`
-    /// with `None` if it does not arrive in time.
+    /// Fetches the deferred reply of a Raft service from the node that runs its future. Calls
+    /// `done` with `None` if it does not arrive in time.
     #[doc(hidden)]
     pub fn await_reply(&self, ticket: &ReplyTicket, timeout_ms: u64, done: Done<Option<Reply>>) {
         let (command, body) = VnodeRequest::AwaitReply(ticket.ticket).to_command();

@@ -17,14 +17,15 @@ mod sole_owner;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rkv_messages::packed::PackedPage;
 use rkv_quorum::clock::Timestamp;
 use rkv_quorum::outcome::{GetOutcome, PutOutcome};
-use rkv_quorum::policy::{GetOptions, PutPolicy};
+use rkv_quorum::policy::{GetOptions, GetPolicy, PutPolicy};
 use rkv_quorum::put::WriteOp;
 
 use crate::clock::ClockGuard;
 use crate::cluster::JoinGate;
-use crate::coordinate::{Coordinator, KeyLocation, Operation};
+use crate::coordinate::{Coordinator, KeyLocation, Operation, PageReplies};
 use crate::environment::Done;
 use crate::error::KvError;
 use crate::keyspace::{Keyspace, StringMode};
@@ -118,6 +119,18 @@ impl RecordStore {
             _ => ReadMode::Partial,
         };
         self.get_at(keyspace, key, location, (options, mode), done);
+    }
+
+    /// Reads `page` and the record at `location` in a batch; see [`Operation::page`].
+    pub(crate) fn get_page(
+        &self,
+        location: KeyLocation,
+        page: PackedPage,
+        policy: GetPolicy,
+        done: Done<Option<PageReplies>>,
+    ) {
+        let operation = Operation::page(location, page, (policy, Op::Get), done);
+        self.coordinator.submit(operation);
     }
 
     /// Reads the record at `location`, which is `key` itself or one of its elements.

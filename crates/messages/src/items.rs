@@ -18,6 +18,13 @@ impl ItemsWriter {
         ItemsWriter::default()
     }
 
+    /// Creates an empty body with room for `bytes`.
+    #[doc(hidden)]
+    pub fn with_capacity(bytes: usize) -> ItemsWriter {
+        let buffer = BytesMut::with_capacity(bytes);
+        ItemsWriter { buffer, count: 0 }
+    }
+
     /// Appends an item.
     pub fn push(&mut self, key: &[u8], value: &[u8]) {
         let length = |part: &[u8]| u32::try_from(part.len()).expect("keys and values are bounded");

@@ -5,10 +5,12 @@
 //!
 //! ```text
 //! command   id u64 · within_ms u32 · slot u16 · key · object (empty for a get)
+//! page      the same, with this in place of the object: 0 u8 · bare u8 · most u8 · from · to
 //! answer    id u64 · is_stored u8 · object (empty unless found)
 //! ```
 //!
-//! Keys and objects are preceded by their length, a u32. All integers are little-endian.
+//! Keys, bounds and objects are preceded by their length, a u32. All integers are little-endian. No
+//! encoded object starts with 0. Only nodes that support ring version 16 can read a page.
 
 use std::iter::from_fn;
 
@@ -20,7 +22,62 @@ use crate::message::{Answer, Command, Message, RequestId, Role, ServiceId};
 /// Values of this size and above travel in single messages, which do not copy them.
 pub const MIN_SINGLE_BYTES: usize = crate::codec::MIN_ZERO_COPY_BYTES;
 
-/// A put without hints, or a get, for an owner.
+/// Maximum number of elements in a packed page.
+#[doc(hidden)]
+pub const MAX_PAGE_ELEMENTS: u32 = 32;
+
+/// The first byte of a packed page.
+const PAGE: u8 = 0;
+
+/// The arguments of a [`Command::Parts`] that is packed. If the reply has the whole range, it is
+/// packed as [`Answer::Found`], or as [`Answer::NotFound`] if it has no items.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PackedPage {
+    /// The start of the range of elements, inclusive.
+    pub from: Bytes,
+    /// Its end, exclusive.
+    pub to: Bytes,
+    /// Maximum number of elements, up to [`MAX_PAGE_ELEMENTS`].
+    pub most: u8,
+    /// Whether to omit their values.
+    pub bare: bool,
+}
+
+impl PackedPage {
+    /// Appends the bytes that stand in place of [`PackedCommand::object`].
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&[PAGE, u8::from(self.bare), self.most]);
+        write_bytes(&self.from, out);
+        write_bytes(&self.to, out);
+    }
+
+    /// Decodes `object`, which is a slice of `items`. `None` if it is no page.
+    fn decode(items: &Bytes, object: &[u8]) -> Option<PackedPage> {
+        let (&[PAGE, bare, most], mut rest) = object.split_first_chunk()? else {
+            return None;
+        };
+        Some(PackedPage {
+            from: items.slice_ref(read_bytes(&mut rest)?),
+            to: items.slice_ref(read_bytes(&mut rest)?),
+            most,
+            bare: bare != 0,
+        })
+    }
+
+    /// Returns the equivalent command for the collection with the store key `whole`.
+    pub fn into_command(self, whole: Bytes) -> Command {
+        Command::Parts {
+            whole,
+            from: Box::new(self.from),
+            to: Box::new(self.to),
+            most: self.most.into(),
+            bare: self.bare,
+        }
+    }
+}
+
+/// A put without hints, a get, or the read of a small page of elements, for an owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PackedCommand<'a> {
     /// The request ID.
@@ -36,6 +93,13 @@ pub struct PackedCommand<'a> {
 }
 
 impl<'a> PackedCommand<'a> {
+    /// Returns whether this is a get or the read of a page.
+    #[doc(hidden)]
+    #[inline]
+    pub fn is_read(&self) -> bool {
+        self.object.first().is_none_or(|first| *first == PAGE)
+    }
+
     fn read(rest: &mut &'a [u8]) -> Option<PackedCommand<'a>> {
         Some(PackedCommand {
             id: RequestId(rest.try_get_u64_le().ok()?),
@@ -75,6 +139,9 @@ impl Commands {
     /// Returns the command and the body of `item`, which must come from [`Commands::iter`].
     pub fn unpack(&self, item: &PackedCommand<'_>) -> (Command, Bytes) {
         let (key, hint_for) = (self.items.slice_ref(item.key), Vec::new());
+        if let Some(page) = PackedPage::decode(&self.items, item.object) {
+            return (page.into_command(key), Bytes::new());
+        }
         match item.object {
             [] => (Command::Get { key }, Bytes::new()),
             object => (Command::Put { key, hint_for }, self.items.slice_ref(object)),

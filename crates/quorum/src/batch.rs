@@ -15,7 +15,7 @@ use smallvec::SmallVec;
 
 use crate::clock::{Clock, Timestamp};
 use crate::get::{self, Get};
-use crate::object::{Kind, Object, Version};
+use crate::object::{Object, Version};
 use crate::outcome::{FINISHED, GetOutcome, PutOutcome, ReplicaResult, ReplicaStatus, Replicas};
 use crate::policy::{GetPolicy, PutPolicy};
 use crate::put::{self, Put};
@@ -179,6 +179,14 @@ impl Votes {
             .map(|(owner, id)| (owner.node.into(), ReplicaRequestId(id)))
     }
 
+    /// Like [`Votes::awaited`], with the names of the nodes.
+    #[doc(hidden)]
+    pub fn awaited_nodes(&self) -> impl Iterator<Item = (NodeName, ReplicaRequestId)> {
+        let all = self.owners().iter().zip(1..);
+        all.filter(|(owner, _)| owner.arrival == 0)
+            .map(|(owner, id)| (self.name(owner).clone(), ReplicaRequestId(id)))
+    }
+
     /// Returns how long after its start an incomplete operation must leave the batch, to hedge or
     /// to time out.
     pub fn patience_ms(&self) -> u64 {
@@ -251,8 +259,8 @@ impl Votes {
     /// Returns the result of a get that has its quorum.
     pub fn get_outcome(mut self) -> GetOutcome {
         let object = self.object.take().map(decode);
-        let status = match object.as_ref().and_then(|it| it.version().kind()) {
-            Some(Kind::Value) => ReplicaStatus::Ok,
+        let status = match &object {
+            Some(object) if object.version().is_value_or_collection() => ReplicaStatus::Ok,
             _ => ReplicaStatus::NotFound,
         };
         GetOutcome {

@@ -22,7 +22,7 @@ use rkv_ring::{NodeName, Preflist, RingId};
 use smallvec::SmallVec;
 
 use crate::full_read::OwnerState;
-use crate::object::{Kind, Object, Version};
+use crate::object::{Object, Version};
 use crate::outcome::{ErrorKind, FINISHED, GetOutcome, QuorumError, ReplicaStatus, Replicas};
 use crate::policy::{GetPolicy, majority};
 use crate::repair::behind;
@@ -576,7 +576,7 @@ impl Get {
             _ if !view.is_serving() => ReplicaStatus::Error("catching up".to_owned()),
             None => ReplicaStatus::NotFound,
             Some(version) if !covers(version) => ReplicaStatus::Stale,
-            Some(version) if version.kind() == Some(Kind::Value) => ReplicaStatus::Ok,
+            Some(version) if version.is_value_or_collection() => ReplicaStatus::Ok,
             Some(_) => ReplicaStatus::NotFound,
         }
     }

@@ -40,7 +40,7 @@ pub struct ReplicaResult {
 #[serde(from = "String", into = "String")]
 pub enum ReplicaStatus {
     /// For a put, the write was stored. For a get, the replica stores the returned version, which
-    /// is a value (possibly expired).
+    /// is a value or a collection (possibly expired).
     Ok,
     /// The replica stores nothing or a tombstone.
     NotFound,

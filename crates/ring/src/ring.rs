@@ -54,7 +54,8 @@ pub use crate::compat::ring_names::*;
 /// 15. Writes of collections, counters and siblings in timestamp order ([`WITH_TIMESTAMP_ORDER`]);
 ///     timers, messages, request IDs and fallbacks of services.
 /// 16. Reads from replicas that are being rebuilt ([`WITH_FULL_READS`]); paused services and dead
-///     letters ([`WITH_SERVICE_CONTROL`]); Raft services ([`WITH_RAFT_SERVICES`]).
+///     letters ([`WITH_SERVICE_CONTROL`]); Raft services ([`WITH_RAFT_SERVICES`]); pages of
+///     elements in batches; the consolidation of counters.
 pub const RING_VERSION: u16 = WITH_FULL_READS;
 /// The first version that supports the keyspaces of Raft services.
 pub const WITH_RAFT_SERVICES: u16 = 16;
@@ -62,6 +63,15 @@ pub const WITH_RAFT_SERVICES: u16 = 16;
 pub const WITH_SERVICE_CONTROL: u16 = 16;
 /// The first version whose replicas serve reads from all owners while they are being rebuilt.
 pub const WITH_FULL_READS: u16 = 16;
+/// The first version whose writers remove the TTL that an emptied collection has left.
+#[doc(hidden)]
+pub const WITH_STALE_TTL_CHECK: u16 = 16;
+/// The first version whose batches can read pages of elements.
+#[doc(hidden)]
+pub const WITH_PACKED_PAGES: u16 = 16;
+/// The first version whose increments respect the cutoff of a counter that is being consolidated.
+#[doc(hidden)]
+pub const WITH_COUNTER_CUTOFFS: u16 = 16;
 /// The first version that supports [`Ring::timestamp_order`].
 pub const WITH_TIMESTAMP_ORDER: u16 = 15;
 /// The first version whose quorum keyspaces can have a change log.

@@ -536,14 +536,26 @@ impl ReplicaStore {
         store: &dyn Store,
         range: Range<&Bytes>,
         entries: usize,
+        bytes: usize,
+    ) -> Result<(Page, usize), Error> {
+        self.cached_page(store, range, entries, bytes, Caching::Bypass)
+    }
+
+    /// Like [`ReplicaStore::bounded_page`], but may use the cache.
+    pub(crate) fn cached_page(
+        &self,
+        store: &dyn Store,
+        range: Range<&Bytes>,
+        entries: usize,
         mut bytes: usize,
+        caching: Caching,
     ) -> Result<(Page, usize), Error> {
         if range.is_empty() {
             let (entries, next) = (Vec::new(), None);
             return Ok((Page { entries, next }, 0));
         }
         let (from, to) = (range.start, range.end);
-        let mut cursor = RangeCursor::new(from, to, Direction::Forward, Caching::Bypass);
+        let mut cursor = RangeCursor::new(from, to, Direction::Forward, caching);
         let (mut stored, mut skipped) = (Vec::new(), 0);
         let next = loop {
             cursor.limit_bytes(bytes);

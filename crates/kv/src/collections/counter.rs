@@ -13,7 +13,13 @@
 //! any write. The element is then continued only if the read returns exactly its last write. After
 //! a partial read, the element must also have been started since the last change of the ring or of
 //! a member's liveness. Otherwise the counter may have been deleted in between, unseen.
+//!
+//! - `elements`: the element of each counter that this boot writes.
+//! - `sum`: the replies and the new sum of a round.
+//! - `cutoff`, `consolidation`: move the elements that nobody writes any more into the base value.
 
+mod consolidation;
+mod cutoff;
 mod elements;
 mod sum;
 
@@ -22,11 +28,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use rkv_quorum::clock::Timestamp;
 use rkv_quorum::object::{Collection, Kind, Version};
 use rkv_quorum::outcome::{ErrorKind, PutOutcome, QuorumError};
 use rkv_quorum::policy::{GetOptions, PutOptions, PutPolicy, majority};
+use rkv_quorum::put::WriteOp;
 use rkv_ring::Preflist;
 
+use super::plan::Intent;
 use super::read::{CollectionReader, ElementQuery};
 use super::sloppy::{for_write, has_fallback};
 use super::write::{ChangeOutcome, CollectionWriter, ElementPuts};
@@ -39,6 +48,7 @@ use crate::local_node::LocalNode;
 use crate::metrics::Op;
 use crate::store::RecordStore;
 
+pub(crate) use consolidation::Consolidator;
 use elements::{OwnElement, OwnElements, SloppyWrite};
 pub(super) use sum::add_up;
 
@@ -103,6 +113,7 @@ struct Round {
     key: Bytes,
     store_key: Bytes,
     policy: PutPolicy,
+    began_ms: u64,
     until_ms: u64,
     increments: Vec<Increment>,
     /// The element that the round writes.
@@ -119,6 +130,7 @@ component! {
         records: Arc<RecordStore>,
         reader: Arc<CollectionReader>,
         writer: Arc<CollectionWriter>,
+        consolidator: Arc<Consolidator>,
     }
     state {
         state: Mutex<State>,
@@ -166,6 +178,7 @@ impl CounterStore {
             keyspace,
             key,
             store_key,
+            began_ms: self.node.now_ms(),
             until_ms: soonest.unwrap_or(0),
             increments,
             partial_under: None,
@@ -229,8 +242,14 @@ impl CounterStore {
         round.partial_under = key_read
             .is_partial
             .then(|| self.node.preflist(&round.key).1);
-        if !round.may_continue(&head, key_read.probed.as_ref(), wall_ms) {
+        let version = key_read.probed.and_then(|it| it.linked_collection());
+        let is_cut_off = version.is_some_and(|it| it.time <= cutoff::highest(&key_read));
+        if is_cut_off || !round.may_continue(&head, key_read.probed.as_ref(), wall_ms) {
             round.element = self.state.lock().elements.retire(&round.store_key);
+        }
+        let members = self.node.host().view_now().ring().members.len();
+        if cutoff::is_oversized(&key_read, members) && key_read.what == KeyType::String {
+            self.consolidator.request(&round.keyspace, &round.key);
         }
         key_read.newest = key_read.probed.map_or(0, |it| it.newest());
         let name = self.element_name(&round.element);
@@ -243,6 +262,7 @@ impl CounterStore {
         let Some((sum, plan)) = planned else {
             return self.added(round, replies);
         };
+        let element = plan.element(Some(sum.clone()));
         let puts = ElementPuts {
             keyspace: round.keyspace.clone(),
             key: round.key.clone(),
@@ -252,17 +272,15 @@ impl CounterStore {
             until_ms: round.until_ms,
             is_known: true,
         };
-        let (counters, is_new) = (self.clone(), key_read.what == KeyType::Nothing);
-        let callback = move |outcome: ChangeOutcome| match outcome.into_result() {
-            Ok(put) => counters.sum_written(round, &put, is_new, replies),
-            Err(error) => {
-                if error.was_maybe_applied() {
-                    counters.state.lock().elements.retire(&round.store_key);
-                }
-                counters.fail_round(round, error);
-            }
-        };
-        self.writer.execute(puts, Box::new(callback));
+        let needs_ttl = key_read.what == KeyType::Nothing && round.keyspace.ttl_ms.is_some();
+        let (counters, ttl_of) = (self.clone(), needs_ttl.then(|| round.keyspace.clone()));
+        let mut done: Done<ChangeOutcome> = Box::new(move |outcome| {
+            counters.sum_written(round, element, outcome.into_result(), replies)
+        });
+        if let Some(keyspace) = ttl_of {
+            done = (self.writer).then_update_ttl(keyspace, puts.key.clone(), Intent::Add, done);
+        }
+        self.writer.execute(puts, done);
     }
 
     /// Returns the name of one of this boot's elements.
@@ -275,18 +293,56 @@ impl CounterStore {
     fn sum_written(
         self: &Arc<Self>,
         round: Round,
-        put: &PutOutcome,
-        is_new: bool,
+        write_op: WriteOp,
+        put: Result<PutOutcome, KvError>,
         replies: Vec<IncrementResult>,
     ) {
-        let (key, element) = (&round.store_key, round.element_after(put));
-        self.state.lock().elements.written(key, element);
-        if is_new && round.keyspace.ttl_ms.is_some() {
-            // The increment stands even if this write fails.
-            self.writer
-                .set_default_ttl(&round.keyspace, &round.key, Box::new(drop));
+        // A consolidation no longer waits for this write, and may have replaced its element.
+        let is_late = self.node.now_ms() > round.began_ms + self.consolidator.max_increment_ms();
+        let put = put.and_then(|put| match is_late {
+            true => Err(
+                QuorumError::of_put(ErrorKind::Timeout, (0, round.policy.w.into()), true).into(),
+            ),
+            false => Ok(put),
+        });
+        match put {
+            Ok(put) => {
+                let element = round.element_after(&put);
+                (self.state.lock().elements).written(&round.store_key, element);
+                if has_fallback(&put.replicas) && round.partial_under.is_none() {
+                    self.confirm(&round, &write_op, put.stamp);
+                }
+                self.added(round, replies);
+            }
+            Err(error) => {
+                if error.was_maybe_applied() {
+                    self.state.lock().elements.retire(&round.store_key);
+                }
+                self.fail_round(round, error);
+            }
         }
-        self.added(round, replies);
+    }
+
+    /// Merges a sum that a fallback has acknowledged into a majority of the owners. Every later
+    /// read then shows it, so this node need not remember the write.
+    fn confirm(self: &Arc<Self>, round: &Round, write_op: &WriteOp, stamp: Timestamp) {
+        let name = self.element_name(&round.element);
+        let location = element_location(&round.keyspace, &round.key, TEXT, &name);
+        let pw = majority(round.policy.n);
+        let (counters, store_key) = (self.clone(), round.store_key.clone());
+        let done = Box::new(move |put: Result<PutOutcome, KvError>| {
+            if put.is_ok() {
+                counters.state.lock().elements.confirm(&store_key, stamp);
+            }
+        });
+        let write = (WriteOp::Merge(write_op.stamped(stamp)), stamp);
+        (self.records).start_put_at(location, write, PutPolicy { pw, ..round.policy }, done);
+    }
+
+    /// Returns the number of counters for which this node remembers a write or a retired element.
+    #[doc(hidden)]
+    pub fn remembered(&self) -> usize {
+        self.state.lock().elements.len()
     }
 
     fn added(self: &Arc<Self>, round: Round, replies: Vec<IncrementResult>) {

@@ -9,6 +9,8 @@
 //! - `convergence`: long random histories of three sites, which must converge with their backup.
 //! - `client`, `replica`: execute the commands.
 //!
+//! A command is one step here. The integration tests in `partitions/overlap.rs` interleave two.
+//!
 //! Each [`Flaw`] is a plausible alternative to a rule, which the enumeration must reject.
 
 mod client;

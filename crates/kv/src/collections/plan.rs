@@ -234,6 +234,22 @@ pub(crate) fn expiry_write(record: &Object, at_ms: Option<u64>, rules: Rules) ->
     Some(WriteOp::Deadline { at_ms, of, value })
 }
 
+/// Returns `record` with the expiry time `at_ms`, bound to the element with the timestamp
+/// `written`. Returns `None` if the key has a TTL, or is no collection.
+pub(crate) fn default_expiry(
+    record: Object,
+    at_ms: Option<u64>,
+    written: Timestamp,
+) -> Option<Object> {
+    let version = record.version();
+    let current = version
+        .collection()
+        .filter(|_| version.ends_ms().is_none())?;
+    let of = CollectionVersion::new(written.time, current.of).as_lasting_stamp();
+    let value = record;
+    Some(WriteOp::Deadline { at_ms, of, value }.whole(written))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -11,13 +11,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rkv_quorum::clock::{ParseTimestampError, Timestamp};
 use rkv_quorum::object::Collection;
-use rkv_quorum::outcome::{FINISHED, GetOutcome, PutOutcome, Replicas};
+use rkv_quorum::outcome::{GetOutcome, PutOutcome, Replicas};
 use rkv_quorum::policy::{GetOptions, PutOptions};
 
 use super::read::{CollectionReader, SiblingSelection, TextRead};
 use super::sloppy::for_write;
 use super::write::CollectionWriter;
-use super::{Change, Changed, ElementSelection, KeyRead};
+use super::{Change, ChangeOutcome, ElementSelection, KeyRead};
 use crate::clock::ClockGuard;
 use crate::environment::Done;
 use crate::error::KvError;
@@ -289,20 +289,29 @@ impl SiblingStore {
             self.clone(),
             key_read.clone(),
         );
-        let callback = Box::new(move |changed: Result<Changed, KvError>| match changed {
-            Ok(Changed::Written { replicas }) => {
-                let put = PutOutcome {
-                    reason: FINISHED,
-                    stamp,
-                    replicas,
-                };
+        let callback = Box::new(move |put: Result<PutOutcome, KvError>| match put {
+            Ok(put) => {
+                let put = PutOutcome { stamp, ..put };
                 siblings.delete_replaced(writing, (before, over), Some(put));
             }
-            Ok(Changed::OtherType) => (writing.done)(Err(KvError::Siblings)),
             Err(error) => (writing.done)(Err(error)),
         });
-        self.writer
-            .apply(&keyspace, &key, (change, key_read), &options, callback);
+        self.apply(&keyspace, &key, (change, key_read), &options, callback);
+    }
+
+    /// Writes `change`. The outcome has one result for each replica position.
+    fn apply(
+        &self,
+        keyspace: &Keyspace,
+        key: &[u8],
+        change: (Change, KeyRead),
+        options: &PutOptions,
+        done: Done<Result<PutOutcome, KvError>>,
+    ) {
+        let done = Box::new(move |outcome: Result<Option<ChangeOutcome>, KvError>| {
+            done(outcome.and_then(|it| it.ok_or(KvError::Siblings)?.into_result_of_last()));
+        });
+        self.writer.apply_each(keyspace, key, change, options, done);
     }
 
     /// Deletes the replaced values. This runs after the new value is stored, so the key is never
@@ -327,24 +336,15 @@ impl SiblingStore {
         let (keyspace, key) = (writing.keyspace.clone(), writing.key.clone());
         let options = writing.options_at(self.node.now_ms());
         let callback = Box::new(
-            move |changed: Result<Changed, KvError>| match (changed, put) {
+            move |deleted: Result<PutOutcome, KvError>| match (deleted, put) {
                 (Ok(_), Some(put)) => siblings.update_expiry(writing, put),
-                (Ok(Changed::Written { replicas }), None) => {
-                    let reason = FINISHED;
-                    (writing.done)(Ok(PutOutcome {
-                        reason,
-                        stamp,
-                        replicas,
-                    }));
-                }
-                (Ok(Changed::OtherType), None) => (writing.done)(Err(KvError::Siblings)),
+                (Ok(deleted), None) => (writing.done)(Ok(PutOutcome { stamp, ..deleted })),
                 // The new value is stored, but the replaced ones may remain.
                 (Err(error), Some(_)) => (writing.done)(Err(error.partially_applied())),
-                (Err(error), _) => (writing.done)(Err(error)),
+                (Err(error), None) => (writing.done)(Err(error)),
             },
         );
-        self.writer
-            .apply(&keyspace, &key, (change, key_read), &options, callback);
+        self.apply(&keyspace, &key, (change, key_read), &options, callback);
     }
 
     /// Completes a delete that has nothing to remove. A quorum read supplies the list of replicas

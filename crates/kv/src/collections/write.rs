@@ -4,27 +4,29 @@
 //! element is a separate put, so a command that writes several is not atomic.
 //!
 //! - `puts`: executes a plan.
+//! - `ttl`: keeps a TTL from outliving its collection, and gives a new one the default.
 //! - `outcome`: what became of each element.
 
 mod outcome;
 mod puts;
+mod ttl;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use rkv_quorum::object::Collection;
-use rkv_quorum::outcome::{PutOutcome, Replicas};
+use rkv_quorum::outcome::Replicas;
 use rkv_quorum::policy::{PutOptions, PutPolicy};
 
+use super::KeyRead;
 use super::plan::{Intent, Plan, Rules, Writer, plan};
 use super::read::CollectionReader;
 use super::sloppy::for_write;
-use super::{ElementSelection, KeyRead, KeyType};
 use crate::clock::ClockGuard;
 use crate::cluster::RingRequests;
 use crate::environment::Done;
 use crate::error::KvError;
-use crate::expire::{ExpiryChange, ExpiryCondition, KeyExpiry};
+use crate::expire::KeyExpiry;
 use crate::keyspace::Keyspace;
 use crate::local_node::LocalNode;
 use crate::metrics::Op;
@@ -40,6 +42,15 @@ pub struct Change {
     pub of: Collection,
     /// Element names and their new values. `None` deletes the element.
     pub parts: Vec<(Bytes, Option<Bytes>)>,
+}
+
+impl Change {
+    fn intent(&self) -> Intent {
+        match self.parts.iter().any(|(_, value)| value.is_some()) {
+            true => Intent::Add,
+            false => Intent::Remove,
+        }
+    }
 }
 
 /// The result of a [`Change`].
@@ -127,27 +138,46 @@ impl CollectionWriter {
         options: &PutOptions,
         done: Done<Result<Option<ChangeOutcome>, KvError>>,
     ) {
-        let adds = change.parts.iter().any(|(_, value)| value.is_some());
-        let intent = if adds { Intent::Add } else { Intent::Remove };
-        let checked = self.policy_of(keyspace, key, &change, options);
-        let policy = match checked {
+        let policy = match self.policy_of(keyspace, key, &change, options) {
             Ok(policy) => policy,
             Err(error) => return self.records.reject(Op::Put, error, done),
         };
-        let Some(plan) = self.plan(keyspace, &key_read, change.of, intent) else {
+        let key = Bytes::copy_from_slice(key);
+        if change.intent() == Intent::Remove || !self.may_inherit_ttl(&key_read, change.of) {
+            return self.write(keyspace.clone(), key, (change, key_read), policy, done);
+        }
+        let (writer, space, name) = (self.clone(), keyspace.clone(), key.clone());
+        let and_write = Box::new(move |key_read| match key_read {
+            Ok(key_read) => writer.write(space, name, (change, key_read), policy, done),
+            Err(error) => done(Err(error)),
+        });
+        self.drop_ttl_of_missing_key(keyspace.clone(), key, key_read, and_write);
+    }
+
+    fn write(
+        self: &Arc<Self>,
+        keyspace: Keyspace,
+        key: Bytes,
+        (change, key_read): (Change, KeyRead),
+        policy: PutPolicy,
+        done: Done<Result<Option<ChangeOutcome>, KvError>>,
+    ) {
+        let intent = change.intent();
+        let Some(plan) = self.plan(&keyspace, &key_read, change.of, intent) else {
             return done(Ok(None));
         };
-        // A keyspace's default TTL applies to a collection from its first element on.
-        let needs_ttl = adds && !plan.has_ttl && keyspace.ttl_ms.is_some();
-        let may_lose_ttl = !adds && plan.has_ttl;
+        let changes_ttl = match intent {
+            Intent::Remove => plan.has_ttl,
+            // A keyspace's default TTL applies to a collection from its first element on.
+            _ => !plan.has_ttl && keyspace.ttl_ms.is_some(),
+        };
         let done: Done<ChangeOutcome> = Box::new(move |outcome| done(Ok(Some(outcome))));
-        let key = Bytes::copy_from_slice(key);
-        let done = match needs_ttl || may_lose_ttl {
+        let done = match changes_ttl {
             true => self.then_update_ttl(keyspace.clone(), key.clone(), intent, done),
             false => done,
         };
         let puts = ElementPuts {
-            keyspace: keyspace.clone(),
+            keyspace,
             key,
             elements: change.parts,
             plan,
@@ -197,79 +227,5 @@ impl CollectionWriter {
             flushed: view.floors().of(keyspace.id),
         };
         plan(key_read, collection_type, intent, writer)
-    }
-
-    /// Wraps `done`, so that the key first gets the keyspace's default TTL after an addition, or
-    /// loses its TTL after the removal of its last element.
-    fn then_update_ttl(
-        self: &Arc<Self>,
-        keyspace: Keyspace,
-        key: Bytes,
-        intent: Intent,
-        done: Done<ChangeOutcome>,
-    ) -> Done<ChangeOutcome> {
-        let writer = self.clone();
-        Box::new(move |outcome: ChangeOutcome| {
-            if !outcome.has_effect() {
-                return done(outcome);
-            }
-            let callback: Done<Result<(), KvError>> = Box::new(move |result| match result {
-                Ok(()) => done(outcome),
-                Err(error) => done(outcome.incomplete(error)),
-            });
-            match intent {
-                Intent::Remove => writer.persist_if_empty(keyspace, key, callback),
-                _ => writer.set_default_ttl(&keyspace, &key, callback),
-            }
-        })
-    }
-
-    /// Gives the key the keyspace's default TTL, unless it has a TTL.
-    pub(super) fn set_default_ttl(
-        &self,
-        keyspace: &Keyspace,
-        key: &[u8],
-        done: Done<Result<(), KvError>>,
-    ) {
-        let change = ExpiryChange {
-            at_ms: keyspace.ends_ms(self.node.wall_ms()),
-            when: ExpiryCondition::Unset,
-        };
-        let callback = Box::new(move |result: Result<_, KvError>| done(result.map(drop)));
-        self.expiry
-            .change(keyspace, key, change, &PutOptions::default(), callback);
-    }
-
-    /// Removes the TTL if the collection is now empty, because the next element starts a new one.
-    fn persist_if_empty(
-        self: &Arc<Self>,
-        keyspace: Keyspace,
-        key: Bytes,
-        done: Done<Result<(), KvError>>,
-    ) {
-        let (writer, space, name) = (self.clone(), keyspace.clone(), key.clone());
-        let callback = Box::new(move |key_read: Result<KeyRead, KvError>| {
-            let key_read = match key_read {
-                Ok(key_read) => key_read,
-                Err(error) => return done(Err(error)),
-            };
-            let is_pending = key_read.ends_ms() > Some(writer.node.wall_ms());
-            let is_empty = key_read.what == KeyType::Nothing;
-            let record = key_read.head.filter(|_| is_pending && is_empty);
-            let Some(record) = record.filter(|it| it.version().collection().is_some()) else {
-                return done(Ok(()));
-            };
-            let (view, options) = (writer.node.view(), PutOptions::default());
-            let policy = match writer.records.put_policy(&view, &space, &name, 0, &options) {
-                Ok(policy) => policy,
-                Err(error) => return done(Err(error)),
-            };
-            let callback = Box::new(move |put: Result<Option<PutOutcome>, _>| done(put.map(drop)));
-            writer
-                .expiry
-                .write(&space, &name, (&record, None), policy, callback);
-        });
-        self.reader
-            .read(&keyspace, &key, ElementSelection::Any, callback);
     }
 }

@@ -3,6 +3,7 @@
 //! A batch has one start time, one ring, one order of the owners, one entry in the request table
 //! and one message per owner. It never waits for operations that have yet to arrive.
 
+use std::cell::LazyCell;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -11,6 +12,7 @@ use parking_lot::Mutex;
 use rkv_messages::message::{Command, Role};
 use rkv_messages::packed::{CommandsWriter, MIN_SINGLE_BYTES, PackedCommand};
 use rkv_quorum::batch::{Nodes, Votes};
+use rkv_ring::WITH_PACKED_PAGES;
 use rkv_vnode::View;
 use rkv_vnode::router::Route;
 use smallvec::SmallVec;
@@ -81,13 +83,17 @@ impl Coordinator {
         self.abandon_stragglers(number, now);
         let (mut nodes, mut others) = (Nodes::new(), Vec::new());
         let mut members = Vec::with_capacity(operations.len());
+        let has_pages = LazyCell::new(|| self.versions.are_at_least(&view, WITH_PACKED_PAGES));
         for operation in operations {
             let preflist = operation.preflist(&view);
             let is_joint = |n| self.joint.applies(operation.keyspace(), n, || now.ms());
             let votes = match &operation.kind {
                 Kind::Put(policy, content, ..) if is_joint(policy.n) || content.is_merge() => None,
                 Kind::Put(policy, ..) => Votes::of_put(policy, preflist, &mut nodes),
-                Kind::Get(policy, ..) => Votes::of_get(policy, preflist, &mut nodes),
+                Kind::Page(..) if operation.bytes >= MIN_SINGLE_BYTES || !*has_pages => None,
+                Kind::Get(policy, ..) | Kind::Page(policy, _) => {
+                    Votes::of_get(policy, preflist, &mut nodes)
+                }
             };
             match votes {
                 Some(votes) => members.push(Some(Member { operation, votes })),
@@ -182,9 +188,12 @@ fn requests_of(number: u64, batch: &Batch, view: &View) -> Requests {
         let owners = votes.awaited().map(|(to, id)| (to, wire_id(number, id)));
         if operation.bytes >= MIN_SINGLE_BYTES || (count == 1 && operation.is_local(view)) {
             let (key, hint_for) = (key.clone(), Vec::new());
-            let (command, body) = match object {
-                Some(object) => (Command::Put { key, hint_for }, object.encode().into()),
-                None => (Command::Get { key }, Bytes::new()),
+            let (command, body) = match (object, &operation.kind) {
+                (Some(object), _) => (Command::Put { key, hint_for }, object.encode().into()),
+                (_, Kind::Page(_, Some(read))) => {
+                    (read.page.clone().into_command(key), Bytes::new())
+                }
+                _ => (Command::Get { key }, Bytes::new()),
             };
             requests.singles.extend(owners.map(|(to, id)| {
                 let route = Route {
@@ -203,6 +212,8 @@ fn requests_of(number: u64, batch: &Batch, view: &View) -> Requests {
         if let Some(object) = &object {
             object.encode_head(&mut encoded);
             encoded.extend_from_slice(object.body());
+        } else if let Kind::Page(_, Some(read)) = &operation.kind {
+            read.page.encode(&mut encoded);
         }
         for (to, id) in owners {
             let item = PackedCommand {

@@ -14,6 +14,7 @@ use rkv_vnode::View;
 use smallvec::SmallVec;
 
 use super::operation::{GetDone, Kind, Operation, PutDone, hide_flushed};
+use super::page::PageRead;
 use super::request::Event;
 use super::table::{Batch, Table};
 use super::translate::{split_number, split_wire_id};
@@ -30,6 +31,7 @@ enum Caller {
     Put(PutDone, Timestamp, Op),
     /// Also has the keyspace.
     Get(GetDone, u32),
+    Page(Box<PageRead>, Op),
 }
 
 impl Caller {
@@ -37,6 +39,7 @@ impl Caller {
         Some(match &mut operation.kind {
             Kind::Put(_, _, stamp, done) => Caller::Put(done.take()?, *stamp, operation.op),
             Kind::Get(_, _, done) => Caller::Get(done.take()?, operation.keyspace()),
+            Kind::Page(_, read) => Caller::Page(read.take()?, operation.op),
         })
     }
 }
@@ -111,19 +114,24 @@ impl Coordinator {
         now: Now,
         progress: &mut Progress,
     ) -> Option<()> {
-        let vote = match reply {
-            Answer::Stored => Vote::Stored,
-            Answer::Found => Vote::Found(body),
-            Answer::NotFound => Vote::NotFound,
-            _ => return None,
-        };
         let (number, sub_request) = split_wire_id(*id);
         let (batch, index) = split_number(number);
         let is_sampled = (batch + index as u64).is_multiple_of(SAMPLE_INTERVAL);
         let batch = table.batch_mut(batch)?;
         let (began, count) = (batch.began, batch.members.len());
         let member = batch.members.get_mut(index)?.as_mut()?;
-        let caller = match member.votes.count(node, sub_request, vote) {
+        let votes = &mut member.votes;
+        let counted = match (&mut member.operation.kind, reply) {
+            (Kind::Page(_, read), _) => {
+                let request = (node, &batch.nodes[node], sub_request);
+                PageRead::count(read.as_deref_mut(), votes, request, reply, body)
+            }
+            (_, Answer::Stored) => votes.count(node, sub_request, Vote::Stored),
+            (_, Answer::Found) => votes.count(node, sub_request, Vote::Found(body)),
+            (_, Answer::NotFound) => votes.count(node, sub_request, Vote::NotFound),
+            _ => Counted::Unusual,
+        };
+        let caller = match counted {
             Counted::Unusual => return None,
             Counted::Nothing => None,
             Counted::Quorum => Caller::take(&mut member.operation),
@@ -163,6 +171,10 @@ impl Coordinator {
                 };
                 record(Op::Get, end);
                 done(result);
+            }
+            Caller::Page(read, op) => {
+                record(op, RequestResult::Ok);
+                read.succeed();
             }
         }
     }

@@ -11,6 +11,7 @@ use rkv_ring::{NodeName, RingId, Slot};
 use smallvec::{SmallVec, smallvec};
 
 use super::FIRE_AND_FORGET;
+use super::page::PageRead;
 use super::request::{Event, KeyLocation, Reply, RequestTiming};
 use super::translate::{put_event, step_get};
 use crate::environment::Done;
@@ -31,6 +32,9 @@ pub(super) enum Machine {
     ),
     /// A single command for a vnode of any service on one node.
     Ask(NodeName, OnSuspicion, Option<Done<Option<Reply>>>),
+    /// A page that has left its batch, with its unanswered requests. The next event ends it, since
+    /// a callback must not run under the table's lock.
+    Abandoned(Vec<(NodeName, ReplicaRequestId)>, Option<Box<PageRead>>),
 }
 
 /// The treatment of a single command whose recipient becomes suspected or unreachable.
@@ -100,6 +104,7 @@ pub(super) enum Completion {
         Result<GetOutcome, QuorumError>,
     ),
     Ask(Done<Option<Reply>>, Option<Reply>),
+    Abandoned(Box<PageRead>),
 }
 
 impl InFlight {
@@ -153,6 +158,10 @@ impl InFlight {
                 output.completion = done.take().map(|done| Completion::Ask(done, reply));
                 output.is_finished = true;
             }
+            Machine::Abandoned(_, read) => {
+                output.completion = read.take().map(Completion::Abandoned);
+                output.is_finished = true;
+            }
         }
     }
 
@@ -168,6 +177,7 @@ impl InFlight {
                 Completion::Get(done?, Err(QuorumError::of_get(ErrorKind::Busy, counted)))
             }
             Machine::Ask(to, on_suspicion, done) => Completion::Ask(done?, on_suspicion.unsent(to)),
+            Machine::Abandoned(_, read) => Completion::Abandoned(read?),
         })
     }
 
@@ -176,6 +186,7 @@ impl InFlight {
             Machine::Put(put, _) => put.awaited(),
             Machine::Get(get, ..) => get.awaited(),
             Machine::Ask(to, ..) => smallvec![(to, ONLY_SUB_REQUEST)],
+            Machine::Abandoned(awaited, _) => awaited.iter().map(|(to, id)| (to, *id)).collect(),
         }
     }
 
@@ -183,7 +194,7 @@ impl InFlight {
         match &self.machine {
             Machine::Put(put, _) => put.suspects(),
             Machine::Get(get, ..) => get.suspects(),
-            Machine::Ask(..) => Suspects::new(),
+            Machine::Ask(..) | Machine::Abandoned(..) => Suspects::new(),
         }
     }
 
@@ -192,7 +203,7 @@ impl InFlight {
         match &self.machine {
             Machine::Put(put, _) => Some(put.ring()),
             Machine::Get(get, ..) => Some(get.ring()),
-            Machine::Ask(..) => None,
+            Machine::Ask(..) | Machine::Abandoned(..) => None,
         }
     }
 
@@ -202,6 +213,7 @@ impl InFlight {
             Machine::Put(put, _) => put.next_tick_ms(),
             Machine::Get(get, ..) => get.next_tick_ms(),
             Machine::Ask(..) => Some(self.times.until_ms),
+            Machine::Abandoned(..) => Some(0),
         };
         due_ms.is_some_and(|due_ms| due_ms <= now_ms)
     }
@@ -313,15 +325,17 @@ impl Output {
 }
 
 impl Completion {
-    pub(super) fn end(&self, wall_ms: impl Fn() -> u64) -> RequestResult {
-        match self {
+    /// Returns the result to count. `None` if the caller continues with other requests.
+    pub(super) fn end(&self, wall_ms: impl Fn() -> u64) -> Option<RequestResult> {
+        Some(match self {
             Completion::Put(_, Ok(_)) | Completion::Ask(_, Some(_)) => RequestResult::Ok,
             Completion::Get(_, Ok(got)) => RequestResult::of_object(got.object.as_ref(), wall_ms),
             Completion::Put(_, Err(error)) | Completion::Get(_, Err(error)) => {
                 RequestResult::of_kind(error.kind)
             }
             Completion::Ask(_, None) => RequestResult::Timeout,
-        }
+            Completion::Abandoned(_) => return None,
+        })
     }
 
     pub(super) fn call_back(self) {
@@ -329,6 +343,7 @@ impl Completion {
             Completion::Put(done, result) => done(result.map_err(KvError::from)),
             Completion::Get(done, result) => done(result.map_err(KvError::from)),
             Completion::Ask(done, reply) => done(reply),
+            Completion::Abandoned(read) => read.abandon(),
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rkv_messages::packed::PackedPage;
 use rkv_quorum::batch::Votes;
 use rkv_quorum::{
     Get, GetOutcome, GetPolicy, Object, Put, PutOutcome, PutPolicy, Timestamp, WriteOp,
@@ -12,6 +13,7 @@ use rkv_storage::StoreKey;
 use rkv_vnode::{Fault, View};
 
 use super::in_flight::{InFlight, Machine};
+use super::page::{PageRead, PageReplies};
 use super::{Coordinator, KeyLocation, Now, RequestTiming};
 use crate::environment::Done;
 use crate::error::KvError;
@@ -32,7 +34,7 @@ pub(crate) enum ReadMode {
     Partial,
 }
 
-/// A put or get of one record.
+/// A put or get of one record, or the read of a page.
 pub(crate) struct Operation {
     pub(super) location: KeyLocation,
     /// Size of the key and the written value.
@@ -45,6 +47,7 @@ pub(crate) struct Operation {
 pub(super) enum Kind {
     Put(PutPolicy, Content, Timestamp, Option<PutDone>),
     Get(GetPolicy, ReadMode, Option<GetDone>),
+    Page(GetPolicy, Option<Box<PageRead>>),
 }
 
 /// A [`WriteOp`] whose rare and large variants are boxed.
@@ -107,6 +110,22 @@ impl Operation {
         }
     }
 
+    /// Returns the read of `page`, and of the metadata record at `location`, which counts as `op`.
+    /// `done` gets `None` if the caller must use another way; see `page`.
+    pub(crate) fn page(
+        location: KeyLocation,
+        page: PackedPage,
+        (policy, op): (GetPolicy, Op),
+        done: Done<Option<PageReplies>>,
+    ) -> Operation {
+        Operation {
+            bytes: location.key.len() + page.from.len() + page.to.len(),
+            location,
+            op,
+            kind: Kind::Page(PageRead::policy(policy), Some(PageRead::new(page, done))),
+        }
+    }
+
     pub(super) fn keyspace(&self) -> u32 {
         StoreKey::keyspace_of(&self.location.key).unwrap_or_default()
     }
@@ -117,7 +136,9 @@ impl Operation {
 
     /// Returns whether this node is the only owner that takes part.
     pub(super) fn is_local(&self, view: &View) -> bool {
-        let (Kind::Put(PutPolicy { n, .. }, ..) | Kind::Get(GetPolicy { n, .. }, ..)) = self.kind;
+        let (Kind::Put(PutPolicy { n, .. }, ..)
+        | Kind::Get(GetPolicy { n, .. }, ..)
+        | Kind::Page(GetPolicy { n, .. }, _)) = self.kind;
         let places = || self.preflist(view).places.iter().take(n.into());
         view.may_be_alone(n) && places().all(|it| it.node == *view.me())
     }
@@ -126,7 +147,7 @@ impl Operation {
     pub(super) fn times(&self, now: Now) -> RequestTiming {
         let timeout_ms = match &self.kind {
             Kind::Put(policy, ..) => policy.timeout_ms,
-            Kind::Get(policy, ..) => policy.timeout_ms,
+            Kind::Get(policy, ..) | Kind::Page(policy, _) => policy.timeout_ms,
         };
         let until_ms = now.ms().saturating_add(timeout_ms);
         RequestTiming { now, until_ms }
@@ -139,7 +160,7 @@ impl Operation {
                 Some(Object::value(*stamp, body.clone()))
             }
             Kind::Put(_, content, stamp, _) => Some(content.write_op().stamped(*stamp)),
-            Kind::Get(..) => None,
+            Kind::Get(..) | Kind::Page(..) => None,
         }
     }
 }
@@ -162,12 +183,15 @@ impl Coordinator {
     /// Starts an operation outside of any batch.
     pub(super) fn start_alone(
         &self,
-        operation: Operation,
+        mut operation: Operation,
         preflist: &Arc<Preflist>,
         times: RequestTiming,
     ) {
-        let (Kind::Put(PutPolicy { w: quorum, .. }, ..)
-        | Kind::Get(GetPolicy { r: quorum, .. }, ..)) = operation.kind;
+        let quorum = match &mut operation.kind {
+            Kind::Put(policy, ..) => policy.w,
+            Kind::Get(policy, ..) => policy.r,
+            Kind::Page(_, read) => return read.take().map_or((), |read| read.abandon()),
+        };
         let mut request = self.request_of(operation, preflist, times);
         let (key, now_ms) = (&request.location.key, times.now.ms());
         match &mut request.machine {
@@ -179,7 +203,7 @@ impl Coordinator {
                 self.spare(get, self.sparing_from, now_ms);
                 get.await_suspects(|node| !self.closed.contains(node));
             }
-            Machine::Ask(..) => {}
+            Machine::Ask(..) | Machine::Abandoned(..) => {}
         }
         self.begin(request, quorum);
     }
@@ -192,6 +216,7 @@ impl Coordinator {
         match &mut request.machine {
             Machine::Put(put, _) => votes.replay_put(put, began.ms(), &self.clock),
             Machine::Get(get, ..) => votes.replay_get(get, began.ms()),
+            Machine::Abandoned(awaited, _) => awaited.extend(votes.awaited_nodes()),
             Machine::Ask(..) => {}
         }
         request
@@ -230,6 +255,7 @@ impl Coordinator {
                 });
                 Machine::Get(Box::new(get), done, Vec::new())
             }
+            Kind::Page(_, read) => Machine::Abandoned(Vec::new(), read),
         };
         Box::new(InFlight {
             machine,

@@ -190,6 +190,12 @@ impl PageQuorum {
         self.has_hedged.then(|| nodes.collect())
     }
 
+    /// Returns the nodes of [`PageQuorum::into_pages`].
+    pub(super) fn nodes_with_pages(&self) -> Vec<NodeName> {
+        let listed = self.attempts.iter().filter(|it| it.page.is_some());
+        listed.map(|it| it.query.node.clone()).collect()
+    }
+
     pub(super) fn into_pages(self) -> Vec<ReplicaPage> {
         self.attempts.into_iter().filter_map(|it| it.page).collect()
     }

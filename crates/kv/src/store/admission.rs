@@ -89,6 +89,12 @@ impl RecordStore {
         keyspace.check_exists(view)
     }
 
+    /// Returns whether all members are known to support the ring version `version`.
+    pub(crate) fn all_members_support(&self, version: u16) -> bool {
+        let view = self.node.host().view_now();
+        self.coordinator.versions().are_at_least(&view, version)
+    }
+
     /// Counts and fails a request that was not started.
     pub(crate) fn reject<T>(&self, op: Op, error: KvError, done: Done<Result<T, KvError>>) {
         self.count_rejection(op, &error);

@@ -2,10 +2,13 @@
 
 mod cluster;
 mod contention;
+mod counter_size;
 mod large_siblings;
 mod listing;
 mod minority;
+mod overlap;
 mod power_failure;
+mod replica_results;
 mod slow_owners;
 mod suspicion;
 

@@ -85,3 +85,42 @@ fn damaged_header_is_rejected_or_has_whole_items() {
         }
     }
 }
+
+#[test]
+fn packed_page_means_the_same_as_its_single_command() {
+    let page = PackedPage {
+        from: "from".into(),
+        to: "to".into(),
+        most: 8,
+        bare: true,
+    };
+    let mut object = Vec::new();
+    page.encode(&mut object);
+    let unpacked = |object: &[u8]| {
+        let (id, within_ms, slot, key) = (RequestId(1), 1, Slot(0), &b"key"[..]);
+        let mut writer = CommandsWriter::default();
+        writer.push(
+            &PackedCommand {
+                id,
+                within_ms,
+                slot,
+                key,
+                object,
+            },
+            1,
+        );
+        let ring = rkv_ring::RingId {
+            cluster: rkv_ring::ClusterId(1),
+            lineage: 0,
+            epoch: rkv_ring::Epoch(1),
+        };
+        let commands = writer.finish(ServiceId(1), ring).unwrap();
+        let item = commands.iter().next().unwrap();
+        commands.unpack(&item).0
+    };
+    assert_eq!(unpacked(&object), page.into_command("key".into()));
+    // A replica rejects these as invalid objects.
+    for length in 1..object.len() {
+        assert!(matches!(unpacked(&object[..length]), Command::Put { .. }));
+    }
+}

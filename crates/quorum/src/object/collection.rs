@@ -194,6 +194,12 @@ impl Version {
         }
     }
 
+    /// Returns whether this is a value or the metadata record of a collection. Ignores expiry.
+    #[inline]
+    pub(crate) fn is_value_or_collection(&self) -> bool {
+        self.kind() == Some(Kind::Value) || self.collection().is_some()
+    }
+
     /// Like [`Version::collection`], but returns `None` if the collection has expired at `now_ms`.
     /// The collection may be empty; only its elements can show that.
     pub fn collection_at(&self, now_ms: u64) -> Option<CollectionVersion> {

@@ -12,7 +12,7 @@ use rkv_resp::{Arguments, CommandError, Reply};
 
 use super::{CommandResult, Work, reject_if_siblings};
 use crate::quorum::collections::batch::ElementWrite;
-use crate::quorum::collections::state::{ReadSet, evaluate, read_set, type_of};
+use crate::quorum::collections::state::{ReadSet, evaluate, read_set, reply_directly, type_of};
 use crate::quorum::collections::{Command, listing, pages, set_operations, summary};
 use crate::quorum::operation::KeyOp;
 use crate::replies::failed;
@@ -33,7 +33,7 @@ pub(super) fn run(scope: &Scope, args: &mut Arguments) -> CommandResult<Work> {
 
 /// Executes a command that reads one key.
 fn read(scope: &Arc<Scope>, key: Bytes, command: Command, handle: ReplyHandle) {
-    let scope = scope.clone();
+    let (node_core, keyspace, scope) = (&scope.node_core, &scope.keyspace, scope.clone());
     match read_set(command.name, &command.args) {
         ReadSet::All => pages::start(scope, command, handle, |scope, command| {
             listing::all(scope, command).boxed()
@@ -47,14 +47,16 @@ fn read(scope: &Arc<Scope>, key: Bytes, command: Command, handle: ReplyHandle) {
             });
         }
         ReadSet::Named(names) => {
-            let (own_scope, own_key) = (scope.clone(), key.clone());
+            let own_key = key.clone();
             let named = (type_of(command.name), names);
             let done = Box::new(move |read: Result<KeyRead, KvError>| match read {
-                Ok(read) => handle.reply(command.evaluate(&own_scope, &[(own_key, read)])),
+                Ok(read) => handle.reply(match reply_directly(command.name, &read) {
+                    Some(reply) => reply,
+                    None => command.evaluate(&scope, &[(own_key, read)]),
+                }),
                 Err(error) => handle.reply(failed(&error)),
             });
-            let reader = scope.node_core.collection_reader();
-            reader.read_named(&scope.keyspace, &key, named, done);
+            (node_core.collection_reader()).read_named(keyspace, &key, named, done);
         }
     }
 }

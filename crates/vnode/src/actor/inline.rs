@@ -1,8 +1,8 @@
 //! Executes commands inline, without effects or waiting.
 //!
-//! A serving replica with no outgoing handoff executes a get inline. It also executes a put inline
-//! if the store accepts it without waiting for the disk and the caller persists it afterwards. All
-//! other commands take the normal path through `commands`.
+//! A serving replica with no outgoing handoff executes a get or the read of a small page inline. It
+//! also executes a put inline if the store accepts it without waiting for the disk and the caller
+//! persists it afterwards. All other commands take the normal path through `commands`.
 //!
 //! An inline put overtakes queued puts of other keys. If it queued behind them, a busy replica
 //! would never run inline again.
@@ -11,13 +11,15 @@ use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
 use rkv_messages::message::{Answer, Command};
-use rkv_storage::{Error, Store, StoreKey};
+use rkv_messages::packed::MAX_PAGE_ELEMENTS;
+use rkv_storage::{Error, Space, Store, StoreKey};
 
 use super::Actor;
 use super::commands::CommandEnv;
 use super::elements::element_of;
+use super::listing::element_page;
 use crate::replica_store::Write;
-use crate::reply::failed;
+use crate::reply::{bad_key, failed};
 use crate::service::Decision;
 use crate::view::View;
 
@@ -46,6 +48,11 @@ impl Actor {
         };
         let key = match command {
             Command::Get { key } => key,
+            Command::Parts { whole, most, .. }
+                if *most <= MAX_PAGE_ELEMENTS && !self.is_in_dropped_keyspace(whole) =>
+            {
+                whole
+            }
             Command::Put { key, hint_for }
                 if hint_for.is_empty() && (store.is_volatile() || may_land_later(key)) =>
             {
@@ -61,6 +68,10 @@ impl Actor {
                 .is_same(view.floors_of(self.id.service))
             && !self.replica.is_full()
             && self.replica.owns_key(key)
+    }
+
+    fn is_in_dropped_keyspace(&self, key: &[u8]) -> bool {
+        StoreKey::keyspace_of(key).is_some_and(|it| self.replica.floors().is_dropped(it))
     }
 
     /// Returns whether a put of `key` may update its metadata record, if it is an element.
@@ -82,8 +93,16 @@ impl Actor {
         command: Command,
         body: Bytes,
     ) -> (Answer, Bytes) {
-        if let Command::Put { key, .. } = &command {
-            self.replica.prefetch(key);
+        match &command {
+            Command::Put { key, .. } => self.replica.prefetch(key),
+            Command::Parts { .. } => {
+                return match element_page(env.store, self.contents(), command, Space::Data) {
+                    Ok(Some(page)) => page,
+                    Ok(None) => (bad_key(), Bytes::new()),
+                    Err(error) => (failed(&error), Bytes::new()),
+                };
+            }
+            _ => {}
         }
         let element = element_of(&command, &body);
         let decision = self.call_service(env, command, body);

@@ -6,10 +6,11 @@
 use bytes::Bytes;
 use rkv_messages::items::ItemsWriter;
 use rkv_messages::message::{Answer, Command, Role, ServiceId};
+use rkv_messages::packed::MAX_PAGE_ELEMENTS;
 use rkv_messages::rebuilding;
 use rkv_storage::fetch::Read;
 use rkv_storage::key_encoding::{HEADER_BYTES, after};
-use rkv_storage::{Error, Space, StoreKey};
+use rkv_storage::{Caching, Error, Space, Store, StoreKey};
 
 use super::{Actor, Request};
 use crate::cx::Cx;
@@ -27,6 +28,8 @@ const MAX_COLLECTION_COST: usize = 64;
 /// Limits on one read of a listing, which may run into the elements of a slot.
 const PAGE_ENTRIES: usize = 256;
 const PAGE_BYTES: usize = 256 << 10;
+/// The initial capacity of a reply with elements.
+const SMALL_REPLY_BYTES: usize = 384;
 /// Keys that share a prefix of this length may have the same SCAN cursor.
 const CURSOR_BYTES: usize = HEADER_BYTES - 2;
 
@@ -94,7 +97,7 @@ impl Actor {
             _ if self.phase.relays_reads() => return send_reply(to, Answer::Busy, effects),
             _ => Space::Data,
         };
-        match element_page(cx, self.contents(), command, space) {
+        match element_page(cx.store, self.contents(), command, space) {
             Ok(Some(page)) => send_page(to, page, is_rebuilding, effects),
             Ok(None) => send_reply(to, bad_key(), effects),
             Err(error) => send_reply(to, failed(&error), effects),
@@ -110,7 +113,8 @@ fn send_page(to: ReplyTo, page: (Answer, Bytes), is_rebuilding: bool, effects: &
     effects.push(Effect::Answer { to, answer, body });
 }
 
-/// Returns the range that a listing of keys or elements reads in `space`. `None` for other commands.
+/// Returns the range that a listing of keys or elements reads in `space`. `None` for other
+/// commands, and for the lookup of a single element.
 pub(crate) fn page_read(command: &Command, space: Space) -> Option<Read> {
     match command {
         Command::Keys { from, to, most } => {
@@ -123,6 +127,7 @@ pub(crate) fn page_read(command: &Command, space: Space) -> Option<Read> {
                 MAX_SCANNED_ENTRIES << 10,
             ))
         }
+        Command::Parts { from, to, .. } if is_single_key(from, to) => None,
         Command::Parts { from, to, most, .. } => {
             let [from, to] = [from, to].map(|key| StoreKey::respace(key, space));
             let entries = (*most as usize).clamp(1, MAX_SCANNED_ENTRIES);
@@ -194,9 +199,14 @@ fn end_of_slot(service: ServiceId, key: &[u8]) -> Bytes {
     StoreKey::range(Space::Data, service.0, slot..=slot).1
 }
 
+/// Returns whether the range `from..to` contains only the key `from`.
+pub(crate) fn is_single_key(from: &[u8], to: &[u8]) -> bool {
+    to.split_last() == Some((&0, from))
+}
+
 /// Reads a page from `space`. The command and the reply always contain data keys.
-fn element_page(
-    cx: &Cx<'_>,
+pub(super) fn element_page(
+    store: &dyn Store,
     contents: Contents<'_>,
     command: Command,
     space: Space,
@@ -218,7 +228,7 @@ fn element_page(
     {
         return Ok(None);
     }
-    let mut items = ItemsWriter::new();
+    let mut items = ItemsWriter::with_capacity(SMALL_REPLY_BYTES);
     let respace = |key: &Bytes, into: Space| match space {
         Space::Data => key.clone(),
         _ => StoreKey::respace(key, into),
@@ -227,14 +237,36 @@ fn element_page(
         Space::Data => Some(stored),
         _ => Hint::decode(stored)?.entry,
     };
-    let head = replica.get(cx.store, &respace(&collection_key, space))?;
+    let head = replica.get(store, &respace(&collection_key, space))?;
     if let Some(entry) = head.and_then(entry_of) {
         items.push(&collection_key, &entry);
     }
-    let to = to.min(replica.range(Space::Data).1);
+    let mut push_element = |key: &Bytes, entry: Bytes| {
+        match bare.then(|| contents.vnode.bared(&entry)).flatten() {
+            Some(bare) => items.push(key, &bare),
+            None => items.push(key, &entry),
+        }
+        items.bytes()
+    };
+    if is_single_key(&from, &to) {
+        let entry = replica
+            .get(store, &respace(&from, space))?
+            .and_then(entry_of);
+        let live = u32::from(entry.map(|entry| push_element(&from, entry)).is_some());
+        return Ok(Some((Answer::Keys { live, next: None }, items.finish())));
+    }
+    // Small pages are those of counters and of existence checks, which recur.
+    let caching = match limit <= MAX_PAGE_ELEMENTS {
+        true => Caching::Fill,
+        false => Caching::Bypass,
+    };
+    let to = match replica.owns_key(&to) {
+        true => to,
+        false => to.min(replica.range(Space::Data).1),
+    };
     let limit = (limit as usize).clamp(1, MAX_SCANNED_ENTRIES);
     let (start, end) = (respace(&from, space), respace(&to, space));
-    let (page, _) = replica.bounded_page(cx.store, &start..&end, limit, FILL_BYTES)?;
+    let (page, _) = replica.cached_page(store, &start..&end, limit, FILL_BYTES, caching)?;
     let (mut live, mut next) = (0, page.next.map(|next| respace(&next, Space::Data)));
     for (key, stored) in page.entries {
         let Some(entry) = replica.visible(&key, stored).and_then(entry_of) else {
@@ -242,11 +274,7 @@ fn element_page(
         };
         let key = respace(&key, Space::Data);
         live += 1;
-        match bare.then(|| contents.vnode.bared(&entry)).flatten() {
-            Some(bare) => items.push(&key, &bare),
-            None => items.push(&key, &entry),
-        }
-        if items.bytes() >= FILL_BYTES {
+        if push_element(&key, entry) >= FILL_BYTES {
             next = Some(after(&key)).filter(|next| *next < to);
             break;
         }

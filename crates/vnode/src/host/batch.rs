@@ -1,6 +1,6 @@
 //! Executes the puts and gets of a coordinator's batch.
 //!
-//! Each command runs inline if its replica is idle, and like a single message otherwise. The gets
+//! Each command runs inline if its replica is idle, and like a single message otherwise. The reads
 //! share one reply. The puts share one job of the store, which persists them, and one reply.
 //!
 //! **Invariant:** nothing confirms an inline write before it is persisted. The batch's own reply
@@ -35,6 +35,16 @@ struct InlinePuts {
     is_store_busy: bool,
 }
 
+/// Converts a page that has the whole range into a reply that can be packed.
+#[inline]
+fn as_packed(reply: (Answer, Bytes)) -> (Answer, Bytes) {
+    match reply {
+        (Answer::Keys { next: None, .. }, items) if items.is_empty() => (Answer::NotFound, items),
+        (Answer::Keys { next: None, .. }, items) => (Answer::Found, items),
+        other => other,
+    }
+}
+
 impl Host {
     /// Executes the commands of the node `from`, or of this node if it is `None`.
     pub(crate) fn execute_batch(&self, from: Option<&NodeName>, commands: &Commands) {
@@ -61,8 +71,8 @@ impl Host {
         };
         let chunks = items.chunks(PREFETCH_KEYS);
         for item in chunks.inspect(|chunk| self.prefetch(chunk)).flatten() {
-            if item.object.is_empty() {
-                match inline(item, Persistence::None) {
+            if item.is_read() {
+                match inline(item, Persistence::None).map(as_packed) {
                     Some((outcome, body)) if reads.push(item.id, &outcome, &body, items.len()) => {}
                     Some((outcome, body)) => self.reply(from, item.id, outcome, body),
                     None => self.execute_single(from, commands, item),

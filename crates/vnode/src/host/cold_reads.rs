@@ -61,6 +61,9 @@ impl<'a> ColdReads<'a> {
                     self.add_key(key, Space::Hint);
                 }
             }
+            Command::Parts { from, to, .. } if listing::is_single_key(from, to) => {
+                self.add_key(from, space);
+            }
             Command::Get { key }
             | Command::Repair { key }
             | Command::Inspect { key }

@@ -1,9 +1,10 @@
 //! Finds the partitions that have no hints and no stray replicas on any node, so that their
 //! tombstones may be reaped.
 //!
-//! Members are polled only while a local replica has tombstones that are old enough. All members
-//! must be up, use the same ring and reply in the same round. A member that is down, or a node that
-//! was force-removed within the delete grace period, may still hold older versions.
+//! Members are polled only while a local replica has tombstones that are old enough, or a counter
+//! awaits its consolidation. All members must be up, use the same ring and reply in the same round.
+//! A member that is down, or a node that was force-removed within the delete grace period, may
+//! still hold older versions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -170,6 +171,14 @@ impl Host {
             last.filter(|last| last.ring == view.id() && !last.unsettled.contains(&vnode_id));
         let began = last.map(|last| last.began);
         began.filter(|began| began.is_credible(now_ms, wall_ms, max_drift_ms))
+    }
+
+    /// Returns a monotonic time at which all members were up, and none held a hint or stray replica
+    /// of `vnode_id`. `None` if no such time is known. Also requests a later one.
+    #[doc(hidden)]
+    pub fn poll_quiet_ms(&self, vnode_id: VnodeId) -> Option<u64> {
+        self.request_gc_barrier();
+        Some(self.quiet_at(&self.view(), vnode_id)?.now_ms)
     }
 
     /// Requests a round, because a replica has tombstones that are old enough to reap.

@@ -443,6 +443,8 @@ impl Host {
         let is_inline = fence.role == Role::Owner
             && view.id() == fence.ring
             && actor.can_execute_inline(&view, store, &command, is_landed_by_caller)
+            // A body would ask for a special kind of page.
+            && (body.is_empty() || !matches!(command, Command::Parts { .. }))
             && mailbox.queue.lock().is_empty()
             && !self.is_quarantined()
             && !self.has_ended();
@@ -458,7 +460,7 @@ impl Host {
             store,
             wall_ms: wall_ms(),
         };
-        let is_read = matches!(command, Command::Get { .. });
+        let is_read = !matches!(command, Command::Put { .. });
         let answered = actor.execute_inline(env, command, body);
         if let (Persistence::Batch(commit), Answer::Stored) = (persistence, &answered.0) {
             actor.host_state().pending_commit = Some(commit.clone());

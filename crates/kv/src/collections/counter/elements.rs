@@ -8,7 +8,7 @@ use rkv_quorum::clock::Timestamp;
 use rkv_ring::Preflist;
 
 /// Maximum number of keys with their own state. Beyond it, all keys switch to a new element.
-const MAX_KEYS: usize = 10_000;
+const MAX_KEYS: usize = 100_000;
 
 /// The element of a counter that this boot writes next.
 #[derive(Debug, Clone, Default)]
@@ -68,6 +68,23 @@ impl OwnElements {
             true => drop(self.overrides.remove(key)),
             false => self.set(key, element),
         }
+    }
+
+    /// Records that a majority of the owners has stored the write of `key` with this timestamp.
+    pub(super) fn confirm(&mut self, key: &Bytes, stamp: Timestamp) {
+        let mut element = self.get(key);
+        if element
+            .sloppy_write
+            .take_if(|it| it.stamp == stamp)
+            .is_some()
+        {
+            self.written(key, element);
+        }
+    }
+
+    /// Returns the number of keys with their own state.
+    pub(super) fn len(&self) -> usize {
+        self.overrides.len()
     }
 
     fn set(&mut self, key: &Bytes, element: OwnElement) {

@@ -98,7 +98,7 @@ pub(super) struct Client<'a> {
 pub(super) struct Written {
     pub(super) time: u64,
     /// The time of the implicit PERSIST, if the command removed the last element of a key with a
-    /// TTL.
+    /// TTL, or added one to an empty key that still had a TTL.
     pub(super) persisted: Option<u64>,
 }
 
@@ -158,6 +158,22 @@ impl Client<'_> {
         let head = key_read.head.as_ref().map(|it| *it.version());
         let current = head.and_then(|it| it.collection_at(self.wall_ms));
         let current = current.filter(|it| it.of == of);
+        let adds = elements[0].1.is_some();
+        let has_stale_ttl = key_read.what == KeyType::Nothing && key_read.ends_ms().is_some();
+        if adds && has_stale_ttl && current.is_some() && !self.is_partial {
+            let persisted = Some(self.expire(&key_read, None));
+            let state = merged(
+                self.readers
+                    .iter()
+                    .chain(self.writers)
+                    .map(|it| &self.replicas[*it]),
+            );
+            let written = self.change(&state, of, elements, intent)?;
+            return Some(Written {
+                persisted,
+                ..written
+            });
+        }
         if current.is_some() && of != TEXT {
             // A read by name does not find out whether the collection is empty.
             key_read.what = KeyType::Collection(of);
@@ -167,7 +183,6 @@ impl Client<'_> {
         (key_read.newest, key_read.newest_version) = newest_of(stored.map(|it| *it.version()));
         key_read.is_partial = self.is_partial;
 
-        let adds = elements[0].1.is_some();
         let intent = intent.unwrap_or(if adds { Intent::Add } else { Intent::Remove });
         let writer = Writer {
             rules: self.rules,

@@ -91,14 +91,12 @@ impl CollectionReader {
 
     fn fold_page<F: ElementFold>(self: &Arc<Self>, folding: Folding<F>, from: u64) {
         let query = ElementQuery {
-            selection: ElementSelection::Page {
+            has_values: folding.fold.needs_values(),
+            ..ElementQuery::from(ElementSelection::Page {
                 of: folding.collection_type,
                 from,
                 most: MAX_PAGE_ELEMENTS,
-            },
-            has_values: folding.fold.needs_values(),
-            probe: None,
-            only: None,
+            })
         };
         let (reader, keyspace, key) = (self.clone(), folding.keyspace.clone(), folding.key.clone());
         let callback = Box::new(move |page| match page {

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rkv_messages::message::Command;
+use rkv_messages::packed;
 use rkv_quorum::object::{Collection, Kind, Object, Version};
 use rkv_quorum::outcome::GetOutcome;
 use rkv_quorum::policy::{GetOptions, GetPolicy};
@@ -19,7 +20,9 @@ use rkv_storage::StoreKey;
 use rkv_storage::key_encoding::after;
 use rkv_vnode::Fault;
 
-use super::CollectionReader;
+use super::emptiness::{EmptinessCheck, Verdict};
+use super::{CollectionReader, StaleReplicas};
+use crate::collections::plan::newest_of;
 use crate::collections::{KeyRead, KeyType, key_location, living};
 use crate::environment::Done;
 
@@ -34,8 +37,6 @@ pub(super) const MAX_PAGE_ELEMENTS: u32 = 4_096;
 const PROBE_ELEMENTS: u32 = 8;
 /// The size at which an [`ElementSelection::Page`] ends, even if more elements were requested.
 const MAX_PAGE_BYTES: usize = 4 << 20;
-/// Maximum number of times that the siblings of a key are read again because they have changed.
-pub(super) const MAX_REREADS: u8 = 4;
 
 /// The elements to read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,6 +67,11 @@ pub(crate) struct ElementQuery {
     pub(crate) probe: Option<Bytes>,
     /// The store key of the only element to read.
     pub(crate) only: Option<Bytes>,
+    /// The highest version time of the elements to return. If it is set, [`KeyRead::newest`] and
+    /// [`KeyRead::newest_version`] describe those elements.
+    pub(crate) up_to_version: Option<u64>,
+    /// Receives the replicas whose replies are out of date.
+    pub(crate) stale: Option<StaleReplicas>,
 }
 
 impl From<ElementSelection> for ElementQuery {
@@ -76,22 +82,10 @@ impl From<ElementSelection> for ElementQuery {
             has_values,
             probe: None,
             only: None,
+            up_to_version: None,
+            stale: None,
         }
     }
-}
-
-/// The passes of a read over all elements of a key.
-///
-/// Between two pages, a sibling may be replaced by one that sorts before them, and the pass misses
-/// both. The key is therefore absent only if a second pass finds no newer removal.
-#[derive(Default)]
-struct Passes {
-    /// The number of replies that this pass has merged from each replica.
-    pages: u32,
-    /// The HLC time of the newest removal in this pass, and in the one before.
-    newest_removal: u64,
-    earlier_removal: u64,
-    repeated: u8,
 }
 
 /// A collection read in progress.
@@ -105,6 +99,8 @@ struct CollectionRead {
     from: Bytes,
     to: Bytes,
     probe: Option<Bytes>,
+    up_to_version: Option<u64>,
+    stale: Option<StaleReplicas>,
     policy: GetPolicy,
     is_partial: bool,
     head: Option<Object>,
@@ -112,7 +108,9 @@ struct CollectionRead {
     /// The size of the live elements.
     bytes: usize,
     /// `None` if the read covers only some elements.
-    passes: Option<Passes>,
+    emptiness: Option<EmptinessCheck>,
+    /// Whether the key has existed during the read, even if that has found no element.
+    has_existed: bool,
     done: Done<Result<KeyRead, KvError>>,
 }
 
@@ -196,6 +194,8 @@ impl CollectionReader {
             has_values,
             probe,
             only,
+            up_to_version,
+            stale,
         } = query.into();
         let view = self.node.view();
         let policy = match self.records.get_policy(&view, keyspace, key, options) {
@@ -203,19 +203,29 @@ impl CollectionReader {
             Err(error) => return done(Err(error)),
         };
         let location = key_location(keyspace, key);
-        let (passes, (from, to)) = match (only, selection) {
-            (Some(element), _) => (None, (element.clone(), after(&element))),
-            (None, ElementSelection::Page { of, from, .. }) => {
-                (None, StoreKey::parts_from(&location.key, of as u8, from))
-            }
-            _ => (Some(Passes::default()), StoreKey::parts_of(&location.key)),
+        let (is_whole, (from, to)) = match (only, selection) {
+            (Some(element), _) => (false, (element.clone(), after(&element))),
+            (None, ElementSelection::Page { of, from, .. }) => (
+                from == 0,
+                StoreKey::parts_from(&location.key, of as u8, from),
+            ),
+            _ => (true, StoreKey::parts_of(&location.key)),
         };
+        let emptiness = is_whole.then(|| {
+            let (needs_elements, wall_ms) =
+                (selection != ElementSelection::Any, self.node.wall_ms());
+            EmptinessCheck::new(from.clone(), needs_elements, wall_ms, policy.timeout_ms)
+        });
         self.read_next_page(CollectionRead {
             keyspace: keyspace.clone(),
             location,
             selection,
             has_values,
             page_elements: match selection {
+                // A counter normally fits in a page that can be part of a batch.
+                ElementSelection::All if keyspace.strings == StringMode::Counted => {
+                    packed::MAX_PAGE_ELEMENTS
+                }
                 ElementSelection::All | ElementSelection::Names => MAX_PAGE_ELEMENTS,
                 ElementSelection::Any => PROBE_ELEMENTS,
                 ElementSelection::Page { most, .. } => most.clamp(1, MAX_PAGE_ELEMENTS),
@@ -223,12 +233,15 @@ impl CollectionReader {
             from,
             to,
             probe,
+            up_to_version,
+            stale,
             policy,
             is_partial: false,
             head: None,
             parts: BTreeMap::new(),
             bytes: 0,
-            passes,
+            emptiness,
+            has_existed: false,
             done,
         });
     }
@@ -246,6 +259,9 @@ impl CollectionReader {
         let callback = Box::new(move |pages: Result<Pages, KvError>| match pages {
             Ok(pages) => {
                 reading.is_partial |= pages.is_partial;
+                if let Some(stale) = &reading.stale {
+                    stale.compare(&pages, &reading.location.key, reader.node.wall_ms());
+                }
                 let floor = reader.node.view().floors().of(reading.keyspace.id);
                 reading.take(pages.replies, floor, reader.node.wall_ms());
                 reader.continue_read(reading);
@@ -265,11 +281,14 @@ impl CollectionReader {
                 most: max_bytes,
             }));
         }
-        if is_complete && reading.may_have_missed_siblings(self.node.wall_ms()) {
-            return match reading.rewind() {
-                Ok(()) => self.read_next_page(reading),
-                Err(error) => (reading.done)(Err(error)),
-            };
+        match reading.end_empty_pass(self.node.wall_ms()) {
+            Some(Verdict::Repeat) => return self.read_next_page(reading),
+            Some(Verdict::Exists) => reading.has_existed = true,
+            // Siblings are meant to replace each other, and their key is rarely empty in between.
+            Some(Verdict::Unconfirmed) if reading.keyspace.strings == StringMode::Siblings => {
+                return (reading.done)(Err(replaced_repeatedly()));
+            }
+            Some(Verdict::Empty | Verdict::Unconfirmed) | None => {}
         }
         if is_complete || reading.has_enough(self.node.wall_ms()) {
             if let Some(count) = reading.sibling_count(self.node.wall_ms()) {
@@ -284,7 +303,9 @@ impl CollectionReader {
             }
             return reading.end(floor, self.node.wall_ms());
         }
-        if reading.parts.len() < reading.page_elements.div_ceil(2) as usize {
+        if reading.selection == ElementSelection::All {
+            reading.page_elements = MAX_PAGE_ELEMENTS;
+        } else if reading.parts.len() < reading.page_elements.div_ceil(2) as usize {
             // The page had too many deleted elements.
             let growth = if reading.parts.is_empty() { 4 } else { 2 };
             reading.page_elements = MAX_PAGE_ELEMENTS.min(growth * reading.page_elements);
@@ -293,7 +314,7 @@ impl CollectionReader {
     }
 }
 
-/// Returns the error of a read that has been repeated [`MAX_REREADS`] times.
+/// Returns the error of a read of siblings that has been repeated too often.
 pub(super) fn replaced_repeatedly() -> KvError {
     let why = "the values of the key were replaced repeatedly during the read".to_owned();
     KvError::NotListed { why }
@@ -317,7 +338,7 @@ impl CollectionRead {
             .iter()
             .map(|list| list.next.as_ref().unwrap_or(&self.to));
         let end = ends.min().cloned().unwrap_or_else(|| self.to.clone());
-        let (mut removals, mut newest_removal) = (Vec::new(), 0);
+        let mut removals = Vec::new();
         for (key, entry) in lists.into_iter().flat_map(|list| list.items) {
             // A replica may not know of a flush yet, and its element must not displace a live one.
             let Some(object) = Object::decode(entry).ok().and_then(|it| it.above(floor)) else {
@@ -337,19 +358,14 @@ impl CollectionRead {
                     .and_modify(|part| part.merge(&object))
                     .or_insert(object);
             } else {
-                newest_removal = object.version().newest().max(newest_removal);
                 removals.push((key, object));
             }
         }
         // A removal matters only if another replica has a value.
-        for (key, removal) in removals {
-            if let Some(part) = page.get_mut(&key) {
-                part.merge(&removal);
+        for (key, removal) in &removals {
+            if let Some(part) = page.get_mut(key) {
+                part.merge(removal);
             }
-        }
-        if let Some(passes) = &mut self.passes {
-            passes.pages += 1;
-            passes.newest_removal = passes.newest_removal.max(newest_removal);
         }
         // Always advance, even if a reply is faulty.
         self.from = end.max(after(&self.from));
@@ -367,6 +383,15 @@ impl CollectionRead {
             true => self.parts = page,
             false => self.parts.extend(page),
         }
+        if self.live_elements(wall_ms).next().is_none()
+            && let Some(emptiness) = &mut self.emptiness
+        {
+            // Replicas purge the values of a deleted collection at different times.
+            let removals = (removals.iter())
+                .filter(|(_, it)| it.version().kind() == Some(Kind::Tombstone))
+                .filter_map(|(key, it)| Some((key, it.version().stamp()?)));
+            emptiness.record_page(head.and_then(Version::collection), removals);
+        }
     }
 
     fn live_elements(&self, wall_ms: u64) -> impl Iterator<Item = &Object> {
@@ -376,36 +401,38 @@ impl CollectionRead {
         self.parts.values().filter(is_live)
     }
 
-    /// Returns whether a complete pass must be repeated; see [`Passes`].
-    fn may_have_missed_siblings(&self, wall_ms: u64) -> bool {
-        let is_unconfirmed = |it: &Passes| it.pages > 1 && it.newest_removal > it.earlier_removal;
-        let head = self.head.as_ref().map(Object::version);
-        self.passes.as_ref().is_some_and(is_unconfirmed)
-            && head.is_some_and(Version::is_text)
-            && self.live_elements(wall_ms).next().is_none()
-    }
-
-    /// Starts another pass. Fails after too many.
-    fn rewind(&mut self) -> Result<(), KvError> {
-        let passes = self.passes.get_or_insert_default();
-        if passes.repeated == MAX_REREADS {
-            return Err(replaced_repeatedly());
+    /// Judges a complete pass that has found no live element, and rewinds if it must be repeated.
+    /// `None` if the pass is incomplete, or its result does not depend on finding no element.
+    fn end_empty_pass(&mut self, wall_ms: u64) -> Option<Verdict> {
+        let record = self.head.as_ref().map(Object::version)?;
+        let version = record.collection_at(wall_ms)?;
+        let is_other_type =
+            matches!(self.selection, ElementSelection::Page { of, .. } if of != version.of);
+        if self.from < self.to
+            || is_other_type
+            || record.has_value_beneath()
+            || self.live_elements(wall_ms).next().is_some()
+        {
+            return None;
         }
-        *passes = Passes {
-            earlier_removal: passes.newest_removal,
-            repeated: passes.repeated + 1,
-            ..Passes::default()
-        };
-        (self.from, self.bytes) = (StoreKey::parts_of(&self.location.key).0, 0);
-        self.parts.clear();
-        Ok(())
+        let emptiness = self.emptiness.as_mut()?;
+        let verdict = emptiness.end_pass(version);
+        if verdict == Verdict::Repeat {
+            (self.from, self.bytes) = (emptiness.start.clone(), 0);
+            self.page_elements = MAX_PAGE_ELEMENTS.min(4 * self.page_elements);
+            self.parts.clear();
+        }
+        Some(verdict)
     }
 
     /// Returns the number of the key's siblings, if this finished read has seen them all.
     fn sibling_count(&self, wall_ms: u64) -> Option<usize> {
         let has_all = self.keyspace.strings == StringMode::Siblings
-            && self.passes.is_some()
-            && self.selection != ElementSelection::Any
+            && self.emptiness.is_some()
+            && matches!(
+                self.selection,
+                ElementSelection::All | ElementSelection::Names
+            )
             && !self.is_partial;
         has_all.then(|| match &self.head {
             Some(head) if head.version().is_text() => self.live_elements(wall_ms).count(),
@@ -450,11 +477,20 @@ impl CollectionRead {
             .as_ref()
             .map(|head| *head.version())
             .unwrap_or_default();
-        let is_above = |part: &Object| part.version().above(floor).is_some();
+        let is_selected = |part: &Object| {
+            let time = part.version().linked_collection().map_or(0, |it| it.time);
+            part.version().above(floor).is_some()
+                && self.up_to_version.is_none_or(|max| time <= max)
+        };
+        let selected = self.parts.values().filter(|part| is_selected(part));
+        let live = selected
+            .map(|it| *it.version())
+            .filter(|it| version.holds(it, wall_ms));
+        let (newest, newest_version) = self.up_to_version.map_or((0, 0), |_| newest_of(live));
         let probed = self.probe.and_then(|key| self.parts.get(&key));
         let probed = probed.and_then(|part| part.version().above(floor));
         let mut parts = Vec::with_capacity(self.parts.len());
-        for (key, part) in self.parts.iter().filter(|(_, part)| is_above(part)) {
+        for (key, part) in self.parts.iter().filter(|(_, part)| is_selected(part)) {
             if let Some(value) = living(&version, Some(part), wall_ms)
                 && let Some((_, _, hash, name)) = StoreKey::split_part(key)
             {
@@ -475,15 +511,16 @@ impl CollectionRead {
             .into_iter()
             .map(|(_, name, value)| (name, value))
             .collect();
+        let has_elements = self.has_existed || !parts.is_empty();
         let key_type = match version.collection_at(wall_ms) {
             Some(collection) if collection.of == Collection::Text => {
-                match version.has_value_beneath() || !parts.is_empty() {
+                match version.has_value_beneath() || has_elements {
                     true => KeyType::String,
                     false => KeyType::Nothing,
                 }
             }
             // An empty page with a cursor does not prove that the collection is empty.
-            Some(collection) if !parts.is_empty() || next.is_some() => {
+            Some(collection) if has_elements || next.is_some() => {
                 KeyType::Collection(collection.of)
             }
             _ if version.is_live(wall_ms) => KeyType::String,
@@ -495,8 +532,8 @@ impl CollectionRead {
             parts,
             next,
             as_of: None,
-            newest: 0,
-            newest_version: 0,
+            newest,
+            newest_version,
             is_partial: self.is_partial,
             probed,
         }));
@@ -536,11 +573,14 @@ mod tests {
             from,
             to,
             probe: None,
+            up_to_version: None,
+            stale: None,
             is_partial: false,
             head: None,
             parts: BTreeMap::new(),
             bytes: 0,
-            passes: None,
+            emptiness: None,
+            has_existed: false,
             done: Box::new(drop),
         };
         reading.take(vec![page(1, 9, "flushed"), page(6, 7, "live")], 5, 0);

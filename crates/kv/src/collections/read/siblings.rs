@@ -10,12 +10,15 @@ use bytes::Bytes;
 use rkv_quorum::object::Collection;
 use rkv_quorum::policy::GetOptions;
 
-use super::CollectionReader;
-use super::pages::{ElementQuery, MAX_REREADS, replaced_repeatedly};
+use super::pages::{ElementQuery, replaced_repeatedly};
+use super::{CollectionReader, StaleReplicas};
 use crate::collections::{CausalContext, ElementSelection, KeyRead, element_location};
 use crate::environment::Done;
 use crate::error::KvError;
 use crate::keyspace::Keyspace;
+
+/// Maximum number of times that the siblings of a key are listed again because they have changed.
+const MAX_REREADS: u8 = 4;
 
 /// The siblings to read: the newest that `except` does not cover, as many as fit in `max_bytes`,
 /// but at least one.
@@ -108,6 +111,7 @@ impl CollectionReader {
         keyspace: Keyspace,
         key: Bytes,
         (options, selection): (GetOptions, SiblingSelection),
+        stale: StaleReplicas,
         done: Done<Result<(KeyRead, usize), KvError>>,
     ) {
         let mut read = SelectedRead {
@@ -131,7 +135,11 @@ impl CollectionReader {
             Err(KvError::Collection { .. }) => reader.list_siblings(read),
             Err(error) => (read.done)(Err(error)),
         });
-        self.read_elements(&keyspace, &key, ElementSelection::All, &options, callback);
+        let query = ElementQuery {
+            stale: Some(stale),
+            ..ElementSelection::All.into()
+        };
+        self.read_elements(&keyspace, &key, query, &options, callback);
     }
 
     fn list_siblings(self: &Arc<Self>, mut read: SelectedRead) {

@@ -16,6 +16,8 @@ use crate::error::KvError;
 pub struct ChangeOutcome {
     /// The replicas that had stored each record when it was acknowledged.
     pub(super) replicas: Replicas,
+    /// The index in `replicas` of those that had stored the last such element.
+    pub(super) last_element_at: usize,
     /// The timestamp of the last element that was acknowledged.
     pub(super) stamp: Option<Timestamp>,
     /// The errors of the other elements, by name.
@@ -30,6 +32,7 @@ impl ChangeOutcome {
         match result {
             Ok(put) => {
                 self.stamp = Some(put.stamp);
+                self.last_element_at = self.replicas.len();
                 self.replicas.extend(put.replicas);
             }
             Err(error) => self.fail(name, error),
@@ -79,6 +82,12 @@ impl ChangeOutcome {
                 replicas: self.replicas,
             }),
         }
+    }
+
+    /// Like [`ChangeOutcome::into_result`], but lists only the replicas of the last element.
+    pub(crate) fn into_result_of_last(mut self) -> Result<PutOutcome, KvError> {
+        self.replicas.drain(..self.last_element_at);
+        self.into_result()
     }
 
     fn combine(&self, errors: &[&KvError], has_other_elements: bool) -> Option<KvError> {

@@ -199,6 +199,7 @@ impl CollectionWriter {
         let inline = self.records.put_all_inline(place, objects, policy);
         let inline = inline.unwrap_or_default();
         outcome.stamp = stamps[..inline.stored].last().copied();
+        outcome.last_element_at = outcome.replicas.len();
         outcome.replicas.extend(inline.replicas);
         (inline.stored, inline.may_be_stored)
     }

@@ -4,7 +4,9 @@
 
 use std::sync::{Arc, mpsc};
 
-use rkv_kv::test_node::{TestNetwork, memory_store, open_host, single_node_ring, start_on};
+use rkv_kv::test_node::{
+    InTransit, TestNetwork, memory_store, open_host, single_node_ring, start_on,
+};
 use rkv_kv::{Done, Keyspace, KvError, NodeCore, NodeLimits};
 use rkv_messages::message::{Envelope, Message};
 use rkv_quorum::clock::Clock;
@@ -134,6 +136,11 @@ impl Cluster {
         }
     }
 
+    /// Tells all nodes that all others run this release.
+    pub(super) fn gossip_current_versions(&self) {
+        (0..NODES).for_each(|node| self.gossip_version(node, rkv_ring::RING_VERSION));
+    }
+
     /// Drops the messages that satisfy `is_dropped`, until the next call.
     pub(super) fn drop_messages(&mut self, is_dropped: fn(&Message) -> bool) {
         self.is_dropped = is_dropped;
@@ -261,15 +268,28 @@ impl Cluster {
     /// Delivers the oldest message whose recipient runs. Returns whether there was one.
     pub(super) fn deliver_one(&self) -> bool {
         let is_running = |to: &NodeName| !self.stalled.contains(&index(to));
-        let Some((from, to, message)) = self.network.take(is_running) else {
-            return false;
-        };
-        if (self.is_dropped)(&message) {
-            return true;
+        let message = self.network.take(is_running);
+        message.map(|message| self.receive(message)).is_some()
+    }
+
+    fn receive(&self, (from, to, message): InTransit) {
+        if !(self.is_dropped)(&message) {
+            let clock = self.nodes[index(&from)].clock().reading();
+            self.nodes[index(&to)].message(&from, Envelope { clock, message });
         }
-        let clock = self.nodes[index(&from)].clock().reading();
-        self.nodes[index(&to)].message(&from, Envelope { clock, message });
-        true
+    }
+
+    /// Loses the messages that are in transit.
+    pub(super) fn discard_messages(&self) {
+        while self.network.take(|_| true).is_some() {}
+    }
+
+    /// Calls `meanwhile`, and delays the messages that are in transit until it has returned.
+    pub(super) fn overtake<T>(&mut self, meanwhile: impl FnOnce(&mut Cluster) -> T) -> T {
+        let delayed = Vec::from_iter(std::iter::from_fn(|| self.network.take(|_| true)));
+        let result = meanwhile(self);
+        delayed.into_iter().for_each(|it| self.receive(it));
+        result
     }
 
     pub(super) fn pass(&mut self, ms: u64) {
@@ -309,6 +329,11 @@ impl Cluster {
     ) -> Result<T, KvError> {
         self.network.advance(1);
         let receiver = self.submit(node, request);
+        self.finish(&receiver)
+    }
+
+    /// Advances the clock until a submitted request completes.
+    pub(super) fn finish<T>(&mut self, receiver: &mpsc::Receiver<T>) -> T {
         self.deliver();
         for _ in 0..TIMEOUT_MS / TICK_MS {
             if let Ok(result) = receiver.try_recv() {

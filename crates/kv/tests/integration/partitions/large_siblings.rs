@@ -40,7 +40,9 @@ fn value_that_is_replaced_between_two_pages_does_not_read_as_absent() {
     };
     let mut elements = Vec::from_iter((0..4_200).map(element));
     elements.sort();
-    let store = |keys: &[Bytes], written, body: Option<&'static str>| {
+    let now = cluster.node(0).clock().reading();
+    let store = |keys: &[Bytes], written: u64, body: Option<&'static str>| {
+        let written = now + written;
         let (version, mut batch) = (
             CollectionVersion::new(1, Collection::Text),
             Batch::default(),

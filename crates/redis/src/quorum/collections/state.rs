@@ -60,6 +60,22 @@ pub(crate) fn read_set(name: &str, args: &[Bytes]) -> ReadSet {
     }
 }
 
+/// Returns the reply of a frequent command that reads one element by name, without a temporary
+/// keyspace. `None` for other commands, and for a key of another type.
+pub(crate) fn reply_directly(name: &str, read: &KeyRead) -> Option<Reply> {
+    if read.what != KeyType::Collection(type_of(name)) && read.what != KeyType::Nothing {
+        return None;
+    }
+    let value = read.parts.first().map(|(_, value)| value);
+    Some(match name {
+        "hget" => value.cloned().map_or(Reply::Null, Reply::Bulk),
+        "hexists" | "sismember" => Reply::Integer(value.is_some().into()),
+        "hstrlen" => Reply::Integer(value.map_or(0, Bytes::len) as i64),
+        "zscore" => value.map_or(Reply::Null, |score| Reply::Double(score_of(score))),
+        _ => return None,
+    })
+}
+
 /// Returns the reply of a command, given the elements read from its keys. Its writes are discarded.
 /// `seed` is used for random selection.
 pub(crate) fn evaluate(name: &str, args: &[Bytes], keys: &[(Bytes, KeyRead)], seed: u64) -> Reply {
@@ -143,6 +159,30 @@ mod tests {
             assert_eq!(refused, Reply::error(WRONG_TYPE));
         }
         assert_eq!(eval("HGET h a", KeyType::Nothing, &[]), Reply::Null);
+    }
+
+    #[test]
+    fn direct_replies_equal_those_of_a_raft_keyspace() {
+        for name in ["hget", "hexists", "hstrlen", "sismember", "zscore"] {
+            let own_type = KeyType::Collection(type_of(name));
+            let stored = vec![(Bytes::from("a"), score_bytes(0.1))];
+            for (what, parts) in [
+                (own_type, stored),
+                (own_type, vec![]),
+                (KeyType::Nothing, vec![]),
+            ] {
+                let read = KeyRead {
+                    what,
+                    parts,
+                    ..KeyRead::default()
+                };
+                let (args, direct) = (words(&format!("{name} k a")), reply_directly(name, &read));
+                assert_eq!(
+                    direct,
+                    Some(evaluate(name, &args, &[("k".into(), read)], 0))
+                );
+            }
+        }
     }
 
     #[test]
