@@ -27,6 +27,7 @@ use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -237,22 +238,27 @@ fn open_engine(
     let (space, engine_dir) = (space_of(&layers.dir), layers.engine_dir());
     let (corruption, dir) = (Arc::clone(&layers.corruption), layers.dir.clone());
     let (recovery, survey) = (Arc::clone(recovery), Mutex::new(survey));
+    let has_mark = Arc::new(AtomicBool::new(false));
+    let may_reopen = Arc::clone(&has_mark);
     let opener: Opener = Box::new(move |has_failed| match has_failed {
         false => layers.open(false, survey.lock().take(), &|it| {
             recovery.report_missing(it)
         }),
-        true => layers.reopen(),
+        true if may_reopen.load(Ordering::Acquire) => layers.reopen(),
+        // A reopen would take the missing mark of a new store for a loss.
+        true => Err(Error::Broken("the engine failed at startup".to_owned())),
     });
     let backend = Fenced::new(Reopening::open(opener, space)?.in_dir(&dir), &corruption)?;
-    if backend.get(MARK)?.is_some() {
-        return Ok((Arc::new(backend), false));
+    let is_fresh = backend.get(MARK)?.is_none();
+    if is_fresh {
+        if expects_data || !backend.is_empty(&[], &[0xff])? {
+            let cause = format!("the engine in {} has lost data", engine_dir.display());
+            return Err(Error::Corrupt(cause));
+        }
+        put_mark(&backend)?;
     }
-    if expects_data || !backend.is_empty(&[], &[0xff])? {
-        let cause = format!("the engine in {} has lost data", engine_dir.display());
-        return Err(Error::Corrupt(cause));
-    }
-    put_mark(&backend)?;
-    Ok((Arc::new(backend), true))
+    has_mark.store(true, Ordering::Release);
+    Ok((Arc::new(backend), is_fresh))
 }
 
 /// Reads the entries of [`METADATA_RANGES`] from `start` onwards, so that corruption there is found

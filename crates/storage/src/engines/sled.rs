@@ -5,8 +5,12 @@
 //! syncs the blob files of values larger than a segment. [`Backend::push`] therefore flushes, and
 //! [`Backend::sync`] flushes and then syncs these files itself.
 //!
+//! - `database`: opens sled, and keeps its files consistent when a write fails.
+//! - `halt`: stops sled after such a failure.
 //! - `sync_count`: detects synced writes that sled has dropped.
 
+mod database;
+mod halt;
 mod sync_count;
 
 use std::collections::BTreeSet;
@@ -14,7 +18,6 @@ use std::ffi::OsString;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -27,11 +30,8 @@ use crate::engines::preimage::{Live, Preimages};
 use crate::error::Error;
 use crate::memory_limits::CACHE_BYTES;
 
+use database::Database;
 use sync_count::SyncCount;
-
-/// How long to wait for the lock of a database that this process has just closed. sled's threads
-/// release it late.
-const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Values up to this size are copied out of sled's pages. Larger ones are shared.
 const MAX_COPIED_BYTES: usize = 4096;
@@ -39,10 +39,7 @@ const MAX_COPIED_BYTES: usize = 4096;
 /// The sled engine, without rkv's checksums.
 pub struct Sled {
     entries: Arc<Preimages<Tree>>,
-    database: sled::Db,
     dir: PathBuf,
-    /// A second handle to sled's data file, for syncing it. fsync covers all writes to the inode.
-    log: File,
     synced_blobs: Mutex<BTreeSet<OsString>>,
     sync_count: SyncCount,
     /// The error of the first failed sync. That may leave a hole in the log, at which recovery
@@ -50,7 +47,12 @@ pub struct Sled {
     sync_failure: Mutex<Option<Error>>,
 }
 
-struct Tree(sled::Tree);
+/// The tree of entries. Scans share it, and may keep the database open.
+struct Tree {
+    /// Must be dropped before the database.
+    tree: sled::Tree,
+    database: Database,
+}
 
 impl Sled {
     /// Opens or creates the database in `dir`.
@@ -60,29 +62,13 @@ impl Sled {
 
     /// Like [`Sled::open`], with a page cache of `cache_bytes`.
     pub(crate) fn with_cache(dir: &Path, cache_bytes: u64) -> Result<Sled, Error> {
-        // The writer pushes every group, so sled's own flusher would only add fsyncs at random moments.
-        let config = sled::Config::new()
-            .path(dir)
-            .cache_capacity(cache_bytes)
-            .flush_every_ms(None);
-        let deadline = Instant::now() + LOCK_TIMEOUT;
-        let database = loop {
-            match config.open() {
-                Ok(database) => break database,
-                Err(error) if is_locked(&error) && Instant::now() < deadline => {
-                    std::thread::sleep(Duration::from_millis(5));
-                }
-                Err(error) => return Err(convert(&error)),
-            }
-        };
-        let tree = database.open_tree("entries").map_err(|e| convert(&e))?;
-        let log = File::open(dir.join("db")).map_err(|e| Error::from_io(&e))?;
+        let database = Database::open(dir, cache_bytes)?;
+        let sync_count = SyncCount::open(&database, dir)?;
+        let tree = database.run(|handle| handle.open_tree("entries"))?;
         let sled = Sled {
-            entries: Arc::new(Preimages::new(Tree(tree))),
-            sync_count: SyncCount::open(&database, dir)?,
-            database,
+            entries: Arc::new(Preimages::new(Tree { tree, database })),
+            sync_count,
             dir: dir.to_owned(),
-            log,
             synced_blobs: Mutex::default(),
             sync_failure: Mutex::default(),
         };
@@ -90,6 +76,10 @@ impl Sled {
         sled.sync()?;
         sync_files(dir).map_err(|e| Error::from_io(&e))?;
         Ok(sled)
+    }
+
+    fn database(&self) -> &Database {
+        &self.entries.live.database
     }
 
     /// Fails if sled dropped synced writes when it opened the database.
@@ -114,7 +104,7 @@ impl Sled {
         let any = new.peek().is_some();
         for name in new {
             match File::open(dir.join(name)) {
-                Ok(blob) => blob.sync_data()?,
+                Ok(blob) => blob.sync_data().inspect_err(|_| evict(&blob))?,
                 // sled deletes a blob when its value is removed.
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
                 Err(error) => return Err(error),
@@ -136,18 +126,11 @@ fn sync_files(dir: &Path) -> std::io::Result<()> {
     sync_dir(dir)
 }
 
-fn is_locked(error: &sled::Error) -> bool {
-    matches!(error, sled::Error::Io(io) if io.to_string().contains("could not acquire lock"))
-}
-
-fn convert(error: &sled::Error) -> Error {
-    match error {
-        sled::Error::Io(io) => Error::from_io(io),
-        sled::Error::Corruption { .. } | sled::Error::ReportableBug(_) => {
-            Error::Corrupt(format!("sled: {error}"))
-        }
-        _ => Error::Broken(format!("sled: {error}")),
-    }
+/// Drops `file` from the page cache after a failed sync. The cache still has the lost writes, and
+/// would serve them to the next open.
+fn evict(file: &File) {
+    let bytes = file.metadata().map_or(0, |metadata| metadata.len());
+    crate::disk::page_cache::evict(file, 0..bytes);
 }
 
 fn bytes_of(value: sled::IVec) -> Bytes {
@@ -158,14 +141,40 @@ fn bytes_of(value: sled::IVec) -> Bytes {
     }
 }
 
+/// Iterates over a range of the tree. A batch may run between two entries.
+struct Range<'a> {
+    database: &'a Database,
+    entries: sled::Iter,
+}
+
+impl Iterator for Range<'_> {
+    type Item = Result<(sled::IVec, sled::IVec), Error>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let entry = self.database.run(|_| self.entries.next().transpose());
+        entry.transpose()
+    }
+}
+
+impl DoubleEndedIterator for Range<'_> {
+    fn next_back(&mut self) -> Option<Self::Item> {
+        let entry = self.database.run(|_| self.entries.next_back().transpose());
+        entry.transpose()
+    }
+}
+
 impl Tree {
     fn range(
         &self,
         start: &[u8],
         end: &[u8],
-    ) -> impl DoubleEndedIterator<Item = Result<(Bytes, Bytes), Error>> + use<> {
-        self.0.range(start..end).map(|entry| {
-            let (key, value) = entry.map_err(|e| convert(&e))?;
+    ) -> impl DoubleEndedIterator<Item = Result<(Bytes, Bytes), Error>> + use<'_> {
+        let range = Range {
+            database: &self.database,
+            entries: self.tree.range(start..end),
+        };
+        range.map(|entry| {
+            let (key, value) = entry?;
             Ok((Bytes::copy_from_slice(&key), bytes_of(value)))
         })
     }
@@ -173,7 +182,7 @@ impl Tree {
 
 impl Live for Tree {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        let value = self.0.get(key).map_err(|e| convert(&e))?;
+        let value = self.database.run(|_| self.tree.get(key))?;
         Ok(value.map(bytes_of))
     }
 
@@ -185,7 +194,7 @@ impl Live for Tree {
                 Op::Delete(key) => changes.remove(&key[..]),
             }
         }
-        self.0.apply_batch(changes).map_err(|e| convert(&e))
+        self.database.apply(&self.tree, changes, batch.ops.len())
     }
 
     fn page(&self, start: &[u8], end: &[u8], entries: usize, bytes: usize) -> Result<Page, Error> {
@@ -201,8 +210,7 @@ impl Backend for Sled {
     forward!([entries] apply, scan);
 
     fn push(&self) -> Result<(), Error> {
-        self.database.flush().map_err(|e| convert(&e))?;
-        Ok(())
+        self.database().flush()
     }
 
     fn sync(&self) -> Result<(), Error> {
@@ -210,17 +218,20 @@ impl Backend for Sled {
         if let Some(error) = &*failure {
             return Err(error.clone());
         }
-        let synced = self.sync_count.record(&self.database, || {
+        let database = self.database();
+        let log_file = database.log_file();
+        let synced = self.sync_count.record(database, || {
             self.push()?;
-            let synced = self.sync_blobs().and_then(|()| self.log.sync_data());
+            let synced = self.sync_blobs().and_then(|()| log_file.sync_data());
             synced.map_err(|error| {
                 Error::Broken(format!("failed to sync {}: {error}", self.dir.display()))
             })
         });
         if let Err(error) = &synced {
-            // The page cache still has the lost writes, and would serve them to the next open.
-            let bytes = self.log.metadata().map_or(0, |metadata| metadata.len());
-            crate::disk::page_cache::evict(&self.log, 0..bytes);
+            if let Error::Broken(_) = error {
+                database.fail(error);
+            }
+            evict(log_file);
             *failure = Some(error.clone());
         }
         synced
@@ -241,7 +252,7 @@ impl Backend for Sled {
 
     fn stats(&self) -> Stats {
         Stats {
-            bytes: self.database.size_on_disk().unwrap_or(0),
+            bytes: self.database().size_bytes(),
             ..Stats::default()
         }
     }

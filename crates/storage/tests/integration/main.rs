@@ -4,6 +4,7 @@ mod contract;
 mod corruption;
 mod custom;
 mod damage;
+mod full_disk;
 mod kill;
 mod layouts;
 mod open_errors;

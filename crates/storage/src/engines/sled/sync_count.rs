@@ -11,7 +11,7 @@ use std::path::Path;
 use bytes::Buf;
 use parking_lot::Mutex;
 
-use super::convert;
+use super::database::Database;
 use crate::error::{Error, at};
 
 const FILE: &str = "synced";
@@ -27,13 +27,13 @@ pub(super) struct SyncCount {
 }
 
 impl SyncCount {
-    pub(super) fn open(database: &sled::Db, dir: &Path) -> Result<SyncCount, Error> {
+    pub(super) fn open(database: &Database, dir: &Path) -> Result<SyncCount, Error> {
         let (path, mut options) = (dir.join(FILE), OpenOptions::new());
         let file = options.read(true).write(true).create(true).truncate(false);
         let file = file
             .open(&path)
             .map_err(|it| Error::from_io(&at(&path)(it)))?;
-        let stored = database.get(KEY).map_err(|error| convert(&error))?;
+        let stored = database.run(|handle| handle.get(KEY))?;
         let stored = stored.and_then(|it| (&it[..]).try_get_u64_le().ok());
         let (count, mut record) = (stored.unwrap_or(0), [0; 4 + 8]);
         let is_read = file.read_exact_at(&mut record, 0).is_ok();
@@ -55,7 +55,7 @@ impl SyncCount {
     /// Runs and counts a `sync` of `database`.
     pub(super) fn record(
         &self,
-        database: &sled::Db,
+        database: &Database,
         sync: impl FnOnce() -> Result<(), Error>,
     ) -> Result<(), Error> {
         let Some(mut count) = self.count.as_ref().map(Mutex::lock) else {
@@ -63,7 +63,7 @@ impl SyncCount {
         };
         *count += 1;
         let bytes = count.to_le_bytes();
-        database.insert(KEY, &bytes).map_err(|it| convert(&it))?;
+        database.run(|handle| handle.insert(KEY, &bytes))?;
         sync()?;
         let record = [&crc32c::crc32c(&bytes).to_le_bytes()[..], &bytes].concat();
         // After a failure, the file still has a lower bound or a wrong checksum.
