@@ -7,8 +7,12 @@
 //!
 //! - `database`: opens sled, and keeps its files consistent when a write fails.
 //! - `halt`: stops sled after such a failure.
+//! - `blob_gc`: deletes the blob files that sled no longer needs.
+//! - `blob_references`: tracks those that it does need.
 //! - `sync_count`: detects synced writes that sled has dropped.
 
+mod blob_gc;
+mod blob_references;
 mod database;
 mod halt;
 mod sync_count;
@@ -30,6 +34,7 @@ use crate::engines::preimage::{Live, Preimages};
 use crate::error::Error;
 use crate::memory_limits::CACHE_BYTES;
 
+use blob_gc::BlobGc;
 use database::Database;
 use sync_count::SyncCount;
 
@@ -41,6 +46,7 @@ pub struct Sled {
     entries: Arc<Preimages<Tree>>,
     dir: PathBuf,
     synced_blobs: Mutex<BTreeSet<OsString>>,
+    blob_gc: BlobGc,
     sync_count: SyncCount,
     /// The error of the first failed sync. That may leave a hole in the log, at which recovery
     /// stops, so no later sync may report success.
@@ -63,10 +69,12 @@ impl Sled {
     /// Like [`Sled::open`], with a page cache of `cache_bytes`.
     pub(crate) fn with_cache(dir: &Path, cache_bytes: u64) -> Result<Sled, Error> {
         let database = Database::open(dir, cache_bytes)?;
+        let blob_gc = BlobGc::new(&database, dir)?;
         let sync_count = SyncCount::open(&database, dir)?;
         let tree = database.run(|handle| handle.open_tree("entries"))?;
         let sled = Sled {
             entries: Arc::new(Preimages::new(Tree { tree, database })),
+            blob_gc,
             sync_count,
             dir: dir.to_owned(),
             synced_blobs: Mutex::default(),
@@ -91,6 +99,38 @@ impl Sled {
             ))),
             false => Ok(()),
         }
+    }
+
+    fn collect_blobs(&self) -> Result<(), Error> {
+        // The blobs of dropped writes are unreferenced, but belong to the evidence of the damage.
+        if self.sync_count.is_behind() {
+            return Ok(());
+        }
+        (self.blob_gc).collect_if_due(self.database(), || self.sync_writes())
+    }
+
+    fn sync_writes(&self) -> Result<(), Error> {
+        let mut failure = self.sync_failure.lock();
+        if let Some(error) = &*failure {
+            return Err(error.clone());
+        }
+        let database = self.database();
+        let log_file = database.log_file();
+        let synced = self.sync_count.record(database, || {
+            database.flush()?;
+            let synced = self.sync_blobs().and_then(|()| log_file.sync_data());
+            synced.map_err(|error| {
+                Error::Broken(format!("failed to sync {}: {error}", self.dir.display()))
+            })
+        });
+        if let Err(error) = &synced {
+            if let Error::Broken(_) = error {
+                database.fail(error);
+            }
+            evict(log_file);
+            *failure = Some(error.clone());
+        }
+        synced
     }
 
     fn sync_blobs(&self) -> std::io::Result<()> {
@@ -207,34 +247,26 @@ impl Live for Tree {
 
 impl Backend for Sled {
     forward!([entries.live] get, page);
-    forward!([entries] apply, scan);
+    forward!([entries] scan);
+
+    fn apply(&self, batch: &Batch) -> Result<(), Error> {
+        self.blob_gc.record_write(batch.bytes());
+        self.entries.apply(batch)
+    }
 
     fn push(&self) -> Result<(), Error> {
-        self.database().flush()
+        self.database().flush()?;
+        self.collect_blobs()
     }
 
     fn sync(&self) -> Result<(), Error> {
-        let mut failure = self.sync_failure.lock();
-        if let Some(error) = &*failure {
-            return Err(error.clone());
-        }
-        let database = self.database();
-        let log_file = database.log_file();
-        let synced = self.sync_count.record(database, || {
-            self.push()?;
-            let synced = self.sync_blobs().and_then(|()| log_file.sync_data());
-            synced.map_err(|error| {
-                Error::Broken(format!("failed to sync {}: {error}", self.dir.display()))
-            })
-        });
-        if let Err(error) = &synced {
-            if let Error::Broken(_) = error {
-                database.fail(error);
-            }
-            evict(log_file);
-            *failure = Some(error.clone());
-        }
-        synced
+        self.sync_writes()?;
+        self.collect_blobs()
+    }
+
+    /// Frees the blobs of the last writes before the store became idle.
+    fn tidy(&self, _: u64, _: &dyn Fn() -> Result<(), Error>) -> Result<(), Error> {
+        self.collect_blobs()
     }
 
     fn page_back(
@@ -252,7 +284,7 @@ impl Backend for Sled {
 
     fn stats(&self) -> Stats {
         Stats {
-            bytes: self.database().size_bytes(),
+            bytes: self.database().handle().size_on_disk().unwrap_or(0),
             ..Stats::default()
         }
     }
@@ -261,7 +293,7 @@ impl Backend for Sled {
 impl Drop for Sled {
     fn drop(&mut self) {
         // A clean shutdown must not lose writes that were applied but not pushed.
-        if let Err(error) = self.sync() {
+        if let Err(error) = self.sync_writes() {
             tracing::error!(
                 target: "rkv_storage::sled",
                 %error, "failed to sync on close; the last writes may not be on disk"

@@ -9,4 +9,5 @@ mod kill;
 mod layouts;
 mod open_errors;
 mod power_cut;
+mod sled_space;
 mod writer;

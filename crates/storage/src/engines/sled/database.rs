@@ -60,6 +60,11 @@ impl Database {
         })
     }
 
+    /// Returns sled's handle, for calls that neither write nor wait for the log.
+    pub(super) fn handle(&self) -> &sled::Db {
+        &self.handle
+    }
+
     pub(super) fn log_file(&self) -> &File {
         &self.log_file
     }
@@ -126,11 +131,6 @@ impl Database {
         // A concurrent call may have failed only because the database was halted.
         self.watchdog.check().err().unwrap_or(error)
     }
-
-    /// Returns the size of the data file and the blob files in bytes, or 0 if it is unknown.
-    pub(super) fn size_bytes(&self) -> u64 {
-        self.handle.size_on_disk().unwrap_or(0)
-    }
 }
 
 impl Drop for Database {
@@ -182,7 +182,8 @@ fn is_locked(error: &sled::Error) -> bool {
     matches!(error, sled::Error::Io(io) if io.to_string().contains("could not acquire lock"))
 }
 
-fn convert(error: &sled::Error) -> Error {
+/// Classifies an error of sled.
+pub(super) fn convert(error: &sled::Error) -> Error {
     match error {
         sled::Error::Io(io) => Error::from_io(io),
         sled::Error::Corruption { .. } | sled::Error::ReportableBug(_) => {
