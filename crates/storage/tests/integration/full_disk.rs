@@ -168,10 +168,33 @@ fn sled_accepts_writes_again_after_failed_blob_write() {
         let mut blob = Batch::default();
         blob.put(vec![3].into(), vec![0; 600_000].into());
         // Writes to the log continue, as they do within its allocated blocks.
-        disk.fill(1, 1);
+        disk.fill_dir("sled/blobs", 1, UNTIL_FREED);
         assert_is_disk_failure(&backend.apply(&blob).unwrap_err());
         disk.free();
         eventually(|| backend.apply(&blob).and_then(|()| backend.sync()).is_ok());
         assert_has_batches(&*backend, 1);
+    });
+}
+
+/// sled applies a batch in random order, so it has most likely written several log segments when it
+/// reaches the blob.
+#[test]
+fn failed_blob_write_leaves_no_part_of_its_batch() {
+    with_disk(|disk| {
+        let mut batch = Batch::default();
+        for index in 0..400_u16 {
+            let key = [&[1][..], &index.to_be_bytes()].concat();
+            batch.put(key.into(), vec![0; 5_000].into());
+        }
+        batch.put(vec![2].into(), vec![0; 600_000].into());
+        for _ in 0..3 {
+            let backend = open_intact(&disk.root).unwrap();
+            disk.fill_dir("sled/blobs", 1, UNTIL_FREED);
+            assert_is_disk_failure(&backend.apply(&batch).unwrap_err());
+            drop(backend);
+            disk.free();
+            let backend = open_intact(&disk.root).unwrap();
+            assert!(backend.is_empty(&[1], &[3]).unwrap());
+        }
     });
 }

@@ -20,7 +20,12 @@ pub(super) struct Disk {
 impl Disk {
     /// Makes `count` writes and syncs fail, starting with number `first` from now, counted from 1.
     pub(super) fn fill(&self, first: u64, count: u64) {
-        fs::write(self.control_file(), format!("{first} {count}")).unwrap();
+        self.fill_dir("", first, count);
+    }
+
+    /// Like [`Disk::fill`], for the files in the subdirectory `dir` only.
+    pub(super) fn fill_dir(&self, dir: &str, first: u64, count: u64) {
+        fs::write(self.control_file(), format!("{first} {count} /{dir}")).unwrap();
     }
 
     /// Ends the failures. Returns whether there were any.

@@ -1,8 +1,9 @@
 /* An LD_PRELOAD library that simulates a full disk for the regular files under $FULL_DISK/.
  *
- * Writing "FIRST COUNT" to the file $FULL_DISK.control makes COUNT writes and syncs fail with
- * ENOSPC, starting with number FIRST from then on. If the first of them is a write, half of its
- * bytes reach the file. The control file receives the number of failures since the last command. */
+ * Writing "FIRST COUNT /PREFIX" to the file $FULL_DISK.control makes COUNT writes and syncs under
+ * $FULL_DISK/PREFIX fail with ENOSPC, starting with number FIRST from then on. If the first of them
+ * is a write, half of its bytes reach the file. The control file receives the number of failures
+ * since the last command. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <errno.h>
@@ -20,6 +21,7 @@ enum outcome { SUCCEEDS, IS_TORN, FAILS };
 
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 static long first, count, calls, failures;
+static char prefix[64] = "/";
 
 /* Returns whether `fd` is a regular file whose path starts with $FULL_DISK and then `suffix`. */
 static int has_path(int fd, const char *suffix) {
@@ -34,9 +36,9 @@ static int has_path(int fd, const char *suffix) {
 
 static enum outcome next_outcome(int fd) {
   enum outcome outcome = SUCCEEDS;
-  if (!has_path(fd, "/")) return outcome;
   pthread_mutex_lock(&lock);
-  if (++calls >= first && failures < count) outcome = failures++ ? FAILS : IS_TORN;
+  if (has_path(fd, prefix) && ++calls >= first && failures < count)
+    outcome = failures++ ? FAILS : IS_TORN;
   pthread_mutex_unlock(&lock);
   return outcome;
 }
@@ -51,7 +53,7 @@ static ssize_t control(int fd, const char *bytes, size_t length) {
   snprintf(command, sizeof command, "%.*s", (int)length, bytes);
   pthread_mutex_lock(&lock);
   long reported = failures;
-  if (sscanf(command, "%ld %ld", &first, &count) != 2) abort();
+  if (sscanf(command, "%ld %ld %63s", &first, &count, prefix) != 3) abort();
   calls = failures = 0;
   pthread_mutex_unlock(&lock);
   dprintf(fd, "%ld", reported);
