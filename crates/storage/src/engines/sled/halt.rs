@@ -11,6 +11,7 @@
 //! configuration share it. This module therefore opens a temporary database whose log is a FIFO, to
 //! which positioned writes always fail.
 
+use std::fs;
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,8 +30,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// The smallest cache that sled accepts.
 const MIN_CACHE_BYTES: u64 = 256;
 
-/// Records the first failure of a database, and halts the database. Dropping it blocks until a
-/// failed database is halted.
+/// Records the first failure of a database, and halts the database. If that has not succeeded when
+/// the watchdog is dropped, its thread keeps trying, and closes the database afterwards.
 pub(super) struct Watchdog {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
@@ -74,7 +75,7 @@ impl Watchdog {
         {
             tracing::warn!(
                 target: "rkv_storage::sled",
-                %error, "failed to halt sled, which needs a writable temporary directory; retrying"
+                %error, "failed to halt sled, so it cannot be reopened yet; retrying"
             );
         }
     }
@@ -89,7 +90,8 @@ impl Watchdog {
 impl Drop for Watchdog {
     fn drop(&mut self) {
         self.shared.is_closing.store(true, Ordering::Release);
-        if let Some(thread) = self.thread.take() {
+        let is_halt_pending = self.check().is_err() && !self.is_halted();
+        if let Some(thread) = self.thread.take().filter(|_| !is_halt_pending) {
             thread.thread().unpark();
             let _ = thread.join();
         }
@@ -131,11 +133,22 @@ impl Shared {
     /// Halts the database by means of a temporary one in `parent`.
     fn halt_from(&self, parent: &Path) -> sled::Result<()> {
         let dir = tempfile::TempDir::with_prefix_in("rkv-sled-halt", parent)?;
+        let halted = self.halt_in(dir.path());
+        // `TempDir` needs file descriptors to clean up, and the process may have none left.
+        let _ = fs::remove_file(dir.path().join("db"));
+        let _ = fs::remove_file(dir.path().join("conf"));
+        let _ = fs::remove_dir(dir.path().join("blobs"));
+        let _ = fs::remove_dir(dir.path());
+        halted
+    }
+
+    /// Opens the temporary database in the empty directory `dir`, and makes it fail.
+    fn halt_in(&self, dir: &Path) -> sled::Result<()> {
         let owner_only = Mode::S_IRUSR | Mode::S_IWUSR;
-        nix::unistd::mkfifo(&dir.path().join("db"), owner_only).map_err(io::Error::from)?;
+        nix::unistd::mkfifo(&dir.join("db"), owner_only).map_err(io::Error::from)?;
         // `path` panics on a shared configuration, which `cache_capacity` replaces with a copy.
         let config = sled::Config::clone(&self.database.context).cache_capacity(MIN_CACHE_BYTES);
-        let unwritable = config.path(dir.path()).open()?;
+        let unwritable = config.path(dir).open()?;
         // `Db::flush` takes a process-wide lock, which the waiting threads may block.
         let _ = unwritable.context.pagecache.log.make_stable(0);
         if !self.has_global_error() {
