@@ -356,7 +356,7 @@ impl Default for Request {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct DefaultKeyspace {
-    /// The number of replicas that a request is sent to. Default: `ring.replicas`.
+    /// The property `n` of a new keyspace. Default: `ring.replicas`.
     pub n: Option<u8>,
     /// The read quorum. Default: a majority of n, so that read and write quorums overlap.
     pub r: Option<u8>,

@@ -9,7 +9,7 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use rkv_quorum::policy::{Defaults, PutOptions, PutPolicy, majority};
 use rkv_ring::keyspace::{DEFAULT_NAME, DROPPED, Properties, Quorum, Rule};
-use rkv_ring::{DEFAULT_KEYSPACE, Keyspaces, Slot};
+use rkv_ring::{DEFAULT_KEYSPACE, Keyspaces, Ring, Slot};
 use rkv_storage::{Space, StoreKey};
 use rkv_vnode::{Fault, View};
 
@@ -183,16 +183,21 @@ impl KeyspaceTable {
     }
 }
 
-/// The keyspace `default` under each ID that it has had. Callers may still borrow the earlier ones.
+/// The keyspace `default` with each ID and n that it has had. Callers may still borrow the earlier
+/// ones.
 struct DefaultKeyspace {
     keyspace: Keyspace,
     successor: OnceLock<Box<DefaultKeyspace>>,
 }
 
 impl DefaultKeyspace {
-    fn new(keyspace: Keyspace, id: u32) -> DefaultKeyspace {
+    fn new(keyspace: Keyspace, id: u32, defaults: Defaults) -> DefaultKeyspace {
         DefaultKeyspace {
-            keyspace: Keyspace { id, ..keyspace },
+            keyspace: Keyspace {
+                id,
+                defaults,
+                ..keyspace
+            },
             successor: OnceLock::new(),
         }
     }
@@ -201,10 +206,10 @@ impl DefaultKeyspace {
         self.successor.get().map_or(self, |next| next.current())
     }
 
-    fn renumber(&self, id: u32) {
+    fn update(&self, id: u32, defaults: Defaults) {
         let current = self.current();
-        if current.keyspace.id != id {
-            let next = || Box::new(DefaultKeyspace::new(current.keyspace.clone(), id));
+        if current.keyspace.id != id || current.keyspace.defaults != defaults {
+            let next = || Box::new(DefaultKeyspace::new(current.keyspace.clone(), id, defaults));
             current.successor.get_or_init(next);
         }
     }
@@ -214,19 +219,23 @@ impl DefaultKeyspace {
 pub struct KeyspaceCatalog {
     /// The keyspace `default` according to this node's `default.*` settings.
     default: DefaultKeyspace,
+    /// Those settings, including a `default.n` that the ring ignores.
+    configured: Defaults,
     table: ArcSwap<KeyspaceTable>,
 }
 
 impl KeyspaceCatalog {
     /// Creates a catalog with the keyspaces of the node's first ring.
-    pub(crate) fn new(
-        default: Keyspace,
-        keyspaces: &Keyspaces,
-        fault: Fault,
-    ) -> Arc<KeyspaceCatalog> {
-        let table = ArcSwap::from_pointee(build_table(keyspaces, &default.defaults, fault));
-        let default = DefaultKeyspace::new(default, keyspaces.default_number());
-        Arc::new(KeyspaceCatalog { default, table })
+    pub(crate) fn new(default: Keyspace, ring: &Ring, fault: Fault) -> Arc<KeyspaceCatalog> {
+        let configured = default.defaults;
+        let defaults = defaults_in(ring, configured);
+        let table = ArcSwap::from_pointee(build_table(&ring.keyspaces, &defaults, fault));
+        let default = DefaultKeyspace::new(default, ring.keyspaces.default_number(), defaults);
+        Arc::new(KeyspaceCatalog {
+            default,
+            configured,
+            table,
+        })
     }
 
     /// Returns the keyspace `default` as configured on this node, ignoring its properties in the
@@ -252,21 +261,31 @@ impl KeyspaceCatalog {
         Arc::ptr_eq(&self.table.load(), table)
     }
 
-    /// Replaces the table if `keyspaces` differs from it. Calls `prepare` with the old and the new
+    /// Replaces the table if `ring` defines another. Calls `prepare` with the old and the new
     /// table before requests can use the new one.
     pub(crate) fn update(
         &self,
-        keyspaces: &Keyspaces,
+        ring: &Ring,
         fault: Fault,
         prepare: impl FnOnce(&KeyspaceTable, &KeyspaceTable),
     ) {
         let current = self.table();
-        if current.definitions != *keyspaces {
-            let table = build_table(keyspaces, &current.defaults, fault);
+        let defaults = defaults_in(ring, self.configured);
+        if current.definitions != ring.keyspaces || current.defaults != defaults {
+            let table = build_table(&ring.keyspaces, &defaults, fault);
             prepare(&current, &table);
-            self.default.renumber(keyspaces.default_number());
+            self.default
+                .update(ring.keyspaces.default_number(), defaults);
             self.table.store(Arc::new(table));
         }
+    }
+}
+
+/// Returns the `configured` defaults that are in effect under `ring`.
+fn defaults_in(ring: &Ring, configured: Defaults) -> Defaults {
+    Defaults {
+        n: ring.fallback_n(configured.n),
+        ..configured
     }
 }
 
@@ -326,10 +345,8 @@ mod tests {
     fn catalog_publishes_a_changed_table_after_preparing_for_it() {
         let catalog = Foundation::new(&ring()).catalog();
         let first = catalog.table();
-        catalog.update(&ring().keyspaces, Fault::default(), |_, _| {
-            panic!("unchanged")
-        });
-        let changed = ring_with("ttl_ms", "500").keyspaces;
+        catalog.update(&ring(), Fault::default(), |_, _| panic!("unchanged"));
+        let changed = ring_with("ttl_ms", "500");
         catalog.update(&changed, Fault::default(), |_, _| {
             assert!(catalog.is_current(&first))
         });
@@ -339,11 +356,25 @@ mod tests {
     }
 
     #[test]
+    fn configured_n_applies_only_until_the_ring_ignores_it() {
+        let default = Keyspace::default_with(Defaults {
+            n: Some(1),
+            ..Defaults::default()
+        });
+        let catalog = KeyspaceCatalog::new(default, &ring(), Fault::default());
+        for (ring, n) in [(ring().with_current_features(), None), (ring(), Some(1))] {
+            catalog.update(&ring, Fault::default(), |_, _| {});
+            assert_eq!(catalog.keyspace(None).unwrap().defaults.n, n);
+            assert_eq!(catalog.default_keyspace().defaults.n, n);
+        }
+    }
+
+    #[test]
     fn staged_keyspace_is_hidden_until_it_replaces_default() {
-        let (catalog, mut keyspaces) = (Foundation::new(&ring()).catalog(), ring().keyspaces);
+        let (catalog, mut ring) = (Foundation::new(&ring()).catalog(), ring());
         let mut apply = |change| {
-            keyspaces = keyspaces.after(&change, 3).unwrap();
-            catalog.update(&keyspaces, Fault::default(), |_, _| {});
+            ring.keyspaces = ring.keyspaces.after(&change, 3).unwrap();
+            catalog.update(&ring, Fault::default(), |_, _| {});
             let ids = Vec::from_iter(catalog.table().all().iter().map(|it| it.id));
             assert_eq!(catalog.default_keyspace().id, ids[0]);
             ids

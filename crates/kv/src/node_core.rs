@@ -99,7 +99,7 @@ impl NodeCore {
         let clock = ClockGuard::new(&node, hlc, drift);
 
         let ring = node.view().ring().clone();
-        let catalog = KeyspaceCatalog::new(default, &ring.keyspaces, node.host().fault());
+        let catalog = KeyspaceCatalog::new(default, &ring, node.host().fault());
         let (table, joint) = (catalog.table(), coordinator.joint_quorums());
         joint.follow(&table, &table, ring.replicas, node.now_ms());
 
@@ -496,10 +496,9 @@ impl RingIo for NodeCore {
         self.peers.await_newcomers(&ring);
         self.node.env().adopted(&ring);
         let (joint, fault) = (self.coordinator.joint_quorums(), self.host().fault());
-        self.catalog
-            .update(&ring.keyspaces, fault, |before, table| {
-                joint.follow(before, table, ring.replicas, self.now_ms());
-            });
+        self.catalog.update(&ring, fault, |before, table| {
+            joint.follow(before, table, ring.replicas, self.now_ms());
+        });
         self.host().adopt(ring);
         self.coordinator.rerouted(self.node.now_ms());
     }

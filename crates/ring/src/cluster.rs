@@ -484,8 +484,7 @@ impl Cluster {
         self.stall_factor = factor;
     }
 
-    /// Sets the n that this node uses for keyspaces without that property. As the claimant, it
-    /// records a low one in the ring, which then [keeps its order](Ring::keeps_order).
+    /// Sets this node's `default.n`. As the claimant, it records a low one as the property `n`.
     #[doc(hidden)]
     pub fn set_default_n(&mut self, n: Option<u8>) {
         self.default_n = n;

@@ -16,6 +16,7 @@ use crate::ring::{
     WITH_STAGING, WITH_STRICT_QUORUMS, WITH_TIMESTAMP_ORDER,
 };
 
+mod default_n;
 mod eviction;
 pub mod floors;
 pub mod group;

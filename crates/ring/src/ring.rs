@@ -72,6 +72,8 @@ pub const WITH_PACKED_PAGES: u16 = 16;
 /// The first version whose increments respect the cutoff of a counter that is being consolidated.
 #[doc(hidden)]
 pub const WITH_COUNTER_CUTOFFS: u16 = 16;
+/// The first version that honours [`Ring::ignores_default_n`]. Older ones only preserve it.
+pub(crate) const WITH_RECORDED_N: u16 = 16;
 /// The first version that supports [`Ring::timestamp_order`].
 pub const WITH_TIMESTAMP_ORDER: u16 = 15;
 /// The first version whose quorum keyspaces can have a change log.
@@ -318,8 +320,9 @@ pub struct Ring {
     /// never cleared. Writers consult [`Ring::writes_in_timestamp_order`].
     #[serde(default, skip_serializing_if = "is_false")]
     pub timestamp_order: bool,
-    /// The highest `default.n` below N that a claimant was configured with. Never cleared, because
-    /// other members may still use it. Set only together with [`Ring::timestamp_order`].
+    /// The highest `default.n` below N that a claimant was configured with, or N once the ring
+    /// [ignores that key](Ring::ignores_default_n). Never lowered. Set only together with
+    /// [`Ring::timestamp_order`].
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub low_default_n: Option<u8>,
@@ -392,6 +395,7 @@ impl Ring {
             placement: Placement::Zones,
             lasting_ttls: true,
             timestamp_order: true,
+            low_default_n: Some(self.replicas),
             ..self
         }
     }

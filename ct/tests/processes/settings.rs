@@ -1,7 +1,7 @@
 //! Configuration that changes on an existing cluster takes effect, is rejected, or is reported.
 
 use anyhow::{Context, Result, ensure};
-use rkv_ct::processes::{Node, Processes, eventually};
+use rkv_ct::processes::{Node, Processes, entries, eventually, expect_all, set_all};
 
 fn warnings(node: &Node) -> Vec<String> {
     let status = node.cli(&["status"]).unwrap_or_default();
@@ -90,6 +90,46 @@ fn settings_that_differ_between_members_are_reported() -> Result<()> {
     let remaining = warnings(&cluster.nodes[0]);
     ensure!(remaining.is_empty(), "{remaining:?}");
     Ok(())
+}
+
+/// Restarts each node in turn, and reads all keys through every node after each restart.
+fn roll_and_read(cluster: &mut Processes, settings: &[&str], keys: usize) -> Result<()> {
+    for index in 0..cluster.nodes.len() {
+        restart_with(&mut cluster.nodes[index], settings)?;
+        cluster.settle()?;
+        for node in &cluster.nodes {
+            expect_all(&mut node.redis()?, entries(0..keys))?;
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn removing_default_n_hides_no_key() -> Result<()> {
+    let mut cluster = Processes::start(0, "fjall", "batch")?;
+    for name in ["node1", "node2", "node3"] {
+        let mut node = cluster.unstarted(name)?;
+        node.sets.push("default.n=1".to_owned());
+        node.start()?;
+        cluster.nodes.push(node);
+    }
+    cluster.join()?;
+    // Routine anti-entropy would eventually copy the keys to the other owners.
+    cluster.nodes[0].cli(&["cluster", "handoff", "pause"])?;
+    set_all(&mut cluster.nodes[0].redis()?, entries(0..500))?;
+    roll_and_read(&mut cluster, &[], 500)
+}
+
+#[test]
+fn added_default_n_takes_effect_only_through_the_advised_command() -> Result<()> {
+    let mut cluster = Processes::cluster(3, "fjall")?;
+    restart_with(&mut cluster.nodes[1], &["default.n=1"])?;
+    cluster.settle()?;
+    set_all(&mut cluster.nodes[1].redis()?, entries(0..500))?;
+    expect_all(&mut cluster.nodes[0].redis()?, entries(0..500))?;
+    follow_advice(&cluster.nodes[0], "default.n is 1, but the cluster uses 3")?;
+    cluster.settle()?;
+    expect_all(&mut cluster.nodes[2].redis()?, entries(0..500))
 }
 
 #[test]

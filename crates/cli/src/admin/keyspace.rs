@@ -18,7 +18,7 @@ pub(crate) enum Command {
     List,
     /// Create a keyspace on all nodes
     #[command(after_help = "\
-Properties (all optional; unset ones use each node's `default.*` configuration):
+Properties (all optional; unset ones come from the `default.*` configuration):
   n                  Number of replicas
   r, w               Read and write quorums
   pr, pw             How many of those replies must come from primary replicas

@@ -101,7 +101,7 @@ impl Foundation {
     pub(crate) fn catalog(&self) -> Arc<crate::keyspace::KeyspaceCatalog> {
         let default = Keyspace::default_with(Defaults::default());
         let (view, fault) = (self.node.view(), self.node.host().fault());
-        crate::keyspace::KeyspaceCatalog::new(default, &view.ring().keyspaces, fault)
+        crate::keyspace::KeyspaceCatalog::new(default, view.ring(), fault)
     }
 }
 

@@ -337,13 +337,12 @@ fn quorum_fields(server: &Server) -> Fields {
     let hints: u64 = report.hints.iter().map(|hint| hint.keys).sum();
     let (drift_ms, may_coordinate) = node_core.clock().drift();
     let defaults = &node_core.catalog().default_keyspace().defaults;
+    let keyspace = node_core.catalog().keyspace(None).ok();
+    let n = keyspace.and_then(|keyspace| keyspace.defaults.n);
     let number =
         |requested: Option<u8>| requested.map_or_else(|| "majority".to_owned(), |k| k.to_string());
     vec![
-        field(
-            "quorum_n",
-            defaults.n.unwrap_or(node_core.view().ring().replicas),
-        ),
+        field("quorum_n", n.unwrap_or(node_core.view().ring().replicas)),
         field("quorum_r", number(defaults.r)),
         field("quorum_w", number(defaults.w)),
         field("quorum_timeout_ms", defaults.timeout_ms),

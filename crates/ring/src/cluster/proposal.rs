@@ -207,9 +207,9 @@ impl Cluster {
         self.apply_reports(&mut ring);
         self.remove_failed_exits(now, &mut ring);
         self.unstage_obsolete_rejoins(&mut ring, effects);
+        self.record_default_n(&mut ring);
         let mut granted = Vec::new();
         for pending in std::mem::take(&mut self.backlog.pending) {
-            ring.record_default_n(self.default_n);
             if let Operation::Join(request) = &pending.operation {
                 // Record the version again: it is dropped on adopting a ring that does not list the
                 // joiner.
@@ -220,6 +220,8 @@ impl Cluster {
                 Err(rejection) => self.send_result(pending.origin, Err(rejection), effects),
             }
         }
+        // Again, because a request may have upgraded the ring or made the cluster a standby.
+        self.record_default_n(&mut ring);
         self.list_addresses(&mut ring);
         moves::start(&mut ring);
         plan::settle(&mut ring);

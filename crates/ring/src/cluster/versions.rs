@@ -14,7 +14,8 @@ use crate::member::{Incarnation, NodeName, Status};
 use crate::plan::{self, AdminError};
 use crate::ring::{
     RING_VERSION, Ring, WITH_BRANCHES, WITH_CHANGE_LOG, WITH_FORMAT_2, WITH_LASTING_TTLS,
-    WITH_QUORUM_LOG, WITH_RESIZE, WITH_SERVICE_CONTROL, WITH_TIMESTAMP_ORDER, WITH_ZONE_PLACEMENT,
+    WITH_QUORUM_LOG, WITH_RECORDED_N, WITH_RESIZE, WITH_SERVICE_CONTROL, WITH_TIMESTAMP_ORDER,
+    WITH_ZONE_PLACEMENT,
 };
 use crate::slot::PartitionCount;
 
@@ -70,6 +71,12 @@ impl Cluster {
         matches!(rejection, AdminError::TooOld { .. }).then_some(rejection)
     }
 
+    /// Records this node's `default.n` in `ring`, as far as the versions of the members allow.
+    pub(super) fn record_default_n(&self, ring: &mut Ring) {
+        let can_all_ignore = self.cannot_read(ring, WITH_RECORDED_N).is_none();
+        ring.record_default_n(self.default_n, can_all_ignore);
+    }
+
     /// Returns `ring` with `change` applied to its keyspaces.
     pub(super) fn change_keyspaces(
         &self,
@@ -80,12 +87,8 @@ impl Cluster {
         let mut proposed = ring.clone();
         proposed.keyspaces = ring.keyspaces.after(change, ring.replicas)?;
         proposed.keyspaces.check_limit(&ring.keyspaces)?;
-        // A single node holds every position, so all of its quorums intersect.
-        if !ring.has_sole_member() {
-            proposed
-                .keyspaces
-                .begin_replica_changes(&ring.keyspaces, ring.epoch)?;
-        }
+        proposed.apply_default_n(change, self.default_n);
+        begin_replica_changes(ring, &mut proposed)?;
         proposed.change_log.enabled |= proposed.keyspaces.retains_changes();
         proposed.update_quorum_logs()?;
         self.check_support(ring, proposed)
@@ -106,6 +109,7 @@ impl Cluster {
         } else if let ChangeLogChange::Quorum(change) = change {
             proposed.change_quorum_log(change)?;
         }
+        begin_replica_changes(ring, &mut proposed)?;
         proposed.update_quorum_logs()?;
         self.check_support(ring, proposed)
     }
@@ -227,6 +231,15 @@ impl Cluster {
         let claimant = || self.known_to_read(ring, &ring.claimant);
         ring.version() >= version || claimant().is_some_and(|reads| reads >= version)
     }
+}
+
+/// Starts a change of n in each keyspace to which `proposed` gives another n than `ring`.
+fn begin_replica_changes(ring: &Ring, proposed: &mut Ring) -> Result<(), AdminError> {
+    // A single node holds every position, so all of its quorums intersect.
+    if ring.has_sole_member() {
+        return Ok(());
+    }
+    (proposed.keyspaces).begin_replica_changes(&ring.keyspaces, ring.epoch)
 }
 
 /// Returns an error if the joiner cannot read `ring`.

@@ -14,13 +14,6 @@ impl Ring {
         counts.filter(|n| *n < self.replicas).max()
     }
 
-    /// Records the `default.n` of a member's configuration, if it is below N and all members can
-    /// read that record.
-    pub(crate) fn record_default_n(&mut self, n: Option<u8>) {
-        let low_n = n.filter(|n| *n < self.replicas && self.timestamp_order);
-        self.low_default_n = self.low_default_n.max(low_n);
-    }
-
     /// Returns whether owners change positions only by handoffs, because a keyspace uses fewer than
     /// N positions.
     #[doc(hidden)]

@@ -9,7 +9,7 @@ use super::eviction::Eviction;
 use super::policy::MAX_RETENTION_S;
 use crate::error::{AdminError, bad_property};
 
-/// The value that resets a property, so that each node's `default.*` setting applies.
+/// The value that resets a property, so that the configuration's `default.*` applies.
 const UNSET: &str = "default";
 /// Maximum default TTL: one hundred years.
 const MAX_TTL_MS: u64 = 3_155_760_000_000;
@@ -109,7 +109,8 @@ impl Settings {
     }
 }
 
-/// A keyspace's request defaults and features. For `None`, each node uses its `default.*` setting.
+/// A keyspace's request defaults and features. An unset r or w comes from each node's `default.*`
+/// setting, and an unset n from [`Ring::fallback_n`](crate::Ring::fallback_n).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Properties {

@@ -5,6 +5,7 @@ mod change_log;
 mod claim;
 mod claimant_liveness;
 mod cluster;
+mod default_n;
 mod duplicate_names;
 mod forks;
 mod handoff_attempts;

@@ -18,9 +18,10 @@ use rkv_types::KeyPrefix;
 pub(super) struct SoleCopies(BTreeMap<String, Vec<(Bytes, Bytes)>>);
 
 impl SoleCopies {
-    /// Returns the sole copies of `me`. `default_n` applies to keyspaces that do not set `n`. `None`
-    /// if any data may be one, because some partition has no other owner at all.
+    /// Returns the sole copies of `me`. `default_n` is the node's `default.n`. `None` if any data
+    /// may be one, because some partition has no other owner at all.
     pub(super) fn of(ring: &Ring, me: &NodeName, default_n: Option<u8>) -> Option<SoleCopies> {
+        let default_n = ring.fallback_n(default_n);
         let mut first_peers = Vec::new();
         for partition in ring.partitions.partitions() {
             let position = ring.row(partition).iter().position(|owner| owner != me)?;

@@ -496,7 +496,10 @@ fn bootstrap(
     let (name, replicas) = (&settings.cluster, settings.replicas);
     let first = Stored::found(member, id, name, partitions, replicas);
     let stored = match settings.format_2 {
-        true => Stored::fresh(Ring::clone(&first.ring).with_current_features()),
+        true => {
+            let ring = Ring::clone(&first.ring).with_current_features();
+            Stored::fresh(ring.with_default_n(settings.defaults.n))
+        }
         false => first,
     };
     ring_file

@@ -18,7 +18,10 @@ const UNSET: &str = "unset";
 
 /// The keys that should be equal on all members, each with the consequence of a difference.
 const SHARED_KEYS: [(&str, &str); 11] = [
-    ("default.n", "reads may miss writes"),
+    (
+        "default.n",
+        "the n of a keyspace can depend on which node is the claimant",
+    ),
     ("default.r", "reads may miss writes"),
     ("default.w", "reads may miss writes"),
     (
@@ -127,19 +130,22 @@ pub fn ignored_values(ring: &Ring, node: &NodeName, values: &Values) -> Vec<Stri
     warnings
 }
 
-/// Returns the properties of the keyspace `default` that override the keys `default.*`.
+/// Returns the values of the keyspace `default` that override the keys `default.*`.
 fn stored_quorums(ring: &Ring) -> impl Iterator<Item = (&'static str, u8)> {
     let keyspace = ring.keyspaces.named(DEFAULT_NAME);
     let stored = keyspace.map(|(_, it)| it.properties).unwrap_or_default();
-    let all = [("n", stored.n), ("r", stored.r), ("w", stored.w)];
+    let n = (stored.n).or(ring.ignores_default_n().then_some(ring.replicas));
+    let all = [("n", n), ("r", stored.r), ("w", stored.w)];
     all.into_iter()
         .filter_map(|(name, value)| Some((name, value?)))
 }
 
 /// Returns a warning for each key that should be equal on all `members` and is not.
 pub fn disagreements(ring: &Ring, members: &[(&NodeName, &Values)]) -> Vec<String> {
+    // `default.n` is never overridden for all purposes: it applies to new keyspaces.
     let is_overridden = |key: &str| {
-        stored_quorums(ring).any(|(name, _)| key.strip_prefix("default.") == Some(name))
+        stored_quorums(ring)
+            .any(|(name, _)| name != "n" && key.strip_prefix("default.") == Some(name))
     };
     let keys = SHARED_KEYS.iter().filter(|(key, _)| !is_overridden(key));
     keys.filter_map(|(key, consequence)| {

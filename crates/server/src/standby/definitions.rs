@@ -216,7 +216,11 @@ impl Plan {
 
 fn update(local: &Keyspace, settings: &Settings) -> Option<KeyspaceChange> {
     if local.rule.is_eventual() {
-        let (name, settings) = (local.name.clone(), adopted_settings(local, settings));
+        let (name, mut settings) = (local.name.clone(), adopted_settings(local, settings));
+        // The ring rejects another n at this stage, together with the rest of the request.
+        if local.replica_change.is_some() && !local.is_copying() {
+            settings.0.remove("n");
+        }
         return Some(KeyspaceChange::Set { name, settings });
     }
     let current = local.policy.set();

@@ -27,8 +27,9 @@ struct Marking {
 }
 
 /// Returns whether other nodes have a replica of everything that `ring` places on `me`, so that
-/// `me` may discard corrupt data. `default_n` applies to keyspaces that do not set `n`.
+/// `me` may discard corrupt data. `default_n` is the node's `default.n`.
 pub fn is_replicated(ring: &Ring, me: &NodeName, default_n: Option<u8>) -> bool {
+    let default_n = ring.fallback_n(default_n);
     let mut n = usize::from(ring.replicas);
     for (_, keyspace) in ring.keyspaces.all() {
         if keyspace.rule.is_eventual() {

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use parking_lot::Mutex;
-use rkv_ct::processes::{Node, Processes, Redis, eventually, expect_all, run_alone};
+use rkv_ct::processes::{
+    Node, Processes, Redis, entries, eventually, expect_all, run_alone, set_all,
+};
 
 use crate::large_siblings::{get_large, put_large};
 
@@ -65,6 +67,33 @@ fn copy_needs_consent_and_keeps_earlier_keys_and_flushes_from_the_primary() -> R
     expect_failure(standby, &follow[..3], "--discard-data")?;
     standby.cli(&["standby", "promote", "--accept-data-loss"])?;
     expect(standby, "1", &["DEL", "k"], "1")
+}
+
+#[test]
+fn standby_follows_the_n_of_its_primary_without_hiding_keys() -> Result<()> {
+    let site = |count, secret, default_n| {
+        let environment = [
+            ("RKV_CLUSTER__SECRET", secret),
+            ("RKV_CLUSTER__STANDBY_SECRET", "shared"),
+            ("RKV_DEFAULT__N", default_n),
+        ];
+        Processes::cluster_with(count, "fjall", &environment)
+    };
+    let sites = [site(1, "a", "3")?, site(3, "b", "1")?];
+    let [primary, standby] = sites.each_ref().map(|it| &it.nodes[0]);
+    set_all(&mut primary.redis()?, entries(0..100))?;
+    standby.cli(&["standby", "follow", &primary.peer_address()])?;
+    let has_keys = || expect_all(&mut standby.redis()?, entries(0..100));
+    eventually("the copy", || has_keys().is_ok())?;
+    for (property, n) in [("n=1", 1), ("n=default", 3)] {
+        primary.cli(&["keyspace", "set", "default", property])?;
+        eventually("the standby uses that n", || {
+            let shown = standby.cli(&["keyspace", "show", "default"]);
+            shown.is_ok_and(|shown| shown["effective"]["n"] == n)
+        })?;
+        has_keys()?;
+    }
+    Ok(())
 }
 
 #[test]
