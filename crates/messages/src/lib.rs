@@ -15,6 +15,7 @@
 //! - [`session`]: client writes that can be retried through any node
 //! - [`items`]: many entries in one message body
 //! - `rebuilding`: the reply to a read from a replica that is being rebuilt
+//! - `stored_read`: the request for a read that excludes writes in flight
 //! - `packed`: the commands of a coordinator's batch, and their replies
 //! - `message::chunks`: the hashes of parts of a large slot, for anti-entropy
 //! - [`groups`]: messages between Raft groups
@@ -54,6 +55,8 @@ pub mod scrub;
 pub mod service;
 pub mod session;
 pub mod siblings;
+#[doc(hidden)]
+pub mod stored_read;
 pub mod tunnel;
 
 pub use codec::{MAX_BODY, MAX_HEADER};

@@ -14,6 +14,7 @@
 //! - `event`: the inputs.
 //! - `commands`, `inline`: reads and writes, and those that need no waiting.
 //! - `writes`: continuations of completed writes.
+//! - `stored_read`: reads that wait for the writes which they show.
 //! - `hints`: writes that owners missed.
 //! - `listing`: lists keys and collection elements.
 //! - `service_requests`: passes the requests of user-defined services to `execution`.
@@ -59,6 +60,7 @@ mod ring_change;
 mod service_requests;
 mod slices;
 mod step;
+mod stored_read;
 mod writes;
 
 use std::sync::Arc;

@@ -426,6 +426,12 @@ impl ReplicaStore {
         self.leaving.contains_key(key)
     }
 
+    /// Returns whether a write of any key in `range` is in flight.
+    pub(crate) fn has_write_in_flight_within(&self, range: Range<&Bytes>) -> bool {
+        let first = self.leaving.range::<Bytes, _>(range.start..).next();
+        first.is_some_and(|(key, _)| key < range.end)
+    }
+
     /// Returns the keys and entries of the in-flight puts in `space`.
     pub fn in_flight_puts(&self, space: Space) -> Vec<(Bytes, Bytes)> {
         let (from, to) = self.range(space);

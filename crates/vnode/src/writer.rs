@@ -9,7 +9,8 @@
 
 mod pending_writes;
 
-use rkv_messages::message::{Message, RequestId, SessionId};
+use bytes::Bytes;
+use rkv_messages::message::{Answer, Message, RequestId, SessionId};
 use rkv_ring::NodeName;
 use rkv_storage::{Error, Store};
 
@@ -19,7 +20,7 @@ use crate::handoff::source::{Gate, HandoffSource};
 use crate::handoff::target::PendingAck;
 use crate::phase::Phase;
 use crate::replica_store::{Contents, ReplicaStore, Write};
-use crate::reply::PendingReply;
+use crate::reply::{PendingReply, ReplyTo};
 use crate::service::Vnode;
 
 pub(crate) use pending_writes::PendingWrites;
@@ -35,6 +36,12 @@ pub(crate) enum Continuation {
     ProofSynced(u64),
     /// Send a reply. With a gate, wait until the handoff target has confirmed the forwarded write.
     Answer(PendingReply, Option<Gate>),
+    /// Send the reply to a read that has seen writes in flight.
+    Read {
+        to: ReplyTo,
+        answer: Answer,
+        body: Bytes,
+    },
     /// Count the write towards the replication with this number, once the gate is open.
     Batch(u64, Option<Gate>),
     /// Confirm the write to the source of a handoff.

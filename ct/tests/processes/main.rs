@@ -117,5 +117,6 @@ mod truth;
 mod tutorial;
 mod upgrade;
 mod user_state;
+mod wait;
 mod watches;
 mod zones;

@@ -46,6 +46,7 @@ struct Inspection<T> {
     keyspace: u32,
     slot: Slot,
     command: Command,
+    body: Bytes,
     until_ms: u64,
     parse: fn(Owner, Option<Reply>) -> T,
     are_enough: AreEnough<T>,
@@ -89,6 +90,7 @@ impl RecordStore {
             keyspace: keyspace.id,
             slot,
             command: Command::Inspect { key },
+            body: Bytes::new(),
             until_ms: self.node.now_ms().saturating_add(timeout_ms),
             parse: replica_view,
             are_enough: Box::new(|_| false),
@@ -103,6 +105,7 @@ impl RecordStore {
             inspection.command.clone(),
             inspection.parse,
         );
+        let body = inspection.body.clone();
         let flush_watermark = view.floors().of(inspection.keyspace);
         let timeout_ms = inspection.until_ms.saturating_sub(self.node.now_ms());
         let preflist = view.preflist(view.ring().partition_of(slot));
@@ -143,7 +146,7 @@ impl RecordStore {
                 slot,
                 ring: preflist.ring,
                 command: command.clone(),
-                body: Bytes::new(),
+                body: body.clone(),
                 timeout_ms,
             };
             self.coordinator.call_owner(

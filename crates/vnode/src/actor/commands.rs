@@ -52,6 +52,9 @@ impl Actor {
         if self.is_importing() {
             return send_reply(request.to, Answer::Busy, effects);
         }
+        if self.must_confirm_read(&request) {
+            return self.read_and_confirm(cx, request, effects);
+        }
         if let Command::Inspect { key } = &request.command {
             let stored = match self.replica.get(cx.store, key) {
                 Ok(stored) => stored,

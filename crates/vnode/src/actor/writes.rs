@@ -130,6 +130,9 @@ impl Actor {
                 self.pass_gate(cx, (gate, pending), effects)
             }
             Continuation::Answer(pending, None) => send_reply(pending.to, pending.reply, effects),
+            Continuation::Read { to, answer, body } => {
+                effects.push(Effect::Answer { to, answer, body });
+            }
             Continuation::Batch(number, gate) => self.execution.batch_written(number, gate),
             Continuation::Target(ack) => self.target.written(ack, &mut self.phase, effects),
             Continuation::Forwarding { session } => {
@@ -164,6 +167,7 @@ impl Actor {
     ) {
         match then {
             Continuation::Answer(pending, None) => send_reply(pending.to, failed(error), effects),
+            Continuation::Read { to, .. } => send_reply(to, failed(error), effects),
             Continuation::Batch(number, _) => {
                 self.execution.batch_failed(number, error.to_string())
             }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rkv_messages::items::read_items;
 use rkv_messages::message::{Answer, Command};
+use rkv_messages::stored_read::STORED_ONLY;
 use rkv_quorum::object::{Collection, Version};
 use rkv_ring::NodeName;
 use rkv_storage::StoreKey;
@@ -60,7 +61,7 @@ pub struct OwnerVersions {
 impl RecordStore {
     /// Calls `done` with the versions of the record of `key` and of the elements in `range`, from
     /// each owner that replies in time. Omits a minority of slow or distant owners if the other
-    /// replies satisfy `are_enough`.
+    /// replies satisfy `are_enough`. An owner replies only once it has stored those versions.
     ///
     /// A range requires that the keyspace allows collections. An owner that is catching up or
     /// handing off does not report it.
@@ -92,6 +93,7 @@ impl RecordStore {
             keyspace: keyspace.id,
             slot,
             command,
+            body: Bytes::from_static(STORED_ONLY),
             until_ms: self.node.now_ms().saturating_add(timeout_ms),
             parse: owner_versions,
             are_enough: Box::new(move |replies| {

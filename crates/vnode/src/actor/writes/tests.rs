@@ -6,8 +6,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use rkv_messages::items::one_item;
 use rkv_messages::message::{Command, Message, RequestId, Role};
+use rkv_messages::stored_read::STORED_ONLY;
 use rkv_ring::NodeName;
 use rkv_storage::engines::memory::Memory;
+use rkv_storage::key_encoding::after;
 use rkv_storage::store::commit::Writer;
 use rkv_storage::{Backend, Durability, Faults, Scan, Stats};
 
@@ -154,6 +156,70 @@ fn duplicate_is_acknowledged_only_if_the_original_was_stored() {
             land(2, Ok(())).iter().any(is_acknowledgement)
         });
         assert_eq!(acknowledged, [original.is_ok(); 4]);
+    }
+}
+
+/// Returns reads of `key(1)`: as a record, as a collection's record, and as an element.
+fn stored_reads() -> [Event; 3] {
+    let parts = |whole, from: Bytes| Command::Parts {
+        whole,
+        to: Box::new(after(&from)),
+        from: Box::new(from),
+        most: 1,
+        bare: true,
+    };
+    let commands = [
+        Command::Inspect { key: key(1) },
+        parts(key(1), key(2)),
+        parts(key(2), key(1)),
+    ];
+    commands.map(|command| {
+        Event::Command(Request {
+            to: ReplyTo::Local(RequestId(2)),
+            role: Role::Owner,
+            command,
+            body: Bytes::from_static(STORED_ONLY),
+            within_ms: 1_000,
+        })
+    })
+}
+
+/// Returns whether the reply to a stored read has entries. `None` if `effects` lack that reply.
+fn reports_entries(effects: &[Effect]) -> Option<bool> {
+    effects.iter().find_map(|effect| match effect {
+        Effect::Answer { to, body, .. } if *to == ReplyTo::Local(RequestId(2)) => {
+            Some(!body.is_empty())
+        }
+        _ => None,
+    })
+}
+
+#[test]
+fn stored_read_reports_a_write_only_once_it_has_succeeded() {
+    let (node, store) = (Fixture::new(&["a", "b"]), &disk());
+    let cx = &Cx { store, ..node.cx() };
+    for result in [Ok(()), Err(Error::Full)] {
+        for read in stored_reads() {
+            let actor = &mut actor(cx, Phase::Serving);
+            step(actor, cx, put(Role::Owner));
+            assert_eq!(reports_entries(&step(actor, cx, read)), None);
+            // This write stays in flight, and must not delay the read.
+            step(actor, cx, put(Role::Owner));
+            let mut land = |token, result| step(actor, cx, Event::Landed { token, result });
+            land(1, result.clone());
+            assert_eq!(reports_entries(&land(2, Ok(()))), Some(result.is_ok()));
+        }
+    }
+}
+
+#[test]
+fn stored_read_waits_for_inline_writes_to_be_persisted() {
+    let (node, store) = (Fixture::new(&["a", "b"]), &disk());
+    let cx = &Cx { store, ..node.cx() };
+    for read in stored_reads() {
+        let actor = &mut actor(cx, Phase::Serving);
+        actor.replica.begin_commit();
+        assert_eq!(reports_entries(&step(actor, cx, read)), None);
     }
 }
 
