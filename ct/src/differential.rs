@@ -7,8 +7,10 @@
 //! In reading order: `peer` (the version of redis-server), `grammar` (the command templates),
 //! `generator` (mutation and transactions), `value` (parsed replies), `compare` (the differences
 //! that are allowed). `connections` is a separate mode, with several connections to three nodes.
+//! `concurrent` is another, with overlapping commands on quorum keyspaces.
 
 mod compare;
+pub mod concurrent;
 pub mod connections;
 mod generator;
 mod grammar;

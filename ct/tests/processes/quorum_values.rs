@@ -1,8 +1,11 @@
 //! Acknowledged and rejected writes to the collections, counters and siblings of quorum keyspaces.
 
+use std::time::Duration;
+
 use anyhow::{Result, bail, ensure};
 use rkv_ct::chaos::values::{ValueType, create_keyspaces};
 use rkv_ct::chaos::zoned;
+use rkv_ct::differential::concurrent;
 use rkv_ct::processes::{NodeOptions, Processes, Reply, run_alone};
 use rkv_ct::transient::{check_reply, retry};
 use serde_json::json;
@@ -105,6 +108,13 @@ fn each_write_of_a_pipeline_that_fills_the_memory_gets_its_own_outcome() -> Resu
             wrong[0]
         );
     }
+    Ok(())
+}
+
+#[test]
+fn concurrent_commands_keep_the_types_elements_and_ttls_of_keys() -> Result<()> {
+    let report = concurrent::run("memory", 0, Duration::from_secs(5))?;
+    ensure!(report.has_passed(), "{report}");
     Ok(())
 }
 

@@ -2,9 +2,10 @@
 
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::Result;
-use rkv_ct::differential::{self, connections};
+use rkv_ct::differential::{self, concurrent, connections};
 use rkv_ct::processes::Processes;
 use rkv_ct::replies::server::RedisServer;
 use rkv_ct::sentinel::SentinelCluster;
@@ -26,9 +27,21 @@ pub(crate) struct Options {
     /// Use several connections to three standalone nodes on disk
     #[arg(long, conflicts_with = "backend")]
     connections: bool,
+    /// Judge concurrent clients of quorum keyspaces on three nodes; needs no redis-server
+    #[arg(long, conflicts_with_all = ["commands", "server", "connections"])]
+    concurrent: bool,
+    /// Duration of a run with --concurrent
+    #[arg(long, default_value_t = 20, requires = "concurrent")]
+    seconds: u64,
 }
 
 pub(crate) fn run(options: &Options) -> Result<ExitCode> {
+    if options.concurrent {
+        let duration = Duration::from_secs(options.seconds);
+        let report = concurrent::run(&options.backend, options.seed, duration)?;
+        println!("{report}");
+        return Ok(ExitCode::from(u8::from(!report.has_passed())));
+    }
     let redis = RedisServer::start_program(&options.server, &[])?;
     if options.connections {
         let cluster = SentinelCluster::start()?;
