@@ -102,6 +102,13 @@ run_differential() {
   ct differential --connections --commands 20000
 }
 
+suite concurrent busy 10 '@binary @harness'
+run_concurrent() {
+  for backend in fjall sled memory; do
+    ct differential --concurrent --seconds 120 --backend "$backend"
+  done
+}
+
 # A small run on the build of scripts/system, which checks the writes but is no measurement.
 suite life busy 10 @harness cc
 run_life() {
