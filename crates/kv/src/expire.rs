@@ -129,6 +129,22 @@ impl KeyExpiry {
                 Ok(got) => got.object,
                 Err(error) => return done(Err(error)),
             };
+            let wall_ms = expiry.node.wall_ms();
+            if read.as_ref().is_none_or(|it| it.read(wall_ms).is_none()) {
+                let (reader, keyspace, key) = (expiry.reader.clone(), space.clone(), name.clone());
+                let record = read.clone();
+                let callback = Box::new(move |key_type: Result<KeyType, KvError>| match key_type {
+                    // It has just replaced a collection.
+                    Ok(KeyType::String) => {
+                        expiry.change_string(&space, &name, change, &options, done);
+                    }
+                    key_type => done(key_type.map(|key_type| ExpiryOutcome {
+                        object: read.filter(|_| key_type != KeyType::Nothing),
+                        put: None,
+                    })),
+                });
+                return reader.key_type(&keyspace, &key, record.as_ref(), callback);
+            }
             let callback = Box::new(move |outcome: Result<ExpiryOutcome, KvError>| {
                 done(outcome.map(|outcome| ExpiryOutcome {
                     object: outcome.object.and(read),

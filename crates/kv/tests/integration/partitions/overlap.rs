@@ -177,3 +177,13 @@ fn reply_follows_the_write_of_the_default_ttl() {
         assert_eq!(state.ttl, Some(DEFAULT_TTL), "{write:?}");
     }
 }
+
+#[test]
+fn getex_does_not_take_the_record_of_a_missing_key_for_a_new_value() {
+    Enumeration::new(None).check(&Case {
+        start: &[Add(0), Remove(0)],
+        interrupted: Command::GetAndPersist,
+        meanwhile: &[Increment],
+        last: Increment,
+    });
+}

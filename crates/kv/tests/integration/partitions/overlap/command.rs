@@ -27,6 +27,8 @@ pub(super) enum Command {
     /// EXPIRE, with a TTL of this many hours.
     Expire(u64),
     Persist,
+    /// GETEX PERSIST.
+    GetAndPersist,
     /// TYPE or EXISTS.
     Type,
     /// The first page of SCARD or SMEMBERS, which has two elements.
@@ -112,6 +114,13 @@ fn start(core: &Arc<NodeCore>, space: &Keyspace, key: &Bytes, command: Command, 
             let (at_ms, when) = (None, ExpiryCondition::Set);
             let (change, done) = (ExpiryChange { at_ms, when }, mapping(done, |_| Reply::Done));
             core.expiry().change(space, key, change, &options, done);
+        }
+        Command::GetAndPersist => {
+            let done = mapping(done, |it: rkv_kv::ExpiryOutcome| match it.object {
+                Some(object) if object.version().collection().is_some() => Reply::WrongType,
+                object => Reply::Exists(object.is_some()),
+            });
+            (core.expiry()).change_string(space, key, ending_of(None), &options, done);
         }
         Command::Type => {
             let done = mapping(done, |it: KeyRead| {

@@ -25,7 +25,7 @@ impl RedisKey {
         let needed = match command {
             Command::Add(_) | Command::Remove(_) | Command::RemoveMany => SET,
             Command::AddField => HASH,
-            Command::Increment => KeyType::String,
+            Command::Increment | Command::GetAndPersist => KeyType::String,
             _ => key_type,
         };
         if exists && key_type != needed {
@@ -51,6 +51,10 @@ impl RedisKey {
             Command::Delete => self.state = State::default(),
             Command::Expire(hours) => {
                 self.state.ttl = exists.then_some(hours);
+                return Reply::Exists(exists);
+            }
+            Command::GetAndPersist => {
+                self.state.ttl = None;
                 return Reply::Exists(exists);
             }
             Command::Persist => self.state.ttl = None,
