@@ -420,6 +420,10 @@ impl Host {
         command: Command,
         body: Bytes,
     ) -> Result<(Answer, Bytes), (Command, Bytes)> {
+        // Outside a batch, a page needs a step of its own, and its body may make it wait for writes.
+        if matches!(command, Command::Parts { .. }) {
+            return Err((command, body));
+        }
         let wall_ms = || self.wall_ms();
         self.execute_inline(mailbox, fence, command, body, Persistence::None, wall_ms)
     }
@@ -443,8 +447,6 @@ impl Host {
         let is_inline = fence.role == Role::Owner
             && view.id() == fence.ring
             && actor.can_execute_inline(&view, store, &command, is_landed_by_caller)
-            // A body would ask for a special kind of page.
-            && (body.is_empty() || !matches!(command, Command::Parts { .. }))
             && mailbox.queue.lock().is_empty()
             && !self.is_quarantined()
             && !self.has_ended();
