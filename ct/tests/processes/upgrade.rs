@@ -4,6 +4,7 @@
 mod consumers;
 mod services;
 mod two_sites;
+mod types;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
