@@ -97,9 +97,9 @@ async fn transfer_arrives_at_its_deadline_although_a_node_is_killed() {
             .balance
     };
     // The first call waits until the service's shards have started.
-    let options = rkv_node::client::CallOptions::new().timeout(TIMEOUT);
+    let options = rkv_node::client::CallOptions::default().timeout(TIMEOUT);
     let first = accounts.call_with("ann", bank::Command::Get, &options);
-    assert_eq!(first.await.unwrap().balance, 0);
+    assert_eq!(first.await.unwrap().0.balance, 0);
     assert_eq!(redis.query(("BANK.DEPOSIT", "ann", 100)).await, Ok(100_i64));
     let transfer = |amount: i64| ("BANK.TRANSFER", "ann", "bob", amount, 86_400_000);
     assert_eq!(redis.query(transfer(30)).await, Ok(70_i64));
