@@ -14,7 +14,7 @@ use rkv_groups::RebuildStatus;
 use rkv_kv::NodeCore;
 use rkv_messages::alarm::AlarmKind;
 use rkv_storage::disk::set_aside;
-use rkv_storage::{Loss, Losses, Store};
+use rkv_storage::{Loss, LossExtent, Losses, Store};
 
 use super::sole_copies::SoleCopies;
 use crate::raft::Strong;
@@ -151,6 +151,13 @@ impl Repair {
     }
 }
 
+/// Returns whether `loss` is corruption that an operator must know of.
+fn needs_alarm(loss: &Loss, is_repairable: bool) -> bool {
+    // An engine that has failed, for example on a full disk, is intact, and the node restarts. The
+    // groups restore their logs within moments, also those of a sole copy.
+    loss.extent != LossExtent::Unsynced && (is_repairable || !loss.is_within_logs())
+}
+
 /// Returns whether other nodes have replicas of everything on this node.
 fn is_repairable(node_core: &NodeCore, default_n: Option<u8>) -> bool {
     rkv_vnode::is_replicated(node_core.view().ring(), node_core.me(), default_n)
@@ -227,11 +234,10 @@ impl RepairWatch {
         let is_repairable = is_repairable(&node_core, self.default_n);
         losses.set_repairable(is_repairable);
         // Read before the replicas, which are marked before a loss is resolved.
-        // The groups restore their logs within moments, also those of a sole copy.
         let all_unresolved = losses.unresolved();
         let unresolved = all_unresolved
             .iter()
-            .find(|it| is_repairable || !it.is_within_logs())
+            .find(|it| needs_alarm(it, is_repairable))
             .map(|it| it.cause.clone());
         let (groups, has_all_leaders) = strong.rebuild_status();
         let is_store_obsolete = node_core.host().is_store_obsolete();
@@ -308,6 +314,19 @@ mod tests {
 
     fn remedy(verdict: &Verdict) -> Option<&'static str> {
         verdict.alarm.as_ref().map(|(_, remedy)| *remedy)
+    }
+
+    #[test]
+    fn failed_engine_is_not_reported_as_corrupt() {
+        let loss = |extent| Loss {
+            id: 1,
+            extent,
+            cause: "no space left on device".to_owned(),
+        };
+        for is_repairable in [false, true] {
+            assert!(!needs_alarm(&loss(LossExtent::Unsynced), is_repairable));
+            assert!(needs_alarm(&loss(LossExtent::Store), is_repairable));
+        }
     }
 
     #[test]

@@ -251,8 +251,8 @@ pub(crate) async fn open(
     if identity.may_lack_writes() {
         tracing::warn!(
             target: LOG_TARGET,
-            "the host went down and the last writes may not have been synced; rebuilding the \
-             replicas from the other nodes"
+            "the last writes may not have been synced, because the host went down or the store \
+             failed; comparing the replicas with those of any other nodes"
         );
     }
     if let Some(bytes) = settings.memory_bytes
