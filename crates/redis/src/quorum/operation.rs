@@ -116,13 +116,7 @@ fn get(scope: &Arc<Scope>, key: &Bytes, handle: ReplyHandle) {
     let (own_scope, name) = (scope.clone(), key.clone());
     let done = Box::new(move |got: Result<GetOutcome, KvError>| {
         if let Some(head) = collection_metadata(&got) {
-            return is_there(&own_scope, &name, &head, |is_there| {
-                handle.complete(match is_there {
-                    Ok(true) => OpResult::Reply(Reply::error(WRONG_TYPE)),
-                    Ok(false) => OpResult::Value(None),
-                    Err(error) => OpResult::Reply(Reply::error(error.redis_text())),
-                });
-            });
+            return get_collection(own_scope, name, &head, handle);
         }
         handle.complete(match value_of(got, || own_scope.node_core.wall_ms()) {
             Ok(value) => OpResult::Value(value),
@@ -132,6 +126,22 @@ fn get(scope: &Arc<Scope>, key: &Bytes, handle: ReplyHandle) {
     let keyspace = &scope.keyspace;
     let options = GetOptions::default();
     scope.node_core.keys().get(keyspace, key, &options, done);
+}
+
+/// Replies to a GET that has read the metadata record of a collection, which may be empty.
+fn get_collection(scope: Arc<Scope>, key: Bytes, record: &Object, handle: ReplyHandle) {
+    let (own_scope, name) = (scope.clone(), key.clone());
+    // A node that has yet to learn of `counters=true` reads a counter's record like this.
+    let was_string = record.version().is_text();
+    let done = Box::new(move |key_type: Result<KeyType, KvError>| match key_type {
+        Ok(KeyType::Nothing) => handle.complete(OpResult::Value(None)),
+        // It has replaced the collection since the record was read.
+        Ok(KeyType::String) if !was_string => get(&own_scope, &name, handle),
+        Ok(_) => handle.reply(Reply::error(WRONG_TYPE)),
+        Err(error) => handle.reply(Reply::error(error.redis_text())),
+    });
+    let reader = scope.node_core.collection_reader();
+    reader.key_type(&scope.keyspace, &key, Some(record), done);
 }
 
 /// Returns the value that is live at time `wall_ms`.

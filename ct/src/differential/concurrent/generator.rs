@@ -30,6 +30,9 @@ pub(super) struct Generator {
     last_type: Option<Type>,
     /// Whether the key was missing before the previous sequential command.
     was_missing: bool,
+    /// Whether the commands overlap. Then no key expires, because an overlapping EXPIRE or PERSIST
+    /// may or may not bring it back.
+    is_concurrent: bool,
     /// No TTL is used twice, because GT and LT would then depend on timing.
     used_hours: BTreeSet<i64>,
 }
@@ -43,12 +46,14 @@ impl Generator {
             increments: 0,
             last_type: None,
             was_missing: false,
+            is_concurrent: false,
             used_hours: [DEFAULT_TTL_HOURS].into(),
         }
     }
 
     /// Returns the next command of a sequential phase.
     pub(super) fn sequential(&mut self, state: &State) -> Command {
+        self.is_concurrent = false;
         let key_type = self.type_for(state);
         let is_new = std::mem::replace(&mut self.was_missing, state.is_none()) && state.is_some();
         match self.rng.below(10) {
@@ -69,6 +74,7 @@ impl Generator {
 
     /// Returns the commands of each client for a concurrent phase that begins in `state`.
     pub(super) fn concurrent(&mut self, state: &State) -> Vec<Vec<Command>> {
+        self.is_concurrent = true;
         let clients = 2 + self.rng.below(MAX_CLIENTS as u64 - 1) as usize;
         let key_type = self.type_for(state);
         let collection = state.as_ref().filter(|_| key_type != Type::String);
@@ -224,7 +230,7 @@ impl Generator {
 
     /// Returns a TTL that sometimes has passed already.
     fn hours(&mut self) -> i64 {
-        match self.rng.chance(100) {
+        match self.rng.chance(100) && !self.is_concurrent {
             true => -1,
             false => self.future_hours(),
         }
