@@ -64,6 +64,8 @@ pub(super) struct PowerFailure {
     absent: usize,
     is_long: bool,
     is_rebuilding: bool,
+    /// The time of the last read. A listing waits for the hints, so they are not delayed after it.
+    last_read_ms: u64,
     results: Arc<Mutex<Results>>,
     /// The unanswered gets of full reads, with their coordinators. Only the injected bug needs them.
     full_reads: BTreeSet<(usize, RequestId)>,
@@ -218,6 +220,7 @@ impl World {
         for round in 0..READ_ROUNDS {
             let after_ms = downtime_ms + RESTART_MS.end + round * READ_INTERVAL_MS;
             self.push(after_ms, SimEvent::Power(PowerEvent::Read));
+            self.power_failure.last_read_ms = self.now() + after_ms;
         }
         self.push(downtime_ms + REBUILD_MS, SimEvent::Power(PowerEvent::End));
     }
@@ -240,6 +243,7 @@ impl World {
         match message {
             _ if self.healed || !self.power_failure.is_rebuilding => Some(0),
             Message::AskSums { .. } => None,
+            _ if self.now() > self.power_failure.last_read_ms => Some(0),
             Message::Fill { .. } | Message::HintsAre { .. } => Some(HINT_DELAY_MS),
             _ => Some(0),
         }

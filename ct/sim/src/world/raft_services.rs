@@ -36,6 +36,8 @@ const MAX_ATTEMPTS: u32 = 3;
 /// The audit does not wait for a timer that is due later than this. It was set while all clocks
 /// were ahead.
 const DISTANT_TIMER_MS: u64 = 10_000;
+/// The interval at which an audit that has passed is checked again.
+const AUDIT_INTERVAL_MS: u64 = 250;
 /// One in this many tasks of the groups stalls, as a blocked handler does.
 const STALL_ONE_IN: u32 = 500;
 
@@ -143,7 +145,8 @@ impl World {
     /// passes.
     pub(super) fn use_bank(&mut self) {
         if self.have_transfers_ended() && self.bank_has_settled().is_ok() {
-            return;
+            // A reply that is still in flight can make the audit fail again.
+            return self.push(AUDIT_INTERVAL_MS, SimEvent::Bank);
         }
         let after = self.rng.random_range(1..50);
         self.push(after, SimEvent::Bank);
