@@ -294,7 +294,7 @@ fn counting_a_replica_that_awaits_hints_or_is_quarantined_is_caught() {
             ..run.with_power_failures()
         })
     };
-    for (event, seed) in [("after a hinted write", 3), ("long power failure", 1)] {
+    for (event, seed) in [("after a hinted write", 12), ("long power failure", 22)] {
         let is_symptom = |why: &str| why.contains(&format!("{event}: a get missed"));
         assert_caught("CatchingUpCounts", seed, inject, is_symptom);
     }
