@@ -270,15 +270,11 @@ impl KeyExpiry {
             };
             let may_hide_ttl = got.object.as_ref().is_some_and(may_last)
                 && expiry.reader.is_partial(&space, &name, &got);
-            let object = got.object;
-            let record = object.clone();
-            let callback = Box::new(move |key_type: Result<KeyType, KvError>| {
-                let object = key_type.map(|it| object.filter(|_| it != KeyType::Nothing));
+            let callback = Box::new(move |typed: Result<(KeyType, Option<Object>), KvError>| {
+                let object = typed.map(|(it, record)| record.filter(|_| it != KeyType::Nothing));
                 done(object.map(|object| (object, may_hide_ttl)));
             });
-            expiry
-                .reader
-                .key_type(&space, &name, record.as_ref(), callback);
+            (expiry.reader).typed_record(&space, &name, got.object, callback);
         });
         self.records.get_record(keyspace, key, options, looked);
     }

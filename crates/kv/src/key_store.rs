@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rkv_quorum::object::Object;
 use rkv_quorum::outcome::{GetOutcome, PutOutcome};
 use rkv_quorum::policy::{GetOptions, PutOptions, PutPolicy};
 use rkv_quorum::put::WriteOp;
@@ -147,14 +148,13 @@ impl KeyStore {
                 Ok(got) => got.object,
                 Err(error) => return done(Err(error)),
             };
-            let stored_ms = object.as_ref().and_then(|it| it.version().ends_ms());
-            let done = Box::new(move |key_type: Result<KeyType, KvError>| {
-                done(key_type.map(|key_type| match key_type {
+            let done = Box::new(move |typed: Result<(KeyType, Option<Object>), KvError>| {
+                done(typed.map(|(key_type, record)| match key_type {
                     KeyType::Nothing => default_ms,
-                    _ => stored_ms,
+                    _ => record.and_then(|it| it.version().ends_ms()),
                 }));
             });
-            reader.key_type(&space, &name, object.as_ref(), done);
+            reader.typed_record(&space, &name, object, done);
         });
         self.read(keyspace, key, (options, ReadMode::Quorum), and_check);
     }

@@ -167,10 +167,10 @@ fn read_any(key: Bytes, to_reply: impl FnOnce(StoredKey) -> Reply + Send + Sync 
                 Ok(got) => got.object,
                 Err(error) => return handle.reply(failed(&error)),
             };
-            let (stored, wall_ms) = (object.clone(), scope.node_core.wall_ms());
-            let on_type = Box::new(move |key_type: Result<KeyType, KvError>| {
-                handle.reply(match key_type {
-                    Ok(key_type) => to_reply(StoredKey {
+            let wall_ms = scope.node_core.wall_ms();
+            let on_type = Box::new(move |typed: Result<(KeyType, Option<_>), KvError>| {
+                handle.reply(match typed {
+                    Ok((key_type, object)) => to_reply(StoredKey {
                         object,
                         key_type,
                         wall_ms,
@@ -178,12 +178,8 @@ fn read_any(key: Bytes, to_reply: impl FnOnce(StoredKey) -> Reply + Send + Sync 
                     Err(error) => failed(&error),
                 });
             });
-            scope.node_core.collection_reader().key_type(
-                &scope.keyspace,
-                &name,
-                stored.as_ref(),
-                on_type,
-            );
+            let reader = scope.node_core.collection_reader();
+            reader.typed_record(&scope.keyspace, &name, object, on_type);
         });
         let keyspace = &server.keyspace;
         let options = GetOptions::default();

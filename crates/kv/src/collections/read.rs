@@ -138,18 +138,49 @@ impl CollectionReader {
         object: Option<&Object>,
         done: Done<Result<KeyType, KvError>>,
     ) {
-        let wall_ms = self.node.wall_ms();
-        let version = object.map(Object::version);
-        if version.is_some_and(|version| version.is_live(wall_ms)) {
-            return done(Ok(KeyType::String));
-        }
-        if version.is_none_or(|version| version.collection_at(wall_ms).is_none()) {
-            return done(Ok(KeyType::Nothing));
+        if let Some(key_type) = self.type_in_record(object) {
+            return done(Ok(key_type));
         }
         let callback = Box::new(move |key_read: Result<KeyRead, KvError>| {
             done(key_read.map(|key_read| key_read.what))
         });
         self.read(keyspace, key, ElementSelection::Any, callback);
+    }
+
+    /// Like [`CollectionReader::key_type`], but also returns the record that has this type. The key
+    /// may have changed its type since `object` was read.
+    #[doc(hidden)]
+    pub fn typed_record(
+        self: &Arc<Self>,
+        keyspace: &Keyspace,
+        key: &[u8],
+        object: Option<Object>,
+        done: Done<Result<(KeyType, Option<Object>), KvError>>,
+    ) {
+        if let Some(key_type) = self.type_in_record(object.as_ref()) {
+            return done(Ok((key_type, object)));
+        }
+        let callback = Box::new(move |key_read: Result<KeyRead, KvError>| {
+            let type_of =
+                |record: &Option<Object>| Some(record.as_ref()?.version().collection()?.of);
+            done(key_read.map(
+                |key_read| match type_of(&key_read.head) == type_of(&object) {
+                    true => (key_read.what, object),
+                    false => (key_read.what, key_read.head),
+                },
+            ))
+        });
+        self.read(keyspace, key, ElementSelection::Any, callback);
+    }
+
+    /// Returns the type of a key with the record `object`. `None` if that depends on its elements.
+    fn type_in_record(&self, object: Option<&Object>) -> Option<KeyType> {
+        let wall_ms = self.node.wall_ms();
+        match object.map(Object::version) {
+            Some(version) if version.is_live(wall_ms) => Some(KeyType::String),
+            Some(version) if version.collection_at(wall_ms).is_some() => None,
+            _ => Some(KeyType::Nothing),
+        }
     }
 
     /// Returns whether `got` is partial; see [`KeyRead::is_partial`].

@@ -179,6 +179,16 @@ fn reply_follows_the_write_of_the_default_ttl() {
 }
 
 #[test]
+fn expire_applies_to_the_value_that_it_has_found() {
+    Enumeration::new(None).check(&Case {
+        start: &[Add(0), Remove(0)],
+        interrupted: Expire(2),
+        meanwhile: &[Increment],
+        last: Increment,
+    });
+}
+
+#[test]
 fn getex_does_not_take_the_record_of_a_missing_key_for_a_new_value() {
     Enumeration::new(None).check(&Case {
         start: &[Add(0), Remove(0)],
