@@ -123,7 +123,7 @@ impl Replica {
             .update(self.leader.as_ref(), request_context!(self, env));
     }
 
-    /// Updates what the replica knows about the service of its keyspace.
+    /// Updates the replica's record of the service of its keyspace.
     pub(super) fn follow_service(&mut self, env: &ReplicaContext<'_>) {
         self.service
             .update(self.raft.group_id(), self.raft.has_left(), env);

@@ -166,7 +166,7 @@ impl Host {
         self.settings.delete_grace_ms
     }
 
-    /// Returns what the partitions of a service share.
+    /// Returns the state that a service's partitions share.
     pub(crate) fn shared_by(
         &self,
         service: ServiceId,

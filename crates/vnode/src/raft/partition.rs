@@ -29,7 +29,7 @@ pub(super) struct HandlerState {
     pub(super) is_active: bool,
 }
 
-/// What the current executor has last reported.
+/// The last report of the current executor.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ExecutorStatus {
     /// The timers and messages, without the dead letters.
