@@ -33,7 +33,7 @@ const REQUESTS: &str = "\
     ZREVRANGE z# 0 1; ZREVRANGEBYSCORE z# 9 0; ZCOUNT z# 0 9; ZRANK z# b; ZREVRANK z# b; \
     ZMSCORE z# a b; ZRANGEBYLEX z# - +; ZREVRANGEBYLEX z# + -; ZLEXCOUNT z# - +; ZRANDMEMBER z#; \
     ZSCAN z# 0; DBSIZE; RANDOMKEY; SCAN 0; KEYS *; CLUSTER COUNTKEYSINSLOT #00; \
-    CLUSTER GETKEYSINSLOT #00 1; DEL k# m# n# h#; UNLINK s# z#; WAIT 1 0";
+    CLUSTER GETKEYSINSLOT #00 1; DEL k# m# n# h#; UNLINK s# z#";
 
 /// The commands that CONSISTENCY.md lists as waiting for every member or owner.
 const MUST_WAIT: [&str; 3] = ["flushall", "flushdb", "rkv.replicas"];

@@ -38,9 +38,6 @@ pub struct ReplicaView {
     pub digest: String,
 }
 
-/// Decides whether the replies so far make those of slow and distant owners unnecessary.
-type AreEnough<T> = Box<dyn Fn(&[&T]) -> bool + Send>;
-
 /// An inspection in progress, which reports a `T` for each owner.
 struct Inspection<T> {
     keyspace: u32,
@@ -49,7 +46,6 @@ struct Inspection<T> {
     body: Bytes,
     until_ms: u64,
     parse: fn(Owner, Option<Reply>) -> T,
-    are_enough: AreEnough<T>,
     done: Done<Result<Vec<T>, KvError>>,
 }
 
@@ -66,8 +62,6 @@ struct Owner {
 struct Round<T> {
     inspection: Inspection<T>,
     views: Vec<Option<T>>,
-    /// Whether the owner at each position is slow or distant.
-    is_lagging: Vec<bool>,
     /// Set if a replica uses a different ring than this round did.
     is_outdated: bool,
 }
@@ -93,7 +87,6 @@ impl RecordStore {
             body: Bytes::new(),
             until_ms: self.node.now_ms().saturating_add(timeout_ms),
             parse: replica_view,
-            are_enough: Box::new(|_| false),
             done,
         });
     }
@@ -109,14 +102,9 @@ impl RecordStore {
         let flush_watermark = view.floors().of(inspection.keyspace);
         let timeout_ms = inspection.until_ms.saturating_sub(self.node.now_ms());
         let preflist = view.preflist(view.ring().partition_of(slot));
-        let (order, now_ms) = (self.coordinator.order().load(), self.node.now_ms());
-        let places = preflist.places.iter();
         let round = Arc::new(Mutex::new(Some(Round {
             inspection,
             views: preflist.places.iter().map(|_| None).collect(),
-            is_lagging: places
-                .map(|it| order.is_lagging(&it.node, now_ms))
-                .collect(),
             is_outdated: false,
         })));
         for (at, position) in preflist.places.iter().enumerate() {
@@ -164,13 +152,7 @@ impl<T: Send + 'static> Round<T> {
     fn add(&mut self, at: usize, view: T, is_outdated: bool) -> bool {
         self.views[at] = Some(view);
         self.is_outdated |= is_outdated;
-        let mut positions = self.views.iter().zip(&self.is_lagging);
-        if positions.any(|(view, is_lagging)| view.is_none() && !is_lagging) {
-            return false;
-        }
-        let replies = Vec::from_iter(self.views.iter().flatten());
-        replies.len() == self.views.len()
-            || replies.len() > self.views.len() / 2 && (self.inspection.are_enough)(&replies)
+        self.views.iter().all(Option::is_some)
     }
 
     /// Replies to the caller, or defers an outdated round to the next tick.

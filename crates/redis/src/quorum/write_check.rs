@@ -231,26 +231,16 @@ impl WriteCheck {
         }
     }
 
-    /// Returns the versions of `target` on each owner that replies within the poll's timeout. Returns
-    /// earlier if enough owners already have the writes.
+    /// Returns the versions of `target` on each owner that replies within the poll's timeout. It
+    /// waits for slow owners too, because the others may agree on an older version.
     async fn poll(&self, target: &Target, sweep: &Sweep) -> Result<Vec<OwnerVersions>, KvError> {
         let (node_core, keyspace) = (&self.scope.node_core, &self.scope.keyspace);
         let left = self.deadline.duration_since(Instant::now());
         let timeout_ms = u64::try_from(left.min(sweep.poll_timeout).as_millis());
         let timeout_ms = timeout_ms.unwrap_or(u64::MAX).max(1);
-        // Slow owners may be skipped only if w is a majority. Otherwise the owners that reply first
-        // may agree on an older version, while only the others have the write.
-        let minority = node_core.view().ring().replicas / 2;
-        let may_omit = keyspace.defaults.w.is_none_or(|w| w > minority);
-        let (nodes, since, wall_ms) = (self.nodes, target.since, node_core.wall_ms());
-        let earlier = sweep.holders.clone();
-        let are_enough = move |replies: &[&OwnerVersions]| {
-            let holders = Required::of(replies, since).holders(replies, wall_ms);
-            may_omit && common(holders, earlier.as_ref()).len() >= nodes
-        };
         let (records, range) = (node_core.records(), target.range.clone());
         request(|done| {
-            records.inspect_versions(keyspace, &self.key, range, timeout_ms, are_enough, done);
+            records.inspect_versions(keyspace, &self.key, range, timeout_ms, done);
         })
         .await
     }

@@ -60,8 +60,7 @@ pub struct OwnerVersions {
 
 impl RecordStore {
     /// Calls `done` with the versions of the record of `key` and of the elements in `range`, from
-    /// each owner that replies in time. Omits a minority of slow or distant owners if the other
-    /// replies satisfy `are_enough`. An owner replies only once it has stored those versions.
+    /// each owner that replies in time. An owner replies only once it has stored those versions.
     ///
     /// A range requires that the keyspace allows collections. An owner that is catching up or
     /// handing off does not report it.
@@ -72,7 +71,6 @@ impl RecordStore {
         key: &[u8],
         range: Option<ElementRange>,
         timeout_ms: u64,
-        are_enough: impl Fn(&[&OwnerVersions]) -> bool + Send + 'static,
         done: Done<Result<Vec<OwnerVersions>, KvError>>,
     ) {
         if let Err(error) = self.may_read(&self.node.view(), keyspace, key) {
@@ -96,9 +94,6 @@ impl RecordStore {
             body: Bytes::from_static(STORED_ONLY),
             until_ms: self.node.now_ms().saturating_add(timeout_ms),
             parse: owner_versions,
-            are_enough: Box::new(move |replies| {
-                are_enough(&Vec::from_iter(replies.iter().copied().flatten()))
-            }),
             done: Box::new(|replies| done(replies.map(|it| it.into_iter().flatten().collect()))),
         });
     }

@@ -76,8 +76,8 @@ fn hanging_owner_delays_only_the_first_reads() {
     }
 }
 
-#[test]
-fn no_read_waits_for_an_owner_whose_probes_take_longer() {
+/// Returns a cluster that knows its first node to be slow, and in which that node now stalls.
+fn cluster_with_a_slow_owner() -> Cluster {
     let mut cluster = cluster_with_a_set();
     for _ in 0..40 {
         cluster.stall(&[0]);
@@ -87,16 +87,28 @@ fn no_read_waits_for_an_owner_whose_probes_take_longer() {
         cluster.deliver();
     }
     cluster.stall(&[0]);
+    cluster
+}
+
+#[test]
+fn no_read_waits_for_an_owner_whose_probes_take_longer() {
+    let mut cluster = cluster_with_a_slow_owner();
     for (name, read) in READS {
         for node in [1, 3] {
             assert!(complete_within(&mut cluster, node, read, 0), "{name}");
         }
     }
+}
+
+/// With a sloppy quorum, the slow owner may be the only one that has a write.
+#[test]
+fn comparison_of_versions_waits_for_a_slow_owner() {
+    let mut cluster = cluster_with_a_slow_owner();
     let inspect: Read = |core, space, done| {
         core.records()
-            .inspect_versions(space, KEY, None, 200, |_| true, discarding(done));
+            .inspect_versions(space, KEY, None, 200, discarding(done));
     };
-    assert!(complete_within(&mut cluster, 1, inspect, 0));
+    assert!(!complete_within(&mut cluster, 1, inspect, 100));
 }
 
 #[test]
