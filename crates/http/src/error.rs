@@ -54,6 +54,10 @@ impl ApiError {
         matches!(self.document.kind, "busy" | "timeout")
     }
 
+    pub(crate) fn reason(&self) -> &str {
+        &self.document.reason
+    }
+
     pub(crate) fn message(&self) -> &str {
         &self.document.message
     }

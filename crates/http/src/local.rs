@@ -7,8 +7,10 @@ use axum::body::{Body, to_bytes};
 use axum::http::{Method, Request, header};
 use hyper::service::Service as _;
 use hyper_util::service::TowerToHyperService;
+use rkv_ring::Plan;
 use serde::Deserialize;
 
+use crate::cluster::plan;
 use crate::{AllowedHosts, Http, router};
 
 /// Maximum size of a response, which is held in memory.
@@ -75,4 +77,11 @@ pub async fn stop_obstacle(http: Arc<Http>) -> Result<Option<String>, Failure> {
     Ok(verdict
         .map_err(|it| failure("bad_answer", it, false))?
         .reason)
+}
+
+/// Fails if the transfers of `plan` would fill a member's disk.
+#[doc(hidden)]
+pub async fn check_disks(http: Arc<Http>, plan: Plan) -> Result<(), Failure> {
+    let checked = plan::check_disks(&http, plan).await;
+    checked.map_err(|error| failure(error.reason(), error.message(), false))
 }

@@ -21,7 +21,7 @@ use rkv_ring::{Epoch, NodeName, Partition, PartitionCount, Plan};
 use rkv_vnode::View;
 use serde::Serialize;
 
-pub(crate) use self::commit::commit;
+pub(crate) use self::commit::{check_disks, commit};
 use self::estimates::Evidence;
 use super::change::documents;
 use super::members::{Member, describe};

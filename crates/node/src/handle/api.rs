@@ -48,6 +48,12 @@ impl NodeHandle {
             .await
     }
 
+    /// Fails if the transfers of `plan` would fill a member's disk.
+    pub(super) async fn check_disks(&self, plan: rkv_ring::Plan) -> Result<(), NodeError> {
+        self.with_api(false, |api| local::check_disks(api, plan))
+            .await
+    }
+
     /// Runs `call` until the node begins to stop, because the API keeps the store open.
     async fn with_api<T, F>(
         &self,

@@ -140,7 +140,18 @@ impl NodeHandle {
 
     /// Commits `plan`, which starts its transfers. Fails with
     /// [`PlanChanged`](crate::AdminError::PlanChanged) if other changes have been staged since.
+    ///
+    /// With the Cargo feature `http`, it fails with [`NodeError::Api`] and the reason
+    /// `disk_too_small` if the transfers would fill a member's disk. To commit such a plan, pass
+    /// `/v1/cluster/commit?ignore_disk_space=true` to `api_post`.
     pub async fn commit(&self, plan: &Plan) -> Result<(), NodeError> {
+        // The commit itself rejects a plan that is no longer staged.
+        #[cfg(feature = "http")]
+        if let AdminReply::Plan(Some(staged)) = self.admin(AdminRequest::Plan).await?
+            && staged.id == plan.id
+        {
+            self.check_disks(*staged).await?;
+        }
         let request = AdminRequest::Commit {
             plan: Some(plan.id.clone()),
             wall_ms: self.node_core()?.wall_ms(),

@@ -1,11 +1,16 @@
 //! Readiness, `can-stop`, health, plans and the transfer limit, for both kinds of keyspace.
 
+use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use rkv_ct::processes::{Node, NodeOptions, Processes, Reply, eventually, set_all};
+use rkv_ct::processes::{
+    DEFAULT_TIMEOUT, Node, NodeOptions, Processes, Reply, eventually, set_all,
+};
+use rkv_node::{Config, NodeError};
 use serde_json::json;
+use tokio::runtime::Runtime;
 
 use super::is_ready;
 
@@ -156,10 +161,36 @@ fn commit_refuses_a_plan_that_does_not_fit() -> Result<()> {
     let mut mount = Command::new("mount");
     mount.args(["-t", "tmpfs", "-o", "size=16m", "tmpfs"]);
     ensure!(mount.arg(small.data()).status()?.success(), "mount failed");
-    let result = join_small_disk(&cluster.nodes[0], &mut small);
+    let result = Runtime::new()?
+        .block_on(join_embedded_node(&small.data()))
+        .and_then(|()| join_small_disk(&cluster.nodes[0], &mut small));
     let _ = small.kill();
     Command::new("umount").arg(small.data()).status()?;
     result
+}
+
+async fn join_embedded_node(small_disk: &Path) -> Result<()> {
+    let dirs = [tempfile::tempdir()?, tempfile::tempdir_in(small_disk)?];
+    let start = |name, dir: &Path| {
+        let config = Config::new(name, dir).listen_peer("127.0.0.1:0");
+        rkv_node::Node::default().start(config)
+    };
+    let first = start("first", dirs[0].path()).await?;
+    let small = start("small", dirs[1].path()).await?;
+    let client = first.client().within(DEFAULT_TIMEOUT);
+    for key in 0..20_000_000 / VALUE_BYTES {
+        client.put(key.to_string(), "x".repeat(VALUE_BYTES)).await?;
+    }
+    small.join(first.peer_address()).await?;
+    let plan = first.plan().await?.context("nothing is staged")?;
+    let result = first.commit(&plan).await;
+    small.shutdown().await?;
+    first.shutdown().await?;
+    ensure!(
+        matches!(&result, Err(NodeError::Api { reason, .. }) if reason == "disk_too_small"),
+        "{result:?}"
+    );
+    Ok(())
 }
 
 fn join_small_disk(first: &Node, small: &mut Node) -> Result<()> {

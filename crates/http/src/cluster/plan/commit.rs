@@ -42,7 +42,7 @@ pub(crate) async fn commit(
 }
 
 /// Fails if the transfers of `plan` would fill a member's disk. A disk of unknown size passes.
-async fn check_disks(http: &Http, plan: Plan) -> Result<(), ApiError> {
+pub(crate) async fn check_disks(http: &Http, plan: Plan) -> Result<(), ApiError> {
     let evidence = Evidence::collect(http, Some(&plan)).await?;
     let overflows = disks::overflows(&evidence.into_document(Some(plan)).disks);
     if overflows.is_empty() {
