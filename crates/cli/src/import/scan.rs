@@ -94,6 +94,7 @@ struct Import<'a> {
     libraries: Vec<Bytes>,
     /// The number of libraries that are left out.
     omitted_libraries: usize,
+    skip_unsupported: bool,
 }
 
 /// `rkv import --redis URL`
@@ -149,11 +150,12 @@ impl<'a> Import<'a> {
             source,
             libraries: Vec::new(),
             omitted_libraries: 0,
+            skip_unsupported,
         };
         if in_url.is_none() {
             import.read_libraries()?;
         }
-        import.report_omissions(in_url.is_some(), skip_unsupported)?;
+        import.report_omissions(in_url.is_some())?;
         Ok(import)
     }
 
@@ -196,7 +198,7 @@ impl<'a> Import<'a> {
     }
 
     /// Fails if something that the user has selected cannot be imported, unless it may be skipped.
-    fn report_omissions(&self, is_in_url: bool, skip_unsupported: bool) -> Result<(), Failure> {
+    fn report_omissions(&self, is_in_url: bool) -> Result<(), Failure> {
         let (output, omitted) = (self.global.output(), &self.routes.omitted);
         let is_selected = self.routes.is_whole || is_in_url;
         for number in omitted {
@@ -211,7 +213,7 @@ impl<'a> Import<'a> {
                 )),
             }
         }
-        if !is_selected || skip_unsupported || omitted.len() + self.omitted_libraries == 0 {
+        if !is_selected || self.skip_unsupported || omitted.len() + self.omitted_libraries == 0 {
             return Ok(());
         }
         let text = format!(
@@ -244,6 +246,7 @@ impl<'a> Import<'a> {
                 output: self.global.output(),
                 database: *number,
                 value_bytes,
+                skip_unsupported: self.skip_unsupported,
                 skipped: 0,
                 reduced: 0,
                 last_reduced: None,

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use rkv_records::{Content, Record, adjust};
 
-use crate::failure::Failure;
+use crate::failure::{Failure, Kind};
 use crate::import::sender::{ImportTotals, Sender};
 use crate::output::{Output, printable};
 
@@ -14,6 +14,8 @@ pub(super) struct Destination<'a> {
     pub(super) database: u64,
     /// The node's `limits.value_bytes`.
     pub(super) value_bytes: usize,
+    /// Whether a key of an unsupported type is skipped, instead of failing the import.
+    pub(super) skip_unsupported: bool,
     /// The number of keys of unsupported types.
     pub(super) skipped: u64,
     /// The number of keys that have lost state, and the last of them.
@@ -26,13 +28,20 @@ impl Destination<'_> {
         self.sender.sent()
     }
 
-    /// Reports a key whose type, as TYPE names it, is not supported.
-    pub(super) fn skip(&mut self, key: &[u8], kind: &[u8]) {
+    /// Skips a key whose type, as TYPE names it, is not supported. Fails unless that is allowed.
+    pub(super) fn skip(&mut self, key: &[u8], kind: &[u8]) -> Result<(), Failure> {
+        let reason = format!("type {} is not supported", printable(kind));
+        if !self.skip_unsupported {
+            let (key, database) = (printable(key), self.database);
+            let text = format!(
+                "cannot import key '{key}' of database {database}, because {reason}: use \
+                 --skip-unsupported to import the rest"
+            );
+            return Err(Failure::new(Kind::Unsupported, "unsupported", text));
+        }
         self.skipped += 1;
-        self.warn(
-            key,
-            &format!("skipped, because type {} is not supported", printable(kind)),
-        );
+        self.warn(key, &format!("skipped, because {reason}"));
+        Ok(())
     }
 
     fn warn(&self, key: &[u8], text: &str) {
@@ -62,5 +71,35 @@ impl Destination<'_> {
         }
         let mut pieces = record.in_pieces();
         pieces.try_for_each(|piece| self.sender.push_record(&piece))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::Node;
+
+    #[test]
+    fn key_of_a_module_fails_the_import_unless_it_may_be_skipped() {
+        // Nothing is sent to the node.
+        let node = Node::plain("127.0.0.1:0", None);
+        let mut to = Destination {
+            sender: Sender::to(&node, "default"),
+            output: Output::new(false, true, false),
+            database: 2,
+            value_bytes: 1,
+            skip_unsupported: false,
+            skipped: 0,
+            reduced: 0,
+            last_reduced: None,
+        };
+        let failure = to.skip(b"doc", b"ReJSON-RL").unwrap_err();
+        assert_eq!(failure.kind, Kind::Unsupported);
+        for part in ["'doc' of database 2", "ReJSON-RL", "--skip-unsupported"] {
+            assert!(failure.message.contains(part), "{failure}");
+        }
+        to.skip_unsupported = true;
+        assert!(to.skip(b"doc", b"ReJSON-RL").is_ok());
+        assert_eq!(to.skipped, 1);
     }
 }

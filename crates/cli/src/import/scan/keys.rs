@@ -128,7 +128,7 @@ fn read_keys(redis: &mut Redis, keys: &[Bytes], to: &mut Destination) -> Result<
                     error: None,
                 }),
                 None if text(&replies[0]).is_some_and(|it| it == "none") => {}
-                None => to.skip(&key, &text(&replies[0]).unwrap_or_default()),
+                None => to.skip(&key, &text(&replies[0]).unwrap_or_default())?,
             }
         }
         // Two pages suffice for a small hash and its field TTLs.
