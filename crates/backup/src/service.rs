@@ -48,11 +48,13 @@ pub struct BackupService {
 impl BackupService {
     /// Creates the service, without accessing the store.
     pub fn new(settings: Backup, node: &Node, data_dir: &Path) -> Arc<Self> {
-        Arc::new(BackupService {
+        let service = Arc::new(BackupService {
             settings,
             host: Arc::new(NodeHost::new(node, data_dir)),
             destination: OnceCell::new(),
-        })
+        });
+        service.connect_gate();
+        service
     }
 
     /// Returns this node's settings.

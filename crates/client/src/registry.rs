@@ -100,6 +100,9 @@ impl Client {
     /// Drops a state machine's keyspace or a Raft keyspace, **with all its data**. The nodes
     /// delete their replicas in the background.
     ///
+    /// The drop first waits until a continuous backup has the keyspace's earlier writes, and is
+    /// refused if that takes over 15 seconds.
+    ///
     /// The keyspace that has a machine's own name is created again, empty, by the next call.
     pub async fn deregister_keyspace(&self, name: &str) -> Result<(), KeyspaceError> {
         self.change_keyspace(name, vec!["deregister".into()]).await

@@ -12,6 +12,7 @@
 //! - `environment`: performs the effects of the groups.
 //! - `alarms`: raises alarms about the groups.
 //! - [`consumer_health`]: the errors and progress of the consumers of change logs.
+//! - `backup_gate`: delays the drop of a keyspace until the continuous backup has its writes.
 //! - [`redis_masters`]: the nodes to which Sentinels send clients, here and on the primary.
 //! - [`control`]: inspects the groups, chooses their members and forces elections.
 //! - `shard_placement`, `local_roles`: where the shards and their leaders are.
@@ -23,6 +24,8 @@
 
 pub(crate) mod admission;
 mod alarms;
+#[doc(hidden)]
+pub mod backup_gate;
 pub(crate) mod catch_up;
 pub mod consumer_health;
 pub mod control;
@@ -67,6 +70,7 @@ use tokio::runtime::Handle;
 
 use crate::clock::{MonotonicClock, TICK};
 use crate::maintenance::loss_alarm;
+use crate::raft::backup_gate::BackupGate;
 use crate::raft::catch_up::CatchUp;
 use crate::raft::consumer_health::ConsumerHealth;
 use crate::raft::environment::GroupsEnvironment;
@@ -102,6 +106,7 @@ pub struct Strong {
     pub(crate) watches: crate::watch::SharedWatches,
     listener: OnceLock<Listener>,
     consumer_health: ConsumerHealth,
+    backup_gate: BackupGate,
     redis_masters: RedisMasters,
     feed: OnceLock<Weak<Feed>>,
 }
@@ -189,6 +194,7 @@ impl Strong {
             watches: crate::watch::SharedWatches::default(),
             listener: OnceLock::new(),
             consumer_health: ConsumerHealth::default(),
+            backup_gate: BackupGate::default(),
             redis_masters: RedisMasters::default(),
             feed: OnceLock::new(),
         });
@@ -312,6 +318,12 @@ impl Strong {
     /// Returns the registry in which backups and standbys record their errors and progress.
     pub fn consumer_health(&self) -> &ConsumerHealth {
         &self.consumer_health
+    }
+
+    /// Returns the gate that the drop of a keyspace must pass.
+    #[doc(hidden)]
+    pub fn backup_gate(&self) -> &BackupGate {
+        &self.backup_gate
     }
 
     /// Returns the Redis masters of this cluster and of its primary.

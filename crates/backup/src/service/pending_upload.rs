@@ -21,6 +21,20 @@ const POLL_INTERVAL_MS: u64 = 100;
 const REQUEST_INTERVAL_MS: u64 = 1_000;
 
 impl BackupService {
+    /// Makes the drops that Rust clients request wait for this service.
+    pub(super) fn connect_gate(self: &Arc<Self>) {
+        let service = Arc::downgrade(self);
+        let gate = self.host.strong.backup_gate();
+        gate.connect(Box::new(move |name| {
+            let service = service.upgrade();
+            Box::pin(async move {
+                let service = service.ok_or("the node is stopping")?;
+                let result = service.await_upload(&name).await;
+                result.map_err(|error| error.to_string())
+            })
+        }));
+    }
+
     /// Waits until the store has the writes that a keyspace has acknowledged so far. Returns at once
     /// if the backup does not cover the keyspace.
     #[doc(hidden)]

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use rkv_kv::{Caller, NodeCore};
 use rkv_messages::raft_control::STATUS_VERB;
+use rkv_messages::request::Remedy;
 use rkv_resp::{Protocol, Reply as RespReply};
 use rkv_ring::cluster::AdminRequest;
 use rkv_ring::keyspace::{Keyspace, is_created_on_first_use};
@@ -63,6 +64,10 @@ pub(super) fn begin(
     };
     match action {
         Ok(Action::Respond(value)) => respond(node_core, &value, done),
+        Ok(Action::Submit(KeyspaceChange::Drop { name })) if !view.ring().is_read_only() => {
+            let dropping = drop_after_upload(node_core.clone(), env.clone(), caller, name, done);
+            env.spawn(dropping);
+        }
         Ok(Action::Submit(change)) => submit(node_core, env.clone(), caller, change, done),
         Err(rejection) => done(*rejection, Bytes::new()),
     }
@@ -72,6 +77,27 @@ fn respond(node_core: &NodeCore, value: &RespReply, done: Done) {
     let mut body = BytesMut::new();
     value.write(Protocol::Resp2, &mut body);
     done(reply::executed_here(node_core), body.freeze());
+}
+
+/// Drops a keyspace once the continuous backup has its writes.
+async fn drop_after_upload(
+    node_core: Arc<NodeCore>,
+    env: Arc<NodeEnv>,
+    caller: Caller,
+    name: String,
+    done: Done,
+) {
+    if let Some(strong) = env.strong()
+        && let Err(cause) = strong.backup_gate().await_upload(&name).await
+    {
+        let text = format!(
+            "{cause}, so the latest writes might never be restorable: see \
+             `rkv backup --continuous status`, or use `rkv keyspace drop --accept-data-loss`"
+        );
+        let refusal = reply::error(Remedy::Yours, "refused", "backup_lag", text);
+        return done(refusal, Bytes::new());
+    }
+    submit(&node_core, env, caller, KeyspaceChange::Drop { name }, done);
 }
 
 fn submit(

@@ -1,8 +1,10 @@
 //! The writes that a keyspace acknowledges just before it is dropped or replaced.
 
 use anyhow::{Context, Result, ensure};
+use rkv_client::Client;
 use rkv_ct::processes::{DEFAULT_TIMEOUT, Processes};
 use serde_json::{Value, json};
+use tokio::runtime::Runtime;
 
 use super::{Site, await_backup, expect, expect_refusal};
 
@@ -22,6 +24,18 @@ fn backup_has_the_last_write_of_a_dropped_keyspace() -> Result<()> {
     let node = &site.cluster.nodes[0];
     expect(&mut node.keyspace("orders")?, "SET state last", "OK")?;
     node.cli(&["keyspace", "drop", "orders", "--yes"])?;
+    node.cli(&["restore", &site.url, "--keyspace", "orders"])?;
+    expect(&mut node.keyspace("orders")?, "GET state", "last")
+}
+
+#[test]
+fn backup_has_the_last_write_of_a_keyspace_that_a_rust_client_drops() -> Result<()> {
+    let site = start_site("rule=strong")?;
+    let (node, runtime) = (&site.cluster.nodes[0], Runtime::new()?);
+    let builder = Client::builder().seeds([node.peer_address()]);
+    let client = runtime.block_on(builder.timeout(DEFAULT_TIMEOUT).build())?;
+    expect(&mut node.keyspace("orders")?, "SET state last", "OK")?;
+    runtime.block_on(client.deregister_keyspace("orders"))?;
     node.cli(&["restore", &site.url, "--keyspace", "orders"])?;
     expect(&mut node.keyspace("orders")?, "GET state", "last")
 }
