@@ -3,6 +3,10 @@
 
 use serde::{Deserialize, Serialize};
 
+/// The `User-Agent` of the importer, which alone may change the function libraries meanwhile.
+#[doc(hidden)]
+pub const IMPORTER_USER_AGENT: &str = "rkv-live-import";
+
 /// The response to `GET /v1/import/position`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ImportPosition {

@@ -67,6 +67,7 @@ mod trust;
 use std::io::Read;
 use std::time::Duration;
 
+use rkv_api::live_import::IMPORTER_USER_AGENT;
 use rkv_tls::client::Files;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -92,6 +93,8 @@ pub(crate) const TIMEOUT_MARGIN: Duration = Duration::from_secs(2);
 /// Maximum size of a response: enough for the largest value in base64 plus the replica list.
 const MAX_RESPONSE_BYTES: u64 = 1 << 30;
 
+const USER_AGENT: &str = concat!("rkv/", env!("CARGO_PKG_VERSION"));
+
 const PEER_PORT_HINT: &str = ". If that is a peer port (`listen.peer`), set --node (or RKV_NODE) \
     to the node's HTTP address (`listen.http`), by default http://127.0.0.1:8098";
 
@@ -101,6 +104,7 @@ pub struct Node {
     agent: Agent,
     base: String,
     token: Option<String>,
+    user_agent: &'static str,
 }
 
 /// The unparsed body of a successful response.
@@ -171,6 +175,15 @@ impl Node {
             agent: config.build().into(),
             base,
             token,
+            user_agent: USER_AGENT,
+        }
+    }
+
+    /// Returns a client that may change the function libraries during a live migration.
+    pub(crate) fn into_importer(self) -> Node {
+        Node {
+            user_agent: IMPORTER_USER_AGENT,
+            ..self
         }
     }
 
@@ -316,7 +329,7 @@ impl Node {
         if let Some(token) = &self.token {
             request = request.header("Authorization", format!("Bearer {token}"));
         }
-        request
+        request.header("User-Agent", self.user_agent)
     }
 
     fn receive(

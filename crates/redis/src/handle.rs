@@ -132,6 +132,12 @@ impl RedisData {
         self.read(check).await?
     }
 
+    /// Fails during a live migration, whose importer would undo a change of the libraries.
+    #[doc(hidden)]
+    pub async fn check_not_importing(&self) -> Result<(), String> {
+        self.0.functions.check_not_importing().await
+    }
+
     /// Deletes the library with this name if it exists, or all libraries.
     pub async fn delete_libraries(&self, name: Option<String>) -> Result<(), String> {
         let is_named = |library: &String| name.as_ref().is_none_or(|name| name == library);

@@ -367,6 +367,22 @@ fn clients_cannot_change_libraries_until_the_import_ends() -> Result<()> {
     let _importer = migration.spawn(&["--follow"])?;
     migration.await_replication()?;
 
+    let node = &migration.cluster.nodes[0];
+    let dir = tempfile::tempdir()?;
+    let backup = dir.path().to_str().context("not UTF-8")?;
+    node.cli(&["backup", backup])?;
+    let restore = [
+        "restore",
+        backup,
+        "--keyspace",
+        "redis-functions",
+        "--overwrite",
+    ];
+    for command in [&restore[..], &["import", "--redis", &migration.url("")]] {
+        let (_, refusal) = node.cli_raw(command)?;
+        ensure!(refusal["error"]["reason"] == "importing", "{refusal}");
+    }
+
     let code = "#!lua name=own\nredis.register_function('own', function() return 1 end)";
     let load = ["FUNCTION", "LOAD", code];
     // The libraries are shared with the databases that are not imported.

@@ -121,7 +121,7 @@ pub(super) fn run(
         return Err(Failure::usage(text));
     }
     let signals = Signals::install(global.output())?;
-    let target = Target::connect(global.node()?, keyspace.clone());
+    let target = Target::connect(global.node()?.into_importer(), keyspace.clone());
     let mut follower = Follower {
         global,
         args,

@@ -194,6 +194,7 @@ pub(crate) async fn restore_step(
             format!("slot must be below {SLOTS}"),
         ));
     }
+    super::library_guard::check_keyspace(&http, &keyspace).await?;
     let strong = http.parts.strong.clone().ok_or_else(unsupported)?;
     let rule = ring.keyspaces.named(&keyspace).map(|it| it.1.rule);
     let endpoint = match body.is_empty() {

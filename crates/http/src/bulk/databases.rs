@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
+use axum::http::HeaderMap;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use rkv_api::databases::{Databases, Libraries};
 use rkv_redis::{LibraryState, RedisData};
@@ -12,6 +13,7 @@ use rkv_ring::WITH_FORMAT_2;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::library_guard;
 use crate::Http;
 use crate::error::ApiError;
 use crate::input::{Params, Raw};
@@ -34,7 +36,7 @@ pub(crate) struct DeleteParams {
     all: bool,
 }
 
-fn redis_data(http: &Http) -> Result<RedisData, ApiError> {
+pub(super) fn redis_data(http: &Http) -> Result<RedisData, ApiError> {
     http.node_core.join_gate().check_joined()?;
     let data = http.parts.redis_handle.data();
     data.ok_or_else(|| ApiError::busy("starting", "this node is starting or stopping; retry"))
@@ -75,6 +77,7 @@ pub(crate) async fn libraries(State(http): State<Arc<Http>>) -> Result<Json<Libr
 pub(crate) async fn delete_libraries(
     State(http): State<Arc<Http>>,
     Params(params): Params<DeleteParams>,
+    headers: HeaderMap,
 ) -> Result<Json<Value>, ApiError> {
     if params.all == params.name.is_some() {
         return Err(ApiError::usage(
@@ -82,6 +85,7 @@ pub(crate) async fn delete_libraries(
             "specify either name or all=true",
         ));
     }
+    library_guard::check_request(&http, &headers).await?;
     let deleted = redis_data(&http)?.delete_libraries(params.name).await;
     deleted
         .map(|()| Json(json!({"ok": true})))
@@ -92,8 +96,10 @@ pub(crate) async fn delete_libraries(
 pub(crate) async fn load_library(
     State(http): State<Arc<Http>>,
     Params(params): Params<LoadParams>,
+    headers: HeaderMap,
     Raw(source): Raw,
 ) -> Result<Json<Value>, ApiError> {
+    library_guard::check_request(&http, &headers).await?;
     let (redis, source) = (redis_data(&http)?, source.freeze());
     let checked = redis.check_library(source.clone()).await;
     let (name, state) = checked.map_err(from_reply)?;

@@ -71,6 +71,7 @@ pub(crate) async fn import(
     };
     let Raw(body) = Raw::up_to(http.body_bytes() + extra_bytes, request, &http).await?;
     let (body, target) = (body.freeze(), target?);
+    super::library_guard::check_keyspace(&http, name).await?;
     let (mut records, mut lines) = (Vec::new(), Vec::new());
     let (mut expired, now_ms) = (0, http.node_core.wall_ms());
     let mut start = 0;

@@ -40,6 +40,7 @@ pub(crate) async fn stage(
     State(http): State<Arc<Http>>,
     Body(request): Body<StageRequest>,
 ) -> Result<Json<StagedKeyspace>, ApiError> {
+    super::library_guard::check_keyspace(&http, &request.keyspace).await?;
     let mut settings = Settings(request.properties);
     if request.single_shard {
         settings.0.insert("shards".to_owned(), "1".to_owned());

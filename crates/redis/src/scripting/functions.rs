@@ -112,11 +112,17 @@ impl Functions {
         catalog.plan(update, self.library_limits()).map(drop)
     }
 
-    /// Like [`Functions::update`], but fails during a live migration, which would undo the change.
-    pub(crate) async fn update_for_client(&self, update: &Update) -> Result<(), String> {
-        if self.cluster.supports_functions() {
-            import_guard::check(&self.cluster).await?;
+    /// Fails with the text of the error reply during a live migration, which would undo a change.
+    pub(crate) async fn check_not_importing(&self) -> Result<(), String> {
+        match self.cluster.supports_functions() {
+            true => import_guard::check(&self.cluster).await,
+            false => Ok(()),
         }
+    }
+
+    /// Like [`Functions::update`], but fails during a live migration.
+    pub(crate) async fn update_for_client(&self, update: &Update) -> Result<(), String> {
+        self.check_not_importing().await?;
         self.update(update).await
     }
 
