@@ -71,7 +71,7 @@ impl Tls {
     }
 
     /// Accepts a connection, using TLS if it starts with a TLS record. Fails if it does not and TLS
-    /// is required.
+    /// is required. A caller that only hangs up, like a TCP probe, causes no TLS error.
     pub(super) async fn accept(&self, stream: TcpStream) -> Result<Stream, ConnectError> {
         let Tls::Node {
             certificates,
@@ -81,12 +81,16 @@ impl Tls {
             return Ok(Stream::Plain(stream));
         };
         let mut first = [0];
-        if stream.peek(&mut first).await? == 1 && first[0] == HANDSHAKE_RECORD {
+        if stream.peek(&mut first).await? == 0 {
+            return Err(io::Error::from(ErrorKind::UnexpectedEof).into());
+        }
+        if first[0] == HANDSHAKE_RECORD {
             let accepted = TlsAcceptor::from(certificates.config())
                 .accept(stream)
                 .await;
             return match accepted {
                 Ok(stream) => Ok(Stream::Tls(Box::new(stream.into()))),
+                Err(error) if is_hung_up(&error) => Err(error.into()),
                 Err(error) => Err(ConnectError::Tls(describe(&error))),
             };
         }
@@ -114,4 +118,53 @@ fn is_hung_up(error: &io::Error) -> bool {
 fn describe(error: &io::Error) -> String {
     let inner = error.get_ref().and_then(|error| error.downcast_ref());
     inner.map_or_else(|| error.to_string(), rkv_tls::why)
+}
+
+#[cfg(test)]
+mod tests {
+    use rkv_tls::Source;
+    use rkv_tls::server::Files;
+    use tokio::io::AsyncWriteExt as _;
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    fn required_tls() -> Tls {
+        let dir = tempfile::tempdir().unwrap();
+        let source = |name: &'static str, pem: String| {
+            let path = dir.path().join(name);
+            std::fs::write(&path, pem).unwrap();
+            Source { name, path }
+        };
+        let certified = rcgen::generate_simple_self_signed(["node".to_owned()]).unwrap();
+        let files = Files {
+            certificate: source("cert", certified.cert.pem()),
+            key: source("key", certified.signing_key.serialize_pem()),
+            authorities: None,
+            asks_clients: false,
+        };
+        Tls::Node {
+            certificates: Arc::new(Certificates::open(files).unwrap()),
+            is_required: true,
+        }
+    }
+
+    /// Only TLS errors are logged as warnings.
+    #[tokio::test]
+    async fn caller_that_hangs_up_causes_no_tls_error() {
+        let tls = required_tls();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let inputs: [(&[u8], bool); 3] =
+            [(b"", false), (&[HANDSHAKE_RECORD], false), (b"plain", true)];
+        for (input, is_tls_error) in inputs {
+            let mut caller = TcpStream::connect(address).await.unwrap();
+            caller.write_all(input).await.unwrap();
+            drop(caller);
+            let (stream, _) = listener.accept().await.unwrap();
+            let error = tls.accept(stream).await.unwrap_err();
+            let is_tls = matches!(error, ConnectError::Tls(_));
+            assert_eq!(is_tls, is_tls_error, "{input:?}: {error}");
+        }
+    }
 }
