@@ -24,7 +24,7 @@ use tokio::runtime::Runtime;
 
 use crate::Node;
 use crate::machines::binding::bind;
-use crate::program::signals::{Signals, reload_on_sighup};
+use crate::program::signals::{Signals, defer_sighup, reload_on_sighup};
 use crate::start::{ConfigSource, Launch};
 use crate::supervisor::{LOG_TARGET, supervise};
 
@@ -49,6 +49,10 @@ impl Node {
     }
 
     fn run(self, args: Vec<OsString>, before_start: fn()) -> ExitCode {
+        // Parsing the arguments and the configuration takes long enough for a reload to arrive.
+        if args.get(1).is_some_and(|command| command == "start") {
+            defer_sighup();
+        }
         rkv_cli::execute(
             rkv_cli::Program {
                 services: &bind(&self.services, &self.handlers, None),
@@ -56,6 +60,8 @@ impl Node {
             },
             args,
             Box::new(move |options| {
+                // Options may have preceded `start`.
+                defer_sighup();
                 before_start();
                 log::init(&options.config.log).context("cannot start the log thread")?;
                 if cfg!(debug_assertions) {

@@ -1,11 +1,16 @@
 //! Signal handling.
 
+use std::fs::OpenOptions;
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use nix::fcntl::OFlag;
 use nix::sys::signal::Signal;
+use nix::sys::stat::Mode;
+use nix::unistd::mkfifo;
 use rkv_ct::processes::{Processes, eventually, use_production_timings};
 
 /// Closing the terminal that started a node must not stop the node.
@@ -21,6 +26,35 @@ fn sighup_does_not_stop_the_node() -> Result<()> {
     ensure!(node.ended().is_none());
     ensure!(node.redis()?.call(&["PING"])?.text() == "PONG");
     ensure!(node.stop()?.success());
+    Ok(())
+}
+
+#[test]
+fn sighup_during_startup_causes_a_reload() -> Result<()> {
+    let cluster = Processes::start(0, "memory", "batch")?;
+    let mut node = cluster.unstarted("node1")?;
+    // A named pipe holds the node at its first step, reading the configuration.
+    node.config = node.data().with_extension("toml");
+    mkfifo(&node.config, Mode::S_IRWXU)?;
+    let _stdout = node.launch()?;
+    let mut options = OpenOptions::new();
+    options.write(true).custom_flags(OFlag::O_NONBLOCK.bits());
+    let mut pipe = None;
+    eventually("the node opens its configuration", || {
+        pipe = options.open(&node.config).ok();
+        pipe.is_some()
+    })?;
+    node.signal(Signal::SIGHUP)?;
+    std::fs::remove_file(&node.config)?;
+    std::fs::write(&node.config, "")?;
+    drop(pipe);
+
+    eventually("the node reloads or exits", || {
+        let log = std::fs::read_to_string(node.log());
+        log.is_ok_and(|log| log.contains("SIGHUP")) || node.ended().is_some()
+    })?;
+    ensure!(node.ended().is_none(), "the signal has killed the node");
+    ensure!(node.redis()?.call(&["PING"])?.text() == "PONG");
     Ok(())
 }
 

@@ -5,12 +5,21 @@
 
 use std::sync::Arc;
 
+use nix::sys::signal::{SigSet, Signal::SIGHUP};
 use rkv_server::task;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::reload::Reloader;
 
-/// Installs the handler of SIGHUP. A signal during a reload causes another one.
+/// Keeps SIGHUP pending until [`reload_on_sighup`], instead of letting it kill the process. Call it
+/// before any thread is spawned: only later ones inherit the mask.
+pub(crate) fn defer_sighup() {
+    // This fails only for an invalid argument.
+    let _ = SigSet::from(SIGHUP).thread_block();
+}
+
+/// Installs the handler of SIGHUP, which the calling thread then receives. A signal during a reload
+/// causes another one.
 pub(crate) fn reload_on_sighup(reloader: Arc<Reloader>) -> std::io::Result<()> {
     let mut hangup = signal(SignalKind::hangup())?;
     task::spawn(async move {
@@ -19,7 +28,7 @@ pub(crate) fn reload_on_sighup(reloader: Arc<Reloader>) -> std::io::Result<()> {
             let _ = reloader.clone().reload("SIGHUP").await;
         }
     });
-    Ok(())
+    Ok(SigSet::from(SIGHUP).thread_unblock()?)
 }
 
 /// The signals that request a shutdown.
