@@ -31,13 +31,14 @@ const SETUP: &str = r#"PATH=$PWD:$PATH; redis-cli() { command redis-cli --no-raw
 kill() { builtin kill "$@" && if [[ $1 == -9 ]]; then wait "$2" || true; fi; } 2>/dev/null"#;
 
 /// A bash process in a temporary directory. Dropping it kills its background jobs too.
-struct Shell {
+pub struct Shell {
     process: Child,
     directory: TempDir,
 }
 
 impl Shell {
-    fn start() -> Result<Shell> {
+    /// Starts bash, with the program under test as `rkv`.
+    pub fn start() -> Result<Shell> {
         let directory = tempfile::tempdir()?;
         std::os::unix::fs::symlink(binary().canonicalize()?, directory.path().join("rkv"))?;
         let process = Command::new("bash")
@@ -56,8 +57,20 @@ impl Shell {
         Ok(shell)
     }
 
+    /// Returns the working directory.
+    pub fn directory(&self) -> &Path {
+        self.directory.path()
+    }
+
+    /// Runs the command and returns its output. Fails unless it succeeds.
+    pub fn output_of(&mut self, command: &str) -> Result<String> {
+        let (has_succeeded, output) = self.run(command)?;
+        ensure!(has_succeeded, "`{command}` has failed:\n{output}");
+        Ok(output)
+    }
+
     /// Returns whether the command has succeeded, and its stdout and stderr.
-    fn run(&mut self, command: &str) -> Result<(bool, String)> {
+    pub fn run(&mut self, command: &str) -> Result<(bool, String)> {
         let [status, output] = ["status", "output"].map(|name| self.directory.path().join(name));
         fs::write(&status, "")?;
         let input = self.process.stdin.as_mut().context("bash has no stdin")?;
@@ -80,7 +93,7 @@ impl Drop for Shell {
 }
 
 /// Replaces each number that is the first of a pair with the second.
-fn replace_ports(text: &str, ports: &[(u16, u16)]) -> String {
+pub fn replace_ports(text: &str, ports: &[(u16, u16)]) -> String {
     let is_separator = |it: char| !it.is_ascii_digit();
     let pieces = text.split_inclusive(is_separator).map(|piece| {
         let number = piece.trim_end_matches(is_separator);
@@ -90,6 +103,15 @@ fn replace_ports(text: &str, ports: &[(u16, u16)]) -> String {
         }
     });
     pieces.collect()
+}
+
+/// Pairs each port of `config/node1.toml` to `node3.toml` with a free one.
+pub fn port_replacements() -> Result<Vec<(u16, u16)>> {
+    let mut ports = Vec::new();
+    for documented in PORTS {
+        ports.extend(documented.into_iter().zip(free_ports()?));
+    }
+    Ok(ports)
 }
 
 /// Returns each command of a page with its expected output.
@@ -121,10 +143,7 @@ fn matches(expected: &str, output: &str) -> bool {
 ///
 /// `page` is relative to the root of the repository.
 pub fn run(page: &str, is_selected: impl Fn(&str) -> bool) -> Result<()> {
-    let mut ports = Vec::new();
-    for documented in PORTS {
-        ports.extend(documented.into_iter().zip(free_ports()?));
-    }
+    let ports = port_replacements()?;
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let read =
         |file: &str| fs::read_to_string(root.join(file)).map(|it| replace_ports(&it, &ports));

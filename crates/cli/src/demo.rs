@@ -172,8 +172,11 @@ impl Demo<'_> {
     }
 
     fn start_nodes(&mut self) -> Result<(), Failure> {
+        // Together, because each new node first listens for a former cluster.
+        let begun = Instant::now();
+        (0..COUNT).try_for_each(|i| self.nodes.launch(i))?;
         for i in 0..COUNT {
-            let took = self.nodes.start(i)?;
+            let took = self.nodes.await_ready(i, begun)?;
             let info = self.nodes.info(i).clone();
             let observed = format!(
                 "after {} ms, redis {}, peer {}",

@@ -57,6 +57,8 @@ pub(crate) struct ClusterReport {
     pub(crate) defaults: Defaults,
     /// The members that have not reported and fail this node's handshakes, each with the error.
     pub(crate) rejections: BTreeMap<NodeName, String>,
+    /// The members at whose address a node outside the cluster runs, each with that node's name.
+    pub(crate) substitutes: BTreeMap<NodeName, NodeName>,
 }
 
 impl ClusterReport {
@@ -84,6 +86,7 @@ impl ClusterReport {
         let ahead_ms = cluster_report.clock_ahead_ms(node_core.me());
         cluster_report.wall_ms = node_core.wall_ms().saturating_add_signed(-ahead_ms);
         cluster_report.defaults = node_core.catalog().default_keyspace().defaults;
+        cluster_report.substitutes = node_core.peers().substitutes();
         if let Some(transport) = &http.parts.transport {
             let members = cluster_report.joined_members();
             let absent = members.filter(|node| !cluster_report.reports.contains_key(*node));
@@ -106,6 +109,7 @@ impl ClusterReport {
             wall_ms: 0,
             defaults: Defaults::default(),
             rejections: BTreeMap::new(),
+            substitutes: BTreeMap::new(),
         }
     }
 

@@ -51,6 +51,7 @@ component! {
         newcomers: Mutex<Newcomers>,
         /// The time at which the connection to each node was last lost or refused.
         lost_ms: Mutex<BTreeMap<NodeName, u64>>,
+        substitutes: Mutex<BTreeMap<NodeName, NodeName>>,
         health: Mutex<HealthMonitor>,
     }
 }
@@ -109,6 +110,19 @@ impl PeerTracker {
         let mut lost_ms = self.lost_ms.lock();
         lost_ms.retain(|_, at_ms| now_ms.saturating_sub(*at_ms) < within_ms);
         lost_ms.keys().cloned().collect()
+    }
+
+    /// Returns the members at whose address a node outside the cluster runs, each with the name of
+    /// that node. It is the member's own name if only the data directory was replaced.
+    #[doc(hidden)]
+    pub fn substitutes(&self) -> BTreeMap<NodeName, NodeName> {
+        self.substitutes.lock().clone()
+    }
+
+    /// Records the result of [`PeerTracker::substitutes`].
+    #[doc(hidden)]
+    pub fn set_substitutes(&self, substitutes: BTreeMap<NodeName, NodeName>) {
+        *self.substitutes.lock() = substitutes;
     }
 
     // ---- probes and alarms ----

@@ -558,6 +558,7 @@ impl Cluster {
         self.drive_pulls(now, effects);
         self.drive_join(now, effects);
         self.drive_conflict_check(now, effects);
+        self.review_listening(now);
         self.drive_admin_calls(now, effects);
         self.drive_reports(now, effects);
         self.drive_exits(now);

@@ -4,9 +4,10 @@
 //! - `rejoin`: reclaims the identity after a clone has taken it over.
 //! - `forks`: isolates the peers whose ring has forked from this one.
 //! - `seeds`: probes the seeds, and joins one or forms a new cluster.
+//! - `former_cluster`: lets an empty node listen for a cluster that lists it, before it serves.
 //! - `gossip_events`: passes the output of gossip to the node core.
 //! - `confirmation`: confirms that the cluster still recognises this node.
-//! - `reachability`: diagnoses wrong addresses and blocked UDP.
+//! - `reachability`: diagnoses wrong addresses, blocked UDP and replaced disks.
 //! - `availability`: the replicas that each keyspace, state machine and service needs.
 //! - [`convergence`]: decides whether the cluster has settled.
 //! - `admin_retry`: repeats an operator's request while a node does not answer.
@@ -18,6 +19,7 @@ pub(crate) mod clone_detection;
 pub(crate) mod confirmation;
 pub mod convergence;
 pub(crate) mod forks;
+pub(crate) mod former_cluster;
 pub(crate) mod gossip_events;
 pub(crate) mod reachability;
 pub(crate) mod rejoin;

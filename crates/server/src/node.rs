@@ -31,6 +31,7 @@ use crate::maintenance::compaction::Compactor;
 use crate::maintenance::repair_watch::RepairWatch;
 use crate::maintenance::scrubber::Scrubber;
 use crate::membership::confirmation::confirm_membership;
+use crate::membership::former_cluster;
 use crate::membership::reachability::probe_members;
 use crate::membership::rejoin::review_obsolete_store;
 use crate::membership::seeds::SeedDriver;
@@ -200,6 +201,7 @@ impl Node {
         // The bootstrap node of a new cluster should serve its very first request. After the
         // timeout the node starts anyway, and rejects requests until the seeds are probed.
         let _ = tokio::time::timeout(FIRST_SEED_CHOICE, chosen).await;
+        former_cluster::await_verdict(settings, node_core).await;
         Ok(Node {
             components,
             clients,

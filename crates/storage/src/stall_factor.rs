@@ -4,6 +4,8 @@
 //! It changes no polling or retry interval, and a peer that refuses connections is still down at
 //! once. It is a property of the host, so it applies to every node of the process, and it is
 //! defined here because this is the lowest crate with such a limit.
+//!
+//! A factor above 1 also lets a new node serve without first listening for a former cluster.
 
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU32, Ordering};

@@ -44,6 +44,7 @@ mod full_disk;
 mod functions;
 mod handoff;
 mod history;
+mod installation;
 mod internal_keyspaces;
 mod joining;
 mod key_counts;

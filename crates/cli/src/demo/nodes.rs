@@ -110,9 +110,20 @@ impl Nodes {
 
     /// Starts node `i`, waits until it is ready and returns the time that took.
     pub(super) fn start(&self, i: usize) -> Result<Duration, Failure> {
-        let (info, begun) = (&self.nodes[i], Instant::now());
-        self.running.lock()[i] = Some(info.spawn()?);
-        let api = self.api(i);
+        let begun = Instant::now();
+        self.launch(i)?;
+        self.await_ready(i, begun)
+    }
+
+    /// Starts node `i` without waiting for it.
+    pub(super) fn launch(&self, i: usize) -> Result<(), Failure> {
+        self.running.lock()[i] = Some(self.nodes[i].spawn()?);
+        Ok(())
+    }
+
+    /// Waits until node `i`, which was launched at `begun`, is ready. Returns the time since then.
+    pub(super) fn await_ready(&self, i: usize, begun: Instant) -> Result<Duration, Failure> {
+        let (info, api) = (&self.nodes[i], self.api(i));
         loop {
             if api.get("/health/ready", &[]).is_ok() {
                 return Ok(begun.elapsed());

@@ -2,6 +2,7 @@
 //!
 //! An alarm that only follows from another is marked, so that readers can show each cause once.
 
+mod substitute;
 mod unreachable;
 
 use std::fmt;

@@ -8,6 +8,7 @@
 //!   and it would report that cluster's keys as missing.
 //! - A node that another cluster lists as a member rejects them too, whatever data it holds.
 //! - So does a node on the losing side of a forked ring, which has to join again.
+//! - So does a node without data that has just started, until it knows that no cluster lists it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -42,6 +43,8 @@ struct JoinState {
     contact: Option<String>,
     /// The node has seeds and is not known to be the one that bootstraps the cluster.
     is_expected: bool,
+    /// The node has just started, and a cluster that lists it may be about to make contact.
+    is_listening: bool,
     /// The node held no data when the join was last requested or expected.
     is_empty: bool,
     /// Another cluster lists this node, which must therefore reject requests.
@@ -56,7 +59,7 @@ impl JoinState {
     }
 
     fn is_pending(&self) -> bool {
-        self.is_requested() || self.is_expected
+        self.is_requested() || self.is_expected || self.is_listening
     }
 }
 
@@ -111,7 +114,8 @@ impl JoinGate {
 
     /// Restores the state of a join at startup. Call it before the node accepts clients.
     pub fn resume(self: &Arc<Self>, contact: Option<String>, has_seeds: bool) {
-        if !self.is_only_member() || (contact.is_none() && !has_seeds) {
+        let may_join = contact.is_some() || has_seeds || self.state.lock().is_listening;
+        if !self.is_only_member() || !may_join {
             return;
         }
         let is_empty = !self.has_entries();
@@ -127,6 +131,20 @@ impl JoinGate {
             }
         };
         self.node.env().strong_keys(Box::new(on_strong_keys));
+    }
+
+    /// Records whether the ring's state machine is listening for a cluster that lists this node.
+    /// Listening must start before [`JoinGate::resume`], and end after a conflict has been set.
+    #[doc(hidden)]
+    pub fn set_listening(&self, is_listening: bool) {
+        self.update(|state| state.is_listening = is_listening);
+    }
+
+    /// Returns whether this node rejects requests because it has no data and is still listening.
+    #[doc(hidden)]
+    pub fn awaits_former_cluster(&self) -> bool {
+        let state = self.state.lock();
+        state.is_listening && state.is_empty
     }
 
     /// Records whether the seeds lead to another cluster, or this node bootstraps one.
@@ -174,16 +192,15 @@ impl JoinGate {
         let members = conflict.members.iter().take(MAX_NAMED_MEMBERS);
         let members: Vec<&str> = members.map(|name| name.as_str()).collect();
         let conflict_text = format!(
-            "the cluster of {} lists {} as a member, but this data directory belongs to a \
-             different cluster or predates that membership",
-            members.join(", "),
-            self.node.me()
+            "the cluster of {} has a member with this node's name or address, but this data \
+             directory is new, belongs to a different cluster or predates that membership",
+            members.join(", ")
         );
         let (description, remedy) = match has_conflict {
             true => (
                 format!("{conflict_text}; rejecting requests"),
-                "run `rkv cluster join PEER` on this node, with an empty node.data_dir, then \
-                 `rkv cluster commit` on a member; if that cluster no longer exists, run \
+                "with an empty node.data_dir, run `rkv cluster join PEER` on this node unless its \
+                 join is staged, then `rkv cluster commit` on a member; if that cluster no longer exists, run \
                  `rkv cluster bootstrap` on this node",
             ),
             false => (
@@ -371,6 +388,17 @@ mod tests {
         gate.resume(None, true);
         assert_eq!(gate.check_joined(), Err(KvError::AwaitsJoin));
         gate.confirm_bootstrap();
+        assert_eq!(gate.check_joined(), Ok(()));
+    }
+
+    #[test]
+    fn empty_node_without_seeds_rejects_requests_while_it_listens() {
+        let gate = gate(&Foundation::new(&ring()));
+        gate.set_listening(true);
+        gate.resume(None, false);
+        assert!(gate.awaits_former_cluster());
+        assert_eq!(gate.check_joined(), Err(KvError::AwaitsJoin));
+        gate.set_listening(false);
         assert_eq!(gate.check_joined(), Ok(()));
     }
 

@@ -2,8 +2,11 @@
 //!
 //! A member that restarts on an empty data directory is a new cluster of one, at an address to
 //! which the clients of its former cluster still connect. The former members keep gossiping with
-//! that address, so the node hears of them and pulls their ring. If that ring lists its name, it
-//! persists the ring, and so remembers the conflict while those members are down.
+//! that address, so the node hears of them and pulls their ring. If that ring lists it, it persists
+//! the ring, and so remembers the conflict while those members are down.
+//!
+//! The clients reconnect sooner than the members do. A node therefore *listens* for a short time
+//! after its start, and its driver keeps it from serving meanwhile unless it has data.
 //!
 //! The same holds for a copy of the directory from before the node had peers. If the node has
 //! bootstrapped the cluster, the "other cluster" is a later state of its own.
@@ -25,7 +28,8 @@ pub enum ConflictScope {
     /// None: the rings of other clusters are not examined.
     #[default]
     Off,
-    /// A member with this node's name and peer address.
+    /// A member with this node's name and peer address. While this node is a cluster of one, the
+    /// address suffices: the host that replaces a member's may have another name.
     SameAddress,
     /// Also a member with this node's name at another address, while this node is a cluster of
     /// one. Suits a node with seeds, which is meant to be part of their cluster.
@@ -51,9 +55,44 @@ pub(super) struct Outsiders {
     examined: BTreeMap<ClusterId, RingId>,
     /// When a ring was last pulled, and the number of pulls.
     pulled: Option<(u64, usize)>,
+    /// The earliest time at which this node stops listening. `None` if it is not listening.
+    listens_until_ms: Option<u64>,
+}
+
+impl Outsiders {
+    /// Returns whether gossip has reported a cluster of several nodes whose ring is still unknown.
+    fn has_unexamined_cluster(&self) -> bool {
+        let mut states = self.states.values();
+        states.any(|state| state.is_asked && !self.examined.contains_key(&state.cluster))
+    }
 }
 
 impl Cluster {
+    /// Starts to listen for a cluster that lists this node, which should contact it by `until_ms`.
+    #[doc(hidden)]
+    pub fn listen_until(&mut self, until_ms: u64) {
+        self.outsiders.listens_until_ms = Some(until_ms);
+        self.review_listening(0);
+    }
+
+    /// Returns whether it is too early to rule out a [conflict](Cluster::conflict).
+    #[doc(hidden)]
+    pub fn is_listening(&self) -> bool {
+        self.outsiders.listens_until_ms.is_some()
+    }
+
+    /// Stops listening once this node has peers or a conflict, or else once the time has passed and
+    /// the ring of each cluster that made contact has been examined.
+    pub(super) fn review_listening(&mut self, now: u64) {
+        let Some(until_ms) = self.outsiders.listens_until_ms else {
+            return;
+        };
+        let is_decided = !self.stored.ring.has_sole_member() || self.stored.listed_in.is_some();
+        if is_decided || now >= until_ms && !self.outsiders.has_unexamined_cluster() {
+            self.outsiders.listens_until_ms = None;
+        }
+    }
+
     /// Returns the conflict with another cluster, if any.
     pub fn conflict(&self) -> Option<Conflict> {
         let other = self.stored.listed_in.as_ref()?;
@@ -68,8 +107,9 @@ impl Cluster {
     }
 
     /// Forgets the conflict at an operator's request, unless a member of the other cluster is up.
-    /// It is detected again if one returns.
+    /// It is detected again if one returns. Also stops listening.
     pub(super) fn dismiss_conflict(&mut self, effects: &mut Vec<Effect>) {
+        self.outsiders.listens_until_ms = None;
         let Some(other) = &self.stored.listed_in else {
             return;
         };
@@ -193,12 +233,17 @@ impl Cluster {
             return;
         }
         self.outsiders.examined.insert(id.cluster, id);
-        let is_any_address =
-            scope == ConflictScope::AnyAddress && self.stored.ring.has_sole_member();
-        let is_listed = other.members.get(&self.me.name).is_some_and(|member| {
-            member.status != Status::Joining
+        let is_alone = self.stored.ring.has_sole_member();
+        let is_any_address = scope == ConflictScope::AnyAddress && is_alone;
+        let is_listed = other.members.iter().any(|(name, member)| {
+            let has_address = member.addresses.peer == self.me.addresses.peer;
+            let is_match = match *name == self.me.name {
+                true => has_address || is_any_address,
+                false => has_address && is_alone,
+            };
+            is_match
+                && member.status != Status::Joining
                 && (predates || member.incarnation != self.me.incarnation)
-                && (is_any_address || member.addresses.peer == self.me.addresses.peer)
         });
         let previous = self.stored.listed_in.as_ref();
         if previous.is_some_and(|previous| {

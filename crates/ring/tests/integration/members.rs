@@ -8,6 +8,7 @@ mod cluster;
 mod default_n;
 mod duplicate_names;
 mod forks;
+mod former_cluster;
 mod handoff_attempts;
 mod network;
 mod paxos;

@@ -36,6 +36,7 @@ use crate::env::NodeEnv;
 use crate::gossip::Gossip;
 use crate::membership::clone_detection::CloneDetector;
 use crate::membership::forks::ForkGuard;
+use crate::membership::former_cluster;
 use crate::membership::gossip_events::{self, GossipOrigin};
 use crate::membership::rejoin::{await_earlier_process, merge_grace_ms, prepare_rejoin};
 use crate::node::ticker::{DriverWatchdog, spawn_ring_driver};
@@ -408,6 +409,10 @@ pub(crate) async fn open(
     machine.set_stall_factor(stall_factor::get());
     machine.set_default_n(settings.defaults.n);
     let initial_state = machine.gossip_state();
+    if let Some(period) = former_cluster::listening_period(settings) {
+        machine.listen_until(env.now_ms() + period.as_millis() as u64);
+    }
+    node_core.join_gate().set_listening(machine.is_listening());
     // This must precede client writes, which the join could lose.
     node_core
         .join_gate()

@@ -45,6 +45,7 @@ pub(crate) fn spawn_ring_driver(
     let run = move || {
         let mut has_namesake = false;
         let mut conflict = ring_driver.machine().conflict();
+        let mut is_listening = ring_driver.machine().is_listening();
         let mut served_cluster = ring_driver.machine().ring().cluster;
         let mut layout = LayoutUpgrade::default();
         while let Ok(event) = inbox.recv() {
@@ -79,6 +80,10 @@ pub(crate) fn spawn_ring_driver(
             if current != conflict {
                 node_core.join_gate().set_conflict(current.as_ref());
                 conflict = current;
+            }
+            if is_listening && !ring_driver.machine().is_listening() {
+                node_core.join_gate().set_listening(false);
+                is_listening = false;
             }
             layout.follow(&node_core);
             let has = ring_driver.machine().has_namesake();

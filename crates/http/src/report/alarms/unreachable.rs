@@ -7,7 +7,7 @@ use rkv_ring::claimant::is_majority;
 use rkv_ring::{NodeName, Status};
 use rkv_storage::stall_factor;
 
-use super::{ClusterReport, NodeAlarm, lacks_voters};
+use super::{ClusterReport, NodeAlarm, lacks_voters, substitute};
 
 /// The `cause` of these alarms.
 pub(super) const CAUSE: &str = "unreachable";
@@ -38,6 +38,9 @@ pub(super) fn alarm(cluster_report: &ClusterReport, node: &NodeName) -> Option<N
              that you change"
                 .to_owned(),
         )
+    } else if let Some((description, remedy)) = substitute::describe(cluster_report, node) {
+        let remedy = remedy.unwrap_or_else(|| common_remedy(cluster_report));
+        (description, remedy)
     } else if is_evident && !witnesses.is_empty() {
         let witnesses = witnesses.join(", ");
         (

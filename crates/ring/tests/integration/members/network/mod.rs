@@ -101,7 +101,8 @@ pub struct Network {
     asked: u64,
     /// A partition whose handoff never becomes ready.
     pub held: Option<Partition>,
-    config: Config,
+    /// The configuration of the nodes that start from now on.
+    pub config: Config,
     /// The nodes that report `old_version` as their highest ring version.
     pub old: BTreeSet<NodeName>,
     pub old_version: u16,
@@ -413,13 +414,22 @@ impl Network {
         }
     }
 
+    /// Returns the running node that has `address`, or else the node that its host names.
+    fn node_at(&self, address: &str) -> NodeName {
+        let mut running = self.nodes.iter().filter(|(_, node)| node.machine.is_some());
+        match running.find(|(_, node)| node.identity.addresses.peer == address) {
+            Some((found, _)) => found.clone(),
+            None => name(address.split(':').next().unwrap_or_default()),
+        }
+    }
+
     fn post(&mut self, from: &NodeName, to: &Target, mut message: ClusterMessage) {
         if let Body::JoinRequest(request) = &mut message.body {
             request.reads = self.joiner_reads.unwrap_or(request.reads);
         }
         let to = match to {
             Target::Node(node) => node.clone(),
-            Target::Address(address) => name(address.split(':').next().unwrap_or_default()),
+            Target::Address(address) => self.node_at(address),
         };
         let text = format!("{:?}", message.body);
         if self
