@@ -17,7 +17,12 @@ rkv() {
   "$rel/node$node/bin/rkv" "$@"
 }
 
-http_port() { printf '8%s98' "$1"; }
+# Prints the address of listener $2 (redis, peer or http) of the running node $1. Fails until the
+# node has printed its addresses, because another process may be listening there.
+address_of() {
+  [[ -f $rel/node$1/node.out && $(<"$rel/node$1/node.out") =~ \ $2=([^[:space:]]+) ]] || return 1
+  printf '%s\n' "${BASH_REMATCH[1]}"
+}
 
 need_build() {
   [[ -x $rel/node1/bin/rkv ]] || fail "no release found in _rel: run rel/build first"
@@ -31,24 +36,25 @@ need_node() {
   esac
 }
 
-# Prints the PID of node $1, or fails if it is not running. Checks the command line, because the
-# PID in the file may have been reused.
+# Prints the PID of node $1, or fails if it is not running. Checks the directory of its program,
+# because the PID may have been reused, or the file copied from another checkout.
 pid_of() {
-  local file=$rel/node$1/node.pid pid
+  local file=$rel/node$1/node.pid pid program
   [[ -f $file ]] || return 1
   pid=$(<"$file")
-  [[ $pid =~ ^[0-9]+$ ]] && kill -0 "$pid" 2>/dev/null || return 1
-  [[ $(ps -o args= -p "$pid" 2>/dev/null) == *"_rel/node$1/bin/"* ]] || return 1
+  program=$(readlink "/proc/$pid/exe") || return 1
+  [[ ${program%/*} -ef $rel/node$1/bin ]] || return 1
   printf '%s\n' "$pid"
 }
 
 # Succeeds if node $1 returns 200 for /health/ready. Avoids curl, which may not be installed.
 is_ready() {
-  local status=
+  local http status=
+  http=$(address_of "$1" http) || return 1
   {
-    printf 'GET /health/ready HTTP/1.0\r\nHost: 127.0.0.1\r\n\r\n' >&3
+    printf 'GET /health/ready HTTP/1.0\r\nHost: %s\r\n\r\n' "$http" >&3
     IFS= read -r -t 2 status <&3
-  } 3<>"/dev/tcp/127.0.0.1/$(http_port "$1")" || true
+  } 3<>"/dev/tcp/${http%:*}/${http##*:}" || true
   [[ $status == *' 200 '* ]]
 } 2>/dev/null
 
@@ -70,8 +76,9 @@ launch_node() {
     return
   fi
   mkdir -p "$folder/log"
+  rm -f "$folder/node.out"
   # setsid keeps the node running after this shell exits.
-  RUST_BACKTRACE=1 setsid "$folder/bin/rkv" start >>"$folder/log/node.log" 2>&1 </dev/null &
+  RUST_BACKTRACE=1 setsid "$folder/bin/rkv" start >"$folder/node.out" 2>>"$folder/log/node.log" </dev/null &
   pid=$!
   printf '%s\n' "$pid" >"$folder/node.pid"
 }
@@ -86,12 +93,12 @@ await_node() {
       fail "node$node exited during startup; see $folder/log/node.log"
     fi
     if is_ready "$node"; then
-      say "node$node is ready (pid $pid): redis 127.0.0.1:6$((node + 2))79, http 127.0.0.1:$(http_port "$node")"
+      say "node$node is ready (pid $pid): redis $(address_of "$node" redis), http $(address_of "$node" http)"
       return
     fi
     sleep 0.1
   done
-  fail "node$node was not ready within 20 s: it may be waiting for the other nodes, which rel/up starts; see $folder/log/node.log"
+  fail "node$node was not ready within 20 s: it may be waiting for the other nodes, which rel/up starts; see $folder/bin/rkv status"
 }
 
 stop_node() {

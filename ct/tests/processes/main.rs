@@ -83,6 +83,7 @@ mod redis_semantics;
 mod redis_states;
 mod redis_users;
 mod refusals;
+mod release_scripts;
 mod released;
 mod reload;
 mod replica_count;
