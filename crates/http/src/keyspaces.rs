@@ -269,11 +269,8 @@ impl KeyspaceRequest {
             other => other.to_string(),
         };
         let properties = self.properties.iter();
-        Settings(
-            properties
-                .map(|(name, value)| (name.clone(), text(value)))
-                .collect(),
-        )
+        let pairs = properties.map(|(name, value)| (name.clone(), text(value)));
+        Settings(pairs.collect()).with_canonical_rule()
     }
 }
 

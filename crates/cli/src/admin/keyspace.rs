@@ -32,7 +32,8 @@ Properties (all optional; unset ones come from the `default.*` configuration):
   sites=both         Let a standby cluster accept writes too (default: primary)
   rule=lww           Last write wins. The rule cannot be changed after creation
   rule=siblings      Keep concurrent writes until a client that has read them overwrites them
-  rule=strong        Make commands atomic and linearizable, replicated to a majority by Raft
+  rule=strong        Make commands atomic and linearizable, replicated to a majority by Raft.
+                     rule=raft is a synonym
 
 Properties of rule=strong, which replace the above:
   maxmemory=500mb    Limit the stored data of each replica (default 0: no limit)

@@ -62,7 +62,10 @@ impl Rule {
             Some("strong") => Rule::Strong,
             Some("siblings") => Rule::Siblings,
             Some(word) => {
-                let text = format!("rule must be `lww`, `siblings` or `strong`, not {word:?}");
+                let text = format!(
+                    "rule must be `lww` or `siblings` for a quorum keyspace, or `strong` (also \
+                     `raft`) for a Raft keyspace, not {word:?}"
+                );
                 return Err(bad_property(text));
             }
         };
@@ -106,6 +109,18 @@ impl Settings {
     pub fn of(pairs: &[(&str, &str)]) -> Settings {
         let owned = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
         Settings(pairs.iter().map(owned).collect())
+    }
+
+    /// Replaces another spelling of the rule, such as `raft`, by the one that every claimant knows.
+    #[doc(hidden)]
+    pub fn with_canonical_rule(mut self) -> Settings {
+        if let Some(rule) = self.0.get_mut("rule") {
+            *rule = match rule.trim().to_ascii_lowercase() {
+                word if word == "raft" => Rule::Strong.as_str().to_owned(),
+                word => word,
+            };
+        }
+        self
     }
 }
 

@@ -204,7 +204,7 @@ fn raft_keyspace<'a>(ring: &'a Ring, name: &str) -> Result<&'a Keyspace, Rejecti
 fn settings_of(properties: &[Bytes]) -> Settings {
     let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
     let pairs = properties.chunks_exact(2);
-    Settings(pairs.map(|it| (text(&it[0]), text(&it[1]))).collect())
+    Settings(pairs.map(|it| (text(&it[0]), text(&it[1]))).collect()).with_canonical_rule()
 }
 
 /// Parses a policy. One shard is the default, which a machine with a single state requires.
