@@ -1,4 +1,8 @@
-//! The JSON response of a reload of the configuration.
+//! The JSON documents of the configuration: the response of a reload, and `status`.
+
+#[cfg(feature = "json")]
+#[doc(hidden)]
+pub mod status;
 
 use serde::{Deserialize, Serialize};
 

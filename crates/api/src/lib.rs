@@ -3,7 +3,7 @@
 //! - [`documents`]: JSON requests and responses
 //! - [`databases`]: those that describe Redis databases and function libraries
 //! - [`maintenance`]: those of format upgrades and compactions
-//! - [`configuration`]: that of a reload
+//! - [`configuration`]: those of reloads, and of the configuration in force
 //! - [`scrub`]: those of scrubs and rebuilds
 //! - [`live_import`]: those that mirror a running Redis server
 //! - [`watch`]: those of `rkv watch`

@@ -41,6 +41,7 @@
 //! | `POST /v1/keyspaces/create`, `/v1/keyspaces/set` | `KeyspaceRequest {name, properties}` | `KeyspaceChanged {ok, keyspace, epoch}` |
 //! | `POST /v1/keyspaces/drop` | `{name, accept_data_loss?}` | `KeyspaceDropped {ok, dropped, epoch}` |
 //! | `GET /v1/status` | | `Status` |
+//! | `GET /v1/config` | | `ConfigStatus` |
 //! | `POST /v1/ping` | `PingRequest {value}` | `Pong` |
 //! | `POST /v1/kv/get` | `KvRequest` | `GetResponse`, with status 200 even if the key is missing |
 //! | `POST /v1/kv/put`, `/v1/kv/delete` | `KvRequest` | `PutResponse` |
@@ -105,6 +106,8 @@ pub struct Node {
     base: String,
     token: Option<String>,
     user_agent: &'static str,
+    /// Explains the choice of `base` and `token`, if either turns out to be wrong.
+    hint: Option<String>,
 }
 
 /// The unparsed body of a successful response.
@@ -176,6 +179,7 @@ impl Node {
             base,
             token,
             user_agent: USER_AGENT,
+            hint: None,
         }
     }
 
@@ -184,6 +188,19 @@ impl Node {
         Node {
             user_agent: IMPORTER_USER_AGENT,
             ..self
+        }
+    }
+
+    /// Makes the errors about the address, the token and TLS end with `hint`.
+    pub(crate) fn with_hint(self, hint: Option<String>) -> Node {
+        Node { hint, ..self }
+    }
+
+    fn add_hint(&self, failure: Failure) -> Failure {
+        let is_relevant = failure.kind == Kind::Unreachable || failure.has_reason("token");
+        match self.hint.as_ref().filter(|_| is_relevant) {
+            Some(hint) => failure.with_note(hint),
+            None => failure,
         }
     }
 
@@ -201,6 +218,7 @@ impl Node {
             .map_or("http", |(scheme, _)| scheme);
         Node {
             base: format!("{scheme}://{address}"),
+            hint: None,
             ..self.clone()
         }
     }
@@ -348,16 +366,21 @@ impl Node {
         if status.is_success() {
             return Ok(Response(text.trim().to_owned()));
         }
-        Err(Failure::from_document(&text).unwrap_or_else(|| {
+        let failure = Failure::from_document(&text).unwrap_or_else(|| {
             let start: String = text.trim().chars().take(200).collect();
             Failure::internal(format!(
                 "{} responded with {status}; is it an rkv node? {start}",
                 self.base
             ))
-        }))
+        });
+        Err(self.add_hint(failure))
     }
 
     fn failed(&self, error: &ureq::Error, effect: Effect) -> Failure {
+        self.add_hint(self.describe(error, effect))
+    }
+
+    fn describe(&self, error: &ureq::Error, effect: Effect) -> Failure {
         let base = &self.base;
         if let Some(description) = trust::describe_error(error) {
             let message = format!("TLS connection to {base} failed: {description}");

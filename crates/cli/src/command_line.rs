@@ -14,6 +14,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::error::ErrorKind;
+use clap::parser::ValueSource;
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 use rkv_config::{Config, Sources};
@@ -25,7 +26,9 @@ use crate::api::target::Target;
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::watch;
-use crate::{Global, Outcome, backup, bench, configuration, demo, export, import, kv, salvage};
+use crate::{
+    ExplicitFlags, Global, Outcome, backup, bench, configuration, demo, export, import, kv, salvage,
+};
 
 /// A distributed key-value store with a Dynamo-style ring and Raft-backed keyspaces
 ///
@@ -297,15 +300,22 @@ enum Configuration {
     },
     /// Print the effective configuration and the origin of each value, with secrets masked
     #[command(after_help = "\
-This reads the file and the environment as `rkv start` would. It contacts no node, so it ignores
---node and does not show the settings of a running node.
+This reads the file and the environment as `rkv start` would. With --node, and neither --config nor
+--set, it prints the values in force on that node instead.
 
-Example:
-  rkv config show --config config/node1.toml --set ring.partitions=32")]
+Examples:
+  rkv config show --config config/node1.toml --set ring.partitions=32
+  rkv config show --node 10.0.0.2")]
     Show {
         #[command(flatten)]
         layers: Layers,
     },
+    /// Show the values in force on all members, their differences and the outcome of reloads
+    #[command(after_help = "\
+For each member, lists the keys that await a restart, why its last reload failed, and the users that
+ACL commands have overridden. Secrets are masked, but differences between them are shown. A member
+knows of a changed file only after a reload.")]
+    Status,
     /// Make the contacted node read its configuration again, as SIGHUP does
     #[command(after_help = "\
 Applies log.level, transfers.bytes_per_s, background.min_share, limits.connections, the users, the
@@ -334,20 +344,17 @@ Example:
     },
 }
 
-/// The configuration sources other than the environment.
+/// The configuration sources other than the environment and `--config`.
 #[derive(Debug, Args)]
 struct Layers {
-    /// Configuration file [default: built-in defaults only]
-    #[arg(long, value_name = "FILE", env = "RKV_CONFIG")]
-    config: Option<PathBuf>,
     /// Override one key, taking precedence over all other sources; secrets are not allowed
     #[arg(long, value_name = "KEY=VALUE")]
     set: Vec<String>,
 }
 
 impl Layers {
-    fn sources(self) -> Sources {
-        Sources::here(self.config, self.set)
+    fn sources(self, global: &Global) -> Sources {
+        Sources::here(global.config.clone(), self.set)
     }
 }
 
@@ -401,7 +408,12 @@ pub fn execute(program: Program<'_>, args: Vec<OsString>, run_node: RunNode) -> 
         .try_get_matches_from_mut(repair::rewrite_member_flag(args))
         .and_then(|matches| Ok((Cli::from_arg_matches(&matches)?, matches)));
     let code = match parsed {
-        Ok((cli, matches)) => {
+        Ok((mut cli, matches)) => {
+            let is_explicit = |id| matches.value_source(id) == Some(ValueSource::CommandLine);
+            cli.global.explicit = ExplicitFlags {
+                node: is_explicit("node_url"),
+                config: is_explicit("config"),
+            };
             let output = cli.global.output();
             let checked = paths::reject_urls(&command, &matches);
             match checked.and_then(|()| run(cli, program, run_node)) {
@@ -437,7 +449,7 @@ fn run(cli: Cli, program: Program<'_>, run_node: RunNode) -> Result<Outcome, Fai
             layers,
             faults,
             small_cluster,
-        } => start_node(layers, faults, small_cluster, run_node),
+        } => start_node(layers.sources(global), faults, small_cluster, run_node),
         Command::Demo { backend, keep } => demo::run(&global.output(), backend, keep),
         Command::Status { exit_code } => show::status(global, exit_code),
         Command::Top { once } => top::top(global, once),
@@ -475,11 +487,12 @@ fn run(cli: Cli, program: Program<'_>, run_node: RunNode) -> Result<Outcome, Fai
         } => import::import(global, keyspace, from, access, options),
         Command::Bench { args } => bench::bench(global, *args),
         Command::Configuration(Configuration::Check { layers }) => {
-            configuration::check(global, &layers.sources())
+            configuration::check(global, &layers.sources(global))
         }
         Command::Configuration(Configuration::Show { layers }) => {
-            configuration::show(global, &layers.sources())
+            configuration::show(global, &layers.sources(global))
         }
+        Command::Configuration(Configuration::Status) => configuration::status::status(global),
         Command::Configuration(Configuration::Reload) => configuration::reload(global),
         Command::Configuration(Configuration::FromRedis { file }) => {
             configuration::from_redis(global, &file)
@@ -490,12 +503,11 @@ fn run(cli: Cli, program: Program<'_>, run_node: RunNode) -> Result<Outcome, Fai
 }
 
 fn start_node(
-    layers: Layers,
+    sources: Sources,
     faults: bool,
     small_cluster: Option<usize>,
     run_node: RunNode,
 ) -> Result<Outcome, Failure> {
-    let sources = layers.sources();
     let mut loaded = Config::load(&sources)?;
     if let Some(members) = small_cluster {
         loaded.config.cluster.small = members;

@@ -1,4 +1,7 @@
-//! The commands `rkv config check`, `show`, `reload` and `from-redis`.
+//! The commands `rkv config check`, `show`, `reload` and `from-redis`. `status` has the command of
+//! that name.
+
+pub(crate) mod status;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -40,10 +43,18 @@ pub(crate) fn check(global: &Global, sources: &Sources) -> Result<Outcome, Failu
 
 /// `rkv config show`.
 pub(crate) fn show(global: &Global, sources: &Sources) -> Result<Outcome, Failure> {
+    let (explicit, output) = (global.explicit, global.output());
+    if explicit.node && !explicit.config && sources.sets.is_empty() {
+        return status::show_contacted_node(global);
+    }
     let loaded: Loaded = Config::load(sources)?;
-    global
-        .output()
-        .result(&loaded.document().to_string(), || loaded.text())?;
+    output.result(&loaded.document().to_string(), || loaded.text())?;
+    if explicit.node || !explicit.config {
+        output.inform(
+            "note: these are the values with which `rkv start` would run here; `rkv config status` \
+             shows those of the running nodes",
+        );
+    }
     Ok(Outcome::Done)
 }
 

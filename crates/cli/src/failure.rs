@@ -218,6 +218,15 @@ impl Failure {
         }
     }
 
+    /// Returns this failure with `note` in parentheses after its message.
+    pub(crate) fn with_note(mut self, note: &str) -> Failure {
+        self.message = format!("{} ({note})", self.message);
+        let mut document: Value = serde_json::from_str(&self.document).unwrap_or_default();
+        document["error"]["message"] = self.message.clone().into();
+        self.document = document.to_string();
+        self
+    }
+
     /// Adds that the import has not changed its target, unless its effect is stated already.
     pub(crate) fn nothing_written(self) -> Failure {
         self.with_effect(false, "nothing was written")

@@ -9,6 +9,7 @@
 //! - `command_line`: all commands and flags, and their dispatch
 //! - [`failure`]: errors and the exit codes that scripts rely on
 //! - `output`: JSON or text output
+//! - `endpoint`: chooses the node to contact, and the credentials
 //! - [`api`]: the HTTP client
 //! - `admin`: `status`, `top`, `ping`, `cluster`, `keyspace` and `raft`
 //! - `kv`: `get`, `put` and `delete`; `watch`: the command of that name
@@ -23,10 +24,10 @@ mod backup;
 mod bench;
 mod command_line;
 mod configuration;
-mod default_node;
 mod demo;
 #[cfg(test)]
 mod docs_tests;
+mod endpoint;
 mod export;
 pub mod failure;
 mod import;
@@ -39,14 +40,17 @@ mod salvage;
 mod watch;
 
 use std::path::PathBuf;
+use std::sync::OnceLock;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use clap::Args;
+use clap::builder::{OsStringValueParser, TypedValueParser};
 
 use api::Node;
 #[doc(hidden)]
 pub use backup::fuzz_manifest;
 pub use command_line::{Program, StartOptions, execute, main, main_with};
+use endpoint::Endpoint;
 use failure::Failure;
 use output::Output;
 use rkv_tls::Source;
@@ -77,26 +81,35 @@ impl Outcome {
     }
 }
 
-/// The node to contact without `--node` and `RKV_NODE`.
-const DEFAULT_NODE: &str = "http://127.0.0.1:8098";
-
 /// The heading of the flags that every command accepts. Help pages list them after their own.
 const GLOBAL_HEADING: &str = "Global options";
 
 /// The flags that every command accepts.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Global {
-    /// HTTP address of the node to contact
+    /// HTTP address of the node to contact, as a URL or HOST[:PORT] [default: that of the
+    /// configuration, or http://127.0.0.1:8098]
     #[arg(
         long = "node",
         id = "node_url",
         value_name = "URL",
         global = true,
         env = "RKV_NODE",
-        default_value = DEFAULT_NODE,
         help_heading = GLOBAL_HEADING
     )]
-    pub(crate) node_url: String,
+    pub(crate) node_url: Option<String>,
+    /// Configuration file of the node. Commands that contact a node take its address, token and TLS
+    /// files from it, by default from /etc/rkv/rkv.toml
+    #[arg(
+        long,
+        value_name = "FILE",
+        global = true,
+        env = "RKV_CONFIG",
+        // Unlike the default parser, this does not fail every command if the variable is empty.
+        value_parser = OsStringValueParser::new().map(PathBuf::from),
+        help_heading = GLOBAL_HEADING
+    )]
+    pub(crate) config: Option<PathBuf>,
     /// File containing the node's http.token [env: RKV_TOKEN, the token itself]
     #[arg(long, value_name = "F", global = true, help_heading = GLOBAL_HEADING)]
     pub(crate) token_file: Option<PathBuf>,
@@ -111,6 +124,18 @@ pub(crate) struct Global {
     /// Print more detail
     #[arg(short, long, global = true, help_heading = GLOBAL_HEADING)]
     pub(crate) verbose: bool,
+    #[arg(skip)]
+    pub(crate) explicit: ExplicitFlags,
+    /// Resolved once, because the configuration may come from a pipe.
+    #[arg(skip)]
+    endpoint: OnceLock<Result<Endpoint, Failure>>,
+}
+
+/// Which flags were on the command line, and so take precedence over the environment.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct ExplicitFlags {
+    pub(crate) node: bool,
+    pub(crate) config: bool,
 }
 
 /// The TLS flags for `https://` addresses.
@@ -165,13 +190,17 @@ impl Trust {
 }
 
 impl Global {
-    /// Returns a client for the node given by `--node`.
+    /// Returns a client for the node that the flags, the environment or the configuration name.
     pub(crate) fn node(&self) -> Result<Node, Failure> {
-        self.node_at(&default_node::locate(&self.node_url))
+        let endpoint = self.endpoint()?;
+        Ok(self
+            .node_at(&endpoint.url)?
+            .with_hint(endpoint.hint.clone()))
     }
 
-    /// Returns a client for the node at `url`, with the credentials of the command line.
+    /// Returns a client for the node at `url`, with the same credentials as [`Global::node`].
     pub(crate) fn node_at(&self, url: &str) -> Result<Node, Failure> {
+        let endpoint = self.endpoint()?;
         let token = match &self.token_file {
             Some(path) => {
                 let text = rkv_config::text::read(path).map_err(|error| {
@@ -183,16 +212,30 @@ impl Global {
                 .ok()
                 .filter(|token| !token.is_empty()),
         };
-        Node::at(url, token, &self.trust.files())
+        let token = token.or_else(|| Some(endpoint.token.as_ref()?.expose().to_owned()));
+        let (flags, configured) = (self.trust.files(), endpoint.files.clone());
+        let files = Files {
+            authorities: flags.authorities.or(configured.authorities),
+            own: flags.own.or(configured.own),
+        };
+        Node::at(url, token, &files)
+    }
+
+    fn endpoint(&self) -> Result<&Endpoint, Failure> {
+        let endpoint = self.endpoint.get_or_init(|| endpoint::resolve(self));
+        endpoint.as_ref().map_err(Failure::clone)
     }
 
     /// Returns the command line that sends `arguments` to the same node, for a hint.
     pub(crate) fn command(&self, arguments: &str) -> String {
-        let implied = std::env::var("RKV_NODE").unwrap_or_else(|_| DEFAULT_NODE.to_owned());
-        match self.node_url == implied {
-            true => format!("rkv {arguments}"),
-            false => format!("rkv --node {} {arguments}", self.node_url),
+        let mut command = "rkv".to_owned();
+        if let Some(path) = self.config.as_ref().filter(|_| self.explicit.config) {
+            command += &format!(" --config {}", path.display());
         }
+        if let Some(url) = self.node_url.as_ref().filter(|_| self.explicit.node) {
+            command += &format!(" --node {url}");
+        }
+        format!("{command} {arguments}")
     }
 
     /// Returns the output configured by `--json`, `--quiet` and `--verbose`.

@@ -15,6 +15,7 @@ impl Config {
         let mut warnings = self.missing_secrets();
         warnings.extend(self.unchecked_certificates());
         warnings.extend(self.unfinished_rotations());
+        warnings.extend(self.stray_text_warnings());
         let default = self.redis.users.get("default").map(User::account);
         let has_own_login = |it: Account| it.is_off || !it.needs_no_password;
         if self.redis.password.is_some() && default.is_some_and(has_own_login) {

@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 use rkv_ring::PartitionCount;
 use toml::Value;
 
-use super::{coerce, user};
+use super::{coerce, user, user_list};
 use crate::{backup, duration};
 
 /// The value of `listen.redis` or `listen.sentinel` that disables the listener.
@@ -209,7 +209,13 @@ impl Key {
         if text.is_empty() && self.optional {
             return Ok(None);
         }
-        self.check(self.kind.read(text)).map(Some)
+        let value = match self.kind {
+            Kind::Users => Value::Table(users_in(text, ',').map_err(|problem| {
+                format!("{} must be users separated by commas: {problem}", self.name)
+            })?),
+            _ => Value::String(text.to_owned()),
+        };
+        self.check(value).map(Some)
     }
 }
 
@@ -217,15 +223,6 @@ impl Kind {
     /// Returns whether the value must stay off the command line, which every local user can read.
     pub fn is_secret(self) -> bool {
         matches!(self, Kind::Secret | Kind::Users)
-    }
-
-    /// Converts `text` to the TOML value that a file would contain.
-    fn read(self, text: &str) -> Value {
-        let string = || Value::String(text.to_owned());
-        match self {
-            Kind::Users => users_in(text, ',').map_or_else(|_| string(), Value::Table),
-            _ => string(),
-        }
     }
 
     fn check(self, value: Value) -> Result<Value, String> {
@@ -419,19 +416,14 @@ fn read_list(text: &str) -> Value {
     Value::Array(items.map(|item| Value::String(item.to_owned())).collect())
 }
 
-/// Parses users separated by `separator`, each as `name:password` or `user name rules`.
+/// Parses users separated by `separator`, each as `name:password` or `user name rules`. The error
+/// gives the position of each invalid one.
 pub fn users_in(text: &str, separator: char) -> Result<toml::Table, String> {
-    let lines = text.split(separator).map(str::trim);
-    lines
-        .filter(|line| !line.is_empty() && !line.starts_with('#'))
-        .map(|line| match (user::line(line), line.split_once(':')) {
-            (Some(user), _) => Ok(user),
-            (None, Some((name, password))) if !name.is_empty() && !password.is_empty() => {
-                Ok((name.to_owned(), Value::String(password.to_owned())))
-            }
-            _ => Err("must contain one `name:password` per line".to_owned()),
-        })
-        .collect()
+    let list = user_list::parse(text, separator);
+    match list.errors.is_empty() {
+        true => Ok(list.users),
+        false => Err(list.errors.join("; ")),
+    }
 }
 
 /// Validates the name of a node, zone or keyspace. The error describes the allowed names.

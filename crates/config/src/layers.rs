@@ -12,7 +12,7 @@ use rkv_server::data_dir::identity;
 use toml::{Table, Value};
 
 use super::keys::{self, KEYS, Kind};
-use super::{Config, Secret, User, coerce, redis_conf, text, url, user};
+use super::{Config, coerce, redis_conf, text, url};
 
 /// The default of `limits.request_ms` in standalone mode.
 const STANDALONE_REQUEST_MS: u64 = 60_000;
@@ -129,6 +129,22 @@ pub(crate) fn load_embedded(
         layers.values.entry(key).or_insert(off);
     }
     layers.finish()
+}
+
+/// Loads only the keys with these `names`, and reads no secret's file. Ignores errors in other
+/// keys, unless they leave nothing of the file.
+pub(crate) fn load_keys(sources: &Sources, names: &[&str]) -> Result<Config, ConfigError> {
+    let mut layers = read(sources, false);
+    let mut origins = layers.values.values().map(|(_, origin)| origin);
+    if sources.file.is_none() || origins.any(|origin| matches!(origin, Origin::File(_))) {
+        let is_relevant = |error: &String| names.iter().any(|name| error.contains(name));
+        layers.errors.retain(is_relevant);
+    }
+    layers.values.retain(|key, _| names.contains(key));
+    match layers.errors.is_empty() {
+        true => layers.merge().map_err(|error| ConfigError(vec![error])),
+        false => Err(ConfigError(layers.errors)),
+    }
 }
 
 fn read(sources: &Sources, is_embedded: bool) -> Layers {
@@ -326,7 +342,8 @@ impl Layers {
         }
     }
 
-    fn finish(mut self) -> Result<Loaded, ConfigError> {
+    /// Returns the defaults, overridden by the values of the layers.
+    fn merge(&self) -> Result<Config, String> {
         let mut all = Table::new();
         for (key, (value, _)) in &self.values {
             let (section, name) = key.split_once('.').expect("every key has a section");
@@ -337,10 +354,15 @@ impl Layers {
                 section.insert(name.to_owned(), value);
             }
         }
-        let mut config: Config = match Value::Table(all).try_into() {
+        let config = Value::Table(all).try_into::<Config>();
+        config.map_err(|error| error.to_string())
+    }
+
+    fn finish(mut self) -> Result<Loaded, ConfigError> {
+        let mut config = match self.merge() {
             Ok(config) => config,
             Err(error) => {
-                self.errors.push(error.to_string());
+                self.errors.push(error);
                 return Err(ConfigError(self.errors));
             }
         };
@@ -348,7 +370,7 @@ impl Layers {
             config.listen.redis.clear();
         }
         self.apply_redis_mode(&mut config);
-        read_secrets(&mut config, &mut self.errors, &mut self.notes);
+        config.read_secret_files(&mut self.errors, &mut self.notes);
         if self.errors.is_empty() {
             self.errors = config.contradictions();
         }
@@ -419,49 +441,6 @@ fn unknown(name: &str) -> String {
 
 fn variable_of(key: &str) -> String {
     format!("RKV_{}", key.replace('.', "__").to_uppercase())
-}
-
-/// Reads the secrets from their `_file` keys.
-fn read_secrets(config: &mut Config, errors: &mut Vec<String>, notes: &mut Vec<String>) {
-    let mut read = |key: &str, path: &Option<PathBuf>| -> Option<String> {
-        let path = path.as_ref()?;
-        if key.starts_with("cluster.") && text::has_mark(path) {
-            notes.push(format!(
-                "{key}: {} begins with a byte-order mark, which is ignored. Version 0.1.0 treats \
-                 it as part of the secret: remove it if any node runs that version",
-                path.display()
-            ));
-        }
-        let message = match text::read_secret(path) {
-            Ok(secret) if secret.is_empty() => format!("{key}: {} is empty", path.display()),
-            Ok(secret) => return Some(secret),
-            Err(error) => format!("{key}: cannot read {}: {error}", path.display()),
-        };
-        errors.push(message);
-        None
-    };
-    for secret in config.secret_fields().into_iter().flatten() {
-        if let Some(text) = read(&format!("{}_file", secret.key), secret.file) {
-            *secret.value = Some(Secret::from(text.as_str()));
-        }
-    }
-    if let Some(text) = read("redis.users_file", &config.redis.users_file) {
-        match keys::users_in(&text, '\n') {
-            Ok(users) => {
-                config.redis.users.clear();
-                for (name, user) in users {
-                    match user::check(&user).map(|()| user.try_into::<User>()) {
-                        Ok(Ok(user)) => drop(config.redis.users.insert(name, user)),
-                        Ok(Err(_)) => {
-                            errors.push(format!("redis.users_file: {name} is not a valid user"))
-                        }
-                        Err(problem) => errors.push(format!("redis.users_file: {name} {problem}")),
-                    }
-                }
-            }
-            Err(problem) => errors.push(format!("redis.users_file {problem}")),
-        }
-    }
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@
 //! - [`url`]: URLs in place of paths
 //! - [`backup`]: continuous backup, and the locations of backups
 //! - [`secret`], `rotation`, `user`: secrets, their secondary keys, and Redis users
+//! - `secret_files`, `user_list`: the files of secrets and users
 //! - [`reload`]: the keys that change without a restart
 //! - [`listener_auth`], `strength`, `exposure`, `tls`, `certificates`: security checks of the
 //!   listeners
@@ -19,6 +20,7 @@
 //! - `sentinel`: the addresses of the Sentinel listener
 //! - `memory`: the defaults that depend on the machine's memory
 //! - [`show`]: the output of `rkv config show`
+//! - `http_access`: how the command line reaches the configured node
 //! - [`redis_conf`]: converts the configuration file of Redis
 //!
 //! This crate is part of `rkv-node` and has no stable API of its own.
@@ -30,6 +32,8 @@ mod coerce;
 pub mod duration;
 mod exposure;
 mod handshake_limits;
+#[doc(hidden)]
+pub mod http_access;
 pub mod keys;
 pub mod layers;
 pub mod listener_auth;
@@ -40,6 +44,7 @@ pub mod redis_conf;
 pub mod reload;
 mod rotation;
 pub mod secret;
+mod secret_files;
 mod sentinel;
 #[cfg(feature = "show")]
 pub mod show;
@@ -48,6 +53,7 @@ pub mod text;
 mod tls;
 pub mod url;
 mod user;
+mod user_list;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

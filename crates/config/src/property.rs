@@ -3,8 +3,11 @@
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
-use super::keys::{KEYS, Kind};
-use super::{Config, Loaded, Sources};
+use super::keys::{self, KEYS, Kind};
+use super::{Config, Loaded, Sources, User, redis_conf};
+
+#[path = "../fuzz/entry.rs"]
+pub(crate) mod entry;
 
 pub(crate) fn seeded(cases: u32) -> ProptestConfig {
     ProptestConfig {
@@ -86,7 +89,7 @@ fn file<'a>(lines: impl Iterator<Item = (&'a str, &'a str)>) -> String {
 }
 
 /// Encodes `text` with the line endings and encodings that other platforms use.
-fn reencode(text: &str, form: usize) -> Vec<u8> {
+pub(crate) fn reencode(text: &str, form: usize) -> Vec<u8> {
     let text = text.replace('\n', "\r\n");
     let units = std::iter::once(0xfeff).chain(text.encode_utf16());
     match form {

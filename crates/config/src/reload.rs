@@ -58,6 +58,7 @@ impl Config {
         let fail = |problem: String| ConfigError(vec![problem]);
         let new = loaded.config;
         let weak_secret = new.judge().map_err(fail)?;
+        new.reject_stray_text(Some(self)).map_err(fail)?;
         let mut config = self.clone();
         config.adopt_reloadable(&new);
         config
@@ -79,6 +80,14 @@ impl Config {
             warnings,
             config,
         })
+    }
+
+    /// Returns a warning for each key of `new` with which the node would not start again.
+    #[doc(hidden)]
+    pub fn restart_obstacles(&self, new: &Config) -> Vec<String> {
+        let changed_keys = self.changed_keys(new).into_iter();
+        let fixed_keys = changed_keys.filter(|key| FIXED_KEYS.contains(key));
+        fixed_keys.filter_map(stored_key_warning).collect()
     }
 
     /// Copies from `new` the values that can change without a restart.
@@ -248,6 +257,8 @@ mod tests {
             assert!(reload.needs_restart.is_empty() && reload.applied.is_empty());
             let mut warnings = reload.warnings.iter();
             assert!(warnings.any(|it| it.starts_with(words)), "{change}");
+            let obstacles = (reload.config).restart_obstacles(&load(change).unwrap().config);
+            assert_eq!(obstacles.len(), usize::from(words.contains("cannot")));
         }
     }
 

@@ -1,33 +1,70 @@
 //! Shows the effective configuration, and which layer each value came from.
 
+use rkv_resp::acl::hex;
 use serde_json::{Value, json};
 
-use super::keys::KEYS;
+use super::keys::{KEYS, Key, OFF};
 use super::layers::{Loaded, Origin};
 use super::{Config, Secret, TlsMode};
+
+/// The length of a secret's digest: enough to tell the values of a cluster apart.
+const DIGEST_BYTES: usize = 4;
+
+impl Config {
+    /// Returns every key with its effective value, in section order. Secrets are masked.
+    #[doc(hidden)]
+    pub fn masked_values(&self) -> Vec<(&'static str, Value)> {
+        let all = serde_json::to_value(self).expect("a configuration is plain data");
+        let effective_value = |key: &Key| {
+            let path = format!("/{}", key.name.replace('.', "/"));
+            match all.pointer(&path).cloned().unwrap_or(Value::Null) {
+                Value::Null => derived(self, key.name).0,
+                value if key.kind.is_secret() => hidden(value),
+                value if key.name == "listen.redis" && value == "" => json!(OFF),
+                value => value,
+            }
+        };
+        let keys = KEYS.iter();
+        keys.map(|key| (key.name, effective_value(key))).collect()
+    }
+
+    /// Returns a digest of the users, and of each secret that is set, by key. Nodes compare them to
+    /// find differences. A digest allows guessing offline, so no client may see it.
+    #[doc(hidden)]
+    pub fn secret_digests(&self) -> Vec<(&'static str, String)> {
+        let digest = |text: &str| {
+            let hash = blake3::derive_key("rkv configuration digest", text.as_bytes());
+            hex(&hash[..DIGEST_BYTES])
+        };
+        let mut config = self.clone();
+        let fields = config.secret_fields().into_iter().flatten();
+        let secrets = fields.filter_map(|it| Some((it.key, digest(it.value.as_ref()?.expose()))));
+        // The masked value shows everything else about a user.
+        let credentials = self.redis.users.values().map(|user| {
+            let account = user.account();
+            json!([account.passwords, account.password_hashes])
+        });
+        let users = (
+            "redis.users",
+            digest(&Value::from_iter(credentials).to_string()),
+        );
+        secrets.chain([users]).collect()
+    }
+}
 
 impl Loaded {
     /// Returns every key with its effective value and origin, in section order.
     pub fn rows(&self) -> Vec<(&'static str, Value, String)> {
-        let all = serde_json::to_value(&self.config).expect("a configuration is plain data");
-        KEYS.iter()
-            .map(|key| {
-                let path = format!("/{}", key.name.replace('.', "/"));
-                let value = all.pointer(&path).cloned().unwrap_or(Value::Null);
-                let origin = self.origin(key.name);
-                let (value, origin) = match (value, origin) {
-                    (Value::Null, Origin::Default) => derived(&self.config, key.name),
-                    (value, _) if key.kind.is_secret() => {
-                        (hidden(value), self.secret_origin(key.name))
-                    }
-                    (value, origin) if key.name == "listen.redis" && value == "" => {
-                        (json!(crate::keys::OFF), origin.to_string())
-                    }
-                    (value, origin) => (value, origin.to_string()),
-                };
-                (key.name, value, origin)
-            })
-            .collect()
+        let row = |(key, (_, value)): (&Key, (&str, Value))| {
+            let origin = match self.origin(key.name) {
+                _ if key.kind.is_secret() => self.secret_origin(key.name),
+                Origin::Default => derived(&self.config, key.name).1,
+                origin => origin.to_string(),
+            };
+            (key.name, value, origin)
+        };
+        let values = self.config.masked_values();
+        KEYS.iter().zip(values).map(row).collect()
     }
 
     /// Returns the origin of a secret, which is its `_file` key if that is set.
@@ -41,25 +78,41 @@ impl Loaded {
 
     /// Renders one line per key: the TOML assignment, and the origin as a comment.
     pub fn text(&self) -> String {
-        let mut text = String::new();
-        for (key, value, origin) in self.rows() {
-            let rendered = match &value {
-                Value::Null => format!("{key} (none)"),
-                value => format!("{key} = {value}"),
-            };
-            text.push_str(&format!("{rendered:<44} # {origin}\n"));
-        }
-        text
+        text(&self.rows())
     }
 
     /// Renders the JSON document `{"config":{KEY:{"value":..,"origin":".."}}}`.
     pub fn document(&self) -> Value {
-        let rows = self.rows().into_iter();
-        let keys: serde_json::Map<String, Value> = rows
-            .map(|(key, value, origin)| (key.to_owned(), json!({"value": value, "origin": origin})))
-            .collect();
-        json!({ "config": keys })
+        document(&self.rows())
     }
+}
+
+/// Like [`Loaded::text`], for rows of a key, its value and its origin.
+#[doc(hidden)]
+pub fn text(rows: &[(&str, Value, String)]) -> String {
+    let line = |(key, value, origin): &(&str, Value, String)| {
+        format!("{:<44} # {origin}\n", assignment(key, value))
+    };
+    rows.iter().map(line).collect()
+}
+
+/// Renders a key with its value, as in TOML.
+#[doc(hidden)]
+pub fn assignment(key: &str, value: &Value) -> String {
+    match value {
+        Value::Null => format!("{key} (none)"),
+        value => format!("{key} = {value}"),
+    }
+}
+
+/// Like [`Loaded::document`], for rows of a key, its value and its origin.
+#[doc(hidden)]
+pub fn document(rows: &[(&str, Value, String)]) -> Value {
+    let rows = rows.iter();
+    let keys: serde_json::Map<String, Value> = rows
+        .map(|(key, value, origin)| ((*key).to_owned(), json!({"value": value, "origin": origin})))
+        .collect();
+    json!({ "config": keys })
 }
 
 /// Returns the effective value of an unset key, and what it is derived from.
@@ -147,5 +200,23 @@ mod tests {
             );
         }
         assert!(!format!("{loaded:?}").contains("hunter2"));
+    }
+
+    #[test]
+    fn digests_distinguish_secrets_that_are_masked_alike() {
+        for (key, one, other) in [
+            ("redis.password", "one", "other"),
+            ("redis.users", "ann:one", "ann:other"),
+            ("redis.users", "user ann >one +get", "user ann >other +get"),
+        ] {
+            let [one, same, other] = [one, one, other].map(|value| {
+                let values = [(key.to_owned(), value.to_owned())];
+                let loaded = Config::load_embedded(&Sources::default(), &values);
+                loaded.unwrap().config
+            });
+            assert_eq!(one.masked_values(), other.masked_values());
+            assert_eq!(one.secret_digests(), same.secret_digests());
+            assert_ne!(one.secret_digests(), other.secret_digests());
+        }
     }
 }

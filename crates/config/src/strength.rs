@@ -50,10 +50,13 @@ impl Config {
     /// Runs the security checks for startup. Returns an optional warning, or an error that prevents
     /// startup.
     ///
-    /// A short secret is only a warning for an existing node, which must keep running until the
-    /// secret has been rotated.
+    /// A short secret, or stray text in its file, is only a warning for an existing node, which
+    /// must keep running until the secret has been rotated.
     pub fn judge(&self) -> Result<Option<String>, String> {
         self.check_doors().map_err(|error| error.to_string())?;
+        if !self.has_folder() {
+            self.reject_stray_text(None)?;
+        }
         match self.weak_secret() {
             Some(weak) if !self.has_folder() => Err(weak),
             weak => Ok(weak),

@@ -12,9 +12,6 @@ use super::keys::node_name;
 use super::secret::Secret;
 use rkv_resp::acl::Account;
 
-/// The first word of a line in a Redis ACL file: `user ann on >password ~cache:* +@read`.
-const LINE: &str = "user";
-
 /// One of `redis.users`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
@@ -135,33 +132,6 @@ pub(crate) fn check(value: &Value) -> Result<(), String> {
     }
 }
 
-/// Parses a line of a Redis ACL file into the user's name and table. Returns `None` if the line has
-/// another format.
-pub(crate) fn line(line: &str) -> Option<(String, Value)> {
-    let (keyword, rest) = line.split_once(char::is_whitespace)?;
-    let rest = rest.trim();
-    let (name, rules) = rest.split_once(char::is_whitespace).unwrap_or((rest, ""));
-    // For compatibility, `user ann:secret` remains a `name:password` pair.
-    if !keyword.eq_ignore_ascii_case(LINE) || name.contains(':') {
-        return None;
-    }
-    let mut rules = rules.trim().to_owned();
-    let is_rule =
-        |word: &str| word.starts_with(['+', '-', '#', '(']) || acl::User::parse(word).is_ok();
-    match acl::User::parse(&rules) {
-        // Redis keeps users without a password, who cannot log in.
-        Ok(user) if !user.has_password() && !user.needs_no_password && !user.is_off => {
-            rules += " off"
-        }
-        Ok(_) => {}
-        // `check` reports the invalid rule. As `name:password`, the line would allow everything.
-        Err(_) if rules.split_whitespace().any(is_rule) => {}
-        Err(_) => return None,
-    }
-    let rules = [("rules".to_owned(), Value::String(rules))];
-    Some((name.to_owned(), Value::Table(rules.into_iter().collect())))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -207,41 +177,6 @@ mod tests {
         );
         let problem = check(&user("{ password = 'x', rules = 'hunter2 +get' }")).unwrap_err();
         assert!(!problem.contains("hunter2"), "{problem}");
-    }
-
-    #[test]
-    fn acl_lines_are_distinguished_from_name_password_pairs() {
-        let (name, ann) = line("user ann on >hers ~cache:* +@read").unwrap();
-        assert_eq!((name.as_str(), check(&ann)), ("ann", Ok(())));
-        for other in [
-            "ann:hers",
-            "user ann:hers",
-            "user ann: ~a",
-            "user ann of mine:hers",
-        ] {
-            assert!(line(other).is_none(), "{other}");
-        }
-    }
-
-    #[test]
-    fn acl_line_with_an_invalid_rule_is_reported() {
-        let (name, ann) = line("user ann on >hunter2 ~cache:* +nosuch").unwrap();
-        let error = check(&ann).unwrap_err();
-        assert_eq!(name, "ann");
-        assert!(
-            error.contains("+nosuch") && !error.contains("hunter2"),
-            "{error}"
-        );
-    }
-
-    #[test]
-    fn acl_lines_of_users_that_cannot_log_in_are_accepted() {
-        for text in ["user ann", "user\tann\ton ~*", "user ann off nopass +@all"] {
-            let (_, ann) = line(text).unwrap();
-            assert_eq!(check(&ann), Ok(()), "{text}");
-            let ann: User = ann.try_into().unwrap();
-            assert!(ann.account().is_off && !ann.needs_no_password(), "{text}");
-        }
     }
 
     #[test]

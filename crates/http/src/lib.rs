@@ -17,6 +17,7 @@
 //! - `status`, `health`: the summary of the cluster, and the health checks
 //! - `kv`, `watch`, `keyspaces`, `raft`, `standby`, `ping`, `faults`, `reload`: the routes of those
 //!   names
+//! - `configuration`: the configuration in force on each member
 //! - `service_control`: pauses user-defined services, and manages their timers and messages
 //! - `bulk`: export and import, through `records`
 //! - `telemetry`: the last hour and the slow commands of all members
@@ -28,6 +29,7 @@ mod availability;
 mod awaited;
 mod bulk;
 mod cluster;
+mod configuration;
 mod dashboard;
 mod error;
 mod faults;
@@ -61,6 +63,8 @@ use rkv_kv::NodeCore;
 use tokio::sync::Semaphore;
 
 pub use bulk::rdb_export::serve_rdb_exports;
+#[doc(hidden)]
+pub use configuration::ReloadOutcome;
 pub use faults::FaultsHandle;
 pub use health::NodeState;
 pub use listener::hosts::AllowedHosts;
@@ -90,6 +94,8 @@ pub struct Http {
     node_core: Arc<NodeCore>,
     authenticator: auth::Authenticator,
     reload: OnceLock<ReloadHandler>,
+    /// `None` until the node has started.
+    configuration: parking_lot::Mutex<Option<configuration::InForce>>,
     /// Set only with `--faults`.
     faults: Option<FaultsHandle>,
     state: Arc<NodeState>,
@@ -119,6 +125,7 @@ impl Http {
             node_core,
             authenticator: auth::Authenticator::new(tokens),
             reload: OnceLock::new(),
+            configuration: Default::default(),
             faults,
             state,
             parts,
@@ -184,6 +191,7 @@ pub fn router(http: Arc<Http>, hosts: AllowedHosts) -> Router {
             "/cluster/handoff",
             get(handoff::show).merge(post(handoff::replace)),
         )
+        .route("/config", get(configuration::show))
         .route("/config/reload", post(reload::reload))
         .route("/keyspaces", get(keyspaces::list))
         .route("/keyspaces/{name}", get(keyspaces::show))

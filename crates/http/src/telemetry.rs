@@ -1,5 +1,5 @@
 //! The background task that records this node's history, copies its peers', and answers their
-//! requests for history, slow logs and the activity of services.
+//! requests for history, slow logs, the activity of services and the configuration.
 //!
 //! Messages are JSON in the body of `Message::Telemetry`. Any of them may be lost: the next round
 //! requests the same records again.
@@ -11,6 +11,7 @@ mod peer_requests;
 pub(crate) mod services;
 pub(crate) mod slow_log;
 
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,6 +32,8 @@ use self::peer_requests::PeerRequests;
 use self::services::ServiceActivity;
 use self::slow_log::Entry;
 use super::Http;
+use crate::configuration::{self, ConfigurationReport};
+use crate::error::ApiError;
 
 /// The time between observations.
 const TICK_MS: u64 = 1_000;
@@ -69,6 +72,13 @@ enum PeerMessage {
         id: u64,
         services: Vec<ServiceActivity>,
     },
+    GetConfiguration {
+        id: u64,
+    },
+    Configuration {
+        id: u64,
+        report: ConfigurationReport,
+    },
 }
 
 /// The state that the task shares with the handlers.
@@ -77,6 +87,15 @@ pub(crate) struct Telemetry {
     pub(crate) archive: Mutex<Archive>,
     slow_logs: PeerRequests<Vec<Entry>>,
     services: PeerRequests<Vec<ServiceActivity>>,
+    configurations: PeerRequests<ConfigurationReport>,
+}
+
+/// Returns the configurations of the peers that reply in time.
+pub(crate) async fn peer_configurations(
+    http: &Http,
+) -> Result<BTreeMap<NodeName, ConfigurationReport>, ApiError> {
+    let request = |id| PeerMessage::GetConfiguration { id };
+    http.telemetry.configurations.ask_peers(http, request).await
 }
 
 /// Records the node's history and serves its peers until `stopped` is true.
@@ -208,6 +227,14 @@ impl Recorder<'_> {
             }
             PeerMessage::Services { id, services } => {
                 telemetry.services.receive(id, from, services);
+            }
+            PeerMessage::GetConfiguration { id } => {
+                if let Some(report) = configuration::local_report(http) {
+                    send(http, from, &PeerMessage::Configuration { id, report });
+                }
+            }
+            PeerMessage::Configuration { id, report } => {
+                telemetry.configurations.receive(id, from, report);
             }
         }
     }

@@ -9,8 +9,9 @@ use std::time::Duration;
 use futures::FutureExt;
 use rkv_config::Config;
 use rkv_config::reload::Reload;
-use rkv_http::Reloaded;
+use rkv_http::{ReloadOutcome, Reloaded};
 use rkv_kv::NodeCore;
+use rkv_redis::UserChanges;
 use rkv_server::keyring::Keyring;
 use tokio::sync::{Mutex, OwnedMutexGuard, oneshot};
 use tokio::time::timeout;
@@ -21,6 +22,9 @@ use crate::tls::Certificates;
 
 /// Timeout for reading the files, which may be on a network file system that hangs.
 const READ_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The keys that a stored user can override.
+const USER_KEYS: [&str; 3] = ["redis.password", "redis.secondary_password", "redis.users"];
 
 /// Reloads the configuration of one node.
 pub(crate) struct Reloader {
@@ -33,6 +37,7 @@ pub(crate) struct Reloader {
 struct State {
     /// The configuration in force, with the listen addresses as they were configured.
     config: Config,
+    outcome: ReloadOutcome,
     /// `None` until the node has started.
     components: Option<Components>,
 }
@@ -55,6 +60,7 @@ impl Reloader {
     pub(crate) fn new(config: &Config, source: ConfigSource) -> Arc<Reloader> {
         let state = State {
             config: config.clone(),
+            outcome: ReloadOutcome::default(),
             components: None,
         };
         Arc::new(Reloader {
@@ -78,7 +84,11 @@ impl Reloader {
     /// The reload completes even if the caller stops waiting.
     pub(crate) async fn reload(self: Arc<Self>, cause: &'static str) -> Result<Reloaded, String> {
         let task = tokio::spawn(async move {
+            let _in_progress = self.in_progress.lock().await;
             let result = self.read_and_apply().await;
+            let mut state = self.state.lock().await;
+            state.outcome.failure = result.as_ref().err().cloned();
+            state.publish();
             log(cause, &result);
             result
         });
@@ -86,17 +96,17 @@ impl Reloader {
     }
 
     async fn read_and_apply(&self) -> Result<Reloaded, String> {
-        let _in_progress = self.in_progress.lock().await;
         let load = self.source.load.clone();
         let loaded = read_files(move || load()).await?;
         let loaded = loaded.map_err(|error| error.0.join("; "))?;
         let mut state = self.state.lock().await;
+        let restart_obstacles = state.config.restart_obstacles(&loaded.config);
         let reload = state.config.plan_reload(loaded);
         let Reload {
             config,
             mut applied,
             needs_restart,
-            warnings,
+            mut warnings,
         } = reload.map_err(|error| error.0.join("; "))?;
         // This is the last step that can fail.
         let certificates = state
@@ -114,18 +124,33 @@ impl Reloader {
             Some(apply) => apply(&config),
             None => applied.retain(|key| *key != "log.level"),
         }
-        if let Some(components) = &state.components {
-            components.apply(&config);
+        let needs_restart = Vec::from_iter(needs_restart.into_iter().map(str::to_owned));
+        state.outcome.needs_restart = needs_restart.clone();
+        state.outcome.warnings = restart_obstacles;
+        let components = state.components.as_ref();
+        let user_changes = components.map_or_else(UserChanges::default, |it| it.apply(&config));
+        if !user_changes.has_effect && !user_changes.warnings.is_empty() {
+            applied.retain(|key| !USER_KEYS.contains(key));
         }
+        warnings.extend(user_changes.warnings);
         state.config = config;
         Ok(Reloaded {
             ok: true,
             node: state.config.node.name.clone(),
             applied: applied.into_iter().map(str::to_owned).collect(),
             certificates: has_new_certificates,
-            needs_restart: needs_restart.into_iter().map(str::to_owned).collect(),
+            needs_restart,
             warnings,
         })
+    }
+}
+
+impl State {
+    /// Makes the node report this configuration, and the outcome of the last reload.
+    fn publish(&self) {
+        if let Some(http) = self.components.as_ref().and_then(|it| it.http.upgrade()) {
+            http.set_configuration(self.config.clone(), self.outcome.clone());
+        }
     }
 }
 
@@ -144,24 +169,26 @@ impl Paused {
             keyring,
             certificates,
         });
+        self.state.publish();
         let reloader = self.reloader;
         http.on_reload(Box::new(move || reloader.clone().reload("HTTP").boxed()));
     }
 }
 
 impl Components {
-    fn apply(&self, config: &Config) {
+    fn apply(&self, config: &Config) -> UserChanges {
         let (Some(node_core), Some(http)) = (self.node_core.upgrade(), self.http.upgrade()) else {
-            return;
+            return UserChanges::default();
         };
         // A new user needs its rules before the peer listener admits it.
-        http.redis_handle().reconfigure(redis_config(config));
+        let user_changes = http.redis_handle().reconfigure(redis_config(config));
         self.keyring.replace(&config.keyring());
         http.set_tokens(config.http_tokens());
         let bytes_per_s = config.transfers.bytes_per_s.unwrap_or(0);
         node_core.host().transfer_budget().set_rate(bytes_per_s);
         node_core.host().set_min_share(config.background.min_share);
         report_security_warnings(config, &node_core);
+        user_changes
     }
 }
 

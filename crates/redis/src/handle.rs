@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use crate::RedisConfig;
+use crate::acl::users::UserChanges;
 use crate::replication::rdb_transfer::{RdbContents, RdbExport, RdbExporter};
 use crate::scripting::functions::{Catalog, Update};
 use crate::server::Server;
@@ -53,12 +54,15 @@ impl RedisHandle {
     }
 
     /// Applies the users, their passwords and the connection limit of `config`, and ignores the
-    /// rest. The keyspace of the user `default` must not change.
-    pub fn reconfigure(&self, config: RedisConfig) {
+    /// rest. The keyspace of the user `default` must not change. Returns the effect on the users.
+    pub fn reconfigure(&self, config: RedisConfig) -> UserChanges {
         let mut pending_config = self.pending_config.lock();
         match self.data() {
             Some(RedisData(server)) => server.reconfigure(&config),
-            None => *pending_config = Some(config),
+            None => {
+                *pending_config = Some(config);
+                UserChanges::default()
+            }
         }
     }
 
@@ -93,6 +97,12 @@ impl RedisData {
     /// Returns whether `redis.mode` is `standalone`.
     pub fn is_standalone(&self) -> bool {
         self.0.config.is_standalone
+    }
+
+    /// Returns the users of the configuration that ACL commands have changed or deleted.
+    #[doc(hidden)]
+    pub fn overridden_users(&self) -> Vec<String> {
+        self.0.users.overridden_names()
     }
 
     /// Returns whether the cluster can have functions.

@@ -60,6 +60,8 @@ mod stats;
 mod tests;
 mod tracking;
 
+#[doc(hidden)]
+pub use acl::users::UserChanges;
 pub use config::RedisConfig;
 pub use custom::{CustomCommands, CustomHandler, CustomRequest};
 pub use front_end::FrontEnd;

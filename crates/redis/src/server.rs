@@ -31,7 +31,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use self::buffers::{BufferShare, FREE_BYTES, OUTPUT_BYTES};
 use self::database_agreement::DatabaseAgreement;
 use crate::acl::log::AclLog;
-use crate::acl::users::{UserReplication, Users};
+use crate::acl::users::{UserChanges, UserReplication, Users};
 use crate::clients::Clients;
 use crate::clients::client::{Client, NO_SOCKET};
 use crate::clients::pause::Pause;
@@ -172,11 +172,12 @@ impl Server {
     }
 
     /// Applies the users, their passwords and the connection limit of `config`.
-    pub(crate) fn reconfigure(&self, config: &RedisConfig) {
-        self.users.reconfigure(config.configured_users());
+    pub(crate) fn reconfigure(&self, config: &RedisConfig) -> UserChanges {
+        let changes = self.user_replication.reconfigure(config.configured_users());
         self.clients.set_limit(config.connections);
         self.clients.wake_all();
         config.report_unknown_commands(&self.config.custom_commands, &self.node_core);
+        changes
     }
 
     /// Returns the line of `client` in CLIENT LIST.

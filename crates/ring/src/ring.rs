@@ -72,6 +72,9 @@ pub const WITH_PACKED_PAGES: u16 = 16;
 /// The first version whose increments respect the cutoff of a counter that is being consolidated.
 #[doc(hidden)]
 pub const WITH_COUNTER_CUTOFFS: u16 = 16;
+/// The first version whose nodes report their whole configuration to their peers.
+#[doc(hidden)]
+pub const WITH_CONFIGURATION_REPORTS: u16 = 16;
 /// The first version that honours [`Ring::ignores_default_n`]. Older ones only preserve it.
 pub(crate) const WITH_RECORDED_N: u16 = 16;
 /// The first version that supports [`Ring::timestamp_order`].

@@ -1,7 +1,8 @@
 //! Changes of the configuration without a restart, and repeated failed logins.
 //!
-//! `rotation` replaces secrets and certificates.
+//! `rotation` replaces secrets and certificates. `reporting` shows the configuration in force.
 
+mod reporting;
 mod rotation;
 
 use std::io::{Read, Write};

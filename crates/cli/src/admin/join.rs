@@ -4,21 +4,17 @@
 //! its peer address. An address without a scheme is tried as a peer address first, because a peer
 //! listener logs a warning for anything but a handshake.
 
-use std::net::Ipv6Addr;
-
 use rkv_api::documents::{JoinRequest, PendingJoin, Staged, Status};
-use rkv_config::keys;
 use serde_json::{Map, Value};
 
 use crate::api::{Node, RESPONSE_TIMEOUT, Response};
+use crate::endpoint::{DEFAULT_HTTP_PORT, with_port};
 use crate::failure::{Failure, Kind};
 use crate::output::{Output, table};
 use crate::{Global, Outcome};
 
 /// The port of the default `listen.peer`.
 const DEFAULT_PEER_PORT: u16 = 7379;
-/// The port of the default `listen.http`.
-const DEFAULT_HTTP_PORT: u16 = 8098;
 
 /// The argument of the command.
 #[derive(Debug, PartialEq, Eq)]
@@ -41,20 +37,6 @@ impl MemberAddress {
         let is_http = scheme == "http" || scheme == "https";
         is_http.then(|| MemberAddress::Url(format!("{scheme}://{address}")))
     }
-}
-
-/// Returns `address` as `host:port`, or `None` if it is malformed.
-fn with_port(address: &str, default_port: u16) -> Option<String> {
-    let complete = match address.parse::<Ipv6Addr>() {
-        Ok(_) => format!("[{address}]:{default_port}"),
-        Err(_) if address.ends_with(']') || !address.contains(':') => {
-            format!("{address}:{default_port}")
-        }
-        Err(_) => address.to_owned(),
-    };
-    let (host, port) = keys::address(&complete).ok()?;
-    let is_valid = port > 0 && !host.contains(['/', '@']);
-    is_valid.then_some(complete)
 }
 
 /// `rkv cluster join ADDRESS`.

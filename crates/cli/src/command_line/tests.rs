@@ -66,6 +66,8 @@ fn documented_commands_parse_and_malformed_ones_do_not() {
         "config check --config f",
         "config reload",
         "config show",
+        "config status",
+        "--config f status",
         "completions zsh",
         "keyspace list",
         "keyspace create orders ttl_ms=60000 n=3 w=2",

@@ -1,8 +1,9 @@
 //! Feeds `entry::redis_conf`.
 #![no_main]
 
-use rkv_config::{Config, redis_conf};
+use rkv_config::{Config, User, keys, redis_conf};
 
+#[allow(dead_code)]
 #[path = "../entry.rs"]
 mod entry;
 

@@ -7,12 +7,10 @@ use proptest::prelude::*;
 use proptest::sample::Index;
 
 use super::{Conversion, convert, convert_file, syntax};
-use crate::property::seeded;
-use crate::{AuthClients, Config, SocketAccess, Sources, TlsMode, redis_conf};
+use crate::property::{entry, seeded};
+use crate::{AuthClients, Config, SocketAccess, Sources, TlsMode};
 
 mod access;
-#[path = "../../fuzz/entry.rs"]
-mod entry;
 
 const SERVER: &str = include_str!("../../fuzz/corpus/redis_conf/server");
 const TLS_CLUSTER: &str = include_str!("../../fuzz/corpus/redis_conf/tls-cluster");

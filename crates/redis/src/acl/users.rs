@@ -11,6 +11,7 @@
 //! table's version and wakes all connections, which compare the version once per request.
 //!
 //! - `configured`: the users of the configuration.
+//! - `overrides`: where the users in force differ from those.
 //! - `record`: the stored form of the users.
 //! - `change`: the effect of a command on either layer.
 //! - `store`: reads and writes the records.
@@ -19,6 +20,7 @@
 mod change;
 mod configured;
 pub(crate) mod credentials;
+mod overrides;
 mod record;
 mod replication;
 mod store;
@@ -39,6 +41,7 @@ use crate::clients::client::{DEFAULT_USER, RUST_CLIENT_USER};
 
 pub(crate) use self::change::Change;
 pub(crate) use self::configured::Configured;
+pub use self::overrides::UserChanges;
 pub(crate) use self::replication::UserReplication;
 
 const NEEDS_PASSWORD: &str =

@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use rkv_messages::message::Message;
+use rkv_ring::ring::WITH_CONFIGURATION_REPORTS;
 use rkv_ring::{NodeName, WITH_TELEMETRY};
 use rkv_vnode::World as _;
 use tokio::sync::mpsc;
@@ -40,6 +41,13 @@ impl TelemetryPeers {
     pub fn is_supported_by(&self, node: &NodeName) -> bool {
         let env = self.env.upgrade();
         env.is_some_and(|env| env.reads(node, WITH_TELEMETRY))
+    }
+
+    /// Returns whether `node` is known to answer a request for its configuration.
+    #[doc(hidden)]
+    pub fn reports_configuration(&self, node: &NodeName) -> bool {
+        let env = self.env.upgrade();
+        env.is_some_and(|env| env.reads(node, WITH_CONFIGURATION_REPORTS))
     }
 
     /// Sends a message, unless `to` could not decode it.

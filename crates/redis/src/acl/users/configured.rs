@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use rkv_resp::acl::{Account, PasswordHash};
 
+use super::overrides::UserChanges;
 use super::{Entry, Users};
 use crate::clients::client::DEFAULT_USER;
 
@@ -85,9 +86,10 @@ impl Users {
 
     /// Replaces the configured users. Connections follow as after ACL SETUSER and ACL DELUSER, and
     /// stored users keep their precedence.
-    pub(crate) fn reconfigure(&self, new: Configured) {
+    pub(crate) fn reconfigure(&self, new: Configured) -> UserChanges {
         let layers = &mut *self.layers.lock();
-        let changed = self.configured().differences(&new);
+        let (old, new) = (self.configured(), Arc::new(new));
+        let changed = old.differences(&new);
         for name in &changed {
             let before = layers.local.remove(name);
             let Some(entry) = new.entries.get(name) else {
@@ -108,10 +110,19 @@ impl Users {
         }
         // Readers compare the two, so they must change together.
         let mut entries = self.entries.write();
-        self.configured.store(Arc::new(new));
-        let resolved = changed
-            .iter()
-            .map(|name| (name, self.resolve(layers, name)));
+        self.configured.store(new.clone());
+        let resolve = |name: &String| self.resolve(layers, name);
+        let resolved = Vec::from_iter(changed.iter().map(|name| (name, resolve(name))));
+        let mut changes = UserChanges {
+            has_effect: old.home_keyspaces != new.home_keyspaces,
+            warnings: Vec::new(),
+        };
+        // While the stored users are unknown, no user is in force to compare with.
+        for (name, entry) in resolved.iter().filter(|_| layers.stored.is_some()) {
+            let configured = [old.entries.get(*name), new.entries.get(*name)];
+            changes.record(name, configured, [entries.get(*name), entry.as_ref()]);
+        }
         self.publish(&mut entries, resolved);
+        changes
     }
 }

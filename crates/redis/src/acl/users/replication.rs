@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::record::Records;
 use super::store::Store;
-use super::{Change, Users};
+use super::{Change, Configured, UserChanges, Users};
 use crate::clients::Clients;
 use crate::cluster::ClusterAccess;
 use crate::cluster::internal_store::random_version;
@@ -195,12 +195,28 @@ impl UserReplication {
             return;
         }
         self.users.install(records);
+        self.report_overrides();
         if let Some(gate) = self.user_gate() {
             gate.record_loaded(source);
         }
         *suspended_at = None;
         self.stats.awaits_users.store(false, Ordering::Relaxed);
         self.clients.wake_all();
+    }
+
+    /// Replaces the configured users.
+    pub(crate) fn reconfigure(&self, configured: Configured) -> UserChanges {
+        // Keeps `install` from reporting an older state after this one.
+        let _suspended_at = self.suspended_at.lock();
+        let changes = self.users.reconfigure(configured);
+        self.report_overrides();
+        changes
+    }
+
+    /// Makes the node's status name the users that have more access than the configuration gives.
+    fn report_overrides(&self) {
+        let status = self.cluster.node_core.host().status();
+        status.set_warnings("stored users", self.users.excess_access_warnings());
     }
 
     /// Changes users on all nodes, or only on this one while a member is too old. Returns the

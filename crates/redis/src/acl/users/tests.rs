@@ -168,6 +168,65 @@ fn local_change_stays_in_force_when_other_users_are_stored() {
     assert!(!restarted.initial_identity().1 && logs_in(&restarted, "default", "local"));
 }
 
+/// Reloads `users` with a configuration that has these rules for ann, or lacks her.
+fn reload_ann(users: &Users, rules: Option<&str>) -> UserChanges {
+    let account = |rules| {
+        let user = User::parse(rules).unwrap();
+        let account = Account {
+            passwords: user.passwords,
+            is_off: user.is_off,
+            rules: Some(Arc::new(user.rules)),
+            ..Account::default()
+        };
+        ("ann".to_owned(), account)
+    };
+    let accounts = rules.map(account).into_iter().collect();
+    users.reconfigure(Configured::new(accounts, vec!["secret".to_owned()]))
+}
+
+#[test]
+fn reload_and_status_report_what_a_stored_user_overrides() {
+    // The last three columns: whether the reload has an effect, whether a part of it has none, and
+    // whether ann then has more access than the configuration gives.
+    for (modifiers, configured, expected) in [
+        (
+            "-flushall",
+            Some("off >hers ~* &* +@all"),
+            (false, true, true),
+        ),
+        ("-flushall", Some(">hers ~* +get"), (false, true, true)),
+        ("-flushall", Some(">new ~* &* +@all"), (true, false, false)),
+        ("-flushall", Some(">new ~* +get"), (true, true, true)),
+        ("-flushall", None, (true, false, false)),
+        ("off", Some("off >hers ~* &* +@all"), (false, false, false)),
+        ("off", Some(">hers ~* +get"), (false, true, false)),
+        (">more", Some(">new ~* &* +@all"), (false, true, false)),
+        (">more", None, (false, true, true)),
+    ] {
+        let (users, mut records) = (with_ann(true), Records::default());
+        store(&users, &mut records, setuser("ann", modifiers));
+        store(&users, &mut records, setuser("bob", "on >his +@all"));
+        users.install(records);
+        assert_eq!(users.overridden_names(), ["ann"]);
+        assert_eq!(users.excess_access_warnings(), [""; 0]);
+        let changes = reload_ann(&users, configured);
+        let has_excess = !users.excess_access_warnings().is_empty();
+        let found = (changes.has_effect, !changes.warnings.is_empty(), has_excess);
+        assert_eq!(found, expected, "{modifiers} {configured:?}");
+    }
+}
+
+#[test]
+fn reload_reports_a_deleted_user_only_while_it_is_configured() {
+    let (users, mut records) = (with_ann(true), Records::default());
+    assert_eq!(reload_ann(&users, Some(">new +get")).warnings, [""; 0]);
+    store(&users, &mut records, Change::Delete(vec!["ann".into()]));
+    users.install(records);
+    assert!(reload_ann(&users, Some(">newer +get")).warnings[0].contains("ACL DELUSER"));
+    assert_eq!(reload_ann(&users, None).warnings, [""; 0]);
+    assert_eq!(users.overridden_names(), [""; 0]);
+}
+
 #[test]
 fn suspension_revokes_all_logins() {
     let users = RedisConfig::default().initial_users(true);
