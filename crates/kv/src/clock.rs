@@ -164,7 +164,7 @@ impl ClockGuard {
             let unix_ms = Timestamp::last_of(clock).wall_ms();
             let local = self.update_drift(|drift, local| {
                 let own_ms = Timestamp::last_of(local.hybrid_time).wall_ms();
-                let lag_ms = own_ms.saturating_sub(unix_ms);
+                let lag_ms = own_ms as i64 - unix_ms as i64;
                 let round_trip_ms = probed_ms.map(|sent_ms| local.now_ms.saturating_sub(sent_ms));
                 if self.lags.lock().admits(from, lag_ms, round_trip_ms) {
                     drift.observe(from, clock, local.hybrid_time, local.wall_ms);

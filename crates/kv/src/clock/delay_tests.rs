@@ -114,3 +114,22 @@ fn first_readings_are_an_offset_only_if_they_lag_far() {
     subject.receive(60_000);
     assert!(!subject.has_correct_clock());
 }
+
+#[test]
+fn late_reading_of_a_corrected_peer_does_not_hide_a_step_of_the_own_clock() {
+    const HOUR_MS: u64 = 3_600_000;
+    let subject = Subject::new();
+    subject.receive(0);
+    let true_ms = subject.node_core.wall_ms();
+    subject.network.step_wall_clock(HOUR_MS as i64);
+    subject.receive(HOUR_MS);
+    // The peer sent this message before its clock was corrected.
+    let message = Message::AskHints { id: RequestId(0) };
+    let clock = (true_ms + 2 * HOUR_MS) << 16;
+    subject
+        .node_core
+        .message(&"b".into(), Envelope { clock, message });
+    subject.receive(HOUR_MS);
+    assert!(!subject.has_correct_clock());
+    assert!(subject.node_core.wall_ms() < true_ms + 1_000);
+}

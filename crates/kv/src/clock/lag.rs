@@ -1,8 +1,8 @@
 //! Tells a peer whose clock lags from one whose messages are delayed.
 //!
 //! A message that has waited in a queue, or for a stalled node, carries an old reading. A delay can
-//! only make its sender appear to lag, so any message can prove that a peer does not lag. The
-//! opposite needs a bound on the delay, which only the round trip of a probe provides.
+//! only make its sender appear to lag, so any message can prove that a peer agrees. Proof of a lag
+//! needs a bound on the delay, which only the round trip of a probe provides.
 
 use std::collections::BTreeMap;
 
@@ -30,13 +30,20 @@ impl LagFilter {
     }
 
     /// Returns whether a reading of `peer` that is `lag_ms` behind the local clock is evidence of
-    /// its clock. `round_trip_ms` is set if the reading is from the reply to a probe.
+    /// its clock. The lag is negative if the peer is ahead. `round_trip_ms` is set if the reading is
+    /// from the reply to a probe.
     pub(super) fn admits(
         &mut self,
         peer: &NodeName,
-        lag_ms: u64,
+        lag_ms: i64,
         round_trip_ms: Option<u64>,
     ) -> bool {
+        if lag_ms < -(MAX_INITIAL_DELAY_MS as i64) {
+            // One of the two clocks is plainly wrong, and will be stepped or just has been.
+            self.is_lagging.remove(peer);
+            return true;
+        }
+        let lag_ms = lag_ms.max(0).unsigned_abs();
         let excess_ms = lag_ms.saturating_sub(self.max_drift_ms);
         let is_lagging = excess_ms > 0;
         if is_lagging && round_trip_ms.is_none_or(|round_trip_ms| excess_ms <= round_trip_ms) {
