@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use rkv_quorum::clock::Timestamp;
 use rkv_quorum::object::{Object, Version};
-use rkv_quorum::outcome::{GetOutcome, PutOutcome};
+use rkv_quorum::outcome::{ErrorKind, GetOutcome, PutOutcome, QuorumError};
 use rkv_quorum::policy::{GetOptions, PutOptions, PutPolicy};
 use rkv_quorum::put::WriteOp;
 use rkv_vnode::Fault;
@@ -116,6 +116,21 @@ impl KeyExpiry {
         options: &PutOptions,
         done: Done<Result<ExpiryOutcome, KvError>>,
     ) {
+        let timeout_ms = options.timeout_ms.unwrap_or(keyspace.defaults.timeout_ms);
+        let until_ms = self.node.now_ms().saturating_add(timeout_ms);
+        self.change_string_until(keyspace, key, change, options, until_ms, done);
+    }
+
+    /// Starts again if the key's type changes between its reads, until the time `until_ms`.
+    fn change_string_until(
+        self: &Arc<Self>,
+        keyspace: &Keyspace,
+        key: &[u8],
+        change: ExpiryChange,
+        options: &PutOptions,
+        until_ms: u64,
+        done: Done<Result<ExpiryOutcome, KvError>>,
+    ) {
         let is_string =
             |object: &Object| object.version().is_text() || object.version().collection().is_none();
         if keyspace.strings == StringMode::Whole {
@@ -135,8 +150,11 @@ impl KeyExpiry {
                 let record = read.clone();
                 let callback = Box::new(move |key_type: Result<KeyType, KvError>| match key_type {
                     // It has just replaced a collection.
+                    Ok(KeyType::String) if expiry.node.now_ms() < until_ms => {
+                        expiry.change_string_until(&space, &name, change, &options, until_ms, done);
+                    }
                     Ok(KeyType::String) => {
-                        expiry.change_string(&space, &name, change, &options, done);
+                        done(Err(QuorumError::of_get(ErrorKind::Timeout, (0, 1)).into()));
                     }
                     key_type => done(key_type.map(|key_type| ExpiryOutcome {
                         object: read.filter(|_| key_type != KeyType::Nothing),

@@ -75,7 +75,7 @@ impl Operation {
     pub(crate) fn begin(self, scope: &Arc<Scope>, handle: ReplyHandle) {
         let key = self.key;
         match self.op {
-            KeyOp::Get => get(scope, &key, handle),
+            KeyOp::Get => get(scope, &key, MAX_GET_ATTEMPTS, handle),
             KeyOp::Set(write) => set(scope, &key, write, handle),
             KeyOp::GetPart => get_part(scope.clone(), &key, handle),
             KeyOp::SetPart(write) => set_part(scope, &key, write, handle),
@@ -111,12 +111,15 @@ fn is_there(
         .key_type(keyspace, key, Some(object), Box::new(done));
 }
 
+/// Maximum number of times that a GET reads a key whose type keeps changing.
+const MAX_GET_ATTEMPTS: u8 = 16;
+
 /// GET
-fn get(scope: &Arc<Scope>, key: &Bytes, handle: ReplyHandle) {
+fn get(scope: &Arc<Scope>, key: &Bytes, attempts: u8, handle: ReplyHandle) {
     let (own_scope, name) = (scope.clone(), key.clone());
     let done = Box::new(move |got: Result<GetOutcome, KvError>| {
         if let Some(head) = collection_metadata(&got) {
-            return get_collection(own_scope, name, &head, handle);
+            return get_collection(own_scope, name, &head, attempts - 1, handle);
         }
         handle.complete(match value_of(got, || own_scope.node_core.wall_ms()) {
             Ok(value) => OpResult::Value(value),
@@ -129,14 +132,25 @@ fn get(scope: &Arc<Scope>, key: &Bytes, handle: ReplyHandle) {
 }
 
 /// Replies to a GET that has read the metadata record of a collection, which may be empty.
-fn get_collection(scope: Arc<Scope>, key: Bytes, record: &Object, handle: ReplyHandle) {
+fn get_collection(
+    scope: Arc<Scope>,
+    key: Bytes,
+    record: &Object,
+    attempts: u8,
+    handle: ReplyHandle,
+) {
     let (own_scope, name) = (scope.clone(), key.clone());
     // A node that has yet to learn of `counters=true` reads a counter's record like this.
     let was_string = record.version().is_text();
     let done = Box::new(move |key_type: Result<KeyType, KvError>| match key_type {
         Ok(KeyType::Nothing) => handle.complete(OpResult::Value(None)),
         // It has replaced the collection since the record was read.
-        Ok(KeyType::String) if !was_string => get(&own_scope, &name, handle),
+        Ok(KeyType::String) if !was_string => match attempts {
+            0 => handle.reply(Reply::error(
+                "TRYAGAIN the key's type changed during every read",
+            )),
+            _ => get(&own_scope, &name, attempts, handle),
+        },
         Ok(_) => handle.reply(Reply::error(WRONG_TYPE)),
         Err(error) => handle.reply(Reply::error(error.redis_text())),
     });
