@@ -118,6 +118,8 @@ pub enum Fault {
     OutputsBeforeCommit,
     /// A Raft service keeps its cache and its schedule after a step that was not appended.
     ExecutorSurvivesReset,
+    /// Nodes keep writing the elements of a counter that a consolidation has already read.
+    CutoffIgnored,
 }
 
 rkv_ring::gate_injected_bugs!(Fault);

@@ -149,7 +149,8 @@ pub const RAFT_SERVICE_FAULTS: [(Fault, &str); 6] = [
 ];
 
 /// Faults that show in few runs, or only in a directed scenario.
-pub const RARE_FAULTS: [Fault; 5] = [
+pub const RARE_FAULTS: [Fault; 6] = [
+    Fault::CutoffIgnored,
     Fault::VoteNotSynced,
     Fault::ResumeByCursorAlone,
     Fault::PromiseNotPersisted,

@@ -43,7 +43,8 @@ const REORDER_WITHOUT_HANDOFF: &str = "ReorderWithoutHandoff";
 const FRESH_SEEDS: Range<u64> = 1_000_000..1_000_000_000_000;
 
 /// The options that replace or omit some of the faults and clients, so that no event is required.
-const NARROWING_OPTIONS: [&str; 16] = [
+const NARROWING_OPTIONS: [&str; 17] = [
+    "--consolidations",
     "--outages",
     "--slow",
     "--power",
@@ -288,6 +289,9 @@ fn options(seed: u64, faults: Faults, args: &[String]) -> Options {
     }
     if has("--late-clocks") {
         options = options.with_late_clock_jumps();
+    }
+    if has("--consolidations") || options.fault == Fault::CutoffIgnored {
+        options = options.with_consolidations();
     }
     if has("--splits") {
         options = options.with_splits();

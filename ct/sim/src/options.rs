@@ -79,6 +79,8 @@ pub struct Options {
     pub collections: bool,
     /// Whether clients increment CRDT counters in the keyspace `default`.
     pub counters: bool,
+    /// Whether counters are consolidated continually, and faults are rare enough for that to finish.
+    pub consolidations: bool,
     /// Whether clients write to a keyspace that keeps concurrent values as siblings.
     pub siblings: bool,
     /// The n of a further keyspace that clients use, if any.
@@ -217,6 +219,7 @@ impl Options {
             Fault::VoteNotSynced | Fault::EntryNotSynced => {
                 self.strong && !self.volatile && self.landing != Batching::Synced
             }
+            Fault::CutoffIgnored => self.consolidations,
             Fault::PartsOutliveDelete => self.collections,
             Fault::NewReplicasCountAtOnce => self.keyspace_n == Some(KeyspaceN::Changing),
             Fault::NoStones | Fault::NumberReused | Fault::SessionForgotten => self.strong,

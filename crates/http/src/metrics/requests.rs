@@ -25,6 +25,11 @@ pub(super) fn write(node_core: &NodeCore, text: &mut Text) {
         "Reads that queried further owners because the first ones were slow or could not satisfy r.",
         figures.hedged_gets as f64,
     );
+    text.counter(
+        "rkv_counter_consolidations_total",
+        "Times that this node merged the old subtotals of a counter in a quorum keyspace.",
+        node_core.counters().consolidations() as f64,
+    );
     write_peers(&figures, text);
     let (ahead_ms, may_coordinate) = node_core.clock().drift();
     text.gauge(

@@ -34,6 +34,7 @@ use rkv_quorum::outcome::{ErrorKind, PutOutcome, QuorumError};
 use rkv_quorum::policy::{GetOptions, PutOptions, PutPolicy, majority};
 use rkv_quorum::put::WriteOp;
 use rkv_ring::Preflist;
+use rkv_vnode::Fault;
 
 use super::plan::Intent;
 use super::read::{CollectionReader, ElementQuery};
@@ -243,12 +244,12 @@ impl CounterStore {
             .is_partial
             .then(|| self.node.preflist(&round.key).1);
         let version = key_read.probed.and_then(|it| it.linked_collection());
-        let is_cut_off = version.is_some_and(|it| it.time <= cutoff::highest(&key_read));
+        let is_cut_off = version.is_some_and(|it| it.time <= cutoff::highest(&key_read))
+            && self.node.host().fault() != Fault::CutoffIgnored;
         if is_cut_off || !round.may_continue(&head, key_read.probed.as_ref(), wall_ms) {
             round.element = self.state.lock().elements.retire(&round.store_key);
         }
-        let members = self.node.host().view_now().ring().members.len();
-        if cutoff::is_oversized(&key_read, members) && key_read.what == KeyType::String {
+        if self.consolidator.is_oversized(&key_read) && key_read.what == KeyType::String {
             self.consolidator.request(&round.keyspace, &round.key);
         }
         key_read.newest = key_read.probed.map_or(0, |it| it.newest());
@@ -343,6 +344,18 @@ impl CounterStore {
     #[doc(hidden)]
     pub fn remembered(&self) -> usize {
         self.state.lock().elements.len()
+    }
+
+    /// Returns the number of consolidations that this node has completed.
+    #[doc(hidden)]
+    pub fn consolidations(&self) -> u64 {
+        self.consolidator.completed()
+    }
+
+    /// Consolidates every counter that all members increment, again and again. For the simulator.
+    #[doc(hidden)]
+    pub fn consolidate_eagerly(&self) {
+        self.consolidator.set_eager();
     }
 
     fn added(self: &Arc<Self>, round: Round, replies: Vec<IncrementResult>) {

@@ -62,6 +62,7 @@ impl Options {
             functions: false,
             collections: false,
             counters: false,
+            consolidations: false,
             siblings: false,
             keyspace_n: None,
             reorders_without_handoff: false,

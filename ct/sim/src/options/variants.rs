@@ -121,6 +121,21 @@ impl Options {
         }
     }
 
+    /// Returns a long run with few faults, whose counters are consolidated again and again. A
+    /// consolidation takes about ten seconds, for which the usual faults leave no time.
+    pub fn with_consolidations(self) -> Options {
+        Options {
+            counters: true,
+            consolidations: true,
+            trouble_ms: 45_000,
+            nodes: 3 + self.draws().below("nodes with consolidations", 2) as usize,
+            own_keys: 1,
+            fault: self.fault,
+            trace: self.trace,
+            ..Options::plain(self.seed)
+        }
+    }
+
     /// Returns the same run with one forward step of all clocks in place of the usual faults.
     pub fn with_paused_purging(self) -> Options {
         Options {

@@ -226,6 +226,9 @@ impl World {
             // have 43 bits, which leaves room for 2,048 boots.
             boot_id << 24,
         );
+        if self.options.consolidations {
+            node_core.counters().consolidate_eagerly();
+        }
         node_handle.get_or_init(|| Arc::downgrade(&node_core));
         node_core
     }

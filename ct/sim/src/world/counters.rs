@@ -42,6 +42,10 @@ impl World {
             let request = AdminRequest::Keyspace(KeyspaceChange::Set { name, settings });
             return self.with(node, |engine| engine.admin(request, Box::new(|_| ())));
         }
+        let running = self.nodes[node].running.as_ref();
+        if running.is_some_and(|running| running.engine.counters().consolidations() > 0) {
+            self.count("increment after a consolidation");
+        }
         let key = self.rng.random_range(0..COUNTERS);
         // The first counter is never deleted, which gives the tightest bounds on its value.
         let is_deleted = key > 0 && self.rng.random_range(0..60) == 0;

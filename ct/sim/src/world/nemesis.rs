@@ -12,6 +12,8 @@ use crate::links::Port;
 /// The earliest start and the duration of a long absence.
 const ABSENT_FROM_MS: u64 = 6_000;
 const ABSENT_MS: u64 = 18_000;
+/// The time without new faults in which a consolidation takes a step or two.
+const CALM_MS: u64 = 6_000;
 /// How long a node is down after a graceful shutdown.
 const RESTART_AFTER_MS: u64 = 500;
 /// The bandwidth of a throttled link: from less than the cluster needs to just enough.
@@ -29,6 +31,10 @@ impl World {
         }
         if self.options.long_absence && self.absence.is_none() && self.now() >= ABSENT_FROM_MS {
             self.begin_long_absence(node);
+        }
+        if self.options.consolidations && self.rng.random_ratio(1, 3) {
+            self.restore_links();
+            return self.push(CALM_MS, SimEvent::Nemesis);
         }
         let other = self.rng.random_range(0..self.nodes.len());
         match self.rng.random_range(0..12) {

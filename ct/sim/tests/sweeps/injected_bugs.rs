@@ -90,6 +90,7 @@ fn assert_caught_in_usual_runs(faults: impl IntoIterator<Item = Fault>) {
             let run = match fault {
                 Fault::VoteNotSynced => run.with_election_faults(),
                 Fault::EntryNotSynced => run.with_blackouts(),
+                Fault::CutoffIgnored => run.with_consolidations(),
                 _ => run,
             };
             let run = run.in_format_1();

@@ -74,6 +74,12 @@ fn both_sides_of_a_partition_stay_writable() {
 }
 
 #[test]
+fn consolidations_of_counters_lose_no_increment() {
+    let events = ["increment after a consolidation"];
+    sweep(5_500..5_504, Options::with_consolidations, &events);
+}
+
+#[test]
 fn requests_survive_the_loss_of_a_zone() {
     let events = [
         "request with 1 owners after a zone loss",

@@ -12,6 +12,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -21,6 +22,7 @@ use rkv_quorum::outcome::PutOutcome;
 use rkv_quorum::policy::{GetOptions, PutOptions};
 use rkv_quorum::put::WriteOp;
 use rkv_ring::{Slot, WITH_COUNTER_CUTOFFS};
+use rkv_vnode::Fault;
 
 use super::{TEXT, cutoff};
 use crate::clock::ClockGuard;
@@ -34,6 +36,9 @@ use crate::local_node::LocalNode;
 use crate::replica::KV;
 use crate::store::RecordStore;
 
+/// The number of elements beyond one per member at which a counter is consolidated. A consolidation
+/// leaves two.
+const SPARE_ELEMENTS: usize = 4;
 /// Maximum number of counters in progress.
 const MAX_COUNTERS: usize = 4_096;
 /// The interval between two reviews, and the number of counters whose requests start in each.
@@ -95,6 +100,9 @@ component! {
     state {
         /// By store key. A review is scheduled unless it is `None`.
         attempts: Mutex<Option<BTreeMap<Bytes, Attempt>>>,
+        /// Whether to allow no spare elements, and to repeat a failed attempt sooner.
+        is_eager: AtomicBool,
+        completed: AtomicU64,
     }
 }
 
@@ -102,6 +110,31 @@ impl Consolidator {
     /// Returns the time within which an increment must be acknowledged.
     pub(super) fn max_increment_ms(&self) -> u64 {
         self.node.host().vnode_settings().void_after_ms
+    }
+
+    /// Returns the time after which an attempt is given up, and the next may start.
+    fn attempt_ms(&self) -> u64 {
+        match self.is_eager.load(Ordering::Relaxed) {
+            true => 5 * self.max_increment_ms(),
+            false => GIVE_UP_MS + 2 * self.max_increment_ms(),
+        }
+    }
+
+    /// Returns whether the counter in `key_read` has enough elements to be consolidated.
+    pub(super) fn is_oversized(&self, key_read: &KeyRead) -> bool {
+        let members = self.node.host().view_now().ring().members.len();
+        match self.is_eager.load(Ordering::Relaxed) {
+            true => key_read.parts.len() >= members,
+            false => key_read.parts.len() > members + SPARE_ELEMENTS,
+        }
+    }
+
+    pub(super) fn set_eager(&self) {
+        self.is_eager.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn completed(&self) -> u64 {
+        self.completed.load(Ordering::Relaxed)
     }
 
     /// Starts to consolidate the counter `key`, unless that is in progress or many others are.
@@ -123,7 +156,7 @@ impl Consolidator {
                     }),
                     stage: Stage::Cut,
                     quiet_after_ms: now_ms,
-                    until_ms: now_ms + GIVE_UP_MS + 2 * self.max_increment_ms(),
+                    until_ms: now_ms + self.attempt_ms(),
                 });
         }
     }
@@ -189,8 +222,7 @@ impl Consolidator {
 
     fn choose_cutoff(self: &Arc<Self>, counter: Arc<Counter>) {
         self.read(counter, u64::MAX, |this, counter, key_read| {
-            let members = this.node.view().ring().members.len();
-            if !cutoff::is_oversized(&key_read, members) {
+            if !this.is_oversized(&key_read) {
                 return this.forget(&counter);
             }
             if let Some(cutoff) = cutoff::choose(&key_read, this.clock.reading()) {
@@ -217,14 +249,17 @@ impl Consolidator {
     }
 
     fn replace(self: &Arc<Self>, counter: Arc<Counter>, cut: Cut) {
-        self.read(counter, cut.cutoff, move |this, counter, key_read| {
-            if Cut::of(cut.cutoff, &key_read) != cut {
+        self.read(counter, cut.cutoff, move |this, counter, mut key_read| {
+            if this.node.host().fault() == Fault::CutoffIgnored {
+                key_read.parts = cut.elements;
+            } else if Cut::of(cut.cutoff, &key_read) != cut {
                 return this.forget(&counter);
             }
             if let Some(base) = cutoff::base_value(&key_read, cut.cutoff, this.clock.reading()) {
                 let location = counter.location.clone();
                 this.merge(counter, location, base, |this, counter| {
-                    this.forget(&counter)
+                    this.completed.fetch_add(1, Ordering::Relaxed);
+                    this.forget(&counter);
                 });
             }
         });

@@ -13,17 +13,8 @@ use super::TEXT;
 use crate::collections::text::{beneath, counted, number_of};
 use crate::collections::{KeyRead, KeyType};
 
-/// The number of elements beyond one per member at which a counter is consolidated. A consolidation
-/// leaves two.
-const SPARE_ELEMENTS: usize = 4;
-
 /// A counter that expires sooner than this is left alone.
 const MIN_TTL_MS: u64 = 60_000;
-
-/// Returns whether the counter in `key_read` has too many elements for a cluster of `members`.
-pub(super) fn is_oversized(key_read: &KeyRead, members: usize) -> bool {
-    key_read.parts.len() > members + SPARE_ELEMENTS
-}
 
 /// Returns the highest cutoff in `key_read`, or 0.
 pub(super) fn highest(key_read: &KeyRead) -> u64 {
