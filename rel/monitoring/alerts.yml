@@ -170,6 +170,21 @@ groups:
           remedy: "`rkv status` names the keyspace and the last error. Check the members, the object store or the standby."
           runbook: "TROUBLESHOOTING.md#{{ $labels.cause }}"
 
+      # This expects a daily backup, once there has been one. The ranges bridge a node's absence.
+      - alert: RkvBackupFailedOrOverdue
+        expr: |
+          max by (job) (max_over_time(rkv_backup_failed_timestamp_seconds[7d]))
+            > max by (job) (max_over_time(rkv_backup_completed_timestamp_seconds[7d]))
+          or time() - (max by (job) (max_over_time(rkv_backup_completed_timestamp_seconds[7d])) > 0)
+            > 26 * 3600
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: The last snapshot backup has failed, or none has succeeded for 26 hours.
+          remedy: Check the job that runs `rkv backup`. Its output names the cause.
+          runbook: "BACKUP.md#monitoring"
+
       - alert: RkvChangesDropped
         expr: |
           max by (job) (max_over_time(rkv_trouble{cause="changes_dropped"}[1h])) == 1

@@ -139,6 +139,35 @@ tests:
         exp_samples:
           - {labels: '{alertname="RkvScrubOverdue",severity="warning"}', value: 1}
 
+  - name: a failed backup warns until one succeeds through any node
+    interval: 1m
+    input_series:
+      - {series: 'up{job="rkv",instance="a"}', values: 1x60}
+      - {series: 'rkv_backup_failed_timestamp_seconds{job="rkv",instance="a"}', values: 0x19 1200x40}
+      - {series: 'rkv_backup_completed_timestamp_seconds{job="rkv",instance="a"}', values: 0x60}
+      - {series: 'rkv_backup_completed_timestamp_seconds{job="rkv",instance="b"}', values: 0x44 2700x15}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 30m, exp_samples: []}
+      - expr: *firing
+        eval_time: 40m
+        exp_samples:
+          - {labels: '{alertname="RkvBackupFailedOrOverdue",severity="warning"}', value: 1}
+      - {expr: *firing, eval_time: 50m, exp_samples: []}
+
+  - name: backups that stop warn after 26 hours, even if their node is gone
+    interval: 5m
+    input_series:
+      - {series: 'up{job="rkv",instance="a"}', values: 1x330}
+      - {series: 'rkv_backup_completed_timestamp_seconds{job="rkv",instance="a"}', values: 0x330}
+      - {series: 'rkv_backup_completed_timestamp_seconds{job="rkv",instance="b"}', values: 1x5}
+      - {series: 'rkv_backup_completed_timestamp_seconds{job="rkv-without-backups",instance="c"}', values: 0x330}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 25h, exp_samples: []}
+      - expr: *firing
+        eval_time: 27h
+        exp_samples:
+          - {labels: '{alertname="RkvBackupFailedOrOverdue",severity="warning"}', value: 1}
+
   - name: a lag warns across a leader change, and dropped changes warn immediately
     interval: 1m
     input_series:

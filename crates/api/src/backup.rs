@@ -1,4 +1,4 @@
-//! The documents of continuous backup.
+//! The documents of backups and restores.
 
 use std::collections::BTreeMap;
 
@@ -42,6 +42,14 @@ pub struct KeyspaceSpan {
     /// The number of needed objects that exist, but that the node has had no time to read.
     #[serde(default)]
     pub unread_objects: u64,
+}
+
+/// The body of `POST /v1/backup/result`.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct BackupResult {
+    /// Whether a snapshot backup has succeeded.
+    pub ok: bool,
 }
 
 /// The response of `POST /v1/restore/prepare`.

@@ -16,6 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use object_store::local::LocalFileSystem;
+use object_store::memory::InMemory;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 use object_store::{ObjectStore, ObjectStoreExt, PutMode, PutPayload, UpdateVersion};
@@ -117,6 +118,16 @@ impl Store {
             }
         };
         Ok(Store::new(objects, location.clone()))
+    }
+
+    /// Returns an empty bucket in memory, for tests.
+    #[doc(hidden)]
+    pub fn in_memory() -> Store {
+        let location = Location::S3 {
+            bucket: "memory".to_owned(),
+            prefix: String::new(),
+        };
+        Store::new(Arc::new(InMemory::new()), location)
     }
 
     pub(crate) fn new(objects: Arc<dyn ObjectStore>, location: Location) -> Store {

@@ -7,10 +7,12 @@
 //!
 //! - [`args`]: the flags; [`rate_limiter`] enforces `--rate`
 //! - [`take`], [`check`] and [`mod@restore`]: the three commands on a snapshot backup
-//! - [`manifest`]: the table of contents; [`directory`] stores it and the data files, or [`bucket`]
-//!   on S3
-//! - [`generations`]: the earlier backups of a location; [`shared_files`] encodes their layers, and
-//!   [`generation_list`] shows and selects them
+//! - [`manifest`]: the table of contents of one generation; [`data_file`]: the files that it lists
+//! - [`generations`]: all manifests of a location, with its [`index`]; [`legacy`] reads the earlier
+//!   formats, [`generation_list`] shows the generations, and [`verifier`] finds the damaged ones
+//! - [`storage`]: the files of a directory or a [`bucket`]; [`lease`] locks a bucket
+//! - [`locked_location`]: saves manifests and deletes files; [`retention`] selects the generations
+//! - [`new_generation`]: the generation that is being written, and its checkpoints
 //! - [`writer`]: writes a new layer
 //! - [`layers`]: reads all layers as one
 //! - [`digest`]: the count and the digest of the keys; [`contents`] verifies them
@@ -30,13 +32,19 @@ mod bucket;
 mod check;
 mod contents;
 pub(crate) mod continuous;
+mod data_file;
 mod digest;
-mod directory;
 mod evictions;
+mod fuzz;
 mod generation_list;
 mod generations;
+mod index;
 mod layers;
+mod lease;
+mod legacy;
+mod locked_location;
 mod manifest;
+mod new_generation;
 pub(crate) mod offline;
 mod omitted;
 mod origin;
@@ -45,13 +53,17 @@ mod raft_services;
 mod rate_limiter;
 mod restorable;
 mod restore;
+mod retention;
 mod ring_history;
 mod server_state;
-mod shared_files;
 mod staging;
+mod storage;
 mod take;
 mod target_keyspace;
+#[cfg(test)]
+mod tests;
 mod user_state;
+mod verifier;
 mod writer;
 
 use std::ffi::OsString;
@@ -68,11 +80,11 @@ use crate::{Global, Outcome, now_ms};
 pub(crate) use args::{BackupArgs, RestoreArgs};
 use continuous::ContinuousBackup;
 use continuous::restore::RestoreOptions;
-use directory::BackupDir;
-use generation_list::GenerationList;
-pub use manifest::fuzz_manifest;
+pub use fuzz::fuzz_manifest;
+use generations::Generations;
 use omitted::Omission;
 use rate_limiter::RateLimiter;
+use storage::Storage;
 use target_keyspace::{ensure_not_importing, restore_properties};
 
 /// How far `--at` may be ahead of the local clock.
@@ -113,9 +125,13 @@ pub(crate) fn backup(global: &Global, args: &BackupArgs) -> Result<Outcome, Fail
     }
     let location = parse_location(args.dir.as_ref())?;
     match (ContinuousBackup::open(&location)?, args.check) {
-        (None, false) if args.prune => take::prune(global, args, &location),
+        (None, false) if args.prune => with_generations(global, &location, |storage, _| {
+            take::prune(global, args, &location, storage)
+        }),
         (None, false) => take::take_backup(global, args, &location),
-        (None, true) => check::check(global, args, &location),
+        (None, true) => with_generations(global, &location, |storage, generations| {
+            check::check(global, args, &location, storage, generations)
+        }),
         (Some(_), true) if args.generation.is_some() => Err(no_generations(&location)),
         (Some(backup), true) => {
             continuous::check::run(global.output(), &backup, args.keyspace.as_deref())
@@ -142,10 +158,17 @@ pub(crate) fn restore(global: &Global, args: &RestoreArgs) -> Result<Outcome, Fa
     let at_ms = args.at.as_deref().map(parse_time).transpose()?;
     let location = parse_location(args.dir.as_ref())?;
     let Some(backup) = ContinuousBackup::open(&location)? else {
-        return match args.list {
-            true => list_generations(global, &location),
-            false => restore::restore_layers(global, args, &location),
-        };
+        if args.at.is_some() || args.replace {
+            let text = format!(
+                "{location} has no continuous backup, which --at and --replace need; a snapshot \
+                 backup takes --generation and --overwrite"
+            );
+            return Err(Failure::new(Kind::Refused, "no_backup", text));
+        }
+        return with_generations(global, &location, |storage, generations| match args.list {
+            true => check::list(global, &location, storage, generations),
+            false => restore::restore_layers(global, args, &location, storage, generations),
+        });
     };
     if args.list || args.generation.is_some() {
         return Err(no_generations(&location));
@@ -167,11 +190,30 @@ pub(crate) fn restore(global: &Global, args: &RestoreArgs) -> Result<Outcome, Fa
         .print(global.output())
 }
 
-/// `rkv restore --list`.
-fn list_generations(global: &Global, location: &Location) -> Result<Outcome, Failure> {
-    let generations = GenerationList::of(&BackupDir::read_from(location)?.manifest);
-    let document = json!({"generations": generations.to_json()});
-    report(global, location, (document, generations.describe()), &[])
+/// Runs a command on an existing snapshot backup.
+fn with_generations(
+    global: &Global,
+    location: &Location,
+    command: impl FnOnce(&Storage, &Generations) -> Result<Outcome, Failure>,
+) -> Result<Outcome, Failure> {
+    let storage = Storage::open(location)?;
+    let generations = Generations::read(&storage)?;
+    if let Some(damage) = check::index_damage(&generations) {
+        global.output().warn(&damage.message);
+    }
+    command(&storage, &generations).map_err(with_remedy)
+}
+
+/// Adds the next commands to a failure that reports a damaged generation.
+fn with_remedy(failure: Failure) -> Failure {
+    if !failure.has_reason("damaged") {
+        return failure;
+    }
+    let text = format!(
+        "{failure}. `rkv restore DIR --list` shows the intact generations, and \
+         `rkv backup DIR --replace` adds one that depends on no older file"
+    );
+    Failure::new(failure.kind, "damaged", text)
 }
 
 fn cluster_id(node: &Node) -> Result<String, Failure> {

@@ -3,6 +3,7 @@
 //! - `export`, `import`: all keys of a keyspace, read and written through `records`
 //! - `live_import`: the replication stream of a Redis server
 //! - `backup`: continuous backup, and the steps of its restore
+//! - `last_backup`: the results of snapshot backups, for the metrics
 //! - `staging`: the keyspace that a restore fills before it replaces another
 //! - `databases`: the keyspaces of the Redis databases, and the function libraries
 //! - `library_guard`: protects those libraries during a live migration
@@ -12,6 +13,7 @@ pub(crate) mod backup;
 pub(crate) mod databases;
 pub(crate) mod export;
 pub(crate) mod import;
+pub(crate) mod last_backup;
 mod library_guard;
 pub(crate) mod live_import;
 pub(crate) mod rdb_export;

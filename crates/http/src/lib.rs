@@ -62,6 +62,8 @@ use axum::middleware::from_fn_with_state;
 use rkv_kv::NodeCore;
 use tokio::sync::Semaphore;
 
+#[doc(hidden)]
+pub use bulk::last_backup::persist_backup_times;
 pub use bulk::rdb_export::serve_rdb_exports;
 #[doc(hidden)]
 pub use configuration::ReloadOutcome;
@@ -73,7 +75,7 @@ pub use metrics::NodeParts;
 pub use reload::{ReloadHandler, Reloaded};
 pub use telemetry::run_telemetry;
 
-use bulk::{backup, databases, export, import, live_import};
+use bulk::{backup, databases, export, import, last_backup, live_import};
 use cluster::{
     bootstrap, can_stop, change, compact, handoff, joiner, members, plan, repair, ring, scrub,
     settled, transfers, upgrade,
@@ -104,6 +106,7 @@ pub struct Http {
     report_permits: Semaphore,
     imports: Admission,
     exports: Admission,
+    last_backup: last_backup::LastBackup,
     readiness: ReadinessCache,
     busiest: Busiest,
     telemetry: telemetry::Telemetry,
@@ -131,6 +134,7 @@ impl Http {
             parts,
             timeouts,
             report_permits: Semaphore::new(MAX_CONCURRENT_REPORTS),
+            last_backup: last_backup::LastBackup::default(),
             busiest: Busiest::default(),
             telemetry: telemetry::Telemetry::default(),
             readiness: ReadinessCache::default(),
@@ -234,6 +238,7 @@ pub fn router(http: Arc<Http>, hosts: AllowedHosts) -> Router {
         .route("/backup/start", post(backup::start))
         .route("/backup/base", post(backup::request_bases))
         .route("/backup/stop", post(backup::stop))
+        .route("/backup/result", post(last_backup::record))
         .route("/restore/prepare", post(backup::prepare_restore))
         .route("/restore/step", post(backup::restore_step))
         .route("/restore/stage", post(bulk::staging::stage))

@@ -2,13 +2,14 @@
 //!
 //! A scrape reads existing local counters and never waits for other nodes. Labels contain fixed
 //! words and the names of members, keyspaces and services, never keys. `requests`, `services`,
-//! `cluster`, `background`, `memory`, `raft`, `integrity`, `change_logs` and `node` each write one
-//! group of metrics with the encoder in `text`.
+//! `cluster`, `background`, `memory`, `raft`, `integrity`, `change_logs`, `last_backup` and `node`
+//! each write one group of metrics with the encoder in `text`.
 
 mod background;
 mod change_logs;
 mod cluster;
 mod integrity;
+mod last_backup;
 mod memory;
 mod node;
 mod raft;
@@ -79,6 +80,7 @@ fn render(http: &Http, resident: Option<ResidentMemory>) -> String {
     node::write_keyspaces(node_core, &report, &mut text);
     integrity::write(view.me(), &report, &mut text);
     change_logs::write(&report, &mut text);
+    last_backup::write(http.last_backup.times(), &mut text);
     raft::write(&view, &report, &mut text);
     if let Some(strong) = &http.parts.strong {
         raft::write_totals(node_core, strong, &mut text);

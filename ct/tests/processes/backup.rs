@@ -112,7 +112,7 @@ fn backup_of_three_nodes_restores_into_one() -> Result<()> {
     let second = node.cli(&["backup", backup_dir])?;
     let written = |of: &serde_json::Value| of["keyspaces"][0]["written_bytes"].as_u64();
     ensure!(
-        written(&second) < Some(500) && written(&first) > Some(50_000),
+        written(&second) < Some(500) && written(&first) > Some(5_000),
         "{first} {second}"
     );
     cluster.nodes[2].kill()?;
@@ -159,11 +159,12 @@ fn backup_of_three_nodes_restores_into_one() -> Result<()> {
     let files = std::fs::read_dir(backup_dir)?
         .flatten()
         .map(|entry| entry.path());
-    let file = files.filter(|path| path.extension().is_some_and(|it| it == "jsonl"));
+    let file = files.filter(|path| path.extension().is_some_and(|it| it == "zst"));
     let file = file.max_by_key(|path| path.metadata().map_or(0, |it| it.len()));
     let file = file.context("a file")?;
     let mut bytes = std::fs::read(&file)?;
-    bytes[1_000] ^= 1;
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
     std::fs::write(&file, bytes)?;
     let (code, error) = other.cli_raw(&["restore", backup_dir, "--overwrite"])?;
     let message = error["error"]["message"].as_str().unwrap_or_default();

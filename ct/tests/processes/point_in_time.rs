@@ -229,7 +229,10 @@ fn back_up_under_load(
         result.and(written.try_for_each(|it| it.ok().context("a writer panicked")?))
     })?;
 
-    let manifest = std::fs::read_to_string(directory.path().join("backup/manifest.jsonl"))?;
+    let files = std::fs::read_dir(directory.path().join("backup"))?.flatten();
+    let manifests = files.filter(|it| it.file_name().to_string_lossy().ends_with(".manifest"));
+    let newest = manifests.map(|it| it.path()).max().context("no manifest")?;
+    let manifest = std::fs::read_to_string(newest)?;
     let manifest: serde_json::Value = manifest.lines().next().unwrap_or_default().parse()?;
     let layers = manifest["keyspaces"]["orders"]["layers"].as_array();
     let last = layers.and_then(|it| it.last()).context("no layer")?;

@@ -55,7 +55,7 @@ pub(crate) struct RestoreArgs {
     /// Backup directory or s3://BUCKET/PREFIX
     #[arg(required_unless_present = "abandon")]
     pub(super) dir: Option<OsString>,
-    /// Only list the generations of a snapshot backup, without contacting a node
+    /// Only list and verify the generations of a snapshot backup, without contacting a node
     #[arg(long, conflicts_with_all = ["generation", "at", "replace", "abandon", "keyspace", "skip", "name", "overwrite", "rate"])]
     pub(super) list: bool,
     /// Generation of a snapshot backup [default: the newest]

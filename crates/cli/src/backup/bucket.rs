@@ -1,16 +1,12 @@
 //! The files of a backup in object storage, for the blocking code of the command line.
-//!
-//! Object stores have no locks. A writer instead replaces the manifest when it starts, and every
-//! write of the manifest is conditional. Of two concurrent backups, the earlier one therefore fails
-//! without changing the manifest or deleting a file of the later one.
 
-use std::fs::File;
+use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 use parking_lot::Mutex;
-use rkv_backup::{BackupError, Listing, Store, Version};
+use rkv_backup::{BackupError, Store, Version};
 use rkv_config::backup::Location;
 use tokio::runtime::Runtime;
 
@@ -25,8 +21,8 @@ const READ_BYTES: u64 = 4 << 20;
 pub(super) struct Bucket {
     store: Store,
     runtime: Runtime,
-    /// The version of the manifest that this process last read or wrote.
-    version: Mutex<Option<Version>>,
+    /// The version of each small object that this process has last read or written, by name.
+    versions: Mutex<BTreeMap<String, Version>>,
 }
 
 /// Returns a runtime for the requests of a [`Store`].
@@ -52,50 +48,55 @@ impl From<BackupError> for Failure {
 
 impl Bucket {
     pub(super) fn open(location: &Location) -> Result<Arc<Bucket>, Failure> {
+        Bucket::of(Store::open(location)?)
+    }
+
+    pub(super) fn of(store: Store) -> Result<Arc<Bucket>, Failure> {
         Ok(Arc::new(Bucket {
-            store: Store::open(location)?,
+            store,
             runtime: runtime()?,
-            version: Mutex::default(),
+            versions: Mutex::default(),
         }))
     }
 
-    pub(super) fn list(&self) -> Result<Listing, Failure> {
-        Ok(self.runtime.block_on(self.store.list(""))?)
+    /// Returns the names of the objects, and of the prefixes of deeper objects.
+    pub(super) fn list(&self) -> Result<Vec<String>, Failure> {
+        let listing = self.runtime.block_on(self.store.list(""))?;
+        Ok([listing.objects, listing.prefixes].concat())
     }
 
-    /// Returns the manifest, or `None` if it does not exist.
-    pub(super) fn read_manifest(&self, name: &str) -> Result<Option<Bytes>, Failure> {
-        let (bytes, version) = match self
-            .runtime
-            .block_on(self.store.get(name, MAX_MANIFEST_BYTES))
-        {
-            Err(BackupError::Missing(_)) => return Ok(None),
-            result => result?,
-        };
-        *self.version.lock() = Some(version);
-        Ok(Some(bytes))
+    /// Returns a small object, or `None` if it does not exist.
+    pub(super) fn read(&self, name: &str) -> Result<Option<Bytes>, Failure> {
+        let request = self.store.get(name, MAX_MANIFEST_BYTES);
+        match self.runtime.block_on(request) {
+            Ok((bytes, version)) => {
+                self.versions.lock().insert(name.to_owned(), version);
+                Ok(Some(bytes))
+            }
+            Err(BackupError::Missing(_)) => {
+                self.versions.lock().remove(name);
+                Ok(None)
+            }
+            Err(error) => Err(error.into()),
+        }
     }
 
-    /// Fails if another process has replaced the manifest.
-    pub(super) fn write_manifest(&self, name: &str, bytes: Bytes) -> Result<(), Failure> {
-        let mut version = self.version.lock();
-        let request = self.store.put_if(name, bytes, version.clone());
-        *version = Some(self.runtime.block_on(request)?);
+    /// Creates or replaces a small object. Fails if another process has written it since this one
+    /// last read or wrote it.
+    pub(super) fn replace(&self, name: &str, bytes: Bytes) -> Result<(), Failure> {
+        let expected = self.versions.lock().get(name).cloned();
+        let request = self.store.put_if(name, bytes, expected);
+        let version = self.runtime.block_on(request)?;
+        self.versions.lock().insert(name.to_owned(), version);
         Ok(())
     }
 
-    /// Deletes files of an earlier listing. Fails if another process has replaced the manifest,
-    /// because they could be its files.
-    pub(super) fn delete(&self, manifest: &str, names: &[String]) -> Result<(), Failure> {
-        let (_, version) = self.runtime.block_on(self.store.head(manifest))?;
-        if *self.version.lock() != Some(version) {
-            return Err(BackupError::Conflict(self.store.url(manifest)).into());
-        }
+    pub(super) fn delete(&self, names: &[String]) -> Result<(), Failure> {
         Ok(self.runtime.block_on(self.store.delete(names))?)
     }
 
-    pub(super) fn upload(&self, name: &str, file: File) -> Result<(), Failure> {
-        Ok(self.runtime.block_on(self.store.upload(name, file))?)
+    pub(super) fn upload(&self, name: &str, source: impl Read) -> Result<(), Failure> {
+        Ok(self.runtime.block_on(self.store.upload(name, source))?)
     }
 
     pub(super) fn reader(self: &Arc<Self>, name: &str) -> io::Result<ObjectReader> {

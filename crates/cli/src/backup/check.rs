@@ -1,46 +1,54 @@
-//! Verifies a snapshot backup without a node.
+//! Verifies a snapshot backup without a node: `rkv backup --check` and `rkv restore --list`.
 
 use rkv_config::backup::Location;
 use rkv_records::RequiredLimits;
 use serde_json::json;
 
-use super::directory::BackupDir;
 use super::generation_list::GenerationList;
-use super::manifest::KeyspaceBackup;
+use super::generations::{Generations, IndexState};
+use super::manifest::{KeyspaceBackup, Manifest};
+use super::storage::Storage;
+use super::verifier::Verifier;
 use super::{BackupArgs, contents, report, restorable};
 use crate::failure::Failure;
 use crate::output::progress::Progress;
 use crate::output::{table, time_format};
 use crate::{Global, Outcome};
 
-/// Returns one keyspace of the generation that is being read, or all of them.
+/// Returns a verifier that prints its progress.
+pub(super) fn verifier<'a>(global: &'a Global, storage: &Storage) -> Verifier<'a> {
+    let mut progress = Progress::of(global, "verified".to_owned());
+    Verifier::new(storage, move |bytes| progress.at(0, bytes))
+}
+
+/// Returns one keyspace of a generation, or all of them.
 pub(super) fn selected_keyspaces(
-    dir: &BackupDir,
+    manifest: &Manifest,
     keyspace: Option<&String>,
 ) -> Vec<(String, KeyspaceBackup)> {
-    let mut keyspaces = Vec::from_iter(dir.manifest.keyspaces.clone());
+    let mut keyspaces = Vec::from_iter(manifest.keyspaces.clone());
     keyspaces.retain(|(name, _)| keyspace.is_none_or(|only| only == name));
     keyspaces
 }
 
-/// Verifies the files of a keyspace and their contents. Returns their total size in bytes, and the
-/// limits that a restore needs.
-pub(super) fn verify(
-    global: &Global,
-    dir: &BackupDir,
-    name: &str,
-) -> Result<(u64, RequiredLimits), Failure> {
-    let (mut progress, mut read) = (Progress::of(global, format!("checked {name}")), 0);
-    dir.verify(name, &mut |bytes| {
-        read += bytes;
-        progress.at(0, read);
-    })?;
+/// Verifies the keys of a keyspace, and returns the limits that its restore needs.
+pub(super) fn verify_keys(
+    storage: &Storage,
+    (name, stored): (&str, &KeyspaceBackup),
+) -> Result<RequiredLimits, Failure> {
     let mut required = RequiredLimits::default();
-    if let Some(stored) = dir.manifest.keyspaces.get(name) {
-        let mut check = |line: &[u8]| restorable::check_line((name, stored), line, &mut required);
-        contents::verify(dir, (name, stored), &mut check)?;
-    }
-    Ok((read, required))
+    let mut check = |line: &[u8]| restorable::check_line((name, stored), line, &mut required);
+    contents::verify(storage, (name, stored), &mut check)?;
+    Ok(required)
+}
+
+/// Returns the damage of the index, with its remedy.
+pub(super) fn index_damage(generations: &Generations) -> Option<Failure> {
+    let IndexState::Damaged(failure) = &generations.index else {
+        return None;
+    };
+    let context = "the index is damaged until the next backup, but no generation depends on it";
+    Some(failure.about(context, None))
 }
 
 /// `rkv backup --check`.
@@ -48,14 +56,17 @@ pub(super) fn check(
     global: &Global,
     args: &BackupArgs,
     location: &Location,
+    storage: &Storage,
+    generations: &Generations,
 ) -> Result<Outcome, Failure> {
-    let dir = BackupDir::read_from(location)?;
-    let generations = GenerationList::of(&dir.manifest);
-    let generation = generations.select(args.generation, args.keyspace.as_ref())?;
-    let dir = dir.at(generation);
-    let (mut text, mut results) = (generations.describe(), Vec::new());
-    for (name, stored) in selected_keyspaces(&dir, args.keyspace.as_ref()) {
-        let (bytes, required) = verify(global, &dir, &name)?;
+    let keyspace = args.keyspace.as_ref();
+    let manifest = generations.select(args.generation, keyspace)?;
+    let mut verifier = verifier(global, storage);
+    verifier.verify(&manifest, keyspace)?;
+    let (mut text, mut results) = (String::new(), Vec::new());
+    for (name, stored) in selected_keyspaces(&manifest, keyspace) {
+        let required = verify_keys(storage, (&name, &stored))?;
+        let bytes: u64 = stored.completed_files().map(|file| file.bytes).sum();
         let taken_at_ms = stored.taken_at_ms();
         let since = time_format::timestamp(taken_at_ms.unwrap_or(0));
         text.push_str(&format!(
@@ -64,14 +75,45 @@ pub(super) fn check(
         ));
         results.push(json!({"name": name, "taken_at_ms": taken_at_ms, "bytes": bytes, "point_in_time": stored.is_point_in_time(), "required_key_bytes": required.key_bytes, "required_value_bytes": required.value_bytes}));
     }
-    let omitted = dir.omitted(args.keyspace.as_ref());
+    let checked = manifest.generation.number;
     if args.generation.is_none() {
-        generations.verify_other_files(&dir, generation, args.keyspace.as_ref())?;
+        for (number, other) in generations.manifests.iter().rev() {
+            let context = format!("generation {checked} is intact, but generation {number} is not");
+            let other = other.as_ref().map_err(Failure::clone);
+            other
+                .and_then(|other| verifier.verify(other, keyspace))
+                .map_err(|failure| failure.about(&context, None))?;
+        }
+        index_damage(generations).map_or(Ok(()), Err)?;
     }
-    let document = json!({
-        "keyspaces": results,
-        "generation": generation.header.number,
-        "generations": generations.to_json(),
-    });
-    report(global, location, (document, text), omitted)
+    let list = match keyspace {
+        Some(_) => GenerationList::of(generations),
+        None => GenerationList::of(generations).verified_by(&verifier),
+    };
+    let document =
+        json!({"keyspaces": results, "generation": checked, "generations": list.to_json()});
+    let text = list.describe() + &text;
+    report(
+        global,
+        location,
+        (document, text),
+        manifest.omitted(keyspace),
+    )
+}
+
+/// `rkv restore --list`.
+pub(super) fn list(
+    global: &Global,
+    location: &Location,
+    storage: &Storage,
+    generations: &Generations,
+) -> Result<Outcome, Failure> {
+    let mut verifier = verifier(global, storage);
+    for manifest in generations.manifests.values().flatten() {
+        // The list shows the result.
+        let _ = verifier.verify(manifest, None);
+    }
+    let list = GenerationList::of(generations).verified_by(&verifier);
+    let document = json!({"generations": list.to_json()});
+    report(global, location, (document, list.describe()), &[])
 }

@@ -1,19 +1,19 @@
 //! Verifies the merged layers of a keyspace against the count and the digest in the manifest.
 
 use super::digest::{Contents, KeyDigest};
-use super::directory::{BackupDir, MANIFEST, corrupt};
 use super::layers::{KeyOrder, Layers};
 use super::manifest::KeyspaceBackup;
+use super::storage::{Storage, corrupt};
 use crate::failure::Failure;
 
 /// Fails unless the merged layers of a keyspace have the contents that the manifest records, if it
 /// records any. Passes each line to `check`.
 pub(super) fn verify(
-    dir: &BackupDir,
+    storage: &Storage,
     (name, stored): (&str, &KeyspaceBackup),
     check: &mut dyn FnMut(&[u8]) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let mut layers = Layers::open(dir, &stored.layers, 0, KeyOrder::of(&stored.rule))?;
+    let mut layers = Layers::open(storage, &stored.layers, 0, KeyOrder::of(&stored.rule))?;
     let mut actual = Contents::default();
     while layers.next_sort_key().is_some() {
         let mut key = KeyDigest::default();
@@ -34,5 +34,5 @@ pub(super) fn verify(
         }
         _ => format!("the keys in the files of {name} have another digest"),
     };
-    Err(corrupt(&dir.path_of(MANIFEST), &problem))
+    Err(corrupt(storage.path(), &problem))
 }

@@ -23,7 +23,7 @@ use rkv_ring::keyspace::DEFAULT_NAME;
 use serde_json::json;
 use tokio::runtime::Runtime;
 
-use super::directory::MANIFEST;
+use super::index::INDEX;
 use crate::failure::Failure;
 use crate::output::{Output, table, time_format};
 use crate::{Global, Outcome};
@@ -52,8 +52,7 @@ pub(crate) struct ContinuousBackup {
 impl ContinuousBackup {
     /// Returns `None` if the location has no continuous backup.
     pub(crate) fn open(location: &Location) -> Result<Option<ContinuousBackup>, Failure> {
-        if matches!(location, Location::Directory(it) if !it.is_dir() || it.join(MANIFEST).exists())
-        {
+        if matches!(location, Location::Directory(it) if !it.is_dir() || it.join(INDEX).exists()) {
             return Ok(None);
         }
         let (store, runtime) = (Store::open(location)?, super::bucket::runtime()?);

@@ -1,170 +1,159 @@
-//! Shows the generations of a snapshot backup, and selects the one that a command reads.
+//! Shows the generations of a snapshot backup.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use rkv_backup::time;
 use serde_json::{Value, json};
 
-use super::directory::BackupDir;
-use super::generations::Generation;
+use super::generations::Generations;
 use super::manifest::{KeyspaceBackup, Manifest};
-use super::no_such_keyspace;
-use crate::failure::{Failure, Kind};
+use super::verifier::Verifier;
+use crate::failure::Failure;
 
 /// The generations of a location, oldest first.
-pub(super) struct GenerationList(Vec<Generation>);
+pub(super) struct GenerationList<'a>(Vec<Entry<'a>>);
 
-/// Returns the time at which the last keyspace of a generation was read.
-fn taken_at_ms(generation: &Generation) -> u64 {
-    let times = generation
-        .keyspaces
-        .values()
-        .filter_map(KeyspaceBackup::taken_at_ms);
+struct Entry<'a> {
+    number: u64,
+    /// `None` if it cannot be read.
+    manifest: Option<&'a Manifest>,
+    /// `None` if the files have not been verified.
+    verdict: Option<Result<(), &'a Failure>>,
+}
+
+/// Returns the time at which the first keyspace of a generation was read. That of a resumed backup
+/// is the time of its first attempt.
+fn began_at_ms(manifest: &Manifest) -> Option<u64> {
+    let only = manifest.generation.only.as_ref();
+    let keyspaces = manifest.keyspaces.iter();
+    let selected = keyspaces.filter(|(name, _)| only.is_none_or(|only| only == *name));
+    match manifest.generation.is_unfinished {
+        // The keyspaces that it has not reached have the times of the previous generation.
+        true => selected
+            .filter_map(|(_, stored)| match &stored.begun {
+                Some(begun) => Some(begun.layer.taken_at_ms),
+                None => stored.taken_at_ms(),
+            })
+            .max(),
+        false => selected.filter_map(|(_, it)| it.taken_at_ms()).min(),
+    }
+}
+
+/// Returns the time at which the backup began to read the last keyspace of a generation.
+fn taken_at_ms(manifest: &Manifest) -> u64 {
+    let keyspaces = manifest.keyspaces.values();
+    let times = keyspaces.filter_map(KeyspaceBackup::taken_at_ms);
     times.max().unwrap_or(0)
 }
 
-impl GenerationList {
-    pub(super) fn of(manifest: &Manifest) -> GenerationList {
-        GenerationList(manifest.generations())
+impl<'a> GenerationList<'a> {
+    pub(super) fn of(generations: &'a Generations) -> GenerationList<'a> {
+        let entries = generations.manifests.iter().map(|(number, it)| Entry {
+            number: *number,
+            manifest: it.as_ref().ok(),
+            verdict: it.as_ref().err().map(Err),
+        });
+        GenerationList(entries.collect())
     }
 
-    /// Returns generation `number`, or else the newest completed one. An unfinished generation is
-    /// returned only for a single `keyspace`, because the others may be missing or older.
-    pub(super) fn select(
-        &self,
-        number: Option<u64>,
-        keyspace: Option<&String>,
-    ) -> Result<&Generation, Failure> {
-        let selected = match number {
-            Some(number) => Some(self.numbered(number)?),
-            None => self
-                .0
-                .iter()
-                .rfind(|generation| !generation.header.is_unfinished)
-                .or(self.0.last()),
-        };
-        let is_usable =
-            |generation: &&Generation| !generation.header.is_unfinished || keyspace.is_some();
-        match (selected.filter(is_usable), keyspace) {
-            (Some(generation), None) => Ok(generation),
-            (Some(generation), Some(name)) if generation.keyspaces.contains_key(name) => {
-                Ok(generation)
-            }
-            (_, Some(name)) => Err(self.missing_keyspace(name)),
-            (None, None) => {
-                let text = "the backup was never completed: run `rkv backup` again to resume it, or \
-                            select one of its completed keyspaces with --keyspace";
-                Err(Failure::new(Kind::Refused, "incomplete", text))
+    /// Adds the results for the generations that `verifier` has verified.
+    pub(super) fn verified_by(mut self, verifier: &'a Verifier<'_>) -> GenerationList<'a> {
+        for entry in &mut self.0 {
+            if let Some(result) = verifier.generations.get(&entry.number) {
+                entry.verdict = Some(result.as_ref().copied());
             }
         }
+        self
     }
 
-    fn numbered(&self, number: u64) -> Result<&Generation, Failure> {
-        let found = self
-            .0
-            .iter()
-            .find(|generation| generation.header.number == number);
-        found.ok_or_else(|| {
-            let text = format!("the backup has no generation {number}\n{}", self.describe());
-            Failure::new(Kind::Usage, "no_such_generation", text.trim_end())
-        })
-    }
-
-    fn missing_keyspace(&self, name: &str) -> Failure {
-        let last = self
-            .0
-            .iter()
-            .rfind(|generation| generation.keyspaces.contains_key(name));
-        let among = match last.map(|generation| generation.header.number) {
-            Some(number) => format!("in this generation; --generation {number} has it"),
-            None => "in this backup".to_owned(),
-        };
-        no_such_keyspace(name, &among)
-    }
-
-    /// Verifies the checksums of the files that `verified` does not have, of one keyspace or of all.
-    pub(super) fn verify_other_files(
-        &self,
-        dir: &BackupDir,
-        verified: &Generation,
-        keyspace: Option<&String>,
-    ) -> Result<(), Failure> {
-        let files = verified.keyspaces.values().flat_map(KeyspaceBackup::files);
-        let mut seen = BTreeSet::from_iter(files.map(|file| &file.name));
-        for generation in self.0.iter().rev() {
-            let context = format!(
-                "generation {} is intact, but generation {} is not",
-                verified.header.number, generation.header.number
-            );
-            let selected = generation
-                .keyspaces
-                .iter()
-                .filter(|(name, _)| keyspace.is_none_or(|only| only == *name));
-            for file in selected.flat_map(|(_, stored)| stored.files()) {
-                if seen.insert(&file.name) {
-                    dir.source(file)
-                        .verify()
-                        .map_err(|failure| failure.about(&context, None))?;
-                }
-            }
-        }
-        Ok(())
+    /// Returns the known damage of each generation, by number.
+    pub(super) fn damage(&self) -> BTreeMap<u64, &'a Failure> {
+        let damage = |entry: &Entry<'a>| Some((entry.number, entry.verdict?.err()?));
+        self.0.iter().filter_map(damage).collect()
     }
 
     /// Returns one line for each generation.
     pub(super) fn describe(&self) -> String {
-        let mut text = String::new();
-        for generation in &self.0 {
-            let keyspaces = generation
-                .keyspaces
-                .iter()
-                .map(|(name, stored)| match stored.keys() {
-                    Some(keys) => format!("{name} ({keys} keys)"),
-                    None => name.clone(),
-                });
-            let state = if generation.header.is_unfinished {
-                ", unfinished"
-            } else {
-                ""
-            };
-            text += &format!(
-                "generation {} of {}{state}: {}\n",
-                generation.header.number,
-                time::format(taken_at_ms(generation)),
-                Vec::from_iter(keyspaces).join(", ")
-            );
-        }
-        text
+        self.0.iter().map(Entry::describe).collect()
     }
 
     pub(super) fn to_json(&self) -> Value {
-        let document = |generation: &Generation| {
-            let keyspaces = generation.keyspaces.iter().map(|(name, stored)| {
-                json!({"name": name, "keys": stored.keys(), "taken_at_ms": stored.taken_at_ms()})
-            });
-            json!({
-                "number": generation.header.number,
-                "taken_at_ms": taken_at_ms(generation),
-                "complete": !generation.header.is_unfinished,
-                "keyspaces": Value::from_iter(keyspaces),
-            })
-        };
-        self.0.iter().map(document).collect()
+        self.0.iter().map(Entry::to_json).collect()
     }
 }
 
-/// Returns a warning for each keyspace that has lost over half its keys since the last generation.
-pub(super) fn shrinkage_warnings(manifest: &Manifest) -> Vec<String> {
-    let Some(previous) = manifest.earlier.last() else {
+impl Entry<'_> {
+    fn keyspaces(&self) -> impl Iterator<Item = (&String, &KeyspaceBackup)> {
+        self.manifest
+            .into_iter()
+            .flat_map(Manifest::completed_keyspaces)
+    }
+
+    fn ended_at_ms(&self) -> Option<u64> {
+        self.manifest?.generation.ended_at_ms
+    }
+
+    fn is_unfinished(&self) -> bool {
+        self.manifest.is_some_and(|it| it.generation.is_unfinished)
+    }
+
+    fn describe(&self) -> String {
+        let mut text = format!("generation {}", self.number);
+        if let Some(began_at_ms) = self.manifest.and_then(began_at_ms) {
+            text += &format!(" from {}", time::format(began_at_ms));
+        }
+        if let Some(ended_at_ms) = self.ended_at_ms() {
+            text += &format!(" to {}", time::format(ended_at_ms));
+        }
+        text += match self.verdict {
+            _ if self.is_unfinished() => ", unfinished",
+            Some(Ok(())) => ", intact",
+            _ => "",
+        };
+        let keyspaces = self.keyspaces().map(|(name, stored)| match stored.keys() {
+            Some(keys) => format!("{name} ({keys} keys)"),
+            None => name.clone(),
+        });
+        match self.verdict {
+            Some(Err(failure)) if failure.has_reason("damaged") => {
+                format!("{text}, DAMAGED: {failure}\n")
+            }
+            Some(Err(failure)) => format!("{text}, UNREADABLE: {failure}\n"),
+            _ => format!("{text}: {}\n", Vec::from_iter(keyspaces).join(", ")),
+        }
+    }
+
+    fn to_json(&self) -> Value {
+        let keyspaces = self.keyspaces().map(|(name, stored)| {
+            json!({"name": name, "keys": stored.keys(), "taken_at_ms": stored.taken_at_ms()})
+        });
+        json!({
+            "number": self.number,
+            "taken_at_ms": self.manifest.map_or(0, taken_at_ms),
+            "began_at_ms": self.manifest.and_then(began_at_ms),
+            "ended_at_ms": self.ended_at_ms(),
+            "complete": self.manifest.is_some() && !self.is_unfinished(),
+            "intact": self.verdict.map(|verdict| verdict.is_ok()),
+            "damage": self.verdict.and_then(Result::err).map(|failure| &failure.message),
+            "keyspaces": Value::from_iter(keyspaces),
+        })
+    }
+}
+
+/// Returns a warning for each keyspace of the newest generation that has lost over half its keys
+/// since the one before.
+pub(super) fn shrinkage_warnings(generations: &Generations) -> Vec<String> {
+    let mut manifests = generations.manifests.values().flatten().rev();
+    let (Some(newest), Some(previous)) = (manifests.next(), manifests.next()) else {
         return Vec::new();
     };
     let warnings = previous.keyspaces.iter().filter_map(|(name, stored)| {
         let before = stored.keys()?;
-        let now = manifest
+        let now = newest
             .keyspaces
             .get(name)
             .map_or(Some(0), KeyspaceBackup::keys)?;
-        let number = previous.header.number;
+        let number = previous.generation.number;
         (now.saturating_mul(2) < before).then(|| {
             format!("{name} has shrunk from {before} to {now} keys; generation {number} has them")
         })

@@ -4,14 +4,15 @@
 //! file is verified at its end, so no incremental backup is completed on top of a damaged one.
 
 use std::collections::VecDeque;
-use std::io::{self, BufRead, BufReader, Read};
+use std::io::{self, BufRead, Read};
 
 use bytes::Bytes;
 use rkv_backup::max_buffer_bytes;
 use rkv_records::{MAX_STATE_BYTES, json, position, service};
 
-use super::directory::{BackupDir, FileSource, corrupt, io_failure};
-use super::manifest::{DataFile, Layer, SERVICE_RULE};
+use super::data_file::{DataFile, DataReader};
+use super::manifest::{Layer, SERVICE_RULE};
+use super::storage::{Storage, corrupt};
 use crate::failure::Failure;
 
 /// The amount by which a line's buffer grows at least.
@@ -45,14 +46,14 @@ pub(super) struct Layers(pub(super) Vec<Lines>);
 impl Layers {
     /// Opens `layers`, given oldest first, at position `from`.
     pub(super) fn open(
-        dir: &BackupDir,
+        storage: &Storage,
         layers: &[Layer],
         from: u64,
         order: KeyOrder,
     ) -> Result<Layers, Failure> {
         let opened = layers
             .iter()
-            .map(|layer| Lines::open(dir, layer, from, order));
+            .map(|layer| Lines::open(storage, layer, from, order));
         Ok(Layers(opened.collect::<Result<_, _>>()?))
     }
 
@@ -93,9 +94,10 @@ impl Layers {
 
 /// A cursor over the lines of one layer.
 pub(super) struct Lines {
+    storage: Storage,
     /// The files that have not been opened yet.
-    files: VecDeque<FileSource>,
-    file: Option<(FileSource, BufReader<HashingReader>)>,
+    files: VecDeque<DataFile>,
+    reader: Option<DataReader>,
     line: Vec<u8>,
     /// The sort key of `line`, or `None` at the end of the layer.
     sort_key: Option<Bytes>,
@@ -103,12 +105,18 @@ pub(super) struct Lines {
 }
 
 impl Lines {
-    fn open(dir: &BackupDir, layer: &Layer, from: u64, order: KeyOrder) -> Result<Lines, Failure> {
+    fn open(
+        storage: &Storage,
+        layer: &Layer,
+        from: u64,
+        order: KeyOrder,
+    ) -> Result<Lines, Failure> {
         let is_before = |data_file: &&DataFile| data_file.until.is_some_and(|until| until <= from);
         let files = layer.files.iter().skip_while(is_before);
         let mut lines = Lines {
-            files: files.map(|data_file| dir.source(data_file)).collect(),
-            file: None,
+            storage: storage.clone(),
+            files: files.cloned().collect(),
+            reader: None,
             line: Vec::new(),
             sort_key: None,
             order,
@@ -126,40 +134,28 @@ impl Lines {
 
     fn advance(&mut self) -> Result<(), Failure> {
         loop {
-            let (source, file) = match &mut self.file {
-                Some(file) => file,
+            let reader = match &mut self.reader {
+                Some(reader) => reader,
                 None => {
-                    let Some(source) = self.files.pop_front() else {
+                    let Some(file) = self.files.pop_front() else {
                         self.sort_key = None;
                         return Ok(());
                     };
-                    let file = HashingReader(source.open()?, blake3::Hasher::new());
-                    self.file
-                        .insert((source, BufReader::with_capacity(256 << 10, file)))
+                    self.reader.insert(DataReader::open(&self.storage, file)?)
                 }
             };
-            read_line(file, &mut self.line).map_err(|error| io_failure(&source.path, &error))?;
+            read_line(reader.contents(), &mut self.line).map_err(|error| reader.failure(&error))?;
             if self.line.is_empty() {
-                source.check_hash(&file.get_ref().1.finalize().to_hex())?;
-                self.file = None;
+                reader.finish()?;
+                self.reader = None;
                 continue;
             }
             let Some(sort_key) = json::with_key(&self.line, self.order.sort_key) else {
-                return Err(corrupt(&source.path, "it has a line without a key"));
+                return Err(corrupt(&reader.path(), "it has a line without a key"));
             };
             self.sort_key = Some(sort_key);
             return Ok(());
         }
-    }
-}
-
-struct HashingReader(Box<dyn Read>, blake3::Hasher);
-
-impl Read for HashingReader {
-    fn read(&mut self, target: &mut [u8]) -> io::Result<usize> {
-        let length = self.0.read(target)?;
-        self.1.update(&target[..length]);
-        Ok(length)
     }
 }
 

@@ -1,41 +1,35 @@
-//! The manifest of a snapshot backup: a line of JSON that lists all generations and their files, and
+//! The manifest of one generation: a line of JSON that lists its keyspaces and all their files, and
 //! a line with its checksum.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU16;
-use std::path::PathBuf;
+use std::ops::Not;
+use std::path::Path;
 use std::sync::Arc;
 
 use rkv_api::snapshot::ShardPosition;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::json;
 
+use super::data_file::{DataFile, is_generated_name, is_legacy_name};
 use super::digest::Contents;
-use super::directory::corrupt;
-use super::generation_list::{GenerationList, shrinkage_warnings};
-use super::generations::{Generation, GenerationHeader};
 use super::omitted::Omission;
 use super::ring_history::RingPosition;
-use super::shared_files;
+use super::storage::corrupt;
 use crate::failure::{Failure, Kind};
 
 /// The rule under which a service or a merging machine is stored.
 pub(super) const SERVICE_RULE: &str = "service";
-/// The format of a manifest with a single generation, which all releases read.
-const SINGLE_FORMAT: u32 = 1;
-/// The format of a manifest with earlier generations, and the highest that this program reads.
-/// Releases without generations reject it; they would delete the files of those.
-const FORMAT: u32 = 2;
+/// The format that this program writes, and the highest that it reads.
+pub(super) const FORMAT: u32 = 3;
 /// Maximum size of a manifest, which is enough for 400,000 files.
 pub(super) const MAX_MANIFEST_BYTES: u64 = 64 << 20;
 /// The number of layers at which the next backup is a full one.
 pub(super) const MAX_LAYERS: usize = 16;
 
-/// The table of contents of a backup directory.
+/// The table of contents of a generation.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub(super) struct Manifest {
-    pub(super) format: u32,
-    /// The current generation.
     #[serde(default)]
     pub(super) generation: GenerationHeader,
     /// Its keyspaces, by name.
@@ -43,34 +37,102 @@ pub(super) struct Manifest {
     /// The data that the last backup of all keyspaces did not include.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) omitted: Vec<Omission>,
-    /// The number of generations to keep, if it has been set.
+    /// The location's retention at the time. It applies if the index is lost.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) keep: Option<NonZeroU16>,
-    /// The completed generations before the current one, oldest first.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(super) earlier: Vec<Generation>,
+}
+
+/// Identifies a generation. The default describes a manifest of format 1.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct GenerationHeader {
+    pub(super) number: u64,
+    /// The keyspace that `--keyspace` has selected. Any others are those of earlier generations.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) only: Option<String>,
+    /// Whether its backup is running or was interrupted.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub(super) is_unfinished: bool,
+    /// The Unix time of its completion. Earlier releases did not record it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) ended_at_ms: Option<u64>,
+}
+
+impl Default for GenerationHeader {
+    fn default() -> GenerationHeader {
+        GenerationHeader {
+            number: 1,
+            only: None,
+            is_unfinished: false,
+            ended_at_ms: None,
+        }
+    }
+}
+
+impl GenerationHeader {
+    /// Returns whether the backup reads `keyspace`, or finds it dropped.
+    pub(super) fn covers(&self, keyspace: &str) -> bool {
+        self.only.as_ref().is_none_or(|only| only == keyspace)
+    }
 }
 
 impl Manifest {
-    /// Returns the keyspaces of all generations.
-    pub(super) fn all_keyspaces(&self) -> impl Iterator<Item = (&String, &KeyspaceBackup)> {
-        let earlier = self
-            .earlier
-            .iter()
-            .flat_map(|generation| &generation.keyspaces);
-        self.keyspaces.iter().chain(earlier)
+    /// Parses both lines. `path` names the file in errors.
+    pub(super) fn parse(path: &Path, text: &[u8]) -> Result<Manifest, Failure> {
+        let (_, line) = verified_line(path, text)?;
+        let manifest: Manifest =
+            serde_json::from_slice(line).map_err(|error| corrupt(path, &error.to_string()))?;
+        manifest
+            .validate()
+            .map_err(|problem| corrupt(path, &problem))?;
+        Ok(manifest)
     }
 
-    /// Returns the first line of the file, in the lowest format that can express it.
-    pub(super) fn encode(&self) -> Result<String, Failure> {
-        let mut stored = self.clone();
-        stored.format = if self.earlier.is_empty() {
-            SINGLE_FORMAT
-        } else {
-            FORMAT
-        };
-        shared_files::deduplicate(&mut stored);
-        serde_json::to_string(&stored).map_err(|error| Failure::internal(error.to_string()))
+    /// Fails on an invalid or repeated file name, and on more layers than a merge can buffer.
+    pub(super) fn validate(&self) -> Result<(), String> {
+        let mut names = BTreeSet::new();
+        for name in self.file_names() {
+            let is_valid = (is_generated_name(name) || is_legacy_name(name)) && !name.contains('/');
+            if !is_valid || !names.insert(name) {
+                return Err(format!("invalid file name {name:?}"));
+            }
+        }
+        let mut keyspaces = self.keyspaces.iter();
+        match keyspaces.find(|(_, stored)| stored.layers.len() > 2 * MAX_LAYERS) {
+            Some((name, _)) => Err(format!("{name:?} has too many layers")),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the keyspaces that can be restored.
+    pub(super) fn completed_keyspaces(&self) -> impl Iterator<Item = (&String, &KeyspaceBackup)> {
+        let keyspaces = self.keyspaces.iter();
+        keyspaces.filter(|(_, stored)| !stored.layers.is_empty())
+    }
+
+    /// Drops the incomplete layers, and the keyspaces that have no other.
+    pub(super) fn without_checkpoints(mut self) -> Manifest {
+        self.keyspaces.retain(|_, stored| {
+            stored.begun = None;
+            !stored.layers.is_empty()
+        });
+        self
+    }
+
+    /// Returns the names of all data files, including those of incomplete layers.
+    pub(super) fn file_names(&self) -> impl Iterator<Item = &String> {
+        let files = self.keyspaces.values().flat_map(|stored| {
+            let incomplete = stored.begun.iter().flat_map(|it| it.layer.files.iter());
+            stored.completed_files().chain(incomplete)
+        });
+        files.map(|file| &file.name)
+    }
+
+    /// Returns the recorded omissions, or none if the caller asks for one keyspace only.
+    pub(super) fn omitted(&self, keyspace: Option<&String>) -> &[Omission] {
+        match keyspace {
+            Some(_) => &[],
+            None => &self.omitted,
+        }
     }
 }
 
@@ -103,7 +165,7 @@ pub(super) struct Layer {
     pub(super) ring: Option<RingPosition>,
     /// In key order.
     pub(super) files: Arc<Vec<DataFile>>,
-    /// Set only in the stored manifest: see [`shared_files`].
+    /// Set only in a [combined manifest](super::legacy).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) files_of: Option<String>,
     /// The position of each shard, if the layer was read from a snapshot.
@@ -113,17 +175,6 @@ pub(super) struct Layer {
     /// position. `None` if an earlier version has written the layer or a part of it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) contents: Option<Contents>,
-}
-
-/// One data file of a layer.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(super) struct DataFile {
-    pub(super) name: String,
-    pub(super) bytes: u64,
-    /// Hash of the whole file, as printed by `b3sum`.
-    pub(super) blake3: String,
-    /// All keys before this position are in this file or an earlier one. `None` for the last file.
-    pub(super) until: Option<u64>,
 }
 
 /// The checkpoint of an incomplete backup.
@@ -153,13 +204,9 @@ impl KeyspaceBackup {
         self.layers.last()?.cluster.as_deref()
     }
 
-    /// Returns the files of all layers, including an incomplete one.
-    pub(super) fn files(&self) -> impl Iterator<Item = &DataFile> {
-        let layers = self
-            .layers
-            .iter()
-            .chain(self.begun.iter().map(|it| &it.layer));
-        layers.flat_map(|layer| layer.files.iter())
+    /// Returns the files that a restore reads.
+    pub(super) fn completed_files(&self) -> impl Iterator<Item = &DataFile> {
+        self.layers.iter().flat_map(|layer| layer.files.iter())
     }
 
     /// Returns the number of keys in the latest completed backup, if it is recorded.
@@ -178,13 +225,46 @@ impl KeyspaceBackup {
     }
 }
 
-/// Returns the second line of a manifest whose first line, including its newline, is `line`.
-pub(super) fn trailer(line: &[u8]) -> Value {
-    json!({"blake3": blake3::hash(line).to_hex().as_str()})
+/// Returns the name of the manifest of generation `number`.
+pub(super) fn file_name(number: u64) -> String {
+    format!("generation-{number:06}.manifest")
 }
 
-/// Parses both lines. `path` names the file in errors.
-pub(super) fn parse(path: PathBuf, text: &[u8]) -> Result<Manifest, Failure> {
+/// Reverses [`file_name`].
+pub(super) fn number(name: &str) -> Option<u64> {
+    let digits = name
+        .strip_prefix("generation-")?
+        .strip_suffix(".manifest")?;
+    digits.parse().ok().filter(|it| file_name(*it) == name)
+}
+
+/// Returns both lines of a manifest or of the index.
+pub(super) fn encode(document: &impl Serialize) -> Result<String, Failure> {
+    #[derive(Serialize)]
+    struct Versioned<T> {
+        format: u32,
+        #[serde(flatten)]
+        document: T,
+    }
+    let format = FORMAT;
+    let line = serde_json::to_string(&Versioned { format, document });
+    let line = line.map_err(|error| Failure::internal(error.to_string()))? + "\n";
+    let text = format!("{line}{}", trailer(line.as_bytes()));
+    if text.len() as u64 > MAX_MANIFEST_BYTES {
+        let text = "the backup has too many files: back up each keyspace to its own location";
+        return Err(Failure::new(Kind::Refused, "too_large", text));
+    }
+    Ok(text)
+}
+
+/// Returns the line that follows `line`, which includes its newline.
+pub(super) fn trailer(line: &[u8]) -> String {
+    json!({"blake3": blake3::hash(line).to_hex().as_str()}).to_string() + "\n"
+}
+
+/// Returns the format and the first line of a manifest or of the index. Fails if its checksum is
+/// wrong, or the format is unknown. `path` names the file in errors.
+pub(super) fn verified_line<'a>(path: &Path, text: &'a [u8]) -> Result<(u32, &'a [u8]), Failure> {
     #[derive(Deserialize)]
     struct Trailer {
         blake3: String,
@@ -197,84 +277,19 @@ pub(super) fn parse(path: PathBuf, text: &[u8]) -> Result<Manifest, Failure> {
         .iter()
         .position(|byte| *byte == b'\n')
         .map_or(0, |at| at + 1);
-    let (text, trailer) = text.split_at(end);
+    let (line, trailer) = text.split_at(end);
     let trailer: Option<Trailer> = serde_json::from_slice(trailer).ok();
-    if trailer.is_none_or(|trailer| trailer.blake3 != blake3::hash(text).to_hex().as_str()) {
-        return Err(corrupt(&path, "checksum mismatch"));
+    if trailer.is_none_or(|trailer| trailer.blake3 != blake3::hash(line).to_hex().as_str()) {
+        return Err(corrupt(path, "checksum mismatch"));
     }
-    let format: Option<Format> = serde_json::from_slice(text).ok();
-    if format.is_none_or(|it| it.format > FORMAT) {
-        let text = format!(
-            "{} was written by a newer version of rkv: use that version or a later one",
-            path.display()
-        );
-        return Err(Failure::new(Kind::Refused, "too_new", text));
-    }
-    let mut manifest: Manifest =
-        serde_json::from_slice(text).map_err(|error| corrupt(&path, &error.to_string()))?;
-    shared_files::resolve(&mut manifest).map_err(|problem| corrupt(&path, &problem))?;
-    for (keyspace, stored) in manifest.all_keyspaces() {
-        // A merge has a buffer for each layer.
-        if stored.layers.len() > 2 * MAX_LAYERS {
-            return Err(corrupt(&path, &format!("{keyspace:?} has too many layers")));
+    match serde_json::from_slice(line) {
+        Ok(Format { format }) if format <= FORMAT => Ok((format, line)),
+        _ => {
+            let text = format!(
+                "{} was written by a newer version of rkv: use that version or a later one",
+                path.display()
+            );
+            Err(Failure::new(Kind::Refused, "too_new", text))
         }
-    }
-    Ok(manifest)
-}
-
-/// The fuzzing entry point. Parses `line` as a manifest with a valid checksum, and returns whether it
-/// was accepted. Panics if an accepted manifest does not survive a backup and its retention.
-pub fn fuzz_manifest(line: &[u8]) -> bool {
-    let parse_line = |line: &[u8]| {
-        let line = [line, b"\n"].concat();
-        let trailer = trailer(&line).to_string();
-        parse(PathBuf::new(), &[&line, trailer.as_bytes()].concat())
-    };
-    let Ok(mut manifest) = parse_line(line) else {
-        return false;
-    };
-    let generations = GenerationList::of(&manifest);
-    let _ = generations.select(None, None);
-    drop((generations.describe(), generations.to_json()));
-    manifest.begin_generation(None);
-    manifest.finish_generation();
-    drop(shrinkage_warnings(&manifest));
-    manifest.prune(None);
-
-    let reread = manifest
-        .encode()
-        .and_then(|line| parse_line(line.as_bytes()));
-    let reread = reread.expect("a written manifest is valid");
-    assert_eq!(reread.generations(), manifest.generations());
-    true
-}
-
-#[cfg(test)]
-mod tests {
-    use rkv_testkit::Rng;
-
-    use super::*;
-
-    #[test]
-    fn mutations_of_the_fuzz_corpus_round_trip_or_are_rejected() {
-        let corpus = concat!(
-            env!("CARGO_MANIFEST_DIR"),
-            "/../backup/fuzz/corpus/manifest"
-        );
-        let mut accepted = 0;
-        for file in std::fs::read_dir(corpus).unwrap() {
-            let original = std::fs::read(file.unwrap().path()).unwrap();
-            fuzz_manifest(&original);
-            let mut rng = Rng(original.len() as u64);
-            for _ in 0..200 {
-                let mut line = original.clone();
-                let at = rng.below(line.len() as u64) as usize;
-                let end = line.len().min(at + rng.below(3) as usize);
-                let inserted = rng.pick(&["", "0", "1", "9999999", "/", "a", "\",", "}"]);
-                line.splice(at..end, inserted.bytes());
-                accepted += usize::from(fuzz_manifest(&line));
-            }
-        }
-        assert!(accepted > 50, "{accepted}");
     }
 }

@@ -1,15 +1,18 @@
 //! Writes a backup from records that do not come from a node.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use rkv_records::Record;
 
-use super::directory::BackupDir;
+use super::locked_location::LockedLocation;
 use super::manifest::KeyspaceBackup;
+use super::new_generation::NewGeneration;
 use super::omitted::Omission;
+use super::storage::Storage;
 use super::writer::{BackupWriter, CheckpointInterval};
 use crate::failure::Failure;
+use crate::now_ms;
 
 /// A keyspace, machine or service as a backup lists it.
 #[derive(Debug, Clone, Default)]
@@ -25,27 +28,32 @@ pub(crate) struct Description {
 pub(crate) type RecordSink<'a> = &'a mut dyn FnMut(Record) -> Result<(), Failure>;
 
 /// A new backup, which is locked until dropped.
-pub(crate) struct OfflineBackup(BackupDir, PathBuf);
+pub(crate) struct OfflineBackup(NewGeneration);
 
 /// Adds keyspaces to an [`OfflineBackup`].
-pub(crate) struct OfflineWriter<'a>(&'a mut BackupDir);
+pub(crate) struct OfflineWriter<'a>(&'a mut NewGeneration);
 
 impl OfflineBackup {
     /// Creates the directory, unless it exists. It must be empty.
     pub(crate) fn create(path: &Path) -> Result<OfflineBackup, Failure> {
-        BackupDir::open_for_writing(path).map(|dir| OfflineBackup(dir, path.to_owned()))
+        let location = LockedLocation::open(&Storage::directory(path))?;
+        NewGeneration::begin(location, None).map(OfflineBackup)
     }
 
     pub(crate) fn path(&self) -> &Path {
-        &self.1
+        self.0.storage().path()
     }
 
-    /// Calls `fill`. The backup has no keyspaces unless that succeeds.
+    /// Calls `fill`. The backup has no generation unless that succeeds.
     pub(crate) fn write<T>(
         &mut self,
         fill: impl FnOnce(OfflineWriter<'_>) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        self.0.atomically(|dir| fill(OfflineWriter(dir)))
+        let result = self
+            .0
+            .atomically(|generation| fill(OfflineWriter(generation)))?;
+        self.0.complete(now_ms())?;
+        Ok(result)
     }
 }
 

@@ -6,61 +6,91 @@
 use rkv_api::snapshot::ShardPosition;
 use rkv_records::Record;
 
-use super::directory::BackupDir;
+use super::BackupArgs;
+use super::generations::Generations;
 use super::layers::{KeyOrder, Layers};
-use super::manifest::KeyspaceBackup;
+use super::manifest::{KeyspaceBackup, Manifest};
+use super::new_generation::NewGeneration;
+use super::ring_history::RingState;
+use super::storage::Storage;
 use crate::failure::{Failure, Kind};
 
-fn origin_error(dir: &BackupDir, reason: &str, problem: &str) -> Failure {
+fn origin_error(storage: &Storage, reason: &str, problem: &str) -> Failure {
     let text = format!(
         "{} {problem}. It is unchanged: restore it or specify another location. With --replace, it \
          becomes an earlier generation, which the retention eventually deletes",
-        dir.path().display()
+        storage.path().display()
     );
     Failure::new(Kind::Refused, reason, text)
 }
 
+/// Fails if the newest readable generation is not from the history of `cluster`, whose ring is
+/// `ring`, or if no generation is readable.
+pub(super) fn check(
+    storage: &Storage,
+    generations: &Generations,
+    args: &BackupArgs,
+    (cluster, ring): (&str, &RingState),
+) -> Result<(), Failure> {
+    if args.replace {
+        return Ok(());
+    }
+    let latest = generations.latest();
+    if let (None, Some(Err(damage))) = (latest, generations.manifests.values().next_back()) {
+        return Err(damage.clone());
+    }
+    for (name, previous) in latest.into_iter().flat_map(Manifest::completed_keyspaces) {
+        if args.includes(name) {
+            check_cluster(storage, previous, cluster)?;
+            check_ring(storage, ring, name, previous)?;
+        }
+    }
+    Ok(())
+}
+
 /// Fails if `previous` is known to be from another cluster.
-pub(super) fn check_cluster(
-    dir: &BackupDir,
+fn check_cluster(
+    storage: &Storage,
     previous: &KeyspaceBackup,
     cluster: &str,
 ) -> Result<(), Failure> {
     match previous.cluster().filter(|it| *it != cluster) {
         Some(other) => {
             let problem = format!("contains the backup of another cluster ({other})");
-            Err(origin_error(dir, "other_cluster", &problem))
+            Err(origin_error(storage, "other_cluster", &problem))
         }
         None => Ok(()),
     }
 }
 
 /// Fails if the cluster's ring shows a rollback or a forced recovery since `previous`.
-pub(super) fn check_ring(
-    dir: &BackupDir,
+fn check_ring(
+    storage: &Storage,
+    ring: &RingState,
     name: &str,
     previous: &KeyspaceBackup,
 ) -> Result<(), Failure> {
     let position = previous.layers.last().and_then(|it| it.ring);
-    let Some(cause) = position.and_then(|it| dir.ring.loss_since(name, it)) else {
+    let Some(cause) = position.and_then(|it| ring.loss_since(name, it)) else {
         return Ok(());
     };
     let problem =
         format!("may have a later state of keyspace {name} than the cluster, which {cause}");
-    Err(origin_error(dir, "newer_backup", &problem))
+    Err(origin_error(storage, "newer_backup", &problem))
 }
 
 /// Fails if a shard's log is shorter than in the last backup, as after a return to older disks, or
 /// has been recovered by force.
 pub(super) fn check_progress(
-    dir: &BackupDir,
+    generation: &NewGeneration,
     name: &str,
     shards: &[ShardPosition],
 ) -> Result<(), Failure> {
-    let previous = dir.manifest.keyspaces.get(name);
+    let previous = generation.manifest.keyspaces.get(name);
     let layer = previous.and_then(|it| it.layers.last());
     let number = layer.and_then(|it| it.ring?.number);
-    let has_lost_all = shards.is_empty() && number.is_some() && number == dir.ring.number(name);
+    let has_lost_all =
+        shards.is_empty() && number.is_some() && number == generation.ring.number(name);
     let previous = layer.and_then(|it| it.snapshot.as_ref());
     let has_gone_back = |old: &ShardPosition| {
         let mut same = shards.iter().filter(|it| it.group == old.group);
@@ -73,19 +103,20 @@ pub(super) fn check_progress(
         "has a later state of keyspace {name} than the cluster, which has lost writes or is another \
          cluster"
     );
-    Err(origin_error(dir, "newer_backup", &problem))
+    Err(origin_error(generation.storage(), "newer_backup", &problem))
 }
 
-/// Fails if the unsaved backup in `dir` lacks half of the unexpired keys of `previous`.
+/// Fails if the unsaved `generation` lacks half of the unexpired keys of `previous`.
 pub(super) fn check_keys(
-    dir: &BackupDir,
+    generation: &NewGeneration,
     (name, previous): (&str, &KeyspaceBackup),
     now_ms: u64,
 ) -> Result<(), Failure> {
     let order = KeyOrder::of(&previous.rule);
-    let current = dir.manifest.keyspaces.get(name);
-    let mut new = Layers::open(dir, current.map_or(&[][..], |it| &it.layers), 0, order)?;
-    let mut old = Layers::open(dir, &previous.layers, 0, order)?;
+    let storage = generation.storage();
+    let current = generation.manifest.keyspaces.get(name);
+    let mut new = Layers::open(storage, current.map_or(&[][..], |it| &it.layers), 0, order)?;
+    let mut old = Layers::open(storage, &previous.layers, 0, order)?;
     let (mut total, mut lost) = (0_u64, 0_u64);
     while let Some(key) = old.next_sort_key().cloned() {
         let (mut is_kept, mut has_expired) = (false, false);
@@ -110,5 +141,9 @@ pub(super) fn check_keys(
         "may contain the backup of another cluster: it does not name its cluster, and this one \
          lacks {lost} of its {total} keys in keyspace {name}"
     );
-    Err(origin_error(dir, "other_cluster", &problem))
+    Err(origin_error(
+        generation.storage(),
+        "other_cluster",
+        &problem,
+    ))
 }

@@ -1,12 +1,12 @@
 //! Backs up all Raft keyspaces from one snapshot.
 //!
-//! An attempt replaces the backups of all its keyspaces or of none, so that a directory never mixes
+//! An attempt replaces the backups of all its keyspaces or of none, so that a generation never mixes
 //! two snapshots.
 
 use std::collections::BTreeMap;
 
-use super::directory::BackupDir;
 use super::manifest::KeyspaceBackup;
+use super::new_generation::NewGeneration;
 use super::take::{Written, write_keyspace};
 use super::writer::{BackupWriter, CheckpointInterval};
 use super::{BackupArgs, RateLimiter, now_ms, origin, user_state};
@@ -28,11 +28,11 @@ pub(super) fn backup(
     global: &Global,
     node: &Node,
     args: &BackupArgs,
-    dir: &mut BackupDir,
+    generation: &mut NewGeneration,
 ) -> Result<BTreeMap<String, Written>, Failure> {
     let mut retries = Retries::default();
     loop {
-        match dir.atomically(|dir| attempt(global, node, args, dir)) {
+        match generation.atomically(|generation| attempt(global, node, args, generation)) {
             Ok(written) => return Ok(written),
             Err(failure) => retries.after(global, failure).map_err(with_remedy)?,
         }
@@ -54,7 +54,7 @@ fn attempt(
     global: &Global,
     node: &Node,
     args: &BackupArgs,
-    dir: &mut BackupDir,
+    generation: &mut NewGeneration,
 ) -> Result<BTreeMap<String, Written>, Failure> {
     let (begun_ms, keyspaces) = (now_ms(), list(node, args)?);
     let names = Vec::from_iter(keyspaces.iter().map(|(name, _)| name.as_str()));
@@ -67,12 +67,16 @@ fn attempt(
     }
     let mut rate = RateLimiter::of(args.rate);
     for (name, stored) in &keyspaces {
-        origin::check_progress(dir, name, &source.positions(name).unwrap_or_default())?;
-        if let Some(existing) = dir.manifest.keyspaces.get_mut(name) {
+        origin::check_progress(
+            generation,
+            name,
+            &source.positions(name).unwrap_or_default(),
+        )?;
+        if let Some(existing) = generation.manifest.keyspaces.get_mut(name) {
             existing.begun = None;
         }
         let interval = CheckpointInterval::default();
-        let mut writer = BackupWriter::begin(dir, name, stored.clone(), begun_ms, interval)?;
+        let mut writer = BackupWriter::begin(generation, name, stored.clone(), begun_ms, interval)?;
         writer.set_snapshot(source.positions(name));
         let written = write_keyspace(global, name, source.stream(name)?, writer, &mut rate)?;
         all.insert(name.clone(), written);

@@ -7,20 +7,21 @@ use rkv_resp::acl::FUNCTIONS_KEYSPACE;
 use rkv_ring::keyspace::USERS_NAME;
 use serde_json::json;
 
-use super::check::{selected_keyspaces, verify};
-use super::directory::BackupDir;
+use super::check::{self, selected_keyspaces};
 use super::evictions::EvictionCounters;
 use super::generation_list::GenerationList;
+use super::generations::Generations;
 use super::layers::{KeyOrder, Layers};
 use super::manifest::{KeyspaceBackup, SERVICE_RULE};
 use super::raft_services::{self, PausedServices, is_raft_service};
 use super::server_state::{self, ServerState};
-use super::target_keyspace::{ensure_empty, ensure_not_importing, prepare, restore_properties};
+use super::storage::Storage;
+use super::target_keyspace::{self, ensure_not_importing, restore_properties};
 use super::user_state::{self, is_user_state};
 use super::{RateLimiter, RestoreArgs, cluster_id, no_such_keyspace, report, restorable};
 use crate::api::Node;
 use crate::api::export_stream::ExportStream;
-use crate::failure::{Failure, Kind};
+use crate::failure::Failure;
 use crate::import::held_lines::HeldLines;
 use crate::import::sender::{ImportTotals, Sender};
 use crate::output::progress::Progress;
@@ -31,31 +32,23 @@ pub(super) fn restore_layers(
     global: &Global,
     args: &RestoreArgs,
     location: &Location,
+    storage: &Storage,
+    generations: &Generations,
 ) -> Result<Outcome, Failure> {
-    if args.at.is_some() || args.replace {
-        let text = format!(
-            "{location} has no continuous backup, which --at and --replace need; a snapshot backup \
-             takes --generation and --overwrite"
-        );
-        return Err(Failure::new(Kind::Refused, "no_backup", text));
-    }
     let node = global.node()?;
-    let dir = BackupDir::read_from(location)?;
-    let generations = GenerationList::of(&dir.manifest);
-    let generation = generations.select(args.generation, args.keyspace.as_ref())?;
-    let number = generation.header.number;
-    if !dir.manifest.earlier.is_empty() {
-        let list = generations.describe();
+    let manifest = generations.select(args.generation, args.keyspace.as_ref())?;
+    let (number, list) = (manifest.generation.number, GenerationList::of(generations));
+    if generations.manifests.len() > 1 {
         global.output().inform(&format!(
-            "{list}restoring generation {number}; --generation selects another"
+            "{}restoring generation {number}; --generation selects another",
+            list.describe()
         ));
     }
-    let dir = dir.at(generation);
-    let mut keyspaces = selected_keyspaces(&dir, args.keyspace.as_ref());
+    let mut keyspaces = selected_keyspaces(&manifest, args.keyspace.as_ref());
     if let Some(name) = args
         .skip
         .iter()
-        .find(|it| !dir.manifest.keyspaces.contains_key(*it))
+        .find(|it| !manifest.keyspaces.contains_key(*it))
     {
         return Err(no_such_keyspace(name, "in this backup"));
     }
@@ -72,8 +65,10 @@ pub(super) fn restore_layers(
     node.check_reachable()?;
     // A node that does not report its limits still enforces them.
     let limits = node.get_json::<Databases>("/v1/databases").ok();
-    for (name, _) in &keyspaces {
-        let (_, required) = verify(global, &dir, name)?;
+    let mut verifier = check::verifier(global, storage);
+    for (name, stored) in &keyspaces {
+        verifier.verify(&manifest, Some(name))?;
+        let required = check::verify_keys(storage, (name, stored))?;
         if let Some(limits) = &limits {
             restorable::check_node(name, required, limits)?;
         }
@@ -97,24 +92,23 @@ pub(super) fn restore_layers(
     }
     // Nothing is created before all user state has passed its checks.
     for (name, stored) in keyspaces.iter().filter(|(_, it)| is_user_state(it)) {
-        let to = to(name);
-        user_state::check(&node, &catalog, &dir, (&to, stored))?;
-        if catalog.exports(&to) && !args.overwrite {
-            ensure_empty(&node, &to)?;
-        }
+        user_state::check(&node, &catalog, storage, (&to(name), stored))?;
     }
     let (services, others): (Vec<_>, Vec<_>) =
         keyspaces.iter().partition(|(_, it)| is_raft_service(it));
     for (name, _) in &services {
         raft_services::ensure_unused(&node, &catalog, &to(name))?;
     }
+    if !args.overwrite {
+        target_keyspace::ensure_empty(&node, &catalog, &keyspaces, to)?;
+    }
     for (name, stored) in others.iter().filter(|(_, it)| !is_user_state(it)) {
-        prepare(&node, &to(name), stored, args.overwrite)?;
+        target_keyspace::create(&node, &to(name), stored)?;
     }
     let mut paused = PausedServices::default();
     for (name, stored) in &services {
         paused.add(&node, &to(name))?;
-        prepare(&node, &to(name), stored, false)?;
+        target_keyspace::create(&node, &to(name), stored)?;
     }
     for (name, stored) in &keyspaces {
         user_state::register(&node, &catalog, (&to(name), stored))?;
@@ -128,7 +122,7 @@ pub(super) fn restore_layers(
         let before = (to == FUNCTIONS_KEYSPACE)
             .then(|| ServerState::read(&node))
             .transpose()?;
-        let (mut sent, held) = restore_keyspace(global, &node, &dir, stored, &to, &mut rate)?;
+        let (mut sent, held) = restore_keyspace(global, &node, storage, stored, &to, &mut rate)?;
         sent.keys += held.count;
         scheduled.push((to.clone(), held));
         if let Some(before) = before {
@@ -157,7 +151,7 @@ pub(super) fn restore_layers(
     text += &paused.resume(&node)?;
     let restored = Vec::from_iter(keyspaces.iter().map(|(name, _)| to(name)));
     evictions.check(global.output(), &node, &restored, args.accept_data_loss)?;
-    let omitted = dir.omitted(args.keyspace.as_ref());
+    let omitted = manifest.omitted(args.keyspace.as_ref());
     text += &server_state::describe(&changes);
     if !kept.is_empty() {
         text += &server_state::describe_kept_users("--overwrite");
@@ -167,7 +161,7 @@ pub(super) fn restore_layers(
         "kept": kept,
         "server_state": changes,
         "generation": number,
-        "generations": generations.to_json(),
+        "generations": list.to_json(),
     });
     report(global, location, (document, text), omitted)
 }
@@ -176,13 +170,13 @@ pub(super) fn restore_layers(
 fn restore_keyspace(
     global: &Global,
     node: &Node,
-    dir: &BackupDir,
+    storage: &Storage,
     stored: &KeyspaceBackup,
     to: &str,
     rate: &mut RateLimiter,
 ) -> Result<(ImportTotals, HeldLines), Failure> {
     let mut progress = Progress::of(global, format!("restored {to}"));
-    let mut layers = Layers::open(dir, &stored.layers, 0, KeyOrder::of(&stored.rule))?;
+    let mut layers = Layers::open(storage, &stored.layers, 0, KeyOrder::of(&stored.rule))?;
     let mut sender = Sender::to(node, to);
     sender.held = (stored.rule == SERVICE_RULE).then(HeldLines::default);
     while layers.next_sort_key().is_some() {

@@ -9,19 +9,15 @@ use rkv_ring::keyspace::{Eviction, STRONG_NAME};
 
 use super::manifest::KeyspaceBackup;
 use super::server_state::StateChange;
+use super::user_state::is_user_state;
 use crate::api::export_stream::ExportStream;
 use crate::api::retry::retry;
 use crate::api::snapshot::is_too_old;
 use crate::api::{Node, RESPONSE_TIMEOUT, libraries};
 use crate::failure::{Failure, Kind};
 
-/// Creates the keyspace if it does not exist. Fails if it contains keys, unless `overwrite` is set.
-pub(super) fn prepare(
-    node: &Node,
-    name: &str,
-    stored: &KeyspaceBackup,
-    overwrite: bool,
-) -> Result<(), Failure> {
+/// Creates the keyspace if it does not exist.
+pub(super) fn create(node: &Node, name: &str, stored: &KeyspaceBackup) -> Result<(), Failure> {
     let all: Keyspaces = node.get_json("/v1/keyspaces")?;
     let exists = all.keyspaces.iter().any(|it| it.name == name);
     // The keyspace `strong` is created implicitly by its first request.
@@ -33,14 +29,8 @@ pub(super) fn prepare(
             properties,
         };
         node.post("/v1/keyspaces/create", &request, RESPONSE_TIMEOUT)?;
-        return Ok(());
     }
-    match overwrite {
-        true => Ok(()),
-        // Loaded scripts and parameters, which clients set when they connect, are no obstacle.
-        false if name == FUNCTIONS_KEYSPACE && libraries::fetch(node)?.is_empty() => Ok(()),
-        false => ensure_empty(node, name),
-    }
+    Ok(())
 }
 
 /// Fails if a live migration is writing the keyspace, which would reject the restore midway.
@@ -67,15 +57,66 @@ pub(super) fn ensure_not_importing(
     Err(Failure::new(Kind::Refused, "importing", text).nothing_written())
 }
 
-pub(super) fn ensure_empty(node: &Node, name: &str) -> Result<(), Failure> {
-    if ExportStream::from(node, name, 0).has_no_key()? {
+/// Fails if one of the `keyspaces` of a backup has keys in the cluster. `target` returns the name
+/// under which a keyspace is restored.
+pub(super) fn ensure_empty(
+    node: &Node,
+    catalog: &Keyspaces,
+    keyspaces: &[(String, KeyspaceBackup)],
+    target: impl Fn(&String) -> String,
+) -> Result<(), Failure> {
+    let (mut occupied, mut empty) = (Vec::new(), Vec::new());
+    for (name, stored) in keyspaces {
+        let name = target(name);
+        if has_keys(node, catalog, &name, stored)? {
+            occupied.push(name);
+        } else if stored.keys() != Some(0) {
+            empty.push(name);
+        }
+    }
+    if occupied.is_empty() {
         return Ok(());
     }
-    let text = format!(
-        "keyspace {name} is not empty: use --overwrite to replace the keys that are in \
-         the backup and keep the others"
-    );
+    let text = describe_occupied(&occupied, &empty);
     Err(Failure::new(Kind::Refused, "has_keys", text))
+}
+
+fn has_keys(
+    node: &Node,
+    catalog: &Keyspaces,
+    name: &str,
+    stored: &KeyspaceBackup,
+) -> Result<bool, Failure> {
+    let exists = match is_user_state(stored) {
+        true => catalog.exports(name),
+        false => name == STRONG_NAME || catalog.keyspaces.iter().any(|it| it.name == name),
+    };
+    // Loaded scripts and parameters, which clients set when they connect, are no obstacle.
+    if !exists || name == FUNCTIONS_KEYSPACE && libraries::fetch(node)?.is_empty() {
+        return Ok(false);
+    }
+    Ok(!ExportStream::from(node, name, 0).has_no_key()?)
+}
+
+/// Offers the `empty` keyspaces first, because `--overwrite` also reverts the intact ones.
+fn describe_occupied(occupied: &[String], empty: &[String]) -> String {
+    let problem = match occupied {
+        [name] => format!("keyspace {name} is not empty"),
+        _ => format!("the keyspaces {} are not empty", occupied.join(", ")),
+    };
+    let offer = match empty {
+        [] => String::new(),
+        [name] => format!("To restore only {name}, which is empty, add `--keyspace {name}`. "),
+        _ => format!(
+            "To restore only the empty keyspaces ({}), add `--skip {}`. ",
+            empty.join(", "),
+            occupied.join(" --skip ")
+        ),
+    };
+    format!(
+        "{problem}. {offer}With --overwrite, each key that is in the backup loses its later writes, \
+         and the other keys are kept"
+    )
 }
 
 /// Applies `quorum=strict` and the memory limit to a keyspace that existed before the restore and

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use rkv_api::documents::{KeyspaceRequest, Keyspaces};
 use rkv_records::service;
 
-use super::directory::BackupDir;
 use super::layers::{KeyOrder, Layers};
 use super::manifest::{KeyspaceBackup, SERVICE_RULE};
 use super::omitted::MACHINE_RULE;
+use super::storage::Storage;
 use crate::api::{Node, RESPONSE_TIMEOUT};
 use crate::failure::{Failure, Kind};
 use crate::import::sender::Sender;
@@ -53,10 +53,10 @@ pub(super) fn sources(catalog: &Keyspaces) -> Vec<(String, KeyspaceBackup)> {
 pub(super) fn check(
     node: &Node,
     catalog: &Keyspaces,
-    dir: &BackupDir,
+    storage: &Storage,
     (name, stored): (&str, &KeyspaceBackup),
 ) -> Result<(), Failure> {
-    let mut layers = Layers::open(dir, &stored.layers, 0, KeyOrder::of(&stored.rule))?;
+    let mut layers = Layers::open(storage, &stored.layers, 0, KeyOrder::of(&stored.rule))?;
     let is_service = stored.rule == SERVICE_RULE;
     let mut others = catalog
         .keyspaces

@@ -65,6 +65,7 @@ pub(crate) fn serve(
     let Some(listener) = listener else {
         return (http, state);
     };
+    rkv_http::persist_backup_times(&http, &config.node.data_dir);
     rkv_http::serve_rdb_exports(&http, config.node.data_dir.clone());
     tasks.spawn(rkv_http::run_telemetry(
         http.clone(),

@@ -85,6 +85,7 @@ fn belongs_to_node(name: &str) -> bool {
         "storage",
         "aside",
         "scrub",
+        "last_backup",
         "DATA_LOSS",
     ]
     .contains(&name)

@@ -68,6 +68,16 @@ impl Server {
         Ok(())
     }
 
+    /// Returns whether a process holds the lease of the snapshot backup.
+    fn is_locked(&self) -> bool {
+        let agent: ureq::Agent = ureq::Agent::config_builder().proxy(None).build().into();
+        let response = agent
+            .get(format!("{}/daily%20copy/lock", self.files))
+            .call();
+        let text = response.and_then(|mut it| it.body_mut().read_to_string());
+        text.is_ok_and(|text| text.starts_with("held"))
+    }
+
     /// Without credentials and an endpoint, the client would contact the instance metadata service
     /// and AWS. The endpoint for S3 overrides any other in the caller's environment.
     fn environment(&self) -> Vec<(&str, &str)> {
@@ -129,15 +139,21 @@ fn backups_on_s3_are_restored() -> Result<()> {
     let written =
         server.run(source, &["backup", SNAPSHOT])?["keyspaces"][1]["written_bytes"].as_u64();
     ensure!(matches!(written, Some(1..500)), "{written:?}");
-    // Of two concurrent backups, one fails and the result stays intact.
-    let slow = || {
-        server
-            .cli(source, &["backup", SNAPSHOT, "--rate", "2M"])
-            .stdout(Stdio::null())
-            .spawn()
-    };
-    let (mut first, mut second) = (slow()?, slow()?);
-    ensure!(first.wait()?.success() != second.wait()?.success());
+    // A running backup is not displaced, and a killed one does not block the location.
+    let mut slow = server.cli(source, &["backup", SNAPSHOT, "--rate", "10K"]);
+    let mut running = slow.stdout(Stdio::null()).spawn()?;
+    let refusals = eventually("the lease", || server.is_locked()).and_then(|()| {
+        expect_error(&mut server.cli(source, &["backup", SNAPSHOT]), "in_use")?;
+        expect_error(
+            &mut server.cli(target, &["backup", SNAPSHOT]),
+            "other_cluster",
+        )
+    });
+    let is_running = running.try_wait()?.is_none();
+    running.kill().and_then(|()| running.wait())?;
+    refusals?;
+    ensure!(is_running);
+    server.run(source, &["backup", SNAPSHOT, "--keep", "2"])?;
     server.run(target, &["backup", "--check", SNAPSHOT])?;
     server.run(target, &["restore", SNAPSHOT])?;
     expect_all(&mut target.keyspace("strong")?, large_values())?;
@@ -165,11 +181,11 @@ fn backups_on_s3_are_restored() -> Result<()> {
     bank.verify(&mut target.keyspace("copy")?, at_ms)?;
     expect_all(&mut target.keyspace("copy")?, large_values())?;
 
-    server.put("daily%20copy/manifest.jsonl")?;
+    server.put("daily%20copy/generation-000003.manifest")?;
     for (args, text) in [
         (
             ["restore", SNAPSHOT],
-            "s3://backups/daily copy/manifest.jsonl is corrupt",
+            "s3://backups/daily copy/generation-000003.manifest is corrupt",
         ),
         (["restore", "s3://backups/nothing"], "contains no backup"),
         (["restore", "s3://nothing"], "NoSuchBucket"),

@@ -29,7 +29,7 @@ type Fault = (
     fn(&mut Scenario) -> Result<()>,
 );
 
-const FAULTS: [Fault; 17] = [
+const FAULTS: [Fault; 18] = [
     ("all nodes are killed", &["RkvClusterDown"], |it| it.kill(3)),
     (
         "two nodes are killed",
@@ -76,6 +76,11 @@ const FAULTS: [Fault; 17] = [
         "the backup's directory is replaced by a file",
         &["RkvBackupOrStandbyLagging"],
         break_backup,
+    ),
+    (
+        "the directory of a snapshot backup is a file",
+        &["RkvBackupFailedOrOverdue"],
+        fail_snapshot_backup,
     ),
     ("each fsync takes 700 ms", &["RkvCommitsSlow"], |it| {
         it.disk.set(&format!("{SPACIOUS_DISKS}\nslow 700 node"))
@@ -253,6 +258,13 @@ fn break_backup(scenario: &mut Scenario) -> Result<()> {
     std::fs::rename(&path, path.with_extension("moved"))?;
     std::fs::write(&path, "")?;
     scenario.await_series("rkv_backup_lag_seconds > 30")
+}
+
+fn fail_snapshot_backup(scenario: &mut Scenario) -> Result<()> {
+    let path = scenario.backups.path().join("snapshots");
+    std::fs::write(&path, "")?;
+    let backup = ["backup", &path.to_string_lossy()];
+    scenario.cluster.nodes[0].cli_raw(&backup).map(drop)
 }
 
 fn hang_leaders(scenario: &mut Scenario) -> Result<()> {

@@ -120,7 +120,11 @@ pub(crate) fn fill(node: &mut Node, backup: &Path, has_format_2: bool) -> Result
 }
 
 fn json_lines(path: &Path) -> Result<Vec<Value>> {
-    let lines = std::fs::read_to_string(path)?;
+    let mut bytes = std::fs::read(path)?;
+    if path.extension().is_some_and(|it| it == "zst") {
+        bytes = zstd::decode_all(&bytes[..])?;
+    }
+    let lines = String::from_utf8(bytes)?;
     let values = lines.lines().map(serde_json::from_str);
     Ok(values.collect::<Result<_, _>>()?)
 }
@@ -135,7 +139,8 @@ fn field(object: &Value, name: &str) -> String {
 
 /// Reads a backup that has one layer.
 pub(crate) fn contents(backup: &Path) -> Result<Contents> {
-    let (manifest, mut contents) = (json_lines(&backup.join("manifest.jsonl"))?, Contents::new());
+    let manifest = json_lines(&backup.join("generation-000001.manifest"))?;
+    let mut contents = Contents::new();
     for (name, stored) in manifest[0]["keyspaces"].as_object().context("keyspaces")? {
         for file in items(&stored["layers"][0]["files"]) {
             for line in json_lines(&backup.join(field(file, "name")))? {
