@@ -143,15 +143,19 @@ def check_sentinel(client: Client, sentinels: Sequence[str], nodes: dict[str, Co
     return nodes[master]
 
 
+OLD_BACKUPS = ["2020-01-01T000000Z", "mine"]
+
+
 def add_old_backups(directory: Path) -> None:
-    for name in [*(f"2020-01-0{day}T000000Z" for day in range(1, 9)), "mine"]:
+    for name in OLD_BACKUPS:
         (directory / name).mkdir()
         os.chown(directory / name, USER, USER)
 
 
 def check_retention(directory: Path) -> str:
-    """Returns the name of the new backup."""
-    *older, new, unrelated = sorted(path.name for path in directory.glob("[!.]*"))
-    expect(older == [f"2020-01-0{day}T000000Z" for day in range(3, 9)] and unrelated == "mine", f"kept {older}")
-    passed("the backup job keeps seven backups")
+    """Returns the name of the new location."""
+    (new,) = (path.parent.name for path in directory.glob("*/generation-000001.manifest"))
+    others = sorted(path.name for path in directory.iterdir() if path.name != new)
+    expect(others == OLD_BACKUPS, f"kept {others}")
+    passed("the backup job adds a generation, and leaves other directories alone")
     return new

@@ -185,40 +185,34 @@ fn form_cluster_adds_late_nodes_only_to_an_existing_cluster() {
     }
 }
 
-/// The script needs flock and GNU's coreutils.
-#[cfg(target_os = "linux")]
 #[test]
-fn backup_deletes_old_backups_only_after_a_verified_new_one() {
+fn backup_leaves_the_retention_of_each_cluster_to_rkv() {
     let dir = TempDir::new().unwrap();
-    // A wrong clock has dated one backup in the future.
-    let before = ["2020-01-01T000000Z", "9999-01-01T000000Z", "notes"];
-    for name in before {
-        std::fs::create_dir(dir.path().join(name)).unwrap();
-    }
-    let back_up = |keep: &str, rkv: &str| {
+    let root = dir.path().to_str().unwrap();
+    let back_up = |keep: &str, succeeds: &str| {
         let container = Container {
-            rkv: &format!("mkdir -p \"$2\"; {rkv}"),
+            rkv: &format!(
+                r#"{succeeds} || return 4
+                [[ $1 != --json ]] || echo '{{"cluster":"0a","generation":9}}'"#
+            ),
             ..Container::default()
         };
-        let arguments = [dir.path().to_str().unwrap(), keep, "a:1", "b:1"];
-        let code = container.run("rkv-backup", &arguments).code;
-        let entries = std::fs::read_dir(dir.path()).unwrap();
-        let names = entries.map(|it| it.unwrap().file_name().into_string().unwrap());
-        let mut names: Vec<String> = names.filter(|it| !it.starts_with('.')).collect();
-        names.sort();
-        (code, names)
+        container.run("rkv-backup", &[root, keep, "a:1", "b:1"])
     };
-    let unchanged = |code| (Some(code), before.map(str::to_owned).to_vec());
-    assert_eq!(back_up("0", "true"), unchanged(2));
-    assert_eq!(back_up("1", "false"), unchanged(1));
-    assert_eq!(back_up("1", "[[ ${3-} != --check ]]"), unchanged(1));
+    assert_eq!(back_up("0", "true").code, Some(2));
+    assert_eq!(back_up("1", "false").code, Some(1));
+    assert_eq!(back_up("1", "[[ $3 != --check ]]").code, Some(4));
 
-    let (code, names) = back_up("1", "[[ $RKV_NODE != http://a:1 ]]");
-    assert_eq!((code, names.len()), (Some(0), 2), "{names:?}");
-    assert!(!before.contains(&names[0].as_str()) && names[1] == "notes");
+    // As after a rollback.
+    let refused = back_up("1", "[[ $2 != backup ]]");
+    assert_eq!(refused.code, Some(1));
+    assert!(refused.calls.iter().all(|it| !it.contains("--replace")));
 
-    let lost = dir.path().join(before[0]);
-    std::fs::rename(dir.path().join(&names[0]), &lost).unwrap();
-    std::fs::write(lost.join("manifest.jsonl"), r#"{"cluster":"0a"}"#).unwrap();
-    assert_eq!((back_up("1", "true").0, lost.exists()), (Some(0), true));
+    let finished = back_up("7", "[[ $RKV_NODE != http://a:1 ]]");
+    assert_eq!(finished.code, Some(0), "{}", finished.text);
+    let expected = [
+        format!("--json backup {root}/0a --keep 7"),
+        format!("backup {root}/0a --check --generation 9"),
+    ];
+    assert_eq!(finished.calls[2..], expected);
 }
