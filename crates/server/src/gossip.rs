@@ -23,7 +23,7 @@
 //! - `swim`: the SWIM state machine.
 //! - `swim_driver` and `chitchat_driver`: the I/O around each protocol.
 //! - `listener`: turns changes into events.
-//! - `encryption` and `sockets`: datagrams.
+//! - `encryption`, `segments` and `sockets`: datagrams.
 //! - `dns`: the addresses of seeds; `routes`: those of live nodes, for TCP connections.
 //! - `own_address`: this node's address; `handover`: what happens when it changes.
 
@@ -43,6 +43,7 @@ mod own_address;
 mod protocol_choice;
 mod routes;
 mod runner;
+mod segments;
 mod sockets;
 mod swim;
 mod swim_driver;

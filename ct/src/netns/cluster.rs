@@ -27,6 +27,16 @@ impl Cluster {
     /// Starts `members` nodes that form a cluster, and `spares` that stay outside.
     pub fn start(sandbox: &Sandbox, members: usize, spares: usize) -> Result<Cluster> {
         let network = Network::create(sandbox, members + spares)?;
+        Cluster::start_on(network, "n", members, spares)
+    }
+
+    /// Like [`Cluster::start`], on a prepared network. A node's name is `prefix` and its index.
+    pub fn start_on(
+        network: Network,
+        prefix: &str,
+        members: usize,
+        spares: usize,
+    ) -> Result<Cluster> {
         let shape = NodeOptions {
             backend: "fjall".to_owned(),
             durability: "batch".to_owned(),
@@ -34,7 +44,7 @@ impl Cluster {
         };
         let mut processes = Processes::start_shaped(0, shape)?;
         let start = |index: usize| {
-            let mut node = processes.unstarted(&format!("n{index}"))?;
+            let mut node = processes.unstarted(&format!("{prefix}{index}"))?;
             node.host = network::address(index);
             node.namespace = Some(network::namespace(index));
             node.start().map(|()| node)

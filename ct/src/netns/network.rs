@@ -98,6 +98,14 @@ impl Network {
         )
     }
 
+    /// Drops all IP fragments, as many firewalls do. [`Network::heal`] does not undo this.
+    pub fn drop_fragments(&self) -> Result<()> {
+        // The input hook sees only reassembled packets.
+        let commands = "add chain ip faults early { type filter hook prerouting priority -450 ; } ; \
+            add rule ip faults early ip frag-off & 0x3fff != 0 drop";
+        (0..self.size).try_for_each(|node| nft(node, commands))
+    }
+
     /// Removes all packet filters. Bandwidth limits stay.
     pub fn heal(&self) -> Result<()> {
         (0..self.size).try_for_each(|node| nft(node, "flush chain ip faults input"))

@@ -1,5 +1,7 @@
 //! Database 1 on a network that drops packets silently. Needs root; see `README.md`.
 
+mod fragments;
+
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};

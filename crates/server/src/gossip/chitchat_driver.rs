@@ -3,6 +3,10 @@
 //! Every message lists every node, so total traffic grows with the square of the cluster size. A
 //! node publishes one small value. Chitchat silently stalls on a value that does not fit in a
 //! datagram, so oversized values are rejected here.
+//!
+//! Chitchat treats each boot as a node, and would list a dead one until it expires. Every node that
+//! starts in the meantime would learn of it and list it anew. The digests that this node sends
+//! therefore omit each dead boot that has a successor.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -13,8 +17,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use chitchat::transport::{Socket, Transport};
 use chitchat::{
-    ChitchatConfig, ChitchatHandle, ChitchatId, ChitchatMessage, FailureDetectorConfig,
-    Serializable, spawn_chitchat,
+    ChitchatConfig, ChitchatHandle, ChitchatId, ChitchatMessage, Deserializable,
+    FailureDetectorConfig, Serializable, spawn_chitchat,
 };
 use rkv_storage::stall_factor;
 use tokio::sync::mpsc;
@@ -33,8 +37,13 @@ const MAX_VALUE_BYTES: usize = 8 << 10;
 /// a node is suspected. Heartbeats arrive at least once per 100 ms round, and twice in a very small
 /// cluster. Detection therefore takes 0.8 to 1.8 s, which tolerates short stalls on a busy host.
 const PHI: f64 = 16.0;
-/// How long dead nodes are remembered.
-const DEAD_RETENTION: Duration = Duration::from_secs(15 * 60);
+/// Number of rounds for which chitchat remembers and contacts a dead boot. Members and seeds are
+/// contacted for as long as they are down (`dns.rs`).
+const DEAD_RETENTION_ROUNDS: u32 = 100;
+/// Size of the magic number, version and type that precede a message's digest.
+const MESSAGE_HEADER_BYTES: usize = 4;
+/// Size of the heartbeat and the two versions that follow each ID in a digest.
+const DIGEST_COUNTER_BYTES: usize = 24;
 /// Maximum number of datagrams queued for chitchat. Further ones are dropped, as a network might.
 const MAX_QUEUED_DATAGRAMS: usize = 1_024;
 
@@ -45,6 +54,8 @@ pub(super) struct ChitchatDriver {
     /// Set while chitchat is inactive. It is muted rather than stopped, because peers would ignore
     /// a second instance with the same generation.
     is_silent: Arc<AtomicBool>,
+    /// The dead boots of which a later generation is known, as of the last round.
+    past_boots: Arc<parking_lot::Mutex<BTreeSet<ChitchatId>>>,
     /// The encoded and the decoded value of each node. Values are read every round and rarely
     /// change.
     decoded: parking_lot::Mutex<BTreeMap<ChitchatId, (String, Arc<Published>)>>,
@@ -60,13 +71,17 @@ impl ChitchatDriver {
     ) -> anyhow::Result<ChitchatDriver> {
         let (inbox, arrived) = mpsc::channel(MAX_QUEUED_DATAGRAMS);
         let is_silent = Arc::new(AtomicBool::new(false));
+        let id = ChitchatId::new(me.name.as_str(), me.generation, me.address);
+        let past_boots = Arc::new(parking_lot::Mutex::default());
         let socket = ChitchatSocket {
+            me: id.clone(),
+            past_boots: past_boots.clone(),
             link: link.clone(),
             arrived,
             is_silent: is_silent.clone(),
         };
         let config = ChitchatConfig {
-            chitchat_id: ChitchatId::new(me.name.as_str(), me.generation, me.address),
+            chitchat_id: id,
             cluster_id: cluster.to_owned(),
             gossip_interval: interval,
             listen_addr: me.address,
@@ -77,9 +92,9 @@ impl ChitchatDriver {
                 sampling_window_size: 100,
                 max_interval: interval * 20,
                 initial_interval: interval,
-                dead_node_grace_period: DEAD_RETENTION,
+                dead_node_grace_period: interval * DEAD_RETENTION_ROUNDS,
             },
-            marked_for_deletion_grace_period: DEAD_RETENTION,
+            marked_for_deletion_grace_period: interval * DEAD_RETENTION_ROUNDS,
             catchup_callback: None,
             extra_liveness_predicate: None,
         };
@@ -89,6 +104,7 @@ impl ChitchatDriver {
             handle: spawn_chitchat(config, first, &transport).await?,
             inbox,
             is_silent,
+            past_boots,
             decoded: parking_lot::Mutex::default(),
         })
     }
@@ -133,11 +149,17 @@ impl ChitchatDriver {
         Ok(())
     }
 
-    /// Returns the known state of all nodes, including this one.
+    /// Returns the known state of all nodes, including this one, and updates the list of past
+    /// boots.
     pub(super) async fn heard(&self) -> BTreeMap<NodeBoot, NodeState> {
         let look = self.handle.with_chitchat(|chat| {
             let alive: BTreeSet<ChitchatId> = chat.live_nodes().cloned().collect();
             let nodes = chat.node_states();
+            // The IDs are ordered by name, and then by generation.
+            let with_next = nodes.keys().zip(nodes.keys().skip(1));
+            let past =
+                with_next.filter(|(id, next)| id.node_id == next.node_id && !alive.contains(*id));
+            *self.past_boots.lock() = past.map(|(id, _)| id.clone()).collect();
             let mut decoded = self.decoded.lock();
             decoded.retain(|id, (value, _)| {
                 nodes.get(id).and_then(|state| state.get(KEY)) == Some(value.as_str())
@@ -182,6 +204,8 @@ impl Transport for SingleUseTransport {
 }
 
 struct ChitchatSocket {
+    me: ChitchatId,
+    past_boots: Arc<parking_lot::Mutex<BTreeSet<ChitchatId>>>,
     link: Arc<Link>,
     arrived: mpsc::Receiver<(SocketAddr, ChitchatMessage)>,
     is_silent: Arc<AtomicBool>,
@@ -190,10 +214,14 @@ struct ChitchatSocket {
 #[async_trait]
 impl Socket for ChitchatSocket {
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
-        if !self.is_silent.load(Ordering::Relaxed) {
-            let plain = message.serialize_to_vec();
-            self.link.send(to, Protocol::Chitchat, &plain).await;
+        if self.is_silent.load(Ordering::Relaxed) {
+            return Ok(());
         }
+        let mut plain = encode_message(&message, |id| !self.past_boots.lock().contains(id))?;
+        if self.link.is_too_long_for(to, &plain) {
+            plain = encode_message(&message, |id| *id == self.me)?;
+        }
+        self.link.send(to, Protocol::Chitchat, &plain).await;
         Ok(())
     }
 
@@ -204,6 +232,31 @@ impl Socket for ChitchatSocket {
             None => std::future::pending().await,
         }
     }
+}
+
+/// Encodes `message` with only those entries of its digest that `is_listed` selects.
+///
+/// Chitchat's digest is opaque, so this edits its encoding: a count, and then the entries.
+fn encode_message(
+    message: &ChitchatMessage,
+    is_listed: impl Fn(&ChitchatId) -> bool,
+) -> anyhow::Result<Vec<u8>> {
+    let encoded = message.serialize_to_vec();
+    if let ChitchatMessage::Ack { .. } | ChitchatMessage::BadCluster = message {
+        return Ok(encoded);
+    }
+    let (header, mut rest) = encoded.split_at(MESSAGE_HEADER_BYTES);
+    let (mut count, mut entries) = (0u16, Vec::new());
+    for _ in 0..u16::deserialize(&mut rest)? {
+        let id = ChitchatId::deserialize(&mut rest)?;
+        let counters = <[u8; DIGEST_COUNTER_BYTES]>::deserialize(&mut rest)?;
+        if is_listed(&id) {
+            count += 1;
+            id.serialize(&mut entries);
+            counters.serialize(&mut entries);
+        }
+    }
+    Ok([header, &count.serialize_to_vec(), &entries, rest].concat())
 }
 
 fn encode(published: &Published) -> anyhow::Result<String> {

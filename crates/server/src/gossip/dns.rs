@@ -5,7 +5,7 @@
 //! nodes, so it is also resolved again afterwards, less often. Lookups run in background tasks, so
 //! an unresponsive name server does not stall gossip.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use rkv_wire::resolver::Resolver;
@@ -53,8 +53,11 @@ impl Seeds {
         }
     }
 
-    /// Adds the addresses of members. Returns whether any of them is new.
-    pub(super) fn add(&mut self, members: Vec<String>) -> bool {
+    /// Replaces the addresses of members. Returns whether any of them is new.
+    pub(super) fn set_members(&mut self, members: Vec<String>) -> bool {
+        let members = BTreeSet::from_iter(members);
+        self.names
+            .retain(|name, seed| seed.is_configured || members.contains(name));
         let before = self.names.len();
         for name in members {
             self.names.entry(name).or_default();
@@ -124,12 +127,20 @@ mod tests {
     fn live_node_covers_the_name_of_a_member_but_not_that_of_a_seed() {
         let addresses = [1, 2].map(|host| SocketAddr::from(([10, 0, 0, host], 1)));
         let mut seeds = Seeds::new(vec!["nodes:1".to_owned()]);
-        seeds.add(vec!["member:1".to_owned()]);
+        seeds.set_members(vec!["member:1".to_owned()]);
         let mut record = |name, live: &[SocketAddr]| {
             seeds.record(name, addresses.to_vec(), |address| live.contains(address))
         };
         assert_eq!(record("nodes:1", &addresses[..1]), addresses[1..]);
         assert_eq!(record("member:1", &addresses[..1]), []);
         assert_eq!(record("member:1", &[]), addresses);
+    }
+
+    #[test]
+    fn departed_member_is_forgotten_unless_it_is_a_seed() {
+        let mut seeds = Seeds::new(vec!["a:1".to_owned()]);
+        assert!(seeds.set_members(["a:1", "b:1", "c:1"].map(str::to_owned).into()));
+        assert!(!seeds.set_members(vec!["c:1".to_owned()]));
+        assert_eq!(Vec::from_iter(seeds.names.keys()), ["a:1", "c:1"]);
     }
 }

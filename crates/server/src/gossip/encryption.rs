@@ -10,17 +10,25 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::time::Instant;
 
 use arc_swap::ArcSwap;
 use chitchat::{ChitchatMessage, Deserializable};
-use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use parking_lot::Mutex;
+use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, MAX_TAG_LEN, NONCE_LEN, Nonce, UnboundKey};
 
+use super::segments::{self, MARKER, Senders};
 use super::sockets::Sockets;
 use super::swim::Packet;
 
 /// Maximum size of a UDP payload.
 pub(super) const MAX_DATAGRAM: usize = 65_507;
+/// Maximum size of a datagram to a node that reassembles segments. With the IPv6 and UDP headers it
+/// fits an MTU of 1,400, which leaves room for a tunnel on an Ethernet.
+const MAX_SENT_DATAGRAM: usize = 1_350;
+/// Maximum size of such a datagram's content before encryption.
+const MAX_PLAIN_BYTES: usize = MAX_SENT_DATAGRAM - 1 - NONCE_LEN - MAX_TAG_LEN;
 
 /// A filter for injected link faults. Returns `true` to drop datagrams to or from an address.
 pub type Blocked = Arc<dyn Fn(&SocketAddr, Direction) -> bool + Send + Sync>;
@@ -48,6 +56,18 @@ pub(super) struct Traffic {
 pub(super) enum Protocol {
     Chitchat = 1,
     Swim = 2,
+    /// A part of a longer message. That message starts with the byte of its own protocol.
+    Segment = 3,
+}
+
+impl Protocol {
+    /// Splits `bytes` into the protocol that their first byte names, and the rest.
+    fn split_off(bytes: &[u8]) -> Option<(Protocol, &[u8])> {
+        let (first, rest) = bytes.split_first()?;
+        let protocols = [Protocol::Chitchat, Protocol::Swim, Protocol::Segment];
+        let protocol = protocols.into_iter().find(|it| *it as u8 == *first)?;
+        Some((protocol, rest))
+    }
 }
 
 /// A decoded datagram.
@@ -63,6 +83,8 @@ pub(super) struct Link {
     blocked: Blocked,
     traffic: Arc<Traffic>,
     sockets: Sockets,
+    senders: Mutex<Senders>,
+    next_message_id: AtomicU32,
 }
 
 impl Link {
@@ -77,14 +99,40 @@ impl Link {
             blocked,
             traffic,
             sockets,
+            senders: Mutex::default(),
+            // Random, so that a peer does not combine the segments of two boots.
+            next_message_id: AtomicU32::new(getrandom::u32().unwrap_or_default()),
         }
     }
 
-    /// Encrypts and sends a datagram. Failures are ignored, because gossip tolerates loss.
+    /// Returns whether `plain` exceeds one packet, and it is unknown whether the node at `to`
+    /// reassembles segments. The caller should send a shorter message, whose reply will show that.
+    pub(super) fn is_too_long_for(&self, to: SocketAddr, plain: &[u8]) -> bool {
+        plain.len() >= MAX_PLAIN_BYTES && self.reassembles(to).is_none()
+    }
+
+    fn reassembles(&self, peer: SocketAddr) -> Option<bool> {
+        self.senders.lock().reassembles(Instant::now(), peer)
+    }
+
+    /// Encrypts and sends a message, in segments if it is long and the peer supports them. Failures
+    /// are ignored, because gossip tolerates loss.
     pub(super) async fn send(&self, to: SocketAddr, protocol: Protocol, plain: &[u8]) {
         if (self.blocked)(&to, Direction::To) {
             return;
         }
+        let plain = [plain, &[MARKER]].concat();
+        if plain.len() <= MAX_PLAIN_BYTES || self.reassembles(to) != Some(true) {
+            return self.send_datagram(to, protocol, &plain).await;
+        }
+        let id = self.next_message_id.fetch_add(1, Ordering::Relaxed);
+        let message = [&[protocol as u8][..], &plain].concat();
+        for segment in segments::split(id, &message, MAX_PLAIN_BYTES) {
+            self.send_datagram(to, Protocol::Segment, &segment).await;
+        }
+    }
+
+    async fn send_datagram(&self, to: SocketAddr, protocol: Protocol, plain: &[u8]) {
         if let Some(datagram) = self.seal.close(protocol, plain) {
             let length = datagram.len() as u64;
             self.traffic.sent_bytes.fetch_add(length, Ordering::Relaxed);
@@ -104,7 +152,19 @@ impl Link {
             if (self.blocked)(&from, Direction::From) {
                 continue;
             }
-            match self.seal.open(&buffer[..length]).and_then(read) {
+            let arrived = match self.seal.open(&buffer[..length]) {
+                Some((Protocol::Segment, segment)) => {
+                    let now = Instant::now();
+                    let Some(message) = self.senders.lock().reassemble(now, from, &segment) else {
+                        continue;
+                    };
+                    let message = Protocol::split_off(&message);
+                    message.and_then(|(protocol, plain)| self.read(from, protocol, plain))
+                }
+                Some((protocol, plain)) => self.read(from, protocol, &plain),
+                None => None,
+            };
+            match arrived {
                 Some(arrived) => return (from, arrived),
                 None => {
                     self.traffic.foreign.fetch_add(1, Ordering::Relaxed);
@@ -112,15 +172,19 @@ impl Link {
             }
         }
     }
-}
 
-fn read((protocol, plain): (Protocol, Vec<u8>)) -> Option<Datagram> {
-    match protocol {
-        Protocol::Chitchat => {
-            let message = ChitchatMessage::deserialize(&mut &plain[..]);
-            message.ok().map(Datagram::Chitchat)
-        }
-        Protocol::Swim => Packet::decode(&plain).map(Datagram::Swim),
+    /// Decodes a whole message, and records whether its sender reassembles segments.
+    fn read(&self, from: SocketAddr, protocol: Protocol, mut plain: &[u8]) -> Option<Datagram> {
+        let rest = &mut plain;
+        let message = match protocol {
+            Protocol::Chitchat => Datagram::Chitchat(ChitchatMessage::deserialize(rest).ok()?),
+            Protocol::Swim => Datagram::Swim(Packet::decode(rest)?),
+            Protocol::Segment => return None,
+        };
+        self.senders
+            .lock()
+            .record_message(Instant::now(), from, rest);
+        Some(message)
     }
 }
 
@@ -156,8 +220,8 @@ impl GossipKeys {
 /// The cipher with the cluster's keys.
 pub(super) struct Cipher {
     keys: GossipKeys,
-    /// `cluster.name`. Chitchat messages contain it; SWIM packets authenticate it as associated
-    /// data.
+    /// `cluster.name`. Chitchat messages contain it; SWIM packets and segments authenticate it as
+    /// associated data.
     cluster: String,
 }
 
@@ -176,10 +240,13 @@ impl Cipher {
     }
 
     /// Returns the associated data, which is not sent but must match on both ends.
-    fn associated(&self, protocol: Protocol) -> Aad<&[u8]> {
+    fn associated(&self, protocol: Protocol) -> Aad<Vec<u8>> {
+        let cluster = self.cluster.as_bytes();
         Aad::from(match protocol {
-            Protocol::Chitchat => &[],
-            Protocol::Swim => self.cluster.as_bytes(),
+            Protocol::Chitchat => Vec::new(),
+            Protocol::Swim => cluster.to_vec(),
+            // Each protocol needs different data, or its byte could be changed unnoticed.
+            Protocol::Segment => [&[protocol as u8], cluster].concat(),
         })
     }
 
@@ -198,9 +265,7 @@ impl Cipher {
     }
 
     fn open(&self, datagram: &[u8]) -> Option<(Protocol, Vec<u8>)> {
-        let (protocol, rest) = datagram.split_first()?;
-        let protocols = [Protocol::Chitchat, Protocol::Swim];
-        let protocol = protocols.into_iter().find(|it| *it as u8 == *protocol)?;
+        let (protocol, rest) = Protocol::split_off(datagram)?;
         let (nonce, sealed) = rest.split_first_chunk::<NONCE_LEN>()?;
         let keys = self.keys.0.load();
         let mut accepted = std::iter::once(&keys.primary).chain(&keys.secondary);
@@ -221,7 +286,7 @@ mod tests {
 
     #[test]
     fn decryption_needs_the_same_secret_and_an_intact_datagram() {
-        for protocol in [Protocol::Chitchat, Protocol::Swim] {
+        for protocol in [Protocol::Chitchat, Protocol::Swim, Protocol::Segment] {
             let datagram = Cipher::new(Some("a"), "c")
                 .close(protocol, b"hello")
                 .unwrap();
@@ -263,6 +328,28 @@ mod tests {
             let opened = Cipher::new(Some("a"), "c").open(datagram);
             assert_eq!(opened, Some((protocol, b"hello".to_vec())));
         }
+    }
+
+    #[tokio::test]
+    async fn older_version_gets_a_long_message_in_one_datagram() {
+        let bind = || tokio::net::UdpSocket::bind("127.0.0.1:0");
+        let (mine, older) = (bind().await.unwrap(), bind().await.unwrap());
+        let (my_address, to) = (mine.local_addr().unwrap(), older.local_addr().unwrap());
+        let cipher = || Cipher::new(None, "c");
+        let sockets = Sockets::beside(mine).await;
+        let link = Link::new(cipher(), sockets, Arc::new(|_, _| false), Arc::default());
+        let (long, mut buffer) = ([7; 3_000], vec![0; MAX_DATAGRAM]);
+        assert!(link.is_too_long_for(to, &long));
+
+        let unmarked = chitchat::Serializable::serialize_to_vec(&ChitchatMessage::BadCluster);
+        let datagram = cipher().close(Protocol::Chitchat, &unmarked).unwrap();
+        older.send_to(&datagram, my_address).await.unwrap();
+        link.receive(&mut buffer).await;
+        assert!(!link.is_too_long_for(to, &long));
+        link.send(to, Protocol::Chitchat, &long).await;
+        let length = older.recv(&mut buffer).await.unwrap();
+        let (protocol, plain) = cipher().open(&buffer[..length]).unwrap();
+        assert!(protocol == Protocol::Chitchat && plain.starts_with(&long));
     }
 
     #[test]

@@ -174,16 +174,16 @@ impl Gossip {
         let _ = self.controls.send(Control::Publish(ring_state));
     }
 
-    /// Adds the other members of `ring` as seeds. They are contacted now and whenever they are not
-    /// heard from.
+    /// Makes the other members of `ring` seeds, in place of the previous ring's. They are contacted
+    /// now and whenever they are not heard from.
     pub fn ring_is(&self, me: &NodeName, ring: &Ring) {
         let others = ring.members.iter().filter(|(name, _)| *name != me);
         let others = others.map(|(_, member)| member.addresses.peer.clone());
         self.ring_has(ring.members.len(), others.collect());
     }
 
-    /// Sets the number of ring members, which selects the protocol, and adds the addresses in
-    /// `others` as seeds.
+    /// Sets the number of ring members, which selects the protocol, and the addresses of the other
+    /// members.
     pub fn ring_has(&self, members: usize, others: Vec<String>) {
         let _ = self.controls.send(Control::Ring(members, others));
     }
@@ -292,7 +292,7 @@ async fn run(
                 }
                 Some(Control::Ring(members, others)) => {
                     gossip.members = members;
-                    if seeds.add(others) {
+                    if seeds.set_members(others) {
                         look_up(&mut seeds, &gossip);
                     }
                 }

@@ -34,7 +34,7 @@ pub(super) use table::MAX_ENTRIES;
 use table::{Entry, Origin, Table, scramble};
 
 /// Maximum size of the updates in a packet, unless a single entry is larger. With encryption and
-/// headers, the packet fits the MTU of any network.
+/// headers, the packet needs no segments.
 const MAX_UPDATE_BYTES: usize = 1_200;
 /// Maximum number of ranges followed up, or of update packets sent, in one reply step.
 const MAX_REPLY_PACKETS: usize = 8;

@@ -84,8 +84,13 @@ impl SwimDriver {
     async fn step(&mut self, now: u64, event: Event) {
         let mut sends = Vec::new();
         self.swim.step(now, event, &mut sends);
-        for send in sends {
-            let plain = send.packet.encode();
+        for mut send in sends {
+            let mut plain = send.packet.encode();
+            if self.link.is_too_long_for(send.to, &plain) {
+                // The peer gets these updates by anti-entropy.
+                send.packet.news.clear();
+                plain = send.packet.encode();
+            }
             self.link.send(send.to, Protocol::Swim, &plain).await;
         }
     }

@@ -20,6 +20,9 @@ use super::swim::NodeBoot;
 use super::swim_driver::SwimDriver;
 use super::{GossipEvent, Published};
 
+#[cfg(test)]
+mod packet_size_tests;
+
 /// Log filters refer to this target, so it does not follow the module name.
 const LOG_TARGET: &str = "rkv_server::gossip::talk";
 

@@ -159,8 +159,9 @@ impl Packet {
         rmp_serde::to_vec_named(self).expect("failed to encode a SWIM packet")
     }
 
-    pub(crate) fn decode(bytes: &[u8]) -> Option<Packet> {
-        rkv_ring::msgpack::from_slice(bytes).ok()
+    /// Decodes the packet at the start of `bytes`, and advances `bytes` past it.
+    pub(crate) fn decode(bytes: &mut &[u8]) -> Option<Packet> {
+        rkv_ring::msgpack::take(bytes).ok()
     }
 }
 
@@ -213,7 +214,7 @@ mod tests {
                 bytes.len() < ping.encode().len() + news.size() + 3,
                 "{news:?}"
             );
-            assert_eq!(Packet::decode(&bytes), Some(with));
+            assert_eq!(Packet::decode(&mut &bytes[..]), Some(with));
         }
     }
 }

@@ -153,7 +153,8 @@ impl Cluster {
                     self.after(ROUND_MS, Due::Round(node));
                 }
                 Due::Arrives(node, from, bytes) => {
-                    let packet = Packet::decode(&bytes).expect("failed to decode a packet");
+                    let packet =
+                        Packet::decode(&mut &bytes[..]).expect("failed to decode a packet");
                     self.step(node, Event::Packet(from, packet));
                 }
             }
