@@ -419,11 +419,11 @@ pub struct Change {
 /// A transfer that a plan would start.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct PlannedTransfer {
-    /// `ownership`.
+    /// `ownership`, or `repair` for a rebuild.
     pub kind: String,
     /// The partition.
     pub partition: u16,
-    /// The source node.
+    /// The source node, or the node whose replica is rebuilt.
     pub from: String,
     /// The target node.
     pub to: String,
@@ -547,6 +547,18 @@ pub struct Cancelled {
     pub epoch: u64,
 }
 
+/// The whole response to `cancel`.
+#[doc(hidden)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Cancellation {
+    /// What was cancelled.
+    #[serde(flatten)]
+    pub result: Cancelled,
+    /// The arguments of the commands that stage the cancelled change again.
+    #[serde(default)]
+    pub resume: Vec<String>,
+}
+
 /// The response to `commit`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Committed {
@@ -556,7 +568,7 @@ pub struct Committed {
     pub plan: String,
     /// The epoch of the resulting ring.
     pub epoch: u64,
-    /// The number of transfers that the plan requires.
+    /// The number of handoffs and rebuilds that the plan requires, without those of Raft replicas.
     #[serde(default)]
     pub transfers: u64,
 }

@@ -22,7 +22,7 @@
 //! | `POST /v1/cluster/zone` | `ZoneRequest {node, zone}` | `Staged {..., staged: {action: "zone", node, zone}}` |
 //! | `POST /v1/cluster/down` | `NodeRequest {node}` | `MarkedDown {ok, down, epoch}` |
 //! | `POST /v1/cluster/recover` | `RecoverRequest {without, accept_data_loss}` | `Recovered {ok, without, epoch}` |
-//! | `POST /v1/cluster/cancel` | `{}` | `Cancelled {ok, cancelled, epoch}` |
+//! | `POST /v1/cluster/cancel` | `{}` | `Cancellation {ok, cancelled, epoch, resume}` |
 //! | `POST /v1/cluster/commit` | `CommitRequest {plan?}` | `Committed {ok, plan, epoch, transfers}` |
 //! | `POST /v1/cluster/bootstrap` | `{}` | `Bootstrapped {ok, changed}` |
 //! | `POST /v1/cluster/clear` | `{}` | `Cleared {ok, cleared}` |
@@ -87,6 +87,10 @@ pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Timeout of a request that a running node answers immediately.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The same for the commands that show the cluster's state, with which an operator looks for a hung
+/// node.
+pub(crate) const STATUS_PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Added to a request's own timeout, so that the node times out before the client does.
 pub(crate) const TIMEOUT_MARGIN: Duration = Duration::from_secs(2);

@@ -198,6 +198,14 @@ impl Global {
             .with_hint(endpoint.hint.clone()))
     }
 
+    /// Like [`Global::node`], but fails soon if the node hangs. One that is only slow to collect the
+    /// members' reports still gets the whole timeout of the request.
+    pub(crate) fn responsive_node(&self) -> Result<Node, Failure> {
+        let node = self.node()?;
+        node.check_within(api::STATUS_PROBE_TIMEOUT)?;
+        Ok(node)
+    }
+
     /// Returns a client for the node at `url`, with the same credentials as [`Global::node`].
     pub(crate) fn node_at(&self, url: &str) -> Result<Node, Failure> {
         let endpoint = self.endpoint()?;

@@ -13,6 +13,7 @@ use rkv_api::scrub::{NodeScrub, Rebuilding};
 use rkv_messages::alarm::AlarmKind;
 use rkv_messages::change_report::ChangeLogReport;
 use rkv_ring::claim::placement::zone_warnings;
+use rkv_ring::remedy::imbalance_warning;
 use rkv_ring::{Epoch, NodeName, Placement};
 use rkv_server::membership::availability::ShardQuorum;
 use serde::Serialize;
@@ -193,6 +194,7 @@ fn overview(cluster_report: &ClusterReport) -> Overview {
             .chain(redis_settings::disagreement(cluster_report))
             .chain(settings_drift::warnings(cluster_report))
             .chain(zone_warnings(ring))
+            .chain(imbalance_warning(ring))
             .chain(scrub::warnings(&scrubs))
             .collect(),
         scrubs,

@@ -365,9 +365,8 @@ AdminError::HasKeyspaceData { keyspaces } => format!(
             ),
             AdminError::NoMajority => {
                 "the next ring was not agreed on in time, but the change may still take \
-                 effect: see `rkv cluster status` for unreachable members and `rkv cluster \
-                 plan` for staged changes; if a majority is permanently lost, run `rkv cluster \
-                 recover`"
+                 effect: see `rkv cluster plan` for staged changes, and `rkv status` for \
+                 unreachable members and their remedy"
                     .into()
             }
             AdminError::RingNotSaved { why: reason } => format!(

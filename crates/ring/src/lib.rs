@@ -24,6 +24,7 @@
 //! - [`moves`]: ownership handoffs.
 //! - [`resize`]: changing the number of partitions.
 //! - [`claimant`]: Paxos ballots, acceptors and majorities.
+//! - `remedy`: the commands that an operator needs next.
 //! - [`cluster`]: the membership state machine that combines all of these.
 //! - [`driver`]: the driver that performs the state machine's effects in order.
 //! - [`discovery`]: chooses the seed to join, and decides when new nodes become a cluster.
@@ -52,6 +53,8 @@ pub mod plan;
 pub mod preflist;
 #[doc(hidden)]
 pub mod quorum_log;
+#[doc(hidden)]
+pub mod remedy;
 pub mod resize;
 pub mod ring;
 pub mod slot;

@@ -407,6 +407,11 @@ fn with_changes_made(ring: &Ring) -> Ring {
     proposed
 }
 
+/// Returns the replica sets that a commit would aim for if it changed no member.
+pub(crate) fn rebalanced(ring: &Ring) -> Vec<ReplicaSet> {
+    target(ring, &Replacements::new())
+}
+
 /// Returns the target replica sets for the members of `ring`.
 ///
 /// Claim is given the result of the pending transfers, so that a plan stays stable while they run.

@@ -86,6 +86,7 @@ mod refusals;
 mod release_scripts;
 mod released;
 mod reload;
+mod remedies;
 mod replica_count;
 mod replies;
 mod resize;

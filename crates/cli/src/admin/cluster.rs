@@ -1,7 +1,7 @@
 //! The commands that change the cluster.
 
 use rkv_api::documents::{
-    Bootstrapped, Cancelled, Change, Cleared, ClusterStatus, CommitRequest, Committed,
+    Bootstrapped, Cancellation, Change, Cleared, ClusterStatus, CommitRequest, Committed,
     HandoffRequest, LeaveRequest, MarkedDown, NodeRequest, PlacementRequest, RecoverRequest,
     Recovered, ReplaceRequest, ResizeRequest, Staged, WeightRequest, ZoneRequest,
 };
@@ -149,13 +149,21 @@ pub(crate) fn down(global: &Global, node: String) -> Result<Outcome, Failure> {
 pub(crate) fn cancel(global: &Global) -> Result<Outcome, Failure> {
     let (node, output) = (global.node()?, global.output());
     let response = node.post("/v1/cluster/cancel", &json!({}), RESPONSE_TIMEOUT)?;
-    response.print(output, |cancelled: &Cancelled| match cancelled.cancelled {
-        0 => "There were no transfers to cancel\n".to_owned(),
+    let cancellation = response.print(output, |it: &Cancellation| match it.result.cancelled {
+        0 => "There were no handoffs to cancel; rebuilds and hints continue\n".to_owned(),
         1 => "Cancelled 1 transfer; its replica stays on its current node\n".to_owned(),
         count => {
             format!("Cancelled {count} transfers; their replicas stay on their current nodes\n")
         }
     })?;
+    if !cancellation.resume.is_empty() {
+        let staging = cancellation.resume.iter().map(String::as_str);
+        let commands = staging
+            .chain(["cluster commit"])
+            .map(|it| global.command(it));
+        let commands = Vec::from_iter(commands).join(" && ");
+        output.inform(&format!("to resume the change: {commands}"));
+    }
     Ok(Outcome::Done)
 }
 

@@ -17,7 +17,10 @@ const WATCH: Duration = Duration::from_secs(1);
 
 /// `rkv status [--exit-code]`.
 pub(crate) fn status(global: &Global, exit_code: bool) -> Result<Outcome, Failure> {
-    let (response, output) = (global.node()?.get("/v1/status", &[])?, global.output());
+    let (response, output) = (
+        global.responsive_node()?.get("/v1/status", &[])?,
+        global.output(),
+    );
     let status = response.print(output, |status: &Status| {
         let alarm = |line: &str| output.paint(Colour::Red, line);
         status::status(status, &output.health(verdict::health(status)), alarm)
@@ -46,7 +49,7 @@ pub(crate) fn ping(global: &Global, value: i64) -> Result<Outcome, Failure> {
 
 /// `rkv cluster members`.
 pub(crate) fn members(global: &Global) -> Result<Outcome, Failure> {
-    let response = global.node()?.get("/v1/cluster/members", &[])?;
+    let response = global.responsive_node()?.get("/v1/cluster/members", &[])?;
     response.print(global.output(), |members: &Members| {
         cluster::members(&members.members)
     })?;
@@ -55,7 +58,7 @@ pub(crate) fn members(global: &Global) -> Result<Outcome, Failure> {
 
 /// `rkv cluster ring [--key KEY]`.
 pub(crate) fn ring(global: &Global, key: Option<&str>) -> Result<Outcome, Failure> {
-    let (node, output) = (global.node()?, global.output());
+    let (node, output) = (global.responsive_node()?, global.output());
     match key {
         Some(key) => {
             let response = node.get("/v1/cluster/ring", &[("key", key)])?;
@@ -74,7 +77,7 @@ pub(crate) fn ring(global: &Global, key: Option<&str>) -> Result<Outcome, Failur
 
 /// `rkv cluster plan`. A joining node shows the plan of the cluster that it joins.
 pub(crate) fn plan(global: &Global) -> Result<Outcome, Failure> {
-    let (node, output) = (global.node()?, global.output());
+    let (node, output) = (global.responsive_node()?, global.output());
     let response = node.get("/v1/cluster/plan", &[])?;
     let plan: Plan = response.read()?;
     if plan.plan.is_none() && join::show_pending(&node, output, &response)? {
@@ -97,14 +100,14 @@ fn commit_hint(global: &Global, plan: &Plan) -> String {
 
 /// `rkv cluster status`.
 pub(crate) fn cluster_status(global: &Global) -> Result<Outcome, Failure> {
-    let response = global.node()?.get("/v1/cluster/status", &[])?;
+    let response = global.responsive_node()?.get("/v1/cluster/status", &[])?;
     response.print(global.output(), cluster::settlement)?;
     Ok(Outcome::Done)
 }
 
 /// `rkv cluster transfers [--watch]`. Watching stops when no transfers remain.
 pub(crate) fn transfers(global: &Global, watch: bool) -> Result<Outcome, Failure> {
-    let (node, output) = (global.node()?, global.output());
+    let (node, output) = (global.responsive_node()?, global.output());
     let mut blocks = Watch::default();
     loop {
         let response = node.get("/v1/cluster/transfers", &[])?;
@@ -126,7 +129,9 @@ pub(crate) fn can_stop(
     allow_unavailable: bool,
 ) -> Result<Outcome, Failure> {
     let query: Vec<(&str, &str)> = node.map(|node| ("node", node)).into_iter().collect();
-    let response = global.node()?.get("/v1/cluster/can-stop", &query)?;
+    let response = global
+        .responsive_node()?
+        .get("/v1/cluster/can-stop", &query)?;
     // The override is applied here, because an older node rejects unknown parameters.
     let is_overridden = |verdict: &CanStop| allow_unavailable && verdict.unavoidable;
     let verdict = response.print(global.output(), |verdict: &CanStop| {

@@ -63,7 +63,11 @@ pub(crate) fn wait(
     timeout: Option<Duration>,
     allow_unreachable: bool,
 ) -> Result<Outcome, Failure> {
-    let (node, output) = (global.node()?, global.output());
+    let node = match timeout {
+        Some(_) => global.node()?,
+        None => global.responsive_node()?,
+    };
+    let output = global.output();
     let members = match allow_unreachable {
         true => Members::Reachable,
         false => Members::All,

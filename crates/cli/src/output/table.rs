@@ -50,7 +50,7 @@ pub(super) fn percent(share: f64) -> f64 {
 
 /// Renders the `Membership` table of a plan.
 pub(crate) fn membership(members: &[Member]) -> String {
-    let mut text = title("Membership") + "Status     Ring    Pending    Node\n" + &rule();
+    let mut text = title("Membership") + "Status     Share   Pending    Node\n" + &rule();
     let mut sorted: Vec<&Member> = members.iter().collect();
     sorted.sort_by(|a, b| (&a.status, &a.name).cmp(&(&b.status, &b.name)));
     for member in &sorted {
@@ -141,19 +141,12 @@ pub(crate) fn plan(plan: &Plan) -> String {
     for warning in &plan.warnings {
         let _ = write!(text, "\nWARNING: {warning}\n");
     }
-    if !plan.refills.is_empty() {
-        let _ = write!(
-            text,
-            "\nPartitions reassigned from cluster changes: {}\n",
-            plan.refills.len()
-        );
-        text += &rebuilds(&plan.refills);
-    }
     let _ = write!(
         text,
         "\nTransfers resulting from cluster changes: {}\n",
-        plan.transfers.len()
+        plan.refills.len() + plan.transfers.len()
     );
+    text += &planned(&plan.refills);
     text += &planned(&plan.transfers);
     text + &format!("\nPlan {id}\n")
 }
@@ -203,20 +196,8 @@ fn details(change: &Change) -> String {
     }
 }
 
-/// Renders the replicas to rebuild, counted by previous and new owner.
-fn rebuilds(refills: &[PlannedTransfer]) -> String {
-    let mut sums: BTreeMap<(&str, &str), usize> = BTreeMap::new();
-    for refill in refills {
-        *sums.entry((&refill.from, &refill.to)).or_default() += 1;
-    }
-    let mut text = String::new();
-    for ((from, to), count) in sums {
-        let _ = writeln!(text, "  {count} reassigned from {from} to {to}");
-    }
-    text
-}
-
-/// Renders the planned transfers, summed by source and target.
+/// Renders the planned transfers, summed by source and target. The source of a rebuild is the node
+/// whose replica is lost.
 fn planned(transfers: &[PlannedTransfer]) -> String {
     let mut routes: BTreeMap<(&str, &str), Vec<&PlannedTransfer>> = BTreeMap::new();
     for transfer in transfers {
@@ -235,10 +216,11 @@ fn planned(transfers: &[PlannedTransfer]) -> String {
             _ => format!("{keys} keys, at least {size}"),
         };
         let many = if count == 1 { "" } else { "s" };
-        let _ = writeln!(
-            text,
-            "  {count} transfer{many} from {from} to {to}: {amount}"
-        );
+        let route = match all[0].kind.as_str() {
+            "repair" => format!("rebuild{many} on {to} of what {from} held"),
+            _ => format!("transfer{many} from {from} to {to}"),
+        };
+        let _ = writeln!(text, "  {count} {route}: {amount}");
     }
     text
 }
@@ -421,7 +403,7 @@ mod tests {
             first_partitions,
             "\
 ================================= Membership ==================================
-Status     Ring    Pending    Node
+Status     Share   Pending    Node
 -------------------------------------------------------------------------------
 valid      37.5%      --      node1
 valid      31.3%      --      node2
@@ -510,7 +492,7 @@ NOTE: Applying these changes will result in 1 cluster transition
 ###############################################################################
 
 ================================= Membership ==================================
-Status     Ring    Pending    Node
+Status     Share   Pending    Node
 -------------------------------------------------------------------------------
 valid     100.0%     50.0%    node1
 valid       0.0%     50.0%    node2
@@ -527,6 +509,16 @@ Plan 1a2b
         );
         let empty: Plan = serde_json::from_value(json!({"plan": null})).unwrap();
         assert_eq!(plan(&empty), "There are no staged changes\n");
+    }
+
+    #[test]
+    fn plan_counts_rebuilds_as_transfers() {
+        let refill = json!({"kind": "repair", "partition": 0, "from": "node4", "to": "node1", "keys": 6, "bytes": 70});
+        let removal = json!({"plan": "1a2b", "refills": [refill]});
+        let text = plan(&serde_json::from_value(removal).unwrap());
+        let expected =
+            "cluster changes: 1\n  1 rebuild on node1 of what node4 held: 6 keys, 70 B\n";
+        assert!(text.contains(expected), "{text}");
     }
 
     #[test]

@@ -3,8 +3,10 @@
 //! The ring's state machine words its errors without knowing the request or the node that the
 //! operator has contacted. The error's `reason` stays as it is.
 
+use std::collections::BTreeSet;
+
 use rkv_ring::cluster::AdminRequest;
-use rkv_ring::{NodeName, Ring, Status};
+use rkv_ring::{NodeName, Ring, Status, remedy};
 
 use super::joiner;
 
@@ -17,6 +19,8 @@ pub(super) struct Situation<'a> {
     pub(super) ring: &'a Ring,
     /// The ring of the cluster that this node is joining.
     pub(super) target: Option<&'a Ring>,
+    /// The members that it suspects.
+    pub(super) absent: BTreeSet<NodeName>,
 }
 
 impl Situation<'_> {
@@ -25,6 +29,9 @@ impl Situation<'_> {
     pub(super) fn advise(&self, request: &AdminRequest, reason: &str) -> Option<String> {
         match (request, reason) {
             (AdminRequest::Join { peer }, _) => self.advise_on_join(peer, reason),
+            (AdminRequest::Recover { without, .. }, _) if reason != "not_member" => {
+                self.advise_on_recovery(without, reason)
+            }
             (_, "nothing_planned" | "not_member" | "invalid_replacement" | "only_member")
                 if self.target.is_some() =>
             {
@@ -100,6 +107,25 @@ impl Situation<'_> {
         }
     }
 
+    fn advise_on_recovery(&self, without: &[NodeName], reason: &str) -> Option<String> {
+        let command = remedy::give_up(self.ring, &self.absent);
+        match reason {
+            "node_is_up" => Some(format!(
+                "{} is reachable, and only lost members can be left out: `rkv status` names those",
+                without.iter().find(|node| !self.absent.contains(*node))?
+            )),
+            "majority_is_there" if !self.absent.is_empty() => Some(format!(
+                "the reachable members have a majority, in which the claimant breaks a tie, so \
+                 they can remove the lost ones without a recovery: {command}"
+            )),
+            "not_reachable" => Some(format!(
+                "the remaining members would still have no majority: start more of them, or name \
+                 all that are lost: {command}"
+            )),
+            _ => None,
+        }
+    }
+
     fn redirect_to_member(&self, request: &AdminRequest) -> Option<String> {
         let (member, http) = joiner::contact(self.target?)?;
         let command = match request {
@@ -156,7 +182,12 @@ mod tests {
 
     fn advice(ring: &Ring, target: Option<&Ring>, request: AdminRequest, reason: &str) -> String {
         let me = &"node1".into();
-        let situation = Situation { me, ring, target };
+        let situation = Situation {
+            me,
+            ring,
+            target,
+            absent: ["node3".into(), "node4".into()].into(),
+        };
         situation.advise(&request, reason).unwrap_or_default()
     }
 
@@ -174,6 +205,28 @@ mod tests {
                 "{text}"
             );
         }
+    }
+
+    #[test]
+    fn rejected_recovery_leads_to_the_command_that_works() {
+        let refusal = |ring: &Ring, node: &str, reason| {
+            let request = AdminRequest::Recover {
+                without: vec![node.into()],
+                accepted: false,
+                wall_ms: 0,
+            };
+            advice(ring, None, request, reason)
+        };
+        let mut ring = cluster(4);
+        let text = refusal(&ring, "node3", "majority_is_there");
+        assert!(
+            text.ends_with("remove NODE, for each of node3, node4"),
+            "{text}"
+        );
+        assert!(refusal(&ring, "node2", "node_is_up").starts_with("node2 is reachable"));
+        ring.claimant = "node4".into();
+        let text = refusal(&ring, "node3", "not_reachable");
+        assert!(text.ends_with("recover --without node3 node4"), "{text}");
     }
 
     #[test]

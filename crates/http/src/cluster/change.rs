@@ -13,6 +13,7 @@ use rkv_server::GroupId;
 use rkv_server::membership::convergence::shard_name;
 
 use super::advice::Situation;
+use super::plan::rebuilds;
 use super::unix_ms;
 use crate::Http;
 use crate::awaited::{change, staged};
@@ -20,9 +21,9 @@ use crate::error::ApiError;
 use crate::input::Body;
 use crate::report::ClusterReport;
 use rkv_api::documents::{
-    Cancelled, Change as ChangeDocument, Cleared, CommitRequest, Committed, JoinRequest,
-    LeaveRequest, MarkedDown, NodeRequest, PlacementRequest, RecoverRequest, Recovered,
-    ReplaceRequest, ResizeRequest, Staged, WeightRequest, ZoneRequest,
+    Cancellation, Cancelled, Change as ChangeDocument, Cleared, CommitRequest, Committed,
+    JoinRequest, LeaveRequest, MarkedDown, NodeRequest, PlacementRequest, RecoverRequest,
+    Recovered, ReplaceRequest, ResizeRequest, Staged, WeightRequest, ZoneRequest,
 };
 use rkv_config::keys;
 
@@ -80,6 +81,11 @@ async fn execute(http: &Http, request: AdminRequest) -> Result<u64, ApiError> {
             me: node_core.me(),
             ring: view.ring(),
             target: target.as_deref(),
+            absent: view
+                .peers()
+                .filter(|it| view.is_down(it))
+                .cloned()
+                .collect(),
         };
         error.advised(|reason| situation.advise(&request, reason))
     })
@@ -253,12 +259,12 @@ pub(crate) async fn recover(
         accepted: body.accept_data_loss,
         wall_ms: unix_ms(),
     };
-    let epoch = match change(&http.node_core, request).await {
+    let epoch = match execute(&http, request).await {
         Err(preview) if preview.is_data_loss() => {
             let warnings = survivor_warnings(&ClusterReport::take(&http).await?);
             return Err(preview.after(&warnings));
         }
-        result => result?.0,
+        result => result?,
     };
     Ok(Json(Recovered {
         ok: true,
@@ -332,13 +338,15 @@ async fn recover_strong(http: &Http, is_accepted: bool) -> Result<Json<Recovered
 }
 
 /// `POST /v1/cluster/cancel`
-pub(crate) async fn cancel(State(http): State<Arc<Http>>) -> Result<Json<Cancelled>, ApiError> {
-    let pending = rkv_ring::moves::transfers(http.node_core.view().ring()).len();
-    Ok(Json(Cancelled {
+pub(crate) async fn cancel(State(http): State<Arc<Http>>) -> Result<Json<Cancellation>, ApiError> {
+    let before = http.node_core.view();
+    let result = Cancelled {
         ok: true,
-        cancelled: pending as u64,
+        cancelled: rkv_ring::moves::transfers(before.ring()).len() as u64,
         epoch: change(&http.node_core, AdminRequest::Cancel).await?.0,
-    }))
+    };
+    let resume = rkv_ring::remedy::resume(before.ring());
+    Ok(Json(Cancellation { result, resume }))
 }
 
 /// `POST /v1/cluster/commit`
@@ -351,7 +359,9 @@ pub(crate) async fn commit(
 ) -> Result<Json<Committed>, ApiError> {
     let node_core = &http.node_core;
     let now = staged(node_core).await?;
-    let transfers = now.as_ref().map_or(0, |now| now.transfers.len());
+    let transfers = now.as_ref().map_or(0, |now| {
+        now.transfers.len() + rebuilds(node_core.view().ring(), now).len()
+    });
     let plan = plan.or(now.map(|now| now.id));
     let request = AdminRequest::Commit {
         plan: plan.clone(),

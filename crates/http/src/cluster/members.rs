@@ -94,18 +94,20 @@ fn one_decimal(percent: f64) -> f64 {
 
 /// Returns all members, ordered by name.
 pub(crate) fn members(cluster_report: &ClusterReport) -> Vec<Member> {
-    describe(cluster_report, &shares(cluster_report.ring()))
+    describe(cluster_report, &shares(cluster_report.ring()), 1)
 }
 
-/// Describes the members of the ring or of a plan.
+/// Describes the members of the ring or of a plan. `member_shares` count each of the ring's
+/// partitions as `parts`, into which the plan splits it.
 pub(crate) fn describe(
     cluster_report: &ClusterReport,
     member_shares: &[MemberShare],
+    parts: u16,
 ) -> Vec<Member> {
     // A plan omits the members that it removes, but their replicas still count.
     let total = shares(cluster_report.ring())
         .iter()
-        .map(|it| it.copies)
+        .map(|it| it.copies * usize::from(parts))
         .sum();
     let pending_total = member_shares
         .iter()

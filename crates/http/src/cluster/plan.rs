@@ -3,11 +3,13 @@
 //! - `estimates`: collects the reports for the following two, and adds their results
 //! - `shard_moves`: the Raft replicas that move
 //! - `disks`: each member's disk usage afterwards
+//! - `rebuilds`: the lost replicas that are rebuilt
 //! - `commit`: refuses a plan that does not fit
 
 mod commit;
 mod disks;
 mod estimates;
+mod rebuilds;
 mod shard_moves;
 
 use std::collections::BTreeSet;
@@ -23,6 +25,7 @@ use serde::Serialize;
 
 pub(crate) use self::commit::{check_disks, commit};
 use self::estimates::Evidence;
+pub(super) use self::rebuilds::rebuilds;
 use super::change::documents;
 use super::members::{Member, describe};
 use crate::Http;
@@ -104,6 +107,7 @@ pub(super) fn document(cluster_report: &ClusterReport, plan: Option<Plan>) -> Pl
             bytes: bytes.map_or(0, |bytes| bytes / u64::from(parts)),
         }
     };
+    let refills = rebuilds(cluster_report.ring(), &plan);
     let members: Vec<&NodeName> = plan.members.iter().map(|share| &share.name).collect();
     let mut warnings = plan.warnings;
     warnings.extend(lacking(&cluster_report.view, &members));
@@ -120,14 +124,13 @@ pub(super) fn document(cluster_report: &ClusterReport, plan: Option<Plan>) -> Pl
         plan: Some(plan.id),
         epoch,
         changes: documents(&plan.changes),
-        members: describe(cluster_report, &plan.members),
+        members: describe(cluster_report, &plan.members, parts),
         transfers: plan
             .transfers
             .into_iter()
             .map(|transfer| planned(TransferKind::Ownership, transfer))
             .collect(),
-        refills: plan
-            .refills
+        refills: refills
             .into_iter()
             .map(|refill| planned(TransferKind::Repair, refill))
             .collect(),
@@ -346,6 +349,31 @@ mod tests {
             (&json!(10), &json!(1000))
         );
         assert_eq!(plan_json["warnings"], json!([]));
+    }
+
+    fn plan_of(staged: rkv_ring::Ring) -> serde_json::Value {
+        let plan = rkv_ring::plan::plan(&staged);
+        json(&document(&healthy_report(staged, &[]), plan))
+    }
+
+    #[test]
+    fn shares_add_up_in_the_plan_of_a_resize() {
+        for count in [8, 64] {
+            let count = PartitionCount::new(count).unwrap();
+            let plan = plan_of(rkv_ring::plan::stage_resize(&cluster(3), count).unwrap());
+            for member in plan["members"].as_array().unwrap() {
+                assert_eq!(member["vnodes_percent"], 33.3, "{count:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn forced_removal_lists_only_the_rebuilds_that_move_data() {
+        for (members, rebuilds) in [(4, 12), (3, 0)] {
+            let staged = rkv_ring::plan::stage_remove(&cluster(members), &"node3".into());
+            let plan = plan_of(staged.unwrap());
+            assert_eq!(plan["refills"].as_array().unwrap().len(), rebuilds);
+        }
     }
 
     #[test]

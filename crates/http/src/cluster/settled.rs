@@ -6,8 +6,7 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use rkv_messages::alarm::AlarmKind;
-use rkv_ring::claimant::is_majority;
-use rkv_ring::{Epoch, NodeName, Status};
+use rkv_ring::{Epoch, NodeName, Status, remedy};
 use rkv_server::membership::convergence::{obstacles, pending_joins, replica_changes};
 use rkv_vnode::View;
 use serde::Serialize;
@@ -20,7 +19,7 @@ use crate::report::ClusterReport;
 /// The response of `rkv cluster status`.
 #[derive(Debug, Serialize)]
 pub(crate) struct Settled {
-    /// Whether there are no [`obstacles`].
+    /// Whether there are no [`obstacles`], and every member has reported or is `unreachable`.
     settled: bool,
     /// Whether every reachable member has the same ring.
     ring_ready: bool,
@@ -39,15 +38,20 @@ pub(crate) struct Settled {
     staged: usize,
 }
 
+/// Returns the members that have not reported, but do not count as unreachable yet: those that have
+/// just hung, and those that this node has not contacted since its start.
+fn silent_members(cluster_report: &ClusterReport) -> impl Iterator<Item = &NodeName> {
+    cluster_report.view.peers().filter(|node| {
+        !cluster_report.reports.contains_key(*node) && !cluster_report.is_unreachable(node)
+    })
+}
+
 /// Returns the reasons why the cluster has not settled that concern a specific member, shard or
 /// resize.
 fn waits_for(cluster_report: &ClusterReport) -> Vec<String> {
     let (ring, view) = (cluster_report.ring(), &cluster_report.view);
     let mut waits = Vec::new();
-    let silent = view
-        .peers_up()
-        .filter(|node| !cluster_report.reports.contains_key(*node));
-    waits.extend(silent.map(|node| format!("{node} is not responding")));
+    waits.extend(silent_members(cluster_report).map(|node| format!("{node} is not responding")));
     let mut outdated = Vec::new();
     for (node, report) in &cluster_report.reports {
         let mut troubles = report.troubles.iter();
@@ -64,12 +68,20 @@ fn waits_for(cluster_report: &ClusterReport) -> Vec<String> {
             "epoch {epoch} of the ring is not in use on {nodes}"
         ));
     }
-    let voters: BTreeSet<NodeName> = ring
-        .electorate()
-        .filter(|n| view.is_up(n))
-        .cloned()
-        .collect();
-    let can_decide = is_majority(ring, &voters);
+    let absent = BTreeSet::from_iter(view.peers().filter(|node| !view.is_up(node)).cloned());
+    let can_decide = remedy::has_majority_without(ring, &absent);
+    let give_up = remedy::give_up(ring, &absent);
+    let is_leaving = |node: &&NodeName| ring.members[*node].status == Status::Leaving;
+    if !can_decide && !ring.next.is_empty() {
+        waits.push(format!(
+            "no handoff can complete without a majority: start the unreachable members, or if they \
+             are lost: {give_up}"
+        ));
+    } else if let Some(node) = absent.iter().find(is_leaving) {
+        waits.push(format!(
+            "{node} is leaving, but unreachable: start it, or if it is lost: {give_up}"
+        ));
+    }
     let exiting = ring.members.iter();
     for (node, _) in exiting.filter(|(_, m)| m.status == Status::Exiting) {
         waits.push(match (view.is_up(node), can_decide) {
@@ -80,8 +92,7 @@ fn waits_for(cluster_report: &ClusterReport) -> Vec<String> {
             ),
             (false, false) => format!(
                 "{node} has handed everything off, but its vote is needed because no majority of \
-                 the members is reachable: restart it; if that is impossible, see `rkv cluster \
-                 recover`"
+                 the members is reachable: restart it; if that is impossible: {give_up}"
             ),
         });
     }
@@ -113,7 +124,8 @@ pub(crate) fn document(cluster_report: &ClusterReport) -> Settled {
     let members = cluster_report.joined_members();
     let unreachable = members.filter(|node| cluster_report.is_unreachable(node));
     Settled {
-        settled: obstacles(&cluster_report.view, &cluster_report.reports).is_empty(),
+        settled: obstacles(&cluster_report.view, &cluster_report.reports).is_empty()
+            && silent_members(cluster_report).next().is_none(),
         ring_ready,
         epoch: ring.epoch,
         ring_digest: ring.digest().to_string(),
@@ -179,6 +191,22 @@ mod tests {
         );
     }
 
+    #[test]
+    fn member_of_unknown_liveness_unsettles_the_cluster() {
+        let mut reports = healthy_report(cluster(3), &[]).reports;
+        reports.remove(&NodeName::from("node3"));
+        let view = View::new("node1".into(), Arc::new(cluster(3))).with_node(&"node2".into(), true);
+        let status = document(&ClusterReport::new(Arc::new(view), reports));
+        assert!(!status.settled);
+        assert_eq!(status.waits_for, ["node3 is not responding"]);
+    }
+
+    #[test]
+    fn handoffs_without_a_majority_name_the_recovery() {
+        let status = document(&healthy_report(committed(), &["node2", "node3"]));
+        assert!(status.waits_for[0].ends_with("recover --without node2 node3"));
+    }
+
     /// Verifies that `wait` does not return while a leaving member still votes.
     #[test]
     fn cluster_is_unsettled_until_a_leaving_member_is_removed() {
@@ -192,8 +220,7 @@ mod tests {
             );
             let lost = document(&healthy_report(ring, &["node3"]));
             assert!(!lost.settled, "{status:?}");
-            let names_it = lost.waits_for.iter().any(|why| why.contains("node3"));
-            assert_eq!(names_it, status == Status::Exiting);
+            assert!(lost.waits_for.iter().any(|why| why.contains("node3")));
         }
         let mut ring = cluster(3);
         ring.members.remove(&NodeName::from("node3"));

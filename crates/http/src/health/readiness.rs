@@ -46,8 +46,8 @@ pub(crate) struct ReadinessCache {
 /// local problem or a quorum keyspace is named.
 pub(crate) async fn check(http: &Http, keyspace: Option<&str>) -> Option<NotReady> {
     if http.parts.redis.is_cut_off() {
-        let message = "this node cannot reach a majority, and rejects Redis clients: start the \
-                       others, or fix the network to them";
+        let message = "this node cannot reach a majority of the replicas of database 0, and \
+                       rejects Redis clients: start the others, or fix the network to them";
         return Some(because(AlarmKind::NoMajority.as_str(), message.to_owned()));
     }
     if http.parts.redis.awaits_users() {

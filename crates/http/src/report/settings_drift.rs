@@ -15,3 +15,30 @@ pub(crate) fn warnings(cluster: &ClusterReport) -> Vec<String> {
     });
     ignored.chain(disagreements(ring, &members)).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use rkv_ring::PartitionCount;
+    use rkv_ring::plan::{commit, stage_resize};
+
+    use super::*;
+    use crate::report::fixture::*;
+
+    #[test]
+    fn warning_after_a_resize_does_not_propose_to_undo_it() {
+        for count in [8, 64] {
+            let staged = stage_resize(&cluster(3), PartitionCount::new(count).unwrap());
+            let ring = commit(&staged.unwrap(), None, 0).unwrap();
+            let report = with_report(healthy_report(ring, &[]), "node1", |report| {
+                report
+                    .settings
+                    .insert("ring.partitions".into(), "16".into());
+            });
+            let warning = warnings(&report).concat();
+            assert!(
+                warning.ends_with(&format!("configure {count}")),
+                "{warning}"
+            );
+        }
+    }
+}

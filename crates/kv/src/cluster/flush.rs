@@ -326,8 +326,9 @@ impl Flusher {
             row.iter().filter(|node| has(node)).count() < needed(row.len(), w)
         };
         let row = rows.iter().find(few)?;
+        let owners = Vec::from_iter(row.iter().map(NodeName::as_str)).join(", ");
         Some(format!(
-            "too few of {row:?} are known to have adopted the new ring"
+            "too few of {owners} are known to have adopted the new ring"
         ))
     }
 }

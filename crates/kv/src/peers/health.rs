@@ -5,10 +5,11 @@
 //! to it. Such a link counts as cut once connection attempts have failed for a while without any
 //! success, or once [probes](super::round_trips) get no reply.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rkv_messages::alarm::{AlarmKind, apart};
 use rkv_messages::message::NodeHealth;
+use rkv_ring::claimant::is_majority;
 use rkv_ring::{NodeName, Status};
 use rkv_vnode::{Host, View};
 
@@ -188,17 +189,19 @@ impl HealthMonitor {
         let voters: Vec<&NodeName> = ring.electorate().collect();
         let reachable = voters.iter().copied();
         let reachable = reachable.filter(|node| view.is_up(node) && !missing.contains_key(*node));
-        let reachable = reachable.count();
-        if 2 * reachable > voters.len() || !status.is_some_and(Status::votes) {
+        let reachable = BTreeSet::from_iter(reachable.cloned());
+        if is_majority(ring, &reachable) || !status.is_some_and(Status::votes) {
             self.alone_since_ms = None;
             return None;
         }
         let since_ms = *self.alone_since_ms.get_or_insert(now_ms);
         (now_ms.saturating_sub(since_ms) >= ALARM_DELAY_MS).then(|| {
-            let description = format!(
-                "no majority: {reachable} of {} members reachable, including itself",
-                voters.len()
-            );
+            let (count, all) = (reachable.len(), voters.len());
+            let mut description =
+                format!("no majority: {count} of {all} members reachable, including itself");
+            if 2 * count == all {
+                description += ", but not the claimant, which breaks a tie";
+            }
             let remedy = "start the others, or fix the network to them; if they are lost or wait \
                 to rejoin: rkv cluster recover --without NODE...";
             (description, remedy)

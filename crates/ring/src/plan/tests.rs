@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::member::{Addresses, Incarnation};
+use crate::remedy;
 use crate::ring::{ClusterId, Epoch};
 use crate::slot::PartitionCount;
 
@@ -585,4 +586,86 @@ fn cancel_drops_transfers_and_keeps_current_owners() {
     assert_eq!(statuses(&stopped), "valid valid valid valid valid");
     assert_eq!(cancel(&stopped), stopped);
     Ring::decode(&stopped.encode()).unwrap();
+}
+
+/// Stages one of the commands that [`remedy::resume`] returns.
+fn stage_command(ring: &Ring, command: &str) -> Ring {
+    let staged = match Vec::from_iter(command.split(' '))[1..] {
+        ["leave", node] => stage_leave(ring, &node.into()),
+        ["weight", node, weight] => stage_weight(ring, &node.into(), weight.parse().unwrap()),
+        ["resize", count] => {
+            stage_resize(ring, PartitionCount::new(count.parse().unwrap()).unwrap())
+        }
+        _ => panic!("unknown command: {command}"),
+    };
+    staged.unwrap()
+}
+
+#[test]
+fn every_cancelled_change_is_resumed_by_its_remedy() {
+    let (four, with_joiner) = (cluster(4), joined(cluster(4), &[5]));
+    let changes = [
+        with_joiner.clone(),
+        stage_replace(&with_joiner, &node(2), &node(5), false).unwrap(),
+        stage_command(&with_joiner, "cluster resize 64"),
+        stage_command(&four, "cluster leave node2"),
+        stage_command(&four, "cluster weight node2 0.25"),
+        stage_command(&four, "cluster resize 8"),
+    ];
+    let outcome = |ring: Ring| {
+        let ring = finished(ring);
+        let mut copies = Vec::from_iter(shares(&ring).iter().map(|share| share.copies));
+        copies.sort_unstable();
+        (statuses(&ring), ring.shrinks_to, copies)
+    };
+    for staged in changes {
+        let committed = commit_now(&staged, None).unwrap();
+        let commands = remedy::resume(&committed);
+        let stage = |ring: Ring, command: &String| stage_command(&ring, command);
+        let restaged = commands.iter().fold(cancel(&committed), stage);
+        let resumed = commit_now(&restaged, None).unwrap();
+        assert_eq!(outcome(resumed), outcome(committed), "{:?}", staged.staged);
+    }
+    assert_eq!(remedy::resume(&four), [""; 0]);
+}
+
+#[test]
+fn member_without_its_share_is_reported_unless_that_is_intended() {
+    let committed = commit_now(&joined(cluster(3), &[4]), None).unwrap();
+    let warning = remedy::imbalance_warning(&cancel(&committed)).unwrap();
+    assert!(warning.starts_with("node4 holds 0 replicas instead of 12"));
+    assert!(warning.contains("`rkv cluster weight node4 1`"));
+    assert_eq!(remedy::imbalance_warning(&committed), None);
+    assert_eq!(remedy::imbalance_warning(&finished(committed)), None);
+
+    // Ten nodes share one of three zones.
+    let mut zoned = stage_placement(&cluster(12), crate::Placement::Zones);
+    for number in 1..=2 {
+        zoned = stage_zone(&zoned, &node(number), Some(number.to_string())).unwrap();
+    }
+    let zoned = finished(commit_now(&zoned, None).unwrap());
+    assert_eq!(remedy::imbalance_warning(&zoned), None);
+}
+
+#[test]
+fn lost_members_are_removed_if_the_claimant_breaks_the_tie() {
+    let give_up = |lost: &[u32]| {
+        let lost = lost.iter().copied().map(node).collect();
+        remedy::give_up(&cluster(4), &lost)
+    };
+    assert_eq!(give_up(&[1]), "rkv cluster remove node1");
+    assert_eq!(
+        give_up(&[3, 4]),
+        "rkv cluster remove NODE, for each of node3, node4"
+    );
+    assert_eq!(
+        give_up(&[1, 4]),
+        "rkv cluster recover --without node1 node4"
+    );
+}
+
+#[test]
+fn preview_of_a_recovery_proposes_no_change_that_needs_a_majority() {
+    let (_, losses) = without(&cluster(3), &[node(2), node(3)], 0).unwrap();
+    assert!(!losses.concat().contains("cluster leave"), "{losses:?}");
 }

@@ -27,7 +27,8 @@ impl Preview<'_> {
     /// Returns warnings about data loss, poor placement and members that are down.
     pub(super) fn warnings(&self) -> Vec<String> {
         // The loss in Raft keyspaces depends on which nodes are up, so the caller reports it.
-        let mut warnings = self.losses_of_copies();
+        let warn = |change: &Change| self.loss(change) + &self.lossless_alternative(change);
+        let mut warnings = Vec::from_iter(self.forced_changes().map(warn));
         warnings.extend(departure_without_successor(self.now).map(|node| {
             format!("no other member could take over the data of {node}: a commit will fail")
         }));
@@ -40,18 +41,14 @@ impl Preview<'_> {
 
     /// Describes the data lost with the nodes that are removed without handoff.
     pub(super) fn losses(&self) -> Vec<String> {
-        let mut losses = self.losses_of_copies();
+        let mut losses = Vec::from_iter(self.forced_changes().map(|change| self.loss(change)));
         losses.extend(self.strong_losses());
         losses
     }
 
-    fn losses_of_copies(&self) -> Vec<String> {
-        let lost = self
-            .now
-            .staged
-            .iter()
-            .filter(|change| change.lost().is_some());
-        lost.map(|change| self.loss(change)).collect()
+    fn forced_changes(&self) -> impl Iterator<Item = &Change> {
+        let staged = self.now.staged.iter();
+        staged.filter(|change| change.lost().is_some())
     }
 
     /// Describes the shards of Raft keyspaces that lose a majority of their replicas.
@@ -110,15 +107,22 @@ impl Preview<'_> {
                  all of their data is lost"
             ),
         };
-        let is_present = matches!(change, Change::Remove { .. } | Change::ForceReplace { .. });
-        let instead = if is_present && copies > 0 {
-            format!(
-                "; if it is running, `rkv cluster leave {node}` or a replace without --force loses nothing"
-            )
-        } else {
-            String::new()
-        };
-        format!("{description}: {refill}{instead}")
+        format!("{description}: {refill}")
+    }
+
+    /// Returns the end of a warning about `change`, which is empty if nothing could be saved.
+    fn lossless_alternative(&self, change: &Change) -> String {
+        match change {
+            Change::Remove { node } | Change::ForceReplace { node, .. }
+                if self.now.copies(node) > 0 =>
+            {
+                format!(
+                    "; if it is running, `rkv cluster leave {node}` or a replace without --force \
+                     loses nothing"
+                )
+            }
+            _ => String::new(),
+        }
     }
 
     fn too_few_nodes(&self) -> Option<String> {

@@ -6,7 +6,7 @@ use rkv_groups::{Comparison, Leaderless, Stop};
 use rkv_kv::NodeCore;
 use rkv_messages::alarm::{AlarmKind, apart};
 use rkv_messages::groups::GroupReport;
-use rkv_ring::NodeName;
+use rkv_ring::{NodeName, remedy};
 use rkv_vnode::Host;
 
 use crate::raft::seen_by_groups;
@@ -28,13 +28,14 @@ pub(super) fn report_leaderless(host: &Host, all: &[Leaderless]) {
         1 => format!("keyspace {}", first.keyspace),
         count => format!("keyspace {} (and {} more)", first.keyspace, count - 1),
     };
-    let (missing, lost) = (nodes.join(", "), nodes.join(" "));
+    let (missing, view) = (nodes.join(", "), host.view());
+    let absent = BTreeSet::from_iter(view.peers().filter(|node| !view.is_up(node)).cloned());
     let (problem, remedy) = if first.is_lost {
         (
             format!("{which} lost most replicas: those on {missing}"),
             "continue from the remaining replicas: rkv cluster recover".to_owned(),
         )
-    } else if nodes.is_empty() {
+    } else if nodes.is_empty() || absent.is_empty() {
         (
             format!("{which} has no leader that this node can reach, though its replicas are up"),
             "check the links between its nodes (TCP, listen.peer) and their logs".to_owned(),
@@ -43,8 +44,8 @@ pub(super) fn report_leaderless(host: &Host, all: &[Leaderless]) {
         (
             format!("{which} has no leader without {missing}"),
             format!(
-                "start them, or if they are lost or wait to rejoin: \
-                 rkv cluster recover --without {lost}"
+                "start them, or if they are lost or wait to rejoin: {}",
+                remedy::give_up(view.ring(), &absent)
             ),
         )
     };

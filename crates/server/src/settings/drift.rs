@@ -89,7 +89,10 @@ pub fn ignored_values(ring: &Ring, node: &NodeName, values: &Values) -> Vec<Stri
             return;
         };
         let remedy = match command(value) {
-            Some(command) => format!("apply it with {command}, or correct the configuration"),
+            Some(command) => {
+                format!("correct the configuration, or if {value} is intended, run {command}")
+            }
+            None if key == "ring.partitions" => format!("it was resized, so configure {stored}"),
             None => "it cannot be changed on an existing cluster; correct the configuration".into(),
         };
         warnings.push(format!(
@@ -109,8 +112,10 @@ pub fn ignored_values(ring: &Ring, node: &NodeName, values: &Values) -> Vec<Stri
     }
     compare("cluster.name", ring.cluster_name.clone(), &|_| None);
     let partitions = ring.shrinks_to.unwrap_or(ring.partitions);
+    // After a resize, the configuration is what is outdated.
+    let is_resized = ring.resized || ring.shrinks_to.is_some();
     compare("ring.partitions", partitions.get().to_string(), &|count| {
-        staged(format!("resize {count}"))
+        staged(format!("resize {count}")).filter(|_| !is_resized)
     });
     compare("ring.replicas", ring.replicas.to_string(), &|_| None);
     for (property, stored) in stored_quorums(ring) {

@@ -24,6 +24,7 @@ use crate::replica_store::{Contents, Page, ReplicaStore, Write};
 use crate::service::Merged;
 use crate::transfer::budget::Urgency;
 use crate::transfer::progress::{Amount, Progress};
+use crate::transfer::rejection;
 
 const PAGE_ENTRIES: usize = 512;
 const PAGE_BYTES: usize = 512 << 10;
@@ -135,7 +136,11 @@ impl HintDrain {
                 return Ok(Vec::new());
             }
             let silent: Vec<NodeName> = self.awaited.values().cloned().collect();
-            self.trouble = Some(format!("no reply from {silent:?}"));
+            let names = BTreeSet::from_iter(silent.iter().map(NodeName::as_str));
+            self.trouble = Some(format!(
+                "no reply from {}",
+                Vec::from_iter(names).join(", ")
+            ));
             silent
                 .into_iter()
                 .for_each(|node| self.note_rejection(node));
@@ -274,7 +279,7 @@ impl HintDrain {
             self.trouble = None;
             self.refusals.remove(&node);
         } else {
-            self.trouble = Some(format!("{node} rejected the hints: {reply:?}"));
+            self.trouble = Some(rejection::describe(&node, reply));
             self.not_before_ms = now_ms + RETRY_DELAY_MS;
             self.note_rejection(node);
         }

@@ -44,6 +44,7 @@ use crate::replica_store::{Contents, ReplicaStore};
 use crate::transfer::budget::Urgency;
 use crate::transfer::permits::{TransferClass, TransferPermit};
 use crate::transfer::progress::{Amount, Progress};
+use crate::transfer::rejection;
 
 #[doc(hidden)]
 pub use crate::compat::anti_entropy_names::*;
@@ -401,7 +402,7 @@ impl Exchange {
         effects: &mut Vec<Effect>,
     ) -> Result<(), Error> {
         if let Some(refused) = refused {
-            self.trouble = Some(self.describe_rejection(&refused));
+            self.trouble = Some(rejection::describe(&self.with, &refused));
             self.is_refused = refused != Answer::Busy;
             self.step = Step::Survey {
                 not_before_ms: cx.now_ms + RETRY_DELAY_MS,
@@ -695,18 +696,10 @@ impl Exchange {
     }
 
     fn back_off(&mut self, now_ms: u64, refused: &Answer) {
-        self.trouble = Some(self.describe_rejection(refused));
+        self.trouble = Some(rejection::describe(&self.with, refused));
         self.step = Step::Ask {
             not_before_ms: now_ms + RETRY_DELAY_MS,
         };
-    }
-
-    fn describe_rejection(&self, refused: &Answer) -> String {
-        match refused {
-            Answer::Busy => format!("{} is busy", self.with),
-            Answer::Failed { text, .. } => format!("{}: {text}", self.with),
-            _ => format!("{} rejected the request: {refused:?}", self.with),
-        }
     }
 }
 

@@ -3,8 +3,7 @@
 use std::collections::BTreeSet;
 
 use rkv_messages::alarm::AlarmKind;
-use rkv_ring::claimant::is_majority;
-use rkv_ring::{NodeName, Status};
+use rkv_ring::{NodeName, Status, remedy};
 use rkv_storage::stall_factor;
 
 use super::{ClusterReport, NodeAlarm, lacks_voters, substitute};
@@ -50,7 +49,7 @@ pub(super) fn alarm(cluster_report: &ClusterReport, node: &NodeName) -> Option<N
     } else if member.is_some_and(|member| member.status == Status::Down) {
         (
             "unreachable, and marked as down".to_owned(),
-            format!("start it, or remove it: rkv cluster remove {node}"),
+            common_remedy(cluster_report),
         )
     } else if is_up && missing_ms.is_none() {
         (
@@ -88,23 +87,19 @@ fn common_remedy(cluster_report: &ClusterReport) -> String {
     };
     let members = cluster_report.joined_members().cloned();
     let (present, absent): (BTreeSet<NodeName>, BTreeSet<NodeName>) = members.partition(is_running);
-    let names = Vec::from_iter(absent.iter().map(NodeName::as_str)).join(" ");
+    let command = remedy::give_up(ring, &absent);
     let first_aid = match absent.len() {
         1 => "start it or fix its network",
         _ => "start them or fix their network",
     };
-    if is_majority(ring, &present) {
-        let node = if absent.len() == 1 { &names } else { "NODE" };
-        return format!("{first_aid}; if lost forever: rkv cluster remove {node}");
+    if remedy::has_majority_without(ring, &absent) {
+        return format!("{first_aid}; if lost forever: {command}");
     }
     let doubt = match present.len() == 1 && absent.len() > 1 {
         true => format!("{me} reaches none, so ask another member too; "),
         false => String::new(),
     };
-    format!(
-        "{first_aid}; {doubt}only if lost forever or waiting to rejoin: rkv cluster recover \
-         --without {names}"
-    )
+    format!("{first_aid}; {doubt}only if lost forever or waiting to rejoin: {command}")
 }
 
 /// Returns whether the members that did not report explain `alarm`, which another member raised.
@@ -190,6 +185,17 @@ mod tests {
         assert!(isolated.contains("recover --without node2 node3 "));
         assert!(remedies(5, &["node2", "node3"]).contains("rkv cluster remove NODE"));
         assert!(remedies(3, &["node3"]).contains("rkv cluster remove node3"));
+    }
+
+    #[test]
+    fn member_that_is_marked_down_cannot_be_removed_without_a_majority() {
+        let ring = rkv_ring::plan::mark_down(&cluster(4), &"node4".into(), false).unwrap();
+        for alarm in alarms(&healthy_report(ring, &["node2", "node3", "node4"])) {
+            assert!(
+                alarm.remedy.contains("--without node2 node3 node4"),
+                "{alarm:?}"
+            );
+        }
     }
 
     #[test]

@@ -124,3 +124,17 @@ fn peer_without_a_round_trip_is_missing_although_gossip_flaps() {
         assert_eq!((health.missing_ms.len(), found(findings)), (1, vec![]));
     }
 }
+
+#[test]
+fn half_of_the_members_have_a_majority_only_with_the_claimant() {
+    for (claimant, alarms) in [("a", 0), ("b", 1)] {
+        let mut ring = ring_of_three();
+        ring.members.get_mut(&NodeName::from("c")).unwrap().status = Status::Down;
+        ring.claimant = claimant.into();
+        let view = View::new("a".into(), Arc::new(ring)).with_node(&"b".into(), false);
+        let mut monitor = HealthMonitor::default();
+        monitor.check(&view, RIGHT, 0);
+        let (_, findings) = monitor.check(&view, RIGHT, ALARM_DELAY_MS);
+        assert_eq!(found(findings).len(), alarms, "{claimant}");
+    }
+}
