@@ -40,12 +40,13 @@ const PHI: f64 = 16.0;
 /// Number of rounds for which chitchat remembers and contacts a dead boot. Members and seeds are
 /// contacted for as long as they are down (`dns.rs`).
 const DEAD_RETENTION_ROUNDS: u32 = 100;
-/// Size of the magic number, version and type that precede a message's digest.
-const MESSAGE_HEADER_BYTES: usize = 4;
-/// Size of the heartbeat and the two versions that follow each ID in a digest.
-const DIGEST_COUNTER_BYTES: usize = 24;
+/// A digest's entry that reports no heartbeat, and asks for no state.
+const UP_TO_DATE: [u64; 3] = [0, 0, u64::MAX];
 /// Maximum number of datagrams queued for chitchat. Further ones are dropped, as a network might.
 const MAX_QUEUED_DATAGRAMS: usize = 1_024;
+
+/// The heartbeat, the last collected version and the latest version of each boot.
+type Digest = BTreeMap<ChitchatId, [u64; 3]>;
 
 /// A running chitchat instance. It stops when dropped.
 pub(super) struct ChitchatDriver {
@@ -213,50 +214,83 @@ struct ChitchatSocket {
 
 #[async_trait]
 impl Socket for ChitchatSocket {
-    async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
+    async fn send(&mut self, to: SocketAddr, mut message: ChitchatMessage) -> anyhow::Result<()> {
         if self.is_silent.load(Ordering::Relaxed) {
             return Ok(());
         }
-        let mut plain = encode_message(&message, |id| !self.past_boots.lock().contains(id))?;
+        self.edit_past_boots(&mut message, |digest, id| {
+            digest.remove(id);
+        })?;
+        let mut plain = message.serialize_to_vec();
         if self.link.is_too_long_for(to, &plain) {
-            plain = encode_message(&message, |id| *id == self.me)?;
+            edit_digest(&mut message, |digest| digest.retain(|id, _| *id == self.me))?;
+            plain = message.serialize_to_vec();
         }
         self.link.send(to, Protocol::Chitchat, &plain).await;
         Ok(())
     }
 
     async fn recv(&mut self) -> anyhow::Result<(SocketAddr, ChitchatMessage)> {
-        match self.arrived.recv().await {
-            Some(arrived) => Ok(arrived),
+        let Some((from, mut message)) = self.arrived.recv().await else {
             // Gossip is shutting down, and chitchat will be dropped with it.
-            None => std::future::pending().await,
-        }
+            return std::future::pending().await;
+        };
+        // Chitchat would send the state of every boot that the peer's digest omits.
+        self.edit_past_boots(&mut message, |digest, id| {
+            digest.entry(id.clone()).or_insert(UP_TO_DATE);
+        })?;
+        Ok((from, message))
     }
 }
 
-/// Encodes `message` with only those entries of its digest that `is_listed` selects.
-///
-/// Chitchat's digest is opaque, so this edits its encoding: a count, and then the entries.
-fn encode_message(
-    message: &ChitchatMessage,
-    is_listed: impl Fn(&ChitchatId) -> bool,
-) -> anyhow::Result<Vec<u8>> {
-    let encoded = message.serialize_to_vec();
-    if let ChitchatMessage::Ack { .. } | ChitchatMessage::BadCluster = message {
-        return Ok(encoded);
+impl ChitchatSocket {
+    /// Calls `edit` with the digest of `message`, once for each past boot.
+    fn edit_past_boots(
+        &self,
+        message: &mut ChitchatMessage,
+        edit: impl Fn(&mut Digest, &ChitchatId),
+    ) -> anyhow::Result<()> {
+        let past_boots = self.past_boots.lock();
+        if past_boots.is_empty() {
+            return Ok(());
+        }
+        edit_digest(message, |digest| {
+            for id in past_boots.iter() {
+                edit(digest, id);
+            }
+        })
     }
-    let (header, mut rest) = encoded.split_at(MESSAGE_HEADER_BYTES);
-    let (mut count, mut entries) = (0u16, Vec::new());
-    for _ in 0..u16::deserialize(&mut rest)? {
-        let id = ChitchatId::deserialize(&mut rest)?;
-        let counters = <[u8; DIGEST_COUNTER_BYTES]>::deserialize(&mut rest)?;
-        if is_listed(&id) {
-            count += 1;
-            id.serialize(&mut entries);
-            counters.serialize(&mut entries);
+}
+
+/// Edits the digest of `message`, if it has one.
+///
+/// Chitchat's own type is opaque, so this goes through its encoding: a count, and then the entries.
+fn edit_digest(
+    message: &mut ChitchatMessage,
+    edit: impl FnOnce(&mut Digest),
+) -> anyhow::Result<()> {
+    let (ChitchatMessage::Syn { digest, .. } | ChitchatMessage::SynAck { digest, .. }) = message
+    else {
+        return Ok(());
+    };
+    let encoded = digest.serialize_to_vec();
+    let rest = &mut &encoded[..];
+    let mut entries = Digest::new();
+    for _ in 0..u16::deserialize(rest)? {
+        let id = ChitchatId::deserialize(rest)?;
+        let mut next = || u64::deserialize(rest);
+        entries.insert(id, [next()?, next()?, next()?]);
+    }
+    edit(&mut entries);
+    let mut encoded = u16::try_from(entries.len())?.serialize_to_vec();
+    for (id, counters) in &entries {
+        id.serialize(&mut encoded);
+        for counter in counters {
+            counter.serialize(&mut encoded);
         }
     }
-    Ok([header, &count.serialize_to_vec(), &entries, rest].concat())
+    *digest = Deserializable::deserialize(&mut &encoded[..])?;
+    Ok(())
 }
 
 fn encode(published: &Published) -> anyhow::Result<String> {
