@@ -4,7 +4,7 @@
 //! magic (4) | checksum of key and data (16) | seqno (8) | lengths (2 + 4 + 4) | key | LZ4 data
 //! ```
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use bytes::{Buf, Bytes};
@@ -13,7 +13,8 @@ use xxhash_rust::xxh3::Xxh3;
 use super::file::DamagedFile;
 use super::manifest::ListedFile;
 use super::{Fault, Findings};
-use crate::error::Error;
+use crate::engines::lsm::manifest::is_other_blob_file;
+use crate::error::{Error, in_file};
 
 const HEADER_BYTES: usize = 4 + 16 + 8 + 2 + 4 + 4;
 const MAX_OPEN_FILES: usize = 64;
@@ -24,6 +25,8 @@ pub(super) struct Blobs {
     open: BTreeMap<u64, Option<DamagedFile>>,
     /// The fault of each damaged file, and the number of its live values that are unreadable.
     faults: BTreeMap<u64, (Fault, u64)>,
+    /// The files with the contents of another one, which may have outdated values of the same keys.
+    misplaced: BTreeSet<u64>,
 }
 
 fn varint(bytes: &mut &[u8]) -> Option<u64> {
@@ -55,16 +58,26 @@ impl Blobs {
     /// Verifies the `blob_file` files in `dir`.
     pub(super) fn open(dir: PathBuf, blob_files: &[ListedFile]) -> Result<Blobs, Error> {
         let mut faults = BTreeMap::new();
+        let mut misplaced = BTreeSet::new();
         for blob_file in blob_files {
-            let fault = match DamagedFile::open(&dir.join(blob_file.id.to_string()))? {
+            let path = dir.join(blob_file.id.to_string());
+            let fault = match DamagedFile::open(&path)? {
                 None => Fault::Missing,
                 Some(file) if file.checksum() != blob_file.checksum => Fault::Corrupt,
                 Some(_) => continue,
             };
             faults.insert(blob_file.id, (fault, 0));
+            if is_other_blob_file(&path, blob_file.id).map_err(in_file(&path))? {
+                misplaced.insert(blob_file.id);
+            }
         }
         let open = BTreeMap::new();
-        Ok(Blobs { dir, open, faults })
+        Ok(Blobs {
+            dir,
+            open,
+            faults,
+            misplaced,
+        })
     }
 
     /// Returns the value that a table's `handle` refers to; `None` if it is unreadable.
@@ -83,6 +96,7 @@ impl Blobs {
         let length = HEADER_BYTES + key.len() + data_bytes as usize;
         let fault = match self.open[&id].as_ref().map(|it| it.read(offset, length)) {
             None => Fault::Missing,
+            Some(_) if self.misplaced.contains(&id) => Fault::Corrupt,
             Some(blob) if blob.len() < length => Fault::Truncated,
             Some(blob) => match decode(&blob, key, value_bytes as usize) {
                 Some(value) => return Ok(Some(value)),

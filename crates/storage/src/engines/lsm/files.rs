@@ -11,6 +11,7 @@ use lsm_tree::table::writer::LinkedFile;
 use lsm_tree::{AbstractTree as _, BlobFile, GlobalTableId, InternalValue, Table, ValueType};
 use xxhash_rust::xxh3::Xxh3;
 
+use super::manifest::is_other_blob_file;
 use super::tree::Tree;
 use crate::engines::fjall::verify::is_damage;
 
@@ -46,6 +47,14 @@ impl TreeFile {
         match self {
             TreeFile::Table(table) => &table.path,
             TreeFile::Blob(blob) => blob.path(),
+        }
+    }
+
+    /// Returns whether this is a blob file with the contents of another one.
+    pub(super) fn is_misplaced_blob(&self) -> io::Result<bool> {
+        match self {
+            TreeFile::Table(_) => Ok(false),
+            TreeFile::Blob(blob) => is_other_blob_file(blob.path(), blob.id()),
         }
     }
 
@@ -193,8 +202,12 @@ impl Tree {
         (self.inner.id(), number).into()
     }
 
-    /// Opens `file`. If it has been deleted, the tree's descriptor may still give access to it.
+    /// Opens `file`. If it has been deleted, the tree's descriptor may still give access to it. A
+    /// blob file with the contents of another one counts as missing.
     pub(super) fn source(&self, file: &TreeFile) -> io::Result<Source> {
+        if file.is_misplaced_blob()? {
+            return Source::of(None);
+        }
         let source = Source::open(file.path())?;
         match &self.inner.tree_config().descriptor_table {
             Some(descriptors) if source.is_missing() => Source::of(match file.id() {

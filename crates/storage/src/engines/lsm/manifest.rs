@@ -19,11 +19,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Buf;
-use lsm_tree::table::Block;
-use lsm_tree::{Cache, Checksum, CompressionType, Table};
+use lsm_tree::table::{Block, DataBlock};
+use lsm_tree::{Cache, Checksum, CompressionType, SeqNo, Table};
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 use crate::engines::fjall::format;
+use crate::engines::fjall::verify::is_damage;
 use crate::error::{Error, in_file};
 
 const TRAILER_MAGIC: &[u8] = b"SFA!\x01\x00";
@@ -163,11 +164,10 @@ impl TreeFile {
     }
 
     fn check_blob(&self) -> io::Result<()> {
-        let meta = Archive::open(&self.path)?.required("meta")?;
-        let block = meta.strip_prefix(BLOB_META_MAGIC);
-        let mut block = block.ok_or_else(|| invalid("its metadata is invalid"))?;
-        let block = Block::from_reader(&mut block, CompressionType::None);
-        block.map(drop).map_err(to_io)
+        match read_blob_id(&self.path)? {
+            id if id == self.id => Ok(()),
+            id => Err(invalid(format!("it contains blob file {id}"))),
+        }
     }
 
     /// Reads the whole file, and returns whether it has the checksum that the manifest gives.
@@ -178,6 +178,27 @@ impl TreeFile {
             sum.update(&chunk[..bytes]);
         }
         Ok(sum.digest128() == self.checksum)
+    }
+}
+
+/// Returns the number that a blob file has according to its own metadata.
+fn read_blob_id(path: &Path) -> io::Result<u64> {
+    let invalid_metadata = || invalid("its metadata is invalid");
+    let meta = Archive::open(path)?.required("meta")?;
+    let block = meta.strip_prefix(BLOB_META_MAGIC);
+    let mut block = block.ok_or_else(invalid_metadata)?;
+    let block = Block::from_reader(&mut block, CompressionType::None).map_err(to_io)?;
+    let id = DataBlock::new(block).point_read(b"id", SeqNo::MAX);
+    Ok((&id.ok_or_else(invalid_metadata)?.value[..]).try_get_u64_le()?)
+}
+
+/// Returns whether `path` has the contents of a blob file other than `id`; `false` if its metadata
+/// is unreadable. The records of such a file are intact, and may even have the right keys.
+pub(crate) fn is_other_blob_file(path: &Path, id: u64) -> io::Result<bool> {
+    match read_blob_id(path) {
+        Ok(found) => Ok(found != id),
+        Err(error) if is_damage(&error) => Ok(false),
+        Err(error) => Err(error),
     }
 }
 

@@ -30,6 +30,29 @@ const MAX_COPIED_BYTES: usize = 1 << 20;
 /// A merge reads ahead, so its error lies within this many entries of the last one it returned.
 const READ_AHEAD_ENTRIES: usize = 4;
 
+/// A read that has met corruption.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum FailedRead {
+    /// The entry of a key, with its value.
+    Key(UserKey),
+    /// The first entries of `start..=end`, without their values in blob files.
+    Range {
+        start: UserKey,
+        end: UserKey,
+        is_forward: bool,
+    },
+}
+
+impl FailedRead {
+    pub(super) fn range(start: &[u8], end: &[u8], direction: Direction) -> FailedRead {
+        FailedRead::Range {
+            start: start.into(),
+            end: end.into(),
+            is_forward: direction == Direction::Forward,
+        }
+    }
+}
+
 /// Runs a read, and converts a panic to an error.
 pub(super) fn contain<T>(read: impl FnOnce() -> lsm_tree::Result<T>) -> lsm_tree::Result<T> {
     catch_unwind(AssertUnwindSafe(read)).unwrap_or(Err(lsm_tree::Error::Unrecoverable))
@@ -77,6 +100,16 @@ impl Merged {
         Merger::new(entries.collect())
     }
 
+    /// Reads as far into `start..=end` as a range read does for its first entry.
+    fn read_first(&self, start: &[u8], end: &[u8], direction: Direction) -> lsm_tree::Result<()> {
+        contain(|| {
+            let mut entries = MvccStream::new(self.entries(start, end))
+                .filter(|entry| !entry.as_ref().is_ok_and(InternalValue::is_tombstone));
+            (0..READ_AHEAD_ENTRIES)
+                .try_for_each(|_| direction.next(&mut entries).transpose().map(drop))
+        })
+    }
+
     /// Returns the table that has caused an error.
     pub(super) fn failed(&self) -> Option<TreeFile> {
         let table = self.tables.get(self.failed.load(Ordering::Relaxed));
@@ -95,7 +128,7 @@ impl Tree {
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
         match contain(|| self.get_filtered(key)) {
             Ok(value) => Ok(value.map(to_bytes)),
-            Err(error) => Err(self.read_failure(error, || self.locate_key(key))),
+            Err(error) => Err(self.read_failure(error, FailedRead::Key(key.into()))),
         }
     }
 
@@ -103,28 +136,62 @@ impl Tree {
     /// counts as present.
     pub(super) fn size_of(&self, key: &[u8]) -> Option<u64> {
         let value_bytes = contain(|| self.inner.size_of(key, SeqNo::MAX)).unwrap_or_else(|error| {
-            self.read_failure(error, || self.locate_key(key));
+            self.read_failure(error, FailedRead::Key(key.into()));
             Some(0)
         });
         Some(key.len() as u64 + u64::from(value_bytes?))
     }
 
-    /// Converts the error of a read. If it means corruption, starts the repair of the file that
-    /// `locate` returns.
-    pub(super) fn read_failure(
-        &self,
-        error: lsm_tree::Error,
-        locate: impl FnOnce() -> Option<TreeFile>,
-    ) -> Error {
+    /// Converts the error of `read`. If it means corruption, starts the repair.
+    pub(super) fn read_failure(&self, error: lsm_tree::Error, read: FailedRead) -> Error {
         if !is_corruption(&error) {
             return convert(error);
         }
         // There is none if the error was transient, or the file has been replaced meanwhile.
-        let file = locate();
-        let path = file.as_ref().map_or(&*self.dir, TreeFile::path);
-        let cause = format!("failed to read {}: {}", path.display(), to_io(error));
+        let file = match &read {
+            FailedRead::Key(key) => self.locate_key(key),
+            FailedRead::Range { .. } => self.repeat(&read).and_then(|(_, file)| file),
+        };
+        let cause = self.describe_failure(error, file.as_ref());
         self.suspects.report(file.map(|file| file.id()), &cause);
+        self.suspects.report_read(read);
         Error::Corrupt(cause)
+    }
+
+    pub(super) fn describe_failure(
+        &self,
+        error: lsm_tree::Error,
+        file: Option<&TreeFile>,
+    ) -> String {
+        let path = file.map_or(&*self.dir, TreeFile::path);
+        format!("failed to read {}: {}", path.display(), to_io(error))
+    }
+
+    /// Repeats `read`. If it meets corruption again, returns the error, and the file if it is known.
+    pub(super) fn repeat(&self, read: &FailedRead) -> Option<(lsm_tree::Error, Option<TreeFile>)> {
+        let (error, file) = match read {
+            FailedRead::Key(key) => (
+                contain(|| self.get_filtered(key)).err()?,
+                self.locate_key(key),
+            ),
+            FailedRead::Range {
+                start,
+                end,
+                is_forward,
+            } => {
+                let direction = if *is_forward {
+                    Direction::Forward
+                } else {
+                    Direction::Backward
+                };
+                let merged = Merged::new(self.tables());
+                (
+                    merged.read_first(start, end, direction).err()?,
+                    merged.failed(),
+                )
+            }
+        };
+        is_corruption(&error).then_some((error, file))
     }
 
     /// Returns the file that keeps `key` from being read.
@@ -143,26 +210,9 @@ impl Tree {
         None
     }
 
-    /// Returns the table that keeps the first entries of `start..=end` from being read.
-    pub(super) fn locate_range(
-        &self,
-        start: &[u8],
-        end: &[u8],
-        direction: Direction,
-    ) -> Option<TreeFile> {
-        let merged = Merged::new(self.tables());
-        let _ = contain(|| {
-            let mut entries = MvccStream::new(merged.entries(start, end))
-                .filter(|entry| !entry.as_ref().is_ok_and(InternalValue::is_tombstone));
-            (0..READ_AHEAD_ENTRIES)
-                .try_for_each(|_| direction.next(&mut entries).transpose().map(drop))
-        });
-        merged.failed()
-    }
-
     /// Converts the error of a forward read of keys that has reached `start`.
     pub(super) fn range_failure(&self, error: lsm_tree::Error, start: &[u8], end: &[u8]) -> Error {
-        self.read_failure(error, || self.locate_range(start, end, Direction::Forward))
+        self.read_failure(error, FailedRead::range(start, end, Direction::Forward))
     }
 }
 
@@ -196,10 +246,11 @@ impl Entries {
         let Some(tree) = self.tree.upgrade() else {
             return Error::Closed;
         };
-        tree.read_failure(error, || match key {
-            Some(key) => tree.locate_key(&key),
-            None => tree.locate_range(&self.start, &self.end, self.direction),
-        })
+        let read = match key {
+            Some(key) => FailedRead::Key(key),
+            None => FailedRead::range(&self.start, &self.end, self.direction),
+        };
+        tree.read_failure(error, read)
     }
 }
 

@@ -5,6 +5,9 @@
 //!     -> copy what is readable -> set the file aside -> record the loss -> replace the file
 //! ```
 //!
+//! **Invariant:** a failed read is repeated afterwards. If it keeps failing, the store counts as
+//! lost, even if no verification finds the cause.
+//!
 //! **Invariant:** a repair changes only keys in the ranges that it has durably recorded as lost, and
 //! none of them reverts to an older value. Reads and writes continue meanwhile.
 //!
@@ -29,6 +32,8 @@ use xxhash_rust::xxh3::Xxh3;
 use super::files::{FileId, Source, TreeFile};
 use super::filter::Filters;
 use super::flush::TreeWriter;
+use super::read::FailedRead;
+use super::suspects::Suspect;
 use super::tree::Tree;
 use crate::error::Error;
 use crate::integrity::corruption::{CorruptionLog, Removal};
@@ -131,11 +136,40 @@ impl Repairer {
 
     /// Repairs each suspect, until the tree closes.
     pub(super) fn run(&self) {
-        while let Some((id, corruption)) = self.tree.suspects.next() {
-            if let Some(file) = self.tree.files().into_iter().find(|file| file.id() == id) {
-                self.settle(&file, corruption, &mut Vec::new());
+        while let Some((suspect, corruption)) = self.tree.suspects.next() {
+            match &suspect {
+                Suspect::File(id) => {
+                    let mut files = self.tree.files().into_iter();
+                    if let Some(file) = files.find(|file| file.id() == *id) {
+                        self.settle(&file, corruption, &mut Vec::new());
+                    }
+                }
+                Suspect::Read(read) => self.settle_read(read, corruption),
             }
-            self.tree.suspects.remove(id);
+            self.tree.suspects.remove(&suspect);
+        }
+    }
+
+    /// Repairs files until `read` succeeds, or records the loss of the store.
+    fn settle_read(&self, read: &FailedRead, corruption: &CorruptionLog) {
+        let mut attempts = 0;
+        while !corruption.losses().is_store_lost()
+            && let Some((error, file)) = self.tree.repeat(read)
+        {
+            if attempts == MAX_ATTEMPTS {
+                return corruption.lose_store(&self.tree.describe_failure(error, file.as_ref()));
+            }
+            let completed = self.state.lock().completed;
+            if let Some(file) = &file {
+                self.settle(file, corruption, &mut Vec::new());
+            }
+            if self.state.lock().completed == completed {
+                attempts += 1;
+                // The error may be transient. The successor of a failed tree meets it again.
+                if self.tree.check().is_err() || !self.tree.suspects.pause() {
+                    return;
+                }
+            }
         }
     }
 
@@ -144,6 +178,7 @@ impl Repairer {
         let source = Source::open(file.path())?;
         let fault = match file {
             _ if source.is_missing() => Some("is missing or cannot be opened".to_owned()),
+            _ if file.is_misplaced_blob()? => Some("has the contents of another file".to_owned()),
             TreeFile::Table(table) => {
                 let mut hasher = Xxh3::new();
                 if !source.hash(0, source.len, &mut hasher)? {
@@ -165,7 +200,7 @@ impl Repairer {
     /// Repairs `file` if it is damaged, or records the loss of the store. `waiting` lists the files
     /// whose repairs need this one.
     ///
-    /// **Invariant:** the store counts as lost only if a verification has found the file damaged.
+    /// **Invariant:** this loses the store only if a verification has found the file damaged.
     fn settle(&self, file: &TreeFile, corruption: &CorruptionLog, waiting: &mut Vec<FileId>) {
         let (id, mut fault) = (file.id(), None);
         let mut attempts = 0;

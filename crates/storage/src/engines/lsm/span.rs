@@ -7,7 +7,7 @@ use lsm_tree::merge::Merger;
 use lsm_tree::mvcc_stream::MvccStream;
 use lsm_tree::{AbstractTree as _, UserKey, ValueType};
 
-use super::read::contain;
+use super::read::{FailedRead, contain};
 use super::tree::Tree;
 use crate::backend::span::{Span, SpanRequest, boundary_after};
 use crate::error::Error;
@@ -42,7 +42,7 @@ impl Tree {
             let next = contain(|| direction.next(&mut entries).transpose());
             let next = next.map_err(|error| {
                 let rest = reached.as_ref().map_or(request, |key| request.beyond(key));
-                self.read_failure(error, || self.locate_range(rest.start, rest.end, direction))
+                self.read_failure(error, FailedRead::range(rest.start, rest.end, direction))
             });
             let Some(entry) = next? else {
                 return Ok(());

@@ -1,4 +1,4 @@
-//! The queue of files that may be damaged. Reads, compactions and scrubs fill it for `repair`.
+//! The queue of possible damage. Reads, compactions and scrubs fill it for `repair`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -7,10 +7,21 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex};
 
 use super::files::FileId;
+use super::read::FailedRead;
 use crate::error::Error;
 use crate::integrity::corruption::CorruptionLog;
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// A failed read is not queued behind this many suspects. It is when it fails again.
+const MAX_SUSPECTS: usize = 256;
+
+/// Something that the repair must examine. Files go first, because their repair fixes most reads.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Suspect {
+    File(FileId),
+    Read(FailedRead),
+}
 
 #[derive(Default)]
 pub(super) struct Suspects {
@@ -22,8 +33,8 @@ pub(super) struct Suspects {
 
 #[derive(Default)]
 struct State {
-    /// The files to verify, including the one in progress.
-    suspects: BTreeSet<FileId>,
+    /// Includes the one in progress.
+    suspects: BTreeSet<Suspect>,
     /// The files that are beyond repair, with their faults.
     abandoned: BTreeMap<FileId, String>,
     is_closing: bool,
@@ -44,7 +55,16 @@ impl Suspects {
         }
         let mut state = self.state.lock();
         if let Some(id) = suspect.filter(|id| !state.abandoned.contains_key(id)) {
-            state.suspects.insert(id);
+            state.suspects.insert(Suspect::File(id));
+            self.changed.notify_all();
+        }
+    }
+
+    /// Queues a read that must succeed once the damaged files are repaired.
+    pub(super) fn report_read(&self, read: FailedRead) {
+        let mut state = self.state.lock();
+        if state.suspects.len() < MAX_SUSPECTS {
+            state.suspects.insert(Suspect::Read(read));
             self.changed.notify_all();
         }
     }
@@ -61,11 +81,11 @@ impl Suspects {
     }
 
     /// Waits for the next suspect. Returns `None` on shutdown.
-    pub(super) fn next(&self) -> Option<(FileId, &CorruptionLog)> {
+    pub(super) fn next(&self) -> Option<(Suspect, &CorruptionLog)> {
         let mut state = self.state.lock();
         while !state.is_closing {
-            if let (Some(id), Some(corruption)) = (state.suspects.first(), self.corruption.get()) {
-                return Some((*id, corruption));
+            if let Some((suspect, corruption)) = state.suspects.first().zip(self.corruption.get()) {
+                return Some((suspect.clone(), corruption));
             }
             self.changed.wait(&mut state);
         }
@@ -79,9 +99,9 @@ impl Suspects {
         !state.is_closing
     }
 
-    /// Removes a file whose repair has ended.
-    pub(super) fn remove(&self, id: FileId) {
-        self.state.lock().suspects.remove(&id);
+    /// Removes a suspect whose repair has ended.
+    pub(super) fn remove(&self, suspect: &Suspect) {
+        self.state.lock().suspects.remove(suspect);
         self.changed.notify_all();
     }
 
@@ -102,7 +122,8 @@ impl Suspects {
     /// Waits until a file has left the queue. Returns its fault if it is beyond repair.
     pub(super) fn wait_for(&self, id: FileId) -> Result<Option<String>, Error> {
         let mut state = self.state.lock();
-        (self.changed).wait_while(&mut state, |it| it.suspects.contains(&id) && !it.is_closing);
+        let is_queued = |it: &mut State| it.suspects.contains(&Suspect::File(id)) && !it.is_closing;
+        self.changed.wait_while(&mut state, is_queued);
         let fault = state.abandoned.get(&id).cloned();
         (!state.is_closing).then_some(fault).ok_or(Error::Closed)
     }
@@ -124,7 +145,7 @@ mod tests {
         suspects.report(Some(id), "torn");
         assert!(!suspects.is_empty());
         suspects.abandon(id, "torn".to_owned());
-        suspects.remove(id);
+        suspects.remove(&Suspect::File(id));
         suspects.report(Some(id), "torn again");
         assert!(suspects.is_empty());
         assert_eq!(suspects.wait_for(id), Ok(Some("torn".to_owned())));

@@ -2,7 +2,9 @@
 
 use super::*;
 use crate::engines::lsm::files::Pointer;
+use crate::engines::lsm::manifest::Manifest;
 use crate::engines::lsm::read::get_in;
+use crate::engines::lsm::repair::blob_format::{HEADER_BYTES, Record};
 use crate::integrity::loss_file;
 
 /// Returns an open store without metadata, so that any damage can be repaired.
@@ -246,6 +248,66 @@ fn each_damaged_field_of_a_blob_header_is_handled() {
         assert_eq!(subject.missing_keys(), is_lost, "{field}");
         assert_eq!(subject.scrub(), [""; 0]);
     }
+}
+
+/// Returns a store that has written the same keys twice, and the blob file of each time. The values
+/// compress to the same size if `second_seed` is 0.
+fn subject_with_two_blob_files(second_seed: u64) -> (Subject, [PathBuf; 2]) {
+    let mut subject = Subject::empty();
+    subject.open = Some(Open::new(&subject.dir(), Lsm::create).unwrap());
+    let paths = [(1, 0), (2, second_seed)].map(|(byte, seed)| {
+        let body = [value(seed, 9_000 + 800 * seed), vec![byte].into()].concat();
+        subject.write((0..5).map(|number| Op::Put(key(number), body.clone().into())));
+        current_blob(&subject).1
+    });
+    subject.reopen().unwrap();
+    (subject, paths)
+}
+
+#[test]
+fn exchanged_blob_files_lose_their_keys() {
+    for has_equal_sizes in [false, true] {
+        let (mut subject, [old, new]) = subject_with_two_blob_files(u64::from(!has_equal_sizes));
+        without_compactions(&mut subject, |subject| {
+            let contents = [&old, &new].map(|path| fs::read(path).unwrap());
+            fs::write(&old, &contents[1]).unwrap();
+            fs::write(&new, &contents[0]).unwrap();
+            let error = Manifest::verify(&subject.dir().join("lsm")).err();
+            assert!(error.is_some_and(|it| it.to_string().contains("it contains blob file")));
+            match has_equal_sizes {
+                true => assert_eq!(subject.scrub().len(), 2),
+                false => assert!(subject.backend().get(&key(0)).is_err()),
+            }
+        });
+        subject.recover();
+        assert_eq!(
+            (subject.is_store_lost(), subject.missing_keys()),
+            (false, 5)
+        );
+        subject.scrub();
+        subject.recover();
+        subject.check_whole();
+    }
+}
+
+#[test]
+fn read_that_keeps_failing_loses_the_store_although_its_file_seems_intact() {
+    let (subject, [_, path]) = subject_with_two_blob_files(0);
+    // Two intact records take the place of the first one.
+    let record_bytes = fs::read(&path).unwrap()[4..]
+        .windows(4)
+        .position(|it| it == b"BLOB");
+    let record = |bytes: usize| Record::new(&[0], 0, 0, &vec![0; bytes - HEADER_BYTES - 1]).bytes;
+    let records = [record(100), record(4 + record_bytes.unwrap() - 100)].concat();
+    overwrite(&path, 0, |it| it.copy_from_slice(&records), records.len());
+    assert!(subject.backend().get(&key(0)).is_err());
+    subject.wait_for_repairs();
+    assert!(subject.is_store_lost());
+    assert!(
+        subject.losses().unresolved()[0]
+            .cause
+            .contains(path.to_str().unwrap())
+    );
 }
 
 #[test]
