@@ -190,18 +190,20 @@ fn render(members: &[NodeScrub]) -> String {
             text.extend(findings.iter().map(|it| wrapped(label, "    ", it)));
         }
     }
-    let mut passes = members.iter().filter_map(|member| member.pass.as_ref());
-    text + if passes.any(|pass| pass.corruptions > 0 || !pass.diverged.is_empty()) {
+    let passes = || members.iter().filter_map(|member| member.pass.as_ref());
+    text + if passes().any(|pass| pass.corruptions > 0 || !pass.diverged.is_empty()) {
         "Found damaged data; for its repair, see: rkv status\n"
-    } else if members.iter().all(is_clean) {
-        "Success: found no damage\n"
+    } else if !members.iter().all(is_clean) {
+        "The scrub is incomplete: the data that it did not check may be damaged; see: rkv status\n"
+    } else if passes().any(|pass| pass.skipped_shards > 0) {
+        "The files are intact, but replicas in data format 1 cannot be compared\n"
     } else {
-        "The scrub is incomplete, and found no new damage; for known damage, see: rkv status\n"
+        "Success: found no damage\n"
     }
 }
 
 /// Returns the lines of `rkv status` about scrubs: the oldest complete pass, and the members whose
-/// pass is running or has found damage.
+/// pass is running, has found damage or has left shards out.
 pub(crate) fn status_rows(members: &[NodeScrub], now_ms: u64) -> Vec<String> {
     let reporting = || members.iter().filter(|it| it.interval_s.is_some());
     let Some(oldest) = reporting().min_by_key(|it| it.completed_ms) else {
@@ -227,6 +229,10 @@ pub(crate) fn status_rows(members: &[NodeScrub], now_ms: u64) -> Vec<String> {
         });
         for (count, noun) in findings.filter(|(count, _)| *count > 0) {
             rows.push(format!("{}: found {}", member.node, plural(count, noun)));
+        }
+        if let Some(pass) = member.pass.as_ref().filter(|it| !it.uncompared.is_empty()) {
+            let shards = plural(pass.uncompared.len() as u64, "shard");
+            rows.push(format!("{}: could not compare {shards}", member.node));
         }
     }
     rows
@@ -306,6 +312,14 @@ d: read 2.0 kB, compared 0 shards
 Found damaged data; for its repair, see: rkv status
 "
         );
+    }
+
+    #[test]
+    fn scrub_that_could_not_compare_a_shard_does_not_deny_damage() {
+        let mut members = [member("a", ScrubState::Done, Some(1))];
+        members[0].pass.as_mut().unwrap().uncompared = vec!["b sends no digest".to_owned()];
+        assert!(render(&members).contains("may be damaged"));
+        assert_eq!(status_rows(&members, 0)[1], "a: could not compare 1 shard");
     }
 
     #[test]
