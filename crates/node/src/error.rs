@@ -67,8 +67,8 @@ pub enum NodeError {
     /// Threads of the runtime's blocking pool may still be blocked on it. Dropping the runtime
     /// waits for them, so end it with `Runtime::shutdown_background` or exit the process.
     #[error(
-        "storage could not be reopened for a minute because the disk of node.data_dir does not \
-         respond; the node has stopped. Check the disk, then restart the node"
+        "the disk of node.data_dir has not responded for a minute; the node has stopped. Check the \
+         disk, then restart the node"
     )]
     DiskFailed,
     /// The cluster rejected a membership change. Nothing has changed, except possibly after

@@ -1,9 +1,10 @@
 //! Runs a node as a program of its own, with the `rkv` command line.
 //!
 //! Everything that affects the whole process is here: arguments, logging, signals, the umask, the
-//! open file limit, huge pages, the runtimes and stdout. `log`, `log_format`, `log_limit`,
-//! `log_queue` and `signals` support it.
+//! open file limit, huge pages, the runtimes and stdout. `disk_watchdog`, `log`, `log_format`,
+//! `log_limit`, `log_queue` and `signals` support it.
 
+mod disk_watchdog;
 mod log;
 mod log_format;
 mod log_limit;
@@ -150,6 +151,7 @@ async fn serve(launch: Launch) -> anyhow::Result<()> {
     let mut signals = Signals::listen()?;
     let addresses = running.addresses.clone();
     let node = supervise(running);
+    disk_watchdog::spawn(node.state.clone())?;
     // A thread of its own, because stdout may be a full pipe.
     let (sender, announced) = tokio::sync::oneshot::channel();
     let thread = std::thread::Builder::new().name("announce".to_owned());

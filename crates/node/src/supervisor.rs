@@ -39,7 +39,9 @@ pub(crate) enum State {
     /// The references are weak, so that a handle cannot keep the store open.
     Running(Weak<NodeCore>, Weak<Strong>, Weak<Http>),
     /// The node is restarting or shutting down.
-    Stopping,
+    Stopping {
+        is_disk_lost: bool,
+    },
     Stopped(Result<StopReason, NodeError>),
 }
 
@@ -57,9 +59,20 @@ impl State {
     pub(crate) fn parts(&self) -> Result<(Arc<NodeCore>, Arc<Strong>), NodeError> {
         let parts = match self {
             State::Running(node_core, strong, _) => node_core.upgrade().zip(strong.upgrade()),
-            State::Stopping | State::Stopped(_) => None,
+            State::Stopping { .. } | State::Stopped(_) => None,
         };
         parts.ok_or(NodeError::NotRunning)
+    }
+
+    /// Returns whether the node has yet to stop although its disk has hung for a minute.
+    pub(crate) fn is_disk_lost(&self) -> bool {
+        match self {
+            State::Running(node_core, ..) => {
+                (node_core.upgrade()).is_some_and(|it| it.host().store().is_lost())
+            }
+            State::Stopping { is_disk_lost } => *is_disk_lost,
+            State::Stopped(_) => false,
+        }
     }
 }
 
@@ -135,7 +148,8 @@ async fn run(
             cause = node.store_is_obsolete() => Interruption::StoreLoss(cause),
             part = node.broken() => Interruption::Broken(part),
         };
-        state.send_replace(State::Stopping);
+        let is_disk_lost = matches!(interruption, Interruption::Broken(DISK));
+        state.send_replace(State::Stopping { is_disk_lost });
         running = match stop(running, interruption).await? {
             AfterShutdown::Stop(reason) => return Ok(reason),
             AfterShutdown::Restart(launch) => launch.start().await?,

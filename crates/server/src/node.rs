@@ -63,7 +63,7 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for sending queued messages at shutdown.
 const SEND_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The result of [`Node::broken`] when the store has failed to reopen for a minute.
+/// The result of [`Node::broken`] when a read or a reopen of the store has lasted a minute.
 pub const DISK: &str = "the disk";
 
 /// A running node. It must be closed explicitly: dropping it leaves its threads running.

@@ -515,6 +515,7 @@ impl<B: Backend> Wal<B> {
 
 impl<B: Backend> Backend for Wal<B> {
     forward!([shared.engine] layout, upgrade_layout, take_damaged, read_latency, awaited_bytes);
+    forward!([shared.engine] is_lost);
 
     fn fetch(&self, read: &Read, priority: Priority) -> Result<usize, Error> {
         let Read::Range(range) = read else {

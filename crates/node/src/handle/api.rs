@@ -66,7 +66,7 @@ impl NodeHandle {
         let mut state = self.supervisor.state.clone();
         let api = match &*state.borrow_and_update() {
             State::Running(_, _, api) => api.upgrade(),
-            State::Stopping | State::Stopped(_) => None,
+            State::Stopping { .. } | State::Stopped(_) => None,
         };
         let response = call(api.ok_or(NodeError::NotRunning)?);
         let result = tokio::select! {

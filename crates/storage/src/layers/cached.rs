@@ -206,7 +206,7 @@ impl<B: Backend> Backend for Cached<B> {
     forward! {
         [engine]
         push, sync, scan, page_back, may_contain, is_empty, scrub, tidy, compact, layout,
-        upgrade_layout, take_damaged, stats, is_volatile
+        upgrade_layout, take_damaged, stats, is_volatile, is_lost
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {

@@ -13,14 +13,17 @@
 //! - `ingest`: encodes a sorted stream of writes.
 //! - `scrub`: verifies all values.
 //! - `span`: range reads.
+//! - `watchdog`: detects a read that hangs.
 
 mod ingest;
 mod scrub;
 mod span;
 mod values;
+mod watchdog;
 
 use std::borrow::Cow;
 use std::sync::Arc;
+use std::time::Instant;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use smallvec::SmallVec;
@@ -39,6 +42,7 @@ use crate::key_encoding::{ENGINE_KEY_BYTES, HEAD_BYTES};
 use crate::memory_limits::MemoryUse;
 
 use values::{Values, read_failure};
+use watchdog::ReadWatchdog;
 
 #[doc(hidden)]
 pub use crate::compat::checksum_names::*;
@@ -54,6 +58,7 @@ const ENVELOPE_BYTES: usize = 1 + 4;
 /// An engine that checksums its values.
 pub struct Checksummed<B> {
     values: Arc<Values<B>>,
+    watchdog: ReadWatchdog,
 }
 
 /// Returns the engine key for a long `key` and the suffix that does not fit into it. `None` if
@@ -138,7 +143,13 @@ impl<B: Backend> Checksummed<B> {
         engine.report_to(&damage);
         Checksummed {
             values: Values::new(engine, damage),
+            watchdog: ReadWatchdog::default(),
         }
+    }
+
+    /// Runs a lookup or a span read of the engine.
+    fn read<T>(&self, read: impl FnOnce(&B) -> Result<T, Error>) -> Result<T, Error> {
+        self.checked(self.watchdog.watch(|| read(&self.values.engine)))
     }
 
     /// Handles the corruption that the result of an engine's read may report.
@@ -161,7 +172,7 @@ impl<B: Backend> Backend for Checksummed<B> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
         let shortened = shorten(key).map(|(engine_key, _)| engine_key);
         let engine_key = shortened.as_deref().unwrap_or(key);
-        let Some(encoded) = self.checked(self.values.engine.get(engine_key))? else {
+        let Some(encoded) = self.read(|engine| engine.get(engine_key))? else {
             return Ok(None);
         };
         let value = match &shortened {
@@ -264,7 +275,7 @@ impl<B: Backend> Backend for Checksummed<B> {
     fn may_contain(&self, key: &[u8]) -> Result<bool, Error> {
         let shortened = shorten(key).map(|(engine_key, _)| engine_key);
         let engine_key = shortened.as_deref().unwrap_or(key);
-        match self.checked(self.values.engine.may_contain(engine_key)) {
+        match self.read(|engine| engine.may_contain(engine_key)) {
             Err(Error::Corrupt(_)) => Ok(true),
             result => result,
         }
@@ -285,6 +296,10 @@ impl<B: Backend> Backend for Checksummed<B> {
 
     fn compact(&self) -> Result<Compacted, Error> {
         self.checked(self.values.engine.compact())
+    }
+
+    fn is_lost(&self) -> bool {
+        self.watchdog.is_hung(Instant::now())
     }
 
     fn take_damaged(&self) -> Vec<Bytes> {

@@ -498,7 +498,7 @@ impl Backend for Reopening {
     }
 
     fn is_lost(&self) -> bool {
-        self.shared.is_lost()
+        self.shared.is_lost() || self.or_default(|engine| engine.is_lost())
     }
 }
 

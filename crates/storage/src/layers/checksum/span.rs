@@ -23,7 +23,7 @@ impl<B: Backend> Checksummed<B> {
         let (start, end) = bounds(request.start, request.end);
         let mut stored = request;
         (stored.start, stored.end) = (start, &end);
-        self.checked(self.values.engine.read_span(stored, span))?;
+        self.read(|engine| engine.read_span(stored, span))?;
         let keys = (0..span.len()).map(|at| span.key(at));
         if (keys.chain(span.boundary())).any(|key| key.len() >= HEAD_BYTES) {
             let covered = stored.until(span.boundary());
