@@ -109,7 +109,7 @@ pub struct LogState {
     pub horizon_ms: u64,
     /// The revision that last changed it. Replicas reject the entries of earlier revisions.
     pub horizon_revision: u64,
-    /// The Unix time at which this keyspace last had all writes of the other site.
+    /// This keyspace has all writes that the other site acknowledged before this Unix time.
     pub current_ms: u64,
 }
 

@@ -339,7 +339,8 @@ fn render_with_label(report: &Report, error_label: &str) -> String {
     }
     for keyspace in &status.keyspaces {
         let keys = keyspace.keys.map_or("?".to_owned(), |it| it.to_string());
-        let applied = keyspace.applied_ms.map_or("-".to_owned(), time::format);
+        let applied = keyspace.applied_ms.filter(|ms| *ms > 0);
+        let applied = applied.map_or("-".to_owned(), time::format);
         let _ = writeln!(
             text,
             "{:<20} {keys:>10}  {applied:<24}  {}",

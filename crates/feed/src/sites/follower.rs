@@ -2,6 +2,9 @@
 //!
 //! **Invariant:** a checkpoint is stored only after a majority has synced its entries, and is
 //! acknowledged only after it is stored.
+//!
+//! **Invariant:** a checkpoint's `current_ms` is a time up to which the source's log was complete
+//! before its position. The end of that log is not enough, because writes are logged later.
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use futures::future::select;
 use rkv_changes::mirror::MirrorError;
 use rkv_changes::protocol::encode;
-use rkv_changes::quorum::{Action, STALL_MS};
+use rkv_changes::quorum::Action;
 use rkv_changes::{Error, Reader};
 
 use super::assignment::{Task, Views, append};
@@ -76,16 +79,9 @@ pub(super) async fn store(task: &Task, local: &mut Side) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns the time from which the source's log lacks writes, or `u64::MAX` unless it has stalled.
-fn stalled_since_ms(views: &Views, source: &Side) -> u64 {
-    match source.state.complete_ms {
-        ms if views.other.wall_ms.saturating_sub(ms) > STALL_MS => ms,
-        _ => u64::MAX,
-    }
-}
-
-/// Compares the sites and acknowledges the checkpoints, until the follower must start again.
-async fn supervise(task: &Task, start: Side, stalled_ms: &AtomicU64) -> Result<(), Error> {
+/// Compares the sites and acknowledges the checkpoints, until the follower must start again. Updates
+/// `complete_ms`, the time up to which the source's log is complete.
+async fn supervise(task: &Task, start: Side, complete_ms: &AtomicU64) -> Result<(), Error> {
     loop {
         task.cluster.env().sleep(COMPARE_INTERVAL_MS).await;
         let views = task.views().await?;
@@ -94,7 +90,7 @@ async fn supervise(task: &Task, start: Side, stalled_ms: &AtomicU64) -> Result<(
         let Some(sites) = compare(task, &views).await?.filter(is_unchanged) else {
             return Ok(());
         };
-        stalled_ms.store(stalled_since_ms(&views, &sites.other), Ordering::Relaxed);
+        complete_ms.store(sites.other.state.complete_ms, Ordering::Relaxed);
         task.adopt_features(&views).await?;
         let (mut reader, position) = (Reader::new(views.source), sites.local.checkpoint.position);
         reader.acknowledge(&views.consumer, position).await?;
@@ -122,11 +118,11 @@ impl Follower<'_> {
             return Err(MirrorError::Diverged);
         }
         task.adopt_features(&views).await?;
-        let stalled_ms = AtomicU64::new(stalled_since_ms(&views, &sites.other));
+        let complete_ms = AtomicU64::new(sites.other.state.complete_ms);
         let (mut local, mut reader) = (sites.local, Reader::new(views.source));
         self.begin_base_if_needed(&mut local, &mut reader).await?;
-        let supervision = pin!(supervise(task, local.clone(), &stalled_ms));
-        let rounds = pin!(self.apply(local, reader, &stalled_ms));
+        let supervision = pin!(supervise(task, local.clone(), &complete_ms));
+        let rounds = pin!(self.apply(local, reader, &complete_ms));
         Ok(select(supervision, rounds).await.factor_first().0?)
     }
 
@@ -160,7 +156,7 @@ impl Follower<'_> {
         &mut self,
         mut local: Side,
         mut reader: Reader,
-        stalled_ms: &AtomicU64,
+        complete_ms: &AtomicU64,
     ) -> Result<(), Error> {
         let (task, mut checkpoint_due_ms) = (self.task, 0);
         let (cluster, keyspace, node) = (
@@ -176,6 +172,8 @@ impl Follower<'_> {
                 keyspace,
                 revision,
             };
+            // Read first, because the records of this round must include the writes before it.
+            let source_complete_ms = complete_ms.load(Ordering::Relaxed);
             let result = target
                 .round(&mut reader, self.base.as_mut(), checkpoint.position)
                 .await;
@@ -197,14 +195,15 @@ impl Follower<'_> {
                 .is_none_or(|it| it.is_complete_at(applied.through))
             {
                 checkpoint.base_start = None;
-                state.current_ms = applied.current_ms.min(stalled_ms.load(Ordering::Relaxed));
+                let current_ms = applied.complete_ms(source_complete_ms);
+                state.current_ms = current_ms.unwrap_or(state.current_ms).min(node.wall_ms());
             }
             if had_base || !applied.records.is_empty() || node.now_ms() >= checkpoint_due_ms {
                 checkpoint_due_ms = node.now_ms() + IDLE_CHECKPOINT_MS;
                 store(task, &mut local).await?;
             }
             self.base.take_if(|_| local.checkpoint.base_start.is_none());
-            let lag_ms = node.wall_ms().saturating_sub(applied.current_ms);
+            let lag_ms = node.wall_ms().saturating_sub(local.state.current_ms);
             let progress = progress(self.base.as_ref(), applied.through, lag_ms);
             task.partner.report(&task.assignment.name, Ok(progress));
         }

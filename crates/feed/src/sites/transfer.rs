@@ -59,8 +59,17 @@ pub(super) fn progress(base: Option<&Base>, position: Position, lag_ms: u64) -> 
 pub(super) struct Applied {
     pub(super) records: Vec<Info>,
     pub(super) through: Position,
-    /// A Unix time at which the log had no later record.
-    pub(super) current_ms: u64,
+    /// Whether the log had later records.
+    has_more: bool,
+}
+
+impl Applied {
+    /// Returns the Unix time before which all of the source's writes are applied, if this round shows
+    /// one. The source's log was complete up to `source_complete_ms` before the round.
+    pub(super) fn complete_ms(&self, source_complete_ms: u64) -> Option<u64> {
+        let logged_ms = self.records.last().map(|info| info.complete_ms);
+        logged_ms.max((!self.has_more).then_some(source_complete_ms))
+    }
 }
 
 /// The keyspace that receives entries, with the arguments of [`Cluster::merge`].
@@ -84,7 +93,6 @@ impl Target<'_> {
             self.continue_base(reader, base).await?;
             wait_ms = 0;
         }
-        let requested_ms = node.wall_ms();
         let page = reader.read_records(after, wait_ms).await?;
         let (mut all, mut records) = (Batch::default(), Vec::new());
         for record in &page.items {
@@ -100,10 +108,7 @@ impl Target<'_> {
         Ok(Applied {
             records,
             through: page.through,
-            current_ms: match page.has_more {
-                true => page.through.unix_ms(page.clock_offset_ms).min(requested_ms),
-                false => requested_ms,
-            },
+            has_more: page.has_more,
         })
     }
 

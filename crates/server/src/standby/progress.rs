@@ -161,16 +161,12 @@ impl MirrorStatus {
         source: Option<(&SiteView, Arc<dyn Transport>)>,
     ) -> Result<(), Error> {
         let name = &self.name;
-        let Some((number, link)) = standby.number(name).zip(standby.link(name)) else {
+        let Some(number) = standby.link(name).and(standby.number(name)) else {
             self.activity = Some("incomplete copy; a promotion keeps the earlier keys".to_owned());
             return Ok(());
         };
         let log = to_mirror(name, number);
-        let copied_ms = link.copied_at.unwrap_or_default().0;
-        self.applied_ms = Some(match quorum::state(&*log).await?.current_ms {
-            0 => copied_ms,
-            ms => ms,
-        });
+        self.applied_ms = Some(quorum::state(&*log).await?.current_ms);
         let Some((primary, source)) = source else {
             return Ok(());
         };

@@ -73,10 +73,11 @@ pub struct MirrorStatus {
     /// Its number of keys on the standby, or on a primary that cannot examine that.
     pub keys: Option<u64>,
     /// The primary's log time, in Unix milliseconds, up to which the standby has all changes. `None`
-    /// without a complete copy. Such a primary reports the last acknowledgement instead.
+    /// without a complete copy, and 0 if the time is not known yet. Such a primary reports the last
+    /// acknowledgement instead.
     pub applied_ms: Option<u64>,
     /// The age of the oldest change that the standby has not acknowledged, or 0 if it has all. For a
-    /// quorum keyspace, the time since it last had all.
+    /// quorum keyspace, the age of the time up to which it is known to have all.
     pub lag_ms: Option<u64>,
     /// The progress of a copy.
     pub activity: Option<String>,

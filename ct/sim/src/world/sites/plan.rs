@@ -165,6 +165,14 @@ impl Plan {
         Draws(self.seed).pick("recovered nodes", &[5, 3])
     }
 
+    /// Returns whether a site may lose writes that it has applied, until a repair returns them.
+    pub(super) fn may_lose_applied_writes(&self) -> bool {
+        use Scenario::{Absence, Cut, Overflow, Switchovers};
+        self.compares
+            || !matches!(self.scenario, Switchovers | Cut | Overflow | Absence)
+            || self.churn.iter().any(|it| matches!(it, Churn::Fault(_)))
+    }
+
     /// Returns whether tombstones are reaped. A writable site takes no key back that is older than
     /// a reaped tombstone.
     pub(super) fn reaps(&self) -> bool {

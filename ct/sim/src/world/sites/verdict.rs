@@ -49,6 +49,8 @@ pub(super) struct Verdict {
     /// The largest error of any clock so far.
     skew_ms: u64,
     steps_back: StepsBack,
+    /// When the next lag of each site is checked, which takes a scan of its disks.
+    lag_check_due_ms: [u64; 2],
     acknowledged: u64,
     amid_fault: u64,
 }
@@ -126,6 +128,7 @@ impl Sites {
                 self.check_second_base(source);
             }
         }
+        let mut lags = Vec::new();
         for (site, name, result) in link.reports.drain(..) {
             let describe = || format!("the follower of {name} at site {site} reports {result:?}");
             self.log(describe);
@@ -133,6 +136,7 @@ impl Sites {
                 Ok(progress) if !progress.is_loading => {
                     let source = (1 - site, self.keyspace(1 - site, &name).0);
                     self.verdict.borrow_mut().based.insert(source);
+                    lags.push((site, name, progress.lag_ms));
                 }
                 Err(MirrorError::Diverged) if !has_fork => {
                     self.report("47 one base", Err(describe()))
@@ -140,6 +144,23 @@ impl Sites {
                 _ => {}
             }
         }
+        for (site, name, lag_ms) in lags {
+            self.check_lag(site, &name, lag_ms);
+        }
+    }
+
+    /// Invariant 46: a site has the other's writes that are older than the lag that it reports.
+    fn check_lag(&self, site: usize, name: &str, lag_ms: u64) {
+        let now_ms = self.runtime.now_ms();
+        let mut verdict = self.verdict.borrow_mut();
+        if self.plan.may_lose_applied_writes() || now_ms < verdict.lag_check_due_ms[site] {
+            return;
+        }
+        verdict.lag_check_due_ms[site] = now_ms + SCAN_MS;
+        // The lag is the difference between the clocks of two nodes.
+        let until_ms = now_ms.saturating_sub(lag_ms + 2 * verdict.skew_ms);
+        drop(verdict);
+        self.check_received("46 lag", site, name, until_ms);
     }
 
     fn check_second_base(&self, (site, keyspace): (usize, u32)) {
@@ -244,11 +265,16 @@ impl Sites {
 
     /// Invariant 46: the new primary has the writes that were acknowledged before the fence.
     pub(super) fn check_switchover(&self, site: usize, name: &str, fenced_ms: u64) {
+        self.check_received("46 switchover", site, name, fenced_ms);
+    }
+
+    /// Checks that `site` has the writes that the other site acknowledged before `until_ms`.
+    fn check_received(&self, invariant: &str, site: usize, name: &str, until_ms: u64) {
         let is_due = |it: &Write, ms| {
-            it.site != site && it.keyspace == name && ms < fenced_ms && self.lasts(it)
+            it.site != site && it.keyspace == name && ms < until_ms && self.lasts(it)
         };
         self.report(
-            "46 switchover",
+            invariant,
             self.ledger
                 .borrow()
                 .check(&self.stored(site, name).1, is_due),
