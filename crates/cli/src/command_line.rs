@@ -217,9 +217,9 @@ Examples:
 Changes nothing in DIR, and lists the damaged files and the keys that are suspect or missing.
 Several directories of one cluster are merged, and the newest version of each key wins.
 
-Exit codes: 0 nothing is damaged, 14 the backup lacks data or has suspect keys, 15 the backup is
-complete despite damage, 7 --check found damage or missing data, 4 a node is running, or the
-directories cannot be merged.
+Exit codes: 0 nothing is damaged or missing, 14 the backup lacks data or has suspect keys, 15 the
+backup is complete despite damage, 7 --check found damage or missing data, 4 a node is running, or
+the directories cannot be merged.
 
 Examples:
   rkv salvage data --to /mnt/backup/salvaged

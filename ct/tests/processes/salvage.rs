@@ -303,9 +303,17 @@ fn member_of_a_cluster_reports_the_slots_of_other_nodes() -> Result<()> {
         let report = salvage(node.data(), &backup)?;
         let foreign_slots = &report["keyspaces"][0]["foreign_slots"];
         ensure!(
-            report["ok"] == true && *foreign_slots != json!([]),
+            report["complete"] == false && *foreign_slots != json!([]),
             "{report}"
         );
+        let check = ["salvage", "--check", text(node.data())];
+        let output = std::process::Command::new(binary()).args(check).output()?;
+        let stdout = String::from_utf8(output.stdout)?;
+        ensure!(
+            stdout.starts_with("INCOMPLETE: default lacks 50% of its slots"),
+            "{stdout}"
+        );
+        ensure!(output.status.code() == Some(7));
         keys.extend(contents(&backup)?.into_keys());
     }
     ensure!(keys.len() == 200, "{} keys", keys.len());

@@ -99,12 +99,13 @@ pub(super) fn export(
     let definition = input
         .ring()
         .and_then(|ring| ring.keyspaces.named(&description.name));
-    let needs_replicas =
-        !has_peers && definition.is_some_and(|(_, keyspace)| keyspace.group.is_some());
+    // A keyspace has no replicas before its first request.
+    let is_unused = definition.is_some_and(|(_, keyspace)| keyspace.group.is_none());
+    let needs_replicas = !has_peers && definition.is_some() && !is_unused;
     let lacks_replica = |slot: u16| slots[usize::from(slot)].members.is_empty();
     tally.slots(
         |slot| slots[usize::from(slot)].may_lack_keys || needs_replicas && lacks_replica(slot),
-        |slot| has_peers && lacks_replica(slot),
+        |slot| has_peers && !is_unused && lacks_replica(slot),
     );
     for member in &slots[0].members {
         if let Some((state, is_suspect)) = replicas[*member].single_state() {

@@ -119,7 +119,24 @@ impl KeyspaceReport {
     }
 
     fn is_complete(&self) -> bool {
-        self.suspect_count + self.lost_count == 0 && self.missing_slots.is_empty()
+        self.suspect_count + self.lost_count == 0
+            && self.missing_slots.is_empty()
+            && self.foreign_slots.is_empty()
+    }
+
+    /// Returns the line about the slots that no directory has, if there are any.
+    fn headline(&self) -> Option<String> {
+        let ranges = self.foreign_slots.iter();
+        let slots: u32 = ranges
+            .map(|(first, last)| u32::from(last - first) + 1)
+            .sum();
+        let percent = (100 * slots).div_ceil(SLOTS.into());
+        (slots > 0).then(|| {
+            let name = &self.name;
+            format!(
+                "INCOMPLETE: {name} lacks {percent}% of its slots, which only other members have\n"
+            )
+        })
     }
 
     fn text(&self) -> String {
@@ -313,7 +330,8 @@ impl Report {
     pub(super) fn text(&self) -> String {
         let damage = self.damage.iter();
         let damage = damage.map(|it| format!("{}: {}: {}\n", it.file, it.fault, it.detail));
-        let mut text: String = damage.collect();
+        let headlines = self.keyspaces.iter().filter_map(KeyspaceReport::headline);
+        let mut text: String = headlines.chain(damage).collect();
         let stray = self.stray_files.iter();
         text.extend(stray.map(|file| format!("{file}: not a file of the store; ignored\n")));
         text.extend(self.keyspaces.iter().map(KeyspaceReport::text));
@@ -322,7 +340,13 @@ impl Report {
         }));
         if !self.other_members.is_empty() {
             let names = self.other_members.join(", ");
-            let _ = writeln!(text, "other members may have later writes: {names}");
+            let _ = match self.keyspaces.iter().all(|it| it.foreign_slots.is_empty()) {
+                true => writeln!(text, "other members may have later writes: {names}"),
+                false => writeln!(
+                    text,
+                    "for the missing slots, add the directories of: {names}"
+                ),
+            };
         }
         text.push_str(match (self.ok, self.complete) {
             (true, _) => "nothing is damaged\n",
@@ -331,7 +355,11 @@ impl Report {
         });
         if let Some(backup) = &self.backup {
             let _ = writeln!(text, "wrote the backup {backup}");
-            if !self.complete {
+            if self
+                .keyspaces
+                .iter()
+                .any(|it| it.suspect_count + it.lost_count > 0)
+            {
                 let _ = writeln!(text, "{backup}/{KEYS_FILE} lists all suspect and lost keys");
             }
         }
