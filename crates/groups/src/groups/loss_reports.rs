@@ -39,6 +39,16 @@ pub enum LossReport {
         /// The first slot and the exclusive end.
         slots: (u16, u16),
     },
+    /// A forced recovery has continued a shard of a keyspace that has or had several. The survivor
+    /// and the ring may have missed splits and merges that no remaining node knows of.
+    RecoveredShard {
+        /// The keyspace.
+        keyspace: String,
+        /// The generation of the recovered group.
+        generation: u32,
+        /// The first slot and the exclusive end, according to the ring.
+        slots: (u16, u16),
+    },
 }
 
 /// A callback that receives each [`LossReport`] once. It must not block.
@@ -114,6 +124,15 @@ impl LossReporter {
             keyspace: ring_group.keyspace.clone(),
             generation: ring_group.group.generation,
             slots,
+        });
+    }
+
+    /// Reports that a shard continues from a survivor.
+    pub(super) fn report_recovered(&mut self, ring_group: &ListedGroup) {
+        self.report(LossReport::RecoveredShard {
+            keyspace: ring_group.keyspace.clone(),
+            generation: ring_group.group.generation,
+            slots: ring_group.slots,
         });
     }
 

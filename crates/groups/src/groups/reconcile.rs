@@ -151,6 +151,11 @@ impl Groups {
                 continue;
             }
             if let Some(old) = self.predecessor(group_id) {
+                let survivor = self.replicas.get(&old);
+                let was_sharded = survivor.is_some_and(|it| !it.state().shard.is_whole());
+                if ring_group.shards.0 > 1 || was_sharded {
+                    self.loss_reporter.report_recovered(ring_group);
+                }
                 self.recovery.successions.insert(old, group_id);
                 self.with(now, old, Replica::end_for_successor);
                 continue;

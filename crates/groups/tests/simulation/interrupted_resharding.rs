@@ -44,7 +44,9 @@ fn assert_recovers(world: &mut World) {
     }
     assert_eq!(world.shards().0, world.shards().1);
     world.assert_keys(KEYS);
-    assert_eq!(*world.loss_reports.lock().unwrap(), []);
+    let reports = world.loss_reports.lock().unwrap();
+    let is_recovery = |report| matches!(report, &LossReport::RecoveredShard { .. });
+    assert!(reports.iter().all(is_recovery), "{reports:?}");
 }
 
 fn is_reported_as_lost(world: &World, key: &str) -> bool {
@@ -134,6 +136,22 @@ fn assert_recovers_or_exports(world: &mut World) -> usize {
     }
     world.assert_keys(KEYS);
     exported
+}
+
+#[test]
+fn forced_recovery_is_reported_if_the_keyspace_has_or_had_several_shards() {
+    for (is_split, has_missed_merge) in [(false, false), (true, false), (true, true)] {
+        let mut world = cluster(0, &["a", "b", "c"], is_split);
+        recover_from_stale_node(&mut world, |world| {
+            if has_missed_merge {
+                world.merge_first();
+            }
+        });
+        world.run(40_000 * MS);
+        let reports = world.loss_reports.lock().unwrap();
+        let is_recovery = |report| matches!(report, &LossReport::RecoveredShard { .. });
+        assert_eq!(reports.iter().any(is_recovery), is_split, "{reports:?}");
+    }
 }
 
 #[test]

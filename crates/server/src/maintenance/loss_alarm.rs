@@ -76,7 +76,7 @@ fn describe(node_core: &NodeCore, report: &LossReport) -> Vec<String> {
     match report {
         LossReport::SharedDamage { peer, slots } => describe_damage(node_core, peer, *slots),
         // The change log of a quorum keyspace is derived from the vnodes.
-        LossReport::EmptiedSlots { keyspace, .. }
+        LossReport::EmptiedSlots { keyspace, .. } | LossReport::RecoveredShard { keyspace, .. }
             if rkv_ring::quorum_log::source_of(keyspace).is_some() =>
         {
             Vec::new()
@@ -88,6 +88,15 @@ fn describe(node_core: &NodeCore, report: &LossReport) -> Vec<String> {
         } => vec![format!(
             "a forced recovery has emptied slots {first}-{} of keyspace {keyspace}; a node that \
              still has their keys exports them to aside/",
+            end - 1
+        )],
+        LossReport::RecoveredShard {
+            keyspace,
+            slots: (first, end),
+            ..
+        } => vec![format!(
+            "a forced recovery has continued slots {first}-{} of keyspace {keyspace} from one \
+             replica; writes that it missed are lost, also those after a split or merge",
             end - 1
         )],
     }
