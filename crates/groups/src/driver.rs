@@ -155,6 +155,9 @@ pub struct GroupsStatus {
     pub leaders: Leaders,
     /// See [`Groups::rebuild_status`].
     pub rebuild: crate::RebuildStatus,
+    /// See [`Groups::repeated_snapshots`].
+    #[doc(hidden)]
+    pub repeated_snapshots: Vec<(String, rkv_ring::NodeName)>,
 }
 
 /// The driver: a node's groups and the thread that runs them.

@@ -221,7 +221,8 @@ impl Strong {
             self.alarms_updated_at.store(now, Ordering::Relaxed);
             let reports = self.reports();
             alarms::report_log_time(node_core, &reports);
-            alarms::report_stalled(node_core, &reports);
+            let repeated_snapshots = self.driver.told().repeated_snapshots.clone();
+            alarms::report_stalled(node_core, &reports, &repeated_snapshots);
             alarms::report_restoring(node_core, &reports);
             let silent = node_core.peers().silent();
             if !silent.is_empty() {

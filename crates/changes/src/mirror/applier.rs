@@ -179,6 +179,12 @@ impl Mirror {
             .unwrap_or_default()
     }
 
+    /// Returns the number of bases that were begun in this keyspace before the current one. It is
+    /// valid for a follower that keeps complete copies, whose bases count in steps of two.
+    pub(super) fn earlier_bases(&self) -> u32 {
+        (self.base as u32 / 2).saturating_sub(1)
+    }
+
     /// Returns the number of keys in the mirror.
     pub fn keys(&self) -> u64 {
         self.status.keys()

@@ -127,6 +127,13 @@ impl Follower {
         }
     }
 
+    /// See [`StagingFollower::failed_copies`](super::StagingFollower::failed_copies).
+    pub(super) fn failed_copies(&self) -> u32 {
+        let mirror = self.session.as_ref().map(|session| &session.mirror);
+        let loading = mirror.filter(|mirror| !mirror.status.has_complete_copy());
+        loading.map_or(0, Mirror::earlier_bases)
+    }
+
     /// Copies a page of the base if one is needed, and applies the next records, waiting up to
     /// `wait_ms` for one. Begins a new base if the source no longer retains the mirror's position,
     /// or needs one shard and the mirror's cannot merge.

@@ -65,6 +65,14 @@ impl StagingFollower {
         self.current = None;
     }
 
+    /// Returns how often the running copy has had to start again, on any node; 0 if none is running.
+    /// Call it after a round that has succeeded.
+    #[doc(hidden)]
+    pub fn failed_copies(&self) -> u32 {
+        let staged = self.staged.as_ref().map(|(_, follower)| follower);
+        (self.current.as_ref().or(staged)).map_or(0, Follower::failed_copies)
+    }
+
     /// Like [`Follower::advance`]. `staged` is the keyspace that the ring lists for the target.
     pub async fn advance(
         &mut self,

@@ -157,6 +157,7 @@ impl<S: Environment> EventLoop<S> {
                 scrubs: groups.scrubs(now),
                 leaders: groups.leaders(),
                 rebuild: groups.rebuild_status(),
+                repeated_snapshots: groups.repeated_snapshots(),
             };
         }
         self.record_turn(now);

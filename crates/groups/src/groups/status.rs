@@ -77,6 +77,18 @@ impl Groups {
         stopped.collect()
     }
 
+    /// Returns the keyspace and the node of each follower that has not caught up after several
+    /// snapshots from a leader on this node.
+    #[doc(hidden)]
+    pub fn repeated_snapshots(&self) -> Vec<(String, NodeName)> {
+        let followers = self.replicas.iter().flat_map(|(group_id, replica)| {
+            replica.repeated_snapshots().filter_map(|node| {
+                Some((self.ring_group(*group_id)?.keyspace.clone(), node.clone()))
+            })
+        });
+        followers.collect()
+    }
+
     /// Returns whether this store can be discarded without losing data that could be handed off:
     /// its groups have removed it, no other node remains, or the groups have no leader anyway.
     pub fn may_stop(&self, now: u64) -> bool {

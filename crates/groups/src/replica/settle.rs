@@ -72,6 +72,7 @@ impl Replica {
         self.with_leader(env, Leader::serve_blocked);
         self.with_leader(env, Leader::step_service);
         self.snapshot_sender.send_waiting(&mut self.raft, env);
+        self.snapshot_sender.review_attempts(&self.raft);
 
         while !self.raft.has_ended() {
             self.check_reads(env);

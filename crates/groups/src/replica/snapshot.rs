@@ -7,9 +7,11 @@
 //! An unacknowledged page is followed by loss probes on the same connection, and is retransmitted
 //! only if the receiver reports it missing. Receivers that do not reply to probes get a timeout.
 //!
-//! - `sender`: the leader's side. `pacing` limits its rate, and `progress` measures it.
+//! - `sender`: the leader's side. `pacing` limits its rate, `progress` measures it, and `attempts`
+//!   counts its failures.
 //! - `receiver`: the follower's side.
 
+mod attempts;
 pub(crate) mod pacing;
 mod progress;
 pub(super) mod receiver;

@@ -109,6 +109,11 @@ impl Replica {
         }
     }
 
+    /// Returns the nodes whose replicas keep needing snapshots from this leader.
+    pub(crate) fn repeated_snapshots(&self) -> impl Iterator<Item = &NodeName> {
+        self.snapshot_sender.repeating().map(|id| &id.site.node)
+    }
+
     /// Returns the state of the node's scrub for the shard of `keyspace`.
     pub(crate) fn scrub_status(
         &self,

@@ -555,6 +555,26 @@ fn complete_copy_is_kept_until_a_staged_one_of_its_history_is_complete() {
 }
 
 #[test]
+fn new_follower_knows_how_often_the_copy_has_started_again() {
+    let [source, target] = sites(3, [Some(&[8_000]), None]);
+    source.write("set k v");
+    let mut follower = None;
+    for failures in 0..3 {
+        let new_follower = || Follower::new(1, CONSUMER, true);
+        let keyspace = (1, target.keyspace.clone());
+        let follower = follower.insert(StagingFollower::new(keyspace, false, new_follower));
+        retry(|| wait(follower.advance(&source.keyspace, None, 0)));
+        assert_eq!(follower.failed_copies(), failures);
+    }
+    let follower = follower.as_mut().unwrap();
+    assert!((0..200).any(|_| {
+        retry(|| wait(follower.advance(&source.keyspace, None, 0)));
+        follower.failed_copies() == 0
+    }));
+    target.assert_equals(&source);
+}
+
+#[test]
 fn fence_stops_every_kind_of_write_and_cannot_arrive_after_its_abort() {
     let [primary, standby] = sites(3, [None, None]);
     follow(&primary, &standby);

@@ -97,6 +97,28 @@ fn snapshot_completes_although_writes_outpace_the_limit() {
 }
 
 #[test]
+fn leader_reports_a_follower_whose_snapshots_repeat_until_it_catches_up() {
+    let (mut world, [leader, follower, _]) = cluster(64 * KIB);
+    let reported = |world: &World| world.groups(leader).repeated_snapshots();
+    world.crash(follower);
+    fill(&mut world, leader);
+    world.run(3_000 * MS);
+    let before = world.snapshots();
+    world.start(follower);
+    let set = format!("set key0 {}", "y".repeat(50_000));
+    assert!((0..1_500).any(|_| {
+        world.delay_disk(follower, 900 * MS);
+        assert_eq!(world.call(leader, &set), "+OK");
+        world.run(10 * MS);
+        !reported(&world).is_empty()
+    }));
+    assert!(world.snapshots() >= before + 2);
+    assert_eq!(reported(&world), [("strong".to_owned(), follower.into())]);
+    world.run(20_000 * MS);
+    assert_eq!(reported(&world), []);
+}
+
+#[test]
 fn leader_reports_the_size_of_its_shard_while_changes_are_staged() {
     let (mut world, [leader, ..]) = cluster(64 * KIB);
     let bytes = |world: &World| world.leader_reports().remove(0).led.unwrap().bytes;

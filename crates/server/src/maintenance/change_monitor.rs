@@ -34,6 +34,8 @@ const STANDBY: &str = "standby";
 pub(crate) const COMPARISON: &str = "comparison";
 /// The same for a comparison that keeps failing or is overdue.
 pub(crate) const FAILED_COMPARISON: &str = "failed comparison";
+/// The same for a standby's copy that keeps starting again.
+pub(crate) const FAILED_COPIES: &str = "failed copies";
 
 /// Returns the name and `change_retention_s` of each keyspace that keeps or follows a change log.
 pub fn logged_keyspaces(ring: &Ring) -> impl Iterator<Item = (&str, u64)> {
@@ -136,11 +138,12 @@ async fn measure_all(
             Some(format!("in keyspace {}, {problem}", log.keyspace))
         })
     };
-    let comparison = alarms::ComparisonProblems {
+    let problems = alarms::StandbyProblems {
         difference: first_problem(COMPARISON),
-        failure: first_problem(FAILED_COMPARISON),
+        failed_comparison: first_problem(FAILED_COMPARISON),
+        failed_copies: first_problem(FAILED_COPIES),
     };
-    alarms::update(node_core.host(), &reports, is_deposed, comparison);
+    alarms::update(node_core.host(), &reports, is_deposed, problems);
     (node_core.host())
         .status()
         .update_store_report(|it| it.change_logs = reports);

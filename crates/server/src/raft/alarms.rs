@@ -81,10 +81,25 @@ pub(super) fn report_stopped(host: &Host, stopped: &[(Option<String>, Stop)]) {
     }
 }
 
+const SNAPSHOTS_REMEDY: &str = "check that node's disk and link; if writes outpace the snapshots, \
+    raise limits.memory_budget_bytes or split the shard";
+
 /// Raises or clears the alarm for a replica that makes no progress, given the reports of all local
-/// replicas. An alarm of the store takes its place, because that names the cause.
-pub(super) fn report_stalled(node_core: &NodeCore, reports: &[GroupReport]) {
+/// replicas and the followers that keep needing snapshots. For a local replica, an alarm of the
+/// store takes its place, because that names the cause.
+pub(super) fn report_stalled(
+    node_core: &NodeCore,
+    reports: &[GroupReport],
+    repeated_snapshots: &[(String, NodeName)],
+) {
     let host = node_core.host();
+    if let Some((keyspace, node)) = repeated_snapshots.first() {
+        let problem = format!(
+            "the replica of keyspace {keyspace} on {node} has not caught up after several snapshots"
+        );
+        (host.alarms()).raise(AlarmKind::ReplicaStalled, problem, SNAPSHOTS_REMEDY);
+        return;
+    }
     let problem = reports.iter().find_map(|report| {
         report.raft.as_ref().filter(|raft| raft.is_stalled)?;
         let mut groups = seen_by_groups(&node_core.view()).groups.into_iter();

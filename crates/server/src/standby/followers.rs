@@ -17,6 +17,7 @@ use super::progress::NO_ROOM;
 use super::protocol::{State, consumer_name};
 use super::site::{LocalSite, Snapshot};
 use super::{definitions, divergence};
+use crate::maintenance::change_monitor::FAILED_COPIES;
 
 /// Interval at which the running mirrors are compared with the ring and the leaders.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -26,6 +27,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const WAIT_MS: u64 = 300;
 /// The name under which the monitor of the change logs expects the mirrors' progress.
 const HEALTH_NAME: &str = "standby";
+/// The number of failed copies of a keyspace that raises the alarm.
+const ALARMING_FAILURES: u32 = 2;
 
 /// The parameters of a mirror, which is restarted if they change.
 #[derive(Clone, PartialEq, Eq)]
@@ -73,9 +76,10 @@ pub(super) async fn run(site: &LocalSite, links: &LinkCache) {
             let is_kept = assigned.get(name) == Some(assignment) && !task.is_finished();
             if !is_kept {
                 task.abort();
-                site.strong
-                    .consumer_health()
-                    .update(HEALTH_NAME, name, |it| *it = Default::default());
+                for reporter in [HEALTH_NAME, FAILED_COPIES] {
+                    let health = site.strong.consumer_health();
+                    health.update(reporter, name, |it| *it = Default::default());
+                }
             }
             is_kept
         });
@@ -166,6 +170,7 @@ async fn follow(site: LocalSite, source: Arc<RemoteKeyspace>, assignment: Assign
                 );
             }
             was_copying = is_copying;
+            report_failed_copies(&site, name, mirror.follower.failed_copies());
         }
         let error = result.as_ref().err().map(ToString::to_string);
         report(&site, name, progress, error);
@@ -176,6 +181,13 @@ async fn follow(site: LocalSite, source: Arc<RemoteKeyspace>, assignment: Assign
             Err(_) => sleep(RETRY_INTERVAL).await,
         }
     }
+}
+
+fn report_failed_copies(site: &LocalSite, name: &str, count: u32) {
+    let problem = (count >= ALARMING_FAILURES)
+        .then(|| format!("the copy from the primary has started again {count} times"));
+    let health = site.strong.consumer_health();
+    health.update(FAILED_COPIES, name, |state| state.error = problem);
 }
 
 /// Passes the result of a round to the monitor.

@@ -11,6 +11,7 @@ use rkv_raft::{Event, ReplicaId, SnapshotMeta};
 use rkv_storage::{Error, Scan};
 use rkv_types::store::key_layout::replot;
 
+use super::attempts::Attempts;
 use super::pacing::Pacing;
 use super::progress::SnapshotProgress;
 use super::{PAGE_NUMBER_BITS, PROBE_FLAG};
@@ -41,6 +42,7 @@ pub(crate) struct SnapshotSender {
     /// The number of tasks that have read a page.
     reads: u64,
     pacing: Pacing,
+    attempts: Attempts,
     /// When to try the pages that wait for the transfer budget again.
     poll_at: Option<u64>,
 }
@@ -141,6 +143,7 @@ impl SnapshotSender {
     pub(crate) fn clear(&mut self) {
         self.transfers.clear();
         self.pacing = Pacing::default();
+        self.attempts = Attempts::default();
         self.poll_at = None;
     }
 
@@ -155,6 +158,19 @@ impl SnapshotSender {
         let reports =
             transfers.filter_map(|(to, it)| Some(it.as_ref()?.progress.report(now, &to.site.node)));
         reports.collect()
+    }
+
+    /// Returns the members that snapshots have repeatedly failed to bring up to date.
+    pub(crate) fn repeating(&self) -> impl Iterator<Item = &ReplicaId> {
+        self.attempts.repeating()
+    }
+
+    /// Forgets the snapshots of the members that have caught up or left.
+    pub(crate) fn review_attempts(&mut self, raft: &RaftNode) {
+        self.attempts.retain(|member| {
+            self.transfers.contains_key(member)
+                || raft.members().all().any(|id| id == member) && !raft.is_keeping_up(member)
+        });
     }
 
     fn sending(&mut self, to: &ReplicaId) -> Option<&mut Sending> {
@@ -189,6 +205,7 @@ impl SnapshotSender {
                 progress: SnapshotProgress::new(env.now, keys),
             };
             self.transfers.insert(to.clone(), Some(sending));
+            self.attempts.record_start(&to);
             env.out.snapshot(env.writer, to);
         }
     }

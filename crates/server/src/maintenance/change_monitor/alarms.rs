@@ -22,6 +22,8 @@ const BACKUP_REMEDY: &str = "check backup.url, its credentials and its free spac
     the backup then catches up";
 const STANDBY_REMEDY: &str =
     "check the standby cluster and its link to the primary: rkv standby status";
+const COPY_REMEDY: &str = "restart no node of this cluster until the copy is complete; if the \
+    primary has the alarm changes_dropped, raise its limits.change_log_bytes";
 const DEPOSED: &str = "this cluster rejects writes, because the other cluster has taken over";
 const DEPOSED_REMEDY: &str = "send clients to the other cluster, and run `rkv standby follow ADDRESS` \
     here; see `rkv standby status`";
@@ -31,25 +33,27 @@ const TOMBSTONES_REMEDY: &str = "start or remove the members that are down in ei
     check their link; if the other cluster is gone, run `rkv standby drop` on a primary, or \
     `rkv standby promote` on a standby";
 
-/// The first problem of each kind in the comparisons of two sites.
-pub(super) struct ComparisonProblems {
+/// The first problem of each kind in the copies and comparisons of two sites.
+pub(super) struct StandbyProblems {
     pub(super) difference: Option<String>,
-    pub(super) failure: Option<String>,
+    pub(super) failed_comparison: Option<String>,
+    pub(super) failed_copies: Option<String>,
 }
 
 pub(super) fn update(
     host: &Host,
     logs: &[ChangeLogReport],
     is_deposed: bool,
-    comparison: ComparisonProblems,
+    problems: StandbyProblems,
 ) {
     let lag = lagging(logs, false);
-    let (standby, standby_remedy) = match comparison {
+    let (standby, standby_remedy) = match problems {
         _ if is_deposed => (Some(DEPOSED.to_owned()), DEPOSED_REMEDY),
         problems if problems.difference.is_some() => (problems.difference, DIFFERENCE_REMEDY),
+        problems if problems.failed_copies.is_some() => (problems.failed_copies, COPY_REMEDY),
         // A lag also makes comparisons fail.
         _ if lag.is_some() => (lag, STANDBY_REMEDY),
-        problems => (problems.failure, FAILURE_REMEDY),
+        problems => (problems.failed_comparison, FAILURE_REMEDY),
     };
     let max_horizon_ms = MAX_HORIZON_LAG_MS.max(10 * host.vnode_settings().void_after_ms);
     for (kind, problem, remedy) in [
