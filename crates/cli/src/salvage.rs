@@ -31,6 +31,7 @@ use rkv_server::salvage::{DataDir, SalvageError};
 use crate::backup::offline::{OfflineBackup, OfflineWriter, RecordSink};
 use crate::failure::{Failure, Kind};
 use crate::output::progress::Progress;
+use crate::output::time_format::UNKNOWN_MS;
 use crate::{Global, Outcome};
 use catalog::{Dataset, Source};
 use members::Member;
@@ -251,7 +252,7 @@ fn export_all(
             }
         };
         match &mut writer {
-            Some(writer) => writer.keyspace(description, input.now_ms, export)?,
+            Some(writer) => writer.keyspace(description, UNKNOWN_MS, export)?,
             None => export(&mut |_| Ok(()))?,
         }
         reports.push(report);

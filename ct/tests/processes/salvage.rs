@@ -279,6 +279,9 @@ fn salvage_refuses_a_running_node_and_unsafe_targets() -> Result<()> {
     ensure!(code(temp.path())? == Some(4), "the target has a backup");
     ensure!(run(binary(), &["backup", "--check", text(temp.path())])?.0 == Some(0));
     ensure!(contents(temp.path())?.len() == 10);
+    node.start()?;
+    let restored = node.cli(&["restore", text(temp.path()), "--overwrite"])?;
+    ensure!(restored["keyspaces"][0]["taken_at_ms"] == 0, "{restored}");
     Ok(())
 }
 

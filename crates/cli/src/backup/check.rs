@@ -68,9 +68,9 @@ pub(super) fn check(
         let required = verify_keys(storage, (&name, &stored))?;
         let bytes: u64 = stored.completed_files().map(|file| file.bytes).sum();
         let taken_at_ms = stored.taken_at_ms();
-        let since = time_format::timestamp(taken_at_ms.unwrap_or(0));
+        let since = time_format::data_time(taken_at_ms.unwrap_or(0));
         text.push_str(&format!(
-            "{name}: {} as of {since} UTC, checksums ok\n",
+            "{name}: {} as of {since}, checksums ok\n",
             table::bytes(bytes)
         ));
         results.push(json!({"name": name, "taken_at_ms": taken_at_ms, "bytes": bytes, "point_in_time": stored.is_point_in_time(), "required_key_bytes": required.key_bytes, "required_value_bytes": required.value_bytes}));

@@ -9,6 +9,7 @@ use super::generations::Generations;
 use super::manifest::{KeyspaceBackup, Manifest};
 use super::verifier::Verifier;
 use crate::failure::Failure;
+use crate::output::time_format::UNKNOWN_MS;
 
 /// The generations of a location, oldest first.
 pub(super) struct GenerationList<'a>(Vec<Entry<'a>>);
@@ -99,10 +100,14 @@ impl Entry<'_> {
 
     fn describe(&self) -> String {
         let mut text = format!("generation {}", self.number);
-        if let Some(began_at_ms) = self.manifest.and_then(began_at_ms) {
+        let began_at_ms = self.manifest.and_then(began_at_ms);
+        let is_salvaged = began_at_ms == Some(UNKNOWN_MS);
+        if is_salvaged {
+            text += " of an unknown time";
+        } else if let Some(began_at_ms) = began_at_ms {
             text += &format!(" from {}", time::format(began_at_ms));
         }
-        if let Some(ended_at_ms) = self.ended_at_ms() {
+        if let Some(ended_at_ms) = self.ended_at_ms().filter(|_| !is_salvaged) {
             text += &format!(" to {}", time::format(ended_at_ms));
         }
         text += match self.verdict {

@@ -133,9 +133,9 @@ pub(super) fn restore_layers(
             user_state::restore_policy(&node, &to, stored)?;
         }
         text.push_str(&format!(
-            "{to}: {} keys as of {} UTC{}\n",
+            "{to}: {} keys as of {}{}\n",
             sent.keys,
-            time_format::timestamp(taken_at_ms),
+            time_format::data_time(taken_at_ms),
             sent.losses()
         ));
         results.push(

@@ -11,6 +11,18 @@ pub(crate) fn timestamp(unix_ms: u64) -> String {
     format!("{} {day:2} {hour:02}:{minute:02}", MONTHS[month])
 }
 
+/// Stands for the time of data whose age is unknown. A backup promises only the writes before its
+/// time, so this is also true for a release that displays it as a date.
+pub(crate) const UNKNOWN_MS: u64 = 0;
+
+/// Formats the time of a backup's data.
+pub(crate) fn data_time(unix_ms: u64) -> String {
+    match unix_ms {
+        UNKNOWN_MS => "an unknown time".to_owned(),
+        _ => format!("{} UTC", timestamp(unix_ms)),
+    }
+}
+
 /// Converts days since 1970 into the month (from 0) and the day (from 1). Years start in March, so
 /// that the leap day comes last (Howard Hinnant, "chrono-compatible low-level date algorithms").
 fn month_and_day(days: u64) -> (usize, u64) {
