@@ -43,7 +43,9 @@ const DEAD_RETENTION_ROUNDS: u32 = 100;
 /// A digest's entry that reports no heartbeat, and asks for no state.
 const UP_TO_DATE: [u64; 3] = [0, 0, u64::MAX];
 /// Maximum number of datagrams queued for chitchat. Further ones are dropped, as a network might.
-const MAX_QUEUED_DATAGRAMS: usize = 1_024;
+/// This is a few rounds' worth. With a long queue, a node that is short of CPU answers outdated
+/// digests, whose larger deltas slow it down further.
+const MAX_QUEUED_DATAGRAMS: usize = 32;
 
 /// The heartbeat, the last collected version and the latest version of each boot.
 type Digest = BTreeMap<ChitchatId, [u64; 3]>;
