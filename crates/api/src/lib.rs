@@ -4,6 +4,7 @@
 //! - [`databases`]: those that describe Redis databases and function libraries
 //! - [`maintenance`]: those of format upgrades and compactions
 //! - [`configuration`]: those of reloads, and of the configuration in force
+//! - [`secrets`]: that of `rkv config secrets`
 //! - [`scrub`]: those of scrubs and rebuilds
 //! - [`live_import`]: those that mirror a running Redis server
 //! - [`watch`]: those of `rkv watch`
@@ -24,6 +25,8 @@ pub mod live_import;
 pub mod maintenance;
 pub mod raft;
 pub mod scrub;
+#[doc(hidden)]
+pub mod secrets;
 #[doc(hidden)]
 pub mod services;
 pub mod snapshot;

@@ -326,11 +326,19 @@ is 4.
 To replace cluster.secret, complete each step on ALL nodes before the next, with a reload:
   1. set the new value as cluster.secondary_secret
   2. swap the values of cluster.secret and cluster.secondary_secret
-  3. remove cluster.secondary_secret
+  3. remove cluster.secondary_secret, once `rkv config secrets` shows it unused
 
 Example:
   rkv --node http://10.0.0.2:8098 config reload")]
     Reload,
+    /// Show which nodes and clients use each secret, password and token, on all members
+    #[command(after_help = "\
+Run this before you remove the old secret in a rotation. It prints no secret. The exit code is 4 if
+a member has not replied.
+
+Example:
+  rkv config secrets")]
+    Secrets,
     /// Convert a redis.conf, and list the directives that have no equivalent
     #[command(after_help = "\
 Prints the configuration, including its passwords and generated secrets, to stdout. The list and the
@@ -494,6 +502,7 @@ fn run(cli: Cli, program: Program<'_>, run_node: RunNode) -> Result<Outcome, Fai
         }
         Command::Configuration(Configuration::Status) => configuration::status::status(global),
         Command::Configuration(Configuration::Reload) => configuration::reload(global),
+        Command::Configuration(Configuration::Secrets) => crate::secrets::show(global),
         Command::Configuration(Configuration::FromRedis { file }) => {
             configuration::from_redis(global, &file)
         }

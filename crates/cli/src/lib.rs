@@ -14,7 +14,7 @@
 //! - `admin`: `status`, `top`, `ping`, `cluster`, `keyspace` and `raft`
 //! - `kv`: `get`, `put` and `delete`; `watch`: the command of that name
 //! - `export`, `import`, `backup`, `salvage`: the commands that transfer records
-//! - `configuration`, `bench`, `demo`, `new_project`: the remaining commands
+//! - `configuration`, `secrets`, `bench`, `demo`, `new_project`: the remaining commands
 //!
 //! This crate is part of `rkv-node` and has no stable API of its own.
 
@@ -37,6 +37,7 @@ mod output;
 #[cfg(test)]
 mod packaging_tests;
 mod salvage;
+mod secrets;
 mod watch;
 
 use std::path::PathBuf;

@@ -173,6 +173,8 @@ impl Client {
     }
 
     blocking_methods! { "crate::Client":
+        fn set_secret(secret: &str) -> ();
+        fn set_user(name: &str, password: &str) -> ();
         fn get(key: impl AsRef<[u8]>) -> Option<Bytes>;
         fn put(key: impl AsRef<[u8]>, value: impl Into<Bytes>) -> ();
         fn delete(key: impl AsRef<[u8]>) -> ();

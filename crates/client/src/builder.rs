@@ -9,14 +9,14 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use rkv_ring::Incarnation;
 use rkv_wire::faults::FaultSwitch;
-use rkv_wire::handshake::{Identity, MAX_TEXT, PROTOCOL_MAX, PROTOCOL_MIN, Role, Secrets};
+use rkv_wire::handshake::{Identity, PROTOCOL_MAX, PROTOCOL_MIN, Role, Secrets};
 use rkv_wire::local::LocalListener;
-use rkv_wire::login::{Credentials, MAX_PASSWORD_BYTES};
 use rkv_wire::tcp::{TcpConfig, TcpTransport, Timings, Tls};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::client::{Client, Inner, MAX_TIMEOUT};
+use crate::credentials;
 use crate::dispatch::Dispatcher;
 use crate::dispatch::calls::Calls;
 use crate::dispatch::connection::Transport;
@@ -204,17 +204,10 @@ impl Builder {
     }
 
     fn secrets(&self) -> Result<Secrets, Error> {
-        let Some((name, password)) = self.user.clone() else {
-            return Ok(Secrets::new(None, self.secret.as_deref()));
-        };
-        let credentials = Credentials::new(name, password).ok_or_else(|| {
-            let message = format!(
-                "a user name must have 1 to {MAX_TEXT} bytes, and a password at most \
-                 {MAX_PASSWORD_BYTES}"
-            );
-            Error::invalid("bad_user", message)
-        })?;
-        Ok(Secrets::none().with_credentials(credentials))
+        match &self.user {
+            Some((name, password)) => credentials::of_user(name, password),
+            None => Ok(Secrets::new(None, self.secret.as_deref())),
+        }
     }
 
     #[cfg(not(feature = "tls"))]

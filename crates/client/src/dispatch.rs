@@ -274,6 +274,12 @@ impl Dispatcher {
                     }
                     return Ok((reply, body));
                 }
+                // A node that is down must not hide that another has rejected the credentials.
+                Verdict::Next(Error::Unreachable(_))
+                    if matches!(last, Some(Error::TurnedAway(_))) =>
+                {
+                    now = Instant::now();
+                }
                 Verdict::Next(error) => {
                     last = Some(error);
                     now = Instant::now();
@@ -328,8 +334,7 @@ impl Dispatcher {
                 if let Err(error) = shared.check_not_stopped() {
                     return Verdict::Next(error);
                 }
-                let text = format!("{} at {} cannot be reached", peer.name, peer.address);
-                return Verdict::Next(Error::Unreachable(text));
+                return Verdict::Next(shared.transport.not_sent_error(peer));
             }
             Response::Lost => {
                 let text = format!("the connection to {} was lost", peer.name);

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use rkv_messages::request::{Remedy, RequestError};
 use rkv_quorum::outcome::ReplicaResult;
+use rkv_wire::transport::Peer;
 
 /// The result of a client operation.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -28,7 +29,8 @@ pub enum Error {
     /// No node was reachable. Nothing was applied.
     Unreachable(String),
     /// The nodes reject this client, for example because of a wrong secret or an incompatible
-    /// version. Retrying does not help.
+    /// version. Nothing was applied, and retrying does not help. A running client can
+    /// [change its credentials](crate::Client::set_secret).
     TurnedAway(String),
     /// The service or Raft keyspace rejected the request with this message. Nothing was applied.
     Refused(String),
@@ -201,6 +203,11 @@ impl Error {
         }
         let message = format!("a node runs a version that does not support {feature}; upgrade it");
         Error::invalid("unsupported", message)
+    }
+
+    /// Returns the error for a node that has rejected the client's credentials.
+    pub(crate) fn rejected_by(peer: &Peer, cause: impl fmt::Display) -> Error {
+        Error::TurnedAway(format!("{} at {}: {cause}", peer.name, peer.address))
     }
 
     pub(crate) fn invalid(reason: &str, message: impl Into<String>) -> Error {

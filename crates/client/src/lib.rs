@@ -5,7 +5,7 @@
 //! By default, the client never applies a write twice. Modules in reading order:
 //!
 //! - [`client`] has the handle and its key-value operations; `batch` has those on many keys
-//! - [`builder`] configures and connects it
+//! - [`builder`] configures and connects it; `credentials` changes its secret or user
 //! - `dispatch` delivers an operation to the nodes, with failover, hedging and retries
 //! - [`retry`], [`error`], [`outcome`] define retry policies, errors, options and results
 //! - [`service`], [`typed`], [`siblings`] add service calls, serde values and concurrent values
@@ -50,6 +50,7 @@ pub mod ring;
 pub mod blocking;
 mod compat;
 pub mod coverage;
+mod credentials;
 mod dispatch;
 pub mod error;
 pub mod outcome;

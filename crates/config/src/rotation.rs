@@ -83,7 +83,7 @@ impl Config {
             .filter(|[_, secondary]| secondary.value.is_some())
             .map(|[_, secondary]| {
                 format!(
-                    "{} is also accepted: remove it once the rotation is complete",
+                    "{} is also accepted: remove it once `rkv config secrets` shows it unused",
                     secondary.key
                 )
             })

@@ -86,7 +86,7 @@ use listener::{auth, hosts};
 use records::admission::Admission;
 use report::busiest::Busiest;
 use route::{delete, get, post};
-use telemetry::{history, services, slow_log};
+use telemetry::{history, secrets, services, slow_log};
 
 /// Maximum number of cluster reports collected concurrently. Each one queries every member.
 const MAX_CONCURRENT_REPORTS: usize = 4;
@@ -197,6 +197,7 @@ pub fn router(http: Arc<Http>, hosts: AllowedHosts) -> Router {
         )
         .route("/config", get(configuration::show))
         .route("/config/reload", post(reload::reload))
+        .route("/config/secrets", get(secrets::show))
         .route("/keyspaces", get(keyspaces::list))
         .route("/keyspaces/{name}", get(keyspaces::show))
         .route(

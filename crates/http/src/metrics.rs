@@ -1,15 +1,16 @@
 //! Prometheus metrics.
 //!
 //! A scrape reads existing local counters and never waits for other nodes. Labels contain fixed
-//! words and the names of members, keyspaces and services, never keys. `requests`, `services`,
-//! `cluster`, `background`, `memory`, `raft`, `integrity`, `change_logs`, `last_backup` and `node`
-//! each write one group of metrics with the encoder in `text`.
+//! words and the names of members, keyspaces, services and users, never keys. `requests`,
+//! `services`, `cluster`, `background`, `logins`, `memory`, `raft`, `integrity`, `change_logs`,
+//! `last_backup` and `node` each write one group of metrics with the encoder in `text`.
 
 mod background;
 mod change_logs;
 mod cluster;
 mod integrity;
 mod last_backup;
+mod logins;
 mod memory;
 mod node;
 mod raft;
@@ -29,6 +30,7 @@ use rkv_server::process::ResidentMemory;
 use rkv_server::settings::memory_budget::MemoryBudget;
 
 use super::Http;
+use crate::telemetry::secrets::Listeners;
 use rkv_redis::RedisMetrics;
 use text::Text;
 
@@ -76,6 +78,7 @@ fn render(http: &Http, resident: Option<ResidentMemory>) -> String {
     cluster::write_transfers(node_core, &report, &mut text);
     background::write(node_core, &mut text);
     node::write_redis(&http.parts.redis, &mut text);
+    logins::write(&Listeners::of(http), &mut text);
     node::write_storage(node_core, &http.parts.backend, &report, &mut text);
     node::write_keyspaces(node_core, &report, &mut text);
     integrity::write(view.me(), &report, &mut text);

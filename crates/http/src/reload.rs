@@ -7,6 +7,7 @@ use axum::extract::State;
 use futures::future::BoxFuture;
 pub use rkv_api::configuration::Reloaded;
 use rkv_redis::RedisHandle;
+use rkv_wire::tcp::TcpTransport;
 
 use crate::Http;
 use crate::error::ApiError;
@@ -24,6 +25,12 @@ impl Http {
     /// Replaces the accepted tokens. Without any, requests need none.
     pub fn set_tokens(&self, tokens: Vec<String>) {
         self.authenticator.set_tokens(tokens);
+    }
+
+    /// Returns the connections to the other members.
+    #[doc(hidden)]
+    pub fn transport(&self) -> Option<Arc<TcpTransport>> {
+        self.parts.transport.clone()
     }
 
     /// Returns the handle of the node's Redis front end.

@@ -55,7 +55,8 @@ pub(crate) struct ClusterReport {
     pub(crate) wall_ms: u64,
     /// This node's `default.*` settings, which apply where a keyspace has no property.
     pub(crate) defaults: Defaults,
-    /// The members that have not reported and fail this node's handshakes, each with the error.
+    /// The members that have not reported, and whose handshakes with this node fail in either
+    /// direction, each with the error.
     pub(crate) rejections: BTreeMap<NodeName, String>,
     /// The members at whose address a node outside the cluster runs, each with that node's name.
     pub(crate) substitutes: BTreeMap<NodeName, NodeName>,
@@ -90,8 +91,13 @@ impl ClusterReport {
         if let Some(transport) = &http.parts.transport {
             let members = cluster_report.joined_members();
             let absent = members.filter(|node| !cluster_report.reports.contains_key(*node));
+            let rejection = |node| {
+                transport
+                    .rejection_by(node)
+                    .or_else(|| transport.rejection_of(node))
+            };
             cluster_report.rejections = absent
-                .filter_map(|node| Some((node.clone(), transport.rejection_by(node)?)))
+                .filter_map(|node| Some((node.clone(), rejection(node)?)))
                 .collect();
         }
         Ok(cluster_report)

@@ -4,10 +4,12 @@
 //! Messages are JSON in the body of `Message::Telemetry`. Any of them may be lost: the next round
 //! requests the same records again.
 //!
-//! `history`, `slow_log` and `services` serve the results. `peer_requests` queries all peers.
+//! `history`, `slow_log`, `services` and `secrets` serve the results. `peer_requests` queries all
+//! peers.
 
 pub(crate) mod history;
 mod peer_requests;
+pub(crate) mod secrets;
 pub(crate) mod services;
 pub(crate) mod slow_log;
 
@@ -18,6 +20,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
+use rkv_api::secrets::NodeSecrets;
 use rkv_ring::NodeName;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
@@ -58,6 +61,13 @@ enum PeerMessage {
         node: NodeName,
         records: Records,
     },
+    GetSecrets {
+        id: u64,
+    },
+    Secrets {
+        id: u64,
+        secrets: NodeSecrets,
+    },
     GetSlowLog {
         id: u64,
     },
@@ -85,6 +95,7 @@ enum PeerMessage {
 #[derive(Default)]
 pub(crate) struct Telemetry {
     pub(crate) archive: Mutex<Archive>,
+    secrets: PeerRequests<NodeSecrets>,
     slow_logs: PeerRequests<Vec<Entry>>,
     services: PeerRequests<Vec<ServiceActivity>>,
     configurations: PeerRequests<ConfigurationReport>,
@@ -216,6 +227,11 @@ impl Recorder<'_> {
                 let now_ms = cluster_time_ms(http);
                 telemetry.archive.lock().merge(now_ms, &node, records);
             }
+            PeerMessage::GetSecrets { id } => {
+                let secrets = secrets::local_secrets(http);
+                send(http, from, &PeerMessage::Secrets { id, secrets });
+            }
+            PeerMessage::Secrets { id, secrets } => telemetry.secrets.receive(id, from, secrets),
             PeerMessage::GetSlowLog { id } => {
                 let entries = slow_log::local_entries(http);
                 send(http, from, &PeerMessage::SlowLog { id, entries });

@@ -108,6 +108,9 @@ impl Reloader {
             needs_restart,
             mut warnings,
         } = reload.map_err(|error| error.0.join("; "))?;
+        if let Some(components) = &state.components {
+            components.check_peers(&config).await?;
+        }
         // This is the last step that can fail.
         let certificates = state
             .components
@@ -176,6 +179,16 @@ impl Paused {
 }
 
 impl Components {
+    /// Fails if the secrets of `config` would cut this node off from another.
+    async fn check_peers(&self, config: &Config) -> Result<(), String> {
+        let transport = self.http.upgrade().and_then(|http| http.transport());
+        let view = self.node_core.upgrade().map(|node_core| node_core.view());
+        match transport.zip(view) {
+            Some((transport, view)) => config.keyring().check_peers(&transport, &view).await,
+            None => Ok(()),
+        }
+    }
+
     fn apply(&self, config: &Config) -> UserChanges {
         let (Some(node_core), Some(http)) = (self.node_core.upgrade(), self.http.upgrade()) else {
             return UserChanges::default();

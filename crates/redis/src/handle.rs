@@ -5,6 +5,8 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use rkv_wire::listener_logins::ListenerLogins;
+use rkv_wire::secret_usage::SecretNames;
 use tokio::sync::mpsc;
 
 use crate::RedisConfig;
@@ -92,6 +94,18 @@ impl RedisData {
     /// Returns the keyspace of each database.
     pub fn databases(&self) -> &[String] {
         &self.0.config.databases
+    }
+
+    /// Returns the logins of the Redis and Sentinel listeners.
+    #[doc(hidden)]
+    pub fn logins(&self) -> &ListenerLogins {
+        &self.0.logins
+    }
+
+    /// Returns the names of the passwords in force.
+    #[doc(hidden)]
+    pub fn password_names(&self) -> SecretNames {
+        self.0.users.password_names()
     }
 
     /// Returns whether `redis.mode` is `standalone`.

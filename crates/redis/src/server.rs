@@ -24,7 +24,7 @@ use rkv_resp::acl::hex;
 use rkv_resp::{Limits, Spec};
 use rkv_scripts::Flags;
 use rkv_wire::client_sockets::SocketPermit;
-use rkv_wire::login_throttle::LoginThrottle;
+use rkv_wire::listener_logins::ListenerLogins;
 use tokio::sync::Semaphore;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -81,7 +81,7 @@ pub(crate) struct Server {
     pub(crate) user_replication: Arc<UserReplication>,
     pub(crate) acl_log: AclLog,
     /// Shared with the Sentinel listener, which accepts the same passwords.
-    pub(crate) logins: LoginThrottle,
+    pub(crate) logins: ListenerLogins,
 
     pub(crate) pubsub: Arc<ClusterPubSub>,
     pub(crate) events: Arc<KeyspaceEvents>,
@@ -144,7 +144,7 @@ impl Server {
             database_agreement: DatabaseAgreement::default(),
             user_replication: Arc::new(user_replication),
             acl_log: AclLog::default(),
-            logins: LoginThrottle::new("listen.redis"),
+            logins: ListenerLogins::new("listen.redis"),
             events: Arc::new(events),
             tracking: Arc::new(tracking),
             loaded_scripts: Arc::new(LoadedScripts::new(cluster.clone(), scripts.clone())),

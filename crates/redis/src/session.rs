@@ -9,6 +9,7 @@ use rkv_resp::frame::detach;
 use rkv_resp::{CommandError, Limits, Protocol, Reply};
 use rkv_ring::RingId;
 use rkv_server::task;
+use rkv_wire::secret_usage::OpenLogin;
 
 use crate::acl::isolation::check_not_internal;
 use crate::acl::log::Denial;
@@ -41,6 +42,8 @@ pub(crate) struct Session {
     scope: Arc<Scope>,
     protocol: Protocol,
     is_authenticated: bool,
+    /// Counts the connection towards the password that it has logged in with.
+    open_login: Option<OpenLogin>,
     identity: Identity,
     /// The version of the node's users that `identity` is known to reflect.
     pub(crate) users_version: u64,
@@ -77,6 +80,7 @@ impl Session {
         let scope = Scope::new(&server, server.config.first_database());
         Session {
             is_authenticated,
+            open_login: None,
             scope: scope.for_user(identity.rules.clone()),
             identity,
             users_version,
@@ -340,7 +344,8 @@ impl Session {
     pub(crate) fn authenticate(&mut self, credentials: &Credentials) -> Result<(), Reply> {
         let log = |user| self.log("auth", Bytes::from_static(b"AUTH"), user, false);
         let login = log_in(&self.server, self.client.addr.ip(), credentials, log);
-        let identity = login.map_err(|failure| self.reject_login(failure))?;
+        let (identity, open_login) = login.map_err(|failure| self.reject_login(failure))?;
+        self.open_login = open_login;
         self.is_authenticated = true;
         let user = identity.name.clone();
         let client = self.client.clone();
@@ -434,6 +439,7 @@ impl Session {
         self.protocol = Protocol::Resp2;
         let (identity, is_authenticated) = self.server.users.initial_identity();
         self.is_authenticated = is_authenticated;
+        self.open_login = None;
         self.set_identity(identity);
         self.is_silent = false;
         self.skips_next = false;

@@ -2,10 +2,14 @@
 //!
 //! They authenticate connections and datagrams. Nothing that a node stores depends on them.
 
+mod replacement;
+
 use std::fmt;
 
 use rkv_wire::Secrets;
+use rkv_wire::handshake::Role;
 use rkv_wire::login::{Credentials, Verifier};
+use rkv_wire::secret_usage::SecretNames;
 
 use crate::access::users::Users;
 use crate::gossip::GossipKeys;
@@ -41,6 +45,45 @@ impl<'a> NodeSecrets<'a> {
         let secondary = [self.standby.secondary, inherited].into_iter().flatten();
         (primary, secondary.filter(is_set).collect())
     }
+
+    /// Returns the configuration key of each secret. A value that is set twice has its first key.
+    fn names(&self) -> SecretNames {
+        let (site_secret, secondary_site_secrets) = self.of_sites();
+        let (node, client) = (Some(Role::Peer), Some(Role::Client));
+        let keys = [
+            ("cluster.standby_secret", self.standby.primary, None),
+            ("cluster.secret", self.cluster.primary, node),
+            ("cluster.client_secret", self.client.primary, client),
+            (
+                "cluster.secondary_standby_secret",
+                self.standby.secondary,
+                None,
+            ),
+            ("cluster.secondary_secret", self.cluster.secondary, node),
+            (
+                "cluster.secondary_client_secret",
+                self.client.secondary,
+                client,
+            ),
+        ];
+        let mut names = SecretNames::new();
+        for (key, secret, role) in keys {
+            let Some(secret) = secret.filter(|secret| !secret.is_empty()) else {
+                continue;
+            };
+            let is_for_sites = role != client
+                && (site_secret == Some(secret) || secondary_site_secrets.contains(&secret));
+            let of_sites = is_for_sites.then(|| Credentials::of_standby(Some(secret)).id());
+            for id in role
+                .map(|role| role.secret_id(secret))
+                .into_iter()
+                .chain(of_sites)
+            {
+                names.entry(id).or_insert_with(|| key.to_owned());
+            }
+        }
+        names
+    }
 }
 
 /// The keys of a node. Clones share them, and follow [`Keyring::replace`].
@@ -65,7 +108,8 @@ impl Keyring {
         Keyring {
             transport: Secrets::new(cluster.primary, client.primary)
                 .with_secondary(cluster.secondary, client.secondary)
-                .with_verifier(verifier),
+                .with_verifier(verifier)
+                .with_names(secrets.names()),
             other_site: Secrets::new(site_secret, None)
                 .with_credentials(Credentials::of_standby(site_secret)),
             gossip: GossipKeys::new(cluster.primary, cluster.secondary),

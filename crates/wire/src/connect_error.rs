@@ -55,10 +55,10 @@ impl ConnectError {
         }
     }
 
-    /// Returns whether a node answered, but the secrets or the TLS settings of the two ends do not
-    /// match.
-    pub(crate) fn is_rejection(&self) -> bool {
-        self.is_wrong_secret() || matches!(self, ConnectError::Tls(_))
+    /// Returns whether a node answered, but the credentials of the two ends do not match.
+    #[doc(hidden)]
+    pub fn is_rejection(&self) -> bool {
+        matches!(self, ConnectError::Handshake(error) if error.is_rejection())
     }
 
     /// Returns whether the two ends have different secrets, in which case retrying is pointless.

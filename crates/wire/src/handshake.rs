@@ -26,11 +26,13 @@
 //! connection stays in plaintext. A man in the middle cannot force this downgrade, because the MACs
 //! cover the keys. The handshake itself is not encrypted and reveals names, addresses and versions.
 //!
-//! A client may log in as an ACL user instead of proving the secret: see [`crate::login`].
+//! A client may log in as an ACL user instead of proving the secret: see [`crate::login`]. It
+//! adds a `fingerprint` to either proof, if the challenge asks for one.
 //!
 //! This module performs no I/O. The caller supplies nonces, keys and whether the peer is on
 //! loopback, and sends the returned bytes.
 
+mod fingerprint;
 mod secrets;
 mod user;
 
@@ -42,9 +44,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::encryption::{End, Exchange, Keys};
 use crate::login::STANDBY_USER;
+use crate::secret_usage::SecretId;
 use rkv_messages::codec::read_header;
 use rkv_messages::message::Lane;
 
+pub(crate) use fingerprint::Fingerprint;
 use secrets::KeySet;
 pub(crate) use secrets::ProvenKey;
 pub use secrets::Secrets;
@@ -199,6 +203,16 @@ pub enum HandshakeError {
     Malformed(&'static str),
 }
 
+impl HandshakeError {
+    /// Returns whether the credentials of the two ends do not match, so that retrying is pointless.
+    pub(crate) fn is_rejection(&self) -> bool {
+        !matches!(
+            self,
+            HandshakeError::Version { .. } | HandshakeError::Malformed(_)
+        )
+    }
+}
+
 /// The action that [`Handshake::step`] asks the caller to take.
 #[derive(Debug)]
 #[allow(clippy::large_enum_variant)] // Only a few short-lived values per connection.
@@ -245,6 +259,9 @@ struct Hello {
     /// older nodes ignore it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     user: Option<String>,
+    /// In the challenge to a client: whether the node understands proofs with a fingerprint.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    wants_fingerprint: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -256,6 +273,9 @@ enum HandshakeMessage {
     Refuse(Rejection),
     /// Replaces `Proof` after a challenge that repeats the user.
     Login(Bytes),
+    /// These replace `Proof` and `Login` after a challenge that asks for a fingerprint.
+    FingerprintedProof([u8; 32], Fingerprint),
+    FingerprintedLogin(Bytes, Fingerprint),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -275,14 +295,25 @@ enum Rejection {
 pub struct Handshake {
     identity: Identity,
     secrets: Arc<KeySet>,
-    /// Set on success, except on a client that has logged in as a user.
+    /// The key that either end has proved. Valid only after success.
     proven: Option<ProvenKey>,
+    /// On the acceptor: the claims of the dialler.
+    claims: Claims,
     nonce: [u8; 32],
     /// This end's ephemeral key pair, if the connection is to be encrypted. Consumed by the key
     /// agreement.
     exchange: Option<Exchange>,
     remote: Remote,
     state: State,
+}
+
+/// The unverified statements of a dialler, by which a failed handshake is reported.
+#[derive(Debug, Default)]
+pub(crate) struct Claims {
+    /// Its name, if it claims to be a node.
+    pub(crate) node: Option<NodeName>,
+    /// The fingerprint of its credentials, if it has sent one.
+    pub(crate) fingerprint: Option<Fingerprint>,
 }
 
 /// The dialler goes `AwaitChallenge` → `AwaitVerdict` → `Finished`, and the acceptor `AwaitHello` →
@@ -358,6 +389,7 @@ impl Handshake {
             identity,
             secrets,
             proven: None,
+            claims: Claims::default(),
             nonce,
             exchange,
             remote,
@@ -378,6 +410,7 @@ impl Handshake {
             identity,
             secrets: secrets.current(),
             proven: None,
+            claims: Claims::default(),
             nonce,
             exchange,
             remote,
@@ -388,6 +421,18 @@ impl Handshake {
     /// Returns the secret or password that has authenticated the other end.
     pub(crate) fn proven_key(&self) -> Option<ProvenKey> {
         self.proven.clone()
+    }
+
+    /// Returns the claims that the dialler has made so far.
+    pub(crate) fn claims(&self) -> &Claims {
+        &self.claims
+    }
+
+    /// Acceptor: returns whether the dialler's proof may be checked against `secret`.
+    fn matches_fingerprint(&self, secret: SecretId) -> bool {
+        let salt = (self.identity.incarnation, self.identity.boot);
+        let fingerprint = self.claims.fingerprint;
+        fingerprint.is_none_or(|fingerprint| fingerprint.is_of(secret, salt))
     }
 
     /// Processes a message from the other end and returns the next action.
@@ -408,12 +453,23 @@ impl Handshake {
             (State::AwaitProof { openings }, HandshakeMessage::Proof(mac)) => {
                 self.verify_dialler(openings, mac)
             }
+            (
+                State::AwaitProof { openings },
+                HandshakeMessage::FingerprintedProof(mac, fingerprint),
+            ) => {
+                self.claims.fingerprint = Some(fingerprint);
+                self.verify_dialler(openings, mac)
+            }
             (State::AwaitVerdict { openings }, HandshakeMessage::Accept(mac)) => {
                 self.verify_acceptor(openings, mac)
             }
             (State::AwaitLogin { openings, user }, HandshakeMessage::Login(proof)) => {
-                self.verify_login(openings, user, &proof)
+                self.verify_login(openings, user, &proof, None)
             }
+            (
+                State::AwaitLogin { openings, user },
+                HandshakeMessage::FingerprintedLogin(proof, fingerprint),
+            ) => self.verify_login(openings, user, &proof, Some(fingerprint)),
             (State::AwaitLoginVerdict { openings, session }, HandshakeMessage::Accept(mac)) => {
                 Handshake::conclude_login(openings, *session, mac)
             }
@@ -424,6 +480,8 @@ impl Handshake {
 
     fn challenge(&mut self, message: &[u8], theirs: Hello) -> Result<Step, HandshakeError> {
         let role = theirs.role;
+        let is_node = role == Role::Peer && theirs.name.as_str().len() <= MAX_TEXT;
+        self.claims.node = is_node.then(|| theirs.name.clone());
         match &theirs.user {
             Some(user) => self.allow_login(&theirs, user)?,
             None => self.secrets.allow(role, self.remote)?,
@@ -438,7 +496,12 @@ impl Handshake {
             .filter(|_| is_encrypted || user.is_some());
         let exchange = self.exchange.as_ref();
         let ours = hello(&self.identity, purpose, self.nonce, exchange);
-        let challenge = HandshakeMessage::Challenge(Hello { user, ..ours }).bytes();
+        let ours = Hello {
+            user,
+            wants_fingerprint: role == Role::Client,
+            ..ours
+        };
+        let challenge = HandshakeMessage::Challenge(ours).bytes();
         let openings = Openings {
             peer,
             purpose,
@@ -470,15 +533,23 @@ impl Handshake {
             transcript: transcript(hello, message),
             key: theirs.key,
         };
+        let proven = self.secrets.primary(openings.role);
+        let salt = (theirs.incarnation, theirs.boot);
+        let fingerprint = (theirs.wants_fingerprint).then(|| Fingerprint::new(proven.id(), salt));
+        self.proven = Some(proven);
         if let Some(credentials) = self.secrets.credentials.clone() {
             // No fallback to the secret: the user's rules would not apply.
             theirs.user.ok_or(HandshakeError::LoginUnsupported)?;
-            return self.log_in(openings, &credentials);
+            return self.log_in(openings, &credentials, fingerprint);
         }
         let key = &self.secrets.key(openings.role).primary;
         let proof = openings.mac(key, Direction::FromDialler);
         self.state = State::AwaitVerdict { openings };
-        Ok(Step::Send(HandshakeMessage::Proof(proof.into()).bytes()))
+        let message = match fingerprint {
+            Some(fingerprint) => HandshakeMessage::FingerprintedProof(proof.into(), fingerprint),
+            None => HandshakeMessage::Proof(proof.into()),
+        };
+        Ok(Step::Send(message.bytes()))
     }
 
     fn verify_dialler(
@@ -487,6 +558,7 @@ impl Handshake {
         mac: [u8; 32],
     ) -> Result<Step, HandshakeError> {
         let accepted = self.secrets.key(openings.role).accepted();
+        let accepted = accepted.filter(|key| self.matches_fingerprint(SecretId::of_key(key)));
         let key = openings.find_key(accepted, Direction::FromDialler, mac)?;
         self.proven = Some(ProvenKey::Secret(openings.role, key));
         let accept = openings.mac(&key, Direction::FromAcceptor);
@@ -506,7 +578,6 @@ impl Handshake {
     ) -> Result<Step, HandshakeError> {
         let primary = [self.secrets.key(openings.role).primary];
         let key = openings.find_key(primary, Direction::FromAcceptor, mac)?;
-        self.proven = Some(ProvenKey::Secret(openings.role, key));
         Ok(Step::Done {
             send: None,
             keys: self.keys(&key, &openings, End::Dialler)?,
@@ -644,6 +715,7 @@ fn hello(
         nonce,
         key: exchange.map(Exchange::public),
         user: None,
+        wants_fingerprint: false,
     }
 }
 

@@ -8,7 +8,8 @@
 //! In reading order:
 //!
 //! - [`handshake`]: mutual authentication; [`login`]: its variant for ACL users
-//! - `login_throttle`: slows down failed logins, on any listener
+//! - `listener_logins`, on any listener: `login_throttle` limits guesses, and `secret_usage`
+//!   records who uses each secret
 //! - [`encryption`]: encryption of the connection after the handshake
 //! - [`transport`]: the interface between a node and its transport; `connect_error`: why a
 //!   connection failed
@@ -27,12 +28,16 @@ mod connect_error;
 pub mod encryption;
 pub mod faults;
 pub mod handshake;
+#[doc(hidden)]
+pub mod listener_logins;
 pub mod local;
 pub mod login;
 #[doc(hidden)]
 pub mod login_throttle;
 #[doc(hidden)]
 pub mod resolver;
+#[doc(hidden)]
+pub mod secret_usage;
 pub mod tcp;
 pub mod transport;
 

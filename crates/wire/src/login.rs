@@ -24,6 +24,7 @@ use std::fmt;
 use ring::digest::{SHA256, digest};
 
 use crate::handshake::Remote;
+use crate::secret_usage::SecretId;
 
 /// Maximum length of a password. Every proof is padded to it, which hides the actual length.
 pub const MAX_PASSWORD_BYTES: usize = 512;
@@ -97,10 +98,20 @@ impl Credentials {
         &self.user
     }
 
+    pub(crate) fn digest(&self) -> PasswordDigest {
+        password_digest(self.password.as_bytes())
+    }
+
+    /// Returns the ID under which a node records logins with these credentials.
+    #[doc(hidden)]
+    pub fn id(&self) -> SecretId {
+        SecretId::of_password(&self.user, &self.digest())
+    }
+
     /// Returns the connection key and the proof to send.
     pub(crate) fn prove(&self, binding: &Binding) -> ([u8; 32], Vec<u8>) {
         let password = self.password.as_bytes();
-        let key = binding.key(&password_digest(password));
+        let key = binding.key(&self.digest());
         let mut proof = (password.len() as u16).to_le_bytes().to_vec();
         proof.extend_from_slice(password);
         proof.resize(PROOF_BYTES, 0);
@@ -134,25 +145,9 @@ impl Verifier {
         self
     }
 
-    /// Returns the digest of the password in `proof`, or `None` unless it is one of the user's.
-    pub(crate) fn verify(
-        &self,
-        user: &str,
-        binding: &Binding,
-        proof: &[u8],
-    ) -> Option<PasswordDigest> {
-        let proof: [u8; PROOF_BYTES] = proof.try_into().ok()?;
-        self.digests.get(user)?.iter().find_map(|expected| {
-            let (key, mut plain) = (binding.key(expected), proof);
-            apply_mask(&key, &mut plain);
-            let length = usize::from(u16::from_le_bytes([plain[0], plain[1]]));
-            let (password, padding) = plain[2..].split_at_checked(length)?;
-            // Unchecked padding would reveal the length to an attacker who flips bits in transit.
-            let is_padded = padding.iter().all(|byte| *byte == 0);
-            // `blake3::Hash` compares in constant time.
-            let matches = blake3::Hash::from_bytes(password_digest(password)) == *expected;
-            (is_padded && matches).then_some(*expected)
-        })
+    /// Returns the digests of the passwords of `user`.
+    pub(crate) fn digests_of(&self, user: &str) -> &[PasswordDigest] {
+        self.digests.get(user).map_or(&[], Vec::as_slice)
     }
 }
 
@@ -179,6 +174,23 @@ impl Binding {
             material.as_flattened(),
         )
     }
+
+    /// Returns whether `proof` contains the password that has the digest `expected`.
+    pub(crate) fn verify(&self, expected: &PasswordDigest, proof: &[u8]) -> bool {
+        let Ok(mut plain) = <[u8; PROOF_BYTES]>::try_from(proof) else {
+            return false;
+        };
+        apply_mask(&self.key(expected), &mut plain);
+        let length = usize::from(u16::from_le_bytes([plain[0], plain[1]]));
+        let Some((password, padding)) = plain[2..].split_at_checked(length) else {
+            return false;
+        };
+        // Unchecked padding would reveal the length to an attacker who flips bits in transit.
+        let is_padded = padding.iter().all(|byte| *byte == 0);
+        // `blake3::Hash` compares in constant time.
+        let matches = blake3::Hash::from_bytes(password_digest(password)) == *expected;
+        is_padded && matches
+    }
 }
 
 /// Masks or unmasks a proof.
@@ -200,12 +212,14 @@ mod tests {
         shared: [2; 32],
     };
 
-    fn verifier() -> Verifier {
+    fn verify(user: &str, binding: &Binding, proof: &[u8]) -> Option<PasswordDigest> {
         let digests = vec![password_digest(b"old"), password_digest(b"new")];
-        Verifier {
+        let verifier = Verifier {
             digests: [("ann".to_owned(), digests)].into(),
             scope: LoginScope::Anywhere,
-        }
+        };
+        let mut digests = verifier.digests_of(user).iter().copied();
+        digests.find(|digest| binding.verify(digest, proof))
     }
 
     fn prove(password: &str) -> ([u8; 32], Vec<u8>) {
@@ -217,12 +231,12 @@ mod tests {
     fn any_password_of_the_user_is_accepted_and_no_other() {
         for password in ["old", "new"] {
             let (key, proof) = prove(password);
-            let digest = verifier().verify("ann", &BINDING, &proof).unwrap();
+            let digest = verify("ann", &BINDING, &proof).unwrap();
             assert_eq!(BINDING.key(&digest), key);
-            assert_eq!(verifier().verify("bob", &BINDING, &proof), None);
+            assert_eq!(verify("bob", &BINDING, &proof), None);
         }
         for password in ["", "ne", "new\0"] {
-            assert_eq!(verifier().verify("ann", &BINDING, &prove(password).1), None);
+            assert_eq!(verify("ann", &BINDING, &prove(password).1), None);
         }
     }
 
@@ -232,12 +246,12 @@ mod tests {
         for at in 0..proof.len() {
             let mut modified = proof.clone();
             modified[at] ^= 1;
-            assert_eq!(verifier().verify("ann", &BINDING, &modified), None);
-            assert_eq!(verifier().verify("ann", &BINDING, &proof[..at]), None);
+            assert_eq!(verify("ann", &BINDING, &modified), None);
+            assert_eq!(verify("ann", &BINDING, &proof[..at]), None);
         }
         for (transcript, shared) in [([9; 32], BINDING.shared), (BINDING.transcript, [9; 32])] {
             let other = Binding { transcript, shared };
-            assert_eq!(verifier().verify("ann", &other, &proof), None);
+            assert_eq!(verify("ann", &other, &proof), None);
         }
     }
 
@@ -247,6 +261,6 @@ mod tests {
         let mut proof = [&32_u16.to_le_bytes()[..], &digest].concat();
         proof.resize(PROOF_BYTES, 0);
         apply_mask(&BINDING.key(&digest), &mut proof);
-        assert_eq!(verifier().verify("ann", &BINDING, &proof), None);
+        assert_eq!(verify("ann", &BINDING, &proof), None);
     }
 }

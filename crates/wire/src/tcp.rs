@@ -23,7 +23,9 @@ mod encrypted;
 mod handshake;
 mod inbound;
 mod link;
+mod peer_logins;
 mod queue;
+mod rejected_nodes;
 mod stream;
 #[cfg_attr(not(feature = "tls"), path = "tcp/no_tls.rs")]
 mod tls;
@@ -53,6 +55,7 @@ use self::inbound::Inbound;
 use self::link::Link;
 use crate::faults::FaultSwitch;
 use crate::handshake::{Identity, PeerInfo, Purpose, Secrets};
+use crate::listener_logins::ListenerLogins;
 use crate::local::{Attachment, LocalListener};
 use crate::transport::{Handler, Peer};
 use rkv_messages::message::{Envelope, Lane, Message};
@@ -319,6 +322,55 @@ impl TcpTransport {
     #[doc(hidden)]
     pub fn rejection_by(&self, node: &NodeName) -> Option<String> {
         self.links.load().get(node)?.requests.rejection()
+    }
+
+    /// Like [`rejection_by`](Self::rejection_by), but only if the credentials did not match.
+    #[doc(hidden)]
+    pub fn login_rejection_by(&self, node: &NodeName) -> Option<String> {
+        let links = self.links.load();
+        let link = &links.get(node)?.requests;
+        link.rejection().filter(|_| link.is_login_rejected())
+    }
+
+    /// Returns the reason why this node has just rejected a dialler that claimed to be `node`.
+    #[doc(hidden)]
+    pub fn rejection_of(&self, node: &NodeName) -> Option<String> {
+        self.inbound.logins.rejection_of(node)
+    }
+
+    /// Returns the logins of the listener.
+    #[doc(hidden)]
+    pub fn logins(&self) -> &ListenerLogins {
+        &self.inbound.logins.listener
+    }
+
+    /// Returns the keys in force.
+    #[doc(hidden)]
+    pub fn secrets(&self) -> &Secrets {
+        &self.config.secrets
+    }
+
+    /// Like [`connect`](Self::connect), but proves `secrets` instead of the keys in force.
+    #[doc(hidden)]
+    pub async fn try_secrets(&self, address: &str, secrets: &Secrets) -> Result<(), ConnectError> {
+        let config = TcpConfig {
+            secrets: secrets.clone(),
+            ..TcpConfig::clone(&self.config)
+        };
+        let result = handshake::dial(&config, address, address, Purpose::Probe).await;
+        result.map(drop)
+    }
+
+    /// Makes a client replace its connections to `node`. Replies that are still due are lost, and
+    /// the handler is not told.
+    #[doc(hidden)]
+    pub fn reconnect(&self, node: &NodeName) {
+        if let Some(peer_links) = self.links.load().get(node) {
+            peer_links
+                .all()
+                .into_iter()
+                .for_each(|link| link.reconnect());
+        }
     }
 
     /// Returns how long the oldest large message for `node` has been queued on `lane`.

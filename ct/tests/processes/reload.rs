@@ -1,9 +1,11 @@
 //! Changes of the configuration without a restart, and repeated failed logins.
 //!
 //! `rotation` replaces secrets and certificates. `reporting` shows the configuration in force.
+//! `secret_usage` removes a secret that is still in use.
 
 mod reporting;
 mod rotation;
+mod secret_usage;
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -195,14 +197,15 @@ fn reloaded_transfer_rate_applies_to_a_running_handoff() -> Result<()> {
     cluster.settle()
 }
 
-/// Sends 150 wrong credentials on as many connections, before it reads any reply. `is_answered`
-/// returns whether a reply reveals that its guess was wrong.
+/// Sends 150 different wrong credentials on as many connections, before it reads any reply.
+/// `is_answered` returns whether a reply reveals that its guess was wrong.
 fn expect_limited_guesses<T>(
-    mut guess: impl FnMut() -> Result<T>,
+    mut guess: impl FnMut(&str) -> Result<T>,
     is_answered: impl Fn(T) -> Result<bool>,
 ) -> Result<()> {
     let start = Instant::now();
-    let pending = (0..150).map(|_| guess()).collect::<Result<Vec<T>>>()?;
+    let pending = (0..150).map(|number| guess(&format!("wrong{number}")));
+    let pending = pending.collect::<Result<Vec<T>>>()?;
     let mut answered = 0;
     for connection in pending {
         answered += u128::from(is_answered(connection)?);
@@ -222,9 +225,9 @@ fn parallel_connections_do_not_bypass_the_limit_on_failed_logins() -> Result<()>
     let cluster = start(1, |node| configure(node, secrets))?;
     let node = &cluster.nodes[0];
     let redis = || {
-        let guess = || {
+        let guess = |password: &str| {
             let mut redis = node.redis()?;
-            redis.send(&["AUTH", "wrong"])?;
+            redis.send(&["AUTH", password])?;
             Ok(redis)
         };
         expect_limited_guesses(guess, |mut it| Ok(it.reply()?.text().contains("WRONGPASS")))
@@ -232,7 +235,7 @@ fn parallel_connections_do_not_bypass_the_limit_on_failed_logins() -> Result<()>
     std::thread::scope(|scope| {
         let redis = scope.spawn(redis);
         expect_limited_guesses(
-            || send_token(node, "wrong"),
+            |token| send_token(node, token),
             |it| Ok(read_status(it)? == 401),
         )?;
         redis.join().expect("the thread does not panic")
@@ -242,5 +245,61 @@ fn parallel_connections_do_not_bypass_the_limit_on_failed_logins() -> Result<()>
     let log = std::fs::read_to_string(node.log())?;
     let lines = log.matches("too many failed logins").count();
     ensure!((1..=30).contains(&lines), "{lines} log lines");
+    Ok(())
+}
+
+#[test]
+fn repeated_wrong_secret_locks_out_no_other_client() -> Result<()> {
+    const REPETITIONS: usize = 120;
+    let keys = ["redis.password", "http.token", "cluster.client_secret"];
+    let secrets = keys.map(|key| format!("{key} = 'right'\n")).concat();
+    let cluster = start(1, |node| configure(node, &secrets))?;
+    let (node, runtime) = (&cluster.nodes[0], Runtime::new()?);
+
+    let mut pending = Vec::new();
+    for _ in 0..REPETITIONS {
+        let mut redis = node.redis()?;
+        redis.send(&["AUTH", "old"])?;
+        pending.push((redis, send_token(node, "old")?));
+    }
+    ensure!(request(&mut node.redis()?, "AUTH right")? == "OK");
+    ensure!(read_status(send_token(node, "right")?)? == 200);
+    for (mut redis, http) in pending {
+        ensure!(redis.reply()?.text().contains("WRONGPASS"));
+        ensure!(read_status(http)? == 401);
+    }
+
+    let builder = || {
+        Client::builder()
+            .seeds([node.peer_address()])
+            .timeout(Duration::from_secs(60))
+    };
+    let clients = (0..REPETITIONS).map(|number| match number % 2 {
+        0 => runtime.spawn(builder().secret("old").build()),
+        _ => runtime.spawn(builder().user("default", "old").build()),
+    });
+    for client in Vec::from_iter(clients) {
+        let result = runtime.block_on(client)?;
+        ensure!(
+            matches!(result, Err(rkv_client::Error::TurnedAway(_))),
+            "{result:?}"
+        );
+    }
+    runtime.block_on(builder().secret("right").build())?;
+
+    let mut stream = TcpStream::connect(("127.0.0.1", node.http))?;
+    stream.write_all(b"GET /metrics HTTP/1.0\r\nAuthorization: Bearer right\r\n\r\n")?;
+    let metrics = std::io::read_to_string(stream)?;
+    let count = |series: String| -> Result<usize> {
+        let value = metrics.lines().find_map(|line| line.strip_prefix(&series));
+        Ok(value.context(series)?.trim().parse()?)
+    };
+    for (listener, key) in ["redis", "http", "peer"].into_iter().zip(keys) {
+        let label = format!("listener=\"listen.{listener}\"");
+        let failures = |reason| format!("rkv_login_failures_total{{{label},reason=\"{reason}\"}}");
+        ensure!(count(format!("rkv_logins_total{{{label},secret=\"{key}\"}}"))? > 0);
+        ensure!(count(failures("wrong"))? >= REPETITIONS);
+        ensure!(count(failures("refused"))? == 0);
+    }
     Ok(())
 }

@@ -65,6 +65,7 @@ fn documented_commands_parse_and_malformed_ones_do_not() {
         "delete k --w 3",
         "config check --config f",
         "config reload",
+        "config secrets",
         "config show",
         "config status",
         "--config f status",

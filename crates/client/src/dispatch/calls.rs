@@ -22,9 +22,13 @@ use rkv_ring::{ClusterId, NodeName, RingId};
 use rkv_wire::handshake::PeerInfo;
 use rkv_wire::transport::{Handler, Peer};
 use tokio::sync::{Notify, oneshot};
+use tokio::time::{Instant, sleep};
 
 use super::connection::Transport;
 use super::silence::Silences;
+
+/// Interval between checks whether a connection has no more requests.
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The outcome of one request.
 #[derive(Debug)]
@@ -59,9 +63,21 @@ struct Waiting {
     /// The first unread request of each connection that its node is closing. No further request is
     /// queued for it, because the next connection could carry one that was reported as not sent.
     closing: BTreeMap<NodeName, RequestId>,
+    /// The nodes whose connection takes no new request, each with the time at which that ends.
+    draining: BTreeMap<NodeName, Instant>,
 }
 
 impl Waiting {
+    fn takes_requests(&self, node: &NodeName) -> bool {
+        let is_draining = (self.draining.get(node)).is_some_and(|until| Instant::now() < *until);
+        !is_draining && !self.closing.contains_key(node)
+    }
+
+    /// Returns whether the connection to `node` has requests without an outcome.
+    fn awaits_replies(&self, node: &NodeName) -> bool {
+        self.connected.contains(node) && self.requests.values().any(|it| it.node == *node)
+    }
+
     /// Completes the requests that were written to the connection to `node`, if it had one.
     fn disconnect(&mut self, node: &NodeName) {
         let first_unread = self.closing.remove(node);
@@ -147,7 +163,7 @@ impl Calls {
         let mut waiting = self.waiting.lock();
         waiting.requests.insert(id, Waiter { node, sender });
         // Send under the lock, so that every request in the map has been queued on its connection.
-        let is_queued = !waiting.closing.contains_key(&peer.name) && transport.send(peer, envelope);
+        let is_queued = waiting.takes_requests(&peer.name) && transport.send(peer, envelope);
         drop(waiting);
         if !is_queued {
             self.complete(id, Response::NotSent);
@@ -158,6 +174,22 @@ impl Calls {
             response,
             is_complete: false,
         }
+    }
+
+    /// Sends no request to `node` until its earlier ones have completed, or for at most `within`.
+    /// Then reports the remaining ones as lost, and calls `reconnect`.
+    pub(crate) async fn drain(&self, node: &NodeName, within: Duration, reconnect: impl FnOnce()) {
+        let until = Instant::now() + within;
+        self.waiting.lock().draining.insert(node.clone(), until);
+        while Instant::now() < until && self.waiting.lock().awaits_replies(node) {
+            sleep(DRAIN_POLL_INTERVAL).await;
+        }
+        let mut waiting = self.waiting.lock();
+        // A close notice does not apply, because the next connection sends what is still queued.
+        waiting.closing.remove(node);
+        waiting.disconnect(node);
+        waiting.draining.remove(node);
+        reconnect();
     }
 
     /// Returns the sequence number of the next request.
@@ -261,7 +293,11 @@ impl Handler for Calls {
     }
 
     fn appeared(&self, peer: &PeerInfo) {
-        self.waiting.lock().connected.insert(peer.name.clone());
+        let mut waiting = self.waiting.lock();
+        // After `drain`, a connection ends without a call of `unreachable`.
+        waiting.closing.remove(&peer.name);
+        waiting.connected.insert(peer.name.clone());
+        drop(waiting);
         self.silences.record_data(&peer.name);
     }
 

@@ -7,6 +7,8 @@ use rkv_wire::local::LocalTransport;
 use rkv_wire::tcp::{ConnectError, TcpTransport};
 use rkv_wire::transport::Peer;
 
+use crate::error::Error;
+
 /// Carries a client's requests.
 pub(crate) enum Transport {
     /// One connection to each member.
@@ -33,6 +35,21 @@ impl Transport {
         match self {
             Transport::Tcp(tcp) => tcp.connect(address).await,
             Transport::Local(local) => local.node(),
+        }
+    }
+
+    /// Returns the reason why a request to `peer` was not sent.
+    pub(crate) fn not_sent_error(&self, peer: &Peer) -> Error {
+        let rejection = match self {
+            Transport::Tcp(tcp) => tcp.login_rejection_by(&peer.name),
+            Transport::Local(_) => None,
+        };
+        match rejection {
+            Some(cause) => Error::rejected_by(peer, cause),
+            None => Error::Unreachable(format!(
+                "{} at {} cannot be reached",
+                peer.name, peer.address
+            )),
         }
     }
 

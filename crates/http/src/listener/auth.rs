@@ -14,24 +14,26 @@ use axum::response::Response;
 use parking_lot::RwLock;
 use rkv_kv::Caller;
 use rkv_server::caller;
-use rkv_wire::login_throttle::{LoginThrottle, Verdict};
+use rkv_wire::listener_logins::ListenerLogins;
+use rkv_wire::login_throttle::{Attempt, Verdict};
+use rkv_wire::secret_usage::{Holder, SecretId, SecretNames};
 use subtle::ConstantTimeEq;
 
 use crate::Http;
 use crate::error::ApiError;
 
-/// The tokens that the listener accepts, and the recent failures.
+/// The tokens that the listener accepts, and its logins.
 pub(crate) struct Authenticator {
     /// `http.token` and `http.secondary_token`. Empty if requests need none.
     tokens: RwLock<Vec<String>>,
-    logins: LoginThrottle,
+    pub(crate) logins: ListenerLogins,
 }
 
 impl Authenticator {
     pub(crate) fn new(tokens: Vec<String>) -> Authenticator {
         Authenticator {
             tokens: RwLock::new(tokens),
-            logins: LoginThrottle::new("listen.http"),
+            logins: ListenerLogins::new("listen.http"),
         }
     }
 
@@ -44,6 +46,17 @@ impl Authenticator {
         self.tokens.read().first().cloned()
     }
 
+    /// Returns the configuration key of each token.
+    pub(crate) fn token_names(&self) -> SecretNames {
+        let tokens = self.tokens.read();
+        let mut names = SecretNames::new();
+        for (token, key) in tokens.iter().zip(["http.token", "http.secondary_token"]) {
+            let id = SecretId::of_key(token.as_bytes());
+            names.entry(id).or_insert_with(|| key.to_owned());
+        }
+        names
+    }
+
     /// Checks a request from the address `from`, which is `None` for the embedding program.
     async fn authorize(&self, from: Option<IpAddr>, headers: &HeaderMap) -> Result<(), ApiError> {
         check_origin(headers)?;
@@ -53,12 +66,22 @@ impl Authenticator {
         let given = bearer_token(headers).ok_or_else(|| ApiError::unauthorized(false))?;
         let matches = |token: &String| bool::from(given.as_bytes().ct_eq(token.as_bytes()));
         let is_correct = self.tokens.read().iter().any(matches);
-        let verdict = from.map_or(Verdict::Reply, |from| self.logins.record(from, is_correct));
-        self.logins.delay(verdict).await;
+        let (throttle, usage) = (&self.logins.throttle, &self.logins.usage);
+        let attempt = match is_correct {
+            true => Attempt::Correct,
+            false => Attempt::Wrong(Some(throttle.guess(given))),
+        };
+        let verdict = from.map_or(Verdict::Reply, |from| throttle.record(from, attempt));
+        throttle.delay(verdict).await;
         match (verdict, is_correct) {
             (Verdict::Refuse, _) => Err(ApiError::too_many_logins()),
             (_, false) => Err(ApiError::unauthorized(true)),
-            (_, true) => Ok(()),
+            (_, true) => {
+                if let Some(from) = from {
+                    usage.record(SecretId::of_key(given.as_bytes()), Holder::client(from));
+                }
+                Ok(())
+            }
         }
     }
 }

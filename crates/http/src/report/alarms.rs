@@ -118,6 +118,9 @@ pub(crate) fn alarms(cluster_report: &ClusterReport) -> Vec<NodeAlarm> {
         if let Some(root) = root.filter(|_| alarm.is_about_contact()) {
             alarm.remedy = format!("resolve the alarm `{}` first", root.cause.as_str());
             alarm.consequence_of = Some(root.cause.as_str());
+        } else if unreachable::is_due_to_rejection(cluster_report, alarm) {
+            alarm.remedy = unreachable::REJECTION_REMEDY.to_owned();
+            alarm.consequence_of = Some(unreachable::CAUSE);
         } else if has_unreachable && unreachable::explain(cluster_report, alarm) {
             alarm.consequence_of = Some(unreachable::CAUSE);
         } else if has_failing_disk && lacks_voters(cluster_report, alarm) {

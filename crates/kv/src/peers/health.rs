@@ -233,7 +233,8 @@ fn cut_links(cut: &BTreeMap<NodeName, u64>) -> Option<(String, &'static str)> {
         );
         (
             description,
-            "fix the network between them: check routes and firewalls (TCP, listen.peer)",
+            "fix the network between them: check routes and firewalls (TCP, listen.peer), unless \
+             `rkv status` on that node shows a rejected connection",
         )
     })
 }

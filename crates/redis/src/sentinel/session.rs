@@ -9,6 +9,7 @@ use rkv_resp::arguments::connection::{Credentials, auth, client_info, client_nam
 use rkv_resp::error::printable;
 use rkv_resp::frame::detach;
 use rkv_resp::{CommandError, Protocol, REDIS_VERSION, Reply, command, glob};
+use rkv_wire::secret_usage::OpenLogin;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -67,6 +68,8 @@ pub(super) struct Session {
     pub(super) protocol: Protocol,
     /// `None` until the client has authenticated.
     user: Option<Identity>,
+    /// Counts the connection towards the password that it has logged in with.
+    open_login: Option<OpenLogin>,
     name: Bytes,
     subscriptions: Subscriptions,
     /// The client has sent QUIT, or its user has been deleted.
@@ -111,6 +114,7 @@ impl Session {
             from,
             protocol: Protocol::Resp2,
             user: (!needs_auth).then_some(default),
+            open_login: None,
             name: Bytes::new(),
             subscriptions: Subscriptions::default(),
             has_quit: false,
@@ -288,7 +292,7 @@ impl Session {
         if self.sentinel.config.checks_passwords {
             let log = |user| self.log(("auth", "AUTH".into()), user);
             match log_in(&self.server, self.from, credentials, log) {
-                Ok(user) => self.user = Some(user),
+                Ok((user, open_login)) => (self.user, self.open_login) = (Some(user), open_login),
                 Err(failure) => return Err(failure.reply(&self.server).await),
             }
         }

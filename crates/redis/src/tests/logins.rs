@@ -19,19 +19,43 @@ fn with_users(users: &[(&str, &str)]) -> RedisConfig {
 #[tokio::test]
 async fn pipelined_failures_are_delayed_on_both_listeners() {
     let (mut running, sentinel) = start_both(with_users(&[]), true).await;
-    let guesses = "AUTH wrong\nHELLO 2 AUTH default wrong\n";
     let start = Instant::now();
     // The listeners share one allowance.
     for (addr, pairs, min_ms) in [(running.addr, 12, 400), (sentinel, 2, 800)] {
         running.addr = addr;
         let mut client = running.client().await;
-        let mut replies = client.say(&(guesses.repeat(pairs) + "AUTH secret")).await;
+        let pair = |n| format!("AUTH a{pairs}-{n}\nHELLO 2 AUTH default b{pairs}-{n}\n");
+        let guesses: String = (0..pairs).map(pair).collect();
+        let mut replies = client.say(&(guesses + "AUTH secret")).await;
         assert_eq!(replies.pop().unwrap(), "+OK");
         assert!(
             replies.iter().all(|it| it.starts_with("-WRONGPASS")),
             "{replies:?}"
         );
         assert!(start.elapsed() >= Duration::from_millis(min_ms));
+    }
+}
+
+#[tokio::test]
+async fn connections_are_attributed_to_the_password_of_their_last_login() {
+    let config = with_users(&[("ann", ">old >new ~* &* +@all")]);
+    let handle = config.handle.clone();
+    let running = start(BackendKind::Memory, config, NodeLimits::default()).await;
+    let mut client = running.client().await;
+    for (command, expected) in [
+        ("AUTH ann old", "redis.users.ann.1"),
+        ("AUTH ann wrong", "redis.users.ann.1"),
+        ("AUTH ann new", "redis.users.ann.2"),
+        ("ACL SETUSER ann <old", "redis.users.ann.1"),
+        ("AUTH secret", "redis.password"),
+        ("RESET", ""),
+    ] {
+        client.say(command).await;
+        let data = handle.data().unwrap();
+        let (names, uses) = (data.password_names(), data.logins().usage.uses());
+        let open = uses.iter().filter(|it| it.connections > 0);
+        let open: String = open.map(|it| names[&it.secret].as_str()).collect();
+        assert_eq!(open, expected, "{command}");
     }
 }
 

@@ -132,6 +132,10 @@ async fn probe(node_core: &Weak<NodeCore>, env: &Weak<NodeEnv>) -> Option<Findin
         let member = view.ring().members.get(&peer.name);
         let is_member = member.is_some_and(|member| member.status != Status::Joining);
         if peer.name == name && peer.incarnation == expected {
+            // Its gossip is encrypted with the secret that this node rejects.
+            if transport.rejection_of(&name).is_some() {
+                continue;
+            }
             let fault = PathFault::NoGossip(name, address);
             findings.fault.get_or_insert(fault);
         } else if peer.name != name && is_member {

@@ -10,7 +10,8 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 use super::{HandshakeError, Remote, Role};
-use crate::login::{Credentials, PasswordDigest, Verifier};
+use crate::login::{Credentials, PasswordDigest, STANDBY_USER, Verifier};
+use crate::secret_usage::{SecretId, SecretNames};
 
 const PEER_CONTEXT: &str = "rkv 2026 handshake key of a peer";
 const CLIENT_CONTEXT: &str = "rkv 2026 handshake key of a client";
@@ -28,6 +29,8 @@ pub(super) struct KeySet {
     pub(super) credentials: Option<Credentials>,
     /// On a node: the users that may log in.
     pub(super) verifier: Arc<Verifier>,
+    /// On a node: the configuration keys of its secrets.
+    names: Arc<SecretNames>,
 }
 
 /// The keys of one role.
@@ -48,6 +51,27 @@ pub(crate) enum ProvenKey {
     Password(Arc<str>, PasswordDigest),
 }
 
+impl ProvenKey {
+    pub(crate) fn id(&self) -> SecretId {
+        match self {
+            ProvenKey::Secret(_, key) => SecretId::of_key(key),
+            ProvenKey::Password(user, digest) => SecretId::of_password(user, digest),
+        }
+    }
+}
+
+impl Role {
+    /// Returns the ID under which a node records logins with this secret of the role.
+    #[doc(hidden)]
+    pub fn secret_id(self, secret: &str) -> SecretId {
+        let context = match self {
+            Role::Peer => PEER_CONTEXT,
+            Role::Client => CLIENT_CONTEXT,
+        };
+        SecretId::of_key(&RoleKeys::new(context, Some(secret)).primary)
+    }
+}
+
 impl Secrets {
     /// Derives the keys from `cluster.secret` and `cluster.client_secret`. An empty secret counts
     /// as unset.
@@ -57,6 +81,7 @@ impl Secrets {
             client: RoleKeys::new(CLIENT_CONTEXT, client),
             credentials: None,
             verifier: Arc::default(),
+            names: Arc::default(),
         })
     }
 
@@ -89,6 +114,35 @@ impl Secrets {
         })
     }
 
+    /// Sets the names under which a node reports the use of its secrets.
+    #[doc(hidden)]
+    pub fn with_names(self, names: SecretNames) -> Secrets {
+        Secrets::of(KeySet {
+            names: Arc::new(names),
+            ..KeySet::clone(&self.current())
+        })
+    }
+
+    /// Returns the names of the secrets that a node accepts, except for the passwords of users.
+    #[doc(hidden)]
+    pub fn names(&self) -> Arc<SecretNames> {
+        self.current().names.clone()
+    }
+
+    /// Returns the ID of the secret or password that a dialler in `role` proves.
+    #[doc(hidden)]
+    pub fn primary_id(&self, role: Role) -> SecretId {
+        self.current().primary(role).id()
+    }
+
+    /// Returns whether `proven` is a secret, and not the public key of a role without one.
+    pub(crate) fn is_secret(&self, proven: &ProvenKey) -> bool {
+        match proven {
+            ProvenKey::Password(user, _) if &**user != STANDBY_USER => true,
+            _ => self.current().names.contains_key(&proven.id()),
+        }
+    }
+
     /// Returns the keys for running without secrets, which allows loopback connections only.
     pub fn none() -> Secrets {
         Secrets::new(None, None)
@@ -118,9 +172,10 @@ impl Secrets {
         self.wait_for(|keys| !keys.accepts(proven)).await;
     }
 
-    /// Completes once a dialler would prove another key than `proven`.
-    pub(crate) async fn superseded(&self, proven: &ProvenKey) {
-        self.wait_for(|keys| !keys.is_primary(proven)).await;
+    /// Completes once a dialler in `role` would prove another key than `proven`.
+    pub(crate) async fn superseded(&self, role: Role, proven: &ProvenKey) {
+        self.wait_for(|keys| keys.primary(role).id() != proven.id())
+            .await;
     }
 
     async fn wait_for(&self, condition: impl Fn(&KeySet) -> bool) {
@@ -148,15 +203,18 @@ impl KeySet {
     fn accepts(&self, proven: &ProvenKey) -> bool {
         match proven {
             ProvenKey::Secret(role, key) => self.key(*role).accepted().any(|it| it == *key),
-            ProvenKey::Password(user, digest) => {
-                let digests = self.verifier.digests.get(&**user);
-                digests.is_some_and(|digests| digests.contains(digest))
-            }
+            ProvenKey::Password(user, digest) => self.verifier.digests_of(user).contains(digest),
         }
     }
 
-    fn is_primary(&self, proven: &ProvenKey) -> bool {
-        matches!(proven, ProvenKey::Secret(role, key) if self.key(*role).primary == *key)
+    /// Returns the key that a dialler in `role` proves.
+    pub(super) fn primary(&self, role: Role) -> ProvenKey {
+        match &self.credentials {
+            Some(credentials) => {
+                ProvenKey::Password(credentials.user().into(), credentials.digest())
+            }
+            None => ProvenKey::Secret(role, self.key(role).primary),
+        }
     }
 }
 

@@ -447,3 +447,68 @@ fn secrets_are_not_printed() {
     let text = format!("{handshake:?}");
     assert!(text.contains("Secrets(***)") && !text.contains("hunter2"));
 }
+
+/// Returns a client with `password`, as its secret or as that of a user, and a node with `right`.
+fn client_with(password: &str, user: Option<&str>) -> Ends {
+    let digests = ["ann", "bob"].map(|user| (user.to_owned(), vec![password_digest(b"right")]));
+    let node = secrets("peer", "right").with_verifier(Verifier {
+        digests: digests.into(),
+        scope: LoginScope::Anywhere,
+    });
+    let client = match user {
+        Some(user) => {
+            let credentials = Credentials::new(user.into(), password.into()).unwrap();
+            Secrets::none().with_credentials(credentials)
+        }
+        None => secrets("", password),
+    };
+    Ends::new(client, node).client()
+}
+
+/// Runs a handshake up to the client's proof. Returns the node and that proof.
+fn until_proof(ends: &Ends) -> (Handshake, HandshakeMessage) {
+    let (mut client, hello) = ends.dial().unwrap();
+    let mut node = ends.accept(2);
+    let Step::Send(challenge) = node.step(&hello) else {
+        panic!("no challenge");
+    };
+    let Step::Send(proof) = client.step(&challenge) else {
+        panic!("no proof");
+    };
+    (node, read_header(&proof).unwrap())
+}
+
+#[test]
+fn fingerprint_is_the_same_only_for_the_same_credentials() {
+    let throttle = crate::login_throttle::LoginThrottle::new("test");
+    let guess = |password, user| {
+        let (mut node, proof) = until_proof(&client_with(password, user));
+        assert!(matches!(node.step(&proof.bytes()), Step::Failed { .. }));
+        throttle.guess(node.claims().fingerprint.unwrap())
+    };
+    for user in [None, Some("ann"), Some("unknown")] {
+        assert_eq!(guess("old", user), guess("old", user));
+        assert_ne!(guess("old", user), guess("older", user));
+        assert_ne!(guess("old", user), guess("old", Some("bob")));
+    }
+}
+
+#[test]
+fn correct_proof_is_accepted_without_a_fingerprint_but_not_with_another() {
+    use HandshakeMessage::{FingerprintedLogin, FingerprintedProof, Login, Proof};
+    let other = Fingerprint::new(SecretId::of_key(b"other"), (Incarnation(0), 0));
+    for user in [None, Some("ann")] {
+        for fingerprint in [None, Some(other)] {
+            let (mut node, proof) = until_proof(&client_with("right", user));
+            let proof = match (proof, fingerprint) {
+                (FingerprintedProof(mac, _), None) => Proof(mac),
+                (FingerprintedProof(mac, _), Some(other)) => FingerprintedProof(mac, other),
+                (FingerprintedLogin(proof, _), None) => Login(proof),
+                (FingerprintedLogin(proof, _), Some(other)) => FingerprintedLogin(proof, other),
+                (proof, _) => panic!("{proof:?}"),
+            };
+            let is_accepted = matches!(node.step(&proof.bytes()), Step::Done { .. });
+            assert_eq!(is_accepted, fingerprint.is_none());
+        }
+    }
+}

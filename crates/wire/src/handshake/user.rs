@@ -4,11 +4,12 @@
 use std::sync::Arc;
 
 use super::{
-    Handshake, HandshakeError, HandshakeMessage, Hello, MAX_TEXT, Openings, ProvenKey, Role, State,
-    Step,
+    Fingerprint, Handshake, HandshakeError, HandshakeMessage, Hello, MAX_TEXT, Openings, ProvenKey,
+    Role, State, Step,
 };
 use crate::encryption::{End, Keys};
 use crate::login::{Binding, Credentials, STANDBY_USER};
+use crate::secret_usage::SecretId;
 
 /// The result of a login on either end.
 pub(super) struct Session {
@@ -54,12 +55,17 @@ impl Handshake {
         &mut self,
         openings: Openings,
         credentials: &Credentials,
+        fingerprint: Option<Fingerprint>,
     ) -> Result<Step, HandshakeError> {
         let (binding, is_encrypted) = self.binding(&openings)?;
         let (key, proof) = credentials.prove(&binding);
         let session = Box::new(Session::new(&key, &binding, is_encrypted, End::Dialler));
         self.state = State::AwaitLoginVerdict { openings, session };
-        Ok(Step::Send(HandshakeMessage::Login(proof.into()).bytes()))
+        let message = match fingerprint.map(|fingerprint| fingerprint.masked(&binding)) {
+            Some(masked) => HandshakeMessage::FingerprintedLogin(proof.into(), masked),
+            None => HandshakeMessage::Login(proof.into()),
+        };
+        Ok(Step::Send(message.bytes()))
     }
 
     /// Node: verifies the password.
@@ -68,10 +74,15 @@ impl Handshake {
         mut openings: Openings,
         user: String,
         proof: &[u8],
+        masked: Option<Fingerprint>,
     ) -> Result<Step, HandshakeError> {
         let (binding, is_encrypted) = self.binding(&openings)?;
-        let digest = self.secrets.verifier.verify(&user, &binding, proof);
-        let digest = digest.ok_or(HandshakeError::WrongPassword)?;
+        self.claims.fingerprint = masked.map(|fingerprint| fingerprint.masked(&binding));
+        let candidates = self.secrets.verifier.digests_of(&user).iter();
+        let digest = candidates
+            .filter(|digest| self.matches_fingerprint(SecretId::of_password(&user, digest)))
+            .find(|digest| binding.verify(digest, proof));
+        let digest = *digest.ok_or(HandshakeError::WrongPassword)?;
         let session = Session::new(&binding.key(&digest), &binding, is_encrypted, End::Acceptor);
         let user = Arc::<str>::from(user);
         self.proven = Some(ProvenKey::Password(user.clone(), digest));

@@ -3,8 +3,8 @@
 //! A request can be in transit whenever a node closes a connection. Without the notice, its client
 //! could not tell it from a request that was executed but got no reply.
 //!
-//! The notice is the node's last frame: a heartbeat whose header is a request ID, as a
-//! little-endian `u64`. Older clients ignore the header of a heartbeat.
+//! The notice is a heartbeat whose header is a request ID, as a little-endian `u64`. Replies to
+//! earlier requests may follow it. Older clients ignore the header of a heartbeat.
 //!
 //! **Invariant:** the node's handler never gets a request with that ID or a higher one from this
 //! connection.
@@ -31,7 +31,7 @@ impl RequestGate {
         let Message::Request { id, .. } = message else {
             return true;
         };
-        if self.is_closed.load(Ordering::Relaxed) {
+        if self.is_closed() {
             return false;
         }
         let next = id.0.saturating_add(1);
@@ -44,10 +44,13 @@ impl RequestGate {
         self.is_closed.store(true, Ordering::Relaxed);
     }
 
-    /// Returns the notice, or `None` while the gate is open.
-    pub(super) fn notice(&self) -> Option<Header> {
-        let is_closed = self.is_closed.load(Ordering::Relaxed);
-        is_closed.then(|| self.first_unread.load(Ordering::Relaxed).to_le_bytes())
+    pub(super) fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::Relaxed)
+    }
+
+    /// Returns the notice. It is valid only once the gate is closed.
+    pub(super) fn notice(&self) -> Header {
+        self.first_unread.load(Ordering::Relaxed).to_le_bytes()
     }
 }
 

@@ -115,6 +115,12 @@ impl<'a> Connection<'a> {
         self.queue.close();
     }
 
+    /// Admits no further request, and tells the client so. Replies are still sent.
+    pub(super) fn stop_admitting(&self) {
+        self.gate.close();
+        self.queue.wake();
+    }
+
     /// Runs the connection until it closes or `replaced` completes. Returns the reason, and the
     /// messages that are known not to have been sent.
     pub(super) async fn run(
@@ -332,6 +338,10 @@ impl<'a> Connection<'a> {
                         () = self.queue.woken() => {}
                     }
                 }
+                Taken::Nothing | Taken::Closed if is_notice_due && self.gate.is_closed() => {
+                    is_notice_due = false;
+                    outgoing.batch.push_bare(Kind::Beat, &self.gate.notice());
+                }
                 Taken::Nothing => {
                     self.queue.woken().await;
                     // Let other senders run first, including those that become ready meanwhile, so
@@ -339,13 +349,6 @@ impl<'a> Connection<'a> {
                     // on a message.
                     yield_now().await;
                     yield_now().await;
-                }
-                Taken::Closed if is_notice_due => {
-                    is_notice_due = false;
-                    let Some(notice) = self.gate.notice() else {
-                        continue;
-                    };
-                    outgoing.batch.push_bare(Kind::Beat, &notice);
                 }
                 Taken::Closed => {
                     // Wait for the peer to close after reading everything. Closing now could lose

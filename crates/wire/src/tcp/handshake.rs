@@ -15,9 +15,10 @@ use crate::encryption::{Exchange, Keys};
 use crate::handshake::{
     Handshake, HandshakeError, PeerInfo, ProvenKey, Purpose, Remote, Role, Step,
 };
-use crate::login_throttle::{LoginThrottle, Verdict};
+use crate::login_throttle::{Attempt, Guess, Verdict};
 use crate::tcp::TcpConfig;
 use crate::tcp::dial::connect;
+use crate::tcp::peer_logins::PeerLogins;
 use crate::tcp::stream::Stream;
 use rkv_messages::codec::{Batch, Decoder, Frame, FrameError, Kind, Limits};
 
@@ -32,7 +33,7 @@ pub(super) struct Established {
     pub(super) purpose: Purpose,
     /// The encryption keys. `None` for plaintext and for TLS.
     pub(super) keys: Option<Keys>,
-    /// `None` on a client that has logged in as a user.
+    /// The secret or password that has authenticated the connection.
     pub(super) proven: Option<ProvenKey>,
 }
 
@@ -109,7 +110,7 @@ pub(super) async fn accept(
     config: &TcpConfig,
     stream: TcpStream,
     from: SocketAddr,
-    logins: &LoginThrottle,
+    logins: &PeerLogins,
     permit: Option<OwnedSemaphorePermit>,
 ) -> Result<Established, ConnectError> {
     stream.set_nodelay(true)?;
@@ -131,11 +132,18 @@ pub(super) async fn accept(
     let mut driver = HandshakeDriver::new(stream, handshake);
     let conclusion = timeout(within, driver.run()).await;
     let conclusion = conclusion.map_err(|_| ConnectError::Timeout(within))??;
-    if let Some(is_correct) = conclusion.client_login() {
-        let verdict = logins.record(from.ip(), is_correct);
+    let (claims, throttle) = (driver.handshake.claims(), &logins.listener.throttle);
+    if let Some(node) = &claims.node {
+        logins.record_node(node, from.ip(), conclusion.result.as_ref().err());
+    }
+    let guess = claims
+        .fingerprint
+        .map(|fingerprint| throttle.guess(fingerprint));
+    if let Some(attempt) = conclusion.client_login(guess) {
+        let verdict = throttle.record(from.ip(), attempt);
         if verdict != Verdict::Reply {
             drop(permit);
-            logins.delay(verdict).await;
+            throttle.delay(verdict).await;
         }
         if verdict == Verdict::Refuse {
             // Released clients would give up on an unknown rejection, but retry after a close.
@@ -179,11 +187,12 @@ struct Conclusion {
 impl Conclusion {
     /// Returns whether a client has given the correct secret or password. `None` if the other end
     /// is a node, or has given neither.
-    fn client_login(&self) -> Option<bool> {
+    fn client_login(&self, guess: Option<Guess>) -> Option<Attempt> {
         match &self.result {
-            Ok((peer, ..)) => (peer.role == Role::Client).then_some(true),
-            Err(HandshakeError::WrongSecret { role }) => (*role == Role::Client).then_some(false),
-            Err(HandshakeError::WrongPassword) => Some(false),
+            Ok((peer, ..)) => (peer.role == Role::Client).then_some(Attempt::Correct),
+            Err(
+                HandshakeError::WrongSecret { role: Role::Client } | HandshakeError::WrongPassword,
+            ) => Some(Attempt::Wrong(guess)),
             Err(_) => None,
         }
     }

@@ -22,9 +22,9 @@ use tokio::time::sleep;
 use crate::client_sockets::SocketPermit;
 use crate::connect_error::ConnectError;
 use crate::handshake::{PeerInfo, Purpose, Role};
-use crate::login_throttle::LoginThrottle;
 use crate::tcp::connection::{CloseReason, Connection};
 use crate::tcp::handshake::accept;
+use crate::tcp::peer_logins::PeerLogins;
 use crate::tcp::queue::Queue;
 use crate::tcp::{Links, TcpConfig};
 use crate::transport::Handler;
@@ -55,9 +55,7 @@ pub(super) struct Inbound {
     /// Serialises updates of `reply_queues`.
     changes: Mutex<()>,
     next_number: AtomicU64,
-    /// Slows down clients with wrong credentials. Nodes are exempt, so that no other process on a
-    /// node's host can keep it out of the cluster.
-    logins: LoginThrottle,
+    pub(super) logins: PeerLogins,
 }
 
 /// Identifies the source of a connection: one boot of a node, and a purpose. Another boot may be a
@@ -86,7 +84,7 @@ impl Inbound {
             reply_queues: ArcSwap::default(),
             changes: Mutex::default(),
             next_number: AtomicU64::default(),
-            logins: LoginThrottle::new("listen.peer"),
+            logins: PeerLogins::new(),
         }
     }
 
@@ -165,6 +163,13 @@ impl Inbound {
             Ok(established) => established,
             Err(error) => return report_failed_handshake(from, &error, &handler),
         };
+        let proven = established.proven.take();
+        let _open_login = (proven.as_ref())
+            .filter(|proven| self.config.secrets.is_secret(proven))
+            .map(|proven| {
+                self.logins
+                    .record_login(proven, &established.peer, from.ip())
+            });
         if self.is_clone(&established.peer) {
             return handler.twin_called(&established.peer, from);
         }
@@ -209,11 +214,16 @@ impl Inbound {
         );
         let connection = Connection::new(&self.config, &handler, &queue);
         let _reading = registration.turn.reading.lock().await;
-        let proven = established.proven.take();
+        let role = established.peer.role;
         let retired = async {
             match &proven {
                 Some(proven) => self.config.secrets.retired(proven).await,
                 None => pending().await,
+            }
+            if role == Role::Client {
+                // The client then knows the outcome of each request that is not still running.
+                connection.stop_admitting();
+                sleep(self.config.timings.beat).await;
             }
         };
         let replaced = async {

@@ -24,7 +24,8 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::connect_error::ConnectError;
-use crate::handshake::{PeerInfo, ProvenKey, Purpose};
+use crate::handshake::{PeerInfo, ProvenKey, Purpose, Role};
+use crate::login::STANDBY_USER;
 use crate::resolver::Resolver;
 use crate::tcp::TcpConfig;
 use crate::tcp::connection::{CloseReason, Connection};
@@ -55,8 +56,10 @@ enum DialOutcome {
     /// There was no attempt, or no node answered.
     #[default]
     NoAnswer,
-    /// A node answered, but the handshake failed with this error.
+    /// A node answered, but rejected the credentials with this error.
     Rejected(String),
+    /// A node answered, but the TLS handshake failed with this error.
+    TlsFailed(String),
     Reached(ProcessId),
 }
 
@@ -65,6 +68,7 @@ impl DialOutcome {
         match result {
             Ok(Established { peer, .. }) => DialOutcome::Reached((peer.incarnation, peer.boot)),
             Err(error) if error.is_rejection() => DialOutcome::Rejected(error.to_string()),
+            Err(error @ ConnectError::Tls(_)) => DialOutcome::TlsFailed(error.to_string()),
             Err(_) => DialOutcome::NoAnswer,
         }
     }
@@ -95,9 +99,21 @@ impl Link {
 
     pub(super) fn rejection(&self) -> Option<String> {
         match &*self.last_dial.lock() {
-            DialOutcome::Rejected(error) => Some(error.clone()),
+            DialOutcome::Rejected(error) | DialOutcome::TlsFailed(error) => Some(error.clone()),
             DialOutcome::NoAnswer | DialOutcome::Reached(_) => None,
         }
+    }
+
+    /// Returns whether the node has rejected the credentials of the latest dial.
+    pub(super) fn is_login_rejected(&self) -> bool {
+        matches!(*self.last_dial.lock(), DialOutcome::Rejected(_))
+    }
+
+    /// Makes the link send its next messages on a new connection, without a backoff.
+    pub(super) fn reconnect(&self) {
+        *self.last_dial.lock() = DialOutcome::NoAnswer;
+        self.queue.pause();
+        self.appeared.notify_one();
     }
 
     /// Returns the protocol version of the current connection, or 0 without one.
@@ -140,7 +156,13 @@ impl Link {
                 self.queue.woken().await;
             }
             let address = self.queue.address();
+            let key = config.secrets.primary_id(config.identity.role);
             let result = self.dial(&config, &address).await;
+            if key != config.secrets.primary_id(config.identity.role) {
+                // The result says nothing about the key that has replaced it.
+                should_probe = true;
+                continue;
+            }
             *self.last_dial.lock() = DialOutcome::of(&result);
             let undelivered = match result {
                 Ok(established) => {
@@ -232,12 +254,21 @@ impl Link {
     }
 
     /// Pauses the queue once `proven` is no longer the primary key, so that the connection closes
-    /// cleanly. Completes if it is still open when the key is retired.
+    /// cleanly. Completes if it must be closed at once.
     async fn follow_rotation(&self, config: &TcpConfig, proven: Option<ProvenKey>) -> &'static str {
         let Some(proven) = proven else {
             return pending().await;
         };
-        config.secrets.superseded(&proven).await;
+        let role = config.identity.role;
+        config.secrets.superseded(role, &proven).await;
+        match &proven {
+            ProvenKey::Password(user, _) if &**user == STANDBY_USER => {
+                return "its secret has changed";
+            }
+            // A client first waits for its replies, and then calls `reconnect`.
+            _ if role == Role::Client => return pending().await,
+            _ => {}
+        }
         self.queue.pause();
         config.secrets.retired(&proven).await;
         "its secret was retired"

@@ -8,11 +8,11 @@ use rkv_ct::transient::expect_once_served;
 use super::*;
 
 /// The primary and secondary secret after each step of a rotation.
-const ROTATION: [(&str, Option<&str>); 3] =
+pub(super) const ROTATION: [(&str, Option<&str>); 3] =
     [("old", Some("new")), ("new", Some("old")), ("new", None)];
 
 /// Returns the lines that set `key`, such as `cluster.secret`, and its secondary.
-fn secret_lines(key: &str, (primary, secondary): (&str, Option<&str>)) -> String {
+pub(super) fn secret_lines(key: &str, (primary, secondary): (&str, Option<&str>)) -> String {
     let secondary_key = key.replace('.', ".secondary_");
     let secondary = secondary.map(|it| format!("{secondary_key} = '{it}'\n"));
     format!("{key} = '{primary}'\n{}", secondary.unwrap_or_default())

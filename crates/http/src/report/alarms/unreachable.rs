@@ -11,6 +11,10 @@ use super::{ClusterReport, NodeAlarm, lacks_voters, substitute};
 /// The `cause` of these alarms.
 pub(super) const CAUSE: &str = "unreachable";
 
+/// The remedy for a member that is running, but whose secrets or TLS settings do not match.
+pub(super) const REJECTION_REMEDY: &str = "remove no node: undo the last change of cluster.secret, \
+    cluster.secondary_secret or the TLS settings, and reload or restart the nodes that you change";
+
 /// Time within which every member notices a failure. Until then, a report that does not list a
 /// node as missing is no evidence that the node is alive.
 const DETECTION_MS: u64 = 10_000;
@@ -32,10 +36,8 @@ pub(super) fn alarm(cluster_report: &ClusterReport, node: &NodeName) -> Option<N
     let member = cluster_report.ring().members.get(node);
     let (description, remedy) = if let Some(error) = rejection {
         (
-            format!("answers {me}, but the connection is rejected: {error}"),
-            "give all members the same cluster.secret and matching TLS settings, and restart those \
-             that you change"
-                .to_owned(),
+            format!("running, but the connection with {me} is rejected: {error}"),
+            REJECTION_REMEDY.to_owned(),
         )
     } else if let Some((description, remedy)) = substitute::describe(cluster_report, node) {
         let remedy = remedy.unwrap_or_else(|| common_remedy(cluster_report));
@@ -112,6 +114,19 @@ pub(super) fn explain(cluster_report: &ClusterReport, alarm: &NodeAlarm) -> bool
         return false;
     }
     alarm.is(AlarmKind::NoMajority) || lacks_voters(cluster_report, alarm)
+}
+
+/// Returns whether `alarm` of another member reports only a lack of contact with members that did
+/// not report, of which some reject connections. Its own remedy would then mislead.
+pub(super) fn is_due_to_rejection(cluster_report: &ClusterReport, alarm: &NodeAlarm) -> bool {
+    let rejections = &cluster_report.rejections;
+    let vitals = cluster_report.vitals(&alarm.node);
+    let mut missing = vitals.iter().flat_map(|vitals| vitals.missing_ms.keys());
+    let is_explained = match alarm.is(AlarmKind::CutLinks) {
+        true => missing.all(|node| rejections.contains_key(node)),
+        false => explain(cluster_report, alarm),
+    };
+    is_explained && !rejections.is_empty()
 }
 
 fn has_alarm(cluster_report: &ClusterReport, node: &NodeName, cause: AlarmKind) -> bool {
@@ -209,6 +224,25 @@ mod tests {
         );
         assert!(alarms[0].remedy.contains("cluster.secret"), "{alarms:?}");
         assert!(alarms[1].remedy.contains("remove node3"), "{alarms:?}");
+    }
+
+    #[test]
+    fn alarms_that_follow_from_rejections_have_their_remedy() {
+        let both = ["node2", "node3"];
+        for cause in [
+            AlarmKind::NoMajority,
+            AlarmKind::NoLeader,
+            AlarmKind::CutLinks,
+        ] {
+            let report = misses(healthy_report(cluster(3), &both), "node1", &both, 0);
+            let mut report = with_alarm(report, "node1", cause);
+            report.rejections = both.map(|node| (node.into(), String::new())).into();
+            let alarms = alarms(&report);
+            assert_eq!(alarms.len(), 3);
+            for alarm in alarms {
+                assert!(alarm.remedy.starts_with(REJECTION_REMEDY), "{alarm:?}");
+            }
+        }
     }
 
     #[test]

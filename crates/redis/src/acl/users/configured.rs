@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use rkv_resp::acl::{Account, PasswordHash};
 
+use super::credentials::hash;
 use super::overrides::UserChanges;
 use super::{Entry, Users};
 use crate::clients::client::DEFAULT_USER;
@@ -14,6 +15,8 @@ pub(crate) struct Configured {
     pub(super) entries: BTreeMap<String, Entry>,
     /// Whether the configuration has a password or any user.
     pub(super) has_users: bool,
+    /// The hashes of `redis.password` and `redis.secondary_password`, as far as they are set.
+    default_hashes: Vec<PasswordHash>,
     /// The keyspace that is database 0, for the users that have their own.
     home_keyspaces: BTreeMap<String, String>,
 }
@@ -25,6 +28,10 @@ impl Configured {
         default_passwords: Vec<String>,
     ) -> Configured {
         let has_users = !default_passwords.is_empty() || !accounts.is_empty();
+        let default_hashes = default_passwords
+            .iter()
+            .map(|it| hash(it.as_bytes()))
+            .collect();
         if !default_passwords.is_empty() || !has_users {
             let default = accounts.entry(DEFAULT_USER.to_owned()).or_default();
             // `redis.password` overrides `off` and `nopass`, which Redis writes for this user.
@@ -41,6 +48,7 @@ impl Configured {
         Configured {
             entries: accounts.iter().map(entry).collect(),
             has_users,
+            default_hashes,
             home_keyspaces: accounts.iter().filter_map(home).collect(),
         }
     }
@@ -49,6 +57,13 @@ impl Configured {
     pub(super) fn hashes(&self, name: &str) -> &[PasswordHash] {
         let entry = self.entries.get(name);
         entry.map_or(&[], |it| &it.user.password_hashes)
+    }
+
+    /// Returns the configuration key that sets this password for the user `default`, if one does.
+    pub(super) fn key_of(&self, password: &PasswordHash) -> Option<&'static str> {
+        let keys = ["redis.password", "redis.secondary_password"];
+        let mut keys = keys.into_iter().zip(&self.default_hashes);
+        keys.find_map(|(key, hash)| (hash == password).then_some(key))
     }
 
     /// Returns the keyspace that database `index` of `databases` maps to for `user`.

@@ -7,6 +7,7 @@ use ring::digest::{SHA256, digest};
 use rkv_resp::CommandError;
 use rkv_resp::acl::PasswordHash;
 use rkv_resp::arguments::connection::Credentials;
+use rkv_wire::secret_usage::{SecretId, SecretNames};
 use subtle::{Choice, ConstantTimeEq};
 
 use super::{Entry, Identity, Users};
@@ -39,8 +40,11 @@ impl Users {
         existing.unwrap_or(REDACTED).to_owned()
     }
 
-    /// Verifies the credentials and returns their user.
-    pub(crate) fn authenticate(&self, given: &Credentials) -> Result<Identity, CommandError> {
+    /// Verifies the credentials and returns their user and, if it needs one, the password.
+    pub(crate) fn authenticate(
+        &self,
+        given: &Credentials,
+    ) -> Result<(Identity, Option<SecretId>), CommandError> {
         let given_name = given.user.as_deref().unwrap_or(DEFAULT_USER.as_bytes());
         let given_hash = hash(&given.password);
         let entries = self.entries.read();
@@ -59,7 +63,25 @@ impl Users {
             }
         }
         let (name, entry) = matched.ok_or(CommandError::WrongPassword)?;
-        Ok(Identity::of(name, Some(entry)))
+        let needs_password = !entry.user.needs_no_password;
+        let password = needs_password.then(|| SecretId::of_password(name, &given_hash));
+        Ok((Identity::of(name, Some(entry)), password))
+    }
+
+    /// Names the passwords in force by their configuration key, or else by their user and their
+    /// position among its passwords: `redis.users.ann.1`.
+    pub(crate) fn password_names(&self) -> SecretNames {
+        let entries = self.entries.read();
+        let configured = self.configured();
+        let mut names = SecretNames::new();
+        for (user, entry) in entries.iter().filter(|(_, entry)| !entry.user.is_off) {
+            for (hash, position) in entry.user.password_hashes.iter().zip(1..) {
+                let key = configured.key_of(hash).filter(|_| user == DEFAULT_USER);
+                let name = key.map_or_else(|| format!("redis.users.{user}.{position}"), Into::into);
+                names.insert(SecretId::of_password(user, hash), name);
+            }
+        }
+        names
     }
 }
 
@@ -96,7 +118,7 @@ mod tests {
         config
             .initial_users(true)
             .authenticate(&given)
-            .map(|identity| identity.name)
+            .map(|(identity, _)| identity.name)
             .map_err(|error| error.to_string())
     }
 

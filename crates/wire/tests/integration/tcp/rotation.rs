@@ -90,10 +90,8 @@ async fn removed_password_closes_only_the_connections_that_used_it() {
     };
     let secrets = accepting(&["old", "new"]);
     let mut node = with_secrets("node", &secrets).start().await;
-    let [mut old, new] = ["old", "new"].map(|password| {
-        let credentials = Credentials::new("ann".into(), password.into()).unwrap();
-        with_secrets(password, &Secrets::none().with_credentials(credentials)).client()
-    });
+    let [mut old, new] = ["old", "new"]
+        .map(|password| with_secrets(password, &logging_in("ann", password)).client());
     old.send(&node.peer, ask(1));
     node.message().await;
     new.send(&node.peer, ask(2));
@@ -104,16 +102,42 @@ async fn removed_password_closes_only_the_connections_that_used_it() {
     assert_eq!(node.message().await.0.name, connection_before);
 }
 
+fn logging_in(user: &str, password: &str) -> Secrets {
+    let credentials = Credentials::new(user.into(), password.into()).unwrap();
+    Secrets::none().with_credentials(credentials)
+}
+
 #[tokio::test]
-async fn repeated_wrong_client_secrets_are_slowed_down() {
+async fn different_wrong_client_secrets_are_slowed_down() {
     let node = with_secrets("node", &of_node("right", None)).start().await;
-    let guesser = with_secrets("guesser", &of_node("wrong", None)).client();
+    let guesser = with_secrets("guesser", &Secrets::none()).client();
     let start = std::time::Instant::now();
-    for _ in 0..25 {
-        let error = guesser.transport.connect(&node.peer.address).await;
+    for number in 0..25 {
+        let guess = of_node(&format!("wrong {number}"), None);
+        let error = guesser
+            .transport
+            .try_secrets(&node.peer.address, &guess)
+            .await;
         assert!(error.unwrap_err().is_wrong_secret());
     }
     assert!(start.elapsed() >= Duration::from_millis(500));
     let client = with_secrets("client", &of_node("right", None)).client();
     client.transport.connect(&node.peer.address).await.unwrap();
+}
+
+#[tokio::test]
+async fn node_remembers_the_peer_that_it_has_rejected_until_that_succeeds() {
+    let node = with_secrets("node", &of_node("new", None)).start().await;
+    let secrets = of_node("old", None);
+    let peer = with_secrets("peer", &secrets).start().await;
+    peer.transport
+        .connect(&node.peer.address)
+        .await
+        .unwrap_err();
+    let rejection = node.transport.rejection_of(&peer.peer.name).unwrap();
+    assert!(rejection.contains("cluster.secret differs"), "{rejection}");
+    assert_eq!(node.transport.logins().throttle.wrong_logins(), 1);
+    secrets.replace(&of_node("new", None));
+    peer.transport.connect(&node.peer.address).await.unwrap();
+    assert_eq!(node.transport.rejection_of(&peer.peer.name), None);
 }
