@@ -175,6 +175,7 @@ suite simulator compute 60 '@sources ct/sim ct/testkit'
 run_simulator() {
   sim 200 --storage
   sim 100 --changes --storage
+  sim 100 --consolidations
 }
 
 suite sites compute 60 '@sources ct/sim ct/testkit'
