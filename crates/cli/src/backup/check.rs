@@ -15,6 +15,10 @@ use crate::output::progress::Progress;
 use crate::output::{table, time_format};
 use crate::{Global, Outcome};
 
+/// The remedy for damage that does not affect the latest generation.
+const OLD_DAMAGE: &str = "`rkv restore --list` shows all damaged generations; each is deleted once \
+                          --keep later ones are intact";
+
 /// Returns a verifier that prints its progress.
 pub(super) fn verifier<'a>(global: &'a Global, storage: &Storage) -> Verifier<'a> {
     let mut progress = Progress::of(global, "verified".to_owned());
@@ -82,7 +86,7 @@ pub(super) fn check(
             let other = other.as_ref().map_err(Failure::clone);
             other
                 .and_then(|other| verifier.verify(other, keyspace))
-                .map_err(|failure| failure.about(&context, None))?;
+                .map_err(|failure| failure.about(&context, None).with_note(OLD_DAMAGE))?;
         }
         index_damage(generations).map_or(Ok(()), Err)?;
     }
@@ -115,5 +119,9 @@ pub(super) fn list(
     }
     let list = GenerationList::of(generations).verified_by(&verifier);
     let document = json!({"generations": list.to_json()});
-    report(global, location, (document, list.describe()), &[])
+    let text = match generations.manifests.is_empty() {
+        true => "no generation has been completed\n".to_owned(),
+        false => list.describe(),
+    };
+    report(global, location, (document, text), &[])
 }

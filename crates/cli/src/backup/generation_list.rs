@@ -40,13 +40,6 @@ fn began_at_ms(manifest: &Manifest) -> Option<u64> {
     }
 }
 
-/// Returns the time at which the backup began to read the last keyspace of a generation.
-fn taken_at_ms(manifest: &Manifest) -> u64 {
-    let keyspaces = manifest.keyspaces.values();
-    let times = keyspaces.filter_map(KeyspaceBackup::taken_at_ms);
-    times.max().unwrap_or(0)
-}
-
 impl<'a> GenerationList<'a> {
     pub(super) fn of(generations: &'a Generations) -> GenerationList<'a> {
         let entries = generations.manifests.iter().map(|(number, it)| Entry {
@@ -134,7 +127,7 @@ impl Entry<'_> {
         });
         json!({
             "number": self.number,
-            "taken_at_ms": self.manifest.map_or(0, taken_at_ms),
+            "taken_at_ms": self.manifest.and_then(began_at_ms).unwrap_or(0),
             "began_at_ms": self.manifest.and_then(began_at_ms),
             "ended_at_ms": self.ended_at_ms(),
             "complete": self.manifest.is_some() && !self.is_unfinished(),

@@ -219,7 +219,13 @@ impl Generations {
                 let number = manifest.generation.number;
                 format!("in this generation; --generation {number} has it")
             }
-            None => "in this backup".to_owned(),
+            None => match self.manifests.values().flatten().next_back() {
+                Some(latest) => {
+                    let names = Vec::from_iter(latest.keyspaces.keys().map(String::as_str));
+                    format!("in this backup, which has: {}", names.join(", "))
+                }
+                None => "in this backup".to_owned(),
+            },
         };
         no_such_keyspace(name, &among)
     }

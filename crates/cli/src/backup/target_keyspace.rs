@@ -105,7 +105,8 @@ fn describe_occupied(occupied: &[String], empty: &[String]) -> String {
         _ => format!("the keyspaces {} are not empty", occupied.join(", ")),
     };
     let offer = match empty {
-        [] => String::new(),
+        [] if occupied.len() == 1 => String::new(),
+        [] => "To restore only one of them, add `--keyspace NAME --overwrite`. ".to_owned(),
         [name] => format!("To restore only {name}, which is empty, add `--keyspace {name}`. "),
         _ => format!(
             "To restore only the empty keyspaces ({}), add `--skip {}`. ",
@@ -148,4 +149,16 @@ pub(super) fn restore_properties(
         node.post("/v1/keyspaces/set", &request, RESPONSE_TIMEOUT)?;
     }
     Ok(changes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn single_keyspace_is_offered_although_clients_have_written_to_all() {
+        let occupied = ["default", "strong"].map(String::from);
+        assert!(describe_occupied(&occupied, &[]).contains("--keyspace NAME --overwrite"));
+        assert!(!describe_occupied(&occupied[..1], &[]).contains("--keyspace"));
+    }
 }
