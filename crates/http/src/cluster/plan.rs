@@ -4,11 +4,13 @@
 //! - `shard_moves`: the Raft replicas that move
 //! - `disks`: each member's disk usage afterwards
 //! - `rebuilds`: the lost replicas that are rebuilt
+//! - `low_n`: the keyspaces with few replicas that lose keys
 //! - `commit`: refuses a plan that does not fit
 
 mod commit;
 mod disks;
 mod estimates;
+mod low_n;
 mod rebuilds;
 mod shard_moves;
 
@@ -110,6 +112,7 @@ pub(super) fn document(cluster_report: &ClusterReport, plan: Option<Plan>) -> Pl
     let refills = rebuilds(cluster_report.ring(), &plan);
     let members: Vec<&NodeName> = plan.members.iter().map(|share| &share.name).collect();
     let mut warnings = plan.warnings;
+    warnings.extend(low_n::losses(cluster_report.ring(), &plan.changes));
     warnings.extend(lacking(&cluster_report.view, &members));
     warnings.extend(cannot_leave(&cluster_report.view, &plan.changes, &members));
     let gone: BTreeSet<&NodeName> = plan.changes.iter().filter_map(|it| it.lost()).collect();

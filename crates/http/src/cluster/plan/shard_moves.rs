@@ -42,7 +42,9 @@ impl ShardMoves {
             }
             // The leader sends the snapshot, whichever replica it replaces.
             let source = before.leader.map(|(node, _)| node);
-            let source = source.or(departing.first().or(hosts.first()).copied());
+            // Without a leader, a departing replica may be lost, so prefer one that stays.
+            let staying = hosts.iter().find(|node| targets.contains(node));
+            let source = source.or(staying.or(hosts.first()).copied());
             let arriving = targets.iter().filter(|node| !hosts.contains(node));
             for (to, from) in arriving.filter_map(|to| Some((to, source?))) {
                 moves.growth.add(to, bytes.unwrap_or(0));
