@@ -81,10 +81,12 @@ impl Config {
         let pairs = config.secret_fields().into_iter();
         pairs
             .filter(|[_, secondary]| secondary.value.is_some())
-            .map(|[_, secondary]| {
+            .map(|[primary, secondary]| {
                 format!(
-                    "{} is also accepted: remove it once `rkv config secrets` shows it unused",
-                    secondary.key
+                    "{} is also accepted. If it is the new value, swap it with {} once all nodes \
+                     have it. If it is the old one, remove it once `rkv config secrets` shows it \
+                     unused",
+                    secondary.key, primary.key
                 )
             })
             .collect()

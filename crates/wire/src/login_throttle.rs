@@ -131,12 +131,12 @@ impl LoginThrottle {
         counter.fetch_add(1, Ordering::Relaxed);
         let listener = self.listener;
         let action = match verdict {
-            Verdict::Reply => {
+            Verdict::Delay(delay) if delay > REPEAT_DELAY => "delaying its failed logins",
+            Verdict::Refuse => "refusing all its logins for a moment",
+            Verdict::Reply | Verdict::Delay(_) => {
                 tracing::info!("failed login from {from} on {listener}");
                 return verdict;
             }
-            Verdict::Delay(_) => "delaying its failed logins",
-            Verdict::Refuse => "refusing all its logins for a moment",
         };
         tracing::warn!("too many failed logins from {from} on {listener}; {action}");
         verdict
