@@ -133,6 +133,9 @@ impl ProgressTracker {
         if !status.unreachable.is_empty() {
             parts.push(format!("unreachable: {}", status.unreachable.join(", ")));
         }
+        if status.staged > 0 && !parts.is_empty() {
+            parts.push("staged changes await `rkv cluster commit`".to_owned());
+        }
         parts.join("; ")
     }
 
