@@ -162,7 +162,7 @@ fn commit_refuses_a_plan_that_does_not_fit() -> Result<()> {
     mount.args(["-t", "tmpfs", "-o", "size=16m", "tmpfs"]);
     ensure!(mount.arg(small.data()).status()?.success(), "mount failed");
     let result = Runtime::new()?
-        .block_on(join_embedded_node(&small.data()))
+        .block_on(join_embedded_node(small.data()))
         .and_then(|()| join_small_disk(&cluster.nodes[0], &mut small));
     let _ = small.kill();
     Command::new("umount").arg(small.data()).status()?;
