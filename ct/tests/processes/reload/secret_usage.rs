@@ -30,11 +30,11 @@ fn expect_refusal(node: &Node, lines: &str, words: &str) -> Result<()> {
 }
 
 /// Waits until the status of `node` blames the secret, and proposes to give up no member.
-fn await_rejection_in_status(node: &Node) -> Result<()> {
+fn await_rejection_in_status(node: &Node, alarm: &str) -> Result<()> {
     eventually("the status to name the secret", || {
         let status = node.cli_raw(&["status"]).unwrap_or_default().1.to_string();
         status.contains("cluster.secret differs")
-            && status.contains("no_majority")
+            && status.contains(alarm)
             && !status.contains("cluster recover")
             && !status.contains("cluster remove")
     })
@@ -58,10 +58,9 @@ fn early_step_is_refused_by_a_reload_and_explained_after_a_restart() -> Result<(
 
     cluster.nodes[0].stop()?;
     cluster.nodes[0].start()?;
-    cluster
-        .nodes
-        .iter()
-        .try_for_each(await_rejection_in_status)?;
+    // The first node has handed over the claimant's role, which breaks the tie for the second.
+    await_rejection_in_status(&cluster.nodes[0], "no_majority")?;
+    await_rejection_in_status(&cluster.nodes[1], "unreachable")?;
 
     reload(&cluster.nodes[1], &swap)?;
     cluster.settle()?;
