@@ -7,6 +7,8 @@ mod cluster;
 mod completions;
 mod paths;
 #[cfg(test)]
+mod reference;
+#[cfg(test)]
 mod tests;
 
 use std::ffi::OsString;
