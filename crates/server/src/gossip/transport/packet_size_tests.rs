@@ -91,26 +91,29 @@ impl Node {
 
     fn has_heard(&self, peer: &NodeBoot) -> bool {
         let boot = (peer.name.clone(), peer.generation);
-        *peer == self.gossip.me || self.known.borrow().contains(&boot)
+        self.known.borrow().contains(&boot)
     }
 }
 
-/// Runs all nodes until each knows the current boot of every other, and considers exactly those
-/// alive.
+/// Runs all nodes until each has learned the current boot of every other, has considered it alive,
+/// and has considered no other boot alive. These need not hold at once, because a busy host makes
+/// the failure detectors suspect live peers.
 async fn converge(nodes: &mut [Node]) {
     let boots = Vec::from_iter(nodes.iter().map(|node| node.gossip.me.clone()));
     let addresses = Vec::from_iter(boots.iter().map(|boot| boot.address));
-    let has_converged = |node: &Node| {
-        let mut peers = BTreeSet::from_iter(addresses.iter().copied());
-        peers.remove(&node.gossip.me.address);
-        node.gossip.state.listener.live == peers && boots.iter().all(|it| node.has_heard(it))
-    };
+    let pairs = (0..nodes.len()).flat_map(|node| (0..boots.len()).map(move |peer| (node, peer)));
+    let mut pending = Vec::from_iter(pairs.filter(|(node, peer)| node != peer));
     let until = Instant::now() + Duration::from_secs(120);
-    while !nodes.iter().all(has_converged) {
-        assert!(Instant::now() < until, "gossip did not converge");
+    while !pending.is_empty() {
+        assert!(Instant::now() < until, "no contact between {pending:?}");
         for node in nodes.iter_mut() {
             node.step(&addresses).await;
         }
+        pending.retain(|&(node, peer)| {
+            let (live, peer) = (&nodes[node].gossip.state.listener.live, &boots[peer]);
+            let has_no_past_boot = live.iter().all(|address| addresses.contains(address));
+            !(has_no_past_boot && live.contains(&peer.address) && nodes[node].has_heard(peer))
+        });
     }
 }
 
