@@ -11,7 +11,8 @@ use super::*;
 use crate::gossip::encryption::{Cipher, Traffic};
 use crate::gossip::sockets::Sockets;
 
-const INTERVAL: Duration = Duration::from_millis(20);
+/// As in production. All nodes share one thread, which cannot keep up with shorter rounds.
+const INTERVAL: Duration = Duration::from_millis(100);
 /// An MTU of 1,400, less the IPv6 and UDP headers.
 const MAX_PAYLOAD_BYTES: usize = 1_400 - 40 - 8;
 
