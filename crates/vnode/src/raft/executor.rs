@@ -145,7 +145,7 @@ impl Executor {
                 return Ok(());
             }
         }
-        self.share.record(false, step.now_ms() - started_ms);
+        self.share.record(false, step.elapsed_ms(started_ms));
         Ok(())
     }
 
@@ -204,7 +204,8 @@ impl Executor {
             // The reload after its failure counts towards its share. Later commands get the error.
             let _ = self.handler.activate(step);
         }
-        self.share.record(!is_scheduled, step.now_ms() - started_ms);
+        self.share
+            .record(!is_scheduled, step.elapsed_ms(started_ms));
         Ok(outcome)
     }
 

@@ -34,6 +34,11 @@ impl Step<'_> {
         now_ms.unwrap_or(0).max(self.turn.now_ms)
     }
 
+    /// Returns the time since `since_ms`. The clock goes back if the node stops during the step.
+    pub(super) fn elapsed_ms(&self, since_ms: u64) -> u64 {
+        self.now_ms().saturating_sub(since_ms)
+    }
+
     /// Returns the shard's Unix time at the monotonic time `now_ms`.
     fn unix_ms_at(&self, now_ms: u64) -> u64 {
         self.turn.unix_ms + (now_ms - self.turn.now_ms)
@@ -110,6 +115,6 @@ impl EntrySource for StepSource<'_> {
     }
 
     fn elapsed_ms(&self) -> u64 {
-        self.step.now_ms().saturating_sub(self.since_ms)
+        self.step.elapsed_ms(self.since_ms)
     }
 }
