@@ -90,10 +90,13 @@ fn assert_caught_in_usual_runs(faults: impl IntoIterator<Item = Fault>) {
             let run = match fault {
                 Fault::VoteNotSynced => run.with_election_faults(),
                 Fault::EntryNotSynced => run.with_blackouts(),
-                Fault::CutoffIgnored => run.with_consolidations(),
                 _ => run,
             };
-            let run = run.in_format_1();
+            let run = match fault {
+                // Counters are consolidated only in the current format.
+                Fault::CutoffIgnored => run.with_consolidations(),
+                _ => run.in_format_1(),
+            };
             run.may_show(fault).then_some(Options { fault, ..run })
         };
         assert_caught(fault, known_seed(fault), inject, |_| true);
