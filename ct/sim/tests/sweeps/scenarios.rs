@@ -127,7 +127,7 @@ fn runs_with_a_change_log_satisfy_the_invariants() {
 #[test]
 fn runs_with_two_sites_satisfy_the_invariants() {
     sweep(
-        (11_000..11_008).chain([11_010, 11_029]),
+        (11_000..11_008).chain([11_010, 11_077]),
         Options::with_sites,
         &coverage::SITES,
     );
