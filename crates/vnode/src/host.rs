@@ -385,8 +385,10 @@ impl Host {
 
     /// Records that inline writes failed to persist, so the totals of any replica may be wrong.
     pub fn record_inline_failure(&self) {
-        let mailboxes = self.mailboxes();
-        mailboxes.for_each(|mailbox| mailbox.actor.lock().record_inline_failure());
+        for mailbox in self.mailboxes() {
+            mailbox.actor.lock().record_inline_failure();
+            self.serve_queued(mailbox);
+        }
     }
 
     /// Returns whether entries sent by this incarnation of `node` may be merged. They may if it is

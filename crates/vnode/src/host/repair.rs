@@ -30,8 +30,10 @@ impl Host {
             view.owns(vnode_id.partition) && others.any(|node| view.is_up(&node))
         };
         let serving = |mailbox: &Mailbox| {
-            let actor = mailbox.actor.lock();
-            (*actor.phase() == Phase::Serving && has_peer_up(actor.id())).then_some(actor.id())
+            let (vnode_id, is_serving) = self.look(mailbox, |actor| {
+                (actor.id(), *actor.phase() == Phase::Serving)
+            });
+            (is_serving && has_peer_up(vnode_id)).then_some(vnode_id)
         };
         let vnode_ids: Vec<VnodeId> = self.repairable(partition).filter_map(serving).collect();
         for vnode_id in &vnode_ids {
@@ -45,12 +47,10 @@ impl Host {
         let view = self.view();
         let mut reports = Vec::new();
         for mailbox in self.repairable(partition) {
-            let actor = mailbox.actor.lock();
-            if *actor.phase() == Phase::Absent {
-                continue;
-            }
-            let others = view.others_of(actor.id());
-            reports.push(repair_report(&actor, &others));
+            reports.extend(self.look(mailbox, |actor| {
+                let others = view.others_of(actor.id());
+                (*actor.phase() != Phase::Absent).then(|| repair_report(actor, &others))
+            }));
         }
         reports
     }

@@ -210,6 +210,8 @@ impl Host {
                 .filter(|successor| successor.has_background_work());
             active.extend(with_work.map(|successor| successor.id()));
             for mailbox in olds {
+                // No tick reaches a closed replica, so an event that found it locked would stay.
+                self.serve_queued(mailbox);
                 mailbox.active.store(false, Ordering::Relaxed);
             }
             running.put(successors);

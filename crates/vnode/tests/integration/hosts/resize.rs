@@ -1,16 +1,18 @@
 //! Tests changes of the partition count.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rkv_messages::message::{Answer, Command, ReplicaState, VnodeId};
+use rkv_messages::message::{Answer, Command, ReplicaState, RequestId, Role, ServiceId, VnodeId};
 use rkv_ring::plan::{commit, stage_resize};
-use rkv_ring::{PartitionCount, Ring, SLOTS, Slot, resize};
+use rkv_ring::{Partition, PartitionCount, Ring, SLOTS, Slot, resize};
 use rkv_storage::{Space, StoreKey};
-use rkv_vnode::Service;
+use rkv_vnode::host::Route;
 use rkv_vnode::service::ping::Ping;
 use rkv_vnode::test_ring::{SETTINGS, TestRing};
+use rkv_vnode::{Service, Vnode};
 
 use crate::hosts::two::{LARGEST, Largest};
 
@@ -151,4 +153,55 @@ fn restart_completes_an_interrupted_resize() {
         settle(&mut trial);
         check(&trial, "1");
     }
+}
+
+thread_local! {
+    static ON_NEXT_VNODE: RefCell<Option<Box<dyn FnOnce()>>> = const { RefCell::new(None) };
+}
+
+/// [`Largest`], but the creation of a vnode first runs [`ON_NEXT_VNODE`].
+struct Observed;
+
+impl Service for Observed {
+    fn id(&self) -> ServiceId {
+        LARGEST
+    }
+
+    fn name(&self) -> &'static str {
+        "observed"
+    }
+
+    fn vnode(&self, partition: Partition) -> Box<dyn Vnode> {
+        if let Some(callback) = ON_NEXT_VNODE.take() {
+            callback();
+        }
+        Largest.vnode(partition)
+    }
+}
+
+#[test]
+fn command_that_finds_its_replica_locked_by_the_resize_gets_a_reply() {
+    let services = || -> Vec<Arc<dyn Service>> { vec![Arc::new(Observed)] };
+    let mut trial = TestRing::found("a", 1, SETTINGS, services);
+    let (host, id) = (trial.host("a").clone(), RequestId(u64::MAX));
+    let route = Route {
+        id,
+        service: LARGEST,
+        slot: Slot(0),
+        ring: trial.ring.id(),
+        role: Role::Owner,
+        within_ms: 5_000,
+    };
+    // The first successor is created under the lock of the replica that has slot 0.
+    ON_NEXT_VNODE.set(Some(Box::new(move || {
+        let command = Command::Put {
+            key: key(0),
+            hint_for: Vec::new(),
+        };
+        assert_eq!(host.ask_here(route, command, Bytes::from("1")), None);
+    })));
+    trial.adopt(resized(&trial.ring, 16));
+    trial.pass(1_000);
+    assert!(ON_NEXT_VNODE.take().is_none());
+    assert!(matches!(trial.reply_to(id), Some(Answer::NotOwner(_))));
 }
