@@ -29,15 +29,19 @@ fn expect_refusal(node: &Node, lines: &str, words: &str) -> Result<()> {
     Ok(())
 }
 
-/// Waits until the status of `node` blames the secret, and proposes to give up no member.
-fn await_rejection_in_status(node: &Node, alarm: &str) -> Result<()> {
-    eventually("the status to name the secret", || {
-        let status = node.cli_raw(&["status"]).unwrap_or_default().1.to_string();
+/// Returns whether both statuses blame the secret, and propose to give up no member.
+///
+/// The node that is not the claimant has no majority. That can be either node, because one that
+/// stops does not always lose the role.
+fn both_blame_the_secret(nodes: [&Node; 2]) -> bool {
+    let statuses = nodes.map(|node| node.cli_raw(&["status"]).unwrap_or_default().1.to_string());
+    let blames_the_secret = |status: &String| {
         status.contains("cluster.secret differs")
-            && status.contains(alarm)
+            && status.contains("unreachable")
             && !status.contains("cluster recover")
             && !status.contains("cluster remove")
-    })
+    };
+    statuses.iter().all(blames_the_secret) && statuses.iter().any(|it| it.contains("no_majority"))
 }
 
 #[test]
@@ -58,9 +62,9 @@ fn early_step_is_refused_by_a_reload_and_explained_after_a_restart() -> Result<(
 
     cluster.nodes[0].stop()?;
     cluster.nodes[0].start()?;
-    // The first node has handed over the claimant's role, which breaks the tie for the second.
-    await_rejection_in_status(&cluster.nodes[0], "no_majority")?;
-    await_rejection_in_status(&cluster.nodes[1], "unreachable")?;
+    eventually("the statuses to name the secret", || {
+        both_blame_the_secret([&cluster.nodes[0], &cluster.nodes[1]])
+    })?;
 
     reload(&cluster.nodes[1], &swap)?;
     cluster.settle()?;
