@@ -124,7 +124,7 @@ pub(crate) fn plan(plan: &Plan) -> String {
     let Some(id) = &plan.plan else {
         return "There are no staged changes\n".to_owned();
     };
-    let mut text = title("Staged Changes") + "Action         Details(s)\n" + &rule();
+    let mut text = title("Staged Changes") + "Action         Details\n" + &rule();
     for change in &plan.changes {
         let _ = writeln!(text, "{:<15}{}", change.action, details(change));
     }
@@ -480,7 +480,7 @@ Valid:3 / Leaving:0 / Exiting:0 / Joining:0 / Down:0
             first_partitions,
             "\
 =============================== Staged Changes ================================
-Action         Details(s)
+Action         Details
 -------------------------------------------------------------------------------
 join           node2
 -------------------------------------------------------------------------------

@@ -14,7 +14,7 @@ mod low_n;
 mod rebuilds;
 mod shard_moves;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use axum::Json;
@@ -122,7 +122,11 @@ pub(super) fn document(cluster_report: &ClusterReport, plan: Option<Plan>) -> Pl
             .filter_map(|strong| strong.loses(&gone)),
     );
     warnings.extend(chosen_members_that_leave(cluster_report, &plan.changes));
-    warnings.extend(unreachable_sources(cluster_report, &plan.changes));
+    warnings.extend(unreachable_sources(
+        cluster_report,
+        &plan.changes,
+        &plan.transfers,
+    ));
     PlanDocument {
         plan: Some(plan.id),
         epoch,
@@ -200,22 +204,31 @@ fn chosen_members_that_leave(report: &ClusterReport, changes: &[rkv_ring::Change
     warnings
 }
 
-/// Returns a warning for each unreachable member that is to hand off all its replicas.
-fn unreachable_sources(report: &ClusterReport, changes: &[rkv_ring::Change]) -> Vec<String> {
-    let warnings = changes.iter().filter_map(|change| {
-        let (node, alternative) = match change {
-            rkv_ring::Change::Leave { node } => (node, format!("remove {node}")),
+/// Returns a warning for each unreachable member that is to hand off replicas.
+fn unreachable_sources(
+    report: &ClusterReport,
+    changes: &[rkv_ring::Change],
+    transfers: &[rkv_ring::Transfer],
+) -> Vec<String> {
+    let sources = transfers.iter().map(|transfer| &transfer.from);
+    let mut alternatives: BTreeMap<&NodeName, String> = sources
+        .map(|node| (node, format!("remove {node}")))
+        .collect();
+    for change in changes {
+        match change {
+            rkv_ring::Change::Leave { node } => alternatives.insert(node, format!("remove {node}")),
             rkv_ring::Change::Replace { node, with } => {
-                (node, format!("replace {node} {with} --force"))
+                alternatives.insert(node, format!("replace {node} {with} --force"))
             }
-            _ => return None,
+            _ => None,
         };
-        report.is_unreachable(node).then(|| {
-            format!(
-                "{node} is unreachable, so its handoffs would wait until it returns; if it is \
-                 lost, run this before the commit: rkv cluster {alternative}"
-            )
-        })
+    }
+    alternatives.retain(|node, _| report.is_unreachable(node));
+    let warnings = alternatives.into_iter().map(|(node, alternative)| {
+        format!(
+            "{node} is unreachable, so its handoffs would wait until it returns; if it is lost, \
+             run this before the commit: rkv cluster {alternative}"
+        )
     });
     warnings.collect()
 }
@@ -266,6 +279,19 @@ mod tests {
 
     use super::*;
     use crate::report::fixture::*;
+
+    #[test]
+    fn plan_of_a_join_warns_about_an_unreachable_source() {
+        let warnings = |down: &[&str]| {
+            let ring = joining(cluster(3), &[4]);
+            let plan = rkv_ring::plan::plan(&ring);
+            document(&healthy_report(ring, down), plan).warnings
+        };
+        assert_eq!(warnings(&[]), Vec::<String>::new());
+        let warnings = warnings(&["node3"]);
+        assert_eq!(warnings.len(), 1, "{warnings:?}");
+        assert!(warnings[0].starts_with("node3 is unreachable"));
+    }
 
     #[test]
     fn plan_warns_about_members_that_lack_a_service() {

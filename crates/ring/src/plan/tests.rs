@@ -198,7 +198,7 @@ fn cluster_can_shrink_below_n_nodes() {
     assert_eq!(plan.transfers.len(), before.copies(&node(2)));
     assert!(plan.transfers.iter().all(|t| t.from == node(2)));
     assert_eq!(plan.warnings.len(), 1, "{:?}", plan.warnings);
-    assert!(plan.warnings[0].starts_with("2 of the 3 nodes"));
+    assert!(plan.warnings[0].starts_with("3 replicas need 3 nodes, but the cluster will have 2:"));
     let mut ring = commit_now(&staged, None).unwrap();
     while let Some(&partition) = ring.moves.keys().next() {
         assert!(!settle(&mut ring));

@@ -134,8 +134,8 @@ impl Preview<'_> {
         let all = self.goal.len();
         if owners.len() < replicas {
             Some(format!(
-                "{} of the {replicas} nodes that {replicas} replicas need: no partition will \
-                 have its replicas on distinct nodes (currently {now} of {all} do not); add \
+                "{replicas} replicas need {replicas} nodes, but the cluster will have {}: every \
+                 partition will have several replicas on one node ({now} of {all} do now); add \
                  nodes with `rkv cluster join`",
                 owners.len()
             ))
