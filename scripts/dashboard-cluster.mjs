@@ -1,6 +1,7 @@
 // The cluster and the load for the browser test in dashboard.mjs.
 import { execFile, spawn } from 'node:child_process'
 import { once } from 'node:events'
+import { writeFile } from 'node:fs/promises'
 import { connect, createServer } from 'node:net'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { promisify } from 'node:util'
@@ -70,7 +71,19 @@ export class Node {
 
   /** @param {string[]} args */
   async cli(...args) {
-    return (await promisify(execFile)(this.program, args, { env: this.environment, timeout: 300_000 })).stdout
+    return (await promisify(execFile)(this.program, args, { env: this.environment, timeout: 400_000 })).stdout
+  }
+
+  /**
+   * Runs `rkv bench` against `targets`, with its files in `directory`.
+   * @param {Node[]} targets
+   * @param {string} directory
+   * @param {string[]} args
+   */
+  async bench(targets, directory, ...args) {
+    const secretFile = `${directory}/client-secret`
+    await writeFile(secretFile, SECRETS.RKV_CLUSTER__CLIENT_SECRET)
+    await this.cli('bench', '--secret-file', secretFile, '--test-dir', directory, ...args, '--target', ...targets.map(node => node.peer))
   }
 
   /**

@@ -126,13 +126,17 @@ async function healthy() {
   await screenshots('healthy')
 }
 
-/** Takes the picture for the manual, which ends above the slow log. */
+/** Takes the picture for the manual: five minutes of load, of which the last has a handoff. */
 async function picture() {
-  await shows('#health', 'Healthy')
-  await shows(`${row('node2')} [data-label=CPU]`, '%')
-  await shows('[data-keyspace=accounts]', /node\d/)
-  const height = await page.locator('#slowlog').evaluate(section => section.getBoundingClientRect().top + scrollY)
+  const load = first.bench(nodes, directory, '--mode', 'rate:3000', '--workers', '64', '--duration', '330s')
+  await sleep(260_000)
+  const joiner = await addNode(directory)
+  await commitPlan(first)
+  await sleep(50_000)
+  await shows('#transfers li:has(progress)', `→ ${joiner.name} ownership handoff`)
+  const height = await page.locator('#keyspaces').evaluate(section => section.getBoundingClientRect().top + scrollY)
   await page.screenshot({ path: `${out}/dashboard.png`, fullPage: true, clip: { x: 0, y: 0, width: SCREENS[1].width, height } })
+  await load
 }
 
 async function newNodeReportsLittleData() {
@@ -312,11 +316,11 @@ async function lostMajorityMakesCountsUnknown() {
 
 await sleep(1000 * Number(WARM_UP_S))
 const steps = [
-  healthy, picture, newNodeReportsLittleData, ringShowsOwners, ringOfThirtyMembersFits, slowLogIsText,
+  healthy, newNodeReportsLittleData, ringShowsOwners, ringOfThirtyMembersFits, slowLogIsText,
   keyboardSurvivesRefresh, killedNodeKeepsItsHistory, idleClusterHasARateWhileANodeIsDown, frozenNodeDelaysNothing,
   frozenServerIsAnnounced, transfersComeFirst, lostMajorityMakesCountsUnknown,
 ]
-const selected = STEPS?.split(',').map(name => steps.find(step => step.name === name) ?? assert.fail(`unknown step ${name}`))
+const selected = STEPS?.split(',').map(name => [...steps, picture].find(step => step.name === name) ?? assert.fail(`unknown step ${name}`))
 for (const step of [logIn, ...(selected ?? steps)]) {
   console.log(`== ${step.name}`)
   await step().catch(async error => {

@@ -1,21 +1,20 @@
 //! Runs the `console` blocks of the tutorial and the README in bash, and compares their output.
 //!
 //! The commands run as written, except that they get free ports and a temporary directory. One with
-//! the comment `# repeat` is repeated until its output matches, and any other must exit with 0.
+//! the comment `# fails` must fail, and any other must exit with 0.
 
 use std::fs;
 use std::io::Write as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use tempfile::TempDir;
 
-use crate::processes::{DEFAULT_TIMEOUT, binary, eventually, free_ports, timing_environment};
+use crate::processes::{binary, eventually, free_ports, timing_environment};
 
 /// The title of the section that cuts a node off, and so needs production timings.
 pub const PARTITION_SECTION: &str = "Cut a node off";
@@ -139,42 +138,61 @@ fn matches(expected: &str, output: &str) -> bool {
     rest.is_some_and(|it| it.ends_with(last))
 }
 
+/// A shell in a directory that has the checkout's configurations and scripts, with free ports.
+struct Checkout(Shell);
+
+impl Checkout {
+    fn create(root: &Path, ports: &[(u16, u16)]) -> Result<Checkout> {
+        let mut shell = Shell::start()?;
+        let directory = shell.directory().to_owned();
+        shell.output_of(&format!("mkdir config && cp -r '{}/rel' .", root.display()))?;
+        for node in 1..=PORTS.len() {
+            let file = format!("config/node{node}.toml");
+            let text = fs::read_to_string(root.join(&file))?;
+            fs::write(directory.join(file), replace_ports(&text, ports))?;
+        }
+
+        // A node without a configuration gets the ports of node1 in place of the defaults.
+        let [redis, peer, http] = PORTS[0].map(|port| format!("127.0.0.1:{port}"));
+        let defaults = format!("[listen]\nredis = {redis:?}\npeer = {peer:?}\nhttp = {http:?}\n");
+        fs::write(
+            directory.join("defaults.toml"),
+            replace_ports(&defaults, ports),
+        )?;
+        shell.output_of("export RKV_CONFIG=$PWD/defaults.toml")?;
+        Ok(Checkout(shell))
+    }
+}
+
+impl Drop for Checkout {
+    /// Stops the nodes of the scripts, which outlive the shell.
+    fn drop(&mut self) {
+        let _ = self.0.run("for node in 1 2 3; do rel/kill $node; done");
+    }
+}
+
 /// Runs the sections of `page` whose titles are selected. Fails at the first unexpected output.
 ///
 /// `page` is relative to the root of the repository.
 pub fn run(page: &str, is_selected: impl Fn(&str) -> bool) -> Result<()> {
     let ports = port_replacements()?;
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let read =
-        |file: &str| fs::read_to_string(root.join(file)).map(|it| replace_ports(&it, &ports));
-    let mut shell = Shell::start()?;
-    fs::create_dir(shell.directory.path().join("config"))?;
-    for node in 1..=PORTS.len() {
-        let file = format!("config/node{node}.toml");
-        fs::write(shell.directory.path().join(&file), read(&file)?)?;
-    }
+    let mut checkout = Checkout::create(&root, &ports)?;
 
-    let page = read(page)?;
+    let page = replace_ports(&fs::read_to_string(root.join(page))?, &ports);
     let sections = page.split("\n## ").filter_map(|it| it.split_once('\n'));
     let selected = sections.filter(|(title, _)| is_selected(title));
     let steps = Vec::from_iter(selected.flat_map(|(_, text)| steps(text)));
     ensure!(steps.len() > 10, "only {} commands were found", steps.len());
     for (command, expected) in steps {
-        let may_repeat = command.contains("# repeat");
-        let deadline = Instant::now() + DEFAULT_TIMEOUT;
-        loop {
-            let (has_succeeded, output) = shell.run(command)?;
-            println!("$ {command}\n{output}");
-            if (has_succeeded || may_repeat) && matches(expected, &output) {
-                break;
-            }
-
-            ensure!(
-                may_repeat && Instant::now() < deadline,
-                "`{command}` should succeed and print:\n{expected}\nIt printed:\n{output}"
-            );
-            std::thread::sleep(Duration::from_millis(250));
-        }
+        let must_succeed = !command.contains("# fails");
+        let (has_succeeded, output) = checkout.0.run(command)?;
+        println!("$ {command}\n{output}");
+        ensure!(
+            has_succeeded == must_succeed && matches(expected, &output),
+            "`{command}` should {} and print:\n{expected}\nIt printed:\n{output}",
+            if must_succeed { "succeed" } else { "fail" }
+        );
     }
     Ok(())
 }

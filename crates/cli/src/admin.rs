@@ -2,6 +2,7 @@
 //!
 //! - [`show`]: the read-only commands; [`status`] and [`watch`] render two of them
 //! - [`top`]: the full-screen view
+//! - [`ready`]: waits until one node serves requests
 //! - [`cluster`], [`join`]: stage and commit membership changes; [`wait`] waits for their end
 //! - [`keyspace`], [`raft`]: manage keyspaces and their Raft groups
 //! - [`service`]: pauses user-defined services, and manages their timers and messages
@@ -15,6 +16,7 @@ pub(crate) mod join;
 pub(crate) mod keyspace;
 pub(crate) mod maintenance;
 pub(crate) mod raft;
+pub(crate) mod ready;
 pub(crate) mod repair;
 pub(crate) mod scrub;
 pub(crate) mod service;

@@ -1,6 +1,7 @@
 //! The HTTP client of the command line.
 //!
 //! - [`Node`]: sends requests; `trust` sets up its TLS, and `port` detects a wrong listener
+//! - `readiness`: whether the node serves requests
 //! - `retry`: repeats requests that fail transiently
 //! - `export_stream`: reads an export; `snapshot` reads several at one point in time
 //! - `databases`, `libraries`: the node's Redis databases and function libraries
@@ -60,6 +61,7 @@ pub(crate) mod databases;
 pub(crate) mod export_stream;
 pub(crate) mod libraries;
 mod port;
+pub(crate) mod readiness;
 pub(crate) mod retry;
 pub(crate) mod snapshot;
 pub(crate) mod target;

@@ -14,6 +14,7 @@ mod tests;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
@@ -23,7 +24,7 @@ use rkv_config::{Config, Sources};
 use rkv_server::Services;
 use rkv_storage::BackendKind;
 
-use crate::admin::{keyspace, raft, repair, service, show, standby, top};
+use crate::admin::{keyspace, raft, ready, repair, service, show, standby, top};
 use crate::api::target::Target;
 use crate::failure::Failure;
 use crate::output::Output;
@@ -101,6 +102,23 @@ follows with its remedy.")]
         /// Exit with 1 if the health is degraded, and with 4 if it is no-quorum
         #[arg(long)]
         exit_code: bool,
+    },
+    /// Wait until the contacted node has started and serves requests
+    #[command(after_help = "\
+Polls /health/ready, also while the node does not listen yet, and exits with 5 at the timeout. To
+wait for all members and their transfers, use `rkv cluster wait`.
+
+Example:
+  rkv start & rkv wait")]
+    Wait {
+        /// Maximum time to wait, such as 30s or 2m; a bare number is seconds
+        #[arg(
+            long,
+            value_name = "T",
+            default_value = "60s",
+            value_parser = rkv_config::duration::parse_seconds
+        )]
+        timeout: Duration,
     },
     /// Monitor members, request rates, transfers, keyspaces and busy partitions
     ///
@@ -462,6 +480,7 @@ fn run(cli: Cli, program: Program<'_>, run_node: RunNode) -> Result<Outcome, Fai
         } => start_node(layers.sources(global), faults, small_cluster, run_node),
         Command::Demo { backend, keep } => demo::run(&global.output(), backend, keep),
         Command::Status { exit_code } => show::status(global, exit_code),
+        Command::Wait { timeout } => ready::wait(global, timeout),
         Command::Top { once } => top::top(global, once),
         Command::Ping { value } => show::ping(global, value),
         Command::Cluster(command) => cluster::run(global, command),

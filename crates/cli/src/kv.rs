@@ -43,7 +43,7 @@ pub(crate) struct ReadArgs {
     /// Read quorum: number of replies to wait for
     #[arg(long, value_name = "R")]
     r: Option<u32>,
-    /// Number of those replies that must come from primary replicas
+    /// Number of those replies that must come from owners, not from fallbacks
     #[arg(long, value_name = "R")]
     pr: Option<u32>,
     /// Causal context from an earlier reply
@@ -65,7 +65,7 @@ pub(crate) struct WriteArgs {
     /// Write quorum: number of acknowledgements to wait for
     #[arg(long, value_name = "W")]
     w: Option<u32>,
-    /// Number of those acknowledgements that must come from primary replicas
+    /// Number of those acknowledgements that must come from owners, not from fallbacks
     #[arg(long, value_name = "W")]
     pw: Option<u32>,
     /// Causal context from an earlier reply

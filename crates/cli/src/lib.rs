@@ -11,7 +11,7 @@
 //! - `output`: JSON or text output
 //! - `endpoint`: chooses the node to contact, and the credentials
 //! - [`api`]: the HTTP client
-//! - `admin`: `status`, `top`, `ping`, `cluster`, `keyspace` and `raft`
+//! - `admin`: `status`, `wait`, `top`, `ping`, `cluster`, `keyspace` and `raft`
 //! - `kv`: `get`, `put` and `delete`; `watch`: the command of that name
 //! - `export`, `import`, `backup`, `salvage`: the commands that transfer records
 //! - `configuration`, `secrets`, `bench`, `demo`, `new_project`: the remaining commands

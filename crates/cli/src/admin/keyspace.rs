@@ -21,10 +21,10 @@ pub(crate) enum Command {
 Properties (all optional; unset ones come from the `default.*` configuration):
   n                  Number of replicas
   r, w               Read and write quorums
-  pr, pw             How many of those replies must come from primary replicas
-  quorum=strict      Require a majority of the primary replicas for every read and write. With
+  pr, pw             How many of those replies must come from owners
+  quorum=strict      Require a majority of the owners for every read and write. With
                      sloppy, the default, fallbacks count too
-  notfound_ok        Whether a primary replica's \"not found\" counts towards r
+  notfound_ok        Whether an owner's \"not found\" counts towards r
   ttl_ms             TTL of values that are written without one
   collections=true   Allow hashes, sets and sorted sets; irreversible. Implied by data format 2
   counters=true      Make INCR and related commands add up across nodes (CRDT); irreversible

@@ -16,6 +16,7 @@ fn documented_commands_parse_and_malformed_ones_do_not() {
         "--json status",
         "top",
         "top --once",
+        "wait --timeout 2m",
         "ping",
         "ping -3",
         "cluster join 127.0.0.1:8199 --node http://x:1 --token-file f",
