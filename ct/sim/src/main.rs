@@ -39,6 +39,8 @@ const CATCHING_UP_COUNTS: &str = "CatchingUpCounts";
 /// The value of `--fault` that selects [`Options::reorders_without_handoff`].
 const REORDER_WITHOUT_HANDOFF: &str = "ReorderWithoutHandoff";
 
+const DEFAULT_SEED_COUNT: u64 = 200;
+
 /// The first seeds that `--fresh` draws. No test uses one of them.
 const FRESH_SEEDS: Range<u64> = 1_000_000..1_000_000_000_000;
 
@@ -94,7 +96,7 @@ fn main() -> ExitCode {
     if let Some(seed) = value("--seed").and_then(|seed| seed.parse().ok()) {
         return one(seed, faults, &args);
     }
-    let count: u64 = args.first().and_then(|n| n.parse().ok()).unwrap_or(200);
+    let count = seed_count(&args);
     let from = match (value("--from"), args.iter().any(|arg| arg == "--fresh")) {
         (Some(_), true) => {
             eprintln!("cannot combine --from with --fresh, which draws the first seed");
@@ -112,6 +114,18 @@ fn main() -> ExitCode {
         false => passes(from..from + count, &args),
     };
     ExitCode::from(u8::from(!is_success))
+}
+
+/// Returns the argument `SEEDS`, which may follow the options.
+fn seed_count(args: &[String]) -> u64 {
+    let from = args.iter().position(|arg| arg == "--from");
+    let from_value = from.map(|at| at + 1);
+    let others = args
+        .iter()
+        .enumerate()
+        .filter(|(at, _)| Some(*at) != from_value);
+    let mut numbers = others.filter_map(|(_, arg)| arg.parse().ok());
+    numbers.next().unwrap_or(DEFAULT_SEED_COUNT)
 }
 
 /// Draws the first seed of a sweep, and prints the command that repeats the sweep.

@@ -45,12 +45,14 @@ fn obstacle(node: &Node) -> Result<Option<String>, Failure> {
     match node.readiness(STATUS_PROBE_TIMEOUT) {
         Ok(readiness) if readiness.ready => Ok(None),
         Ok(readiness) => {
-            let reason = readiness.message.or(readiness.reason);
-            Ok(Some(reason.unwrap_or_else(|| "not ready".to_owned())))
+            let reason = readiness.reason.as_deref().unwrap_or("not ready");
+            let summary = || format!("{reason}; see `rkv status` on that node");
+            Ok(Some(readiness.message.clone().unwrap_or_else(summary)))
         }
         Err(failure) if failure.has_reason("tls") => Err(failure),
         Err(failure) if matches!(failure.kind, Kind::Unreachable | Kind::Timeout) => {
-            Ok(Some(failure.message))
+            let hint = "if the node has exited, its log has the cause";
+            Ok(Some(failure.with_note(hint).message))
         }
         Err(failure) => Err(failure),
     }
@@ -91,7 +93,7 @@ mod tests {
     fn timeout_names_the_obstacle() {
         let failure = wait_for(&[STARTING], Duration::ZERO).unwrap_err();
         assert_eq!(failure.kind, Kind::Timeout);
-        assert_eq!(failure.message, "not ready within 0ns: starting");
+        assert!(failure.message.contains(": starting;"), "{failure:?}");
     }
 
     #[test]

@@ -320,7 +320,7 @@ mod tests {
         let (node, with) = (NodeName::from("node3"), NodeName::from("node4"));
         let leave = rkv_ring::Change::Leave { node: node.clone() };
         let changes = [leave, rkv_ring::Change::Replace { node, with }];
-        let warnings = |down| unreachable_sources(&healthy_report(cluster(3), down), &changes);
+        let warnings = |down| unreachable_sources(&healthy_report(cluster(3), down), &changes, &[]);
         assert_eq!(warnings(&["node2"]), [""; 0]);
         let warnings = warnings(&["node3"]);
         assert!(warnings[0].ends_with("rkv cluster remove node3"));

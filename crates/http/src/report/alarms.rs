@@ -227,7 +227,7 @@ mod tests {
             shown,
             json!([
                 {"node": "node4", "cause": "unreachable", "what": "unreachable", "since_ms": 40_000,
-                 "remedy": "start it or fix its network; if lost forever: rkv cluster remove node4 (see TROUBLESHOOTING.md#unreachable)"},
+                 "remedy": "start it or fix its network; if lost forever, replace it or run: rkv cluster remove node4 (see TROUBLESHOOTING.md#unreachable)"},
                 {"node": "node3", "cause": "disk_full", "what": "it has disk_full", "since_ms": 10_000,
                  "remedy": "fix it (see TROUBLESHOOTING.md#disk_full)"},
                 {"node": "node2", "cause": "disk_slow", "what": "it has disk_slow", "since_ms": 10_000,

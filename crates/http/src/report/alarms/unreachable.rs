@@ -90,12 +90,12 @@ fn common_remedy(cluster_report: &ClusterReport) -> String {
     let members = cluster_report.joined_members().cloned();
     let (present, absent): (BTreeSet<NodeName>, BTreeSet<NodeName>) = members.partition(is_running);
     let command = remedy::give_up(ring, &absent);
-    let first_aid = match absent.len() {
-        1 => "start it or fix its network",
-        _ => "start them or fix their network",
+    let (first_aid, replacement) = match absent.len() {
+        1 => ("start it or fix its network", "replace it"),
+        _ => ("start them or fix their network", "replace them"),
     };
     if remedy::has_majority_without(ring, &absent) {
-        return format!("{first_aid}; if lost forever: {command}");
+        return format!("{first_aid}; if lost forever, {replacement} or run: {command}");
     }
     let doubt = match present.len() == 1 && absent.len() > 1 {
         true => format!("{me} reaches none, so ask another member too; "),
