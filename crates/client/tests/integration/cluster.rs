@@ -148,10 +148,9 @@ async fn documented_operations_return_expected_results() {
     );
     let (value, node, partition) = client.service().get("k").await.unwrap();
     assert_eq!(value.as_deref(), Some(&b"v"[..]));
-    assert_eq!(
-        (&node, partition),
-        (&put.result[0].node, put.result[0].partition)
-    );
+    // A get reads only r replicas, which need not include the first.
+    let mut replicas = put.result.iter();
+    assert!(replicas.any(|replica| replica.node == node && replica.partition == partition));
 
     let soon = WriteOptions::default().ttl(Duration::from_millis(1));
     client.put_with("brief", "v", &soon).await.unwrap();
