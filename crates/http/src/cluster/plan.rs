@@ -319,12 +319,14 @@ mod tests {
     fn plan_warns_that_an_unreachable_member_cannot_hand_off() {
         let (node, with) = (NodeName::from("node3"), NodeName::from("node4"));
         let leave = rkv_ring::Change::Leave { node: node.clone() };
-        let changes = [leave, rkv_ring::Change::Replace { node, with }];
-        let warnings = |down| unreachable_sources(&healthy_report(cluster(3), down), &changes, &[]);
-        assert_eq!(warnings(&["node2"]), [""; 0]);
-        let warnings = warnings(&["node3"]);
-        assert!(warnings[0].ends_with("rkv cluster remove node3"));
-        assert!(warnings[1].ends_with("rkv cluster replace node3 node4 --force"));
+        let warnings = |down, change: &rkv_ring::Change| {
+            let report = healthy_report(cluster(3), down);
+            unreachable_sources(&report, std::slice::from_ref(change), &[]).concat()
+        };
+        assert_eq!(warnings(&["node2"], &leave), "");
+        assert!(warnings(&["node3"], &leave).ends_with("rkv cluster remove node3"));
+        let warning = warnings(&["node3"], &rkv_ring::Change::Replace { node, with });
+        assert!(warning.ends_with("rkv cluster replace node3 node4 --force"));
     }
 
     #[test]
