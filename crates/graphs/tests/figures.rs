@@ -8,7 +8,7 @@ use std::path::Path;
 use rkv_graphs::{Error, draw};
 
 #[test]
-#[ignore = "system tier: slow"]
+#[ignore = "renders sixteen charts"]
 fn run_with_events_produces_all_charts() {
     let dir = tempfile::tempdir().expect("failed to create a temporary directory");
     sample::Run::default().write(dir.path());

@@ -193,7 +193,7 @@ fn put_on_broken_disk_is_reported_as_maybe_applied() {
 }
 
 #[test]
-#[ignore = "system tier: slow"]
+#[ignore = "full size"]
 fn requests_beyond_the_limit_fail_immediately_with_busy() {
     let disk = Arc::new(SlowDisk::default());
     let node_core = node_core_with_store(&ring(), disk.clone());

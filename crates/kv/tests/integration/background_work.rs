@@ -215,7 +215,7 @@ fn reaping_reads_only_due_slots() {
 }
 
 #[test]
-#[ignore = "system tier: slow"]
+#[ignore = "80,000 keys"]
 fn scans_keep_to_the_budget_unless_they_free_entries() {
     for expiring in [1, 10_000] {
         let mut pair = Pair::new(SETTINGS.delete_grace_ms);
@@ -267,7 +267,7 @@ fn repair_beside_a_large_set_sends_few_digests() {
 }
 
 #[test]
-#[ignore = "system tier: slow"]
+#[ignore = "full size"]
 fn repair_beside_60_000_members_sends_under_200_kb() {
     assert!(repair_bytes(60_000) < 200_000);
 }

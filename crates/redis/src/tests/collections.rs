@@ -166,7 +166,7 @@ async fn for_each(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "system tier: slow"]
+#[ignore = "15,000 members"]
 async fn counts_ranks_and_top_members_work_beyond_the_reply_limit() {
     let limits = NodeLimits {
         value_bytes: 50_000,

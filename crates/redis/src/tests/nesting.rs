@@ -32,7 +32,7 @@ async fn deeply_nested_commands_are_rejected_while_monitored() {
 }
 
 #[tokio::test]
-#[ignore = "system tier: slow"]
+#[ignore = "10,000 keys"]
 async fn set_operations_accept_many_keys() {
     let running = memory().await;
     let mut client = running.client().await;

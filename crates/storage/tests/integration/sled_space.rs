@@ -72,7 +72,7 @@ fn sled_frees_deleted_values_without_requested_syncs() {
 }
 
 #[test]
-#[ignore = "system tier: slow"]
+#[ignore = "writes gigabytes"]
 fn sled_stays_small_while_gigabytes_pass_through() {
     assert!(run_queue(3_520, 600_000, Sled::sync) < 128 * MIB);
 }

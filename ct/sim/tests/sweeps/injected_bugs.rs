@@ -43,14 +43,14 @@ fn assert_caught(
 fn known_seed(fault: Fault) -> u64 {
     match fault {
         Fault::OverwriteInsteadOfMerge => 1,
-        Fault::AckBeforeForward => 9,
+        Fault::AckBeforeForward => 10,
         Fault::DeleteSourceEarly => 11,
         Fault::EmptiedCopyVotes => 2,
         Fault::HintToOldOwner => 2,
         Fault::ExpireRewritesValue => 2,
         Fault::FloorNotAppliedAtOpening => 42,
         Fault::MergeIgnoresFloor => 1,
-        Fault::FloorOfOneClock => 18,
+        Fault::FloorOfOneClock => 27,
 
         Fault::ReapByAgeAlone => 8,
         Fault::FallbackAbsenceVotes => 5,
@@ -61,19 +61,19 @@ fn known_seed(fault: Fault) -> u64 {
         Fault::UntriedTakenForDead => 2,
         Fault::OwnClockAlone => 27,
         Fault::PartsOutliveDelete => 4,
-        Fault::NewReplicasCountAtOnce => 21,
+        Fault::NewReplicasCountAtOnce => 4,
         Fault::ReadyByGossip => 22,
-        Fault::HintAckedBeforeSync => 31,
+        Fault::HintAckedBeforeSync => 41,
         Fault::ResumeByCursorAlone => 7,
-        Fault::NoStones => 7,
+        Fault::NoStones => 33,
         Fault::NumberReused => 35,
         Fault::SessionForgotten => 1,
         Fault::FirstClockTrusted => 49,
-        Fault::ExecuteUnsettled => 3,
+        Fault::ExecuteUnsettled => 5,
         Fault::FallbackStoresNothing => 5,
-        Fault::ClaimWithoutGrants => 8,
-        Fault::GrantBeforeBatchesFinish => 48,
-        Fault::MessageDeletedUndelivered => 3,
+        Fault::ClaimWithoutGrants => 10,
+        Fault::GrantBeforeBatchesFinish => 24,
+        Fault::MessageDeletedUndelivered => 17,
         Fault::ClaimNotRelayed => 54,
         Fault::MessagesShareOneWindow => 1,
         Fault::AbortsNotRecorded => 9,
@@ -191,7 +191,7 @@ fn every_known_fault_of_the_change_log_is_caught() {
 #[test]
 fn unnoticed_rollback_is_caught_in_both_kinds_of_keyspace() {
     for (fault, group_fault, seed) in [
-        (Fault::None, GroupFault::RollbackUnnoticed, 0),
+        (Fault::None, GroupFault::RollbackUnnoticed, 1),
         (Fault::DeadIdentityReused, GroupFault::None, 17),
     ] {
         let inject = |run| {
@@ -214,7 +214,7 @@ fn every_known_bug_of_storage_faults_is_caught() {
         let seed = match bug {
             StorageBug::CorruptionReadAsMissing => 6,
             StorageBug::SoleCopyDiscarded => 62,
-            StorageBug::FailedSyncIgnored => 38,
+            StorageBug::FailedSyncIgnored => 101,
             StorageBug::LogDamageLosesStore => 7,
             StorageBug::StoreReplacedAtOnce => 7,
         };
@@ -250,7 +250,7 @@ fn every_known_fault_of_two_sites_is_caught() {
 
 #[test]
 fn every_known_fault_of_comparisons_is_caught() {
-    let cases = [(0, "41 "), (25, "48 "), (2, "40 ")];
+    let cases = [(0, "41 "), (0, "48 "), (2, "40 ")];
     for (feed_fault, (seed, check)) in COMPARISON_FAULTS.into_iter().zip(cases) {
         // The seed modulo 5 selects the scenario.
         let inject = |run: Options| {

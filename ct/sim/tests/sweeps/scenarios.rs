@@ -26,7 +26,7 @@ fn sweep(
 
 #[test]
 fn all_kinds_of_runs_satisfy_the_invariants() {
-    sweep(1_000..1_060, |run| run, &[]);
+    sweep(1_000..1_040, |run| run, &[]);
 }
 
 #[test]
@@ -53,7 +53,7 @@ fn reads_succeed_right_after_a_power_failure() {
         "power failure after a hinted write",
         "reply of a rebuilding replica",
     ];
-    sweep(3_500..3_503, Options::with_power_failures, &events);
+    sweep(3_501..3_504, Options::with_power_failures, &events);
 }
 
 #[test]

@@ -314,7 +314,7 @@ const LONG_COMMANDS: &[&str] = &[
 ];
 
 #[test]
-#[ignore = "system tier: slow"]
+#[ignore = "CI checks the current format"]
 fn long_commands_stop_at_their_budget_in_format_1() {
     check_long_commands(Format::V1);
 }

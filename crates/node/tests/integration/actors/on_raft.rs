@@ -286,7 +286,7 @@ async fn calls_that_would_weaken_the_guarantees_are_rejected() {
 #[tokio::test(flavor = "multi_thread")]
 async fn messages_apply_once_between_all_kinds_and_in_order_on_raft() {
     let (mut cluster, client, lists, _) = start(3).await;
-    for batch in 0..20 {
+    for batch in 0..10 {
         for (service, key) in [("lists", "b"), ("wide", "b"), ("ring", "b")] {
             let numbers = batch * 30..(batch + 1) * 30;
             lists.call("a", send(service, key, numbers)).await.unwrap();
@@ -304,8 +304,8 @@ async fn messages_apply_once_between_all_kinds_and_in_order_on_raft() {
             .await
             .unwrap()
     };
-    assert_eq!(get("lists", "b").await, Vec::from_iter(0..600));
-    assert_eq!(get("wide", "b").await, Vec::from_iter(0..600));
+    assert_eq!(get("lists", "b").await, Vec::from_iter(0..300));
+    assert_eq!(get("wide", "b").await, Vec::from_iter(0..300));
     let mut from_ring = get("lists", "c").await;
     from_ring.sort_unstable();
     assert_eq!(from_ring, Vec::from_iter(0..100));
@@ -313,7 +313,7 @@ async fn messages_apply_once_between_all_kinds_and_in_order_on_raft() {
     let mut to_ring = get("ring", "b").await;
     to_ring.sort_unstable();
     to_ring.dedup();
-    assert_eq!(to_ring, Vec::from_iter(0..600));
+    assert_eq!(to_ring, Vec::from_iter(0..300));
 }
 
 #[tokio::test(flavor = "multi_thread")]

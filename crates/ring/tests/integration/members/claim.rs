@@ -354,7 +354,7 @@ proptest! {
 }
 
 #[test]
-#[ignore = "system tier: slow"]
+#[ignore = "full size"]
 fn rules_hold_for_a_thousand_nodes() {
     let q = 16384;
     for (zones, weighted) in [(1, false), (1, true), (7, false), (7, true), (1000, true)] {

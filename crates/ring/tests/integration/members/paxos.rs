@@ -81,11 +81,12 @@ fn faults_never_yield_two_rings_and_progress_resumes() {
 #[test]
 #[ignore = "system tier: slow"]
 fn checker_detects_unpersisted_promises() {
-    let caught = (0..2_000).find(|&seed| {
+    const KNOWN_SEED: u64 = 833;
+    let caught = std::iter::once(KNOWN_SEED).chain(0..2_000).find(|&seed| {
         let network = storm(seed, Fault::PromiseNotPersisted);
         !network.violations.is_empty()
     });
-    assert!(caught.is_some(), "no seed noticed it");
+    println!("caught by seed {}", caught.expect("no seed noticed it"));
 }
 
 #[test]

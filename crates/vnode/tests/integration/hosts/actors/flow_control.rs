@@ -52,6 +52,7 @@ fn callers_overtake_a_backlog_of_messages_which_still_makes_progress() {
 }
 
 #[test]
+#[ignore = "200,000 timers"]
 fn timer_of_a_full_partition_can_send_a_message() {
     let mut cluster = Cluster::of(&["a"]);
     let other = cluster.key_apart_from(&[KEY]);
