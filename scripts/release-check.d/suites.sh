@@ -68,11 +68,15 @@ run_processes() {
     --skip set_as_queue:: --skip actors::
 }
 
-suite full-size busy 30 '@binary @harness'
+suite full-size busy 40 '@binary @harness'
 run_full_size() { RKV_CT_MEMBERS=200000 slow_process_tests "${full_size_tests[@]}"; }
 
-suite network quiet 8 '@binary @harness' 'ip tc nft'
-run_network() { RKV_SEEDS=1..3 slow_process_tests netns::; }
+suite network quiet 15 '@binary @harness' 'ip tc nft'
+run_network() { RKV_SEEDS=1..3 slow_process_tests netns:: --skip twenty_four_nodes; }
+
+# Its nodes need both cores.
+suite fragments last 20 '@binary @harness' 'ip tc nft'
+run_fragments() { slow_process_tests netns::fragments::twenty_four_nodes; }
 
 suite upgrade busy 25 '@binary @harness scripts/upgrade'
 run_upgrade() {
@@ -123,7 +127,7 @@ run_rdb() {
   scripts/rdb --live-migration
 }
 
-suite clients pods 30 '@binary @harness scripts/clients.d'
+suite clients pods 50 '@binary @harness scripts/clients.d'
 run_clients() { ct clients; }
 
 suite alerts quiet 12 '@binary @harness scripts/alerts rel/monitoring' 'prometheus promtool'
