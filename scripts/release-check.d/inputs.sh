@@ -21,7 +21,7 @@ describe_input() {
   case $1 in
     @sources)
       hash_files Cargo.toml Cargo.lock .cargo config ':(glob)crates/*/template/**'
-      hash_files crates ':!*.md' ':(exclude,glob)crates/*/'{tests,examples,benches,fuzz}'/**'
+      hash_files crates ':!*.md' ':!*.png' ':(exclude,glob)crates/*/'{tests,examples,benches,fuzz}'/**'
       ;;
     @binary) if [[ -n ${RKV_BIN-} ]]; then sha256sum <"$RKV_BIN"; else describe_input @sources; fi ;;
     @harness)
