@@ -3,7 +3,7 @@
 #
 #   @sources   the sources and manifests of the product
 #   @binary    the program under test, which the suite finds in RKV_BIN
-#   @harness   the test tools and process tests, with the scripts that build and start them
+#   @harness   the test tools, with the scripts that build and start them; not ct/tests
 #   @crates    the product with its tests, examples and guides
 #   @head      the commit's version of the other inputs, for a suite that builds from git
 
@@ -26,7 +26,7 @@ describe_input() {
     @binary) if [[ -n ${RKV_BIN-} ]]; then sha256sum <"$RKV_BIN"; else describe_input @sources; fi ;;
     @harness)
       describe_input @sources
-      hash_files ct ':!*.md'
+      hash_files ct ':!*.md' ':!*.png' ':!ct/tests'
       hash_files crates/node/examples crates/rdb/tests/fixtures scripts/{ct,system,system.d,lib.sh} rel/binary.sh
       ;;
     @crates) hash_files Cargo.toml Cargo.lock .cargo config crates ct/{features,testkit,sim} ;;

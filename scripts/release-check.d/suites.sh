@@ -58,7 +58,7 @@ full_size_tests=(
 )
 
 # The skipped tests belong to other suites, write fixtures, or depend on timing.
-suite processes quiet 25 '@binary @harness' 'redis-server weed'
+suite processes quiet 25 '@binary @harness ct/tests' 'redis-server weed'
 run_processes() {
   RKV_CT_CUT_S=180 process_tests --ignored --test-threads 4 "${full_size_tests[@]/#/--skip=}" \
     --skip upgrade:: --skip netns:: --skip keyspace_creation_is_rejected_while \
@@ -68,17 +68,17 @@ run_processes() {
     --skip set_as_queue:: --skip actors::
 }
 
-suite full-size busy 40 '@binary @harness'
+suite full-size busy 40 '@binary @harness ct/tests'
 run_full_size() { RKV_CT_MEMBERS=200000 slow_process_tests "${full_size_tests[@]}"; }
 
-suite network quiet 15 '@binary @harness' 'ip tc nft'
+suite network quiet 15 '@binary @harness ct/tests' 'ip tc nft'
 run_network() { RKV_SEEDS=1..3 slow_process_tests netns:: --skip twenty_four_nodes; }
 
 # Its nodes need both cores.
-suite fragments last 20 '@binary @harness' 'ip tc nft'
+suite fragments last 20 '@binary @harness ct/tests' 'ip tc nft'
 run_fragments() { slow_process_tests netns::fragments::twenty_four_nodes; }
 
-suite upgrade busy 25 '@binary @harness scripts/upgrade'
+suite upgrade busy 25 '@binary @harness ct/tests scripts/upgrade'
 run_upgrade() {
   scripts/upgrade latest "$oldest_release"
   scripts/upgrade --services
@@ -86,7 +86,7 @@ run_upgrade() {
     slow_process_tests keyspace_creation_is_rejected_while
 }
 
-suite bank busy 25 '@binary @harness'
+suite bank busy 25 '@binary @harness ct/tests'
 run_bank() { slow_process_tests --nocapture fifty_faults; }
 
 suite chaos busy 10 '@binary @harness'
@@ -130,7 +130,7 @@ run_rdb() {
 suite clients pods 50 '@binary @harness scripts/clients.d'
 run_clients() { ct clients; }
 
-suite alerts quiet 12 '@binary @harness scripts/alerts rel/monitoring' 'prometheus promtool'
+suite alerts quiet 12 '@binary @harness ct/tests scripts/alerts rel/monitoring' 'prometheus promtool'
 run_alerts() { scripts/alerts --faults; }
 
 suite dashboard busy 10 \
@@ -207,7 +207,7 @@ run_image() { scripts/image; }
 suite minimal crates 15 '@crates scripts/check'
 run_minimal() { scripts/check --minimal; }
 
-suite strict busy 8 '@binary @harness'
+suite strict busy 8 '@binary @harness ct/tests'
 run_strict() { RKV_ROUNDS=6 slow_process_tests --nocapture strict_reads_hold_for_many_seeds; }
 
 suite template outside 10 '@binary @crates @head'
@@ -246,7 +246,7 @@ run_ignored() { release_tier_tests | RKV_TEST_TIER=system xargs -L 1 -P 2 cargo 
 suite fuzz outside 15 '@crates scripts/fuzz' cargo-fuzz
 run_fuzz() { scripts/fuzz 10; }
 
-suite stalls last 20 '@binary @harness'
+suite stalls last 20 '@binary @harness ct/tests'
 run_stalls() {
   ct stalls --max-p99-ms 500 large-requests scripts large-values bitmaps sorted-set list \
     set-and-hash stream-and-geo import
