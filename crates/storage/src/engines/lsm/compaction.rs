@@ -157,7 +157,7 @@ impl Compactor {
 
     /// Returns whether level 0 is too large for a low disk. It is compacted as a whole, so it must stay
     /// small enough to fit.
-    fn is_l0_overdue(&self) -> bool {
+    pub(super) fn is_l0_overdue(&self) -> bool {
         // Fewer runs would not be merged during a full compaction.
         self.tree.l0_run_count() >= L0_MERGE_RUNS
             && self.tree.level_table_count(0) > Some(L0_TABLES.into())
@@ -217,11 +217,16 @@ impl Compactor {
             if self.awaits_bulk_tables() {
                 return Ok(());
             }
-            let placed = self.place_bulk_tables();
             let run_leveled = || self.run_within(Headroom::room_beside_puts, self.leveled());
-            match placed.and_then(|()| run_leveled()) {
-                Err(Error::Full) => self.push_any_level(),
-                result => result,
+            if self.space.is_low() && self.is_l0_overdue() {
+                // Flushes are waiting for level 0. The leveled strategy would first work off the
+                // backlog of every lower level, which can be half of the store.
+                self.push_any_level()
+            } else {
+                match self.place_bulk_tables().and_then(|()| run_leveled()) {
+                    Err(Error::Full) => self.push_any_level(),
+                    result => result,
+                }
             }
         } else if self.tree.l0_run_count() >= L0_MERGE_RUNS {
             self.run_if_it_fits(PullDown(0, 1))

@@ -319,3 +319,40 @@ fn full_compaction_of_a_large_upper_level_leaves_the_reserve_free() {
         lsm.compactor.merge_in_steps().unwrap();
     });
 }
+
+#[test]
+fn flush_on_a_low_disk_does_not_wait_for_the_backlog_of_a_lower_level() {
+    let dir = temp_dir();
+    let disk = Disk::mount(dir.path(), DISK_BYTES);
+    let mut lsm = Lsm::create(&dir.path().join("lsm"), MemoryLimits::default()).unwrap();
+    compact_inline(&mut lsm);
+    let flush = |numbers: &mut dyn Iterator<Item = u32>| {
+        apply(&lsm, numbers.map(|n| Op::Put(key(1, n), noise(n, SMALL))));
+        lsm.sync().unwrap();
+    };
+    // Level 5 exceeds its target size by a larger factor than level 0 will.
+    for (level, tables, stride) in [(6, 8, 100), (5, 40, 1), (4, 1, 100)] {
+        let keys_per_table = 8_000 / tables;
+        for first in (0..8_000).step_by(keys_per_table) {
+            flush(&mut (first..).take(keys_per_table).step_by(stride));
+            lsm.compactor.run(MoveDown(0, level)).unwrap();
+        }
+    }
+    let reserve = lsm.tree.headroom().reserve;
+    (disk.foreign_bytes).store(disk.free() - reserve / 2 * 3, Ordering::Relaxed);
+    while !lsm.compactor.is_l0_overdue() {
+        flush(&mut [0, 7_999].into_iter());
+    }
+    let backlog_bytes = lsm.compactor.level_bytes(5..6);
+
+    while lsm.compactor.is_l0_overdue() {
+        lsm.compactor.compact_levels().unwrap();
+        assert!(!lsm.compactor.is_blocked());
+        assert!(lsm.compactor.level_bytes(5..6) >= backlog_bytes);
+    }
+    lsm.compactor.throttle().unwrap();
+
+    compact_inline(&mut lsm);
+    assert!(lsm.compactor.level_bytes(5..6) < backlog_bytes);
+    assert_eq!(lsm.scan(&[1], &[2]).count(), 8_000);
+}
