@@ -122,14 +122,9 @@ impl Compactor {
         let (mut seen, mut since) = (progress(), Instant::now());
         loop {
             self.tree.check()?;
-            let is_l0_full = match self.is_blocked() {
-                true => self.tree.l0_run_count() > MAX_BLOCKED_L0_RUNS,
-                false if self.space.is_low() => self.is_l0_overdue(),
-                false => self.tree.l0_run_count() > MAX_L0_RUNS,
-            };
             let is_crowding = self.is_reclaiming.load(Ordering::Relaxed)
                 && self.level_bytes(0..2) > self.tree.headroom().room() / 3;
-            if !is_l0_full && !is_crowding {
+            if !self.holds_back_flushes() && !is_crowding {
                 return Ok(());
             }
             if progress() != seen {
@@ -138,6 +133,15 @@ impl Compactor {
                 return Err(self.tree.fail_as_stalled());
             }
             std::thread::sleep(POLL_INTERVAL);
+        }
+    }
+
+    /// Returns whether level 0 is so large that flushes wait for its compaction.
+    pub(super) fn holds_back_flushes(&self) -> bool {
+        match self.is_blocked() {
+            true => self.tree.l0_run_count() > MAX_BLOCKED_L0_RUNS,
+            false if self.space.is_low() => self.is_l0_overdue(),
+            false => self.tree.l0_run_count() > MAX_L0_RUNS,
         }
     }
 
@@ -157,7 +161,7 @@ impl Compactor {
 
     /// Returns whether level 0 is too large for a low disk. It is compacted as a whole, so it must stay
     /// small enough to fit.
-    pub(super) fn is_l0_overdue(&self) -> bool {
+    fn is_l0_overdue(&self) -> bool {
         // Fewer runs would not be merged during a full compaction.
         self.tree.l0_run_count() >= L0_MERGE_RUNS
             && self.tree.level_table_count(0) > Some(L0_TABLES.into())
@@ -218,9 +222,9 @@ impl Compactor {
                 return Ok(());
             }
             let run_leveled = || self.run_within(Headroom::room_beside_puts, self.leveled());
-            if self.space.is_low() && self.is_l0_overdue() {
-                // Flushes are waiting for level 0. The leveled strategy would first work off the
-                // backlog of every lower level, which can be half of the store.
+            if self.space.is_low() && self.holds_back_flushes() {
+                // Level 0 is small, so the leveled strategy would first work off the backlog of
+                // every lower level, which can be half of the store.
                 self.push_any_level()
             } else {
                 match self.place_bulk_tables().and_then(|()| run_leveled()) {

@@ -320,8 +320,9 @@ fn full_compaction_of_a_large_upper_level_leaves_the_reserve_free() {
     });
 }
 
-#[test]
-fn flush_on_a_low_disk_does_not_wait_for_the_backlog_of_a_lower_level() {
+/// Flushes runs of `run_keys` until level 0 holds back flushes, while `free_percent` of the reserve
+/// is free. Checks that they resume before the backlog of level 5 is compacted.
+fn assert_flushes_pass_the_backlog(free_percent: u64, run_keys: usize) {
     let dir = temp_dir();
     let disk = Disk::mount(dir.path(), DISK_BYTES);
     let mut lsm = Lsm::create(&dir.path().join("lsm"), MemoryLimits::default()).unwrap();
@@ -330,7 +331,6 @@ fn flush_on_a_low_disk_does_not_wait_for_the_backlog_of_a_lower_level() {
         apply(&lsm, numbers.map(|n| Op::Put(key(1, n), noise(n, SMALL))));
         lsm.sync().unwrap();
     };
-    // Level 5 exceeds its target size by a larger factor than level 0 will.
     for (level, tables, stride) in [(6, 8, 100), (5, 40, 1), (4, 1, 100)] {
         let keys_per_table = 8_000 / tables;
         for first in (0..8_000).step_by(keys_per_table) {
@@ -338,21 +338,31 @@ fn flush_on_a_low_disk_does_not_wait_for_the_backlog_of_a_lower_level() {
             lsm.compactor.run(MoveDown(0, level)).unwrap();
         }
     }
-    let reserve = lsm.tree.headroom().reserve;
-    (disk.foreign_bytes).store(disk.free() - reserve / 2 * 3, Ordering::Relaxed);
-    while !lsm.compactor.is_l0_overdue() {
-        flush(&mut [0, 7_999].into_iter());
+    let free = lsm.tree.headroom().reserve * free_percent / 100;
+    while !lsm.compactor.holds_back_flushes() {
+        (disk.foreign_bytes).store(0, Ordering::Relaxed);
+        (disk.foreign_bytes).store(disk.free() - free, Ordering::Relaxed);
+        flush(&mut (0..8_000).step_by(8_000 / run_keys));
     }
     let backlog_bytes = lsm.compactor.level_bytes(5..6);
 
-    while lsm.compactor.is_l0_overdue() {
+    while lsm.compactor.holds_back_flushes() {
         lsm.compactor.compact_levels().unwrap();
         assert!(!lsm.compactor.is_blocked());
         assert!(lsm.compactor.level_bytes(5..6) >= backlog_bytes);
     }
-    lsm.compactor.throttle().unwrap();
-
     compact_inline(&mut lsm);
     assert!(lsm.compactor.level_bytes(5..6) < backlog_bytes);
+    assert!(disk.least_free.load(Ordering::Relaxed) > 0);
     assert_eq!(lsm.scan(&[1], &[2]).count(), 8_000);
+}
+
+#[test]
+fn flushes_on_a_low_disk_do_not_wait_for_lower_levels() {
+    assert_flushes_pass_the_backlog(150, 2);
+}
+
+#[test]
+fn flushes_do_not_wait_for_lower_levels_if_level_0_needs_the_reserve() {
+    assert_flushes_pass_the_backlog(220, 100);
 }

@@ -117,9 +117,16 @@ impl Compactor {
     }
 
     /// Runs any one compaction that moves tables down and fits the disk, or else cuts a table so
-    /// that a later one does. Prefers those that stop no puts. The caller must hold `upper`.
+    /// that a later one does. Prefers those that flushes are waiting for, and then those that stop
+    /// no puts. The caller must hold `upper`.
     pub(super) fn push_any_level(&self) -> Result<(), Error> {
         let headroom = self.tree.headroom();
+        if self.holds_back_flushes() {
+            let mut limits = [headroom.room_beside_puts(), headroom.room()].into_iter();
+            if let Some(strategy) = limits.find_map(|limit| self.highest_within(limit)) {
+                return self.run(strategy);
+            }
+        }
         match self.push_within(headroom.room_beside_puts()) {
             Err(Error::Full) if !headroom.is_low() => self.push_within(headroom.room()),
             result => result,
@@ -128,17 +135,24 @@ impl Compactor {
 
     /// Runs a compaction that rewrites at most `max_bytes`, or else cuts a table.
     fn push_within(&self, max_bytes: u64) -> Result<(), Error> {
-        let fits = |strategy: &Leveled| {
-            (self.input_bytes(strategy)).is_some_and(|bytes| bytes <= max_bytes)
-        };
-        // A smaller target gives the highest level priority over level 0.
-        let target_bytes = self.tree.headroom().table_bytes();
-        let highest = [1, 2, 4].map(|divisor| push_highest(target_bytes / divisor));
-        let mut strategies = highest.into_iter().chain([push_lowest(target_bytes)]);
-        match strategies.find(fits) {
-            Some(strategy) => self.run(strategy),
+        let lowest = push_lowest(self.tree.headroom().table_bytes());
+        match self.highest_within(max_bytes) {
+            Some(highest) => self.run(highest),
+            None if self.has_work_within(&lowest, max_bytes) => self.run(lowest),
             None => self.bisect_table(),
         }
+    }
+
+    /// Returns a strategy that rewrites at most `max_bytes` to compact level 0 or the next level.
+    fn highest_within(&self, max_bytes: u64) -> Option<Leveled> {
+        // A smaller target gives the highest level priority over level 0.
+        let target_bytes = self.tree.headroom().table_bytes();
+        let strategies = [1, 2, 4].map(|divisor| push_highest(target_bytes / divisor));
+        (strategies.into_iter()).find(|strategy| self.has_work_within(strategy, max_bytes))
+    }
+
+    fn has_work_within(&self, strategy: &Leveled, max_bytes: u64) -> bool {
+        (self.input_bytes(strategy)).is_some_and(|bytes| bytes <= max_bytes)
     }
 
     /// Rewrites all upper levels as narrow tables of [`SPLIT_LEVEL`], and takes over the lower
