@@ -68,35 +68,12 @@ run_processes() {
     --skip set_as_queue:: --skip actors::
 }
 
-suite full-size busy 40 '@binary @harness ct/tests'
-run_full_size() { RKV_CT_MEMBERS=200000 slow_process_tests "${full_size_tests[@]}"; }
-
 suite network quiet 15 '@binary @harness ct/tests' 'ip tc nft'
 run_network() { RKV_SEEDS=1..3 slow_process_tests netns:: --skip twenty_four_nodes; }
 
 # Its nodes need both cores.
 suite fragments last 20 '@binary @harness ct/tests' 'ip tc nft'
 run_fragments() { slow_process_tests netns::fragments::twenty_four_nodes; }
-
-suite upgrade busy 25 '@binary @harness ct/tests scripts/upgrade'
-run_upgrade() {
-  scripts/upgrade latest "$oldest_release"
-  scripts/upgrade --services
-  RKV_OLD_BIN=$(scripts/upgrade --build "$oldest_release") \
-    slow_process_tests keyspace_creation_is_rejected_while
-}
-
-suite bank busy 25 '@binary @harness ct/tests'
-run_bank() { slow_process_tests --nocapture fifty_faults; }
-
-suite chaos busy 10 '@binary @harness'
-run_chaos() { for backend in fjall sled memory; do ct chaos --minutes 1 --backend "$backend"; done; }
-
-suite damage busy 15 '@binary @harness'
-run_damage() {
-  ct damage --nodes 3 --cases 50
-  ct damage --nodes 1 --cases 100
-}
 
 # The replies are those of Redis 7.0, which .ci/run installs. Redis 8 has others.
 suite differential busy 8 '@binary @harness rel/redis/DIFFERENCES.md' redis-server
@@ -121,6 +98,9 @@ run_life() {
     join flush restart kill power
 }
 
+suite strict busy 8 '@binary @harness ct/tests'
+run_strict() { RKV_ROUNDS=6 slow_process_tests --nocapture strict_reads_hold_for_many_seeds; }
+
 suite rdb quiet 4 '@binary scripts/rdb' redis-server
 run_rdb() {
   scripts/rdb
@@ -137,12 +117,59 @@ suite dashboard busy 10 \
   '@binary scripts/dashboard scripts/dashboard.mjs scripts/dashboard-cluster.mjs scripts/lint.d' node
 run_dashboard() { scripts/dashboard "$results/screenshots"; }
 
+suite full-size busy 40 '@binary @harness ct/tests'
+run_full_size() { RKV_CT_MEMBERS=200000 slow_process_tests "${full_size_tests[@]}"; }
+
+suite upgrade busy 25 '@binary @harness ct/tests scripts/upgrade'
+run_upgrade() {
+  scripts/upgrade latest "$oldest_release"
+  scripts/upgrade --services
+  RKV_OLD_BIN=$(scripts/upgrade --build "$oldest_release") \
+    slow_process_tests keyspace_creation_is_rejected_while
+}
+
+suite bank busy 25 '@binary @harness ct/tests'
+run_bank() { slow_process_tests --nocapture fifty_faults; }
+
+suite chaos busy 10 '@binary @harness'
+run_chaos() { for backend in fjall sled memory; do ct chaos --minutes 1 --backend "$backend"; done; }
+
+suite damage busy 15 '@binary @harness'
+run_damage() {
+  ct damage --nodes 3 --cases 50
+  ct damage --nodes 1 --cases 100
+}
+
 suite deployment pods 30 '@binary scripts/deployment scripts/deployment.d rel/container rel/kubernetes' \
   'bwrap ip tc docker-compose kubectl kube-apiserver kube-controller-manager kube-scheduler etcd'
 run_deployment() { scripts/deployment --starts 15; }
 
 suite dependencies quiet 2 '@sources scripts/dependencies'
 run_dependencies() { scripts/dependencies; }
+
+# A sweep requires the events of its scenario from 200 seeds, and the general ones from 2,000.
+suite simulator compute 60 '@sources ct/sim ct/testkit'
+run_simulator() {
+  sim 200 --storage
+  sim 100 --changes --storage
+  sim 100 --consolidations
+}
+
+suite sites compute 60 '@sources ct/sim ct/testkit'
+run_sites() {
+  sim 40 --sites
+  # This sweep requires the events of both.
+  sim 200 --sites --comparisons
+}
+
+suite services compute 60 '@sources ct/sim ct/testkit'
+run_services() { sim 400 --services; }
+
+suite raft-services compute 60 '@sources ct/sim ct/testkit'
+run_raft_services() { sim 200 --raft-services; }
+
+suite large-stores compute 60 '@sources ct/sim ct/testkit'
+run_large_stores() { sim 2000 --large-stores; }
 
 # Type-checks the crates from the contents of their packages.
 suite packages compute 60 @crates
@@ -174,30 +201,6 @@ run_builds() {
   scripts/fuzz --build
 }
 
-# A sweep requires the events of its scenario from 200 seeds, and the general ones from 2,000.
-suite simulator compute 60 '@sources ct/sim ct/testkit'
-run_simulator() {
-  sim 200 --storage
-  sim 100 --changes --storage
-  sim 100 --consolidations
-}
-
-suite sites compute 60 '@sources ct/sim ct/testkit'
-run_sites() {
-  sim 40 --sites
-  # This sweep requires the events of both.
-  sim 200 --sites --comparisons
-}
-
-suite services compute 60 '@sources ct/sim ct/testkit'
-run_services() { sim 400 --services; }
-
-suite raft-services compute 60 '@sources ct/sim ct/testkit'
-run_raft_services() { sim 200 --raft-services; }
-
-suite large-stores compute 60 '@sources ct/sim ct/testkit'
-run_large_stores() { sim 2000 --large-stores; }
-
 suite sweeps compute 60 '@crates scripts/system scripts/system.d'
 run_sweeps() { scripts/system --full; }
 
@@ -206,9 +209,6 @@ run_image() { scripts/image; }
 
 suite minimal crates 15 '@crates scripts/check'
 run_minimal() { scripts/check --minimal; }
-
-suite strict busy 8 '@binary @harness ct/tests'
-run_strict() { RKV_ROUNDS=6 slow_process_tests --nocapture strict_reads_hold_for_many_seeds; }
 
 suite template outside 10 '@binary @crates @head'
 run_template() {
