@@ -368,7 +368,7 @@ impl Store for SimDisk {
             .take(entries);
         let page = Vec::from_iter(range.map(|(k, v)| (k.clone(), v.clone())));
         let is_fetched = || self.cold_reads.has_fetched(&start);
-        self.bounded_steps.touched(&start, page.len(), is_fetched);
+        (self.bounded_steps).read(&start[..]..&end[..], page.len(), is_fetched);
         (state.damage).check(&start, &covered(&page, &end, entries, usize::MAX))?;
         Ok(page)
     }

@@ -2,8 +2,11 @@
 //! data.
 //!
 //! Timers, ring changes, write completions and messages without a page read no range of entries at
-//! all. A slice reads a few pages, which must have been fetched if the disk is always slow. Commands
-//! are bounded by their own limits, and a boot may read anything. Nothing else is exempt.
+//! all. A slice reads a few pages, which must have been fetched if the disk is always slow. The first
+//! elements of a collection count as one entry. Commands are bounded by their own limits, and a boot
+//! may read anything. Nothing else is exempt.
+
+use std::ops::Range;
 
 use parking_lot::Mutex;
 use rkv_storage::steps::{self, CurrentStep, StepKind};
@@ -13,6 +16,9 @@ use rkv_storage::{Space, StoreKey};
 pub(crate) const SMALL_PAGE_ENTRIES: usize = 4;
 /// The most such pages that a slice reads: the chunks of one request, and one more entry of each.
 const MAX_SLICE_PAGES: usize = 8;
+/// The most elements that a slice reads to find whether a collection is empty. Small pages do not
+/// lower this limit, because it also decides which collections can be reaped.
+const MAX_INSPECTED_ELEMENTS: usize = 64;
 /// The service whose entries are those of the Raft keyspaces.
 const RAFT_SERVICE: u8 = 2;
 
@@ -32,6 +38,20 @@ impl BoundedSteps {
     /// Records that the node's pages have [`SMALL_PAGE_ENTRIES`].
     pub(crate) fn expect_small_pages(&self) {
         self.0.lock().has_small_pages = true;
+    }
+
+    /// Records that a page of `entries` was read from `range`.
+    pub(crate) fn read(
+        &self,
+        range: Range<&[u8]>,
+        entries: usize,
+        is_fetched: impl FnOnce() -> bool,
+    ) {
+        let counted = match is_whole_collection(&range) && entries <= MAX_INSPECTED_ELEMENTS {
+            true => entries.min(1),
+            false => entries,
+        };
+        self.touched(range.start, counted, is_fetched);
     }
 
     /// Records that `entries` were read or deleted from `start` on.
@@ -70,4 +90,12 @@ impl BoundedSteps {
     pub(crate) fn take_violation(&self) -> Option<String> {
         self.0.lock().violation.take()
     }
+}
+
+/// Returns whether `range` is a result of [`StoreKey::parts_of`].
+fn is_whole_collection(range: &Range<&[u8]>) -> bool {
+    let prefix = range.start.strip_suffix(&[0]);
+    StoreKey::is_part(range.start)
+        && prefix.is_some()
+        && prefix == range.end.strip_suffix(&[u8::MAX])
 }
