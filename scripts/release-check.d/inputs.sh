@@ -26,7 +26,9 @@ describe_input() {
     @binary) if [[ -n ${RKV_BIN-} ]]; then sha256sum <"$RKV_BIN"; else describe_input @sources; fi ;;
     @harness)
       describe_input @sources
-      hash_files ct ':!*.md' ':!*.png' ':!ct/tests'
+      hash_files ct ':!*.md' ':!*.png' ':!ct/tests' ':!ct/sim'
+      # The tools use only the simulator's check of linearizability.
+      hash_files ct/sim/Cargo.toml ct/sim/src/commands.rs 'ct/sim/src/check/linearizability*'
       hash_files crates/node/examples crates/rdb/tests/fixtures scripts/{ct,system,system.d,lib.sh} rel/binary.sh
       ;;
     @crates) hash_files Cargo.toml Cargo.lock .cargo config crates ct/{features,testkit,sim} ;;
