@@ -98,7 +98,7 @@ await_node() {
     fi
     sleep 0.1
   done
-  fail "node$node was not ready within 20 s: it may be waiting for the other nodes, which rel/up starts; see $folder/bin/rkv status"
+  fail "node$node was not ready within 20 s: it may be waiting for the other nodes, which rel/up starts, or for \`rkv cluster commit\` if its data is gone; see $folder/bin/rkv status"
 }
 
 stop_node() {
