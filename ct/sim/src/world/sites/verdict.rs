@@ -282,14 +282,15 @@ impl Sites {
     }
 
     /// Returns whether a backup may have an unacknowledged write whose only replica was then lost.
-    /// Once the sites are paired, the other site returns such a write.
-    fn may_log_lost_write(&self) -> bool {
+    /// The other site returns such a write if it follows the log, which it does not before the
+    /// pairing or during a fork.
+    fn may_log_lost_write(&self, verdict: &Verdict) -> bool {
         let loses_disk = self
             .plan
             .churn
             .iter()
             .any(|it| matches!(it, Churn::Fault(_)));
-        self.plan.scenario == Scenario::LatePairing && loses_disk
+        (self.plan.scenario == Scenario::LatePairing || verdict.fork.is_some()) && loses_disk
     }
 
     /// Fails unless the keyspace `copy` of a site shows the merged references of the keyspace `name`.
@@ -310,7 +311,7 @@ impl Sites {
         let mut verdict = self.verdict.borrow_mut();
         let is_exempt = (verdict.purged.get(name))
             .is_some_and(|it| it.exempt(&reference, &[&a, &b, &contents], &mut expected));
-        if copy != name && self.may_log_lost_write() {
+        if copy != name && self.may_log_lost_write(&verdict) {
             let (ledger, before) = (self.ledger.borrow(), expected.clone());
             expected.retain(|item, _| !ledger.unanswered.contains(&item.0));
             let restored = contents
