@@ -26,6 +26,9 @@
 //! - `compare`: compares performance with other systems
 //! - `stalls`: checks that large requests and keys do not delay other clients
 
+// Only selects the features of other dependencies.
+use rkv_test_features_net as _;
+
 #[cfg_attr(not(feature = "tools"), allow(dead_code))]
 mod admin;
 #[cfg(feature = "tools")]

@@ -55,14 +55,16 @@ pub fn binary() -> &'static Path {
         if let Some(given) = std::env::var_os("RKV_BIN") {
             return given.into();
         }
-        let mut directory = std::env::current_exe().expect("the running program has a path");
-        directory.pop();
-        // Test executables are one level below the package's binaries.
-        if directory.ends_with("deps") {
-            directory.pop();
-        }
-        directory.join(NODE_BINARY)
+        package_binary(NODE_BINARY)
     })
+}
+
+/// Returns the path of the binary `name` in the build of the running program, even if it is missing.
+pub(crate) fn package_binary(name: &str) -> PathBuf {
+    let program = std::env::current_exe().expect("the running program has a path");
+    // Cargo keeps test executables in a directory below the package's binaries.
+    let mut candidates = program.ancestors().skip(1).map(|it| it.join(name));
+    (candidates.find(|it| it.is_file())).unwrap_or_else(|| program.with_file_name(name))
 }
 
 /// Polls until `condition` holds. Fails after [`DEFAULT_TIMEOUT`] with an error that quotes

@@ -26,7 +26,7 @@ impl Seed {
 
     fn bytes(&self) -> [u8; 32] {
         let mut bytes = [0; 32];
-        for (slot, number) in bytes.chunks_exact_mut(8).zip(self.numbers) {
+        for (slot, number) in bytes.as_chunks_mut::<8>().0.iter_mut().zip(self.numbers) {
             slot.copy_from_slice(&number.to_le_bytes());
         }
         bytes

@@ -248,7 +248,8 @@ impl Client {
         let Reply::Array(fields) = reply else {
             return Err(unexpected_reply());
         };
-        let shards = fields.chunks_exact(4).map(parse_shard);
+        let (shards, _) = fields.as_chunks::<4>();
+        let shards = shards.iter().map(|fields| parse_shard(fields));
         shards.collect::<Option<_>>().ok_or_else(unexpected_reply)
     }
 

@@ -54,9 +54,9 @@ const UTF_8: &[u8] = b"\xef\xbb\xbf";
 
 fn decode(bytes: &[u8]) -> Result<String, &'static str> {
     let units = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        let pairs = rest.chunks_exact(2);
-        let is_whole = pairs.remainder().is_empty();
-        let units: Vec<u16> = pairs.map(|pair| unit([pair[0], pair[1]])).collect();
+        let (pairs, remainder) = rest.as_chunks::<2>();
+        let is_whole = remainder.is_empty();
+        let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
         let text = String::from_utf16(&units).ok().filter(|_| is_whole);
         text.ok_or("the file starts with a UTF-16 mark but is invalid: save it as UTF-8")
     };

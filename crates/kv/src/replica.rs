@@ -300,7 +300,7 @@ fn trace_ms(version: &Version) -> Option<u64> {
 fn ends_ms(version: &Version) -> Option<u64> {
     let ends_ms = version.ends_ms()?;
     if version.collection().is_some() {
-        return Some(ends_ms).filter(|_| !version.has_ended());
+        return (!version.has_ended()).then_some(ends_ms);
     }
     match version.kind()? {
         Kind::Value => Some(ends_ms),

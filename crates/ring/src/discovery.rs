@@ -340,12 +340,12 @@ impl Discovery {
                 }
                 Seed::Node { .. } | Seed::Unreachable => return None,
             };
-            let name = Some(name).filter(|_| is_by_name);
+            let name = is_by_name.then_some(name);
             Some((Reverse(rank), name, index))
         });
         match candidates.min() {
             Some((Reverse(rank), _, index)) if rank >= own_rank => {
-                (rank, Some(index).filter(|_| seeds[index] != Seed::Itself))
+                (rank, (seeds[index] != Seed::Itself).then_some(index))
             }
             _ => (own_rank, None),
         }

@@ -32,6 +32,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 
 use bytes::Bytes;
+use mlua::state::{GcIncParams, GcMode};
 use mlua::{Error, Lua, Table, Value};
 use rkv_resp::Reply;
 use xxhash_rust::xxh3::xxh3_64;
@@ -167,7 +168,8 @@ impl Runtime {
         if !is_brief {
             // An incremental step does a fixed amount of work however much was allocated, so the
             // garbage of large strings would outgrow the allocator's limit. 0 selects whole cycles.
-            state.lua.gc_set_step_multiplier(0);
+            let whole_cycles = GcIncParams::default().step_multiplier(0);
+            state.lua.gc_set_mode(GcMode::Incremental(whole_cycles));
         }
         Ok(Runtime {
             state,
@@ -304,7 +306,7 @@ impl Runtime {
 }
 
 fn field(raised: &Table, name: &str) -> mlua::Result<Option<String>> {
-    let text = raised.raw_get::<Option<mlua::String>>(name)?;
+    let text = raised.raw_get::<Option<mlua::LuaString>>(name)?;
     Ok(text.map(|text| text.to_string_lossy()))
 }
 

@@ -63,7 +63,7 @@ impl Limits {
         let limit = self.limit;
         let claimed = self
             .running
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, |running| {
+            .try_update(Ordering::AcqRel, Ordering::Acquire, |running| {
                 (running < limit).then_some(running + 1)
             });
         claimed.ok().map(|_| Permit(self.running.clone()))

@@ -19,6 +19,9 @@
 //! - [`exemptions`]: how often checks did not apply
 //! - [`sweep`]: many runs in parallel; [`summary`]: their totals
 
+// Only selects the features of other dependencies.
+use rkv_test_features as _;
+
 pub mod batching;
 mod changes;
 pub mod check;

@@ -259,7 +259,7 @@ impl CrashPoint {
     /// `false`.
     fn spend(&self, what: impl FnOnce() -> String) -> bool {
         let left = &self.left;
-        let spent = left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1));
+        let spent = left.try_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1));
         if spent.is_err() {
             self.died_before.lock().get_or_insert_with(what);
         }

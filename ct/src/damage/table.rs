@@ -81,7 +81,7 @@ fn parse_block(table: &[u8], start: usize) -> Option<Block> {
     if stored.len() == entries.len() {
         entries.copy_from_slice(stored);
     } else {
-        lz4_flex::decompress_into(stored, &mut entries).ok()?;
+        lz4_flex::block::decompress_into(stored, &mut entries).ok()?;
     }
     Some(Block { range, entries })
 }

@@ -94,10 +94,15 @@ pub(super) fn explain(peer: Peer, args: &[Bytes], redis: &Value, rkv: &Value) ->
                 (_, Some(elements)) if has("NOVALUES") || has("NOSCORES") => elements.items.sort(),
                 ("hscan", Some(elements)) => sort_pairs(elements),
                 ("zscan", Some(elements)) => {
-                    elements.items.chunks_exact_mut(2).for_each(|pair| {
-                        let score = pair[1].number::<f64>().map(|score| score + 0.0);
-                        pair[1].text = format!("{score:?}").into();
-                    });
+                    elements
+                        .items
+                        .as_chunks_mut::<2>()
+                        .0
+                        .iter_mut()
+                        .for_each(|pair| {
+                            let score = pair[1].number::<f64>().map(|score| score + 0.0);
+                            pair[1].text = format!("{score:?}").into();
+                        });
                     sort_pairs(elements);
                 }
                 (_, Some(elements)) => elements.items.sort(),
@@ -199,8 +204,8 @@ fn has_same_numbers(redis: &Value, rkv: &Value) -> bool {
 
 /// Removes fields from a map, or from an array in which names and values alternate.
 fn remove_fields(value: &mut Value, names: &[&str]) {
-    let is_named = |pair: &[Value]| names.iter().any(|name| pair[0].text == name.as_bytes());
-    while let Some(at) = value.items.chunks_exact(2).position(is_named) {
+    let is_named = |pair: &[Value; 2]| names.iter().any(|name| pair[0].text == name.as_bytes());
+    while let Some(at) = value.items.as_chunks::<2>().0.iter().position(is_named) {
         value.items.drain(2 * at..2 * at + 2);
         let length = value.items.len() / if value.kind == b'%' { 2 } else { 1 };
         value.text = length.to_string().into();

@@ -12,7 +12,7 @@ use anyhow::{Context, Result, ensure};
 use tempfile::TempDir;
 
 use super::Options;
-use crate::processes::Node;
+use crate::processes::{Node, package_binary};
 
 /// The name under which `rkv-example-node` runs the service `counter`.
 const PROGRAM: &str = "counters";
@@ -37,7 +37,8 @@ impl Host {
             read_delay: options.slow_reads.unwrap_or_default(),
             queue_depth: options.queue_depth,
         };
-        let program = options.program.clone().map_or_else(example_node, Ok)?;
+        let program =
+            (options.program.clone()).unwrap_or_else(|| package_binary("rkv-example-node"));
         let program = program.canonicalize().with_context(|| {
             format!(
                 "failed to find {}; scripts/life builds it",
@@ -108,15 +109,4 @@ impl Host {
         let mut control = OpenOptions::new().write(true).open(self.file(CONTROL))?;
         Ok(control.write_all(digits.as_bytes())?)
     }
-}
-
-/// Returns the path of this build's `rkv-example-node`.
-fn example_node() -> Result<PathBuf> {
-    let mut directory = std::env::current_exe()?;
-    directory.pop();
-    // Test executables are one level below the package's binaries.
-    if directory.ends_with("deps") {
-        directory.pop();
-    }
-    Ok(directory.join("rkv-example-node"))
 }

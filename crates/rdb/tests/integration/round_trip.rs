@@ -170,7 +170,7 @@ fn function_payloads_round_trip() {
 
 #[test]
 fn long_strings_are_read_in_chunks() {
-    let chunks = [b'a', b'b', b'c'].map(|byte| Item::Chunk(vec![byte; CHUNK_BYTES].into()));
+    let chunks = b"abc".map(|byte| Item::Chunk(vec![byte; CHUNK_BYTES].into()));
     let plain = write(
         Dialect::Common,
         &[(key("k".into(), 0, None), chunks.to_vec())],

@@ -77,12 +77,14 @@ fn put_public(
         {
             Ok(())
         }
-        [name, key, group, consumers @ ..] if name == "RKV.CONSUMERS" => {
-            consumers.chunks_exact(3).try_for_each(|consumer| {
+        [name, key, group, consumers @ ..] if name == "RKV.CONSUMERS" => consumers
+            .as_chunks::<3>()
+            .0
+            .iter()
+            .try_for_each(|consumer| {
                 let args: [&[u8]; 5] = [b"XGROUP", b"CREATECONSUMER", key, group, &consumer[0]];
                 put(out, &args)
-            })
-        }
+            }),
         [name, key, group, pending @ ..] if name == "RKV.PENDING" => {
             let (pending, _) = pending.as_chunks();
             pending.iter().try_for_each(|[id, consumer, ms, count]| {

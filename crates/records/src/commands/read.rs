@@ -106,7 +106,7 @@ fn pairs(reply: &Reply) -> impl Iterator<Item = (Bytes, Bytes)> {
 
 /// Returns a field of a map that is encoded as a flat array.
 fn value<'a>(reply: &'a Reply, name: &str) -> Option<&'a Reply> {
-    let mut pairs = list(reply).chunks_exact(2);
+    let mut pairs = list(reply).as_chunks::<2>().0.iter();
     let pair = pairs.find(|pair| text(&pair[0]).is_some_and(|it| it == name))?;
     Some(&pair[1])
 }
@@ -286,9 +286,10 @@ impl KeyReader {
             }
             ReadState::FieldCursor(_) => {
                 let (cursor, page) = cursor_and_page(reply)?;
-                let fields = list(page)
-                    .chunks_exact(3)
-                    .filter_map(|field| with_ttl((text(&field[0])?, text(&field[1])?), &field[2]));
+                let fields =
+                    list(page).as_chunks::<3>().0.iter().filter_map(|field| {
+                        with_ttl((text(&field[0])?, text(&field[1])?), &field[2])
+                    });
                 let next = text(cursor).filter(|it| it != "0");
                 let next = next.map(ReadState::FieldCursor).and_then(on);
                 (Content::hash(fields.collect()), next)

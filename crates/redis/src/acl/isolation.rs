@@ -74,7 +74,7 @@ fn named_keyspace<'a>(spec: &Spec, args: &'a [Bytes]) -> Option<&'a Bytes> {
         name if name.starts_with("rkv.") => args.get(2..)?,
         _ => return None,
     };
-    let mut pairs = options.chunks_exact(2);
+    let mut pairs = options.as_chunks::<2>().0.iter();
     let pair = pairs.find(|pair| pair[0].eq_ignore_ascii_case(b"keyspace"));
     pair.map(|pair| &pair[1])
 }

@@ -41,8 +41,18 @@ impl Progress {
     }
 
     pub(crate) fn decode(encoded: &[u8]) -> Progress {
-        let entry = |mut it: &[u8]| ((it.get_u64(), it.get_u32()), it.get_u64());
-        Progress(encoded.chunks_exact(ENTRY_BYTES).map(entry).collect())
+        let entry = |entry: &[u8; ENTRY_BYTES]| {
+            let mut rest = &entry[..];
+            ((rest.get_u64(), rest.get_u32()), rest.get_u64())
+        };
+        Progress(
+            encoded
+                .as_chunks::<ENTRY_BYTES>()
+                .0
+                .iter()
+                .map(entry)
+                .collect(),
+        )
     }
 
     /// Returns the progress of this node as of its last status report, which is up to 250 ms old.

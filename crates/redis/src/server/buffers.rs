@@ -70,7 +70,7 @@ impl BufferShare {
         let is_reserved = self
             .stats
             .buffered
-            .fetch_update(Relaxed, Relaxed, fits)
+            .try_update(Relaxed, Relaxed, fits)
             .is_ok();
         if is_reserved {
             self.counted_bytes += bytes;
@@ -87,7 +87,7 @@ impl BufferShare {
         let limit = self.budget_bytes - bytes.min(self.budget_bytes / 8);
         let fits = |used: usize| Some(used + more).filter(|used| *used <= limit);
         let buffered = &self.stats.buffered;
-        if bytes > self.max_bytes() || buffered.fetch_update(Relaxed, Relaxed, fits).is_err() {
+        if bytes > self.max_bytes() || buffered.try_update(Relaxed, Relaxed, fits).is_err() {
             return false;
         }
         self.counted_bytes += more;

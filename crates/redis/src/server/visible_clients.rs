@@ -95,7 +95,7 @@ impl VisibleClients {
             let after = lines.last_key_value().map_or(0, |(id, _)| *id);
             let page = self.query(node, ClientOp::List { after }, args).await?;
             let count_before = lines.len();
-            for pair in page.texts.chunks_exact(2) {
+            for pair in page.texts.as_chunks::<2>().0 {
                 let id = pair[0][..].try_into().map(u64::from_be_bytes);
                 let invalid = |_| Reply::error(format!("ERR node {node} sent an invalid reply"));
                 lines.insert(id.map_err(invalid)?, pair[1].clone());

@@ -1,6 +1,7 @@
 //! Compiles Lua source. All source text, including that of `loadstring`, is parsed here.
 
-use mlua::{ChunkMode, Error, Function, Lua, Result};
+use mlua::chunk::ChunkMode;
+use mlua::{Error, Function, Lua, Result};
 
 /// The maximum length of a chunk. The lexer counts the length of a long-string delimiter in an
 /// `int`, which overflows at 1 GiB (CVE-2025-46819).

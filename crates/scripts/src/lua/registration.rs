@@ -78,9 +78,9 @@ pub(crate) fn register_function(
 
 #[derive(Default)]
 struct Arguments {
-    name: Option<mlua::String>,
+    name: Option<mlua::LuaString>,
     callback: Option<mlua::Function>,
-    description: Option<mlua::String>,
+    description: Option<mlua::LuaString>,
     flags: Flags,
 }
 
@@ -137,7 +137,7 @@ fn wrong_type(argument: &str, expected: &str) -> mlua::Error {
     ))
 }
 
-fn string(lua: &Lua, value: &Value, argument: &str) -> Result<mlua::String> {
+fn string(lua: &Lua, value: &Value, argument: &str) -> Result<mlua::LuaString> {
     let text = lua.coerce_string(value.clone())?;
     text.ok_or_else(|| wrong_type(argument, "string"))
 }

@@ -174,7 +174,7 @@ fn host(lua: &Lua, random: &Rc<Cell<Random>>, meter: &Rc<Meter>) -> Result<Table
 /// `loadstring`: returns the function, or `nil` and the syntax error.
 fn load_string(
     lua: &Lua,
-    (source, name): (mlua::String, Option<mlua::String>),
+    (source, name): (mlua::LuaString, Option<mlua::LuaString>),
 ) -> Result<MultiValue> {
     /// Lua shows fewer bytes of a chunk name than this.
     const MAX_NAME_BYTES: usize = 256;

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use mlua::{BString, Error, Function, Lua, MultiValue, Result, String as Text, Table, Value};
+use mlua::{BString, Error, Function, Lua, LuaString, MultiValue, Result, Table, Value};
 
 use super::binding::function;
 use super::meter::{Meter, aborted};
@@ -26,7 +26,7 @@ pub(crate) fn replace(lua: &Lua, string: &Table, meter: &Rc<Meter>) -> Result<()
     let run = move |lua: &Lua, args| replace_all(lua, args, &shared_meter);
     string.raw_set("gsub", function(lua, "gsub", run)?)?;
     let shared_meter = meter.clone();
-    let run = move |lua: &Lua, (text, count): (Text, f64)| {
+    let run = move |lua: &Lua, (text, count): (LuaString, f64)| {
         let text = text.as_bytes();
         let count = if text.is_empty() { 0 } else { count as usize };
         shared_meter.check_buffer(text.len().saturating_mul(count))?;
@@ -63,7 +63,7 @@ fn values(lua: &Lua, text: &[u8], matched: &Match) -> Result<Vec<Value>> {
 /// Implements `string.find` and `string.match`.
 fn find_or_match(
     lua: &Lua,
-    (text, pattern, from, is_plain): (Text, Text, Option<f64>, Option<bool>),
+    (text, pattern, from, is_plain): (LuaString, LuaString, Option<f64>, Option<bool>),
     meter: &Meter,
     is_find: bool,
 ) -> Result<MultiValue> {
@@ -134,9 +134,9 @@ fn gmatch(lua: &Lua, text: BString, pattern: BString, meter: &Rc<Meter>) -> Resu
 /// Implements `string.gsub`.
 fn replace_all(
     lua: &Lua,
-    (text, pattern, by, limit): (Text, Text, Value, Option<f64>),
+    (text, pattern, by, limit): (LuaString, LuaString, Value, Option<f64>),
     meter: &Rc<Meter>,
-) -> Result<(Text, i64)> {
+) -> Result<(LuaString, i64)> {
     let by = match by {
         Value::Integer(_) | Value::Number(_) => match lua.coerce_string(by)? {
             Some(text) => Value::String(text),

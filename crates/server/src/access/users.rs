@@ -130,7 +130,7 @@ impl Users {
             } => {
                 let call = if command.is_empty() { body } else { command };
                 // Any other service gives the bytes its own meaning, so they may be a write.
-                let call = Some(call).filter(|_| is_raft_machine(service));
+                let call = is_raft_machine(service).then_some(call);
                 let command = match call.and_then(opaque) {
                     Some(
                         MachineRequest::Read(_)

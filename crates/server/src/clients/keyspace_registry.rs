@@ -203,7 +203,7 @@ fn raft_keyspace<'a>(ring: &'a Ring, name: &str) -> Result<&'a Keyspace, Rejecti
 /// Parses alternating names and values.
 fn settings_of(properties: &[Bytes]) -> Settings {
     let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
-    let pairs = properties.chunks_exact(2);
+    let pairs = properties.as_chunks::<2>().0.iter();
     Settings(pairs.map(|it| (text(&it[0]), text(&it[1]))).collect()).with_canonical_rule()
 }
 

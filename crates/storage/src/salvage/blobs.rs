@@ -50,7 +50,7 @@ fn decode(blob: &[u8], key: &[u8], value_bytes: usize) -> Option<Bytes> {
         return None;
     }
     let mut value = vec![0; value_bytes];
-    lz4_flex::decompress_into(data, &mut value).ok()?;
+    lz4_flex::block::decompress_into(data, &mut value).ok()?;
     Some(value.into())
 }
 

@@ -65,7 +65,7 @@ impl Synced {
         let fields = positions.flat_map(|it| [it.name.number, it.name.nonce, it.bytes]);
         let mut record = [0; RECORD_BYTES];
         let (sum, rest) = record.split_at_mut(4);
-        for (bytes, field) in rest.chunks_exact_mut(8).zip(fields) {
+        for (bytes, field) in rest.as_chunks_mut::<8>().0.iter_mut().zip(fields) {
             bytes.copy_from_slice(&field.to_le_bytes());
         }
         sum.copy_from_slice(&crc32c::crc32c(rest).to_le_bytes());

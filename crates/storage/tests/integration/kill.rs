@@ -114,7 +114,7 @@ fn write_inline_until_killed(store: &dyn Store) {
 fn write_until_killed(store: &dyn Store) {
     let (permits, free) = mpsc::channel();
     (0..IN_FLIGHT).for_each(|_| permits.send(()).unwrap());
-    for n in 0.. {
+    for n in 0..=u64::MAX {
         free.recv().unwrap();
         let mut batch = Batch::default();
         batch.put(key(n), value(n));

@@ -107,7 +107,7 @@ pub struct Batch {
 
 /// Returns a value from an array of alternating names and values.
 pub(super) fn field<'a>(fields: &'a Value, name: &str) -> Option<&'a Value> {
-    let mut pairs = fields.as_array()?.chunks_exact(2);
+    let mut pairs = fields.as_array()?.as_chunks::<2>().0.iter();
     pairs.find_map(|pair| (pair[0].as_str() == Some(name)).then_some(&pair[1]))
 }
 

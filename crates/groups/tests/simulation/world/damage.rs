@@ -30,7 +30,7 @@ pub(super) struct Disk {
 impl Disk {
     fn check(&self, start: &[u8], end: &[u8]) -> Result<(), Error> {
         let reads = &self.reads_until_error;
-        if reads.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)) == Ok(1) {
+        if reads.try_update(Relaxed, Relaxed, |left| left.checked_sub(1)) == Ok(1) {
             return Err(Error::Broken("input/output error".to_owned()));
         }
         self.blocks.check(start, end)?;

@@ -137,7 +137,7 @@ impl Client<'_> {
                 let own = state.entries.get(&element_key(TEXT, &[self.node]));
                 read.probed = own.map(|it| *decode(it).version());
                 let (sum, intent) = add_up(&read, &[self.node], &[bit]).1?;
-                let intent = Some(intent).filter(|_| self.flaw != Flaw::FreshCounterVersion);
+                let intent = (self.flaw != Flaw::FreshCounterVersion).then_some(intent);
                 return self.change(&state, TEXT, vec![(name(self.node), Some(sum))], intent);
             }
         };

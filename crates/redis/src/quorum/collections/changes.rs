@@ -53,8 +53,11 @@ pub(crate) fn evaluate_writes<'a>(
 /// Parses the arguments after the key. Returns `None` if they are invalid.
 fn writes(name: &str, args: &[Bytes]) -> Option<Vec<Write>> {
     let each = |value: Option<Bytes>| args.iter().map(|it| (it.clone(), value.clone())).collect();
-    let pairs = args.len().is_multiple_of(2).then(|| args.chunks_exact(2));
-    let scored = |pair: &[Bytes]| {
+    let pairs = args
+        .len()
+        .is_multiple_of(2)
+        .then(|| args.as_chunks::<2>().0.iter());
+    let scored = |pair: &[Bytes; 2]| {
         let score = rkv_types::parse_score(&pair[0])?;
         Some((pair[1].clone(), Some(score_bytes(score))))
     };

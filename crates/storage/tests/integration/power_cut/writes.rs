@@ -86,7 +86,7 @@ impl Workload {
             }
             let words = 1 + random.below(self.value_bytes / 8);
             let mut value = vec![0; words as usize * 8];
-            for word in value.chunks_exact_mut(8) {
+            for word in value.as_chunks_mut::<8>().0 {
                 word.copy_from_slice(&random.draw().to_be_bytes());
             }
             let value = Bytes::from(value);
@@ -213,7 +213,7 @@ fn child() {
     )
     .unwrap();
     if workload.is_transfer {
-        for number in number(6).. {
+        for number in number(6)..=u64::MAX {
             let batch = workload.batch(number);
             eventually(|| store.apply(&batch).is_ok());
             println!("synced {number}");
