@@ -306,11 +306,7 @@ fn too_many_values_fail_the_script_without_a_panic() {
         run(&mut scripts, &format!("return {number}")).unwrap();
     }
     let source = "local t = {} for i = 1, 7900 do t[i] = 'x' end return #redis.call(unpack(t))";
-    let result = run(&mut scripts, source);
-    assert!(
-        matches!(result, Ok(Reply::Integer(7900)) | Err(_)),
-        "{result:?}"
-    );
+    assert_error(&mut scripts, source, "out of Lua stack");
     assert_returns(&mut scripts, "return KEYS[1]", "k");
 }
 
