@@ -266,8 +266,8 @@ fn cluster_recovers_from_a_lost_majority() -> Result<()> {
     cluster.nodes.sort_by_key(|node| !has_visits(node));
     cluster.nodes.swap(1, 3);
     let names: Vec<String> = cluster.nodes.iter().map(|node| node.name.clone()).collect();
-    for lost in 2..5 {
-        cluster.nodes[lost].kill()?;
+    for lost in &mut cluster.nodes[2..5] {
+        lost.kill()?;
     }
     for lost in &names[2..] {
         wait_until_down(&cluster, lost)?;
@@ -297,11 +297,11 @@ fn cluster_recovers_from_a_lost_majority() -> Result<()> {
     )?;
 
     // The lost nodes restart, hand off their data and exit.
-    for lost in 2..5 {
-        cluster.nodes[lost].start()?;
+    for lost in &mut cluster.nodes[2..5] {
+        lost.start()?;
     }
-    for lost in 2..5 {
-        expect_clean_exit(&mut cluster.nodes[lost])?;
+    for lost in &mut cluster.nodes[2..5] {
+        expect_clean_exit(lost)?;
     }
     cluster.settle()?;
     for at in [0, 1] {
