@@ -3,7 +3,7 @@
 //! Memory has two limits. The meter enforces the script's limit wherever Rust code runs: in the
 //! instruction hook, and before and after each host function. The allocator's limit is twice as
 //! high and only stops Lua code between two such checks. The gap is needed because some allocations
-//! must not fail: Lua calls `exit` if it cannot resize the stack of a thread that is not running.
+//! must not fail: Lua calls `exit` if an allocation fails outside a protected call.
 //! After a successful check there is enough memory left to double every stack.
 //!
 //! Memory that Rust code holds for a script counts too, through a [`Reservation`]. Garbage does not:

@@ -156,7 +156,7 @@ end
 
 local function checked_resume(thread, ...)
   expect(thread, 'thread', 1, 'resume')
-  -- Lua exits the process if it cannot grow the coroutine's stack for the arguments.
+  -- Ensures that the coroutine's stack can grow for the arguments.
   host.check()
   return resumed(resume(thread, ...))
 end

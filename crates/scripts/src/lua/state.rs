@@ -137,7 +137,11 @@ fn host(lua: &Lua, random: &Rc<Cell<Random>>, meter: &Rc<Meter>) -> Result<Table
         other => Ok((other, false)),
     };
     host.raw_set("text", lua.create_function(text)?)?;
-    let location = |lua: &Lua, ()| {
+    let shared_meter = meter.clone();
+    let location = move |lua: &Lua, ()| {
+        // Lua reports a stack that it cannot grow as an ordinary error. The script's values are
+        // still live here, so this check aborts it for lack of memory instead.
+        let _ = shared_meter.check_memory();
         for level in 0..200 {
             let frame = lua.inspect_stack(level, |frame| {
                 let source = frame.source().source.map(|source| source.into_owned());

@@ -246,7 +246,7 @@ fn garbage_does_not_count_against_the_memory_limit() {
     }
 }
 
-/// Lua calls `exit` if it cannot grow the stack of a thread that is not running.
+/// These calls grow the stack of a thread that is not running, which no protected call covers.
 #[test]
 #[ignore = "system tier: slow"]
 fn allocation_failure_does_not_exit_the_process() {
