@@ -104,10 +104,15 @@ function drawnOwners() {
 async function logIn() {
   await page.goto(first.url)
   await page.fill('[name=token]', 'wrong')
+  // One rejection of the wrong token arrives only after the right one has been entered.
+  const loggedIn = Promise.withResolvers()
+  await page.route('**/v1/status*', route => loggedIn.promise.then(() => route.continue()), { times: 1 })
   await page.keyboard.press('Enter')
   await shows('#refused', 'Wrong token')
   await page.fill('[name=token]', TOKEN)
   await page.keyboard.press('Enter')
+  loggedIn.resolve(null)
+  await shows('#health', 'Healthy')
   await page.click('#ranges [value="5"]')
 }
 

@@ -147,7 +147,10 @@ export function setToken(token) {
   else sessionStorage.setItem(TOKEN_KEY, token)
 }
 
-/** @param {string} path */
+/**
+ * @param {string} path
+ * @returns {Promise<any>}
+ */
 async function get(path) {
   const token = sessionStorage.getItem(TOKEN_KEY)
   const headers = new Headers()
@@ -160,7 +163,10 @@ async function get(path) {
   if (response.ok) return response.json()
   const body = await response.json().catch(() => null)
   const message = body?.error?.message ?? `status ${response.status}`
-  throw response.status === 401 ? new Unauthorized(message) : new Error(message)
+  if (response.status !== 401) throw new Error(message)
+  // The rejection of an earlier token says nothing about the one that was entered since.
+  if (hasToken() && sessionStorage.getItem(TOKEN_KEY) !== token) return get(path)
+  throw new Unauthorized(message)
 }
 
 /** @returns {Promise<Status>} */
