@@ -13,7 +13,7 @@
 #   crates, outside     then side by side; these need a build of `compute`, or a normal priority
 #   last                alone, because it measures latency
 #
-# The suites of a lane run one after another. Their sizes are meant for two hours on two cores. A
+# The suites of a lane run one after another. Together they take about three hours on two cores. A
 # budget only ends a suite that hangs, so the budgets add up to more.
 
 # Upgrades start from this release and the latest. scripts/upgrade alone tests every release.
