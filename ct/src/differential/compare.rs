@@ -94,15 +94,11 @@ pub(super) fn explain(peer: Peer, args: &[Bytes], redis: &Value, rkv: &Value) ->
                 (_, Some(elements)) if has("NOVALUES") || has("NOSCORES") => elements.items.sort(),
                 ("hscan", Some(elements)) => sort_pairs(elements),
                 ("zscan", Some(elements)) => {
-                    elements
-                        .items
-                        .as_chunks_mut::<2>()
-                        .0
-                        .iter_mut()
-                        .for_each(|pair| {
-                            let score = pair[1].number::<f64>().map(|score| score + 0.0);
-                            pair[1].text = format!("{score:?}").into();
-                        });
+                    let (pairs, _) = elements.items.as_chunks_mut();
+                    for [_, score] in pairs {
+                        let number = score.number::<f64>().map(|number| number + 0.0);
+                        score.text = format!("{number:?}").into();
+                    }
                     sort_pairs(elements);
                 }
                 (_, Some(elements)) => elements.items.sort(),

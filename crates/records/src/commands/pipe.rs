@@ -77,14 +77,13 @@ fn put_public(
         {
             Ok(())
         }
-        [name, key, group, consumers @ ..] if name == "RKV.CONSUMERS" => consumers
-            .as_chunks::<3>()
-            .0
-            .iter()
-            .try_for_each(|consumer| {
-                let args: [&[u8]; 5] = [b"XGROUP", b"CREATECONSUMER", key, group, &consumer[0]];
+        [name, key, group, consumers @ ..] if name == "RKV.CONSUMERS" => {
+            let (consumers, _) = consumers.as_chunks();
+            consumers.iter().try_for_each(|[consumer, _, _]| {
+                let args: [&[u8]; 5] = [b"XGROUP", b"CREATECONSUMER", key, group, consumer];
                 put(out, &args)
-            }),
+            })
+        }
         [name, key, group, pending @ ..] if name == "RKV.PENDING" => {
             let (pending, _) = pending.as_chunks();
             pending.iter().try_for_each(|[id, consumer, ms, count]| {

@@ -286,10 +286,10 @@ impl KeyReader {
             }
             ReadState::FieldCursor(_) => {
                 let (cursor, page) = cursor_and_page(reply)?;
-                let fields =
-                    list(page).as_chunks::<3>().0.iter().filter_map(|field| {
-                        with_ttl((text(&field[0])?, text(&field[1])?), &field[2])
-                    });
+                let (fields, _) = list(page).as_chunks();
+                let fields = fields
+                    .iter()
+                    .filter_map(|[name, value, ttl]| with_ttl((text(name)?, text(value)?), ttl));
                 let next = text(cursor).filter(|it| it != "0");
                 let next = next.map(ReadState::FieldCursor).and_then(on);
                 (Content::hash(fields.collect()), next)

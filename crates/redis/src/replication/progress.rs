@@ -45,14 +45,8 @@ impl Progress {
             let mut rest = &entry[..];
             ((rest.get_u64(), rest.get_u32()), rest.get_u64())
         };
-        Progress(
-            encoded
-                .as_chunks::<ENTRY_BYTES>()
-                .0
-                .iter()
-                .map(entry)
-                .collect(),
-        )
+        let (entries, _) = encoded.as_chunks();
+        Progress(entries.iter().map(entry).collect())
     }
 
     /// Returns the progress of this node as of its last status report, which is up to 250 ms old.

@@ -140,14 +140,8 @@ impl Source {
         Ok(bytes.and_then(|bytes| {
             let (count, links) = bytes.split_first_chunk()?;
             let is_whole = u32::from_le_bytes(*count) as usize * LINK_BYTES == links.len();
-            is_whole.then(|| {
-                links
-                    .as_chunks::<LINK_BYTES>()
-                    .0
-                    .iter()
-                    .map(|it| link(it))
-                    .collect()
-            })
+            let (links, _) = links.as_chunks::<LINK_BYTES>();
+            is_whole.then(|| links.iter().map(|bytes| link(bytes)).collect())
         }))
     }
 }

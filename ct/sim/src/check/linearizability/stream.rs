@@ -57,12 +57,10 @@ fn entries<'a>(of: &[&'a Command]) -> Result<Entries<'a>, String> {
             (CommandOp::Append(value), Some(reply)) => {
                 reply.iter().map(|at| (*at, value)).collect()
             }
-            (_, Some(reply)) => reply
-                .as_chunks::<2>()
-                .0
-                .iter()
-                .map(|it| (it[0], it[1]))
-                .collect(),
+            (_, Some(reply)) => {
+                let (entries, _) = reply.as_chunks();
+                entries.iter().map(|&[at, value]| (at, value)).collect()
+            }
         };
         for (position, value) in seen {
             let append = of.iter().find(|it| it.deed == CommandOp::Append(value));
