@@ -29,6 +29,8 @@ pub(super) struct Consumers {
     batches: RefCell<Vec<Batch>>,
     /// For how long the backup has found no new entry.
     pub(super) silent_ms: Cell<u64>,
+    /// When the backup requested the last page that it has received.
+    pub(super) read_ms: Cell<u64>,
 }
 
 pub(super) fn keys_of(contents: &Contents) -> WatchedKeys {
@@ -161,6 +163,7 @@ impl Sites {
             }
             position = page.through;
             backup.silent_ms.set(requested_ms - changed_ms);
+            backup.read_ms.set(requested_ms);
             session
                 .call(async |it| it.acknowledge(BACKUP, position).await)
                 .await?;

@@ -403,6 +403,14 @@ impl Sites {
         Ok(())
     }
 
+    /// Waits until the backups have read the writes made so far. The sites can converge through a
+    /// background write, such as the final deletion of an expired value, after a long silence.
+    async fn wait_for_backups(&self) {
+        let logged_ms = self.runtime.now_ms() + SILENT_MS;
+        let has_read = || (self.consumers.values()).all(|it| it.read_ms.get() >= logged_ms);
+        self.until("current backups", has_read).await;
+    }
+
     /// Runs the final checks, after the last fault and the last write.
     pub(super) async fn conclude(&self) {
         // Waiting for the last tombstone takes a third of a run.
@@ -418,6 +426,7 @@ impl Sites {
             self.waits_for(why);
             self.runtime.sleep(2 * SCAN_MS).await;
         }
+        self.wait_for_backups().await;
         for site in SITES {
             for key in COUNTERS {
                 let value = self.read_counter(site, key.into()).await;
