@@ -41,12 +41,19 @@ impl World {
         let mut others = (0..self.nodes.len()).filter(|other| *other != node);
         let is_second = others.any(|other| self.nodes[other].offset_ms().abs() > DRIFT_MS);
         let would_waive = is_second && self.options.strong && !self.had_several_wrong_clocks;
-        if !would_waive || self.now() <= SEVERAL_WRONG_UNTIL_MS {
+        if !would_waive || self.allows_second_wrong_clock() {
             self.set_clock(node, max_ms);
         } else if self.options.late_clock_jumps {
             self.count("late jump of a second clock");
             self.set_clock(node, max_ms);
         }
+    }
+
+    fn allows_second_wrong_clock(&self) -> bool {
+        // The bank gives Raft groups to all runs instead of half, which would double the waivers.
+        let has_one_at_most =
+            self.options.raft_services && self.options.draws().one_in("one clock", 2);
+        !has_one_at_most && self.now() <= SEVERAL_WRONG_UNTIL_MS
     }
 
     /// In runs with only clock faults: corrects the wrong clocks or, if there are none, steps the
