@@ -31,7 +31,7 @@ describe_input() {
       hash_files ct/sim/Cargo.toml ct/sim/src/commands.rs 'ct/sim/src/check/linearizability*'
       hash_files crates/node/examples crates/rdb/tests/fixtures scripts/{ct,system,system.d,lib.sh} rel/binary.sh
       ;;
-    @crates) hash_files Cargo.toml Cargo.lock .cargo config crates ct/{features,testkit,sim} ':!*.png' ;;
+    @crates) hash_files Cargo.toml Cargo.lock .cargo config crates ct/{features,testkit} ':!*.png' ;;
     @head) git diff HEAD -- Cargo.toml Cargo.lock crates ;;
     @*) fail "unknown input $1" ;;
     *)

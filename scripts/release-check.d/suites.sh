@@ -172,7 +172,7 @@ suite large-stores compute 60 '@sources ct/sim ct/testkit'
 run_large_stores() { sim 2000 --large-stores; }
 
 # Type-checks the crates from the contents of their packages.
-suite packages compute 60 @crates
+suite packages compute 60 '@crates ct/sim'
 run_packages() {
   local archive name
   cargo package --locked --allow-dirty --workspace --no-verify --target-dir "$1"
@@ -240,7 +240,7 @@ release_tier_tests() {
     }'
 }
 
-suite ignored crates 20 @crates
+suite ignored crates 20 '@crates ct/sim'
 run_ignored() { release_tier_tests | RKV_TEST_TIER=system xargs -L 1 -P 2 cargo test --locked; }
 
 suite fuzz outside 15 '@crates scripts/fuzz' cargo-fuzz
