@@ -306,19 +306,22 @@ fn corrupt_synced_page_is_reported_and_wal_is_still_replayed() {
     // No table is flushed, so all of fjall's data is in its journal.
     workload.sizes.memtable_bytes = 64 << 20;
     workload.acknowledged = 900;
-    let last_synced = workload.run(0, &dir.join("store"), &library, &synced);
-    let journal = newest_journal(&dir.join("store"));
+    let store = dir.join("store");
+    let in_journal = workload.run(0, &store, &library, &synced).unwrap();
+    // A kill right after a flush leaves the WAL empty. The second process does not fill a segment,
+    // so its writes are only in the WAL.
+    workload.sizes.log_bytes = 64 << 20;
+    workload.acknowledged = 1;
+    let last_synced = workload.run(in_journal + 1_000, &store, &library, &synced);
     let journal = std::fs::OpenOptions::new()
         .write(true)
-        .open(journal)
+        .open(newest_journal(&store))
         .unwrap();
     journal.write_all_at(&[0; 4096], 8 * 4096).unwrap();
-    let store = dir.join("store");
     let opened = open_sized(workload.kind, &store, workload.sizes).unwrap();
     let lost = opened.lost.expect("the loss is reported");
     assert!(lost.contains("the engine had synced WAL segment"), "{lost}");
     assert!(opened.set_aside.is_some());
-    // The last writes are still in the WAL.
     let last = opened
         .backend
         .get(LAST)
