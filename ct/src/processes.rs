@@ -8,9 +8,10 @@
 mod conditions;
 mod disturbances;
 mod keys;
+mod ports;
 
 use std::io::{BufRead, BufReader};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, ExitStatus, Output, Stdio};
 use std::sync::{Arc, OnceLock, mpsc};
@@ -28,6 +29,8 @@ pub use self::conditions::{
 };
 use self::disturbances::{DisturbanceCheck, Disturbances};
 pub use self::keys::{entries, expect_all, expect_equal_copies, set_all};
+use self::ports::PortReservation;
+pub use self::ports::free_ports;
 pub use crate::redis::{Redis, Reply};
 pub use crate::usage::processor_seconds;
 
@@ -102,6 +105,7 @@ pub struct Node {
     shape: NodeOptions,
     data: PathBuf,
     child: Option<Child>,
+    _reservation: PortReservation,
     disturbances: Arc<Mutex<Disturbances>>,
 }
 
@@ -204,7 +208,8 @@ impl Processes {
     /// Returns an unstarted node with free ports and the data directory `data`, which may already
     /// exist.
     pub fn on_folder(&self, name: &str, data: PathBuf) -> Result<Node> {
-        let [redis, peer, http] = free_ports()?;
+        let reservation = PortReservation::new()?;
+        let [redis, peer, http] = reservation.ports;
         let node = Node {
             data,
             name: name.to_owned(),
@@ -220,6 +225,7 @@ impl Processes {
             program: None,
             shape: self.shape.clone(),
             child: None,
+            _reservation: reservation,
             disturbances: self.check.0.clone(),
         };
         self.check.0.lock().add_node(name, node.log());
@@ -629,27 +635,6 @@ pub fn status_bytes(process: u32, label: &str) -> Result<u64> {
     let kib = line.and_then(|line| line.trim().strip_suffix(" kB"));
     let kib: u64 = kib.context("no size in kB")?.trim().parse()?;
     Ok(kib * 1024)
-}
-
-/// Returns three ports that are free for TCP and UDP, below the ephemeral range. Concurrent test
-/// processes search far apart, because the port of a stopped node looks free.
-pub fn free_ports() -> Result<[u16; 3]> {
-    static NEXT: std::sync::atomic::AtomicU16 = std::sync::atomic::AtomicU16::new(0);
-    let first = (std::process::id() % 100) as u16 * 200;
-    let mut found = Vec::new();
-    for _ in 0..4_000 {
-        let step = NEXT.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-        let port = 10_000 + (first + step % 20_000) % 20_000;
-        let free = TcpListener::bind(("127.0.0.1", port)).is_ok()
-            && UdpSocket::bind(("127.0.0.1", port)).is_ok();
-        if free {
-            found.push(port);
-        }
-        if let [redis, peer, http] = found[..] {
-            return Ok([redis, peer, http]);
-        }
-    }
-    bail!("no free ports")
 }
 
 #[cfg(test)]
