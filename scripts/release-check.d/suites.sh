@@ -11,7 +11,7 @@
 #   busy, quiet, pods   then side by side; only the suites of `busy` put much load on their nodes
 #   compute             beside those four, at the lowest priority, so its budgets include waiting
 #   crates, outside     then side by side; these need a build of `compute`, or a normal priority
-#   last                alone, because it measures latency
+#   last                alone, because its suites need an idle host
 #
 # The suites of a lane run one after another. Together they take about three hours on two cores. A
 # budget only ends a suite that hangs, so the budgets add up to more.
@@ -120,7 +120,8 @@ run_dashboard() { scripts/dashboard "$results/screenshots"; }
 suite full-size busy 40 '@binary @harness ct/tests'
 run_full_size() { RKV_CT_MEMBERS=200000 slow_process_tests "${full_size_tests[@]}"; }
 
-suite upgrade busy 25 '@binary @harness ct/tests scripts/upgrade'
+# Old releases have only the production timings.
+suite upgrade last 25 '@binary @harness ct/tests scripts/upgrade'
 run_upgrade() {
   scripts/upgrade latest "$oldest_release"
   scripts/upgrade --services

@@ -17,6 +17,8 @@ use rkv_ct::transient::{Pending, check_reply, retry};
 use super::{CURRENT_RING_VERSION, OLD, await_migration, restart};
 
 const CLIENTS_PER_SITE: usize = 3;
+/// The threads that verify a site's keys, of which there are thousands.
+const READERS: usize = 9;
 /// Writes to a string in different sites are ordered by clocks, which count milliseconds.
 const SKEW: Duration = Duration::from_millis(50);
 
@@ -141,17 +143,28 @@ impl Upgrade<'_> {
     fn verify(&self) -> Result<()> {
         let keys = self.pipelines.keys();
         for site in &self.sites {
-            for (key, node) in keys.iter().zip(site.nodes.iter().cycle()) {
-                retry(|| {
-                    Ok(self
-                        .pipelines
-                        .check_key(node, key, SKEW)?
-                        .map_err(Pending)?)
-                })?;
-            }
+            std::thread::scope(|scope| {
+                let shares = keys.chunks(keys.len().div_ceil(READERS).max(1));
+                let readers = shares.zip(site.nodes.iter().cycle());
+                let readers = Vec::from_iter(
+                    readers.map(|(keys, node)| scope.spawn(|| self.verify_keys(node, keys))),
+                );
+                (readers.into_iter())
+                    .try_for_each(|it| it.join().map_err(|_| anyhow!("a reader panicked"))?)
+            })?;
             for (stage, node) in (0..self.stages).zip(site.nodes.iter().cycle()) {
                 KeysWithTtls { stage }.verify(node)?;
             }
+        }
+        Ok(())
+    }
+
+    fn verify_keys(&self, node: &Node, keys: &[String]) -> Result<()> {
+        for key in keys {
+            retry(|| {
+                let checked = self.pipelines.check_key(node, key, SKEW)?;
+                Ok(checked.map_err(Pending)?)
+            })?;
         }
         Ok(())
     }
