@@ -20,7 +20,7 @@
 //! - `hint_writes`, `merge`: the writes that store hints, and entries from other replicas.
 //! - `stored_range`: the lookups of such a merge, as one range read.
 //! - `watermarks`, [`mask`]: entries deleted by a flush, and the filter that hides them.
-//! - `collections`: collections and their elements.
+//! - `collections`, `purge_queue`: collections, their elements, and those that await a purge.
 //! - `marks`: the entries that the change log has yet to receive.
 //! - `inherit`: takes over other replicas' contents when the partition count changes.
 
@@ -39,13 +39,14 @@ pub(crate) mod marks;
 pub mod mask;
 mod merge;
 mod paged_scan;
+mod purge_queue;
 pub(crate) mod schedule;
 mod stored_range;
 mod summary;
 mod tree;
 mod watermarks;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -66,6 +67,7 @@ use counting::Counting;
 use due::{Due, DueIndex};
 use keyspace_slots::KeyspaceSlots;
 use marks::{MARK_SPACE, Marks, mark_key};
+use purge_queue::PurgeQueue;
 use schedule::Schedule;
 
 pub(crate) use collections::read_cost;
@@ -236,10 +238,7 @@ pub struct ReplicaStore {
     newest: BTreeMap<u32, u64>,
     /// Whether an entry without a timestamp was stored since the boot.
     has_unstamped: bool,
-    /// Keys of collections that may have deleted elements to purge.
-    purge_queue: BTreeSet<Bytes>,
-    /// Expired collections, by the Unix time from which their elements may be purged.
-    deferred_purges: BTreeSet<(u64, Bytes)>,
+    purge_queue: PurgeQueue,
     pub(crate) marks: Marks,
     /// Hides flushed entries.
     mask: Mask,
@@ -270,8 +269,7 @@ impl ReplicaStore {
             schedule: Schedule::new(partitions),
             newest: BTreeMap::new(),
             has_unstamped: false,
-            purge_queue: BTreeSet::new(),
-            deferred_purges: BTreeSet::new(),
+            purge_queue: PurgeQueue::default(),
             marks: Marks::default(),
             mask: Mask::new(cut),
             keyspace_slots: KeyspaceSlots::new(partitions.slots(id.partition)),
@@ -904,7 +902,7 @@ impl ReplicaStore {
     fn forget_entries(&mut self) {
         self.tally = self.empty_tally();
         self.is_estimate = false;
-        self.purge_queue.clear();
+        self.purge_queue = PurgeQueue::default();
         self.skip_count();
     }
 
@@ -912,7 +910,6 @@ impl ReplicaStore {
     pub(crate) fn entries_deleted(&mut self) {
         self.forget_entries();
         self.schedule = self.schedule.emptied();
-        self.deferred_purges.clear();
         self.marks.reset();
     }
 

@@ -122,6 +122,9 @@ impl CollectionPurge {
             return Ok(0);
         };
         let from = self.cursor.take().filter(|at| start <= *at && *at < end);
+        if from.is_none() {
+            replica.begin_purge(key);
+        }
         let from = from.unwrap_or(start);
         let (page, skipped) = replica.bounded_page(cx.store, &from..&end, max, PAGE_BYTES)?;
         let expired_ms = expired_ms(cx);
@@ -156,7 +159,7 @@ impl CollectionPurge {
         }
         match page.next {
             Some(next) => self.cursor = Some(next),
-            None => replica.has_buried(key),
+            None => replica.end_purge(key),
         }
         Ok(checked)
     }
@@ -191,6 +194,25 @@ mod tests {
         let (first, second) = (run(), run());
         assert!(first <= PAGE_ENTRIES);
         assert_eq!(first + second, count);
+        assert_eq!(replica.next_buried(), None);
+    }
+
+    #[test]
+    fn deleted_element_that_arrives_behind_the_cursor_is_purged() {
+        let node = Fixture::new(&["a"]);
+        let mut replica = node.replica_with(&[(1, DELETED_COLLECTION)]);
+        let element = |n: usize| rkv_storage::StoreKey::part(&key(1), 0, &n.to_be_bytes());
+        let elements = (0..PAGE_ENTRIES + 10).map(|n| Write::put(element(n), VALUE));
+        node.apply(&mut replica, elements);
+        let mut purge = CollectionPurge::default();
+        let mut run = |replica: &mut ReplicaStore| {
+            let writes = purge.run(&node.cx(), replica, &TestVnode, &mut Vec::new());
+            Vec::from_iter(writes.into_iter().map(|write| write.key))
+        };
+        let late = run(&mut replica).remove(0);
+        node.apply(&mut replica, [Write::put(late.clone(), VALUE)]);
+        let purged = Vec::from_iter((0..3).flat_map(|_| run(&mut replica)));
+        assert!(purged.contains(&late));
         assert_eq!(replica.next_buried(), None);
     }
 }

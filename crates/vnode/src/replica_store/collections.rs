@@ -73,25 +73,32 @@ impl ReplicaStore {
 
     /// Returns the key of the next collection that may have elements to purge.
     pub fn next_buried(&self) -> Option<&Bytes> {
-        self.purge_queue.first()
+        self.purge_queue.due().next()
     }
 
     /// Returns the keys of all such collections, in the order of their purges.
     pub(crate) fn pending_purges(&self) -> impl Iterator<Item = &Bytes> {
-        self.purge_queue.iter()
+        self.purge_queue.due()
     }
 
     /// Queues a collection again once the clocks and the horizon have reached `due_ms`.
     pub(crate) fn defer_purge(&mut self, key: &Bytes, due_ms: u64) {
-        self.deferred_purges.insert((due_ms, key.clone()));
+        self.purge_queue.defer(key.clone(), due_ms);
     }
 
     /// Queues the deferred collections that are due at `unix_ms`.
     pub(crate) fn resume_purges(&mut self, unix_ms: u64) {
-        while (self.deferred_purges.first()).is_some_and(|it| it.0 <= unix_ms) {
-            self.purge_queue
-                .extend(self.deferred_purges.pop_first().map(|it| it.1));
-        }
+        self.purge_queue.resume(unix_ms);
+    }
+
+    /// Records that the purge of a collection starts at its first element.
+    pub(crate) fn begin_purge(&mut self, key: &Bytes) {
+        self.purge_queue.begin_pass(key);
+    }
+
+    /// Removes a collection from the purge queue, unless it was queued again during its purge.
+    pub(crate) fn end_purge(&mut self, key: &Bytes) {
+        self.purge_queue.end_pass(key);
     }
 
     /// Removes a collection from the purge queue.

@@ -26,12 +26,7 @@ impl ReplicaStore {
                 let existing = self.newest.entry(*keyspace).or_default();
                 *existing = (*existing).max(*newest);
             }
-            let deferred = part.deferred_purges.iter().map(|it| &it.1);
-            let purge_queue = part
-                .purge_queue
-                .iter()
-                .chain(deferred)
-                .filter(|key| self.owns_key(key));
+            let purge_queue = part.purge_queue.all().filter(|key| self.owns_key(key));
             let purge_queue: Vec<_> = purge_queue.cloned().collect();
             self.purge_queue.extend(purge_queue);
             self.mask.set_floors(part.mask.floors().clone());

@@ -90,15 +90,14 @@ impl ReplicaStore {
             && !self.is_estimate
             && !self.is_masked()
             && self.in_flight == 0
-            && self.purge_queue.len() + self.deferred_purges.len() <= MAX_PURGES;
-        let deferred = self.deferred_purges.iter().map(|(_, key)| key);
+            && self.purge_queue.len() <= MAX_PURGES;
         is_known.then(|| Summary {
             tally: self.tally.clone(),
             due: self.due.times(),
             newest: self.newest.clone(),
             watermarks: self.watermarks_of(&self.newest),
             has_unstamped: self.has_unstamped,
-            purges: self.purge_queue.iter().chain(deferred).cloned().collect(),
+            purges: self.purge_queue.all().cloned().collect(),
         })
     }
 
