@@ -1,6 +1,6 @@
 //! A cache whose hits are arbitrary, in front of a disk whose reads are slow for most of the time.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -27,6 +27,9 @@ struct State {
     is_always_slow: bool,
     /// The ranges of the latest fetches.
     fetched: VecDeque<Range<Bytes>>,
+    /// The starts of the fetched ranges that have not been read. A job may be delayed for long
+    /// between its fetch and its read.
+    unread: BTreeSet<Bytes>,
     fetches: Vec<Fetch>,
     wake: Arc<dyn Fn() + Send + Sync>,
 }
@@ -39,6 +42,7 @@ impl ColdReads {
             is_slow: true,
             is_always_slow: seed.is_multiple_of(3),
             fetched: VecDeque::new(),
+            unread: BTreeSet::new(),
             fetches: Vec::new(),
             wake,
         });
@@ -59,10 +63,12 @@ impl ColdReads {
         is_slow == Some(true)
     }
 
-    /// Returns `false` if a read from `start` on certainly waits for the disk.
+    /// Records a read from `start` on. Returns `false` if it certainly waits for the disk.
     pub(super) fn has_fetched(&self, start: &Bytes) -> bool {
         let is_cached = |state: &mut State| {
-            !state.is_always_slow || state.fetched.iter().any(|range| range.contains(start))
+            !state.is_always_slow
+                || state.unread.remove(start)
+                || state.fetched.iter().any(|range| range.contains(start))
         };
         self.with_state(is_cached) != Some(false)
     }
@@ -78,6 +84,7 @@ impl ColdReads {
             let at = state.rng.random_range(0..state.fetches.len());
             let fetch = state.fetches.swap_remove(at);
             for range in fetch.reads.iter().filter_map(Read::range) {
+                state.unread.insert(range.start.clone());
                 state.fetched.push_front(range);
             }
             state.fetched.truncate(MAX_FETCHED_RANGES);
