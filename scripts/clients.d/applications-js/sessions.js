@@ -1,7 +1,6 @@
 // connect-redis: Express sessions must survive node failures.
 const express = require('express');
 const session = require('express-session');
-const { RedisStore } = require('connect-redis');
 const { createClient } = require('redis');
 const { db, ports } = require('./lines.js');
 
@@ -11,6 +10,8 @@ let url;
 exports.name = 'sessions';
 
 exports.begin = async () => {
+  // The package exports only an ES module, under the condition `import`.
+  const { RedisStore } = await import('connect-redis');
   const client = createClient({ url: `redis://127.0.0.1:${ports[0]}/${db}`, disableOfflineQueue: true });
   client.on('error', () => {});
   await client.connect();
