@@ -108,7 +108,11 @@ run_rdb() {
 }
 
 suite clients pods 50 '@binary @harness scripts/clients.d'
-run_clients() { ct clients; }
+run_clients() { ct clients cluster alone standalone; }
+
+# It limits the duration of a failover.
+suite sentinel last 15 '@binary @harness scripts/clients.d'
+run_sentinel() { ct clients sentinel; }
 
 suite alerts quiet 12 '@binary @harness ct/tests scripts/alerts rel/monitoring' 'prometheus promtool'
 run_alerts() { scripts/alerts --faults; }

@@ -1,6 +1,6 @@
 //! `rkv-ct clients [NAME...]`: runs real Redis clients and applications against rkv. A name is a
 //! client, or a client followed by the suffix of a [`Setup`], or that suffix alone, such as
-//! `sentinel`. Runs everything if nothing is named.
+//! `sentinel`. `cluster` selects the setup without a suffix. Runs everything if nothing is named.
 //!
 //! Each client has a directory in `scripts/clients.d`. `install VERSION` installs it into the
 //! working directory, and `run` exercises it. `run` prints these lines:
@@ -150,8 +150,11 @@ pub(crate) fn run(wanted: &[String]) -> Result<ExitCode> {
         let named = clients.map(|it| (format!("{}{}", it.name, setup.suffix()), it));
         (setup, named.collect::<Vec<_>>())
     });
-    let selects =
-        |wanted: &String, name: &String| name == wanted || name.ends_with(&format!("-{wanted}"));
+    let selects = |wanted: &String, name: &String| match wanted.as_str() {
+        // The names of this setup have no suffix.
+        "cluster" => CLIENTS.iter().any(|client| client.name == name),
+        _ => name == wanted || name.ends_with(&format!("-{wanted}")),
+    };
     let known: Vec<String> = (runs.iter().flat_map(|(_, runs)| runs))
         .map(|(name, _)| name.clone())
         .collect();
