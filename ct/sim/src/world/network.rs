@@ -8,7 +8,7 @@ use rand::RngExt;
 use rkv_groups::Event;
 use rkv_kv::SenderStatus;
 use rkv_messages::groups::GroupMessage;
-use rkv_messages::message::{Envelope, Message};
+use rkv_messages::message::{Command, Envelope, Message};
 use rkv_ring::NodeName;
 use rkv_ring::cluster::GossipState;
 
@@ -74,18 +74,9 @@ impl World {
             _ => self.options.late_one_in,
         };
         let envelope = Envelope { clock, message };
-        // Forwarded Raft requests are never duplicated. Real links deliver at most once, and a
-        // caller relies on a reply that its attempt had no effect. A relayed message may be one.
-        let is_ask = match &envelope.message {
-            Message::Raft { message, .. } => matches!(
-                **message,
-                GroupMessage::Ask { .. } | GroupMessage::Relayed { .. }
-            ),
-            // The same holds for the calls of services.
-            message => self.is_service_call(message),
-        };
+        let may_repeat = !self.requires_single_delivery(&envelope.message);
         let is_unreliable = !self.healed && !self.options.outages;
-        let twice = is_unreliable && self.rng.random_range(0..TWICE_ONE_IN) == 0 && !is_ask;
+        let twice = is_unreliable && self.rng.random_range(0..TWICE_ONE_IN) == 0 && may_repeat;
         if twice {
             self.count("message twice");
         }
@@ -115,6 +106,24 @@ impl World {
                 envelope,
             };
             self.push(after, deliver);
+        }
+    }
+
+    /// Returns whether the sender takes a rejection of `message` as proof that it had no effect.
+    /// Real links deliver at most once, so these messages are never duplicated.
+    fn requires_single_delivery(&self, message: &Message) -> bool {
+        match message {
+            // A relayed message may be a forwarded request.
+            Message::Raft { message, .. } => matches!(
+                **message,
+                GroupMessage::Ask { .. } | GroupMessage::Relayed { .. }
+            ),
+            Message::Command {
+                command: Command::Put { .. },
+                ..
+            } => true,
+            Message::Commands(commands) if commands.iter().any(|it| !it.is_read()) => true,
+            message => self.is_service_call(message),
         }
     }
 

@@ -44,11 +44,11 @@ fn known_seed(fault: Fault) -> u64 {
     match fault {
         Fault::OverwriteInsteadOfMerge => 1,
         Fault::AckBeforeForward => 10,
-        Fault::DeleteSourceEarly => 11,
-        Fault::EmptiedCopyVotes => 2,
-        Fault::HintToOldOwner => 2,
+        Fault::DeleteSourceEarly => 16,
+        Fault::EmptiedCopyVotes => 1,
+        Fault::HintToOldOwner => 15,
         Fault::ExpireRewritesValue => 2,
-        Fault::FloorNotAppliedAtOpening => 42,
+        Fault::FloorNotAppliedAtOpening => 25,
         Fault::MergeIgnoresFloor => 1,
         Fault::FloorOfOneClock => 27,
 
@@ -57,18 +57,18 @@ fn known_seed(fault: Fault) -> u64 {
         Fault::GetNeverHedges => 2,
         Fault::MergeIntoLeftover => 1,
         Fault::DeadIdentityReused => 101,
-        Fault::ReapDespiteHints => 2,
-        Fault::UntriedTakenForDead => 2,
+        Fault::ReapDespiteHints => 112,
+        Fault::UntriedTakenForDead => 1,
         Fault::OwnClockAlone => 27,
         Fault::PartsOutliveDelete => 4,
         Fault::NewReplicasCountAtOnce => 4,
         Fault::ReadyByGossip => 22,
         Fault::HintAckedBeforeSync => 41,
         Fault::ResumeByCursorAlone => 7,
-        Fault::NoStones => 33,
+        Fault::NoStones => 102,
         Fault::NumberReused => 35,
         Fault::SessionForgotten => 1,
-        Fault::FirstClockTrusted => 49,
+        Fault::FirstClockTrusted => 381,
         Fault::ExecuteUnsettled => 5,
         Fault::FallbackStoresNothing => 5,
         Fault::ClaimWithoutGrants => 10,
@@ -214,9 +214,9 @@ fn every_known_bug_of_storage_faults_is_caught() {
         let seed = match bug {
             StorageBug::CorruptionReadAsMissing => 6,
             StorageBug::SoleCopyDiscarded => 62,
-            StorageBug::FailedSyncIgnored => 101,
-            StorageBug::LogDamageLosesStore => 7,
-            StorageBug::StoreReplacedAtOnce => 7,
+            StorageBug::FailedSyncIgnored => 119,
+            StorageBug::LogDamageLosesStore => 18,
+            StorageBug::StoreReplacedAtOnce => 19,
         };
         let storage_bug = Some(bug);
         let inject = |run: Options| {
@@ -250,7 +250,7 @@ fn every_known_fault_of_two_sites_is_caught() {
 
 #[test]
 fn every_known_fault_of_comparisons_is_caught() {
-    let cases = [(0, "41 "), (0, "48 "), (2, "40 ")];
+    let cases = [(0, "41 "), (155, "48 "), (2, "40 ")];
     for (feed_fault, (seed, check)) in COMPARISON_FAULTS.into_iter().zip(cases) {
         // The seed modulo 5 selects the scenario.
         let inject = |run: Options| {
