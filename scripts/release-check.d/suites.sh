@@ -13,8 +13,8 @@
 #   crates, outside     then side by side; these need a build of `compute`, or a normal priority
 #   last                alone, because its suites need an idle host
 #
-# The suites of a lane run one after another. Together they take about three hours on two cores. A
-# budget only ends a suite that hangs, so the budgets add up to more.
+# The suites of a lane run one after another. Together they take three to four hours on two cores.
+# A budget only ends a suite that hangs, so the budgets add up to more.
 
 # Upgrades start from this release and the latest. scripts/upgrade alone tests every release.
 oldest_release=beef1f9
