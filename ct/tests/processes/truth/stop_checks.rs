@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use rkv_ct::processes::{
     DEFAULT_TIMEOUT, Node, NodeOptions, Processes, Reply, eventually, set_all,
+    use_production_timings,
 };
 use rkv_node::{Config, NodeError};
 use serde_json::json;
@@ -92,6 +93,8 @@ fn can_stop_names_the_requests_that_then_fail() -> Result<()> {
 
 #[test]
 fn restarted_node_is_not_ready_until_its_raft_replica_has_caught_up() -> Result<()> {
+    // With the tolerant timings, a follower may trail by ten seconds, which exceeds this backlog.
+    use_production_timings();
     let options = NodeOptions {
         backend: "fjall".to_owned(),
         durability: "os".to_owned(),
