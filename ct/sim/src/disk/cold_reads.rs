@@ -1,6 +1,6 @@
 //! A cache whose hits are arbitrary, in front of a disk whose reads are slow for most of the time.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -27,11 +27,19 @@ struct State {
     is_always_slow: bool,
     /// The ranges of the latest fetches.
     fetched: VecDeque<Range<Bytes>>,
-    /// The starts of the fetched ranges that have not been read. A job may be delayed for long
-    /// between its fetch and its read.
-    unread: BTreeSet<Bytes>,
+    /// The number of fetches from each key on that no read has used yet. A job may be delayed for
+    /// long between its fetch and its read, while other jobs fetch and read the same range.
+    unread: BTreeMap<Bytes, u32>,
     fetches: Vec<Fetch>,
     wake: Arc<dyn Fn() + Send + Sync>,
+}
+
+impl State {
+    /// Uses up one fetch from `start` on. Returns `false` if there is none.
+    fn use_fetch(&mut self, start: &Bytes) -> bool {
+        let unread = self.unread.get_mut(start).filter(|count| **count > 0);
+        unread.map(|count| *count -= 1).is_some()
+    }
 }
 
 impl ColdReads {
@@ -42,7 +50,7 @@ impl ColdReads {
             is_slow: true,
             is_always_slow: seed.is_multiple_of(3),
             fetched: VecDeque::new(),
-            unread: BTreeSet::new(),
+            unread: BTreeMap::new(),
             fetches: Vec::new(),
             wake,
         });
@@ -67,7 +75,7 @@ impl ColdReads {
     pub(super) fn has_fetched(&self, start: &Bytes) -> bool {
         let is_cached = |state: &mut State| {
             !state.is_always_slow
-                || state.unread.remove(start)
+                || state.use_fetch(start)
                 || state.fetched.iter().any(|range| range.contains(start))
         };
         self.with_state(is_cached) != Some(false)
@@ -84,7 +92,7 @@ impl ColdReads {
             let at = state.rng.random_range(0..state.fetches.len());
             let fetch = state.fetches.swap_remove(at);
             for range in fetch.reads.iter().filter_map(Read::range) {
-                state.unread.insert(range.start.clone());
+                *state.unread.entry(range.start.clone()).or_default() += 1;
                 state.fetched.push_front(range);
             }
             state.fetched.truncate(MAX_FETCHED_RANGES);
