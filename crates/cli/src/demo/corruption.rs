@@ -140,6 +140,11 @@ impl Demo<'_> {
         let is_replaced = self.poll_until(|| logged("replaced a lost state"), |it| *it)?;
         let observed = format!("after {} ms", started_at.elapsed().as_millis());
         self.check("replica rebuilt from a snapshot", observed, is_replaced)?;
+        // The store repairs the file on another thread, which may finish after the rebuild. Until
+        // then, a scrub would find the same corruption.
+        let is_repaired =
+            self.poll_until(|| logged("replaced it with its readable data"), |it| *it)?;
+        self.check("corrupt file replaced", &table, is_repaired)?;
         let fetch_status = || api.get_json::<Status>("/v1/status");
         let health = self
             .poll_until(fetch_status, |it| it.health == "ok")?
