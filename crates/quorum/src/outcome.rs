@@ -218,14 +218,12 @@ impl QuorumError {
             }
             _ => format!("{got} of {needed} answered"),
         };
+        let reachable =
+            || format!("{got} of {needed} required replicas can be reached; nothing was sent");
         let message = match kind {
             _ if maybe_applied => format!("{counted}; the write may have been applied"),
-            ErrorKind::NoReplicas => {
-                format!("{got} of {needed} replicas can be reached; nothing was sent")
-            }
-            ErrorKind::NoQuorum => {
-                format!("no quorum: {got} of {needed} replicas can be reached; nothing was sent")
-            }
+            ErrorKind::NoReplicas => reachable(),
+            ErrorKind::NoQuorum => format!("no quorum: {}", reachable()),
             _ if write => format!("{counted}; the write was not applied"),
             _ => counted,
         };
@@ -266,7 +264,7 @@ mod tests {
             text(ErrorKind::Timeout, false, false),
             "TRYAGAIN 1 of 2 answered"
         );
-        let reach = "1 of 2 replicas can be reached; nothing was sent";
+        let reach = "1 of 2 required replicas can be reached; nothing was sent";
         assert_eq!(
             text(ErrorKind::NoReplicas, true, false),
             format!("NOREPLICAS {reach}")

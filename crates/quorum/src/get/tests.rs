@@ -304,7 +304,7 @@ fn without_notfound_ok_absence_requires_all_owners() {
 #[test]
 fn fails_immediately_if_quorum_is_unreachable() {
     let none = |policy, places, fallbacks| Script::of(policy, places, fallbacks).begin();
-    let reach = "replicas can be reached; nothing was sent, end";
+    let reach = "required replicas can be reached; nothing was sent, end";
     assert_eq!(
         none(policy(3, 3, 0), "abC", ""),
         format!("NOREPLICAS 2 of 3 {reach}")

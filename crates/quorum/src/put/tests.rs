@@ -280,7 +280,7 @@ fn one_fallback_stores_hints_for_several_owners() {
 #[test]
 fn nothing_is_sent_if_quorum_is_unreachable() {
     let none = |policy, places, fallbacks| Script::of(policy, places, fallbacks).begin();
-    let reach = "replicas can be reached; nothing was sent, end";
+    let reach = "required replicas can be reached; nothing was sent, end";
     assert_eq!(
         none(policy(3, 3, 0), "abC", ""),
         format!("NOREPLICAS 2 of 3 {reach}")
