@@ -244,6 +244,13 @@ impl SimDisk {
         !self.state.lock().queue.is_empty()
     }
 
+    /// Returns whether a queued job deletes `key`. A crash may still apply that job.
+    pub(crate) fn is_delete_queued(&self, key: &Bytes) -> bool {
+        let state = self.state.lock();
+        let mut ops = state.queue.iter().flat_map(|job| &job.batch.ops);
+        ops.any(|op| matches!(op, Op::Delete(deleted) if deleted == key))
+    }
+
     /// The periodic sync of the `batch` durability.
     pub fn sync_all(&self) {
         if self.check_writable().is_ok() {

@@ -237,6 +237,14 @@ impl Observer {
         self.answered.paused(node);
     }
 
+    /// Runs the checks that need the running node `at`, which is about to crash.
+    pub(crate) fn before_crash(&mut self, nodes: &[SimNode], at: usize) {
+        let reaped = self.reaped.before_crash(nodes, &nodes[at], &self.flushed);
+        if !self.is_excused() {
+            self.keep("8 reap is safe", reaped.err());
+        }
+    }
+
     /// Records that a node crashed.
     pub fn crashed(&mut self, nodes: &[SimNode], at: usize, how: Crash, history: &History) {
         self.held.crashed(nodes, at, how, history);

@@ -55,22 +55,46 @@ impl Reaped {
             if running.is_some_and(|it| it.engine.host().is_caught_up()) {
                 self.rolled_back.remove(&node.name);
             }
-            let now = tombstones(node);
-            let before = self.tombstones.remove(&node.name);
-            let before = before.filter(|(boot, _)| *boot == node.boot);
-            for (key, version) in before.into_iter().flat_map(|(_, tombstones)| tombstones) {
-                let is_gone = !now.contains_key(&key) && node.disk.entry(&key).is_none();
-                // Flushed entries are purged, not reaped.
-                let is_flushed = version.above(flushed.floor_of(&key)).is_none();
-                if is_gone && !is_flushed && serves(node, &key) {
-                    self.is_safe(nodes, node, (&key, &version), flushed)?;
-                    self.count += 1;
-                    let dropped = self.dropped.entry(key).or_default();
-                    *dropped = (*dropped).max(version.stamp().unwrap_or_default());
-                }
-            }
-            self.tombstones.insert(node.name.clone(), (node.boot, now));
+            self.scan(nodes, node, flushed, |key| node.disk.entry(key).is_none())?;
         }
+        Ok(())
+    }
+
+    /// Checks the tombstones that `node` has reaped since the last scan or is reaping, because it
+    /// is about to crash and no later scan compares with this boot.
+    pub(super) fn before_crash(
+        &mut self,
+        nodes: &[SimNode],
+        node: &SimNode,
+        flushed: &Flushed,
+    ) -> Result<(), String> {
+        let is_gone =
+            |key: &Bytes| node.disk.entry(key).is_none() || node.disk.is_delete_queued(key);
+        self.scan(nodes, node, flushed, is_gone)
+    }
+
+    /// Checks and records the tombstones of the node's last scan for which `is_gone` holds.
+    fn scan(
+        &mut self,
+        nodes: &[SimNode],
+        node: &SimNode,
+        flushed: &Flushed,
+        is_gone: impl Fn(&Bytes) -> bool,
+    ) -> Result<(), String> {
+        let before = self.tombstones.remove(&node.name);
+        let before = before.filter(|(boot, _)| *boot == node.boot);
+        for (key, version) in before.into_iter().flat_map(|(_, tombstones)| tombstones) {
+            // Flushed entries are purged, not reaped.
+            let is_flushed = version.above(flushed.floor_of(&key)).is_none();
+            if is_gone(&key) && !is_flushed && serves(node, &key) {
+                self.is_safe(nodes, node, (&key, &version), flushed)?;
+                self.count += 1;
+                let dropped = self.dropped.entry(key).or_default();
+                *dropped = (*dropped).max(version.stamp().unwrap_or_default());
+            }
+        }
+        self.tombstones
+            .insert(node.name.clone(), (node.boot, tombstones(node)));
         Ok(())
     }
 

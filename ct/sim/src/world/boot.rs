@@ -412,6 +412,7 @@ impl World {
         if self.nodes[node].running.is_none() {
             return;
         }
+        self.observer.before_crash(&self.nodes, node);
         if how == Crash::Wiped || self.options.volatile {
             self.groups_lose_a_disk();
         }

@@ -151,6 +151,12 @@ fn flushed_key_is_not_reported_as_a_difference() {
     assert_invariants_hold([run.with_comparisons().with_sites()]);
 }
 
+/// In this run, the only node reaps a tombstone a few milliseconds before it crashes.
+#[test]
+fn tombstone_reaped_just_before_a_crash_is_not_reported_as_lost() {
+    assert_invariants_hold([Options::of_seed(273_635_663_411).with_storage_faults()]);
+}
+
 #[test]
 fn scripts_of_two_sites_bring_no_deleted_key_back() {
     for (_, script) in SCRIPTED_FEED_FAULTS {
