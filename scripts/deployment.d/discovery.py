@@ -27,7 +27,8 @@ MAX_RESOLVER_THREADS = 16
 def expect_steady_service(cluster: StatefulSet) -> None:
     deadline = time.monotonic() + OBSERVATION_S
     while time.monotonic() < deadline:
-        expect(all(pod.is_ready() for pod in cluster.pods.values()), "a pod has become unready")
+        for pod in cluster.pods.values():
+            pod.expect_ready()
         cluster.expect_writes()
         time.sleep(0.5)
 

@@ -72,11 +72,16 @@ class Pod:
         expect(status == 200, f"{self.host.name}: GET {path}: {body!r}")
         return json.loads(body)
 
+    def expect_ready(self) -> None:
+        status, body = self.get(setting(r"readinessProbe:.*?path: ([^,]+)"))
+        expect(status == 200, f"{self.host.name} is not ready: {body!r}")
+
     def is_ready(self) -> bool:
         try:
-            return self.get(setting(r"readinessProbe:.*?path: ([^,]+)"))[0] == 200
+            self.expect_ready()
         except Failed:
             return False
+        return True
 
     def members(self, status: str = "valid") -> int:
         return sum(member["status"] == status for member in self.document("/v1/cluster/members")["members"])
@@ -158,11 +163,16 @@ class StatefulSet:
 
         def is_healthy() -> bool:
             for pod in self.pods.values():
-                expect(pod.is_ready(), f"{pod.host.name} is not ready")
+                pod.expect_ready()
                 expect(pod.members() == len(self.pods), f"{pod.host.name} lists {pod.members()} members")
             self.expect_writes()
             # The first write bootstraps a Raft group, which then gains its other replicas.
             self.pods[min(self.pods)].container.execute("rkv-admin", "cluster", "wait")
+            # Pods that share an alarm are ready, but the last one to clear it is not.
+            for pod in self.pods.values():
+                alarms = {"no_leader", "no_majority"}.intersection(pod.alarms())
+                expect(not alarms, f"{pod.host.name} still has the alarms {alarms}")
+                pod.expect_ready()
             return True
 
         wait_for("a healthy cluster", is_healthy, 90 * STALL_FACTOR)
