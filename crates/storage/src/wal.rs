@@ -132,7 +132,8 @@ pub struct Wal<B: Backend> {
     shared: Arc<Shared<B>>,
     /// Whether preallocation of the second segment's file has been requested since opening.
     file_requested: AtomicBool,
-    /// The current segment. Holding this lock excludes all other writes.
+    /// The current segment. Holding this lock excludes all other writes. A rotation holds it during
+    /// its syncs, so nothing that a request thread calls may wait for it.
     log: Mutex<Log>,
     /// Lock it after `log`.
     value_blocks: Mutex<ValueBlocks>,
@@ -140,8 +141,8 @@ pub struct Wal<B: Backend> {
     memtable_bytes: AtomicU64,
     /// The same for the memtable that was sealed last.
     sealed_bytes: AtomicU64,
-    /// The result of `used_bytes` after the last write, for readers that must not wait for `log`.
-    used_bytes_hint: AtomicU64,
+    /// [`Log::bytes`] after the last write, for readers that must not wait for `log`.
+    segment_bytes: AtomicU64,
     /// The same for [`Log::memory_bytes`].
     buffer_bytes: AtomicU64,
     /// Held while records are written to the file without holding `log`. Lock it before `log`.
@@ -375,7 +376,7 @@ impl<B: Backend> Wal<B> {
             value_blocks: Mutex::new(ValueBlocks::new(log_bytes)),
             memtable_bytes: AtomicU64::new(0),
             sealed_bytes: AtomicU64::new(0),
-            used_bytes_hint: AtomicU64::new(0),
+            segment_bytes: AtomicU64::new(0),
             buffer_bytes: AtomicU64::new(0),
             pushing: Mutex::new(()),
             syncing: Mutex::new(()),
@@ -387,12 +388,13 @@ impl<B: Backend> Wal<B> {
     }
 
     /// Returns the size of the segment or the memory of its memtable, whichever is larger.
-    fn used_bytes(&self, log: &Log) -> u64 {
-        log.bytes().max(self.memtable_bytes.load(Ordering::Relaxed))
+    fn used_bytes(&self) -> u64 {
+        let segment_bytes = self.segment_bytes.load(Ordering::Relaxed);
+        segment_bytes.max(self.memtable_bytes.load(Ordering::Relaxed))
     }
 
     fn is_full(&self, log: &Log, batch: &Batch) -> bool {
-        log.bytes() > 0 && self.used_bytes(log) + batch.bytes() as u64 > self.shared.log_bytes
+        log.bytes() > 0 && self.used_bytes() + batch.bytes() as u64 > self.shared.log_bytes
     }
 
     /// Prepares the segment for a batch that may write to Raft or change logs. Must precede it.
@@ -429,7 +431,7 @@ impl<B: Backend> Wal<B> {
         let growth = table.write(&batch.ops, &mut self.value_blocks.lock());
         let bytes = bytes.saturating_add_signed(growth);
         self.memtable_bytes.store(bytes, Ordering::Relaxed);
-        (self.used_bytes_hint).store(self.used_bytes(log), Ordering::Relaxed);
+        self.segment_bytes.store(log.bytes(), Ordering::Relaxed);
         if !self.file_requested.load(Ordering::Relaxed) {
             self.request_file(log);
         }
@@ -480,7 +482,7 @@ impl<B: Backend> Wal<B> {
         let next = Arc::new(self.shared.tables.read().active.successor());
         let sealed_bytes = self.memtable_bytes.swap(0, Ordering::Relaxed);
         self.sealed_bytes.store(sealed_bytes, Ordering::Relaxed);
-        self.used_bytes_hint.store(0, Ordering::Relaxed);
+        self.segment_bytes.store(0, Ordering::Relaxed);
         self.buffer_bytes.store(0, Ordering::Relaxed);
         let mut tables = self.shared.tables.write();
         tables.sealed = Some(std::mem::replace(&mut tables.active, next));
@@ -589,7 +591,7 @@ impl<B: Backend> Backend for Wal<B> {
         self.shared.check().ok()?;
         let mut log = self.log.try_lock_for(MAX_LOCK_WAIT)?;
         // The first write of a segment and the rotation are left to the writer thread.
-        if log.bytes() == 0 || self.used_bytes(&log) >= self.shared.log_bytes {
+        if log.bytes() == 0 || self.used_bytes() >= self.shared.log_bytes {
             return None;
         }
         self.add(&mut log, &make());
@@ -708,8 +710,7 @@ impl<B: Backend> Backend for Wal<B> {
     }
 
     fn is_congested(&self) -> bool {
-        let used_bytes = self.used_bytes_hint.load(Ordering::Relaxed);
-        used_bytes > self.shared.log_bytes / 4 * CONGESTED_QUARTERS
+        self.used_bytes() > self.shared.log_bytes / 4 * CONGESTED_QUARTERS
             && self.shared.flush.lock().sealed.is_some()
             && self.shared.check().is_ok()
     }
@@ -728,7 +729,7 @@ impl<B: Backend> Backend for Wal<B> {
 
     fn stats(&self) -> Stats {
         let engine = self.shared.engine.stats();
-        let in_log = self.log.lock().bytes();
+        let in_log = self.segment_bytes.load(Ordering::Relaxed);
         let tables = self.shared.tables.read();
         let in_tables = || -> u64 {
             tables

@@ -35,6 +35,7 @@
 //! - `bursts`: decides which compactions can wait during a burst of writes.
 //! - `manifest`, `view`: verify and read a closed tree.
 //! - `files`, `read`: access to single files, and reads that name a corrupt one.
+//! - `table_list`: lets reads and statistics proceed while a manifest is synced.
 //! - `resident_filters`: lets lookups skip most tables of level 0.
 //! - `span`: range reads that pass a bounded number of tombstones.
 //! - `repair`, `scrub`: remove corruption, and search for it. `pinned` restores metadata.
@@ -63,6 +64,7 @@ mod span;
 mod stepwise;
 mod suspects;
 mod table_builder;
+mod table_list;
 mod tree;
 mod version;
 pub(crate) mod view;
@@ -261,8 +263,9 @@ impl Backend for Lsm {
     }
 
     fn read_span(&self, request: SpanRequest<'_>, span: &mut Span) -> Result<(), Error> {
-        if self.tree.is_flushed() {
-            return self.tree.read_tables(request, span);
+        let tables = self.tree.current_tables.get();
+        if tables.is_complete() {
+            return self.tree.read_tables(&tables, request, span);
         }
         let entries = Entries::new(&self.tree, request.start, request.end, request.direction);
         let page = take_page(entries, request.limit.entries, request.limit.bytes);
@@ -319,16 +322,17 @@ impl Backend for Lsm {
     fn memory_use(&self) -> MemoryUse {
         MemoryUse {
             block_cache_bytes: self.tree.tree_config().cache.size(),
-            memtables_bytes: self.tree.active_memtable().size()
+            memtables_bytes: self.tree.current_tables.get().memtable.size()
                 + self.tree.resident_filters.bytes(),
             ..MemoryUse::default()
         }
     }
 
     fn stats(&self) -> Stats {
+        let tables = self.tree.current_tables.get();
         Stats {
-            bytes: self.tree.disk_space(),
-            entries: Some(self.tree.approximate_len() as u64),
+            bytes: tables.disk_bytes,
+            entries: Some(tables.entries()),
             damaged: 0,
             compaction: Some(self.compactor.stats()),
         }

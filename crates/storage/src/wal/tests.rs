@@ -12,6 +12,8 @@ use crate::layers::cached::Cached;
 mod cost;
 #[path = "tests/faults.rs"]
 mod faults;
+#[path = "tests/stalls.rs"]
+mod stalls;
 
 /// A segment size small enough for a test to fill many segments.
 const SMALL: u64 = 4 << 10;

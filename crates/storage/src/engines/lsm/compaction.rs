@@ -110,7 +110,7 @@ impl Compactor {
 
     pub(super) fn stats(&self) -> CompactionStats {
         CompactionStats {
-            level0_runs: self.tree.l0_run_count(),
+            level0_runs: self.tree.current_tables.get().level0_runs,
             ..*self.stats.lock()
         }
     }
@@ -184,7 +184,10 @@ impl Compactor {
             // does not happen under the lock that reads need.
             let replaced = self.tree.current_version();
             let began = Instant::now();
-            start(self.tree.watermark())?;
+            let compacted = start(self.tree.watermark());
+            // Also after an error, which may follow the change of the version.
+            self.tree.current_tables.update(&self.tree);
+            compacted?;
             // Most strategies find nothing to do, and then keep the version.
             if self.tree.current_version().id() != replaced.id() {
                 let mut stats = self.stats.lock();

@@ -135,11 +135,18 @@ impl Tree {
     /// Returns the size of the entry under `key`, or `None` if there is none. An unreadable entry
     /// counts as present.
     pub(super) fn size_of(&self, key: &[u8]) -> Option<u64> {
-        let value_bytes = contain(|| self.inner.size_of(key, SeqNo::MAX)).unwrap_or_else(|error| {
-            self.read_failure(error, FailedRead::Key(key.into()));
-            Some(0)
-        });
-        Some(key.len() as u64 + u64::from(value_bytes?))
+        let value_bytes = match contain(|| self.live_entry(key)) {
+            Ok(entry) => {
+                let entry = entry?;
+                let blob_bytes = Pointer::of(&entry).map(|blob| u64::from(blob.value_bytes));
+                blob_bytes.unwrap_or(entry.value.len() as u64)
+            }
+            Err(error) => {
+                self.read_failure(error, FailedRead::Key(key.into()));
+                0
+            }
+        };
+        Some(key.len() as u64 + value_bytes)
     }
 
     /// Converts the error of `read`. If it means corruption, starts the repair.

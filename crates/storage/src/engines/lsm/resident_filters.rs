@@ -7,7 +7,9 @@
 use std::sync::Arc;
 
 use lsm_tree::table::filter::standard_bloom::Builder as Bloom;
-use lsm_tree::{AbstractTree as _, AnyTree, SeqNo, Table, TableId, UserValue, ValueType};
+use lsm_tree::{
+    AbstractTree as _, AnyTree, InternalValue, SeqNo, Table, TableId, UserValue, ValueType,
+};
 use parking_lot::RwLock;
 
 use super::bursts::{L0_BURST_FACTOR, L0_TABLES};
@@ -55,33 +57,34 @@ impl ResidentFilters {
 }
 
 impl Tree {
-    /// Like lsm-tree's `get`, but skips the tables that a resident filter rules out.
-    pub(super) fn get_filtered(&self, key: &[u8]) -> lsm_tree::Result<Option<UserValue>> {
-        let filters = Arc::clone(&self.resident_filters.0.read());
-        if filters.is_empty() || !self.is_flushed() {
-            return self.inner.get(key, SeqNo::MAX);
+    /// Returns the newest entry of `key` unless it is a tombstone. Skips the tables that a resident
+    /// filter rules out.
+    pub(super) fn live_entry(&self, key: &[u8]) -> lsm_tree::Result<Option<InternalValue>> {
+        let tables = self.current_tables.get();
+        if !tables.is_complete() {
+            return self.inner.get_internal_entry(key, SeqNo::MAX);
         }
+        let filters = Arc::clone(&self.resident_filters.0.read());
         let (resident_hash, table_hash) = (KeyFilter::hash(key), Bloom::get_hash(key));
         let may_contain = |table: &&Table| {
             let filter = filters.iter().find(|run| run.tables.contains(&table.id()));
             filter.is_none_or(|run| run.keys.may_contain(resident_hash))
         };
-        let version = self.inner.current_version();
-        let runs = version.iter_levels().flat_map(|level| level.iter());
-        for table in runs
-            .filter_map(|run| run.get_for_key(key))
-            .filter(may_contain)
-        {
-            match table.get(key, SeqNo::MAX, table_hash)? {
-                None => {}
-                Some(entry) if entry.is_tombstone() => break,
-                Some(entry) if entry.key.value_type == ValueType::Value => {
-                    return Ok(Some(entry.value));
-                }
-                // Only the tree can resolve a reference to a blob.
-                Some(_) => return self.inner.get(key, SeqNo::MAX),
+        for table in tables.containing(key).filter(may_contain) {
+            if let Some(entry) = table.get(key, SeqNo::MAX, table_hash)? {
+                return Ok(Some(entry).filter(|entry| !entry.is_tombstone()));
             }
         }
         Ok(None)
+    }
+
+    /// Like lsm-tree's `get`, but with the lookup of [`Tree::live_entry`].
+    pub(super) fn get_filtered(&self, key: &[u8]) -> lsm_tree::Result<Option<UserValue>> {
+        match self.live_entry(key)? {
+            None => Ok(None),
+            Some(entry) if entry.key.value_type == ValueType::Value => Ok(Some(entry.value)),
+            // Only the tree can resolve a reference to a blob.
+            Some(_) => self.inner.get(key, SeqNo::MAX),
+        }
     }
 }

@@ -5,9 +5,10 @@
 
 use lsm_tree::merge::Merger;
 use lsm_tree::mvcc_stream::MvccStream;
-use lsm_tree::{AbstractTree as _, UserKey, ValueType};
+use lsm_tree::{UserKey, ValueType};
 
 use super::read::{FailedRead, contain};
+use super::table_list::TableList;
 use super::tree::Tree;
 use crate::backend::span::{Span, SpanRequest, boundary_after};
 use crate::error::Error;
@@ -16,25 +17,18 @@ use crate::error::Error;
 const MAX_TOMBSTONES: usize = 2_048;
 
 impl Tree {
-    /// Returns whether all applied writes are in tables. Checks in the order in which they move.
-    pub(super) fn is_flushed(&self) -> bool {
-        self.inner.active_memtable().is_empty() && self.inner.sealed_memtable_count() == 0
-    }
-
-    /// Reads a span from the tables alone. lsm-tree offers no range read of its memtable.
+    /// Reads a span from `tables` alone. lsm-tree offers no range read of its memtable.
     pub(super) fn read_tables(
         &self,
+        tables: &TableList,
         request: SpanRequest<'_>,
         span: &mut Span,
     ) -> Result<(), Error> {
         let (direction, mut limit) = (request.direction, request.limit);
-        let version = self.inner.current_version();
         let range = UserKey::from(request.start)..UserKey::from(request.end);
-        let runs = version.iter_levels().flat_map(|level| level.iter());
-        let runs = runs.filter_map(|run| {
-            let (first, last) = run.range_overlap_indexes::<UserKey, _>(&range)?;
-            let tables = run.get(first..=last)?.iter();
-            Some(tables.flat_map(|table| Box::new(table.range(range.clone()))))
+        let runs = tables.overlapping(&range).map(|run| {
+            let tables = run.iter();
+            tables.flat_map(|table| Box::new(table.range(range.clone())))
         });
         let mut entries = MvccStream::new(Merger::new(runs.collect()));
         let mut reached: Option<UserKey> = None;

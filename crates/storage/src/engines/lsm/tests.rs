@@ -1,9 +1,12 @@
-use rkv_testkit::eventually;
+use std::time::Duration;
+
+use rkv_testkit::{eventually, holds_within};
 
 use super::*;
 use crate::backend::Op;
 use crate::backend::discard::PrefixSet;
 use crate::key_encoding::{Space, StoreKey};
+use crate::{Caching, RangeCursor};
 
 fn limits() -> MemoryLimits {
     let mut limits = MemoryLimits::default();
@@ -188,4 +191,37 @@ fn writes_during_full_compactions_are_kept() {
         assert_eq!(lsm.get(&key(1, n)).unwrap(), None);
     }
     assert_eq!(lsm.scan(&[1], &[2]).count(), 30_010);
+}
+
+#[test]
+fn reads_and_statistics_do_not_wait_for_the_sync_of_a_manifest() {
+    let dir = tempfile::tempdir().unwrap();
+    let reads_while_locked = |lsm: &Lsm| {
+        eventually(|| lsm.stats().bytes == lsm.tree.disk_space());
+        std::thread::scope(|scope| {
+            // lsm-tree holds this lock while it writes and syncs a manifest.
+            let hang = lsm.tree.get_version_history_lock();
+            let reader = scope.spawn(|| {
+                assert_eq!(lsm.get(&key(1, 7)).unwrap(), Some(noise(7, 96)));
+                assert_eq!(lsm.get(&key(2, 7)).unwrap(), None);
+                assert!(lsm.may_contain(&key(1, 7)).unwrap());
+                let mut cursor = RangeCursor::new(&[], &[9], Direction::Forward, Caching::Bypass);
+                let span = cursor.read(9, |request, span| lsm.read_span(request, span));
+                assert_eq!(span.unwrap().unwrap().len(), 9);
+                assert_eq!(lsm.stats().entries, Some(100));
+                assert!(lsm.memory_use().block_cache_bytes > 0);
+            });
+            let (timeout, interval) = (Duration::from_secs(20), Duration::from_millis(1));
+            let has_finished = holds_within(timeout, interval, || reader.is_finished());
+            drop(hang);
+            assert!(has_finished, "a reader waits for the manifest");
+        });
+    };
+    let lsm = create(&dir);
+    load(&lsm, 1, 100, 96);
+    reads_while_locked(&lsm);
+    lsm.compact().unwrap();
+    reads_while_locked(&lsm);
+    drop(lsm);
+    reads_while_locked(&Lsm::open(&dir.path().join("lsm"), limits()).unwrap());
 }

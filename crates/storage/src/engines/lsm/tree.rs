@@ -18,6 +18,7 @@ use super::filter::Filters;
 use super::partial_files::Published;
 use super::resident_filters::ResidentFilters;
 use super::suspects::Suspects;
+use super::table_list::CurrentTables;
 use super::{BLOB_BYTES, FILTER_BITS_PER_KEY, convert};
 use crate::disk::headroom::Headroom;
 use crate::error::Error;
@@ -32,6 +33,7 @@ pub(super) struct Tree {
     /// The sequence number of the batch that is being inserted. A scan holds the read lock until it
     /// has pinned its version of the tree.
     inserting: RwLock<Option<SeqNo>>,
+    pub(super) current_tables: CurrentTables,
     pub(super) published: Published,
     pub(super) resident_filters: ResidentFilters,
     pub(super) suspects: Suspects,
@@ -102,6 +104,7 @@ impl Tree {
         next_seqno.fetch_max(first_seqno);
         visible_seqno.fetch_max(first_seqno);
         Ok(Tree {
+            current_tables: CurrentTables::new(&tree),
             inner: tree,
             dir: dir.to_owned(),
             next_seqno,
@@ -158,9 +161,10 @@ impl Tree {
         inserting.unwrap_or_else(|| self.visible_seqno.get())
     }
 
-    /// Forgets all but the current version of the tree, so that replaced files can be deleted. The
-    /// caller must hold `writing`.
+    /// Shows the current version of the tree to readers and forgets all others, so that replaced
+    /// files can be deleted. The caller must hold `writing`.
     pub(super) fn release_versions(&self) -> lsm_tree::Result<()> {
+        self.current_tables.update(&self.inner);
         self.resident_filters.prune(&self.inner);
         let watermark = self.watermark();
         self.inner
