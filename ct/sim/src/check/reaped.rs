@@ -19,7 +19,8 @@ use crate::check::flushed::Flushed;
 use crate::check::no_lost_writes::store_key;
 use crate::node::SimNode;
 
-/// The tombstones and expired-value markers on a disk.
+/// The tombstones, expired-value markers and expired values on a disk. A stalled disk may still have
+/// the value when the node reaps its marker.
 type Tombstones = BTreeMap<Bytes, Version>;
 
 /// Tracks the tombstones of each node to detect when they are reaped.
@@ -199,12 +200,17 @@ fn is_removed(by: &SimNode, node: &SimNode) -> bool {
 
 /// Returns the tombstones of a node, or none if it is down.
 fn tombstones(node: &SimNode) -> Tombstones {
-    if node.running.is_none() {
+    let Some(running) = &node.running else {
         return BTreeMap::new();
-    }
+    };
+    let wall_ms = running.engine.wall_ms();
     let trace = |(key, entry): (&Bytes, &Bytes)| {
         let version = Version::peek(entry).ok()?;
-        let is_tombstone = matches!(version.kind(), Some(Kind::Tombstone | Kind::Stub { .. }));
+        let is_tombstone = match version.kind() {
+            Some(Kind::Tombstone | Kind::Stub { .. }) => true,
+            Some(Kind::Value) => version.ends_ms().is_some_and(|ends_ms| ends_ms <= wall_ms),
+            _ => false,
+        };
         is_tombstone.then(|| (key.clone(), version))
     };
     node.disk

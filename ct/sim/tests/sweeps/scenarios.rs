@@ -157,6 +157,12 @@ fn tombstone_reaped_just_before_a_crash_is_not_reported_as_lost() {
     assert_invariants_hold([Options::of_seed(273_635_663_411).with_storage_faults()]);
 }
 
+/// In this run, the node reaps an expired value while its stalled disk still has that value.
+#[test]
+fn expired_value_reaped_on_a_stalled_disk_is_not_reported_as_a_stale_read() {
+    assert_invariants_hold([Options::of_seed(942_143_106_542).with_storage_faults()]);
+}
+
 #[test]
 fn scripts_of_two_sites_bring_no_deleted_key_back() {
     for (_, script) in SCRIPTED_FEED_FAULTS {
