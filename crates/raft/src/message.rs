@@ -95,7 +95,8 @@ pub enum Message {
     /// Wakes a quiesced leader, because a follower received a request.
     Wake,
     /// Asks whether the sender, which hears no leader, is still a member. Sent to all nodes that
-    /// the ring assigns to the group. Each delivers it to its replica, whatever its number.
+    /// the ring assigns to the group. Each delivers it to its replica, whatever its number. It may
+    /// also be addressed to a leader that is no longer in the ring.
     Inquire,
     /// Tells the recipient that it was removed from the group.
     Dismissed,

@@ -277,7 +277,9 @@ impl Groups {
             message,
         } = letter;
         let is_over = |it: &ReplicaTombstone| it.is_over;
+        // An addressed inquiry goes to a removed node, which also ends groups that continue.
         if message == Message::Inquire
+            && to.is_none()
             && self
                 .storage
                 .lock()
@@ -324,6 +326,8 @@ impl Groups {
             self.deliver(now, letter);
         } else if self.is_here(now, letter.group, letter.to.as_ref()) {
             self.queue_mail(letter.group, Mail::Replication(letter.from, letter.message));
+        } else {
+            self.inquire_of_removed_leader(letter);
         }
         true
     }

@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use rkv_messages::groups::{Hello, HostedReplica};
-use rkv_raft::{StoreAddress, StoreId};
+use rkv_messages::groups::{Hello, HostedReplica, RaftEnvelope};
+use rkv_raft::{Message, StoreAddress, StoreId};
 use rkv_ring::NodeName;
 
 use super::Groups;
@@ -116,6 +116,25 @@ impl RemovedNodes {
 }
 
 impl Groups {
+    /// Handles an undeliverable message. If a removed node leads the group and adds a replica to this
+    /// store, asks it whether the local replica is still a member.
+    ///
+    /// That replica keeps its successor from being created, the leader waits for the successor, and
+    /// ordinary inquiries go only to the ring's members.
+    pub(super) fn inquire_of_removed_leader(&mut self, envelope: RaftEnvelope) {
+        let is_from_removed_leader = matches!(envelope.message, Message::Append(_))
+            && self.removed_nodes.still_runs(&envelope.from.site);
+        let local = self.replicas.get(&envelope.group);
+        let local = local.filter(|it| is_from_removed_leader && !it.raft.has_left());
+        if let Some((local, to)) = local.map(|it| it.raft.id()).zip(envelope.to)
+            && to.site == local.site
+            && to.number != local.number
+        {
+            self.out
+                .letter(envelope.group, local, envelope.from, Message::Inquire);
+        }
+    }
+
     /// Polls the removed nodes and marks unresponsive ones as down.
     pub(super) fn poll_removed_nodes(&mut self, now: u64) {
         for node in self.removed_nodes.fall_silent(now) {

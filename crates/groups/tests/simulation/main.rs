@@ -163,6 +163,29 @@ fn force_removing_running_nodes_loses_no_writes() {
 }
 
 #[test]
+fn removed_leader_dismisses_an_obsolete_replica_that_blocks_its_successor() {
+    let mut world = World::new(25, &["a", "b", "c"], 4);
+    world.run(5_000 * MS);
+    world.pause();
+    world.elect("a", "a", u64::MAX);
+    world.run(5_000 * MS);
+    world.cut_off("c");
+    world.choose(&["a", "b", "d"]);
+    world.run(5_000 * MS);
+    assert_eq!(world.voters(), ["abd"]);
+
+    world.choose(&["b", "c", "d"]);
+    world.takes_over("d");
+    world.force_remove(&["a"]);
+    world.run(1_000 * MS);
+    world.heal();
+    world.run(10_000 * MS);
+    assert_eq!(world.voters(), ["bcd"]);
+    world.resume();
+    world.finish();
+}
+
+#[test]
 fn force_removing_all_running_replicas_keeps_the_data() {
     let mut world = World::new(30, &["a", "b", "c"], 4);
     world.run(5_000 * MS);
