@@ -71,7 +71,7 @@ impl Group {
             self.election_at = self.now + self.options.heartbeat_ms;
         }
         let (me, members) = (&self.me, self.log.members());
-        if !members.is_voter(me) {
+        if !members.is_voter(me) || self.now < self.following.abstains_until {
             return;
         }
         if members.has_majority(|replica| replica == me) {

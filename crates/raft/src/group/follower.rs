@@ -25,6 +25,8 @@ pub(super) struct FollowerState {
     pub(super) catch_up: StallTimer,
     /// When it last asked whether it is still a member, or had that confirmed.
     pub(super) inquired_at: u64,
+    /// It starts no election before this time, so that another replica wins the next one.
+    pub(super) abstains_until: u64,
     /// The progress of the leader's commit index, while [`Group::set_accepts_entries`] is off.
     pub(super) declining: Option<StallTimer>,
 }

@@ -5,12 +5,16 @@
 //! loss in its acknowledgements until the leader has sent it a snapshot.
 //!
 //! It may have the longest log, so it must be able to win an election. As leader it only replicates
-//! its log and transfers leadership to a voter that has the state.
+//! its log and transfers leadership to a voter that has the state. If it has compacted entries that
+//! such a voter lacks, it resigns, because another replica may still retain them.
 
 use super::Group;
 use crate::event::Effect;
 use crate::id::ReplicaId;
 use crate::progress::ProgressState;
+
+/// For this many election timeouts, a leader that has resigned without its state does not campaign.
+const ABSTAINED_ELECTIONS: u64 = 4;
 
 impl Group {
     /// Declares the applied state unusable, until a snapshot is installed. Call it again after
@@ -66,7 +70,8 @@ impl Group {
         }
     }
 
-    /// Starts a leadership transfer if this leader has lost its state and a voter can take over.
+    /// If this leader has lost its state, starts a leadership transfer to a voter that can take over,
+    /// or resigns if a voter that has the state does not catch up.
     pub(super) fn hand_over_without_state(&mut self) {
         let is_idle = (self.leading.as_ref()).is_some_and(|it| it.transfer.is_none());
         if !self.has_lost_state || !is_idle {
@@ -74,12 +79,19 @@ impl Group {
         }
         let members = self.log.members();
         let voters = members.voters.union(&members.incoming);
-        let ready = voters.filter(|id| **id != self.me && self.has_caught_up(id));
+        let intact = voters.filter(|id| **id != self.me && !self.reports_lost_state(id));
+        let (stalled, others): (Vec<_>, Vec<_>) = intact.partition(|id| self.is_member_stalled(id));
+        let ready = others.into_iter().filter(|id| self.has_caught_up(id));
         let ready: Vec<ReplicaId> = ready.cloned().collect();
         if !ready.is_empty() {
             // A random choice gets past a voter that declines.
             let chosen = self.rng.below(ready.len() as u64) as usize;
             self.transfer(ready[chosen].clone());
+        } else if !stalled.is_empty() {
+            self.resign(self.now);
+            // Its term is now the highest, so it would nearly always be elected again.
+            let abstention_ms = ABSTAINED_ELECTIONS * self.options.longest_election_ms();
+            self.following.abstains_until = self.now + abstention_ms;
         }
     }
 }

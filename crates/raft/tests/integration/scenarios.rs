@@ -7,7 +7,7 @@ use rkv_raft::{
     Vote,
 };
 
-use crate::cluster::{Cluster, replica};
+use crate::cluster::{Cluster, Ideal, id, replica};
 
 #[test]
 fn elected_leader_replicates_proposals_to_all() {
@@ -446,4 +446,29 @@ fn follower_declines_entries_only_while_the_group_commits_without_it() {
     cluster.propose(&leader, 2, b"");
     cluster.run_for(1_500);
     assert_eq!(cluster.completed.len(), 2);
+}
+
+#[test]
+fn leader_without_its_state_yields_to_a_voter_that_retains_the_missing_entries() {
+    let options = Options {
+        keep_bytes: 256,
+        ..Options::default()
+    };
+    let mut cluster = Cluster::over(Ideal, options, 1_000);
+    let intact = cluster.groups.remove(&id(2)).unwrap();
+    for number in 0..20 {
+        cluster.propose(&id(0), number, &[0; 100]);
+    }
+    let index = cluster.applied_index[&id(0)];
+    cluster.step(&id(0), Event::Synced { index });
+    assert_eq!(cluster.group(0).first_retained(), index + 1);
+
+    let now = cluster.now;
+    cluster.group(0).lose_state(now);
+    cluster.group(1).lose_state(now);
+    cluster.groups.insert(id(2), intact);
+    cluster.wait(|cluster| !cluster.groups.values().any(Group::has_lost_state));
+    assert!(cluster.now < now + 15_000, "it took several elections");
+    assert_eq!(cluster.leaders.last(), Some(&id(2)));
+    assert!(cluster.applied.values().all(|applied| applied.len() == 20));
 }

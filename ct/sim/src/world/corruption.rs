@@ -161,6 +161,9 @@ impl World {
         let may_lose_entries = self.may_forget()
             && !self.catches_up()
             && self.observer.is_redundant(&self.nodes[node]);
+        // One intact state is enough for a Raft group, unless the others compact the entries that it
+        // lacks. The logs of two sites are compacted before a scrub finds the damage.
+        let max_other_damaged = usize::from(is_stable && self.site.is_none());
         let kinds = if self.has_double_faults() {
             8..13
         } else {
@@ -169,8 +172,7 @@ impl World {
         match self.rng.random_range(kinds) {
             9..12 if self.damaged_nodes() == 0 => self.corrupt_logs(node, is_stable),
             9..12 => {}
-            // One intact state is enough for a Raft group.
-            0..3 if self.options.strong && self.damaged_nodes() <= usize::from(is_stable) => {
+            0..3 if self.options.strong && self.damaged_nodes() <= max_other_damaged => {
                 self.corrupt(node, Space::Data, RAFT_SERVICE, "corrupt Raft state");
             }
             _ if !may_lose_entries => {}
