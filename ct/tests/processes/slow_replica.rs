@@ -9,6 +9,7 @@ use rkv_client::{Client, CoverageOptions, Merging};
 use rkv_ct::processes::{NodeOptions, Processes, eventually, run_alone};
 use rkv_ct::redis::{Redis, Reply};
 use rkv_resp::table;
+use rkv_storage::stall_factor;
 use serde_json::json;
 use tokio::runtime::Runtime;
 
@@ -49,12 +50,16 @@ impl Merging for Limiter {
 
 /// Starts three nodes, of the example program if `has_services` is set.
 fn cluster(has_services: bool) -> Result<Processes> {
+    cluster_with(has_services, Vec::new())
+}
+
+fn cluster_with(has_services: bool, environment: Vec<(String, String)>) -> Result<Processes> {
     let options = NodeOptions {
         backend: "memory".to_owned(),
         durability: "batch".to_owned(),
+        environment,
         faults: true,
         binary: has_services.then(|| env!("CARGO_BIN_EXE_rkv-example-node").into()),
-        ..NodeOptions::default()
     };
     let cluster = Processes::start_shaped(3, options)?;
     cluster.join()?;
@@ -149,12 +154,18 @@ fn requests_include_every_data_command_of_database_0() {
 
 #[test]
 fn commands_complete_while_an_unsuspected_replica_hangs() -> Result<()> {
-    let cluster = cluster(false)?;
+    const MAX_DURATION: Duration = Duration::from_secs(5);
+    // On a busy host, all commands together can outlast the usual failure detection.
+    let late_suspicion = (stall_factor::VARIABLE.to_owned(), "100".to_owned());
+    let cluster = cluster_with(false, vec![late_suspicion])?;
     let (node, hanging) = (&cluster.nodes[0], &cluster.nodes[2]);
     let mut redis = node.redis()?;
     hanging.pause()?;
     for round in 0..4 {
-        run_commands(&mut redis, round, &mut Samples::new())?;
+        let mut samples = Samples::new();
+        run_commands(&mut redis, round, &mut samples)?;
+        samples.retain(|_, durations| durations.iter().any(|it| *it > MAX_DURATION));
+        ensure!(samples.is_empty(), "these commands waited: {samples:?}");
         ensure!(
             !suspects(node, hanging),
             "a command waited for the failure detector"
