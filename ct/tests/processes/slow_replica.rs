@@ -154,18 +154,21 @@ fn requests_include_every_data_command_of_database_0() {
 
 #[test]
 fn commands_complete_while_an_unsuspected_replica_hangs() -> Result<()> {
-    const MAX_DURATION: Duration = Duration::from_secs(5);
+    /// The limit for one request over all rounds.
+    const MAX_TOTAL: Duration = Duration::from_secs(5);
     // On a busy host, all commands together can outlast the usual failure detection.
     let late_suspicion = (stall_factor::VARIABLE.to_owned(), "100".to_owned());
     let cluster = cluster_with(false, vec![late_suspicion])?;
     let (node, hanging) = (&cluster.nodes[0], &cluster.nodes[2]);
     let mut redis = node.redis()?;
     hanging.pause()?;
+    let mut samples = Samples::new();
     for round in 0..4 {
-        let mut samples = Samples::new();
         run_commands(&mut redis, round, &mut samples)?;
-        samples.retain(|_, durations| durations.iter().any(|it| *it > MAX_DURATION));
-        ensure!(samples.is_empty(), "these commands waited: {samples:?}");
+        for (request, durations) in &samples {
+            let total: Duration = durations.iter().sum();
+            ensure!(total <= MAX_TOTAL, "{request} waited: {durations:?}");
+        }
         ensure!(
             !suspects(node, hanging),
             "a command waited for the failure detector"
