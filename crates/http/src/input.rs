@@ -49,7 +49,7 @@ impl Raw {
         http: &Http,
     ) -> Result<Raw, ApiError> {
         let within = http.timeouts.body;
-        let read = tokio::time::timeout(within, read(request, max_bytes));
+        let read = tokio::time::timeout(within, read(request.into_body(), max_bytes));
         let late = |_| {
             let text = format!("the body did not arrive within {} s", within.as_secs_f64());
             ApiError::usage("slow_body", text)
@@ -59,12 +59,12 @@ impl Raw {
 }
 
 /// Reads a body without keeping it, so that a client that is still sending receives the response.
-pub(crate) async fn discard_body(request: Request, http: &Http) {
-    let _ = tokio::time::timeout(http.timeouts.body, read(request, 0)).await;
+pub(crate) async fn discard_body(body: axum::body::Body, http: &Http) {
+    let _ = tokio::time::timeout(http.timeouts.body, read(body, 0)).await;
 }
 
-async fn read(request: Request, max_bytes: usize) -> Result<BytesMut, ApiError> {
-    let mut body = request.into_body().into_data_stream();
+async fn read(body: axum::body::Body, max_bytes: usize) -> Result<BytesMut, ApiError> {
+    let mut body = body.into_data_stream();
     let (mut kept, mut read) = (BytesMut::new(), 0);
     while let Some(chunk) = body.next().await {
         let chunk = chunk.map_err(|error| {

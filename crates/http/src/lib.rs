@@ -58,7 +58,7 @@ mod watch;
 use std::sync::{Arc, OnceLock};
 
 use axum::Router;
-use axum::middleware::from_fn_with_state;
+use axum::middleware::{from_fn, from_fn_with_state};
 use rkv_kv::NodeCore;
 use tokio::sync::Semaphore;
 
@@ -82,7 +82,7 @@ use cluster::{
 };
 use error::ApiError;
 use health::readiness::ReadinessCache;
-use listener::{auth, hosts};
+use listener::{auth, hosts, unread_body};
 use records::admission::Admission;
 use report::busiest::Busiest;
 use route::{delete, get, post};
@@ -258,6 +258,7 @@ pub fn router(http: Arc<Http>, hosts: AllowedHosts) -> Router {
         )
         .method_not_allowed_fallback(async || ApiError::wrong_method())
         .fallback(async || ApiError::unknown_path())
+        .layer(from_fn_with_state(http.clone(), unread_body::discard))
         .layer(authenticate.clone())
         .with_state(http.clone());
     let metrics = Router::new()
@@ -276,4 +277,5 @@ pub fn router(http: Arc<Http>, hosts: AllowedHosts) -> Router {
         .merge(metrics)
         .nest("/v1", v1)
         .layer(from_fn_with_state(Arc::new(hosts), hosts::check))
+        .layer(from_fn(unread_body::announce_close))
 }

@@ -4,12 +4,14 @@
 //! current response, so that idle connections cannot block a health check. A client that is too slow
 //! to send its request or read the response is disconnected.
 //!
-//! `admission` applies the limit, and `stream` times out writes. `hosts` and `auth` check the `Host` header and the token.
+//! `admission` applies the limit, and `stream` times out writes. `hosts` and `auth` check the `Host`
+//! header and the token. `unread_body` deals with a request body that no handler reads.
 
 mod admission;
 pub(crate) mod auth;
 pub(crate) mod hosts;
 pub(crate) mod stream;
+pub(crate) mod unread_body;
 
 use std::future::Future;
 use std::net::SocketAddr;

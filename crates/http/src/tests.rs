@@ -513,7 +513,7 @@ async fn metrics_need_the_token_and_health_checks_do_not() {
 
 /// Sends raw bytes, runs `then`, and returns everything received. Panics unless the server closes
 /// the connection.
-async fn send_raw(
+pub(crate) async fn send_raw(
     node: &TestNode,
     bytes: &[u8],
     then: impl AsyncFnOnce(&mut tokio::net::TcpStream),

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Http;
 use crate::error::ApiError;
-use crate::input::{Params, Raw, discard_body};
+use crate::input::{Params, Raw};
 use crate::keyspaces::apply_change;
 use crate::records::Dataset;
 use crate::records::error::RecordError;
@@ -51,13 +51,7 @@ pub(crate) async fn import(
     Params(params): Params<ImportParams>,
     request: Request,
 ) -> Result<Json<Imported>, ApiError> {
-    let _permit = match http.imports.admit().await {
-        Ok(permit) => permit,
-        Err(error) => {
-            discard_body(request, &http).await;
-            return Err(error);
-        }
-    };
+    let _permit = http.imports.admit().await?;
     let name = params.keyspace.as_deref().unwrap_or(DEFAULT_NAME);
     let target = Dataset::named(&http, name, params.machine.as_deref());
     let is_user_state = matches!(target, Ok(Dataset::UserState(_)));
