@@ -469,6 +469,23 @@ pub struct Plan {
     pub warnings: Vec<String>,
 }
 
+/// The part of the response to `GET /v1/cluster/plan` that [`Plan`] has no fields for.
+#[doc(hidden)]
+#[derive(Debug, Clone, Default, Deserialize)]
+pub struct PlanKeyspaces {
+    /// One element for each of [`Plan::transfers`], in the same order.
+    #[serde(default)]
+    pub transfers: Vec<TransferKeyspace>,
+}
+
+/// The keyspace of a [`PlannedTransfer`].
+#[doc(hidden)]
+#[derive(Debug, Clone, Deserialize)]
+pub struct TransferKeyspace {
+    /// The name of a Raft keyspace or state machine; `None` for a partition of the ring.
+    pub keyspace: Option<String>,
+}
+
 /// A member's disk before and after the transfers of a [`Plan`].
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct PlannedDisk {

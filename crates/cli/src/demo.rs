@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use rkv_api::documents::{
     ClusterStatus, CommitRequest, Committed, GetResponse, JoinRequest, KvRequest, Members,
-    PingRequest, Plan, Pong, PutResponse, RingTable, Status,
+    PingRequest, Plan, PlanKeyspaces, Pong, PutResponse, RingTable, Status,
 };
 use rkv_resp::Reply;
 use rkv_storage::{BackendKind, stall_factor};
@@ -27,7 +27,7 @@ use crate::Outcome;
 use crate::admin::wait;
 use crate::api::{Node, RESPONSE_TIMEOUT};
 use crate::failure::{Failure, Kind};
-use crate::output::{Output, cluster, table};
+use crate::output::{Output, cluster, plan};
 use load::{Load, LoadResults};
 use nodes::{COUNT, Nodes};
 
@@ -234,7 +234,8 @@ impl Demo<'_> {
             || api.get_json("/v1/cluster/plan"),
             |plan: &Plan| plan.changes.len() == COUNT - 1,
         )?;
-        self.output.report(table::plan(&plan).trim_end());
+        let text = plan::render(&plan, &PlanKeyspaces::default());
+        self.output.report(text.trim_end());
         let keys: u64 = plan.transfers.iter().map(|transfer| transfer.keys).sum();
         let observed = format!(
             "{} changes, {} transfers, {keys} keys",

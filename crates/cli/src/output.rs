@@ -2,11 +2,12 @@
 //!
 //! With `--json`, stdout contains only the JSON document.
 //!
-//! - [`table`], [`cluster`], [`can_stop`], [`time_format`]: render responses and times as text
+//! - [`table`], [`cluster`], [`plan`], [`can_stop`], [`time_format`]: render responses and times
 //! - [`progress`]: reports on long transfers
 
 pub(crate) mod can_stop;
 pub(crate) mod cluster;
+pub(crate) mod plan;
 pub(crate) mod progress;
 pub(crate) mod table;
 pub(crate) mod time_format;

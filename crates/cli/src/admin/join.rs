@@ -4,13 +4,14 @@
 //! its peer address. An address without a scheme is tried as a peer address first, because a peer
 //! listener logs a warning for anything but a handshake.
 
-use rkv_api::documents::{JoinRequest, PendingJoin, Staged, Status};
+use rkv_api::documents::{JoinRequest, PendingJoin, PlanKeyspaces, Staged, Status};
+use serde::Deserialize;
 use serde_json::{Map, Value};
 
 use crate::api::{Node, RESPONSE_TIMEOUT, Response};
 use crate::endpoint::{DEFAULT_HTTP_PORT, with_port};
 use crate::failure::{Failure, Kind};
-use crate::output::{Output, table};
+use crate::output::{Output, plan};
 use crate::{Global, Outcome};
 
 /// The port of the default `listen.peer`.
@@ -122,6 +123,12 @@ fn join_through_http(
     Ok((peer, response))
 }
 
+/// The part of the response to `GET /v1/cluster/join` that [`PendingJoin`] has no fields for.
+#[derive(Deserialize)]
+struct JoinKeyspaces {
+    plan: PlanKeyspaces,
+}
+
 /// Prints the plan of the cluster that `node` is joining, and returns whether there is one. The JSON
 /// result is `own_plan`, which is empty, with the field `join` added.
 pub(super) fn show_pending(
@@ -137,6 +144,7 @@ pub(super) fn show_pending(
         response => response?,
     };
     let PendingJoin { member, http, plan } = response.read()?;
+    let JoinKeyspaces { plan: keyspaces } = response.read()?;
     let mut document: Map<String, Value> = own_plan.read()?;
     document.insert("join".to_owned(), response.read()?);
     output.result(&Value::Object(document).to_string(), || {
@@ -144,7 +152,7 @@ pub(super) fn show_pending(
         format!(
             "{}Only a member knows the sizes and all warnings, and can commit. On {member}, run:\n  \
              rkv --node {url} cluster plan\n  rkv --node {url} cluster commit\n",
-            table::plan(&plan)
+            plan::render(&plan, &keyspaces)
         )
     })?;
     Ok(true)

@@ -9,7 +9,7 @@ use super::status::{self, verdict};
 use super::watch::Watch;
 use crate::api::RESPONSE_TIMEOUT;
 use crate::failure::Failure;
-use crate::output::{Colour, cluster, table};
+use crate::output::{Colour, cluster, plan, table};
 use crate::{Global, Outcome};
 
 /// Refresh interval of `transfers --watch`.
@@ -83,8 +83,9 @@ pub(crate) fn plan(global: &Global) -> Result<Outcome, Failure> {
     if plan.plan.is_none() && join::show_pending(&node, output, &response)? {
         return Ok(Outcome::Done);
     }
+    let keyspaces = response.read()?;
     output.result(&response.0, || {
-        table::plan(&plan) + &commit_hint(global, &plan)
+        plan::render(&plan, &keyspaces) + &commit_hint(global, &plan)
     })?;
     Ok(Outcome::Done)
 }
