@@ -10,6 +10,7 @@
 //! - `listener`: accepts connections, and checks the `Host` header and the token
 //! - `local`: serves the application that embeds the node, without a socket
 //! - `route`, `input`, `error`: the handlers' type, request parsing and the error format
+//! - `opaque`: shortens the compilation of the handlers
 //! - `awaited`: waits for the node core's callbacks
 //! - `report`: collects the members' reports, and derives shard status and alarms from them
 //! - `availability`: the requests that fail now, or would fail without a node
@@ -41,6 +42,7 @@ mod listener;
 #[doc(hidden)]
 pub mod local;
 mod metrics;
+mod opaque;
 mod ping;
 mod raft;
 mod records;
@@ -83,6 +85,7 @@ use cluster::{
 use error::ApiError;
 use health::readiness::ReadinessCache;
 use listener::{auth, hosts, unread_body};
+use opaque::Opaque;
 use records::admission::Admission;
 use report::busiest::Busiest;
 use route::{delete, get, post};
@@ -93,7 +96,7 @@ const MAX_CONCURRENT_REPORTS: usize = 4;
 
 /// The state that all handlers share.
 pub struct Http {
-    node_core: Arc<NodeCore>,
+    node_core: Opaque<Arc<NodeCore>>,
     authenticator: auth::Authenticator,
     reload: OnceLock<ReloadHandler>,
     /// `None` until the node has started.
@@ -101,7 +104,7 @@ pub struct Http {
     /// Set only with `--faults`.
     faults: Option<FaultsHandle>,
     state: Arc<NodeState>,
-    parts: NodeParts,
+    parts: Opaque<NodeParts>,
     timeouts: Timeouts,
     report_permits: Semaphore,
     imports: Admission,
@@ -125,13 +128,13 @@ impl Http {
         Arc::new(Http {
             imports: Admission::new("imports", parts.memory.bulk_requests),
             exports: Admission::new("exports", parts.memory.bulk_requests),
-            node_core,
+            node_core: Opaque::new(node_core),
             authenticator: auth::Authenticator::new(tokens),
             reload: OnceLock::new(),
             configuration: Default::default(),
             faults,
             state,
-            parts,
+            parts: Opaque::new(parts),
             timeouts,
             report_permits: Semaphore::new(MAX_CONCURRENT_REPORTS),
             last_backup: last_backup::LastBackup::default(),
