@@ -31,9 +31,12 @@ pub(super) fn key(prefix: u32, number: u32) -> Bytes {
 /// Returns bytes that do not compress.
 pub(super) fn noise(seed: u32, bytes: usize) -> Bytes {
     let word = |at: usize| xxhash_rust::xxh3::xxh3_64_with_seed(&at.to_le_bytes(), seed.into());
-    (0..bytes / 8)
-        .flat_map(|at| word(at).to_le_bytes())
-        .collect()
+    // Without optimisation, `flat_map` would take longer than many of the tests.
+    let mut noise = Vec::with_capacity(bytes);
+    for at in 0..bytes / 8 {
+        noise.extend_from_slice(&word(at).to_le_bytes());
+    }
+    noise.into()
 }
 
 fn write(lsm: &Lsm, ops: impl Iterator<Item = Op>) {

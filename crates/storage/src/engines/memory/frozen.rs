@@ -72,6 +72,7 @@ impl<'a> Frozen<'a> {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
+    use std::ops::Bound::{Included, Unbounded};
 
     use super::*;
 
@@ -92,7 +93,9 @@ mod tests {
         for (key, _) in expected.clone().step_by(199) {
             let prefixes = [1, 4].map(|bytes| &key[..key.len().min(bytes)]);
             for prefix in prefixes.into_iter().filter(|it| !it.ends_with(&[0])) {
-                let under = expected.clone().filter(|(key, _)| key.starts_with(prefix));
+                let following = keys.range::<[u8], _>((Included(prefix), Unbounded));
+                let under = following.take_while(|key| key.starts_with(prefix));
+                let under = under.map(|key| (key.clone(), &key[..]));
                 assert!(frozen.entries_under(prefix).eq(under));
             }
         }

@@ -221,7 +221,10 @@ mod tests {
     use crate::Options;
 
     fn world_after_healing() -> World {
-        let mut world = World::new(Options::of_seed(0).with_services());
+        let mut world = World::new(Options {
+            trouble_ms: 2_000,
+            ..Options::of_seed(0).with_services()
+        });
         assert_eq!(world.run_events(), None);
         world
     }
