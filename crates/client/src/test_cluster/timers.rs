@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use rkv_messages::message::VnodeId;
 use rkv_vnode::host::TimerState;
 use tokio::time::{Instant, sleep};
 
@@ -24,7 +25,8 @@ impl TestCluster {
     ///
     /// # Errors
     ///
-    /// Fails if a timer or message cannot complete within 60 s, for example without a majority.
+    /// Fails if a timer or message cannot complete within 60 s, for example without a majority. A
+    /// new Raft service survives a kill only once the cluster has [`settled`](TestCluster::settled).
     ///
     /// ```no_run
     /// # async fn test(mut cluster: rkv_client::TestCluster) {
@@ -60,10 +62,7 @@ impl TestCluster {
                 .filter_map(|state| Some((state.idle_for_ms?, state.vnode_id)));
             match next.min() {
                 Some((0, vnode_id)) if Instant::now() > until => {
-                    let partition = vnode_id.partition;
-                    return Err(error(format!(
-                        "a timer or message of partition {partition} does not complete"
-                    )));
+                    return Err(error(describe_stall(vnode_id, &states)));
                 }
                 Some((0, _)) => {}
                 next if last_writes(&before) == last_writes(&states) || Instant::now() > until => {
@@ -90,5 +89,43 @@ impl TestCluster {
         let with_executor = BTreeSet::from_iter(executors.map(|state| state.vnode_id));
         states.retain(|state| state.is_executor || !with_executor.contains(&state.vnode_id));
         states
+    }
+}
+
+/// Returns why the timers and messages of `vnode_id` have not become idle.
+fn describe_stall(vnode_id: VnodeId, states: &[TimerState]) -> String {
+    let partition = vnode_id.partition;
+    let is_executor = |state: &TimerState| state.vnode_id == vnode_id && state.is_executor;
+    if states.iter().any(is_executor) {
+        return format!("a timer or message of partition {partition} does not complete");
+    }
+    format!(
+        "no node executes the timers and messages of partition {partition}, which may lack a \
+         majority; after the first call of a Raft service, await `settled` before stopping a node"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use rkv_messages::message::ServiceId;
+    use rkv_ring::Partition;
+
+    use super::*;
+
+    #[test]
+    fn stall_without_an_executor_is_not_blamed_on_a_timer() {
+        let busy = |partition, is_executor| TimerState {
+            vnode_id: VnodeId {
+                service: ServiceId(200),
+                partition: Partition(partition),
+            },
+            is_executor,
+            idle_for_ms: Some(0),
+            last_write: 0,
+        };
+        let states = [busy(0, false), busy(1, true)];
+        let [leaderless, running] = states.map(|state| describe_stall(state.vnode_id, &states));
+        assert!(leaderless.starts_with("no node executes"), "{leaderless}");
+        assert!(running.contains("1 does not complete"), "{running}");
     }
 }

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use rkv_node::{Node, NodeHandle};
 
-use crate::support::{TIMEOUT, tolerant_config};
+use crate::support::{TIMEOUT, tolerant_config, wait_for_three_voters};
 
 const LOG: &str = r#"::1 - - [02/Jan/2026:10:00:00 +0000] "GET /docs HTTP/1.1" 200 512
 ::1 - - [02/Jan/2026:10:00:01 +0000] "GET /docs?page=2 HTTP/1.1" 503 -
@@ -100,6 +100,7 @@ async fn transfer_arrives_at_its_deadline_although_a_node_is_killed() {
     let options = rkv_node::client::CallOptions::default().timeout(TIMEOUT);
     let first = accounts.call_with("ann", bank::Command::Get, &options);
     assert_eq!(first.await.unwrap().0.balance, 0);
+    wait_for_three_voters(&client, "bank").await;
     assert_eq!(redis.query(("BANK.DEPOSIT", "ann", 100)).await, Ok(100_i64));
     let transfer = |amount: i64| ("BANK.TRANSFER", "ann", "bob", amount, 86_400_000);
     assert_eq!(redis.query(transfer(30)).await, Ok(70_i64));

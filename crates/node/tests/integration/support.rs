@@ -3,7 +3,8 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use rkv_node::{Config, Cx, Machine, Merging, Node, TestCluster};
+use rkv_client::raft::{GroupStatus, MemberStatus, ReplicaRole};
+use rkv_node::{Client, Config, Cx, Machine, Merging, Node, TestCluster};
 use rkv_storage::stall_factor;
 use serde::{Deserialize, Serialize};
 
@@ -39,6 +40,24 @@ impl Merging for Max {
 pub(crate) fn tolerant_config(name: &str, data_dir: impl AsRef<Path>) -> Config {
     stall_factor::set(stall_factor::TOLERANT);
     Config::new(name, data_dir.as_ref())
+}
+
+/// Waits until all groups of a new keyspace have three voters, and so survive the loss of a node.
+/// The first call waits only for its own group.
+pub(crate) async fn wait_for_three_voters(client: &Client, keyspace: &str) {
+    let knows_that_it_votes = |member: &&MemberStatus| {
+        member.is_voter == Some(true) && member.role.is_some_and(|it| it != ReplicaRole::Learner)
+    };
+    let has_three =
+        |group: &GroupStatus| group.members.iter().filter(knows_that_it_votes).count() == 3;
+    let deadline = Instant::now() + TIMEOUT;
+    loop {
+        match client.raft(keyspace).status().await {
+            Ok(status) if status.groups.iter().all(has_three) => return,
+            other => assert!(Instant::now() < deadline, "{other:?}"),
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
 }
 
 /// Stops all nodes and starts them again with `program`.

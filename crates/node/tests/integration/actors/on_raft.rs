@@ -9,7 +9,7 @@ use rkv_node::prelude::*;
 use rkv_node::{Client, Partition, TestCluster};
 use serde::{Deserialize, Serialize};
 
-use crate::support::{TIMEOUT, alarm, restart_all};
+use crate::support::{TIMEOUT, alarm, restart_all, wait_for_three_voters};
 
 /// What the test shares with all handlers.
 #[derive(Default)]
@@ -286,6 +286,15 @@ async fn calls_that_would_weaken_the_guarantees_are_rejected() {
 #[tokio::test(flavor = "multi_thread")]
 async fn messages_apply_once_between_all_kinds_and_in_order_on_raft() {
     let (mut cluster, client, lists, _) = start(3).await;
+    // The first call waits until the service's shards have started.
+    let options = CallOptions::default().timeout(TIMEOUT);
+    for name in ["lists", "wide"] {
+        let service = client.vnodes::<Lists>(name);
+        let first = service.call_with("b", Command::Get, &options);
+        first.await.unwrap();
+        wait_for_three_voters(&client, name).await;
+    }
+
     for batch in 0..10 {
         for (service, key) in [("lists", "b"), ("wide", "b"), ("ring", "b")] {
             let numbers = batch * 30..(batch + 1) * 30;
