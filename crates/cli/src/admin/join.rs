@@ -5,7 +5,6 @@
 //! listener logs a warning for anything but a handshake.
 
 use rkv_api::documents::{JoinRequest, PendingJoin, PlanKeyspaces, Staged, Status};
-use serde::Deserialize;
 use serde_json::{Map, Value};
 
 use crate::api::{Node, RESPONSE_TIMEOUT, Response};
@@ -123,12 +122,6 @@ fn join_through_http(
     Ok((peer, response))
 }
 
-/// The part of the response to `GET /v1/cluster/join` that [`PendingJoin`] has no fields for.
-#[derive(Deserialize)]
-struct JoinKeyspaces {
-    plan: PlanKeyspaces,
-}
-
 /// Prints the plan of the cluster that `node` is joining, and returns whether there is one. The JSON
 /// result is `own_plan`, which is empty, with the field `join` added.
 pub(super) fn show_pending(
@@ -144,15 +137,15 @@ pub(super) fn show_pending(
         response => response?,
     };
     let PendingJoin { member, http, plan } = response.read()?;
-    let JoinKeyspaces { plan: keyspaces } = response.read()?;
     let mut document: Map<String, Value> = own_plan.read()?;
     document.insert("join".to_owned(), response.read()?);
     output.result(&Value::Object(document).to_string(), || {
         let url = node.with_address(&http).url().to_owned();
         format!(
-            "{}Only a member knows the sizes and all warnings, and can commit. On {member}, run:\n  \
+            "{}Only a member knows the sizes, the Raft transfers and all warnings, and can commit.\n\
+             On {member}, run:\n  \
              rkv --node {url} cluster plan\n  rkv --node {url} cluster commit\n",
-            plan::render(&plan, &keyspaces)
+            plan::render(&plan, &PlanKeyspaces::default())
         )
     })?;
     Ok(true)
