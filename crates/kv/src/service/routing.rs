@@ -5,9 +5,13 @@
 //!
 //! Gossip through a third node can keep an owner up although the link to it is cut. A call to such
 //! an owner would wait for the next attempt to connect, so it is the last resort.
+//!
+//! **Invariant:** no attempt goes to a node that is down by now, even if it has replied earlier in
+//! the round. A stopping node exits soon after its peers consider it down, and a call that is then
+//! in transit has an unknown outcome.
 
 use rkv_messages::message::Role;
-use rkv_ring::{NodeName, Preflist};
+use rkv_ring::{NodeName, Preflist, ReplicaPosition};
 
 /// The recipient of one attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -77,21 +81,28 @@ impl Round {
         })
     }
 
-    /// Returns a relay through a busy owner to an owner that this node cannot reach.
+    /// Returns a relay through a busy owner that this node still reaches, to an owner that it cannot
+    /// reach and that has not replied in this round.
     fn next_relay(&self, candidates: &Candidates<'_>) -> Option<Attempt> {
-        let via = self
-            .busy
-            .iter()
-            .find(|node| *node != candidates.me && candidates.needs_executor)?;
-        let mut owners = candidates.preflist.places.iter().take(candidates.n);
-        let to = owners.find(|owner| {
+        if !candidates.needs_executor {
+            return None;
+        }
+        let owners = || candidates.preflist.places.iter().take(candidates.n);
+        let is_reachable = |owner: &ReplicaPosition| {
             let node = &owner.node;
-            let is_unreachable =
-                !owner.up || self.unsent.contains(node) || (candidates.is_disconnected)(node);
-            is_unreachable && (candidates.is_eligible)(node) && !self.relayed.contains(node)
+            owner.up && !self.unsent.contains(node) && !(candidates.is_disconnected)(node)
+        };
+        let via = owners().find(|owner| {
+            let node = &owner.node;
+            node != candidates.me && self.busy.contains(node) && is_reachable(owner)
+        })?;
+        let to = owners().find(|owner| {
+            let node = &owner.node;
+            let is_tried = self.busy.contains(node) || self.relayed.contains(node);
+            !is_tried && !is_reachable(owner) && (candidates.is_eligible)(node)
         })?;
         Some(Attempt::Relayed {
-            via: via.clone(),
+            via: via.node.clone(),
             to: to.node.clone(),
         })
     }
@@ -182,5 +193,35 @@ mod tests {
             [b.clone(), c.clone(), relayed]
         );
         assert_eq!(attempts(Link::Disconnected, false), [b, c, a]);
+    }
+
+    /// Returns the next attempt on `b`, after the owners `busy` have replied and `a` has stopped.
+    fn attempt_after_a_stops(busy: &[&str], link: Link) -> Option<Attempt> {
+        let mut ring = ring_of_three();
+        ring.rows.fill(["a", "b", "c"].map(Into::into).to_vec());
+        let view = View::new("b".into(), Arc::new(ring))
+            .with_node(&"a".into(), link != Link::Down)
+            .with_node(&"c".into(), busy.contains(&"c"));
+        let mut round = Round::default();
+        for node in busy {
+            round.record(Attempt::Direct((*node).into(), Role::Owner), true);
+        }
+        round.next(&Candidates {
+            me: view.me(),
+            preflist: view.preflist(Partition(0)),
+            n: 3,
+            is_eligible: &|_| true,
+            is_disconnected: &|node| link == Link::Disconnected && node.as_str() == "a",
+            may_use_fallback: false,
+            needs_executor: true,
+        })
+    }
+
+    #[test]
+    fn owner_that_stops_during_a_round_neither_relays_nor_gets_the_call_again() {
+        for link in [Link::Down, Link::Disconnected] {
+            assert_eq!(attempt_after_a_stops(&["a", "b", "c"], link), None);
+            assert_eq!(attempt_after_a_stops(&["a", "b"], link), None);
+        }
     }
 }

@@ -46,6 +46,9 @@ impl World {
             }
         }
         self.count_flow(from, &message);
+        if self.is_service_call(&message) {
+            self.check_call_recipient(from, to);
+        }
         self.observe_full_read(from, to, &mut message);
         let Some(rebuild_delay_ms) = self.rebuild_delay_ms(&message) else {
             return;

@@ -54,6 +54,20 @@ impl World {
         self.options.services.is_some() && call_of(message).is_some()
     }
 
+    /// Invariant 57: no node sends a call to a node that it considers down. A stopping node exits
+    /// soon after its peers do so, and a call that is then in transit has an unknown outcome.
+    pub(in crate::world) fn check_call_recipient(&self, from: usize, to: usize) {
+        let (sender, recipient) = (&self.nodes[from], &self.nodes[to].name);
+        let running = sender.running.as_ref();
+        if running.is_some_and(|running| running.engine.view().is_down(recipient)) {
+            let violation = Observation::Violation(format!(
+                "57 undelivered calls: {} sends a call to {recipient}, which it considers down",
+                sender.name
+            ));
+            self.services.journal.lock().unchecked.push(violation);
+        }
+    }
+
     /// Returns a call to its sender as undelivered, as a link does whose connection is refused.
     ///
     /// Invariant 57: the sender does not report an unknown outcome for such a call.
