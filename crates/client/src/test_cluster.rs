@@ -8,6 +8,7 @@
 mod digests;
 mod links;
 mod membership;
+mod shutdown;
 mod timers;
 
 use std::net::UdpSocket;
@@ -40,7 +41,7 @@ pub use crate::compat::test_cluster_names::*;
 /// Timeout for convergence, admin requests and graceful stops.
 const TIMEOUT: Duration = Duration::from_secs(60);
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
-/// Maximum wait for the other nodes to detect a killed node.
+/// Maximum wait for the other nodes to detect a stopped node, or for their calls to it.
 const DETECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Polling interval during those waits.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -305,31 +306,6 @@ impl TestCluster {
         let mut views = running.map(|running| running.node.node_core().view());
         let name = NodeName::from(self.nodes[i].name.as_str());
         views.any(|view| view.is_up(&name))
-    }
-
-    /// Stops a node as SIGTERM would: it redirects its clients and completes in-flight requests.
-    pub async fn stop(&mut self, node: impl NodeSelector) -> Result<()> {
-        let i = self.number(node)?;
-        let Some(running) = self.member_mut(i)?.running.take() else {
-            return Ok(());
-        };
-        let peers = self.nodes.iter().filter_map(|entry| entry.running.as_ref());
-        let peers = Vec::from_iter(peers.map(|peer| peer.node.node_core().clone()));
-        let finish = |node: Node, redis: FrontEnd| async move {
-            redis.drain_commands().await;
-            node.resign().await;
-            node.say_goodbye();
-            // A process serves for another second instead, so that no peer still sends it requests.
-            let until = Instant::now() + DETECTION_TIMEOUT;
-            let me = node.node_core().me();
-            while peers.iter().any(|peer| peer.view().is_up(me)) && Instant::now() < until {
-                sleep(POLL_INTERVAL).await;
-            }
-            let _ = tokio::time::timeout(TIMEOUT, node.finished()).await;
-            drop(redis);
-            node.close().await
-        };
-        running.end(finish).await
     }
 
     /// Restarts a node with the same name and address, killing it first if it is running. Call

@@ -158,6 +158,15 @@ impl Coordinator {
         self.in_flight.load(Ordering::Relaxed)
     }
 
+    /// Returns the numbers of the single commands that await the reply of another node.
+    #[doc(hidden)]
+    pub fn remote_calls(&self) -> BTreeSet<u64> {
+        let calls = self.select(|request| {
+            matches!(&request.machine, Machine::Ask(to, ..) if *to != self.me).then_some(())
+        });
+        calls.into_iter().map(|(number, ())| number).collect()
+    }
+
     /// Returns the monotonic time.
     pub(crate) fn now(&self) -> Now {
         Now::at_us(self.router.now_us())
