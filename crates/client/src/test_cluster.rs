@@ -293,10 +293,7 @@ impl TestCluster {
             return Ok(());
         };
         running.end(|node, _| node.kill()).await?;
-        let until = Instant::now() + DETECTION_TIMEOUT;
-        while self.is_up(i) && Instant::now() < until {
-            sleep(POLL_INTERVAL).await;
-        }
+        wait_while(|| self.is_up(i)).await;
         Ok(())
     }
 
@@ -556,6 +553,14 @@ impl std::fmt::Debug for TestCluster {
         f.debug_struct("TestCluster")
             .field("seeds", &self.seeds())
             .finish_non_exhaustive()
+    }
+}
+
+/// Polls until `is_pending` returns `false`, or for at most [`DETECTION_TIMEOUT`].
+async fn wait_while(is_pending: impl Fn() -> bool) {
+    let until = Instant::now() + DETECTION_TIMEOUT;
+    while is_pending() && Instant::now() < until {
+        sleep(POLL_INTERVAL).await;
     }
 }
 

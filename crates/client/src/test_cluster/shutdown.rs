@@ -1,17 +1,18 @@
 //! Stops a node of a test cluster gracefully.
 //!
 //! After its goodbye, a process serves for a fixed time, in which its peers stop sending it calls
-//! and get their replies. A test cluster waits for those two conditions instead, which is faster
-//! and also holds on a busy host or over slow links.
+//! and get their replies. A test cluster waits for those two conditions instead, and so tolerates
+//! a busier host and slower links than a process does.
 
 use rkv_redis::FrontEnd;
 use rkv_server::Node;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 
-use super::{DETECTION_TIMEOUT, NodeSelector, POLL_INTERVAL, Result, TIMEOUT, TestCluster};
+use super::{NodeSelector, Result, TIMEOUT, TestCluster, wait_while};
 
 impl TestCluster {
     /// Stops a node as SIGTERM would: it redirects its clients and completes in-flight requests.
+    /// It also waits up to 5 s per node for the service calls that the other nodes have in flight.
     pub async fn stop(&mut self, node: impl NodeSelector) -> Result<()> {
         let i = self.number(node)?;
         let Some(running) = self.member_mut(i)?.running.take() else {
@@ -35,14 +36,6 @@ impl TestCluster {
             node.close().await
         };
         running.end(finish).await
-    }
-}
-
-/// Polls until `is_pending` returns `false`, or for at most [`DETECTION_TIMEOUT`].
-async fn wait_while(is_pending: impl Fn() -> bool) {
-    let until = Instant::now() + DETECTION_TIMEOUT;
-    while is_pending() && Instant::now() < until {
-        sleep(POLL_INTERVAL).await;
     }
 }
 
