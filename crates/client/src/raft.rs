@@ -193,7 +193,8 @@ impl Raft {
     /// leader already, it stays. Another node wins if the candidate lacks committed entries and
     /// cannot catch up. The balancer leaves an elected candidate in place for 15 minutes.
     ///
-    /// Fails with [`Error::NoLeader`] if no leader is elected in time.
+    /// Fails with [`Error::NoLeader`] if no leader is elected in time. Without a candidate, fails
+    /// with [`Error::Again`] if the group has other members, but none of them can lead.
     pub async fn trigger_election(
         &self,
         candidate: Option<&NodeName>,

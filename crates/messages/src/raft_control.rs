@@ -79,6 +79,8 @@ pub mod reason {
     pub const NODE_DOWN: &str = "node_down";
     /// The candidate is not a voter.
     pub const NOT_VOTER: &str = "not_voter";
+    /// No voter other than the leader has a running replica.
+    pub const NO_CANDIDATE: &str = "no_candidate";
     /// An earlier change of the members has not completed.
     pub const CHANGE_IN_PROGRESS: &str = "change_in_progress";
     /// The shards have different members, so there is no single set to add to or remove from.

@@ -82,7 +82,8 @@ fn master_moves_on_request_on_partition_and_before_a_stop() -> Result<()> {
             before_switch = now;
         }
         !is_unchanged
-    })?;
+    })
+    .with_context(|| format!("SENTINEL FAILOVER returned {:?}", sentinel.reply()))?;
     ensure!(expect_switch(&cluster, &mut subscriber, master)? != master);
     // Waiting clients must have their answers before the event. Load only lengthens the delay.
     let delay = before_switch.elapsed();

@@ -45,6 +45,31 @@ async fn cluster() -> TestCluster {
     cluster
 }
 
+/// The reports on a new group lag behind it, and show no follower at first.
+#[tokio::test]
+#[ignore = "system tier: fails over in real time"]
+async fn election_moves_the_leadership_of_a_group_that_has_just_started() {
+    let cluster = Node::default().test_cluster(3).await.unwrap();
+    let client = cluster.client().await.unwrap();
+    for round in 0..8 {
+        let name = format!("orders{round}");
+        let policy = Policy::default().shards(1..=1);
+        client.create(&name, policy).await.unwrap();
+        let orders = client.strong::<i64>(&name).within(TIMEOUT);
+        let raft = orders.raft().within(TIMEOUT);
+        orders.put("key", &1).await.unwrap();
+        let before = wait_for(&raft, |group| group.leader.is_some()).await;
+
+        let mut nodes = before.placement.iter();
+        let follower = nodes.find(|node| before.leader.as_ref() != Some(node));
+        let named = follower.filter(|_| round % 2 == 1);
+        let leader = raft.trigger_election(named).await.unwrap();
+        assert!(named.is_none_or(|node| *node == leader), "{leader}");
+        let after = raft.group().await.unwrap().unwrap();
+        assert!(after.term > before.term, "{before:?} became {after:?}");
+    }
+}
+
 #[tokio::test]
 #[ignore = "system tier: fails over in real time"]
 async fn operator_inspects_and_controls_raft_groups() {

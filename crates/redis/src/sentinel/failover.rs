@@ -4,7 +4,7 @@ use std::sync::Weak;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use rkv_messages::raft_control::RaftChange;
+use rkv_messages::raft_control::{RaftChange, reason};
 use rkv_resp::Reply;
 use rkv_server::ShardPlacement;
 use rkv_server::raft::control::RaftControl;
@@ -67,8 +67,12 @@ impl Sentinel {
             slot: 0,
             candidate: None,
         };
-        if let Err(failure) = control.change(election, FAILOVER_TIMEOUT).await {
-            return Reply::error(format!("ERR {}", failure.error.text));
+        match control.change(election, FAILOVER_TIMEOUT).await {
+            Ok(_) => {}
+            Err(failure) if failure.error.reason == reason::NO_CANDIDATE => {
+                return Reply::error(NO_CANDIDATE);
+            }
+            Err(failure) => return Reply::error(format!("ERR {}", failure.error.text)),
         }
         let has_moved = |topology: &Topology| {
             topology.is_master_up && topology.master.as_ref().map(|it| &it.redis) != before.as_ref()

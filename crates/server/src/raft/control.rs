@@ -4,9 +4,10 @@
 //! a replica, and polls the reports until they show the result.
 //!
 //! - `members`: chooses the members.
-//! - `election`: forces an election.
+//! - `election`: forces an election, for which `candidate` chooses the candidate.
 //! - `time`: corrects a log time that is far ahead.
 
+mod candidate;
 mod election;
 mod members;
 mod time;

@@ -5,19 +5,20 @@
 
 use std::time::Duration;
 
-use rkv_messages::raft_control::{ControlError, ControlResult, reason};
-use rkv_messages::raft_status::{GroupStatus, MemberStatus, ReplicaRole};
+use rkv_messages::raft_control::ControlResult;
+use rkv_messages::raft_status::GroupStatus;
 use rkv_messages::request::Remedy;
 use rkv_ring::{NodeName, SLOTS};
 use tokio::time::Instant;
 
-use super::members::{unknown_node, votes};
-use super::{RaftControl, error, group_id, node_error, pause};
+use super::candidate::{self, is_running};
+use super::members::unknown_node;
+use super::{RaftControl, error, group_id, pause};
 
 /// Time that a leader gets to transfer leadership.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time that a live voter gets to report its replica.
-const FIRST_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time that a live member gets to become a voter and report its replica.
+const CANDIDATE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The first election may have been under way already, or the candidate's log may have been behind.
 const MAX_ELECTIONS: usize = 2;
 
@@ -39,18 +40,14 @@ impl RaftControl {
         {
             return Err(unknown_node(node));
         }
-        let mut status = match &named {
-            Some(node) => self.status_with_report(slot, node, deadline).await?,
-            None => self.status().await?,
-        };
+        let named = named.as_ref();
+        let mut status = self.status_with_candidate(slot, named, deadline).await?;
         for _ in 0..MAX_ELECTIONS {
             let group = status.group_at(slot).ok_or_else(|| self.no_leader())?;
-            let candidate = match &named {
-                Some(node) => check_candidate(group, node)?,
-                None => best_candidate(group).ok_or_else(|| self.no_leader())?,
-            };
-            let candidate = candidate.clone();
-            if group.leader.as_ref() != Some(&candidate) {
+            let candidate = candidate::choose(group, named)?;
+            let candidate = candidate.ok_or_else(|| self.no_leader())?.clone();
+            let previous_leader = group.leader.clone();
+            if previous_leader.as_ref() != Some(&candidate) {
                 status = self.campaign(group, &candidate, deadline).await?;
             }
             let winner = status.group_at(slot).and_then(|it| it.leader.as_ref());
@@ -58,35 +55,35 @@ impl RaftControl {
                 // With a past term, this only keeps the balancer from moving leadership.
                 self.send_elect(&candidate, slot, &candidate, 0);
                 break;
-            } else if named.is_none() {
+            } else if named.is_none() && winner != previous_leader.as_ref() {
                 break;
             }
         }
         Ok(status)
     }
 
-    /// Returns the status, after waiting briefly for the report of `node` if it is a live voter.
-    /// Nodes refresh their reports periodically, so the leader may list a new voter first.
-    async fn status_with_report(
+    /// Returns the status, after waiting for it to show a candidate.
+    async fn status_with_candidate(
         &self,
         slot: u16,
-        node: &NodeName,
+        named: Option<&NodeName>,
         deadline: Instant,
     ) -> ControlResult {
-        let deadline = deadline.min(Instant::now() + FIRST_REPORT_TIMEOUT);
+        let deadline = deadline.min(Instant::now() + CANDIDATE_TIMEOUT);
         loop {
             let status = self.status().await?;
-            let member = status.group_at(slot).and_then(|it| it.member(node));
-            let is_missing = member
-                .is_some_and(|it| it.is_voter == Some(true) && it.role.is_none())
-                && self.node_core.view().is_up(node);
-            if !is_missing || !pause(deadline).await {
+            let view = self.node_core.view();
+            let is_pending = status
+                .group_at(slot)
+                .is_some_and(|group| candidate::is_pending(group, named, |node| view.is_up(node)));
+            if !is_pending || !pause(deadline).await {
                 return Ok(status);
             }
         }
     }
 
-    /// Ends the group's current term, and waits for the leader of a later one.
+    /// Ends the group's current term, and waits for the leader of a later one. It also ends if the
+    /// candidate turns out to have won the current term, because a leader does not campaign.
     async fn campaign(
         &self,
         before: &GroupStatus,
@@ -113,8 +110,11 @@ impl RaftControl {
                 return Err(error(Remedy::Again, "refused", "no_leader", text));
             }
             let status = self.status().await?;
-            let group = status.group_at(slot);
-            if group.is_some_and(|it| it.leader.is_some() && it.term > Some(term)) {
+            let is_decided = |group: &GroupStatus| {
+                let leader = group.leader.as_ref();
+                leader.is_some_and(|leader| leader == candidate || group.term > Some(term))
+            };
+            if status.group_at(slot).is_some_and(is_decided) {
                 return Ok(status);
             }
         }
@@ -129,36 +129,4 @@ impl RaftControl {
             self.strong.elect(to, group, candidate, term);
         }
     }
-}
-
-/// Returns whether a member has reported a working replica, and so understands the request.
-fn is_running(member: &MemberStatus) -> bool {
-    member.role.is_some_and(|role| role != ReplicaRole::Stopped)
-}
-
-fn check_candidate<'a>(
-    group: &GroupStatus,
-    node: &'a NodeName,
-) -> Result<&'a NodeName, ControlError> {
-    if !votes(group, node) {
-        let problem = "is not a voter of this group: see `rkv raft status`";
-        Err(node_error(reason::NOT_VOTER, node, problem))
-    } else if !group.member(node).is_some_and(is_running) {
-        let problem = "has not reported a running replica: it is down, has stopped, or runs a \
-                       version that is too old; see `rkv status`";
-        Err(node_error(reason::NODE_DOWN, node, problem))
-    } else {
-        Ok(node)
-    }
-}
-
-/// Returns the running voter with the most up-to-date log. The leader is the last resort.
-fn best_candidate(group: &GroupStatus) -> Option<&NodeName> {
-    let voters = group.members.iter().filter(|it| it.is_voter == Some(true));
-    let rank = |it: &&MemberStatus| {
-        let is_follower = group.leader.as_ref() != Some(&it.node);
-        (is_follower, it.last_term, it.last_index)
-    };
-    let best = voters.filter(|it| is_running(it)).max_by_key(rank)?;
-    Some(&best.node)
 }
