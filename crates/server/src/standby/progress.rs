@@ -13,7 +13,7 @@ use super::definitions;
 use super::pairing::FORKED;
 use super::protocol::{Description, consumer_name};
 use super::site::{LocalSite, MAX_CONCURRENT_KEYSPACES, Snapshot};
-use super::status::MirrorStatus;
+use super::status::{MERGING, MirrorStatus};
 
 /// The error of a mirror in [`SiteState::lacks_room`](super::phase::SiteState::lacks_room).
 pub(super) const NO_ROOM: &str = "the standby needs a new copy, and has no room for it beside the \
@@ -188,7 +188,7 @@ impl MirrorStatus {
             .iter()
             .any(|it| it.is_merge_due() || it.checkpoint.base_start.is_some())
         {
-            self.activity = Some("merging a base".to_owned());
+            self.activity = Some(MERGING.to_owned());
         } else {
             self.lag_ms = current_ms
                 .filter(|ms| *ms > 0)

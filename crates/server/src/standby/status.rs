@@ -18,6 +18,8 @@ use super::{divergence, progress, unmirrored};
 
 /// Maximum lag of a standby that is in sync. In a switchover, writes fail while it catches up.
 pub(super) const MAX_LAG_MS: u64 = 10_000;
+/// The activity of a quorum keyspace whose lag is unknown until the merge has ended.
+pub(super) const MERGING: &str = "merging a base";
 /// The activities of a keyspace whose contents are in doubt, whatever its lag.
 const REPAIRING: &str = "repairing differences between the clusters";
 const UNVERIFIED: &str = "comparing the clusters after a possible loss of data";
@@ -146,6 +148,9 @@ impl MirrorStatus {
             (None, _) if self.is_in_doubt() => self.activity.clone()?,
             (None, Some(..=MAX_LAG_MS)) => return None,
             (None, Some(lag_ms)) => format!("it lags by {lag_ms} ms"),
+            (None, None) if self.activity.as_deref() == Some(MERGING) => {
+                format!("it is {MERGING} of the other cluster; wait until that has ended")
+            }
             (None, None) if self.applied_ms.is_none() => "its copy is incomplete".to_owned(),
             (None, None) => "a promotion would keep its old copy".to_owned(),
         };
@@ -355,5 +360,15 @@ mod tests {
             };
             assert_eq!(status.is_in_sync(), is_in_sync, "{status:?}");
         }
+    }
+
+    #[test]
+    fn merge_is_named_as_the_obstacle() {
+        let keyspace = MirrorStatus {
+            applied_ms: Some(1),
+            activity: Some(MERGING.to_owned()),
+            ..MirrorStatus::default()
+        };
+        assert!(keyspace.obstacle().unwrap().contains(MERGING));
     }
 }
