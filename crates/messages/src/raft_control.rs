@@ -79,7 +79,7 @@ pub mod reason {
     pub const NODE_DOWN: &str = "node_down";
     /// The candidate is not a voter.
     pub const NOT_VOTER: &str = "not_voter";
-    /// No voter other than the leader has a running replica.
+    /// No voter other than the leader could be elected.
     pub const NO_CANDIDATE: &str = "no_candidate";
     /// An earlier change of the members has not completed.
     pub const CHANGE_IN_PROGRESS: &str = "change_in_progress";

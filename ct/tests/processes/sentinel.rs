@@ -123,6 +123,31 @@ fn master_moves_on_request_on_partition_and_before_a_stop() -> Result<()> {
     cluster.agreed_master(&others(master)).map(drop)
 }
 
+/// The Sentinel of the stopping node lags behind the election, and may still name that node.
+#[test]
+fn master_that_stops_just_after_an_election_leaves_the_winner_in_place() -> Result<()> {
+    let mut cluster = SentinelCluster::start()?;
+    let mut successor = 0;
+    for _ in 0..3 {
+        let master = cluster.leading_master(successor)?;
+        [successor, _] = others(master);
+        let nodes = &mut cluster.processes.nodes;
+        let name = nodes[successor].name.clone();
+        let elected = nodes[successor].cli(&["raft", "elect", "redis-0", &name])?;
+        ensure!(nodes[master].stop()?.success());
+
+        let status = nodes[successor].cli(&["raft", "status", "redis-0"])?;
+        let (before, after) = (&elected["groups"][0], &status["groups"][0]);
+        ensure!(after["leader"] == before["leader"], "{status}");
+        ensure!(
+            after["term"].is_u64() && after["term"] == before["term"],
+            "{status}"
+        );
+        nodes[master].start()?;
+    }
+    Ok(())
+}
+
 #[test]
 fn master_does_not_wait_for_a_successor_when_all_nodes_stop() -> Result<()> {
     let mut cluster = SentinelCluster::start()?;

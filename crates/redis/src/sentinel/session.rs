@@ -13,6 +13,7 @@ use rkv_wire::secret_usage::OpenLogin;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use super::failover::Cause;
 use super::master::Topology;
 use super::subscriptions::{Kind, Message, Subscriptions};
 use super::{Sentinel, replies};
@@ -230,7 +231,7 @@ impl Session {
             ("ckquorum", _) => replies::check_quorum(&self.topology().await),
             ("sentinels", _) => replies::sentinels(&self.sentinel.topology.borrow()),
             ("failover", _) => match self.check_failover() {
-                Ok(()) => self.sentinel.fail_over(&self.server).await,
+                Ok(()) => self.sentinel.fail_over(&self.server, Cause::Request).await,
                 Err(denial) => denial,
             },
             // REPLICAS and SLAVES.

@@ -6,56 +6,100 @@
 use rkv_messages::raft_control::{ControlError, reason};
 use rkv_messages::raft_status::{GroupStatus, MemberStatus, ReplicaRole};
 use rkv_messages::request::Remedy;
+use rkv_quorum::policy::majority;
 use rkv_ring::NodeName;
 
 use super::members::votes;
 use super::{error, node_error};
 
-/// Returns whether a later status may show a candidate that this one lacks: the `named` node, or
-/// without a name any follower.
-pub(super) fn is_pending(
-    group: &GroupStatus,
-    named: Option<&NodeName>,
-    is_up: impl Fn(&NodeName) -> bool,
-) -> bool {
-    let is_starting = |node: &NodeName| {
-        let is_starting = match group.member(node) {
-            Some(member) if member.role == Some(ReplicaRole::Stopped) => false,
-            Some(member) if member.is_voter == Some(true) => member.role.is_none(),
-            _ => group.placement.contains(node),
-        };
-        is_starting && is_up(node)
-    };
-    match named {
-        Some(node) => is_starting(node),
-        None => {
-            let members = group.members.iter().map(|member| &member.node);
-            let mut nodes = members.chain(&group.placement);
-            let lacks_follower = group.leader.is_none() || best_follower(group).is_none();
-            lacks_follower && nodes.any(is_starting)
+/// The leader that a forced election should produce.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Goal<'a> {
+    /// This node. If it lacks committed entries, the winner is accepted in its place.
+    Node(&'a NodeName),
+    /// Any node but the current leader, unless that is the only member.
+    Follower,
+    /// Any node but this one, including the current leader.
+    OtherThan(&'a NodeName),
+}
+
+impl<'a> Goal<'a> {
+    /// Returns the node that must not be chosen or win, given the status before the election.
+    pub(super) fn excluded(self, group: &'a GroupStatus) -> Option<&'a NodeName> {
+        match self {
+            Goal::Node(_) => None,
+            Goal::Follower => group.leader.as_ref(),
+            Goal::OtherThan(node) => Some(node),
         }
+    }
+
+    /// Returns whether a later status may allow a better choice than this one.
+    pub(super) fn is_pending(
+        self,
+        group: &GroupStatus,
+        is_down: impl Fn(&NodeName) -> bool,
+    ) -> bool {
+        let is_starting = |node: &NodeName| {
+            let is_starting = match group.member(node) {
+                Some(member) if member.role == Some(ReplicaRole::Stopped) => false,
+                Some(member) if member.is_voter == Some(true) => member.role.is_none(),
+                _ => group.placement.contains(node),
+            };
+            is_starting && !is_down(node)
+        };
+        if has_leader_without_majority(group, &is_down) {
+            return true;
+        }
+        if let Goal::Node(node) = self {
+            return is_starting(node);
+        }
+        let members = group.members.iter().map(|member| &member.node);
+        let mut nodes = members.chain(&group.placement);
+        let lacks_candidate = group.leader.is_none() || self.best_voter(group).is_none();
+        lacks_candidate && nodes.any(is_starting)
+    }
+
+    /// Returns the candidate, which is the leader if no election is needed. `None` if the group
+    /// has neither a working leader nor a running voter.
+    pub(super) fn choose(
+        self,
+        group: &'a GroupStatus,
+        is_down: impl Fn(&NodeName) -> bool,
+    ) -> Result<Option<&'a NodeName>, ControlError> {
+        if has_leader_without_majority(group, is_down) {
+            return Ok(None);
+        }
+        if let Goal::Node(node) = self {
+            return check_named(group, node).map(Some);
+        }
+        match (self.best_voter(group), &group.leader) {
+            (None, Some(leader)) if group.placement.iter().any(|node| node != leader) => Err(
+                no_candidate(leader, "no other voter has reported a running replica"),
+            ),
+            (voter, leader) => Ok(voter.or(leader.as_ref())),
+        }
+    }
+
+    /// Returns the leader, or else the running voter with the most up-to-date log, among the nodes
+    /// that are not excluded.
+    fn best_voter(self, group: &'a GroupStatus) -> Option<&'a NodeName> {
+        let voters = group.members.iter().filter(|member| {
+            member.is_voter == Some(true)
+                && is_running(member)
+                && self.excluded(group) != Some(&member.node)
+        });
+        let rank = |member: &&MemberStatus| {
+            let is_leader = group.leader.as_ref() == Some(&member.node);
+            (is_leader, member.last_term, member.last_index)
+        };
+        voters.max_by_key(rank).map(|member| &member.node)
     }
 }
 
-/// Returns the `named` node, or the most up-to-date follower. The leader is chosen only if the
-/// group is to have no other member. `None` if there is neither a leader nor a running voter.
-pub(super) fn choose<'a>(
-    group: &'a GroupStatus,
-    named: Option<&'a NodeName>,
-) -> Result<Option<&'a NodeName>, ControlError> {
-    if let Some(node) = named {
-        return check_named(group, node).map(Some);
-    }
-    match (best_follower(group), &group.leader) {
-        (None, Some(leader)) if group.placement.iter().any(|node| node != leader) => {
-            let text = format!(
-                "{leader} remains the leader, because no other voter has reported a running \
-                 replica: see `rkv raft status`"
-            );
-            Err(error(Remedy::Again, "refused", reason::NO_CANDIDATE, text))
-        }
-        (follower, leader) => Ok(follower.or(leader.as_ref())),
-    }
+/// Returns the error for an election that has left `leader` in place.
+pub(super) fn no_candidate(leader: &NodeName, cause: &str) -> ControlError {
+    let text = format!("{leader} remains the leader, because {cause}: see `rkv raft status`");
+    error(Remedy::Again, "refused", reason::NO_CANDIDATE, text)
 }
 
 /// Returns whether a member has reported a working replica, and so understands the request.
@@ -76,15 +120,11 @@ fn check_named<'a>(group: &GroupStatus, node: &'a NodeName) -> Result<&'a NodeNa
     }
 }
 
-/// Returns the running voter with the most up-to-date log, other than the leader.
-fn best_follower(group: &GroupStatus) -> Option<&NodeName> {
-    let followers = group.members.iter().filter(|member| {
-        member.is_voter == Some(true)
-            && is_running(member)
-            && group.leader.as_ref() != Some(&member.node)
-    });
-    let best = followers.max_by_key(|member| (member.last_term, member.last_index))?;
-    Some(&best.node)
+/// Returns whether the reported leader is about to step down, because too many voters are down.
+fn has_leader_without_majority(group: &GroupStatus, is_down: impl Fn(&NodeName) -> bool) -> bool {
+    let voters = || group.members.iter().filter(|it| it.is_voter == Some(true));
+    let live_voters = voters().filter(|member| !is_down(&member.node)).count();
+    group.leader.is_some() && live_voters < usize::from(majority(voters().count() as u8))
 }
 
 #[cfg(test)]
@@ -134,15 +174,24 @@ mod tests {
     }
 
     /// Returns "pending", the candidate, "none", or the reason of the error.
-    fn outcome(group: &GroupStatus, named: Option<&str>, down: &[&str]) -> String {
-        let named = named.map(NodeName::from);
-        if is_pending(group, named.as_ref(), |node| !down.contains(&node.as_str())) {
+    fn outcome_of(goal: Goal<'_>, group: &GroupStatus, down: &[&str]) -> String {
+        let is_down = |node: &NodeName| down.contains(&node.as_str());
+        if goal.is_pending(group, is_down) {
             return "pending".to_owned();
         }
-        match choose(group, named.as_ref()) {
+        match goal.choose(group, is_down) {
             Ok(candidate) => candidate.map_or("none".to_owned(), NodeName::to_string),
             Err(failure) => failure.error.reason,
         }
+    }
+
+    fn outcome(group: &GroupStatus, named: Option<&str>, down: &[&str]) -> String {
+        let named = named.map(NodeName::from);
+        outcome_of(
+            named.as_ref().map_or(Goal::Follower, Goal::Node),
+            group,
+            down,
+        )
     }
 
     #[test]
@@ -180,6 +229,27 @@ mod tests {
         assert_eq!(outcome(&group, Some("c"), &[]), "node_down");
         assert_eq!(outcome(&group, Some("d"), &[]), "not_voter");
         assert_eq!(outcome(&group, Some("a"), &[]), "a");
+    }
+
+    #[test]
+    fn excluded_node_is_not_chosen_and_another_leader_stays() {
+        let (b, c) = (("b", true, Some(Follower)), ("c", true, Some(Follower)));
+        let without = |node: &str, members: &[Member]| {
+            outcome_of(Goal::OtherThan(&node.into()), &group(members), &[])
+        };
+        assert_eq!(without("a", &[LEADER, b, c]), "b");
+        assert_eq!(without("b", &[b, c, LEADER]), "a");
+        assert_eq!(without("b", &[b, c, ("a", true, Some(Candidate))]), "c");
+    }
+
+    #[test]
+    fn leader_without_a_majority_is_not_chosen() {
+        let group = group(&[LEADER, ("b", true, None), ("c", true, None)]);
+        let is_down = |node: &NodeName| node.as_str() != "a";
+        for goal in [Goal::Follower, Goal::Node(&"a".into())] {
+            assert!(goal.is_pending(&group, is_down));
+            assert_eq!(goal.choose(&group, is_down), Ok(None));
+        }
     }
 
     #[test]

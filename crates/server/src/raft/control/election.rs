@@ -11,7 +11,7 @@ use rkv_messages::request::Remedy;
 use rkv_ring::{NodeName, SLOTS};
 use tokio::time::Instant;
 
-use super::candidate::{self, is_running};
+use super::candidate::{Goal, is_running, no_candidate};
 use super::members::unknown_node;
 use super::{RaftControl, error, group_id, pause};
 
@@ -40,42 +40,60 @@ impl RaftControl {
         {
             return Err(unknown_node(node));
         }
-        let named = named.as_ref();
-        let mut status = self.status_with_candidate(slot, named, deadline).await?;
-        for _ in 0..MAX_ELECTIONS {
-            let group = status.group_at(slot).ok_or_else(|| self.no_leader())?;
-            let candidate = candidate::choose(group, named)?;
+        let goal = named.as_ref().map_or(Goal::Follower, Goal::Node);
+        self.run_elections(slot, goal, deadline).await
+    }
+
+    /// Makes another node the leader of the group at `slot`, unless one is the leader already.
+    #[doc(hidden)]
+    pub async fn elect_other_node(&self, slot: u16, timeout: Duration) -> ControlResult {
+        let goal = Goal::OtherThan(self.node_core.me());
+        self.run_elections(slot, goal, Instant::now() + timeout)
+            .await
+    }
+
+    async fn run_elections(&self, slot: u16, goal: Goal<'_>, deadline: Instant) -> ControlResult {
+        let mut status = self.status_with_candidate(slot, goal, deadline).await?;
+        let mut elections = 0;
+        loop {
+            let before = status.group_at(slot).ok_or_else(|| self.no_leader())?;
+            let candidate = goal.choose(before, |node| self.node_core.view().is_down(node))?;
             let candidate = candidate.ok_or_else(|| self.no_leader())?.clone();
-            let previous_leader = group.leader.clone();
-            if previous_leader.as_ref() != Some(&candidate) {
-                status = self.campaign(group, &candidate, deadline).await?;
+            let excluded = goal.excluded(before).cloned();
+            if before.leader.as_ref() != Some(&candidate) {
+                status = self.campaign(before, &candidate, deadline).await?;
             }
+            elections += 1;
+
             let winner = status.group_at(slot).and_then(|it| it.leader.as_ref());
             if winner == Some(&candidate) {
                 // With a past term, this only keeps the balancer from moving leadership.
                 self.send_elect(&candidate, slot, &candidate, 0);
-                break;
-            } else if named.is_none() && winner != previous_leader.as_ref() {
-                break;
+                return Ok(status);
+            }
+            let excluded_winner = winner.filter(|winner| excluded.as_ref() == Some(winner));
+            let may_repeat = elections < MAX_ELECTIONS;
+            match (goal, excluded_winner) {
+                (Goal::Node(_), _) | (_, Some(_)) if may_repeat => {}
+                (_, Some(winner)) => return Err(no_candidate(winner, "it won the election")),
+                (_, None) => return Ok(status),
             }
         }
-        Ok(status)
     }
 
     /// Returns the status, after waiting for it to show a candidate.
     async fn status_with_candidate(
         &self,
         slot: u16,
-        named: Option<&NodeName>,
+        goal: Goal<'_>,
         deadline: Instant,
     ) -> ControlResult {
         let deadline = deadline.min(Instant::now() + CANDIDATE_TIMEOUT);
         loop {
             let status = self.status().await?;
-            let view = self.node_core.view();
-            let is_pending = status
-                .group_at(slot)
-                .is_some_and(|group| candidate::is_pending(group, named, |node| view.is_up(node)));
+            let is_down = |node: &NodeName| self.node_core.view().is_down(node);
+            let group = status.group_at(slot);
+            let is_pending = group.is_some_and(|group| goal.is_pending(group, is_down));
             if !is_pending || !pause(deadline).await {
                 return Ok(status);
             }
