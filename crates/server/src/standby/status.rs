@@ -18,7 +18,7 @@ use super::{divergence, progress, unmirrored};
 
 /// Maximum lag of a standby that is in sync. In a switchover, writes fail while it catches up.
 pub(super) const MAX_LAG_MS: u64 = 10_000;
-/// The activity of a quorum keyspace whose lag is unknown until the merge has ended.
+/// The activity of a quorum keyspace during the merge of a base. Its lag is unknown meanwhile.
 pub(super) const MERGING: &str = "merging a base";
 /// The activities of a keyspace whose contents are in doubt, whatever its lag.
 const REPAIRING: &str = "repairing differences between the clusters";
@@ -149,7 +149,7 @@ impl MirrorStatus {
             (None, Some(..=MAX_LAG_MS)) => return None,
             (None, Some(lag_ms)) => format!("it lags by {lag_ms} ms"),
             (None, None) if self.activity.as_deref() == Some(MERGING) => {
-                format!("it is {MERGING} of the other cluster; wait until that has ended")
+                format!("it is {MERGING} of the other cluster; wait until the merge completes")
             }
             (None, None) if self.applied_ms.is_none() => "its copy is incomplete".to_owned(),
             (None, None) => "a promotion would keep its old copy".to_owned(),

@@ -15,11 +15,11 @@ use super::{error, node_error};
 /// The leader that a forced election should produce.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Goal<'a> {
-    /// This node. If it lacks committed entries, the winner is accepted in its place.
+    /// The named node. If it lacks committed entries, the winner is accepted in its place.
     Node(&'a NodeName),
     /// Any node but the current leader, unless that is the only member.
     Follower,
-    /// Any node but this one, including the current leader.
+    /// Any node but the named one. If another node is the leader already, it stays.
     OtherThan(&'a NodeName),
 }
 
