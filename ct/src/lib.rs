@@ -8,6 +8,7 @@
 //! - [`sentinel`]: nodes in standalone mode, and their master
 //! - [`prometheus`]: a server that scrapes them
 //! - [`clock`], [`disk`]: nodes with a wrong clock or a faulty disk
+//! - [`power`]: nodes that lose their unsynced writes
 //! - [`firewall`]: nodes whose peer port is blocked
 //! - [`replies`]: compares replies with those of redis-server
 //! - [`tutorial`]: runs the tutorial's commands
@@ -49,6 +50,7 @@ pub mod firewall;
 pub mod life;
 #[cfg(feature = "tools")]
 pub mod netns;
+pub mod power;
 pub mod processes;
 pub mod prometheus;
 pub mod redis;

@@ -114,7 +114,7 @@ pub struct Node {
 pub struct NodeOptions {
     /// `storage.backend`.
     pub backend: String,
-    /// `storage.durability`.
+    /// `storage.durability`. Empty for the default.
     pub durability: String,
     /// Settings passed as environment variables, which secrets require.
     pub environment: Vec<(String, String)>,
@@ -340,15 +340,17 @@ impl Node {
     /// Starts the process without waiting for it to become ready. Returns its stdout.
     pub fn launch(&mut self) -> Result<ChildStdout> {
         let address = |port: u16| format!("{}:{port}", self.host);
-        let sets = [
+        let mut sets = vec![
             format!("node.name={}", self.name),
             format!("node.data_dir={}", self.data.display()),
             format!("listen.redis={}", address(self.redis)),
             format!("listen.peer={}", address(self.peer)),
             format!("listen.http={}", address(self.http)),
             format!("storage.backend={}", self.shape.backend),
-            format!("storage.durability={}", self.shape.durability),
         ];
+        if !self.shape.durability.is_empty() {
+            sets.push(format!("storage.durability={}", self.shape.durability));
+        }
         let other = self.program.as_ref().or(self.shape.binary.as_ref());
         let program = other.map_or_else(|| binary(), PathBuf::as_path);
         let mut command = Command::new(program);

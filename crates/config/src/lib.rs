@@ -335,7 +335,7 @@ impl Default for Storage {
     fn default() -> Storage {
         Storage {
             backend: BackendKind::Fjall,
-            durability: Durability::Batch,
+            durability: Durability::default(),
             sync_interval_ms: 100,
             scrub_interval_s: 604_800,
             scrub_bytes_per_s: 2 << 20,

@@ -22,7 +22,7 @@ use crate::{features, tls};
 /// let config = rkv_node::Config::new("node1", "data/node1")
 ///     .listen_peer("127.0.0.1:7001")
 ///     .listen_http("127.0.0.1:8001")
-///     .set("storage.durability", "always")
+///     .set("storage.backend", "sled")
 ///     .set("ring.partitions", 128);
 /// ```
 #[derive(Clone, Default)]

@@ -152,7 +152,7 @@ impl Settings {
             replicas: 3,
             format_2: true,
             backend: BackendKind::Memory,
-            durability: Durability::Batch,
+            durability: Durability::default(),
             sync_interval: Duration::from_millis(100),
             scrub: ScrubSettings::OFF,
             defaults: Defaults::default(),

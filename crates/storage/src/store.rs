@@ -325,9 +325,9 @@ pub trait Store: Send + Sync + 'static {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum Durability {
     /// Sync each group of jobs before completing it.
+    #[default]
     Always,
     /// Sync periodically.
-    #[default]
     Batch,
     /// Leave writeback to the operating system.
     Os,

@@ -1,5 +1,6 @@
 //! The nodes of a trial, and the conditions that its events wait for.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -23,7 +24,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A cluster with the default configuration, except for the above and the user's settings.
 pub(super) struct Cluster {
-    /// The members. The first never leaves, and suffers no fault other than a restart.
+    /// The members. The first never leaves, and suffers no fault other than a restart or a power
+    /// failure.
     processes: Processes,
     /// The nodes that have left or are leaving.
     former_members: Vec<Node>,
@@ -40,10 +42,9 @@ impl Cluster {
         let host = Host::new(options)?;
         let node_options = NodeOptions {
             backend: options.backend.clone(),
-            durability: "batch".to_owned(),
-            environment: Vec::new(),
             faults: true,
             binary: Some(host.program()),
+            ..NodeOptions::default()
         };
         let mut settings = vec![MEMORY_BUDGET.to_owned()];
         if options.events().contains(&Event::Reap) {
@@ -106,6 +107,11 @@ impl Cluster {
 
     pub(super) fn member_mut(&mut self, index: usize) -> &mut Node {
         &mut self.processes.nodes[index]
+    }
+
+    /// Cuts the power of some members. Returns the number of unsynced bytes that they lose.
+    pub(super) fn cut_power(&mut self, members: Range<usize>) -> Result<u64> {
+        self.host.power.cut(&mut self.processes.nodes[members])
     }
 
     /// Returns the member that receives the admin requests.

@@ -42,7 +42,7 @@ pub enum Event {
     Hang,
     /// The link between two members is cut for the outage
     Cut,
-    /// Two members are killed, and start after the outage as after a power failure
+    /// All members lose power and their unsynced writes, and start after the outage
     Power,
 }
 

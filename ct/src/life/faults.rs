@@ -64,30 +64,26 @@ pub(super) fn cut_link(trial: &mut Trial<'_>) -> Result<Completion> {
     ))
 }
 
-/// Kills two nodes, and starts them after the outage with a new boot ID, so that they must assume
-/// that they have lost their unsynced writes. The page cache still has those.
+/// Cuts the power of all nodes, which discards their unsynced writes, and starts them after the
+/// outage.
 pub(super) fn fail_power(trial: &mut Trial<'_>) -> Result<Completion> {
+    let cluster = &mut trial.cluster;
     // Two nodes without disks would lose acknowledged writes by design.
     let victims = match trial.options.backend.as_str() {
         "memory" => 1..2,
-        _ => 1..3,
+        _ => 0..cluster.members().len(),
     };
-    let cluster = &mut trial.cluster;
     let began = Instant::now();
-    let mut names = Vec::new();
-    for index in victims.clone() {
-        cluster.member_mut(index).kill()?;
-        names.push(cluster.members()[index].name.clone());
-    }
+    let discarded = cluster.cut_power(victims.clone())?;
     std::thread::sleep(trial.options.outage);
-    for (index, name) in victims.zip(&names) {
-        cluster.host.change_boot_id(name)?;
+    for index in victims.clone() {
         cluster.member_mut(index).start()?;
     }
     let nodes_returned = Some(Instant::now());
     cluster.await_recovery()?;
+    let details = format!("{} nodes lost {discarded} unsynced bytes", victims.len());
     Ok(Completion {
         nodes_returned,
-        ..Completion::since(began, names.join(" and "))
+        ..Completion::since(began, details)
     })
 }

@@ -1,17 +1,18 @@
-//! The simulated host of each node: its program, the speed of its disk and its boot ID.
+//! The simulated host of each node: its program, the speed of its disk and its power supply.
 //!
-//! `ct/shims/slow_reads.c` and `ct/shims/boot_id.c` are preloaded into the nodes.
+//! `ct/shims/slow_reads.c` is preloaded into the nodes.
 
 use std::fs::{self, OpenOptions};
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::Command;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use tempfile::TempDir;
 
 use super::Options;
+use crate::power::PowerSupply;
 use crate::processes::{Node, package_binary};
 
 /// The name under which `rkv-example-node` runs the service `counter`.
@@ -25,6 +26,7 @@ const CONFIG: &str = "rkv.toml";
 /// The files that all nodes share.
 pub(super) struct Host {
     directory: TempDir,
+    pub(super) power: PowerSupply,
     read_delay: Duration,
     queue_depth: usize,
 }
@@ -34,6 +36,7 @@ impl Host {
     pub(super) fn new(options: &Options) -> Result<Host> {
         let host = Host {
             directory: tempfile::tempdir()?,
+            power: PowerSupply::new()?,
             read_delay: options.slow_reads.unwrap_or_default(),
             queue_depth: options.queue_depth,
         };
@@ -50,12 +53,12 @@ impl Host {
             .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/shims"))
             .args(["-O2", "-shared", "-fPIC", "-pthread", "-o"])
             .arg(host.file(LIBRARY))
-            .args(["slow_reads.c", "boot_id.c", "-ldl"])
+            .args(["slow_reads.c", "-ldl"])
             .status()
             .context("failed to run the C compiler, `cc`")?;
         ensure!(
             compiled.success(),
-            "failed to compile the libraries in ct/shims"
+            "failed to compile ct/shims/slow_reads.c"
         );
         fs::write(host.file(CONTROL), [0; 16])?;
         fs::write(host.file(CONFIG), "")?;
@@ -66,21 +69,15 @@ impl Host {
         self.directory.path().join(name)
     }
 
-    fn boot_id_file(&self, node: &str) -> PathBuf {
-        self.file(&format!("{node}.boot_id"))
-    }
-
     pub(super) fn program(&self) -> PathBuf {
         self.file(PROGRAM)
     }
 
     /// Makes an unstarted node run on this host.
     pub(super) fn install(&self, node: &mut Node) -> Result<()> {
-        self.change_boot_id(&node.name)?;
         let parent = node.data().parent().context("no parent directory")?;
         let paths = [
             ("LD_PRELOAD", self.file(LIBRARY)),
-            ("BOOT_ID_FILE", self.boot_id_file(&node.name)),
             ("SLOW_READS_CONTROL", self.file(CONTROL)),
             ("SLOW_READS_DIRECTORY", parent.canonicalize()?),
         ];
@@ -91,13 +88,7 @@ impl Host {
         );
         node.environment = paths.into_iter().chain([depth]).collect();
         node.config = self.file(CONFIG);
-        Ok(())
-    }
-
-    /// Gives a node's host a new boot ID, which the node sees at its next start.
-    pub(super) fn change_boot_id(&self, node: &str) -> Result<()> {
-        let id = SystemTime::now().duration_since(UNIX_EPOCH)?.as_nanos();
-        Ok(fs::write(self.boot_id_file(node), format!("{id}\n"))?)
+        self.power.connect(node)
     }
 
     /// Starts or stops delaying the reads of all nodes, if the run has slow reads.

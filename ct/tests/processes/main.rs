@@ -71,6 +71,7 @@ mod overload;
 mod own_services;
 mod paths;
 mod point_in_time;
+mod power;
 mod pubsub_order;
 mod quorum_requests;
 mod quorum_values;

@@ -33,13 +33,6 @@ fn storage(converter: &mut Converter) -> Result<(), String> {
         let path = converter.working_dir.join("rkv");
         converter.set_from(dir, "node.data_dir", &*path.to_string_lossy())?;
     }
-    let has_log = converter.parse("appendonly", Directive::flag)?;
-    let policies = [("always", true), ("everysec", false), ("no", false)];
-    let syncs_always = converter.parse("appendfsync", |it| it.choice(&policies))?;
-    // The default, `batch`, syncs more often than any other combination.
-    if has_log == Some(true) && syncs_always == Some(true) {
-        converter.set("storage.durability", "always");
-    }
     Ok(())
 }
 

@@ -141,7 +141,7 @@ fn errors_name_the_line_and_the_cause_but_no_password() {
         ("maxmemory 1.5gb", "must be a size"),
         ("maxmemory 99999999999gb", "must be a size"),
         ("maxclients 0", "limits.connections must be"),
-        ("appendonly true", "one of yes, no"),
+        ("cluster-enabled true", "one of yes, no"),
         ("sentinel monitor m 127.0.0.1 6379 2", "sentinel.names"),
     ] {
         let error = convert_text(&format!("# first\n{line}")).unwrap_err();
