@@ -669,7 +669,7 @@ pub struct EffectiveQuorums {
     pub pr: u8,
     /// The number of a write's acknowledgements that must come from owners.
     pub pw: u8,
-    /// `sloppy` or `strict`.
+    /// `owners`, `sloppy` or `strict`.
     pub quorum: String,
 }
 

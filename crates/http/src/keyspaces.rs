@@ -237,17 +237,13 @@ async fn one(http: &Http, name: &str) -> Result<KeyspaceInfo, ApiError> {
 fn effective_quorums(defaults: &Defaults, ring_n: u8) -> Option<EffectiveQuorums> {
     let get = GetPolicy::new(&GetOptions::default(), defaults, ring_n).ok()?;
     let put = PutPolicy::new(&PutOptions::default(), defaults, ring_n).ok()?;
-    let quorum = match defaults.is_strict {
-        true => "strict",
-        false => "sloppy",
-    };
     Some(EffectiveQuorums {
         n: put.n,
         r: get.r,
         w: put.w,
         pr: get.pr,
         pw: put.pw,
-        quorum: quorum.to_owned(),
+        quorum: defaults.quorum.as_str().to_owned(),
     })
 }
 

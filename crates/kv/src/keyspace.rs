@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use rkv_quorum::policy::{Defaults, PutOptions, PutPolicy, majority};
-use rkv_ring::keyspace::{DEFAULT_NAME, DROPPED, Properties, Quorum, Rule};
+use rkv_ring::keyspace::{DEFAULT_NAME, DROPPED, Properties, Rule};
 use rkv_ring::{DEFAULT_KEYSPACE, Keyspaces, Ring, Slot};
 use rkv_storage::{Space, StoreKey};
 use rkv_vnode::{Fault, View};
@@ -307,7 +307,7 @@ pub(crate) fn with(properties: &Properties, defaults: &Defaults) -> Defaults {
         w: properties.w.or(defaults.w),
         pr: properties.pr.unwrap_or(defaults.pr),
         pw: properties.pw.unwrap_or(defaults.pw),
-        is_strict: properties.quorum == Quorum::Strict,
+        quorum: properties.quorum,
         notfound_ok: properties.notfound_ok.unwrap_or(defaults.notfound_ok),
         timeout_ms: defaults.timeout_ms,
     }

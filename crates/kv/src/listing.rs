@@ -11,6 +11,7 @@ mod search;
 use std::sync::Arc;
 
 use rkv_quorum::policy::{GetPolicy, majority};
+use rkv_ring::keyspace::Quorum;
 
 use crate::cluster::JoinGate;
 use crate::collections::CollectionReader;
@@ -41,9 +42,11 @@ impl KeyScanner {
     fn page_policy(&self, keyspace: &Keyspace) -> GetPolicy {
         let ring_n = self.node.view().ring().replicas;
         let n = keyspace.defaults.n.unwrap_or(ring_n).clamp(1, ring_n);
-        let r = match keyspace.defaults.is_strict {
-            true => keyspace.defaults.min_owners(n),
-            false => n - keyspace.defaults.w.unwrap_or(majority(n)).clamp(1, n) + 1,
+        let r = match keyspace.defaults.quorum {
+            Quorum::Strict => majority(n),
+            Quorum::Owners | Quorum::Sloppy => {
+                n - keyspace.defaults.w.unwrap_or(majority(n)).clamp(1, n) + 1
+            }
         };
         GetPolicy {
             n,

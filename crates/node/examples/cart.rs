@@ -3,13 +3,13 @@
 //! Start three or more nodes with `cart start` and join them, as with `rkv`. Then, with ADDRESS the
 //! `listen.peer` of any node:
 //!
-//!     cart keyspace create carts rule=siblings r=1 w=1
+//!     cart keyspace create carts rule=siblings quorum=sloppy r=1 w=1
 //!     cart add ADDRESS ann figs
 //!     cart remove ADDRESS ann figs
 //!     cart show ADDRESS ann
 //!
-//! Each command prints the cart's items, one per line. With `r=1 w=1` a single node suffices. With
-//! the default quorums, a side of a partition needs any two nodes.
+//! Each command prints the cart's items, one per line. With `quorum=sloppy`, nodes that do not own
+//! a cart count towards its quorums, and with `r=1 w=1` a single node suffices.
 
 use std::collections::BTreeMap;
 use std::error::Error;

@@ -1,11 +1,11 @@
 //! The state machine of a quorum read.
 //!
 //! It queries all owners that are up, or initially only as many as r requires
-//! ([`Get::spare`]). Fallbacks are queried only if the available owners cannot reach r. A
-//! fallback's reply counts only if it contains an object. The reply of a replica that is catching
-//! up is merged but does not count. [`Get::allow_partial`] lifts both rules as a last
-//! resort, and [`Get::allow_lone_owner`] the first. If all owners are up but too few have caught up,
-//! `catching_up` reads from all of them.
+//! ([`Get::spare`]). Fallbacks are queried only if pr is below r, as with `quorum=sloppy`, and the
+//! available owners cannot reach r. A fallback's reply counts only if it contains an object. The
+//! reply of a replica that is catching up is merged but does not count. [`Get::allow_partial`] lifts
+//! both rules as a last resort, and [`Get::allow_lone_owner`] the first. If all owners are up but too
+//! few have caught up, `catching_up` reads from all of them.
 //!
 //! After returning its result, the state machine waits for the remaining replies until the deadline
 //! and then repairs stale owners.
@@ -398,7 +398,7 @@ impl Get {
             ErrorKind::Timeout
         } else {
             let may_count = |state: &ReplicaState<View>| state.is_open() || counts(state);
-            if !self.tally(may_count).meets(&needed) {
+            if needed.owners < needed.places && !self.tally(may_count).meets(&needed) {
                 self.add_fallback();
             }
             if self.may_succeed(ReplicaState::is_open) || self.tracker.is_misrouted() {

@@ -50,4 +50,4 @@ pub use tracker::{Liveness, Rejection, ReplicaRequestId};
 #[cfg(test)]
 mod fixtures;
 #[cfg(test)]
-mod strict_tests;
+mod partition_tests;

@@ -4,10 +4,12 @@
 //! a majority. The values are validated here, before anything is sent. Whether enough nodes are up
 //! is checked later, in `put` and `get`.
 //!
-//! With `quorum=strict`, r, w, pr and pw are at least a majority of n, and a request cannot choose
-//! another n. The owners that reply to a read then always include one that stored each acknowledged
-//! write.
+//! Only owners count towards r and w, so pr is at least r and pw at least w. If r + w > n, the
+//! owners that reply to a read then include one that stored each acknowledged write. With
+//! `quorum=sloppy`, fallbacks count too. With `quorum=strict`, r and w are at least a majority of n,
+//! and a request cannot choose another n.
 
+use rkv_ring::keyspace::Quorum;
 use serde::{Deserialize, Serialize};
 
 use crate::tally::Tally;
@@ -31,8 +33,8 @@ pub struct Defaults {
     pub pr: u8,
     /// Minimum number of a write's acknowledgements that must come from owners.
     pub pw: u8,
-    /// Whether every request needs a majority of the owners, even if it asks for less.
-    pub is_strict: bool,
+    /// Which replicas count towards r and w.
+    pub quorum: Quorum,
     /// Whether an owner's "not found" counts towards r.
     pub notfound_ok: bool,
     /// The request timeout.
@@ -47,7 +49,7 @@ impl Default for Defaults {
             w: None,
             pr: 0,
             pw: 0,
-            is_strict: false,
+            quorum: Quorum::default(),
             notfound_ok: true,
             timeout_ms: 5000,
         }
@@ -55,9 +57,20 @@ impl Default for Defaults {
 }
 
 impl Defaults {
-    /// Returns the minimum number of owners, out of `n`, that must reply to any request.
-    pub fn min_owners(&self, n: u8) -> u8 {
-        if self.is_strict { majority(n) } else { 0 }
+    /// Returns the lowest r or w that a request to `n` replicas can have.
+    pub fn min_replies(&self, n: u8) -> u8 {
+        match self.quorum {
+            Quorum::Owners | Quorum::Sloppy => 1,
+            Quorum::Strict => majority(n),
+        }
+    }
+
+    /// Returns how many of the `replies` that a request needs must come from owners.
+    pub fn min_owners(&self, replies: u8) -> u8 {
+        match self.quorum {
+            Quorum::Owners | Quorum::Strict => replies,
+            Quorum::Sloppy => 0,
+        }
     }
 }
 
@@ -114,13 +127,22 @@ impl PutPolicy {
     ) -> Result<PutPolicy, PolicyError> {
         let n = replicas(options.n, defaults, ring_n)?;
         let w = answers("w", options.w, 1, defaults.w.unwrap_or(majority(n)), n)?;
+        let w = w.max(defaults.min_replies(n));
         let pw = answers("pw", options.pw, 0, defaults.pw, n)?;
         Ok(PutPolicy {
             n,
-            w: w.max(defaults.min_owners(n)),
-            pw: pw.max(defaults.min_owners(n)),
+            w,
+            pw: pw.max(defaults.min_owners(w)),
             timeout_ms: timeout(options.timeout_ms, defaults)?,
         })
+    }
+
+    /// Returns this policy with a w of at least a majority, in a keyspace with these `defaults`.
+    #[must_use]
+    pub fn with_majority(self, defaults: &Defaults) -> PutPolicy {
+        let w = self.w.max(majority(self.n));
+        let pw = self.pw.max(defaults.min_owners(w));
+        PutPolicy { w, pw, ..self }
     }
 }
 
@@ -150,11 +172,12 @@ impl GetPolicy {
     ) -> Result<GetPolicy, PolicyError> {
         let n = replicas(options.n, defaults, ring_n)?;
         let r = answers("r", options.r, 1, defaults.r.unwrap_or(majority(n)), n)?;
+        let r = r.max(defaults.min_replies(n));
         let pr = answers("pr", options.pr, 0, defaults.pr, n)?;
         Ok(GetPolicy {
             n,
-            r: r.max(defaults.min_owners(n)),
-            pr: pr.max(defaults.min_owners(n)),
+            r,
+            pr: pr.max(defaults.min_owners(r)),
             notfound_ok: options.notfound_ok.unwrap_or(defaults.notfound_ok),
             timeout_ms: timeout(options.timeout_ms, defaults)?,
         })
@@ -174,7 +197,7 @@ fn replicas(requested: Option<u32>, defaults: &Defaults, ring_n: u8) -> Result<u
     let default = defaults.n.unwrap_or(ring_n).clamp(1, ring_n);
     match requested {
         None => Ok(default),
-        Some(requested) if defaults.is_strict && requested != u32::from(default) => {
+        Some(requested) if defaults.quorum == Quorum::Strict && requested != u32::from(default) => {
             Err(PolicyError::StrictReplicas {
                 asked: requested,
                 n: default,
@@ -270,10 +293,11 @@ mod tests {
 
     #[test]
     fn out_of_range_options_are_rejected_by_name() {
-        assert_eq!(put(None, None, None), Ok((3, 2, 0)));
-        assert_eq!(put(Some(1), None, None), Ok((1, 1, 0)));
+        assert_eq!(put(None, None, None), Ok((3, 2, 2)));
+        assert_eq!(put(Some(1), None, None), Ok((1, 1, 1)));
+        assert_eq!(put(None, Some(1), None), Ok((3, 1, 1)));
         assert_eq!(put(Some(2), None, Some(2)), Ok((2, 2, 2)));
-        assert_eq!(put(None, Some(3), None), Ok((3, 3, 0)));
+        assert_eq!(put(None, Some(3), None), Ok((3, 3, 3)));
         let refused = |n, w, pw| put(n, w, pw).unwrap_err();
         assert_eq!(
             refused(None, Some(4), None),

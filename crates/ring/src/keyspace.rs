@@ -12,8 +12,8 @@ use crate::error::{AdminError, bad_property};
 use crate::member::NodeName;
 use crate::ring::{
     WITH_CHANGE_LOG, WITH_COUNTERS, WITH_EVICTION, WITH_QUORUM_LOG, WITH_RAFT_CONTROL,
-    WITH_RAFT_SERVICES, WITH_REGISTERED_KEYSPACES, WITH_REPLICA_CHANGES, WITH_SERVER_STATE,
-    WITH_STAGING, WITH_STRICT_QUORUMS, WITH_TIMESTAMP_ORDER,
+    WITH_RAFT_SERVICES, WITH_REGISTERED_KEYSPACES, WITH_REPLICA_CHANGES, WITH_SAFE_DEFAULTS,
+    WITH_SERVER_STATE, WITH_STAGING, WITH_STRICT_QUORUMS, WITH_TIMESTAMP_ORDER,
 };
 
 mod default_n;
@@ -252,6 +252,13 @@ impl KeyspaceChange {
     pub(crate) fn version(&self) -> u16 {
         match self {
             KeyspaceChange::Create { settings, .. }
+            | KeyspaceChange::Set { settings, .. }
+            | KeyspaceChange::Stage { settings, .. }
+                if settings.quorum() == Some(Quorum::Sloppy) =>
+            {
+                WITH_SAFE_DEFAULTS
+            }
+            KeyspaceChange::Create { settings, .. }
                 if settings.0.contains_key(service::PARTITIONS) =>
             {
                 WITH_RAFT_SERVICES
@@ -356,6 +363,7 @@ impl Keyspaces {
         let is_changing = |keyspace: &Keyspace| keyspace.replica_change.is_some();
         match self.is_plain() {
             true => 1,
+            false if self.has_sloppy_quorum() => WITH_SAFE_DEFAULTS,
             false if self.has_services() => WITH_RAFT_SERVICES,
             false if self.staged().next().is_some() => WITH_STAGING,
             false if self.retains_changes() => WITH_CHANGE_LOG,
@@ -369,6 +377,12 @@ impl Keyspaces {
             false if self.0.values().any(is_new) => SHARDS_VERSION,
             false => TABLE_VERSION,
         }
+    }
+
+    /// Returns whether a keyspace has the property `quorum=sloppy`.
+    pub(crate) fn has_sloppy_quorum(&self) -> bool {
+        let mut keyspaces = self.0.values();
+        keyspaces.any(|keyspace| keyspace.properties.quorum == Quorum::Sloppy)
     }
 
     /// Returns whether a keyspace has the property `change_retention_s`.
@@ -678,6 +692,21 @@ mod tests {
         assert_eq!(all.after(&drop_it(USERS_NAME), 3).unwrap().version(), 2);
     }
 
+    /// An older claimant would accept the property without recording it.
+    #[test]
+    fn sloppy_quorum_is_recorded_and_needs_members_that_know_it_as_a_choice() {
+        let settings = Settings::of(&[("quorum", "sloppy")]);
+        let change = KeyspaceChange::Set {
+            name: DEFAULT_NAME.to_owned(),
+            settings: settings.clone(),
+        };
+        let sloppy = Keyspaces::default().after(&change, 3).unwrap();
+        assert_eq!(change.version(), WITH_SAFE_DEFAULTS);
+        assert_eq!(sloppy.version(), WITH_SAFE_DEFAULTS);
+        let (_, keyspace) = sloppy.named(DEFAULT_NAME).unwrap();
+        assert_eq!(keyspace.properties.set(), settings);
+    }
+
     #[test]
     fn strict_quorum_raises_the_version_only_while_it_is_set() {
         let set = |value| KeyspaceChange::Set {
@@ -689,12 +718,12 @@ mod tests {
             assert_eq!((set(value).version(), strict.version()), (8, 8));
             let shown = strict.named(DEFAULT_NAME).unwrap().1.properties.set();
             assert_eq!(shown, Settings::of(&[("quorum", "strict")]));
-            for unset in ["sloppy", "default"] {
+            for unset in ["owners", "default"] {
                 assert!(strict.after(&set(unset), 3).unwrap().is_default());
             }
         }
         let error = Keyspaces::default().after(&set("all"), 3).unwrap_err();
-        assert!(error.message().contains("`sloppy` or `strict`"));
+        assert!(error.message().contains("`owners`, `sloppy` or `strict`"));
         let strong = create("a", &[("rule", "strong"), ("quorum", "strict")]);
         assert!(Keyspaces::default().after(&strong, 3).is_err());
     }

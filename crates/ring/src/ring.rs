@@ -56,7 +56,10 @@ pub use crate::compat::ring_names::*;
 /// 16. Reads from replicas that are being rebuilt ([`WITH_FULL_READS`]); paused services and dead
 ///     letters ([`WITH_SERVICE_CONTROL`]); Raft services ([`WITH_RAFT_SERVICES`]); pages of
 ///     elements in batches; the consolidation of counters.
-pub const RING_VERSION: u16 = WITH_FULL_READS;
+/// 17. Quorums of owners by default, and `quorum=sloppy` as a choice ([`WITH_SAFE_DEFAULTS`]).
+pub const RING_VERSION: u16 = WITH_SAFE_DEFAULTS;
+/// The first version in which fallbacks count only in a keyspace with `quorum=sloppy`.
+pub const WITH_SAFE_DEFAULTS: u16 = 17;
 /// The first version that supports the keyspaces of Raft services.
 pub const WITH_RAFT_SERVICES: u16 = 16;
 /// The first version that supports [`Ring::paused_services`], and parks dead letters.
@@ -422,6 +425,9 @@ impl Ring {
     /// Returns the ring version that a node must support to read this ring. An older node would
     /// drop the unknown fields and compute a different digest.
     pub fn version(&self) -> u16 {
+        if self.keyspaces.has_sloppy_quorum() {
+            return WITH_SAFE_DEFAULTS;
+        }
         if !self.paused_services.is_empty() {
             return WITH_SERVICE_CONTROL;
         }

@@ -22,8 +22,9 @@ Properties (all optional; unset ones come from the `default.*` configuration):
   n                  Number of replicas
   r, w               Read and write quorums
   pr, pw             How many of those replies must come from owners
-  quorum=strict      Require a majority of the owners for every read and write. With
-                     sloppy, the default, fallbacks count too
+  quorum             Which replicas count towards r and w: `owners` (the default); `sloppy`,
+                     also fallbacks, so that reads can be stale; or `strict`, a majority of the
+                     owners even if a request asks for less
   notfound_ok        Whether an owner's \"not found\" counts towards r
   ttl_ms             TTL of values that are written without one
   collections=true   Allow hashes, sets and sorted sets; irreversible. Implied by data format 2
@@ -82,7 +83,7 @@ Examples:
     #[command(after_help = "\
 Examples:
   rkv keyspace set orders w=3 ttl_ms=default      `default` reverts to each node's configuration
-  rkv keyspace set default quorum=strict          No stale reads on database 0 during a partition")]
+  rkv keyspace set carts quorum=sloppy            Stay writable on both sides of a partition")]
     Set {
         /// Name of the keyspace
         name: String,

@@ -120,8 +120,9 @@ fn describe_occupied(occupied: &[String], empty: &[String]) -> String {
     )
 }
 
-/// Applies `quorum=strict` and the memory limit to a keyspace that existed before the restore and
-/// lacks them, as a built-in one does. Its applications would otherwise silently lose them.
+/// Applies the property `quorum` and the memory limit to a keyspace that existed before the
+/// restore and lacks them, as a built-in one does. Its applications would otherwise silently lose
+/// them.
 pub(super) fn restore_properties(
     node: &Node,
     name: &str,

@@ -94,15 +94,16 @@ impl Quorum {
     /// Returns the quorum of a keyspace's writes and, while its n changes, the previous one.
     pub fn of_writes(keyspace: &Keyspace, defaults: &Defaults, ring_n: u8) -> Vec<Quorum> {
         let quorum = |properties: Properties| {
-            let defaults_here = with(&properties, defaults);
-            let PutPolicy { n, w, pw, .. } =
-                PutPolicy::new(&PutOptions::default(), &defaults_here, ring_n).ok()?;
-            // Every write of an element starts with a read, and increments need a majority.
-            let replies = read_policy(&properties, defaults, ring_n)?.pr;
-            let w = match properties.counters {
-                true => w.max(majority(n)),
-                false => w,
-            };
+            let mut defaults = with(&properties, defaults);
+            let mut write = PutPolicy::new(&PutOptions::default(), &defaults, ring_n).ok()?;
+            if properties.counters {
+                write = write.with_majority(&defaults);
+            }
+            let PutPolicy { n, w, pw, .. } = write;
+            // Every write of an element starts with a read, which makes do with w replies.
+            defaults.r = Some(defaults.r.unwrap_or(majority(n)).min(w));
+            let read = GetPolicy::new(&GetOptions::default(), &defaults, ring_n).ok()?;
+            let replies = read.pr;
             Some(Quorum::Positions { n, replies, w, pw })
         };
         let properties = [Some(keyspace.properties), keyspace.previous_properties()];

@@ -200,8 +200,7 @@ impl CounterStore {
             .may_write_elements(&view, keyspace, &round.key, 0)?;
         let options = PutOptions::default();
         let policy = PutPolicy::new(&options, &keyspace.defaults, view.ring().replicas)?;
-        let w = policy.w.max(majority(policy.n));
-        let policy = PutPolicy { w, ..policy };
+        let policy = policy.with_majority(&keyspace.defaults);
         self.records
             .reachable(&round.key, Some(policy.n))
             .check(policy)?;

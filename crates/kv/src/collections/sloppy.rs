@@ -29,7 +29,7 @@ pub(super) fn for_write(
     defaults.notfound_ok = true;
     if w >= majority(n) && usual <= n - w {
         defaults.r = Some(n - w + 1);
-    } else if !reachable.has_replicas(usual) {
+    } else if !reachable.has_replicas(usual, &defaults) {
         (defaults.r, defaults.w) = (Some(usual.min(w)), Some(w));
     }
     match defaults == keyspace.defaults {

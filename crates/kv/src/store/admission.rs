@@ -1,7 +1,7 @@
 //! Decides whether this node may coordinate a request, and with which quorum.
 
 use rkv_quorum::outcome::{ErrorKind, QuorumError};
-use rkv_quorum::policy::{GetOptions, GetPolicy, PutOptions, PutPolicy, majority};
+use rkv_quorum::policy::{Defaults, GetOptions, GetPolicy, PutOptions, PutPolicy, majority};
 use rkv_ring::DEFAULT_KEYSPACE;
 use rkv_vnode::View;
 
@@ -142,9 +142,10 @@ impl Reachable {
         self.owners >= usize::from(majority(self.n))
     }
 
-    /// Returns whether `quorum` positions have an owner that is up or a fallback.
-    pub(crate) fn has_replicas(self, quorum: u8) -> bool {
+    /// Returns whether `quorum` positions have a replica that counts under `defaults`.
+    pub(crate) fn has_replicas(self, quorum: u8, defaults: &Defaults) -> bool {
         self.replicas >= usize::from(quorum)
+            && self.owners >= usize::from(defaults.min_owners(quorum))
     }
 
     /// Fails as a put would if these replicas cannot satisfy `policy`. This spares the write a read

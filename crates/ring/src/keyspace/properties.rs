@@ -77,23 +77,39 @@ impl Rule {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Quorum {
-    /// Fallbacks count in place of unreachable owners.
+    /// Only owners count. Fallbacks store hints for those that are unreachable.
     #[default]
+    Owners,
+    /// Fallbacks count in place of unreachable owners.
     Sloppy,
-    /// Every read and write needs a majority of the owners. Fallbacks still keep hints.
+    /// Like `Owners`, but every read and write needs a majority, even if it asks for less.
     Strict,
 }
 
 impl Quorum {
+    /// Returns the value of the property `quorum`.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Quorum::Owners => "owners",
+            Quorum::Sloppy => "sloppy",
+            Quorum::Strict => "strict",
+        }
+    }
+
     fn is_default(&self) -> bool {
         *self == Quorum::default()
     }
 
     fn parse(value: &str) -> Result<Quorum, AdminError> {
         match value.trim().to_ascii_lowercase().as_str() {
-            "sloppy" | UNSET => Ok(Quorum::Sloppy),
+            "owners" | UNSET => Ok(Quorum::Owners),
+            "sloppy" => Ok(Quorum::Sloppy),
             "strict" => Ok(Quorum::Strict),
-            _ => Err(invalid_value("quorum", value, "`sloppy` or `strict`")),
+            _ => Err(invalid_value(
+                "quorum",
+                value,
+                "`owners`, `sloppy` or `strict`",
+            )),
         }
     }
 }
@@ -109,6 +125,11 @@ impl Settings {
     pub fn of(pairs: &[(&str, &str)]) -> Settings {
         let owned = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
         Settings(pairs.iter().map(owned).collect())
+    }
+
+    /// Returns the value of the property `quorum`. `None` if it is absent or invalid.
+    pub(super) fn quorum(&self) -> Option<Quorum> {
+        Quorum::parse(self.0.get("quorum")?).ok()
     }
 
     /// Replaces another spelling of the rule, such as `raft`, by the one that every claimant knows.
@@ -158,7 +179,7 @@ pub struct Properties {
     /// releases would drop them.
     #[serde(skip_serializing_if = "is_false")]
     pub counters: bool,
-    /// Whether fallbacks count towards quorums.
+    /// Which replicas count towards quorums.
     #[serde(skip_serializing_if = "Quorum::is_default")]
     pub quorum: Quorum,
     /// How long changes are retained for watches. Never 0.
@@ -282,8 +303,8 @@ impl Properties {
         ];
         let stay = stay.into_iter().filter(|(_, is_set)| *is_set);
         let stay = stay.map(|(name, _)| (name.to_owned(), "true".to_owned()));
-        let is_strict = self.quorum == Quorum::Strict;
-        let quorum = is_strict.then(|| ("quorum".to_owned(), "strict".to_owned()));
+        let quorum = (!self.quorum.is_default())
+            .then(|| ("quorum".to_owned(), self.quorum.as_str().to_owned()));
         let sites = (self.both_sites).then(|| ("sites".to_owned(), "both".to_owned()));
         let words = quorum.into_iter().chain(sites);
         Settings(numbers.chain(flag).chain(stay).chain(words).collect())

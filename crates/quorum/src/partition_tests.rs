@@ -1,9 +1,10 @@
-//! Sloppy and strict quorums on five nodes that are partitioned two against three.
+//! The three kinds of quorum on five nodes that are partitioned two against three.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rkv_ring::keyspace::Quorum;
 use rkv_ring::{ClusterId, Epoch, NodeName, Partition, Preflist, ReplicaPosition, RingId};
 
 use crate::{Clock, Defaults, Get, GetOptions, GetPolicy, Object, PolicyError, Put, WriteOp};
@@ -21,7 +22,14 @@ type Side = Vec<&'static str>;
 
 fn strict() -> Defaults {
     Defaults {
-        is_strict: true,
+        quorum: Quorum::Strict,
+        ..Defaults::default()
+    }
+}
+
+fn sloppy() -> Defaults {
+    Defaults {
+        quorum: Quorum::Sloppy,
         ..Defaults::default()
     }
 }
@@ -138,26 +146,40 @@ fn stale_reads(defaults: &Defaults) -> usize {
 
 #[test]
 fn only_sloppy_quorums_return_stale_values_across_a_partition() {
-    assert!(stale_reads(&Defaults::default()) > 0);
-    let owners_write = Defaults {
-        pw: 2,
-        ..Defaults::default()
-    };
+    assert_eq!(stale_reads(&Defaults::default()), 0);
+    assert!(stale_reads(&sloppy()) > 0);
+    let owners_write = Defaults { pw: 2, ..sloppy() };
     assert!(stale_reads(&owners_write) > 0);
     assert_eq!(stale_reads(&strict()), 0);
 }
 
 #[test]
-fn strict_write_needs_two_owners_and_leaves_a_hint_for_the_third() {
+fn default_write_needs_two_owners_and_leaves_a_hint_for_the_third() {
     for (side, _) in splits() {
         let absent = NODES[..3].iter().filter(|node| !side.contains(node));
         let absent: BTreeSet<NodeName> = absent.map(|node| (*node).into()).collect();
-        let written = write(&side, &strict());
+        let written = write(&side, &Defaults::default());
         assert_eq!(written.is_acknowledged, absent.len() <= 1, "{side:?}");
         match written.is_acknowledged {
             true => assert_eq!(written.hinted_for, absent, "{side:?}"),
             false => assert!(written.stored_on.is_empty(), "{side:?}"),
         }
+    }
+}
+
+#[test]
+fn write_with_a_lower_w_needs_only_that_many_owners() {
+    let defaults = Defaults {
+        w: Some(1),
+        ..Defaults::default()
+    };
+    for (side, _) in splits() {
+        let has_owner = NODES[..3].iter().any(|owner| side.contains(owner));
+        assert_eq!(
+            write(&side, &defaults).is_acknowledged,
+            has_owner,
+            "{side:?}"
+        );
     }
 }
 
