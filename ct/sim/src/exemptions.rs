@@ -26,7 +26,7 @@ pub enum Exemption {
     ClocksSkewed,
     /// A node lost data, and a write had only one copy: it preceded the join, or had a low n.
     SoleCopyLost,
-    /// A fallback voted in a get or a put, whose quorum need not intersect others.
+    /// A fallback voted in a sloppy get or put, whose quorum need not intersect others.
     FallbackVoted,
     /// A get overlapped a flush or the drop of its keyspace, or met a hint from before a flush, so
     /// its outcome omits votes.

@@ -6,7 +6,7 @@ use rkv_kv::{ExpiryOutcome, KvError};
 use rkv_quorum::Version;
 use rkv_quorum::clock::Timestamp;
 use rkv_quorum::object::{Kind, Object};
-use rkv_quorum::outcome::{GetOutcome, PutOutcome, ReplicaResult, ReplicaStatus};
+use rkv_quorum::outcome::{GetOutcome, PutOutcome, ReplicaResult, ReplicaStatus, Replicas};
 use rkv_quorum::tally::Role;
 
 /// The outcome of a put.
@@ -31,12 +31,21 @@ impl Put {
         match result {
             Ok(outcome) => Put::Acknowledged {
                 stamp: outcome.stamp,
-                fallback: outcome.replicas.iter().any(|r| r.role == Role::Fallback),
+                fallback: needed_fallback(&outcome.replicas),
             },
             Err(error) if error.was_maybe_applied() => Put::Unknown,
             Err(_) => Put::NotApplied,
         }
     }
+}
+
+/// Returns whether a fallback has stored an acknowledged write, and fewer than [`R`] owners have.
+pub(crate) fn needed_fallback(replicas: &Replicas) -> bool {
+    let stored = |role| {
+        let has_stored = |it: &&ReplicaResult| it.role == role && it.result == ReplicaStatus::Ok;
+        replicas.iter().filter(has_stored).count()
+    };
+    stored(Role::Fallback) > 0 && stored(Role::Owner) < R
 }
 
 /// The outcome of a get.
@@ -174,7 +183,7 @@ impl Expired {
             (Some(of), Some(put)) => Expired::Written {
                 of,
                 stamp: put.stamp,
-                fallback: put.replicas.iter().any(|r| r.role == Role::Fallback),
+                fallback: needed_fallback(&put.replicas),
             },
             _ => Expired::Nothing,
         }

@@ -45,7 +45,8 @@ const DEFAULT_SEED_COUNT: u64 = 200;
 const FRESH_SEEDS: Range<u64> = 1_000_000..1_000_000_000_000;
 
 /// The options that replace or omit some of the faults and clients, so that no event is required.
-const NARROWING_OPTIONS: [&str; 17] = [
+const NARROWING_OPTIONS: [&str; 18] = [
+    "--defaults",
     "--consolidations",
     "--outages",
     "--slow",
@@ -276,6 +277,9 @@ fn options(seed: u64, faults: Faults, args: &[String]) -> Options {
             .any(|(fault, _)| *fault == options.fault)
     {
         return options.with_services();
+    }
+    if has("--defaults") {
+        options = options.with_defaults();
     }
     if has("--outages") {
         options = options.with_outages();

@@ -7,7 +7,9 @@ mod scenarios;
 mod variants;
 
 use rkv_kv::NodeLimits;
+use rkv_quorum::policy::Defaults;
 use rkv_ring::discovery;
+use rkv_ring::keyspace::Quorum;
 use rkv_vnode::Fault;
 
 use crate::batching::Batching;
@@ -38,6 +40,11 @@ pub struct Options {
     pub volatile: bool,
     /// How the disks batch queued jobs.
     pub landing: Batching,
+    /// Which replicas count in the quorum keyspaces.
+    pub quorum: Quorum,
+    /// Whether the network is also partitioned, and many nodes lose power at once. Neither excuses
+    /// anything, as with the default settings.
+    pub mass_faults: bool,
     /// A deliberately injected bug, which the checks should catch.
     pub fault: Fault,
     /// The same for faults that only Raft groups have; see [`crate::OUTAGE_FAULTS`].
@@ -169,6 +176,24 @@ impl Options {
         Draws(self.seed)
     }
 
+    /// Returns the request defaults of the quorum keyspaces.
+    pub(crate) fn request_defaults(&self) -> Defaults {
+        Defaults {
+            quorum: self.quorum,
+            ..Defaults::default()
+        }
+    }
+
+    /// Returns whether fallbacks count towards quorums.
+    pub fn is_sloppy(&self) -> bool {
+        self.quorum == Quorum::Sloppy
+    }
+
+    /// Returns whether every acknowledged write must survive any number of power cuts.
+    pub(crate) fn survives_power_cuts(&self) -> bool {
+        self.mass_faults || self.landing == Batching::Synced
+    }
+
     /// Returns whether the membership fault takes a member's data away without a handoff.
     pub fn destroys_member(&self) -> bool {
         self.upheaval
@@ -210,6 +235,7 @@ impl Options {
             Fault::DeadIdentityReused => {
                 self.upheaval == Some(MembershipFault::OldDisk) || self.rollback.is_some()
             }
+            Fault::FallbackAbsenceVotes => self.is_sloppy(),
             Fault::ReapDespiteHints => self.long_absence,
             Fault::ForcedOwnerVotes => self.upheaval.is_some(),
             Fault::ActOnOldReady => self.is_delayed(),

@@ -19,6 +19,7 @@
 //! - `large_stores`: slow reads, and summaries
 //! - `nemesis`, `disks`, `outages`: random faults, disk faults and long faults
 //! - `power_cuts`: power cuts just after a Raft vote or reply
+//! - `mass_faults`: partitions and power cuts of many nodes, under the default settings
 //! - `power_failures`: power cuts of several nodes, and the reads that follow them
 //! - `slow_nodes`: a distant node, and the reads that must not wait for it
 //! - `rollbacks`: restarts on older copies of the data directories
@@ -62,6 +63,7 @@ mod keyspaces;
 mod landing;
 mod large_stores;
 mod local_reads;
+mod mass_faults;
 mod mass_join;
 mod membership_faults;
 mod nemesis;
@@ -483,6 +485,10 @@ impl World {
             violation = self.check_change_log().err().or(violation);
         }
         let exemptions = self.exemptions();
+        let may_count_fallbacks = self.options.is_sloppy() && !self.options.mass_faults;
+        if exemptions.contains(&Exemption::FallbackVoted) && !may_count_fallbacks {
+            violation.get_or_insert("5 quorums intersect: a fallback has counted".to_owned());
+        }
         let history = self.history.lock();
         Outcome {
             digest: self.trace.digest(),

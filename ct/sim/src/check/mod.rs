@@ -27,7 +27,7 @@
 //! | [`available`] | 22: a node that is ready, or reaches a majority, serves requests |
 //! | [`unblocked`] | 23: a request does not stay blocked while its key has an element for it |
 //! | [`full`] | 24: full stores reject the commands that add data, and no others |
-//! | [`writable`] | 25: both sides of a partition accept increments and siblings |
+//! | [`writable`] | 25: with sloppy quorums, both sides accept increments and siblings |
 //! | [`coverage_calls`] | 25: a coverage call returns each key exactly once |
 //! | [`departed`] | 26: no element is consumed for a client that has gone |
 //! | [`replica_changes`] | 27: reads see acknowledged writes with any n, also while it changes |

@@ -1,6 +1,6 @@
 //! Invariant 5: quorums intersect. With R + W > N, a get that begins after an acknowledgement
-//! returns that version or a newer one, unless a fallback voted in either. After convergence, every
-//! node reads the newest version of every key.
+//! returns that version or a newer one, unless a fallback voted in either, which only a sloppy
+//! quorum allows. After convergence, every node reads the newest version of every key.
 
 use std::collections::BTreeMap;
 

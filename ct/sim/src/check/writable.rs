@@ -1,5 +1,5 @@
 //! Invariant 25: once a network partition has been detected, each side with W nodes accepts
-//! increments and siblings, whichever owners it has. Its reads include the writes that it has
+//! sloppy increments and siblings, whichever owners it has. Its reads include the writes that it has
 //! acknowledged since.
 
 use std::fmt::Display;

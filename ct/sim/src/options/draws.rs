@@ -1,5 +1,6 @@
 //! Independent random choices that are constant for a seed.
 
+use rkv_ring::keyspace::Quorum;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The choices of one seed. Each is a hash of the seed and its name, so choices with different
@@ -26,5 +27,13 @@ impl Draws {
     /// Returns one of `values`, which must not be empty.
     pub(crate) fn pick<T: Copy>(self, name: &str, values: &[T]) -> T {
         values[self.below(name, values.len() as u64) as usize]
+    }
+
+    /// Chooses the kind of quorum. Most runs have the default.
+    pub(crate) fn quorum(self) -> Quorum {
+        match self.one_in("sloppy", 3) {
+            true => Quorum::Sloppy,
+            false => Quorum::default(),
+        }
     }
 }

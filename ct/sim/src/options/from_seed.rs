@@ -6,6 +6,7 @@
 mod tests;
 
 use rkv_ring::discovery;
+use rkv_ring::keyspace::Quorum;
 use rkv_vnode::Fault;
 
 use super::{
@@ -48,6 +49,8 @@ impl Options {
             partitions: 8,
             volatile: false,
             landing: Batching::Together,
+            quorum: Quorum::default(),
+            mass_faults: false,
             fault: Fault::None,
             group_fault: rkv_raft::Fault::None,
             trouble_ms: 14_000,
@@ -124,6 +127,7 @@ impl Options {
             counters: draws.one_in("counters", 4),
             siblings: draws.one_in("siblings", 8),
             scans: draws.ratio("scans", 3, 8),
+            quorum: draws.quorum(),
             ..self
         }
     }

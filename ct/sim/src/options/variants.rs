@@ -1,5 +1,8 @@
 //! Turns a run into one with a particular workload or kind of fault.
 
+use rkv_ring::keyspace::Quorum;
+use rkv_storage::Durability;
+
 use super::{
     ConsensusOptions, DELETE_GRACE_MS, FormatPlan, KeyspaceN, MembershipFault, Options, Rollback,
     ServiceScenario, SiteScript, may_resize,
@@ -13,6 +16,29 @@ const OUTAGE_DELETE_GRACE_MS: u64 = 12_000;
 const RECEIPT_DELETE_GRACE_MS: u64 = 120_000;
 
 impl Options {
+    /// Returns the same run on five to seven nodes with the default quorums and durability, and
+    /// with partitions and power failures in addition to the usual faults. No disk is lost.
+    pub fn with_defaults(self) -> Options {
+        Options {
+            mass_faults: true,
+            quorum: Quorum::default(),
+            landing: match Durability::default() {
+                Durability::Always => Batching::Synced,
+                Durability::Batch | Durability::Os => Batching::Together,
+            },
+            nodes: self.draws().pick("nodes with defaults", &[5, 5, 6, 7]),
+            format: FormatPlan::V2,
+            trouble_ms: 24_000,
+            delete_grace_ms: DELETE_GRACE_MS,
+            volatile: false,
+            upheaval: None,
+            outages: false,
+            lone_clock: false,
+            long_absence: false,
+            ..self
+        }
+    }
+
     /// Returns the same run with long outages in place of all other faults, and with few requests
     /// beside those to the Raft keyspace.
     pub fn with_outages(self) -> Options {
@@ -38,10 +64,12 @@ impl Options {
     }
 
     /// Returns the same run with long network partitions in place of all other faults, and with
-    /// clients of counters and siblings. Five nodes have sides with every number of a key's owners.
+    /// sloppy clients of counters and siblings. Five nodes have sides with every number of a key's
+    /// owners.
     pub fn with_splits(self) -> Options {
         Options {
             splits: true,
+            quorum: Quorum::Sloppy,
             zones: 0,
             nodes: 5,
             counters: true,
@@ -59,14 +87,15 @@ impl Options {
     }
 
     /// Returns the same run with the loss of whole zones in place of all other faults. Even seeds
-    /// have zones of two, two and one nodes, and odd seeds two zones of three.
+    /// have zones of two, two and one nodes, and odd seeds two zones of three and sloppy quorums.
     pub fn with_zone_losses(self) -> Options {
-        let (nodes, zones) = if self.seed.is_multiple_of(2) {
-            (5, 3)
+        let (nodes, zones, quorum) = if self.seed.is_multiple_of(2) {
+            (5, 3, Quorum::default())
         } else {
-            (6, 2)
+            (6, 2, Quorum::Sloppy)
         };
         Options {
+            quorum,
             nodes,
             zones,
             format: FormatPlan::V2,
@@ -94,6 +123,7 @@ impl Options {
         Options {
             slow_nodes: true,
             splits: false,
+            quorum: self.quorum,
             nodes: self.nodes,
             collections: true,
             coverage_calls: true,
@@ -108,10 +138,12 @@ impl Options {
         }
     }
 
-    /// Returns the same run with power failures of several nodes in place of all other faults.
+    /// Returns the same run with power failures of several nodes in place of all other faults. Its
+    /// writes are sloppy and not synced, so that replicas must be rebuilt.
     pub fn with_power_failures(self) -> Options {
         Options {
             power_failures: true,
+            quorum: Quorum::Sloppy,
             landing: Batching::Together,
             slow_nodes: false,
             nodes: 5,
@@ -130,6 +162,7 @@ impl Options {
             trouble_ms: 45_000,
             nodes: 3 + self.draws().below("nodes with consolidations", 2) as usize,
             own_keys: 1,
+            quorum: self.quorum,
             fault: self.fault,
             trace: self.trace,
             ..Options::plain(self.seed)

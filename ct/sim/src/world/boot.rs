@@ -9,7 +9,6 @@ use rand::RngExt;
 use rkv_kv::{Keyspace, KvService, NodeCore};
 use rkv_messages::message::Message;
 use rkv_quorum::clock::{Clock, Drift};
-use rkv_quorum::policy::Defaults;
 use rkv_ring::cluster::{Cluster, Config, Event, Identity, Stored, Target};
 use rkv_ring::driver::RingDriver;
 use rkv_ring::{
@@ -220,7 +219,7 @@ impl World {
             world,
             Arc::new(Clock::new(boot_id, MAX_DRIFT_MS)),
             Drift::new(MAX_DRIFT_MS),
-            Keyspace::default_with(Defaults::default()),
+            Keyspace::default_with(self.options.request_defaults()),
             self.options.bounds(),
             // Request numbers count up from here, and must not reach those of another boot. They
             // have 43 bits, which leaves room for 2,048 boots.
@@ -441,6 +440,11 @@ impl World {
         let entries_before = disk.entries();
         let rng = &mut self.rng;
         disk.crash(how, |n| rng.random_range(0..=n));
+        // A node that syncs before it replies restarts as after a kill, and is held to the same.
+        let how = match how {
+            Crash::PowerCut if self.options.survives_power_cuts() => Crash::Kill,
+            how => how,
+        };
         self.nodes[node].crashed(how);
         self.note_space(node);
         self.disturb();

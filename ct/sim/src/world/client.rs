@@ -9,7 +9,6 @@ use rkv_kv::{ExpiryChange, ExpiryCondition, ExpiryOutcome, Keyspace, KvError, Wr
 use rkv_quorum::outcome::{FINISHED, GetOutcome, Replicas};
 use rkv_quorum::policy::{Defaults, GetOptions, PutOptions};
 
-use super::keyspaces::keyspace_with;
 use super::{SimEvent, World};
 use crate::check::no_lost_writes::keyspace_of;
 use crate::check::votes::has_flushed_hint;
@@ -231,7 +230,7 @@ impl World {
             timeout_ms: Some(TIMEOUT_MS),
             ..GetOptions::default()
         };
-        let keyspace = keyspace_with(key);
+        let keyspace = self.keyspace_with(key);
         // Try the sole-owner path first, as a Redis connection does.
         self.with(node, |engine| {
             match engine.records().get_inline(&keyspace, key.as_bytes(), None) {
@@ -277,7 +276,7 @@ impl World {
             timeout_ms: Some(TIMEOUT_MS),
             ..PutOptions::default()
         };
-        let keyspace = keyspace_with(key);
+        let keyspace = self.keyspace_with(key);
         self.with(node, |engine| {
             engine
                 .expiry()
@@ -325,7 +324,7 @@ impl World {
             timeout_ms: Some(TIMEOUT_MS),
             ..PutOptions::default()
         };
-        let keyspace = keyspace_with(key);
+        let keyspace = self.keyspace_with(key);
         self.with(node, |engine| {
             engine
                 .keys()

@@ -10,13 +10,12 @@ use rkv_kv::{Done, KvError, Write};
 use rkv_quorum::object::Collection;
 use rkv_quorum::outcome::Replicas;
 use rkv_quorum::policy::PutOptions;
-use rkv_quorum::tally::Role;
 
 use super::client::{AFTERWARDS_MS, TIMEOUT_MS};
-use super::keyspaces::keyspace_with;
 use super::retries::{ClientWrite, Retry};
 use super::{SimEvent, World};
 use crate::collections::{CollectionOp, CollectionOutcome};
+use crate::history::needed_fallback;
 
 /// Few keys and fields, so that operations conflict.
 const HASHES: u32 = 4;
@@ -72,7 +71,7 @@ impl World {
                 // An HDEL before the ring allows collections.
                 Ok(written) if written.is_empty() => CollectionOutcome::Nothing,
                 Ok(replicas) => CollectionOutcome::Done {
-                    fallback: replicas.iter().any(|it| it.role == Role::Fallback),
+                    fallback: needed_fallback(&replicas),
                 },
                 Err(error) if error.was_maybe_applied() => CollectionOutcome::Unknown,
                 Err(_) => CollectionOutcome::Nothing,
@@ -83,7 +82,10 @@ impl World {
             timeout_ms: Some(TIMEOUT_MS),
             ..PutOptions::default()
         };
-        let (keyspace, key) = (keyspace_with(key), Bytes::copy_from_slice(key.as_bytes()));
+        let (keyspace, key) = (
+            self.keyspace_with(key),
+            Bytes::copy_from_slice(key.as_bytes()),
+        );
         let value = match deed {
             CollectionOp::Set(_) => Some(Bytes::from(number.to_string())),
             CollectionOp::Remove(_) => None,
@@ -148,7 +150,7 @@ impl World {
             }
             all.lock().looks_end(number, at, saw);
         });
-        let keyspace = keyspace_with(key);
+        let keyspace = self.keyspace_with(key);
         self.with(node, |engine| {
             engine
                 .collection_reader()

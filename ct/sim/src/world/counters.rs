@@ -9,7 +9,6 @@ use rkv_kv::collections::IncrementResult;
 use rkv_kv::{Keyspace, KvError, StringMode, Write};
 use rkv_quorum::outcome::{GetOutcome, PutOutcome};
 use rkv_quorum::policy::{GetOptions, PutOptions};
-use rkv_quorum::tally::Role;
 use rkv_ring::KeyspaceChange;
 use rkv_ring::cluster::AdminRequest;
 use rkv_ring::keyspace::Settings;
@@ -18,6 +17,7 @@ use super::client::{AFTERWARDS_MS, TIMEOUT_MS};
 use super::retries::{ClientWrite, Retry};
 use super::{SimEvent, World};
 use crate::collections::CollectionOutcome;
+use crate::history::needed_fallback;
 
 /// Few counters, so that increments are concurrent.
 const COUNTERS: u32 = 3;
@@ -38,7 +38,8 @@ impl World {
         }
         if self.counted(node).is_none() {
             let name = "default".to_owned();
-            let settings = Settings::of(&[("counters", "true")]);
+            let quorum = self.options.quorum.as_str();
+            let settings = Settings::of(&[("counters", "true"), ("quorum", quorum)]);
             let request = AdminRequest::Keyspace(KeyspaceChange::Set { name, settings });
             return self.with(node, |engine| engine.admin(request, Box::new(|_| ())));
         }
@@ -112,9 +113,7 @@ impl World {
                     ..PutOptions::default()
                 };
                 let done = Box::new(move |put: Result<PutOutcome, KvError>| {
-                    let is_fallback =
-                        |put: PutOutcome| put.replicas.iter().any(|it| it.role == Role::Fallback);
-                    ends(put.map(is_fallback));
+                    ends(put.map(|put| needed_fallback(&put.replicas)));
                 });
                 self.with(node, |engine| {
                     engine
@@ -125,19 +124,22 @@ impl World {
         }
     }
 
-    /// Returns a function that tells whether `node` may have lacked a majority of the owners of `key`
-    /// at some time since this call. With a fallback, one owner that is catching up is enough.
+    /// Returns a function that tells whether `node` may have done without a majority of the owners of
+    /// `key` since this call. With a fallback, one owner that is catching up is enough.
     fn watch_owners(&self, node: usize, key: &str) -> impl Fn() -> bool + Send + use<> {
         let engine = self.nodes[node].running.as_ref().map(|it| &it.engine);
         let before = engine.map(|engine| engine.preflist(key.as_bytes()).1);
         let (engine, key) = (engine.map(Arc::downgrade), key.to_owned());
+        let is_sloppy = self.options.is_sloppy();
         move || {
             let engine = engine.as_ref().and_then(Weak::upgrade);
-            engine.zip(before.as_ref()).is_none_or(|(engine, before)| {
-                let (_, now) = engine.preflist(key.as_bytes());
-                let may_be_down = !Arc::ptr_eq(before, &now) || now.places.iter().any(|it| !it.up);
-                may_be_down && engine.view().ring().members.len() > now.places.len()
-            })
+            is_sloppy
+                && engine.zip(before.as_ref()).is_none_or(|(engine, before)| {
+                    let (_, now) = engine.preflist(key.as_bytes());
+                    let may_be_down =
+                        !Arc::ptr_eq(before, &now) || now.places.iter().any(|it| !it.up);
+                    may_be_down && engine.view().ring().members.len() > now.places.len()
+                })
         }
     }
 

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use rkv_kv::Keyspace;
-use rkv_quorum::policy::Defaults;
 use rkv_ring::KeyspaceChange;
 use rkv_ring::cluster::AdminRequest;
 use rkv_ring::keyspace::Settings;
@@ -22,15 +21,15 @@ pub(super) struct KeyspaceRequest {
     has_ended: Arc<AtomicBool>,
 }
 
-/// Returns the keyspace of `key`.
-pub(super) fn keyspace_with(key: &str) -> Keyspace {
-    Keyspace {
-        id: keyspace_of(key),
-        ..Keyspace::default_with(Defaults::default())
-    }
-}
-
 impl World {
+    /// Returns the keyspace of `key`.
+    pub(super) fn keyspace_with(&self, key: &str) -> Keyspace {
+        Keyspace {
+            id: keyspace_of(key),
+            ..Keyspace::default_with(self.options.request_defaults())
+        }
+    }
+
     /// Returns the name of `key` in the second keyspace, or `key` itself if the node knows no such
     /// keyspace.
     pub(super) fn in_second(&self, node: usize, key: String) -> String {

@@ -38,6 +38,7 @@ impl World {
         }
         let other = self.rng.random_range(0..self.nodes.len());
         match self.rng.random_range(0..12) {
+            0 | 1 | 4 | 7 if self.options.mass_faults => self.inject_mass_fault(),
             0..=3 => self.crash_one(node),
             4 | 5 if node != other => self.cut_link(node, other),
             6 => self.restore_links(),

@@ -113,11 +113,7 @@ impl World {
             let settings = Settings::default();
             KeyspaceChange::Create { name, settings }
         } else {
-            let quorum = if self.rng.random() {
-                "strict"
-            } else {
-                "sloppy"
-            };
+            let quorum = ["owners", "sloppy", "strict"][self.rng.random_range(0..3)];
             let settings = Settings::of(&[("n", &n), ("quorum", quorum)]);
             KeyspaceChange::Create { name, settings }
         };

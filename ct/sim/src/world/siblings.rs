@@ -46,7 +46,10 @@ impl World {
         if self.carts_of(node).is_none() {
             let request = AdminRequest::Keyspace(KeyspaceChange::Create {
                 name: CARTS.to_owned(),
-                settings: Settings::of(&[("rule", "siblings")]),
+                settings: Settings::of(&[
+                    ("rule", "siblings"),
+                    ("quorum", self.options.quorum.as_str()),
+                ]),
             });
             return self.with(node, |engine| engine.admin(request, Box::new(|_| ())));
         }

@@ -72,7 +72,7 @@ impl World {
     /// Returns the obligation of `node` to serve a request for `key` now. `None` unless a detected
     /// partition leaves its side W running members that agree on a ring without handoffs.
     pub(super) fn obligation(&mut self, node: usize, key: &str) -> Option<Obligation> {
-        let sides = &self.split.as_ref()?.sides;
+        let sides = &self.split.as_ref().filter(|_| self.options.splits)?.sides;
         let engine = &self.nodes[node].running.as_ref()?.engine;
         let (side, view) = (sides[node], engine.view());
         let ring = view.ring();

@@ -6,6 +6,8 @@
 use std::fmt::Debug;
 
 use rkv_raft::Fault as GroupFault;
+use rkv_ring::keyspace::Quorum;
+use rkv_sim::batching::Batching;
 use rkv_sim::exemptions::Exemption;
 use rkv_sim::{
     CHANGE_FAULTS, COMPARISON_FAULTS, CursorFault, DIRECTED_FAULTS, FAULTS, FEED_FAULTS, KeyspaceN,
@@ -302,6 +304,28 @@ fn counting_a_replica_that_awaits_hints_or_is_quarantined_is_caught() {
         let is_symptom = |why: &str| why.contains(&format!("{event}: a get missed"));
         assert_caught("CatchingUpCounts", seed, inject, is_symptom);
     }
+}
+
+#[test]
+fn sloppy_quorum_in_place_of_the_default_is_caught() {
+    let inject = |run: Options| {
+        Some(Options {
+            quorum: Quorum::Sloppy,
+            ..run.with_defaults()
+        })
+    };
+    assert_caught("sloppy quorum", 0, inject, |why| why.starts_with("5 "));
+}
+
+#[test]
+fn reply_before_the_sync_is_caught() {
+    let inject = |run: Options| {
+        Some(Options {
+            landing: Batching::Together,
+            ..run.with_defaults()
+        })
+    };
+    assert_caught("unsynced writes", 0, inject, |why| why.starts_with("3 "));
 }
 
 #[test]

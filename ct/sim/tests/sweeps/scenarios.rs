@@ -30,6 +30,16 @@ fn all_kinds_of_runs_satisfy_the_invariants() {
 }
 
 #[test]
+fn default_settings_lose_no_write_in_partitions_and_power_failures() {
+    let events = [
+        "power failure of all nodes",
+        "power failure of some nodes",
+        "partition into two sides",
+    ];
+    sweep(23_000..23_010, Options::with_defaults, &events);
+}
+
+#[test]
 fn runs_with_large_stores_satisfy_the_invariants() {
     let large = |run| Options {
         large_stores: true,
@@ -67,7 +77,7 @@ fn runs_with_paused_purging_satisfy_the_invariants() {
 }
 
 #[test]
-fn both_sides_of_a_partition_stay_writable() {
+fn both_sides_of_a_partition_stay_writable_with_sloppy_quorums() {
     let events = [0, 1, 2, 3].map(|owners| format!("required request with {owners} owners"));
     let events = events.each_ref().map(String::as_str);
     sweep(5_000..5_002, Options::with_splits, &events);

@@ -2,12 +2,13 @@ use super::*;
 
 type Feature = (&'static str, fn(&Options) -> bool);
 
-const FEATURES: [Feature; 33] = [
+const FEATURES: [Feature; 34] = [
     ("format 1", |run| run.format == FormatPlan::V1),
     ("upgrade", |run| run.format == FormatPlan::Upgraded),
     ("three nodes", |run| run.nodes == 3),
     ("volatile", |run| run.volatile),
     ("synced", |run| run.landing == Batching::Synced),
+    ("sloppy", Options::is_sloppy),
     ("late messages", |run| run.late_one_in == 8),
     ("zones", |run| run.zones > 0),
     ("hedging", |run| run.bounds().sparing_from == 0),

@@ -127,6 +127,7 @@ impl Sites {
         self.until("cluster", || self.is_stable(site)).await;
         let define = |name: &&str| {
             let (name, mut settings) = (name.to_string(), vec![("change_retention_s", "5")]);
+            settings.push(("quorum", self.plan.quorum().as_str()));
             settings.extend(self.plan.is_shared.then_some(("sites", "both")));
             settings.push(if name == DEFAULT {
                 ("counters", "true")

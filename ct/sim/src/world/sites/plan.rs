@@ -1,5 +1,7 @@
 //! The configuration of a run with two sites.
 
+use rkv_ring::keyspace::Quorum;
+
 use super::runtime::Runtime;
 use crate::batching::Batching;
 use crate::options::{Draws, MembershipFault, Options, SiteScript};
@@ -184,6 +186,11 @@ impl Plan {
         !(loses_old_keys && self.is_shared)
     }
 
+    /// Returns which replicas count in the keyspaces of both sites.
+    pub(super) fn quorum(&self) -> Quorum {
+        Draws(self.seed).quorum()
+    }
+
     /// Returns the options of a site before its first fault.
     pub(super) fn options_of(&self, site: usize, runtime: &Runtime) -> Options {
         let keeps_owners = matches!(self.churn[site], Churn::None | Churn::Resizes);
@@ -208,6 +215,7 @@ impl Plan {
             },
             storage_faults: self.compares && Draws(self.seed).one_in("storage faults of sites", 3),
             strong: true,
+            quorum: self.quorum(),
             ..Options::plain(2 * self.seed + site as u64)
         }
     }
