@@ -57,13 +57,13 @@ impl Anomaly {
         match self {
             Anomaly::Missing => "missing",
             Anomaly::Stale => "stale",
-            _ => WRONG_VALUE,
+            _ => "wrong_value",
         }
     }
 }
 
-/// The kind of the failed reads that no quorum excuses.
-pub(super) const WRONG_VALUE: &str = "wrong_value";
+/// The results of [`Anomaly::kind`].
+pub(super) const ANOMALY_KINDS: [&str; 3] = ["missing", "stale", "wrong_value"];
 
 impl fmt::Display for Anomaly {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use rkv_bench::open_loop::Statistics;
 use serde::Serialize;
 
-use super::history::{Anomaly, WRONG_VALUE};
+use super::history::{ANOMALY_KINDS, Anomaly};
 
 /// The heading of the rows that [`Phase`] prints.
 pub(super) const HEADER: &str =
@@ -46,12 +46,18 @@ impl Report {
         self.checks = checks;
     }
 
-    /// Returns whether the final check has passed, and no read has returned an impossible value.
+    /// Returns whether the final check has passed, and no read has returned a wrong result.
     pub fn is_data_correct(&self) -> bool {
         let mut workloads = self.phases.iter().flat_map(|phase| &phase.workloads);
+        let has_wrong_read = |workload: &WorkloadResults| {
+            let failures = &workload.statistics.failures;
+            ANOMALY_KINDS
+                .iter()
+                .any(|kind| failures.contains_key(*kind))
+        };
         !self.checks.is_empty()
             && self.checks.iter().all(Check::has_passed)
-            && workloads.all(|workload| !workload.statistics.failures.contains_key(WRONG_VALUE))
+            && !workloads.any(has_wrong_read)
     }
 
     /// Returns whether every event has finished in time, and the requests recovered after it.
@@ -246,12 +252,12 @@ mod tests {
 
     use super::*;
 
-    fn report(read: Anomaly, final_read: Result<(), Anomaly>) -> Report {
+    fn report(failure: &'static str, final_read: Result<(), Anomaly>) -> Report {
         let now = Instant::now();
         let sample = Sample {
             due: now,
             ended: now,
-            result: Err(Box::new(Failed::new(read.kind(), "a key"))),
+            result: Err(Box::new(Failed::new(failure, "a key"))),
         };
         let mut phase = Phase::new("cut", Duration::ZERO);
         phase.workloads.push(WorkloadResults {
@@ -269,9 +275,11 @@ mod tests {
     }
 
     #[test]
-    fn stale_read_is_tolerated_only_during_the_events() {
-        assert!(report(Anomaly::Stale, Ok(())).is_data_correct());
-        assert!(!report(Anomaly::Stale, Err(Anomaly::Stale)).is_data_correct());
-        assert!(!report(Anomaly::RejectedWrite, Ok(())).is_data_correct());
+    fn request_may_fail_but_no_read_may_be_wrong() {
+        assert!(report("timeout", Ok(())).is_data_correct());
+        assert!(!report("timeout", Err(Anomaly::Stale)).is_data_correct());
+        for anomaly in [Anomaly::Missing, Anomaly::Stale, Anomaly::RejectedWrite] {
+            assert!(!report(anomaly.kind(), Ok(())).is_data_correct());
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! The keyspace property `quorum=strict` on real nodes.
+//! The keyspace property `quorum` on real nodes.
 
 use anyhow::{Context, Result, ensure};
 use rkv_ct::processes::{
@@ -24,13 +24,10 @@ fn default_keyspace_has_no_stale_reads_when_five_nodes_are_partitioned() -> Resu
         backend: "memory".to_owned(),
         durability: "batch".to_owned(),
         faults: true,
-        environment: vec![("RKV_RING__FORMAT".to_owned(), "1".to_owned())],
         ..NodeOptions::default()
     };
     let cluster = Processes::start_shaped(5, shape)?;
     cluster.join()?;
-    cluster.nodes[1].cli(&["keyspace", "set", "default", "quorum=strict"])?;
-    ensure!(cluster.nodes[4].cli(&["status"])?["ring_version"] == 8);
     set_all(&mut cluster.nodes[0].redis()?, keys("old"))?;
 
     let (two, three) = cluster.nodes.split_at(2);
@@ -61,6 +58,12 @@ fn default_keyspace_has_no_stale_reads_when_five_nodes_are_partitioned() -> Resu
         let (_, status) = three[0].cli_raw(&["cluster", "status"]).unwrap_or_default();
         status["hints"].as_u64() > Some(0)
     })?;
+    // The writes of the other side have their quorums there, so no backup can be complete.
+    let directory = tempfile::tempdir()?;
+    let backup = directory.path().join("backup");
+    let backup = backup.to_str().context("a UTF-8 path")?;
+    let (code, output) = three[0].cli_raw(&["backup", backup])?;
+    ensure!(code != Some(0), "{output}");
 
     for node in &cluster.nodes {
         node.set_faults(&json!({}))?;
@@ -70,20 +73,20 @@ fn default_keyspace_has_no_stale_reads_when_five_nodes_are_partitioned() -> Resu
 }
 
 #[test]
-fn restore_keeps_strict_quorums() -> Result<()> {
+fn restore_keeps_the_kind_of_quorum() -> Result<()> {
     let cluster = Processes::start(2, "memory", "batch")?;
     let (source, target) = (&cluster.nodes[0], &cluster.nodes[1]);
     source.cli(&["keyspace", "set", "default", "quorum=strict"])?;
-    source.cli(&["keyspace", "create", "orders", "quorum=strict"])?;
+    source.cli(&["keyspace", "create", "orders", "quorum=sloppy"])?;
     set_all(&mut source.redis()?, keys("value"))?;
     let directory = tempfile::tempdir()?;
     let backup = directory.path().join("backup");
     let backup = backup.to_str().context("a UTF-8 path")?;
     source.cli(&["backup", backup])?;
     target.cli(&["restore", backup])?;
-    for name in ["default", "orders"] {
+    for (name, quorum) in [("default", "strict"), ("orders", "sloppy")] {
         let shown = target.cli(&["keyspace", "show", name])?;
-        ensure!(shown["properties"]["quorum"] == "strict", "{shown}");
+        ensure!(shown["properties"]["quorum"] == quorum, "{shown}");
     }
     let (_, narrowed) = target.cli_raw(&["get", "--n", "1", "key0"])?;
     ensure!(narrowed["error"]["reason"] == "bad_quorum", "{narrowed}");

@@ -1,14 +1,20 @@
 //! The loss of a zone, and readiness without a majority.
 
-use anyhow::{Result, ensure};
-use rkv_ct::processes::{Node, Processes, entries, eventually, expect_all, set_all};
+use anyhow::{Context, Result, ensure};
+use rkv_ct::processes::{Node, NodeOptions, Processes, entries, eventually, expect_all, set_all};
+use serde_json::json;
 
-use crate::strict_quorum::unreachable;
+use crate::quorum_kinds::unreachable;
 use crate::truth::{ready, ready_with};
 
 /// Starts a cluster with one node for each letter of `zones`.
 fn cluster_in(zones: &str, backend: &str) -> Result<Processes> {
-    let mut cluster = Processes::start(0, backend, "batch")?;
+    let options = NodeOptions {
+        backend: backend.to_owned(),
+        faults: true,
+        ..NodeOptions::default()
+    };
+    let mut cluster = Processes::start_shaped(0, options)?;
     for (number, zone) in (1..).zip(zones.chars()) {
         let mut node = cluster.unstarted(&format!("node{number}"))?;
         node.sets.push(format!("node.zone={zone}"));
@@ -29,14 +35,44 @@ fn kill_first(cluster: &mut Processes, count: usize) -> Result<()> {
 }
 
 #[test]
-fn strict_quorums_survive_the_loss_of_one_of_three_zones() -> Result<()> {
+fn default_quorums_survive_the_loss_of_one_of_three_zones() -> Result<()> {
     let mut cluster = cluster_in("aabbc", "memory")?;
-    cluster.nodes[4].cli(&["keyspace", "set", "default", "quorum=strict"])?;
     set_all(&mut cluster.nodes[4].redis()?, entries(0..200))?;
     kill_first(&mut cluster, 2)?;
     let mut redis = cluster.nodes[4].redis()?;
     expect_all(&mut redis, entries(0..200))?;
     set_all(&mut redis, entries(200..400))
+}
+
+#[test]
+fn backup_without_a_zone_has_every_acknowledged_write() -> Result<()> {
+    let cluster = cluster_in("aabbcc", "memory")?;
+    let (cut_off, others) = cluster.nodes.split_at(2);
+    set_all(&mut cut_off[0].redis()?, entries(0..50))?;
+    for (side, other) in [(cut_off, others), (others, cut_off)] {
+        let names = Vec::from_iter(other.iter().map(|node| node.name.as_str()));
+        for node in side {
+            node.set_faults(&json!({"drop": names}))?;
+        }
+    }
+    eventually("both sides have detected the partition", || {
+        unreachable(&cut_off[0]) == 4 && unreachable(&others[0]) == 2
+    })?;
+    let mut acknowledged = Vec::from_iter(entries(0..50));
+    let mut redis = cut_off[0].redis()?;
+    for (key, value) in entries(50..100) {
+        if redis.call(&["SET", &key, &value])?.text() == "OK" {
+            acknowledged.push((key, value));
+        }
+    }
+
+    let directory = tempfile::tempdir()?;
+    let backup = directory.path().join("backup");
+    let backup = backup.to_str().context("a UTF-8 path")?;
+    others[0].cli(&["backup", backup])?;
+    let target = cluster.another("target")?;
+    target.cli(&["restore", backup])?;
+    expect_all(&mut target.redis()?, acknowledged.into_iter())
 }
 
 #[test]

@@ -58,6 +58,8 @@ fn directives_become_keys_or_are_listed() {
         Vec::from_iter(omitted.iter().map(|it| (it.line, &*it.directive))),
         [
             (8, "masterauth"),
+            (13, "appendonly"),
+            (14, "appendfsync"),
             (17, "save"),
             (18, "enable-debug-command"),
             (19, "no-such-directive")

@@ -17,6 +17,8 @@ use crate::status::{self, Health};
 
 const ALL: [&str; 3] = ["node1", "node2", "node3"];
 
+const SLOPPY: (&str, &str) = ("quorum", "sloppy");
+
 fn change(mut ring: Ring, change: &KeyspaceChange) -> Ring {
     ring.keyspaces = ring.keyspaces.after(change, ring.replicas).unwrap();
     ring
@@ -109,12 +111,13 @@ fn can_stop_predicts_the_requests_that_fail_and_health_agrees() {
         (3, &[("w", "3")], &[writes]),
         (3, &[("r", "3")], &[reads]),
         (3, &[("pr", "3")], &[reads, writes]),
+        (5, &[("w", "3")], &[writes]),
+        (5, &[("n", "1")], &[reads, writes]),
         // A fallback stores the write, but has nothing to read.
-        (5, &[("w", "3")], &[]),
-        (5, &[("pw", "3")], &[writes]),
-        (5, &[("r", "3")], &[reads]),
-        (5, &[("n", "1")], &[reads]),
-        (5, &[("n", "1"), ("quorum", "strict")], &[reads, writes]),
+        (5, &[SLOPPY, ("w", "3")], &[]),
+        (5, &[SLOPPY, ("pw", "3")], &[writes]),
+        (5, &[SLOPPY, ("r", "3")], &[reads]),
+        (5, &[SLOPPY, ("n", "1")], &[reads]),
     ] {
         let ring = with_keyspace(cluster(nodes), "orders", properties);
         let before = healthy_report(ring.clone(), &[]);
@@ -138,10 +141,10 @@ fn can_stop_predicts_the_requests_that_fail_and_health_agrees() {
 #[test]
 fn gets_of_existing_keys_are_excepted_if_a_fallback_can_join_one_owner() {
     for (nodes, properties, is_excepted) in [
-        (4, &[("n", "2")][..], true),
-        (3, &[("n", "2")], false),
-        (4, &[("n", "1")], false),
-        (4, &[("n", "2"), ("quorum", "strict")], false),
+        (4, &[SLOPPY, ("n", "2")][..], true),
+        (3, &[SLOPPY, ("n", "2")], false),
+        (4, &[SLOPPY, ("n", "1")], false),
+        (4, &[("n", "2")], false),
     ] {
         let report = healthy_report(with_keyspace(cluster(nodes), "orders", properties), &[]);
         let reads = Outage::without(&report, &"node2".into()).failures.remove(0);

@@ -141,7 +141,11 @@ mod tests {
         let failures = json!([{
             "kind": "keyspace", "name": "default", "requests": "reads", "unavoidable": false,
             "message": "reads of keyspace default in 1 of 16 partitions (they need 2 of 3 \
-                replicas), except plain gets of existing keys",
+                replicas)",
+        }, {
+            "kind": "keyspace", "name": "default", "requests": "writes", "unavoidable": false,
+            "message": "writes to keyspace default in 1 of 16 partitions (they need 2 of 3 \
+                replicas)",
         }]);
         let expected = json!({
             "can_stop": false, "node": "node2", "partitions": [3], "reason": reason,

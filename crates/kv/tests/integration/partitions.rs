@@ -1,4 +1,4 @@
-//! Tests counters, siblings and hashes on both sides of a network partition.
+//! Tests counters, siblings and hashes on both sides of a network partition, with sloppy quorums.
 
 mod cluster;
 mod contention;
@@ -7,6 +7,7 @@ mod large_siblings;
 mod listing;
 mod minority;
 mod overlap;
+mod owner_quorums;
 mod power_failure;
 mod replica_results;
 mod slow_owners;
@@ -156,7 +157,7 @@ impl Cluster {
 #[test]
 fn increments_on_both_sides_are_counted_once_across_restarts() {
     for side in SIDES {
-        let mut cluster = Cluster::start(COUNTERS);
+        let mut cluster = Cluster::sloppy(COUNTERS);
         cluster.set(0, "1000", None);
         cluster.add(4, 100);
         let mut total = 1_100;
@@ -186,7 +187,7 @@ fn increments_on_both_sides_are_counted_once_across_restarts() {
 fn counter_does_not_grow_with_increments_through_fallbacks() {
     let one_owner_down: &[usize] = &[0];
     for side in SIDES.into_iter().chain([one_owner_down]) {
-        let mut cluster = Cluster::start(COUNTERS);
+        let mut cluster = Cluster::sloppy(COUNTERS);
         cluster.partition(side);
         for expected in 1..=20 {
             assert_eq!(cluster.add(4, 1), expected);
@@ -206,7 +207,7 @@ fn increment_survives_an_earlier_reset_that_its_side_missed() {
     ];
     for (side, is_upgraded) in [(&[2, 4], true), (&[3, 4], true), (&[2, 4], false)] {
         for (reset, expected) in resets {
-            let mut cluster = Cluster::start_with(COUNTERS, is_upgraded);
+            let mut cluster = Cluster::sloppy_with(COUNTERS, is_upgraded);
             cluster.add(4, 7);
             cluster.partition(side);
             reset(&mut cluster);
@@ -219,7 +220,7 @@ fn increment_survives_an_earlier_reset_that_its_side_missed() {
 
 #[test]
 fn increment_survives_an_earlier_expiry_that_its_side_missed() {
-    let mut cluster = Cluster::start(COUNTERS);
+    let mut cluster = Cluster::sloppy(COUNTERS);
     cluster.set(0, "50", Some(100));
     // The owners drop the expired value in their next scan.
     cluster.pass(6_000);
@@ -237,7 +238,7 @@ fn increment_survives_an_earlier_expiry_that_its_side_missed() {
 
 #[test]
 fn increment_in_a_second_partition_survives_a_delete_between_the_two() {
-    let mut cluster = Cluster::start(COUNTERS);
+    let mut cluster = Cluster::sloppy(COUNTERS);
     cluster.partition(&[2, 4]);
     cluster.add(4, 7);
     cluster.heal();
@@ -251,7 +252,7 @@ fn increment_in_a_second_partition_survives_a_delete_between_the_two() {
 #[test]
 fn set_and_delete_through_fallbacks_reset_a_counter() {
     for side in SIDES {
-        let mut cluster = Cluster::start(COUNTERS);
+        let mut cluster = Cluster::sloppy(COUNTERS);
         cluster.add(0, 100);
         cluster.partition(side);
         cluster.add(4, 5);
@@ -265,7 +266,7 @@ fn set_and_delete_through_fallbacks_reset_a_counter() {
 
 #[test]
 fn deleted_sum_does_not_return_under_a_later_version() {
-    let mut cluster = Cluster::start(COUNTERS);
+    let mut cluster = Cluster::sloppy(COUNTERS);
     cluster.add(0, 100);
     cluster.partition(&[2, 3]);
     cluster.write(3, Write::Delete);
@@ -282,7 +283,7 @@ fn deleted_sum_does_not_return_under_a_later_version() {
 
 #[test]
 fn increment_keeps_a_ttl_that_its_side_can_see() {
-    let mut cluster = Cluster::start(COUNTERS);
+    let mut cluster = Cluster::sloppy(COUNTERS);
     cluster.set(0, "5", Some(5_000));
     cluster.partition(&[2, 4]);
     cluster.add(4, 1);
@@ -293,8 +294,8 @@ fn increment_keeps_a_ttl_that_its_side_can_see() {
 
 #[test]
 fn default_ttl_applies_to_keys_created_through_fallbacks() {
-    let mut counters = Cluster::start(&[COUNTERS[0], ("ttl_ms", "5000")]);
-    let mut siblings = Cluster::start(&[SIBLINGS[0], ("ttl_ms", "5000")]);
+    let mut counters = Cluster::sloppy(&[COUNTERS[0], ("ttl_ms", "5000")]);
+    let mut siblings = Cluster::sloppy(&[SIBLINGS[0], ("ttl_ms", "5000")]);
     counters.partition(&[3, 4]);
     siblings.partition(&[3, 4]);
     counters.add(4, 1);
@@ -309,7 +310,7 @@ fn default_ttl_applies_to_keys_created_through_fallbacks() {
 #[test]
 fn siblings_of_both_sides_are_kept() {
     for side in SIDES {
-        let mut cluster = Cluster::start(SIBLINGS);
+        let mut cluster = Cluster::sloppy(SIBLINGS);
         cluster.put(0, "old", None);
         cluster.partition_silently(side);
         for value in ["b1", "b2"] {
@@ -327,7 +328,7 @@ fn siblings_of_both_sides_are_kept() {
 
 #[test]
 fn context_replaces_siblings_that_the_side_cannot_see() {
-    let mut cluster = Cluster::start(SIBLINGS);
+    let mut cluster = Cluster::sloppy(SIBLINGS);
     let context = cluster.put(0, "replaced", None);
     cluster.put(0, "kept", None);
     cluster.partition(&[3, 4]);
@@ -340,7 +341,7 @@ fn context_replaces_siblings_that_the_side_cannot_see() {
 fn delete_removes_only_the_siblings_that_its_side_has_seen() {
     for side in SIDES {
         for (writer, deleter) in [(0, 4), (4, 0)] {
-            let mut cluster = Cluster::start(SIBLINGS);
+            let mut cluster = Cluster::sloppy(SIBLINGS);
             cluster.partition(side);
             cluster.put(writer, "kept", None);
             cluster.put(deleter, "deleted", None);
@@ -355,7 +356,7 @@ fn delete_removes_only_the_siblings_that_its_side_has_seen() {
 fn sibling_survives_an_earlier_expiry_or_flush_on_the_other_side() {
     for (side, is_upgraded) in [(&[2, 4], true), (&[3, 4], false)] {
         for (writer, other) in [(0, 4), (4, 0)] {
-            let mut cluster = Cluster::start_with(SIBLINGS, is_upgraded);
+            let mut cluster = Cluster::sloppy_with(SIBLINGS, is_upgraded);
             cluster.put(0, "old", None);
             cluster.partition(side);
             cluster.put(other, "expired", Some(100));
@@ -364,7 +365,7 @@ fn sibling_survives_an_earlier_expiry_or_flush_on_the_other_side() {
             cluster.heal();
             assert!(cluster.siblings(0).contains(&"new".to_owned()), "{side:?}");
         }
-        let mut cluster = Cluster::start(SIBLINGS);
+        let mut cluster = Cluster::sloppy(SIBLINGS);
         cluster.put(0, "flushed", None);
         cluster.partition(side);
         cluster.flush();
@@ -377,7 +378,7 @@ fn sibling_survives_an_earlier_expiry_or_flush_on_the_other_side() {
 
 #[test]
 fn sibling_written_after_a_disputed_expiry_survives_a_new_ttl() {
-    let mut cluster = Cluster::start(SIBLINGS);
+    let mut cluster = Cluster::sloppy(SIBLINGS);
     cluster.put(0, "old", Some(1_000));
     cluster.partition(&[2, 4]);
     cluster.put(0, "before", Some(60_000));
@@ -391,7 +392,7 @@ fn sibling_written_after_a_disputed_expiry_survives_a_new_ttl() {
 #[test]
 fn sibling_with_a_new_ttl_survives_if_the_old_one_passes_during_its_put() {
     for messages in 0.. {
-        let mut cluster = Cluster::start(SIBLINGS);
+        let mut cluster = Cluster::sloppy(SIBLINGS);
         cluster.put(0, "old", Some(20));
         let sibling = Sibling {
             body: Some("new".into()),
@@ -416,7 +417,7 @@ fn sibling_with_a_new_ttl_survives_if_the_old_one_passes_during_its_put() {
 #[test]
 fn single_node_accepts_a_sibling_only_with_w_of_one() {
     for node in [2, 4] {
-        let mut cluster = Cluster::start(SIBLINGS);
+        let mut cluster = Cluster::sloppy(SIBLINGS);
         cluster.partition(&[node]);
         let none = CausalContext::default;
         let error = cluster
@@ -434,7 +435,7 @@ fn single_node_accepts_a_sibling_only_with_w_of_one() {
 #[test]
 fn plain_put_skips_fallbacks_that_are_suspected_while_it_waits() {
     for side in SIDES {
-        let mut cluster = Cluster::start(&[]);
+        let mut cluster = Cluster::sloppy(&[]);
         cluster.partition_silently(side);
         cluster.set(side[0], "v", None);
         cluster.assert_heals_to("v");
@@ -442,30 +443,10 @@ fn plain_put_skips_fallbacks_that_are_suspected_while_it_waits() {
 }
 
 #[test]
-fn strict_quorums_reject_the_side_without_a_majority_of_owners() {
-    for side in [&[2, 4], &[3, 4]] {
-        let mut counters = Cluster::start(&[COUNTERS[0], ("quorum", "strict")]);
-        counters.partition(side);
-        assert!(!counters.try_add(4, 1).unwrap_err().was_maybe_applied());
-        counters.add(0, 10);
-        counters.assert_heals_to("10");
-
-        let mut siblings = Cluster::start(&[SIBLINGS[0], ("quorum", "strict")]);
-        siblings.partition(side);
-        let put = siblings.try_put(4, ("b", None), CausalContext::default(), None);
-        assert!(!put.unwrap_err().was_maybe_applied());
-        assert!(siblings.try_siblings(4).is_err());
-        siblings.put(0, "a", None);
-        siblings.heal();
-        assert_eq!(siblings.siblings(4), ["a"]);
-    }
-}
-
-#[test]
 fn elements_written_on_both_sides_are_merged() {
     let types = [Collection::Hash, Collection::Set, Collection::SortedSet];
     for (side, of) in SIDES.into_iter().zip(types.into_iter().cycle()) {
-        let mut cluster = Cluster::start(&[("collections", "true")]);
+        let mut cluster = Cluster::sloppy(&[("collections", "true")]);
         cluster.change(0, of, "deleted", true);
         cluster.partition_silently(side);
         cluster.write(0, Write::Delete);
@@ -483,7 +464,7 @@ fn elements_written_on_both_sides_are_merged() {
 #[test]
 fn increment_that_overlaps_a_flush_does_not_restore_the_flushed_sum() {
     for messages in 0..5 {
-        let mut cluster = Cluster::start(COUNTERS);
+        let mut cluster = Cluster::sloppy(COUNTERS);
         cluster.add(0, 100);
         let _reply = cluster.submit(0, |core, space, done| {
             core.counters().add(space, KEY, 1, done)

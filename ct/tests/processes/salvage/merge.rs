@@ -85,7 +85,10 @@ fn writes_that_only_a_fallback_has_are_merged() -> Result<()> {
         let lines = (0..20).map(|number| line.replace('#', &number.to_string()));
         run_all(node, "default", &Vec::from_iter(lines))
     };
-    cli(&cluster.nodes[0], "keyspace set default collections=true")?;
+    cli(
+        &cluster.nodes[0],
+        "keyspace set default collections=true quorum=sloppy",
+    )?;
     write(&cluster.nodes[0], "MSET changed# old deleted# old")?;
     cluster.nodes[1].stop()?;
     for line in ["SET changed# new", "DEL deleted#", "HSET hash# field new"] {

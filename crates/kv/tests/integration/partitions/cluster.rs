@@ -50,8 +50,17 @@ impl Cluster {
         Cluster::start_with(properties, true)
     }
 
-    /// Like [`Cluster::start`]. Unless `is_upgraded` is set, the ring has no optional feature.
-    pub(super) fn start_with(properties: &[(&str, &str)], is_upgraded: bool) -> Cluster {
+    /// Like [`Cluster::start`], with `quorum=sloppy` unless `properties` have another.
+    pub(super) fn sloppy(properties: &[(&str, &str)]) -> Cluster {
+        Cluster::sloppy_with(properties, true)
+    }
+
+    /// Like [`Cluster::sloppy`]. Unless `is_upgraded` is set, the ring has no optional feature.
+    pub(super) fn sloppy_with(properties: &[(&str, &str)], is_upgraded: bool) -> Cluster {
+        Cluster::start_with(&[&[("quorum", "sloppy")], properties].concat(), is_upgraded)
+    }
+
+    fn start_with(properties: &[(&str, &str)], is_upgraded: bool) -> Cluster {
         let mut ring = single_node_ring("n0", 8);
         if is_upgraded {
             ring = ring.with_current_features();

@@ -44,7 +44,7 @@ fn concurrent_writes_do_not_fail_each_other() {
 
 #[test]
 fn concurrent_writes_to_fallbacks_do_not_fail_each_other() {
-    let mut cluster = Cluster::start(&[]);
+    let mut cluster = Cluster::sloppy(&[]);
     cluster.disconnect(&[1, 2]);
     overwrite_concurrently(&mut cluster, &[0, 3, 4]);
     cluster.set(5, "last", None);

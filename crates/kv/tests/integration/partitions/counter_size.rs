@@ -45,7 +45,7 @@ impl Cluster {
 
 #[test]
 fn outage_of_one_owner_leaves_no_state_that_could_overflow() {
-    let mut cluster = Cluster::start(COUNTERS);
+    let mut cluster = Cluster::sloppy(COUNTERS);
     cluster.disconnect(&[0]);
     // Node 3 is the fallback, so its own acknowledgement comes first.
     for key in (0..40).map(|it: u8| [it % 20]) {
@@ -88,7 +88,7 @@ fn counter_is_not_consolidated_while_a_member_may_ignore_the_cutoff() {
 
 #[test]
 fn consolidation_waits_for_an_old_increment_in_hints() {
-    let mut cluster = Cluster::start(COUNTERS);
+    let mut cluster = Cluster::sloppy(COUNTERS);
     cluster.partition(&[3, 5]);
     cluster.add(5, 1_000);
     for _ in 0..GROWN {

@@ -1,4 +1,5 @@
-//! Tests reads, TTLs and readiness on a side without a majority of the owners.
+//! Tests reads, TTLs and readiness on a side without a majority of the owners, with sloppy
+//! quorums.
 
 use rkv_kv::{ExpiryChange, ExpiryCondition};
 
@@ -45,7 +46,7 @@ impl Cluster {
 
 /// Returns a cluster in which a hash has a TTL, and a side without owners has added a field to it.
 fn hash_written_without_owners(is_upgraded: bool) -> Cluster {
-    let mut cluster = Cluster::start_with(COLLECTIONS, is_upgraded);
+    let mut cluster = Cluster::sloppy_with(COLLECTIONS, is_upgraded);
     cluster.hset(0, "old");
     assert_eq!(cluster.expire(0, Some(TTL_MS)), Ok(true));
     cluster.partition(&[3, 4]);
@@ -80,7 +81,7 @@ fn field_written_after_an_unseen_ttl_has_passed_is_kept() {
 
 /// Returns a partitioned cluster in which both sides know the TTL of a hash.
 fn divided_hash() -> Cluster {
-    let mut cluster = Cluster::start(COLLECTIONS);
+    let mut cluster = Cluster::sloppy(COLLECTIONS);
     cluster.hset(0, "old");
     assert_eq!(cluster.expire(0, Some(TTL_MS)), Ok(true));
     cluster.partition(&[2, 4]);
@@ -199,7 +200,7 @@ fn hash_that_lost_its_ttl_before_the_upgrade_keeps_its_fields() {
 
 #[test]
 fn first_collection_in_format_2_needs_no_ring_change() {
-    let mut cluster = Cluster::start(&[]);
+    let mut cluster = Cluster::sloppy(&[]);
     cluster.partition(&[3, 4]);
     cluster.hset(4, "a");
     assert_eq!(cluster.elements(3), ["a"]);
@@ -207,7 +208,7 @@ fn first_collection_in_format_2_needs_no_ring_change() {
 
 #[test]
 fn lone_owner_serves_a_get_but_no_command_that_writes_what_it_reads() {
-    let mut cluster = Cluster::start(&[]);
+    let mut cluster = Cluster::sloppy(&[]);
     cluster.partition(&[2, 4]);
     assert!(cluster.fails_get(4), "one owner does not prove an absence");
     cluster.heal();
@@ -227,8 +228,13 @@ fn lone_owner_serves_a_get_but_no_command_that_writes_what_it_reads() {
 
 #[test]
 fn properties_that_demand_owners_reject_a_lone_one() {
-    for property in [("quorum", "strict"), ("pr", "2"), ("notfound_ok", "false")] {
-        let mut cluster = Cluster::start(&[property]);
+    for property in [
+        ("quorum", "owners"),
+        ("quorum", "strict"),
+        ("pr", "2"),
+        ("notfound_ok", "false"),
+    ] {
+        let mut cluster = Cluster::sloppy(&[property]);
         cluster.set(0, "v", None);
         cluster.partition(&[2, 4]);
         assert!(cluster.fails_get(4), "{property:?}");
@@ -244,10 +250,12 @@ fn readiness_for_a_keyspace_follows_its_write_quorum_and_not_the_majority() {
         (("pw", "1"), &[3, 4], false),
         (("pr", "1"), &[2, 4], true),
         (("pr", "2"), &[2, 4], false),
+        (("quorum", "owners"), &[2, 4], false),
+        (("quorum", "owners"), &[1, 2, 4], true),
         (("quorum", "strict"), &[2, 4], false),
         (("quorum", "strict"), &[1, 2, 4], true),
     ] {
-        let mut cluster = Cluster::start(&[property]);
+        let mut cluster = Cluster::sloppy(&[property]);
         cluster.pass(500);
         cluster.partition(side);
         assert_eq!(cluster.readiness(4), (true, is_writable), "{property:?}");
@@ -258,10 +266,10 @@ fn readiness_for_a_keyspace_follows_its_write_quorum_and_not_the_majority() {
 
 #[test]
 fn readiness_needs_a_majority_for_counters_and_peers_that_store() {
-    let mut cluster = Cluster::start(&[COUNTERS[0], ("w", "1")]);
+    let mut cluster = Cluster::sloppy(&[COUNTERS[0], ("w", "1")]);
     cluster.partition(&[4]);
     assert!(cluster.try_add(4, 1).is_err() && !cluster.readiness(4).1);
-    let mut cluster = Cluster::start(&[("quorum", "strict")]);
+    let mut cluster = Cluster::sloppy(&[("quorum", "strict")]);
     for (failing, expected) in [(&["n1".into()][..], 0), (&["n1".into(), "n2".into()], 8)] {
         let unwritable = cluster.run(0, |core, space, done| {
             done(core.readiness().unwritable_partitions(space, failing));

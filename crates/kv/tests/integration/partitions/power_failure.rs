@@ -84,7 +84,7 @@ fn collections_counters_and_siblings_are_read_and_written() {
 
 /// Runs `write` while two owners are cut off. The third then loses it, and no hint is delivered.
 fn with_write_in_hints(properties: &[(&str, &str)], write: fn(&mut Cluster)) -> Cluster {
-    let mut cluster = start(properties);
+    let mut cluster = start(&[&[("quorum", "sloppy")], properties].concat());
     cluster.isolate(&[1, 2]);
     write(&mut cluster);
     cluster.drop_messages(|it| is_exchange(it) || matches!(it, Message::Fill { .. }));

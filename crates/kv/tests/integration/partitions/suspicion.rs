@@ -92,7 +92,7 @@ fn closed_connection_ends_the_wait_for_a_suspected_owner() {
 
 #[test]
 fn suspicion_adds_a_fallback_to_a_put_in_flight() {
-    let mut cluster = Cluster::start(&[]);
+    let mut cluster = Cluster::sloppy(&[]);
     cluster.stall(&[1, 2]);
     let put = put(&cluster);
     cluster.pass(1_100);
