@@ -53,6 +53,7 @@ export class Node {
     this.settings = [
       `node.name=${name}`, `node.data_dir=${directory}/${name}`, `ring.partitions=${PARTITIONS}`, `transfers.bytes_per_s=${TRANSFER_BYTES_PER_S}`,
       `listen.redis=127.0.0.1:${redis}`, `listen.peer=${this.peer}`, `listen.http=127.0.0.1:${http}`,
+      'redis.databases=default,strong',
     ]
   }
 

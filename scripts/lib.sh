@@ -55,8 +55,10 @@ stop_background() {
 pids=()
 
 # Usage: exec_node PROGRAM DATA_DIR REDIS PEER HTTP [ARGUMENT...]
-# Replaces the shell with a node that is named after its data directory.
+# Replaces the shell with a node that is named after its data directory. Its database 0 is the
+# quorum keyspace, unless the arguments choose the databases.
 exec_node() {
+  [[ $* == *redis.mode=standalone* ]] || export RKV_REDIS__DATABASES=default,strong
   exec "$1" start --set "node.name=${2##*/}" --set "node.data_dir=$2" \
     --set "listen.redis=$3" --set "listen.peer=$4" --set "listen.http=$5" "${@:6}"
 }

@@ -120,6 +120,9 @@ pub struct NodeOptions {
     pub environment: Vec<(String, String)>,
     /// Whether fault injection is enabled.
     pub faults: bool,
+    /// Whether the nodes have the cluster's own Redis databases. Otherwise database 0 is the quorum
+    /// keyspace `default`, unless a test sets `redis.databases` or standalone mode.
+    pub has_cluster_databases: bool,
     /// A program to run instead of [`binary`], such as an older version.
     pub binary: Option<PathBuf>,
 }
@@ -364,6 +367,12 @@ impl Node {
         if self.shape.faults {
             command.arg("--faults");
         }
+        // The oldest release lacks the key, and all earlier ones have these databases anyway.
+        let is_program = |variable| std::env::var_os(variable).is_some_and(|path| path == program);
+        let is_earlier_release = is_program("RKV_OLD") || is_program("RKV_OLD_BIN");
+        if !self.shape.has_cluster_databases && !self.is_standalone() && !is_earlier_release {
+            command.env("RKV_REDIS__DATABASES", "default,strong");
+        }
         let environment = self.shape.environment.iter().chain(&self.environment);
         command.envs(environment.map(|(name, value)| (name, value)));
         for set in sets.iter().chain(&self.sets) {
@@ -380,6 +389,13 @@ impl Node {
         let stdout = child.stdout.take().context("stdout is piped")?;
         self.child = Some(child);
         Ok(stdout)
+    }
+
+    /// Returns whether the node's settings or environment select standalone mode.
+    fn is_standalone(&self) -> bool {
+        let mut environment = self.shape.environment.iter().chain(&self.environment);
+        environment.any(|(name, value)| name == "RKV_REDIS__MODE" && value == "standalone")
+            || self.sets.iter().any(|set| set == "redis.mode=standalone")
     }
 
     /// Returns the process ID. Fails if the node is not running.

@@ -57,11 +57,11 @@ class Client:
 
     def fill(self, host: str) -> None:
         pairs = [word for number in range(KEYS) for word in (f"key{number}", str(number))]
-        for database in "01":
+        for database in "012":
             wait_for("a write", functools.partial(self.redis, host, "-n", database, "mset", *pairs))
 
     def expect_keys(self, host: str) -> None:
-        for database in "01":
+        for database in "012":
             values = self.redis(host, "-n", database, "mget", *(f"key{number}" for number in range(KEYS)))
             expect(values.split() == [str(number) for number in range(KEYS)], f"database {database} has {values}")
 

@@ -179,7 +179,7 @@ class StatefulSet:
 
     def expect_writes(self) -> None:
         for pod in self.pods.values():
-            for database in (0, 1):
+            for database in (0, 1, 2):
                 reply = pod.redis("SET", "key", pod.host.name, database=database)
                 expect(reply == "+OK", f"{pod.host.name}, database {database}: {reply}")
 

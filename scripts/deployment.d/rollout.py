@@ -44,7 +44,7 @@ class Service:
 
 @contextlib.contextmanager
 def writing(service: Service) -> Iterator[None]:
-    """Writes to databases 0 and 1 meanwhile. No request may fail for longer than RETRY_S."""
+    """Writes to databases 0 to 2 meanwhile. No request may fail for longer than RETRY_S."""
     durations: list[float] = []
     failures: list[str] = []
     done, attempts = threading.Event(), itertools.count()
@@ -54,12 +54,12 @@ def writing(service: Service) -> Iterator[None]:
         while (left_s := started + RETRY_S - time.monotonic()) > 0:
             if pods := service.ready_pods():
                 pod = pods[next(attempts) % len(pods)]
-                reply = pod.redis("SET", f"key{number}", "value", database=number % 2, timeout_s=min(left_s, ATTEMPT_S))
+                reply = pod.redis("SET", f"key{number}", "value", database=number % 3, timeout_s=min(left_s, ATTEMPT_S))
                 if reply == "+OK":
                     durations.append(time.monotonic() - started)
                     return
             time.sleep(0.05)
-        failures.append(f"{time.strftime('%T', time.gmtime())} database {number % 2}: {reply}")
+        failures.append(f"{time.strftime('%T', time.gmtime())} database {number % 3}: {reply}")
 
     def write() -> None:
         while not done.wait(0.1):

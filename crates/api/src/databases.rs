@@ -7,6 +7,9 @@ use serde::{Deserialize, Serialize};
 pub struct Databases {
     /// The keyspace of each Redis database, in order from database 0. It may not exist yet.
     pub keyspaces: Vec<String>,
+    /// Whether those are the cluster's databases, because the node configures none.
+    #[serde(default)]
+    pub follows_cluster: bool,
     /// Whether `redis.mode` is `standalone`.
     pub standalone: bool,
     /// Whether the cluster's data format has field TTLs, strings longer than `value_bytes`, and
@@ -18,6 +21,14 @@ pub struct Databases {
     pub key_bytes: usize,
     /// `limits.value_bytes`.
     pub value_bytes: usize,
+}
+
+/// The body of `POST /v1/databases`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DatabasesRequest {
+    /// The keyspace of database 0: `redis-0` or `default`.
+    pub first: String,
 }
 
 /// The response to `GET /v1/functions`.

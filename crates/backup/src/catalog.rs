@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use rkv_ring::keyspace::Rule;
-use rkv_ring::{ClusterId, Ring};
+use rkv_ring::{ClusterId, DatabaseMapping, Ring};
 use serde::{Deserialize, Serialize};
 
 use crate::error::{BackupError, Result};
@@ -25,6 +25,9 @@ pub struct Catalog {
     pub is_read_only: bool,
     /// The highest number that any keyspace has had.
     pub highest_number: u32,
+    /// The Redis databases in the cluster's ring.
+    #[serde(default, skip_serializing_if = "DatabaseMapping::is_quorum_first")]
+    pub database_0: DatabaseMapping,
 }
 
 /// A keyspace with Redis types.
@@ -65,6 +68,7 @@ impl Catalog {
         let mut catalog = Catalog {
             highest_number: ring.keyspaces.highest(),
             is_read_only: ring.is_read_only(),
+            database_0: ring.databases,
             ..Catalog::default()
         };
         for (number, keyspace) in ring.keyspaces.visible() {

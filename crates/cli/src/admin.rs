@@ -5,6 +5,7 @@
 //! - [`ready`]: waits until one node serves requests
 //! - [`cluster`], [`join`]: stage and commit membership changes; [`wait`] waits for their end
 //! - [`keyspace`], [`raft`]: manage keyspaces and their Raft groups
+//! - [`databases`]: lists and changes the keyspaces of the Redis databases
 //! - [`service`]: pauses user-defined services, and manages their timers and messages
 //! - [`standby`]: follows another cluster, and changes roles
 //! - [`repair`], [`scrub`]: check and repair replicas
@@ -12,6 +13,7 @@
 
 mod change_logs;
 pub(crate) mod cluster;
+pub(crate) mod databases;
 pub(crate) mod join;
 pub(crate) mod keyspace;
 pub(crate) mod maintenance;

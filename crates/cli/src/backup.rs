@@ -19,6 +19,7 @@
 //! - [`origin`]: the checks before a backup replaces another; [`ring_history`] detects a rollback
 //! - [`restorable`]: the checks before a restore; [`server_state`]: its effect on users and settings
 //! - [`target_keyspace`]: creates the keyspace of a restore, or verifies that it is empty
+//! - [`database_mapping`]: makes database numbers select the restored keyspaces
 //! - [`evictions`]: the check after a restore
 //! - [`staging`]: replaces a keyspace atomically
 //! - [`point_in_time`]: Raft keyspaces from one snapshot
@@ -33,6 +34,7 @@ mod check;
 mod contents;
 pub(crate) mod continuous;
 mod data_file;
+mod database_mapping;
 mod digest;
 mod evictions;
 mod fuzz;

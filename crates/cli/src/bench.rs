@@ -60,7 +60,8 @@ Exit codes: 0 success, 1 every operation failed or one did with --shutdown-on-er
 #[derive(Debug, Args)]
 pub(crate) struct BenchArgs {
     /// Client to use: native (Rust client), quorum (its quorum calls), strong (its calls on the
-    /// keyspace `strong`), service (its calls of a custom service) or redis (SET and GET)
+    /// keyspace `strong`), service (its calls of a custom service) or redis (SET and GET on
+    /// database 0)
     #[arg(long, value_name = "D", default_value = "native")]
     driver: Driver,
     /// Peer addresses, or Redis addresses with driver redis; workers are spread over them

@@ -210,6 +210,9 @@ fn run(
     let keyspaces = match backup {
         None => export_all(global, &input, &catalog.datasets, None, &mut key_list)?,
         Some(mut backup) => backup.write(|mut writer| {
+            if let Some(ring) = input.ring() {
+                writer.set_database_mapping(ring.databases);
+            }
             let omitted = catalog.omitted_services.iter();
             omitted.for_each(|name| writer.omit_service(name));
             export_all(

@@ -118,7 +118,7 @@ pub const KEYS: &[Key] = &[
     optional("default.r", Kind::Number(1, 255)),
     optional("default.w", Kind::Number(1, 255)),
     required("redis.mode", Kind::Word(&["cluster", "standalone"])),
-    required("redis.databases", Kind::Names),
+    optional("redis.databases", Kind::Names),
     optional("redis.notify_keyspace_events", Kind::EventClasses),
     optional("redis.password", Kind::Secret),
     optional("redis.password_file", Kind::Path),

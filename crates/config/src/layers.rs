@@ -330,8 +330,14 @@ impl Layers {
         }
         let redis = &mut config.redis;
         match self.values.get("redis.databases") {
-            None => redis.databases = STANDALONE_DATABASES.map(str::to_owned).into(),
-            Some((_, origin)) if redis.databases.iter().any(|it| it == DEFAULT_NAME) => {
+            None => redis.databases = Some(STANDALONE_DATABASES.map(str::to_owned).into()),
+            Some((_, origin))
+                if redis
+                    .databases
+                    .iter()
+                    .flatten()
+                    .any(|it| it == DEFAULT_NAME) =>
+            {
                 self.notes.push(format!(
                     "redis.databases ({origin}) lists the keyspace `default`, which rejects many \
                      Redis commands: remove redis.databases to get the sixteen Raft keyspaces of \
@@ -649,10 +655,13 @@ mod tests {
             load(&sources).unwrap()
         };
         let plain = loaded(&["redis.mode=Standalone"]);
-        assert_eq!(plain.config.redis.databases, STANDALONE_DATABASES);
+        assert_eq!(plain.config.redis.databases.unwrap(), STANDALONE_DATABASES);
         assert!(plain.notes.is_empty());
         let listed = loaded(&["redis.mode=standalone", "redis.databases=default,strong"]);
-        assert_eq!(listed.config.redis.databases, ["default", "strong"]);
+        assert_eq!(
+            listed.config.redis.databases.unwrap(),
+            ["default", "strong"]
+        );
         assert!(listed.notes[0].contains("remove redis.databases"));
 
         let limits = |set| {

@@ -58,6 +58,7 @@ mod user_list;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use rkv_ring::DatabaseMapping;
 use rkv_storage::{BackendKind, Durability};
 use serde::{Deserialize, Serialize};
 
@@ -376,9 +377,9 @@ pub struct DefaultKeyspace {
 pub struct Redis {
     /// What kind of Redis server the node presents itself as. Default `cluster`.
     pub mode: RedisMode,
-    /// The names of the keyspaces that SELECT 0, 1, ... map to. Default `default` and `strong`, or
-    /// sixteen Raft keyspaces in standalone mode.
-    pub databases: Vec<String>,
+    /// The names of the keyspaces that SELECT 0, 1, ... map to. Default: those that the cluster has
+    /// stored, or sixteen Raft keyspaces in standalone mode.
+    pub databases: Option<Vec<String>>,
     /// The keyspace events that Raft keyspaces publish, in Redis's flag syntax. Default none.
     pub notify_keyspace_events: Option<String>,
     /// The password for AUTH. Default none, which restricts `listen.redis` to loopback.
@@ -402,7 +403,7 @@ impl Default for Redis {
     fn default() -> Redis {
         Redis {
             mode: RedisMode::Cluster,
-            databases: vec!["default".to_owned(), "strong".to_owned()],
+            databases: None,
             notify_keyspace_events: None,
             password: None,
             password_file: None,
@@ -420,13 +421,21 @@ impl Redis {
     pub fn is_standalone(&self) -> bool {
         self.mode == RedisMode::Standalone
     }
+
+    /// Returns the mapping that a cluster stores if this node bootstraps it.
+    pub fn initial_mapping(&self) -> DatabaseMapping {
+        match self.databases.iter().flatten().next() {
+            Some(first) => DatabaseMapping::with_first(first).unwrap_or_default(),
+            None => DatabaseMapping::RaftFirst,
+        }
+    }
 }
 
 /// What kind of Redis server a node presents itself as.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum RedisMode {
-    /// A member of a Redis Cluster, whose database 0 uses quorums.
+    /// A member of a Redis Cluster.
     Cluster,
     /// A single Redis server with sixteen strongly consistent databases.
     Standalone,

@@ -114,6 +114,8 @@ fn adopt_stored_values(config: &mut Config, ring: &Ring, node: &NodeName) {
     config.ring.partitions = ring.partitions.get();
     config.ring.replicas = ring.replicas;
     config.ring.format = 1 + u8::from(ring.format_2);
+    let databases = &mut config.redis.databases;
+    databases.get_or_insert_with(|| ring.databases.keyspaces().to_vec());
     if let Some(member) = ring.members.get(node) {
         config.node.zone = member.zone.clone();
         config.node.weight = member.weight;

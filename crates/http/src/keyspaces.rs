@@ -17,7 +17,7 @@ use rkv_messages::groups::HotKey;
 use rkv_quorum::policy::{Defaults, GetOptions, GetPolicy, PutOptions, PutPolicy};
 use rkv_ring::cluster::AdminRequest;
 use rkv_ring::keyspace::{Keyspace, Rule, Settings, ShardRequest, is_created_on_first_use};
-use rkv_ring::{AdminError, Epoch, KeyspaceChange, NodeName};
+use rkv_ring::{AdminError, DatabaseMapping, Epoch, KeyspaceChange, NodeName};
 use rkv_server::membership::await_ring_adoption;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -175,6 +175,7 @@ struct ListedRing {
     lineage: u64,
     epoch: u64,
     highest_keyspace: u32,
+    database_0: DatabaseMapping,
 }
 
 /// `GET /v1/keyspaces`
@@ -186,6 +187,7 @@ pub(crate) async fn list(State(http): State<Arc<Http>>) -> Result<Json<KeyspaceL
         lineage: ring.lineage,
         epoch: ring.epoch.0,
         highest_keyspace: ring.keyspaces.highest(),
+        database_0: ring.databases,
     };
     let (machines, services) = rkv_server::custom_names(&http.node_core.view());
     let exportable = crate::records::user_state::exportable(&http.node_core);

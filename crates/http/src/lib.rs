@@ -233,7 +233,10 @@ pub fn router(http: Arc<Http>, hosts: AllowedHosts) -> Router {
         .route("/functions/delete", post(databases::delete_libraries))
         .route("/import/position", get(live_import::position))
         .route("/import/step", post(live_import::step))
-        .route("/databases", get(databases::show))
+        .route(
+            "/databases",
+            get(databases::show).merge(post(databases::replace)),
+        )
         .route(
             "/functions",
             get(databases::libraries).merge(post(databases::load_library)),

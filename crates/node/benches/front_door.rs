@@ -71,6 +71,7 @@ impl Node {
             format!("node.data_dir={}", dir.join("data").display()),
             "storage.backend=memory".to_owned(),
             "default.n=1".to_owned(),
+            "redis.databases=default,strong".to_owned(),
             "log.level=error".to_owned(),
         ];
         let sets = settings.iter().flat_map(|set| ["--set", set]);

@@ -164,6 +164,11 @@ pub(crate) struct Registry {
 }
 
 impl Registry {
+    /// Returns whether the program has no commands.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.commands.is_empty()
+    }
+
     /// Fails if any registration was invalid.
     pub(crate) fn check(&self) -> Result<(), NodeError> {
         match self.errors.is_empty() {

@@ -16,6 +16,9 @@ use crate::{features, tls};
 /// HTTP listeners are off unless their address is set, and `log.*` has no effect. Values from code
 /// take precedence over the [environment](Config::env), and that over the [file](Config::file).
 ///
+/// If the program adds Redis commands and `redis.databases` is not set, database 0 of a new cluster
+/// is the keyspace `default`.
+///
 /// [`Node::start`](crate::Node::start) validates the settings and reports all errors together.
 ///
 /// ```

@@ -60,7 +60,8 @@ impl Node {
         let source = config.source();
         let config = runtime.spawn_blocking(move || config.load()).await;
         let config = config.map_err(NodeError::from_task)??;
-        let running = Launch::new(self, config, source, &runtime).start().await?;
+        let launch = Launch::embedded(self, config, source, &runtime);
+        let running = launch.start().await?;
         let local = running.launch.local.clone();
         let stop_flag = running.launch.stop_flag.clone();
         let builder = Builder::local(local.clone()).stop_flag(stop_flag.clone());

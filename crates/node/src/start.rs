@@ -12,7 +12,7 @@ use std::time::Duration;
 use rkv_config::{Config, ConfigError, Loaded, Secret, TlsMode};
 use rkv_kv::{NodeCore, NodeLimits};
 use rkv_quorum::policy::Defaults;
-use rkv_ring::{Addresses, NodeName, PartitionCount};
+use rkv_ring::{Addresses, DatabaseMapping, NodeName, PartitionCount};
 use rkv_server::shutdown::Phase;
 use rkv_server::task;
 use rkv_server::{FaultSwitches, Services, Settings, process};
@@ -49,6 +49,8 @@ pub(crate) struct Launch {
     pub(crate) reloader: Arc<Reloader>,
     /// Whether the HTTP listener allows fault injection.
     pub(crate) faults: bool,
+    /// The Redis databases of a cluster that the node bootstraps.
+    pub(crate) databases: DatabaseMapping,
     /// The runtimes for pipelining Redis clients.
     pub(crate) pipelines: Vec<Handle>,
     /// The endpoint of in-process clients.
@@ -69,11 +71,34 @@ impl Launch {
             local: LocalListener::new(config.node.name.as_str().into(), runtime.clone()),
             stop_flag: Arc::default(),
             reloader: Reloader::new(&config, source),
+            databases: config.redis.initial_mapping(),
             program,
             config,
             faults: false,
             pipelines: vec![runtime.clone()],
         }
+    }
+
+    /// Prepares the node of [`Node::start`].
+    ///
+    /// If the program adds Redis commands, database 0 of a new cluster is `default`. Their handlers
+    /// reach the caller's database through the Rust client, and share it with the rest of the
+    /// program, whose clients use that keyspace.
+    pub(crate) fn embedded(
+        program: Node,
+        config: Config,
+        source: ConfigSource,
+        runtime: &Handle,
+    ) -> Launch {
+        let launch = Launch::new(program, config, source, runtime);
+        #[cfg(feature = "redis")]
+        if !launch.program.commands.is_empty() && launch.config.redis.databases.is_none() {
+            return Launch {
+                databases: DatabaseMapping::QuorumFirst,
+                ..launch
+            };
+        }
+        launch
     }
 
     /// Starts the node on the current runtime. Opening the data directory blocks, so it happens on
@@ -105,6 +130,7 @@ impl Launch {
                 config.tls.peer.unwrap_or(TlsMode::Off),
             ),
             keyring: Some(keyring.clone()),
+            databases: self.databases,
             ..settings(config, addresses.clone()).map_err(NodeError::config)?
         };
         let node = rkv_server::Node::start(&settings, peer, switches.clone()).await;
@@ -275,6 +301,7 @@ fn settings(config: &Config, addresses: Addresses) -> anyhow::Result<Settings> {
         partitions: PartitionCount::new(config.ring.partitions)?,
         replicas: config.ring.replicas,
         format_2: config.ring.format == 2,
+        databases: config.redis.initial_mapping(),
         backend: config.storage.backend,
         durability: config.storage.durability,
         sync_interval: Duration::from_millis(config.storage.sync_interval_ms),

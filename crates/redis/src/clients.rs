@@ -87,7 +87,9 @@ impl Clients {
             false => self.ids.next_local(),
         };
         let output_limit = self.output_limit.clone();
-        let client = Arc::new(Client::with_output_limit(id, addr, fd, output_limit));
+        let mut client = Client::with_output_limit(id, addr, fd, output_limit);
+        client.database_mapping = cluster.database_mapping();
+        let client = Arc::new(client);
         by_id.insert(id, client.clone());
         Some(client)
     }

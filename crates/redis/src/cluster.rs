@@ -1,10 +1,12 @@
 //! The front end's access to the rest of the cluster.
 //!
 //! - `peers`: requests to the front ends of other nodes.
+//! - `databases`: the keyspaces that database numbers select.
 //! - `internal_store`: the keyspaces that hold the front end's own state.
 //! - `maxmemory`: the memory limits of Raft keyspaces.
 //! - `topology`: the ring as cluster clients see it.
 
+mod databases;
 pub(crate) mod internal_store;
 pub(crate) mod maxmemory;
 pub(crate) mod peers;
@@ -34,8 +36,8 @@ pub(crate) struct ClusterConfig {
     pub(crate) peers: Option<Arc<RedisPeers>>,
     pub(crate) is_standalone: bool,
     pub(crate) ignores_stored_users: bool,
-    pub(crate) databases: Vec<String>,
-    pub(crate) first_database: String,
+    pub(crate) databases: Option<Vec<String>>,
+    pub(crate) default_user_keyspace: Option<String>,
     pub(crate) event_classes: EventClasses,
     pub(crate) announced: String,
 }

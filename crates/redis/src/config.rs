@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rkv_kv::NodeCore;
-use rkv_resp::acl::{Account, Rules, event_channel_suffix};
+use rkv_resp::acl::Account;
 use rkv_ring::keyspace::DEFAULT_NAME;
 use rkv_server::settings::memory_budget::MemoryBudget;
 use rkv_server::{RedisPeers, Strong};
@@ -36,8 +36,9 @@ pub struct RedisConfig {
     pub is_standalone: bool,
     /// Refers to the front end once it has started.
     pub handle: RedisHandle,
-    /// `redis.databases`: the names of the keyspaces that SELECT chooses from.
-    pub databases: Vec<String>,
+    /// `redis.databases`: the names of the keyspaces that SELECT chooses from. `None` follows the
+    /// ring.
+    pub databases: Option<Vec<String>>,
     /// `redis.notify_keyspace_events`
     pub event_classes: EventClasses,
     /// `limits.connections`.
@@ -73,7 +74,7 @@ impl Default for RedisConfig {
             ignores_stored_users: false,
             is_standalone: false,
             handle: RedisHandle::default(),
-            databases: vec!["default".to_owned()],
+            databases: Some(vec![DEFAULT_NAME.to_owned()]),
             event_classes: EventClasses::default(),
             connections: 10_000,
             memory_bytes: None,
@@ -92,13 +93,14 @@ impl Default for RedisConfig {
 
 impl RedisConfig {
     pub(crate) fn cluster(&self) -> ClusterConfig {
+        let default_user = self.users.get(DEFAULT_USER);
         ClusterConfig {
             strong: self.strong.clone(),
             peers: self.peers.clone(),
             is_standalone: self.is_standalone,
             ignores_stored_users: self.ignores_stored_users,
             databases: self.databases.clone(),
-            first_database: self.first_database().to_owned(),
+            default_user_keyspace: default_user.and_then(|user| user.keyspace.clone()),
             event_classes: self.event_classes,
             announced: self.announced.clone(),
         }
@@ -131,34 +133,11 @@ impl RedisConfig {
         status.set_warnings("redis.users", warnings);
     }
 
-    /// Returns whether `channel` carries the events of a keyspace that `rules` do not allow. The
-    /// name of such a channel can contain a key.
-    pub(crate) fn hides_channel(&self, rules: Option<&Rules>, channel: &[u8]) -> bool {
-        let both = rules.zip(event_channel_suffix(channel));
-        both.is_some_and(|(rules, suffix)| self.hides_database(rules, suffix))
-    }
-
-    /// Returns whether `text` starts with the number of a database that `rules` do not allow.
-    pub(crate) fn hides_database(&self, rules: &Rules, text: &[u8]) -> bool {
-        let digits = text.split(|byte| !byte.is_ascii_digit()).next();
-        let index = digits.and_then(|digits| str::from_utf8(digits).ok()?.parse::<usize>().ok());
-        let name = index.and_then(|index| self.databases.get(index));
-        name.is_some_and(|name| rules.check_keyspace(name).is_err())
-    }
-
     /// Returns `redis.mode`, as INFO and HELLO report it.
     pub(crate) fn mode(&self) -> &'static str {
         match self.is_standalone {
             true => "standalone",
             false => "cluster",
         }
-    }
-
-    /// Returns the initial keyspace of a connection.
-    pub(crate) fn first_database(&self) -> &str {
-        let default = self.users.get(DEFAULT_USER);
-        let home = default.and_then(|user| user.keyspace.as_ref());
-        home.or(self.databases.first())
-            .map_or(DEFAULT_NAME, String::as_str)
     }
 }

@@ -422,6 +422,9 @@ impl Connection {
         if !self.input.is_empty() || self.ahead.bytes() > 0 {
             self.pipeline.update_clock();
             self.session.follow_cluster();
+            if self.admitted.client.is_killed() {
+                return Turn::Idle;
+            }
             self.session.refresh_scope();
             self.follow_session();
         }

@@ -52,7 +52,7 @@ impl FrontEnd {
         if local.is_some() {
             node_core.host().status().set_redis_report(RedisReport {
                 mode: config.mode().to_owned(),
-                databases: config.databases.clone(),
+                databases: config.databases.clone().unwrap_or_default(),
             });
         }
         let local = local.unwrap_or(SocketAddr::from(([0, 0, 0, 0], 0)));

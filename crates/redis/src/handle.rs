@@ -93,7 +93,12 @@ impl RedisHandle {
 impl RedisData {
     /// Returns the keyspace of each database.
     pub fn databases(&self) -> &[String] {
-        &self.0.config.databases
+        self.0.cluster.databases()
+    }
+
+    /// Returns whether the databases are those of the ring, because the node configures none.
+    pub fn follows_cluster_databases(&self) -> bool {
+        self.0.cluster.database_mapping().is_some()
     }
 
     /// Returns the logins of the Redis and Sentinel listeners.

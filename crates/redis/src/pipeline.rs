@@ -130,7 +130,7 @@ enum Exclusive {
 
 impl Pipeline {
     pub(crate) fn new(server: Arc<Server>, client: Arc<Client>) -> Pipeline {
-        let scope = Scope::new(&server, server.config.first_database());
+        let scope = Scope::new(&server, server.cluster.first_database());
         Pipeline {
             buffers: server.buffer_share(),
             server,

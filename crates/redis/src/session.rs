@@ -77,14 +77,16 @@ impl Session {
     pub(crate) fn new(server: Arc<Server>, client: Arc<Client>) -> Session {
         let users_version = server.users.version();
         let (identity, is_authenticated) = server.users.initial_identity();
-        let scope = Scope::new(&server, server.config.first_database());
+        // Read before the scope, so that a concurrent change of the databases is noticed.
+        let ring = server.node_core.view().id();
+        let scope = Scope::new(&server, server.cluster.first_database());
         Session {
             is_authenticated,
             open_login: None,
             scope: scope.for_user(identity.rules.clone()),
             identity,
             users_version,
-            ring: server.node_core.view().id(),
+            ring,
             deletes_own_user: false,
             server,
             client,
@@ -129,11 +131,14 @@ impl Session {
     }
 
     /// Revokes all logins if the node has joined a cluster, or follows a primary, with its own users.
+    /// Kills the client if the databases have changed.
     #[inline]
     pub(crate) fn follow_cluster(&mut self) {
         let ring = self.server.node_core.view().id();
         if std::mem::replace(&mut self.ring, ring) != ring {
             self.server.user_replication.has_users();
+            let mapping = self.server.cluster.database_mapping();
+            self.client.kill_unless_mapped_by(mapping);
         }
     }
 
@@ -142,7 +147,7 @@ impl Session {
         let server = self.server.clone();
         let user = self.client.info.lock().user.clone();
         let users = server.users.configured();
-        let name = users.database(&server.config.databases, index, &user);
+        let name = users.database(server.cluster.databases(), index, &user);
         let reply = self.switch_keyspace(name.ok_or(CommandError::DbIndex)?);
         if reply == Reply::OK {
             self.client.info.lock().database = index;
@@ -353,7 +358,7 @@ impl Session {
         // Changing users resets the keyspace only if their home keyspaces differ.
         let (users, databases) = (
             self.server.users.configured(),
-            &self.server.config.databases,
+            self.server.cluster.databases(),
         );
         let [before, now] = [&info.user, &user].map(|it| users.database(databases, 0, it));
         let new_keyspace = now.filter(|_| before != now).map(str::to_owned);
@@ -435,7 +440,7 @@ impl Session {
     /// RESET
     pub(crate) fn reset(&mut self) {
         self.stop_pushes();
-        self.scope = Scope::new(&self.server, self.server.config.first_database());
+        self.scope = Scope::new(&self.server, self.server.cluster.first_database());
         self.protocol = Protocol::Resp2;
         let (identity, is_authenticated) = self.server.users.initial_identity();
         self.is_authenticated = is_authenticated;

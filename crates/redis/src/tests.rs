@@ -608,7 +608,7 @@ async fn client_capa_accepts_any_capability() {
 #[tokio::test]
 async fn connection_setup_commands_work() {
     let config = RedisConfig {
-        databases: vec!["default".to_owned(), "other".to_owned()],
+        databases: Some(vec!["default".to_owned(), "other".to_owned()]),
         ..RedisConfig::default()
     };
     let running = start(BackendKind::Memory, config, NodeLimits::default()).await;

@@ -199,7 +199,7 @@ impl Tracking {
             let keyspace = view.ring().keyspaces.named(name);
             keyspace.is_some_and(|(_, keyspace)| keyspace.group.is_some())
         };
-        let existing = self.cluster.config.databases.iter().filter(exists);
+        let existing = self.cluster.databases().iter().filter(exists);
         existing
             .filter_map(|name| self.cluster.strong(name))
             .collect()

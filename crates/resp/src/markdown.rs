@@ -15,7 +15,7 @@ Generated from `crates/resp/src/table/rows.rs`; do not edit. To regenerate:
 
 A command behaves as in Redis 7.4, apart from its notes and the
 [general differences](DIFFERENCES.md). Notes marked **Quorum** apply to quorum keyspaces, by default
-database 0. Those marked **Raft** apply to Raft keyspaces: database 1, and every database in
+database 2. Those marked **Raft** apply to Raft keyspaces: databases 0 and 1, and every database in
 standalone mode.
 
 A quorum keyspace rejects the commands that need a Raft one, and the error gives the reason.

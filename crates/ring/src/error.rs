@@ -166,8 +166,8 @@ pub enum AdminError {
         /// A description of each possible loss.
         losses: Vec<String>,
     },
-    /// The change log needs data format 2. This and the following errors are sent only to nodes
-    /// that support the change log.
+    /// The request needs data format 2. This and the following errors are sent only to nodes that
+    /// support the change log.
     #[serde(rename = "needs_format_2")]
     NeedsFormat2,
     /// The cluster is a standby, or is becoming one.
@@ -334,9 +334,9 @@ impl AdminError {
                  status` shows each member's version"
             ),
             AdminError::HasKeyspaceData { keyspaces } if *keyspaces == [crate::keyspace::DEFAULT_NAME] => {
-                "this node has keys in database 0, which it cannot bring along after a restore, \
+                "this node has keys in `default`, which it cannot bring along after a restore, \
                  or into a primary or a standby: copy the data that you need to the cluster, run \
-                 `FLUSHDB` on this node, and retry".into()
+                 `RKV.USE default` and `FLUSHDB` on this node, and retry".into()
 }
 AdminError::HasKeyspaceData { keyspaces } => format!(
                 "this node has keys in its own keyspaces ({}), which would mix with the \
@@ -347,14 +347,15 @@ AdminError::HasKeyspaceData { keyspaces } => format!(
             AdminError::HasStrongData { keyspaces } => format!(
                 "this node has keys in Raft keyspaces ({}), whose histories cannot be merged \
                  with the cluster's: copy the data that you need to the cluster, empty them on \
-                 this node with FLUSHDB (`redis-cli -n 1 flushdb`) or `rkv keyspace drop`, and \
+                 this node with `RKV.USE NAME` and `FLUSHDB`, or `rkv keyspace drop`, and \
                  retry",
                 keyspaces.join(", ")
             ),
             AdminError::HasCollections => {
-                "this node has hashes, sets, sorted sets or counters in database 0, which some \
+                "this node has hashes, sets, sorted sets or counters in `default`, which some \
                  members of the cluster may not support: copy the data that you need to the \
-                 cluster, delete those keys on this node (or all keys, with `FLUSHDB`), and \
+                 cluster, delete those keys on this node (or all keys, with `RKV.USE default` \
+                 and `FLUSHDB`), and \
                  retry"
                     .into()
             }
@@ -380,7 +381,7 @@ AdminError::HasKeyspaceData { keyspaces } => format!(
                     .into()
             }
             AdminError::NeedsFormat2 => {
-                "the change log needs data format 2: run `rkv cluster upgrade` first".into()
+                "this needs data format 2: run `rkv cluster upgrade` first".into()
             }
             AdminError::ReadOnly => {
                 "this cluster is a read-only standby: make the change on the primary, which `rkv \

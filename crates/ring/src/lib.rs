@@ -10,6 +10,7 @@
 //! - [`member`]: members and their states.
 //! - [`ring`]: the ring document.
 //! - [`keyspace`]: keyspaces, their flush watermarks and their shards.
+//! - [`databases`]: the keyspaces that Redis database numbers select.
 //! - [`handoff`]: cluster-wide transfer settings.
 //! - [`change_log`]: the consumers of the change log, and the role of a standby.
 //! - [`walk`]: the order in which a partition considers nodes.
@@ -39,6 +40,7 @@ pub mod claim;
 pub mod claimant;
 pub mod cluster;
 mod compat;
+pub mod databases;
 pub mod discovery;
 pub mod driver;
 pub mod error;
@@ -68,6 +70,7 @@ pub use claimant::{Accepted, Acceptor, Ballot, Decree};
 pub use cluster::Cluster;
 #[doc(hidden)]
 pub use compat::*;
+pub use databases::DatabaseMapping;
 pub use error::AdminError;
 pub use handoff::{Handoff, HandoffChange, MAX_TRANSFERS};
 pub use keyspace::{DEFAULT_KEYSPACE, FlushWatermarks, KeyspaceChange, Keyspaces};

@@ -23,6 +23,7 @@ use serde::{Deserialize, Serialize};
 use crate::change::{Change, Removed};
 use crate::change_log::ChangeLog;
 use crate::claim::placement::Placement;
+use crate::databases::DatabaseMapping;
 use crate::handoff::Handoff;
 use crate::keyspace::{DEFAULT_KEYSPACE, Keyspaces};
 use crate::member::{Incarnation, Member, NodeName, Status};
@@ -56,7 +57,8 @@ pub use crate::compat::ring_names::*;
 /// 16. Reads from replicas that are being rebuilt ([`WITH_FULL_READS`]); paused services and dead
 ///     letters ([`WITH_SERVICE_CONTROL`]); Raft services ([`WITH_RAFT_SERVICES`]); pages of
 ///     elements in batches; the consolidation of counters.
-/// 17. Quorums of owners by default, and `quorum=sloppy` as a choice ([`WITH_SAFE_DEFAULTS`]).
+/// 17. Quorums of owners by default, `quorum=sloppy` as a choice, and the Redis databases
+///     ([`WITH_SAFE_DEFAULTS`]).
 pub const RING_VERSION: u16 = WITH_SAFE_DEFAULTS;
 /// The first version in which fallbacks count only in a keyspace with `quorum=sloppy`.
 pub const WITH_SAFE_DEFAULTS: u16 = 17;
@@ -335,6 +337,10 @@ pub struct Ring {
     /// The names of the user-defined services that an operator has paused.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub paused_services: BTreeSet<String>,
+    /// The Redis databases of the nodes that do not configure their own.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "DatabaseMapping::is_quorum_first")]
+    pub databases: DatabaseMapping,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]
@@ -390,6 +396,7 @@ impl Ring {
             timestamp_order: false,
             low_default_n: None,
             paused_services: BTreeSet::new(),
+            databases: DatabaseMapping::QuorumFirst,
         }
     }
 
@@ -425,7 +432,7 @@ impl Ring {
     /// Returns the ring version that a node must support to read this ring. An older node would
     /// drop the unknown fields and compute a different digest.
     pub fn version(&self) -> u16 {
-        if self.keyspaces.has_sloppy_quorum() {
+        if self.keyspaces.has_sloppy_quorum() || !self.databases.is_quorum_first() {
             return WITH_SAFE_DEFAULTS;
         }
         if !self.paused_services.is_empty() {

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use rkv_kv::NodeLimits;
 use rkv_quorum::policy::Defaults;
-use rkv_ring::{Addresses, NodeName, PartitionCount};
+use rkv_ring::{Addresses, DatabaseMapping, NodeName, PartitionCount};
 use rkv_storage::{BackendKind, Durability};
 use rkv_wire::faults::FaultSwitch;
 use rkv_wire::tcp::Tls;
@@ -72,6 +72,8 @@ pub struct Settings {
     pub replicas: u8,
     /// Whether `ring.format` is 2. Used only if this node bootstraps a cluster.
     pub format_2: bool,
+    /// The Redis databases. Used only if this node bootstraps a cluster in format 2.
+    pub databases: DatabaseMapping,
     /// `storage.backend`
     pub backend: BackendKind,
     /// `storage.durability`
@@ -151,6 +153,7 @@ impl Settings {
             partitions: PartitionCount::new(16).expect("16 is a power of two"),
             replicas: 3,
             format_2: true,
+            databases: DatabaseMapping::RaftFirst,
             backend: BackendKind::Memory,
             durability: Durability::default(),
             sync_interval: Duration::from_millis(100),

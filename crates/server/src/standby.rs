@@ -9,6 +9,7 @@
 //!
 //! - `phase`: the stored state, and the pure decisions about it.
 //! - `definitions`: compares the keyspace tables of the sites.
+//! - `databases`: adopts the primary's Redis databases.
 //! - `protocol`, `link`, `service`: the requests between the sites, their client and their server.
 //! - `site`: access to the local ring and keyspaces.
 //! - `divergence`: decides whether the primary has lost writes that the standby has.
@@ -27,6 +28,7 @@
 mod commands;
 mod comparisons;
 mod coordinator;
+mod databases;
 mod definitions;
 mod divergence;
 mod failures;

@@ -168,7 +168,8 @@ impl NodeStatus {
         self.settings.get().cloned().unwrap_or_default()
     }
 
-    /// Sets the reported settings of the Redis listener.
+    /// Sets the reported settings of the Redis listener. Without databases, reports have those of
+    /// the current ring.
     pub fn set_redis_report(&self, report: RedisReport) {
         self.redis.get_or_init(|| report);
     }

@@ -27,6 +27,7 @@ mod corrected_clocks;
 mod corruption;
 mod crowd;
 mod damage;
+mod databases;
 mod detection;
 mod disks;
 mod dispatch;

@@ -71,7 +71,7 @@ fn start(certificate: &Certificate, mut environment: Vec<(String, String)>) -> R
         durability: "batch".to_owned(),
         environment,
         faults: true,
-        binary: None,
+        ..NodeOptions::default()
     };
     let cluster = Processes::start_shaped(3, options)?;
     cluster.join()?;

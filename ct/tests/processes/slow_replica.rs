@@ -60,6 +60,7 @@ fn cluster_with(has_services: bool, environment: Vec<(String, String)>) -> Resul
         environment,
         faults: true,
         binary: has_services.then(|| env!("CARGO_BIN_EXE_rkv-example-node").into()),
+        ..NodeOptions::default()
     };
     let cluster = Processes::start_shaped(3, options)?;
     cluster.join()?;

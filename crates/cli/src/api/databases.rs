@@ -1,10 +1,13 @@
 //! Maps the databases of a Redis server to the keyspaces of a node: database N belongs to the
 //! keyspace that `SELECT N` selects there.
 
-use rkv_api::databases::Databases;
+use rkv_api::databases::{Databases, DatabasesRequest};
+use rkv_api::documents::Keyspaces;
+use rkv_ring::DatabaseMapping;
 
-use super::Node;
+use super::export_stream::ExportStream;
 use super::retry::retry;
+use super::{Node, RESPONSE_TIMEOUT};
 use crate::failure::{Failure, Kind};
 
 /// Returns the node's databases and limits, or `None` if its version does not list them.
@@ -37,6 +40,24 @@ pub(crate) fn keyspace_of(node: &Databases, number: u64) -> Result<&str, String>
         };
         format!("the node has no database {number}: {remedy}")
     })
+}
+
+/// Changes the databases of the node's cluster.
+pub(crate) fn set_mapping(node: &Node, mapping: DatabaseMapping) -> Result<(), Failure> {
+    let first = mapping.first().to_owned();
+    node.post(
+        "/v1/databases",
+        &DatabasesRequest { first },
+        RESPONSE_TIMEOUT,
+    )?;
+    Ok(())
+}
+
+/// Returns whether the keyspace of a database has keys, without creating it.
+pub(crate) fn has_keys(node: &Node, keyspace: &str) -> Result<bool, Failure> {
+    let all: Keyspaces = retry(|| node.get_json("/v1/keyspaces"))?;
+    let exists = all.keyspaces.iter().any(|listed| listed.name == keyspace);
+    Ok(exists && !ExportStream::from(node, keyspace, 0).has_no_key()?)
 }
 
 /// Returns database numbers as a list for a message.

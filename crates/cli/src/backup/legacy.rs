@@ -37,6 +37,7 @@ impl EarlierGeneration {
             keyspaces: self.keyspaces,
             omitted: self.omitted,
             keep,
+            ..Manifest::default()
         }
     }
 }

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rkv_api::snapshot::ShardPosition;
+use rkv_ring::DatabaseMapping;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -40,6 +41,9 @@ pub(super) struct Manifest {
     /// The location's retention at the time. It applies if the index is lost.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) keep: Option<NonZeroU16>,
+    /// The Redis databases in the cluster's ring.
+    #[serde(default, skip_serializing_if = "DatabaseMapping::is_quorum_first")]
+    pub(super) database_0: DatabaseMapping,
 }
 
 /// Identifies a generation. The default describes a manifest of format 1.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use rkv_records::Record;
+use rkv_ring::DatabaseMapping;
 
 use super::locked_location::LockedLocation;
 use super::manifest::KeyspaceBackup;
@@ -83,6 +84,11 @@ impl OfflineWriter<'_> {
         })?;
         writer.mark(None)?;
         writer.end().map(drop)
+    }
+
+    /// Records the cluster's Redis databases.
+    pub(crate) fn set_database_mapping(&mut self, mapping: DatabaseMapping) {
+        self.0.manifest.database_0 = mapping;
     }
 
     /// Records that the backup lacks the data of a service.

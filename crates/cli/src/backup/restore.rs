@@ -4,15 +4,17 @@ use rkv_api::databases::Databases;
 use rkv_api::documents::Keyspaces;
 use rkv_config::backup::Location;
 use rkv_resp::acl::FUNCTIONS_KEYSPACE;
-use rkv_ring::keyspace::USERS_NAME;
+use rkv_ring::databases::REDIS_0_NAME;
+use rkv_ring::keyspace::{DEFAULT_NAME, USERS_NAME};
 use serde_json::json;
 
 use super::check::{self, selected_keyspaces};
+use super::database_mapping::{self, Selection, Source};
 use super::evictions::EvictionCounters;
 use super::generation_list::GenerationList;
 use super::generations::Generations;
 use super::layers::{KeyOrder, Layers};
-use super::manifest::{KeyspaceBackup, SERVICE_RULE};
+use super::manifest::{KeyspaceBackup, Manifest, SERVICE_RULE};
 use super::raft_services::{self, PausedServices, is_raft_service};
 use super::server_state::{self, ServerState};
 use super::storage::Storage;
@@ -102,6 +104,7 @@ pub(super) fn restore_layers(
     if !args.overwrite {
         target_keyspace::ensure_empty(&node, &catalog, &keyspaces, to)?;
     }
+    adopt_databases(global, &node, args, &manifest)?;
     for (name, stored) in others.iter().filter(|(_, it)| !is_user_state(it)) {
         target_keyspace::create(&node, &to(name), stored)?;
     }
@@ -164,6 +167,34 @@ pub(super) fn restore_layers(
         "generations": list.to_json(),
     });
     report(global, location, (document, text), omitted)
+}
+
+/// Gives another cluster the Redis databases of the backup's.
+fn adopt_databases(
+    global: &Global,
+    node: &Node,
+    args: &RestoreArgs,
+    manifest: &Manifest,
+) -> Result<(), Failure> {
+    let (cluster, keyspaces) = (cluster_id(node)?, &manifest.keyspaces);
+    if keyspaces
+        .values()
+        .any(|stored| stored.cluster() == Some(&cluster))
+    {
+        return Ok(());
+    }
+    let is_empty = |stored: &KeyspaceBackup| stored.keys() == Some(0);
+    let source = Source {
+        mapping: manifest.database_0,
+        uses_only_redis_0: keyspaces.get(REDIS_0_NAME).is_some_and(|it| !is_empty(it))
+            && keyspaces.get(DEFAULT_NAME).is_none_or(is_empty),
+    };
+    let selection = Selection {
+        only: args.keyspace.as_deref(),
+        skipped: &args.skip,
+        is_renamed: args.name.is_some(),
+    };
+    database_mapping::adopt(global.output(), node, source, selection)
 }
 
 /// Writes the keys of a keyspace, except for timers and messages, which it returns.

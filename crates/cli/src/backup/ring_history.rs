@@ -3,6 +3,7 @@
 //! Within one history, the lineage is constant, epochs and keyspace numbers only increase, and no
 //! number is reused.
 
+use rkv_ring::DatabaseMapping;
 use serde::{Deserialize, Serialize};
 
 /// The place of a keyspace's backup in the history of the ring.
@@ -27,6 +28,8 @@ struct Header {
     lineage: u64,
     epoch: u64,
     highest_keyspace: u32,
+    #[serde(default)]
+    database_0: DatabaseMapping,
 }
 
 #[derive(Debug, Deserialize)]
@@ -36,6 +39,11 @@ struct NumberedKeyspace {
 }
 
 impl RingState {
+    pub(super) fn database_mapping(&self) -> DatabaseMapping {
+        let mapping = self.ring.as_ref().map(|ring| ring.database_0);
+        mapping.unwrap_or_default()
+    }
+
     pub(super) fn number(&self, name: &str) -> Option<u32> {
         self.keyspaces.iter().find(|it| it.name == name)?.number
     }
@@ -91,6 +99,7 @@ mod tests {
         ] {
             let state = RingState {
                 ring: Some(Header {
+                    database_0: DatabaseMapping::default(),
                     lineage,
                     epoch,
                     highest_keyspace,

@@ -117,6 +117,7 @@ fn add_generation(
     check_origin(&locked.generations)?;
 
     let mut generation = NewGeneration::begin(locked, args.keyspace.clone())?;
+    generation.manifest.database_0 = ring.database_mapping();
     (generation.cluster, generation.ring) = (Some(cluster), ring);
     generation.manifest.keep = args.keep.or(generation.manifest.keep);
     if args.keyspace.is_none() {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Subcommand;
 use rkv_api::documents::HandoffRequest;
 
-use crate::admin::{cluster, join, maintenance, repair, scrub, show, wait};
+use crate::admin::{cluster, databases, join, maintenance, repair, scrub, show, wait};
 use crate::failure::Failure;
 use crate::{Global, Outcome};
 
@@ -27,8 +27,9 @@ Once you no longer need to downgrade, run `upgrade`.";
 pub(super) enum Cluster {
     /// Join the contacted node to the cluster of MEMBER (staged until commit)
     #[command(after_help = "\
-Run this on the new node, or point --node at it. The commit merges its keys of database 0 into the
-cluster, where they replace older values. To discard them, start it on an empty node.data_dir.
+Run this on the new node, or point --node at it. The commit merges its keys of `default` into the
+cluster, where they replace older values. It must have no keys in other keyspaces. To discard its
+keys, start it on an empty node.data_dir.
 
 Examples:
   rkv cluster join 10.0.0.1                Uses the default peer port, 7379
@@ -232,6 +233,19 @@ the progress. A change log that ring version 11 started also gains the detection
 and new TTLs of collections last through a network partition. The placement stays as it is.
 Running the command again changes nothing.")]
     Upgrade,
+    /// List the keyspaces of the Redis databases, or choose that of database 0
+    #[command(after_help = "\
+With --first redis-0, the databases are redis-0, strong and default. With --first default, they are
+default and strong. The change moves no keys, and disconnects all Redis clients. Every member must
+be up. Nodes with redis.databases or in standalone mode are not affected.")]
+    Databases {
+        /// Keyspace of database 0
+        #[arg(long, value_name = "KEYSPACE", value_parser = ["redis-0", "default"])]
+        first: Option<String>,
+        /// Proceed even if database 0 has keys and its new keyspace has none
+        #[arg(long, requires = "first")]
+        allow_empty: bool,
+    },
     /// Compact the members' stores one at a time, and report the space freed
     #[command(after_help = "\
 A compaction rewrites the member's data, so it needs free disk space and slows requests down. If
@@ -324,6 +338,9 @@ pub(super) fn run(global: &Global, command: Cluster) -> Result<Outcome, Failure>
         } => wait::wait(global, timeout, allow_unreachable),
         Cluster::Repair { args } => repair::repair(global, args),
         Cluster::Upgrade => maintenance::upgrade(global),
+        Cluster::Databases { first, allow_empty } => {
+            databases::run(global, first.as_deref(), allow_empty)
+        }
         Cluster::Compact { name } => maintenance::compact(global, name),
         Cluster::Scrub { rate } => scrub::scrub(global, rate),
         Cluster::CanStop {

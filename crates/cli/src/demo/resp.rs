@@ -13,6 +13,10 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(8);
 
 pub(super) type Redis = rkv_resp::client::Client<TcpStream>;
 
+/// The database of the quorum keyspace `default`, which the command line and the Rust client use.
+const DEFAULT_DATABASE: &str = "2";
+
+/// Connects to the keyspace `default`.
 pub(super) fn connect(address: &str) -> io::Result<Redis> {
     let address = address.to_socket_addrs()?.next();
     let address = address.ok_or(io::ErrorKind::AddrNotAvailable)?;
@@ -20,7 +24,12 @@ pub(super) fn connect(address: &str) -> io::Result<Redis> {
     stream.set_nodelay(true)?;
     stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
     stream.set_write_timeout(Some(REPLY_TIMEOUT))?;
-    Ok(Redis::new(stream))
+    let mut redis = Redis::new(stream);
+    match redis.call(&["SELECT", DEFAULT_DATABASE]) {
+        Ok(reply) if reply == Reply::OK => Ok(redis),
+        Ok(reply) => Err(io::Error::other(format!("SELECT failed: {reply:?}"))),
+        Err(error) => Err(io::Error::other(error)),
+    }
 }
 
 /// Returns a string or integer reply as text, and `None` for any other reply.

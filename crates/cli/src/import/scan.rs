@@ -12,6 +12,7 @@ use rkv_api::databases::Databases;
 use rkv_rdb::Limits;
 use rkv_rdb::payload::restore_functions;
 use rkv_records::commands::text;
+use rkv_ring::databases::REDIS_0_NAME;
 use rkv_ring::keyspace::DEFAULT_NAME;
 use serde_json::json;
 
@@ -51,7 +52,11 @@ impl Routes {
                 let numbers = if used.is_empty() { &[0] } else { used };
                 Vec::from_iter(numbers.iter().map(|it| (*it, mapped(*it))))
             }
-            (Some(number), None, Some(node)) if node.standalone => vec![(number, mapped(number))],
+            (Some(number), None, Some(node))
+                if node.standalone || mapped(0) == Some(REDIS_0_NAME) =>
+            {
+                vec![(number, mapped(number))]
+            }
             _ => {
                 let others = used.iter().filter(|it| in_url.is_none() && **it != 0);
                 routes.omitted.extend(others);
@@ -293,6 +298,7 @@ mod tests {
     fn databases_go_to_the_keyspaces_that_select_selects() {
         let node = |standalone, names: &[&str]| Databases {
             keyspaces: names.iter().map(|it| (*it).to_owned()).collect(),
+            follows_cluster: false,
             standalone,
             upgraded: true,
             functions: true,
@@ -300,6 +306,7 @@ mod tests {
             value_bytes: 1,
         };
         let (standalone, cluster) = (node(true, &["a", "b", "c"]), node(false, &["default", "s"]));
+        let new = node(false, &["redis-0", "strong", "default"]);
         let info =
             "# Keyspace\r\ndb0:keys=1,expires=0\r\ndb1:keys=0,expires=0\r\ndb2:keys=5,e=0\r\n";
         let used = used_databases(info);
@@ -311,6 +318,7 @@ mod tests {
             (Some(2), None, Some(&standalone), r#"[(2, "c")] []"#),
             (Some(3), None, Some(&standalone), "[] [3]"),
             (Some(1), None, Some(&cluster), r#"[(1, "default")] []"#),
+            (Some(0), None, Some(&new), r#"[(0, "redis-0")] []"#),
             (Some(2), Some("k"), None, r#"[(2, "k")] []"#),
         ] {
             let routes = Routes::choose(in_url, keyspace, &used, node);

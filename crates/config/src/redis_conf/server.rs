@@ -39,7 +39,7 @@ fn storage(converter: &mut Converter) -> Result<(), String> {
 fn mode(converter: &mut Converter) -> Result<(), String> {
     if converter.parse("cluster-enabled", Directive::flag)? == Some(true) {
         converter.set("redis.mode", "cluster");
-        // The default database 0 of this mode rejects many commands.
+        // Redis Cluster has only one database.
         converter.set("redis.databases", vec![STRONG_NAME]);
     } else {
         converter.set("redis.mode", "standalone");

@@ -76,7 +76,7 @@ fn tls_requires_client_certificates_by_default() {
     assert_eq!(config.advertise.redis.as_deref(), Some("192.0.2.1:16390"));
     assert_eq!(config.tls.auth_clients, AuthClients::Yes);
     assert_eq!(config.tls.speaks(config.tls.redis), TlsMode::Required);
-    assert_eq!(config.redis.databases, ["strong"]);
+    assert_eq!(config.redis.databases.as_deref().unwrap(), ["strong"]);
 }
 
 #[test]

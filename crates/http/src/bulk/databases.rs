@@ -7,16 +7,19 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::HeaderMap;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use rkv_api::databases::{Databases, Libraries};
+use rkv_api::databases::{Databases, DatabasesRequest, Libraries};
 use rkv_redis::{LibraryState, RedisData};
-use rkv_ring::WITH_FORMAT_2;
+use rkv_ring::cluster::AdminRequest;
+use rkv_ring::{AdminError, DatabaseMapping, WITH_FORMAT_2};
+use rkv_server::membership::await_ring_adoption;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::library_guard;
 use crate::Http;
+use crate::awaited::change;
 use crate::error::ApiError;
-use crate::input::{Params, Raw};
+use crate::input::{Body, Params, Raw};
 
 /// Query parameters of `POST /v1/functions`.
 #[derive(Debug, Default, Deserialize)]
@@ -55,12 +58,31 @@ pub(crate) async fn show(State(http): State<Arc<Http>>) -> Result<Json<Databases
     let (redis, bounds) = (redis_data(&http)?, http.node_core.bounds());
     Ok(Json(Databases {
         keyspaces: redis.databases().to_vec(),
+        follows_cluster: redis.follows_cluster_databases(),
         standalone: redis.is_standalone(),
         upgraded: http.node_core.view().ring().version() >= WITH_FORMAT_2,
         functions: redis.supports_functions(),
         key_bytes: bounds.key_bytes,
         value_bytes: bounds.value_bytes,
     }))
+}
+
+/// `POST /v1/databases`
+pub(crate) async fn replace(
+    State(http): State<Arc<Http>>,
+    Body(request): Body<DatabasesRequest>,
+) -> Result<Json<Value>, ApiError> {
+    let Some(mapping) = DatabaseMapping::with_first(&request.first) else {
+        let text = "database 0 must be `redis-0` or `default`: for another, set redis.databases";
+        return Err(ApiError::usage("bad_request", text));
+    };
+    http.node_core.join_gate().check_joined()?;
+    if http.node_core.view().ring().is_read_only() {
+        return Err(AdminError::ReadOnly.into());
+    }
+    let epoch = change(&http.node_core, AdminRequest::Databases(mapping)).await?;
+    await_ring_adoption(&http.node_core).await;
+    Ok(Json(json!({"ok": true, "epoch": epoch})))
 }
 
 /// `GET /v1/functions`

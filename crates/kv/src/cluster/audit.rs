@@ -121,6 +121,7 @@ fn describe(request: &AdminRequest, ring: &Ring) -> Option<String> {
         AdminRequest::Cancel => "cancel the transfers".to_owned(),
         AdminRequest::Recover { without, .. } => format!("recover without {}", list(without)),
         AdminRequest::Upgrade => "upgrade the formats".to_owned(),
+        AdminRequest::Databases(mapping) => format!("make {} database 0", mapping.first()),
         AdminRequest::PauseService { name, is_paused } => match is_paused {
             true => format!("pause the service {name}"),
             false => format!("resume the service {name}"),

@@ -23,10 +23,9 @@ pub(crate) fn publish(config: &Config, settings: &Settings, node_core: &NodeCore
     values.insert("backup.retention_s".to_owned(), retention_s.to_string());
     let mode = format!("{:?}", config.redis.mode).to_lowercase();
     values.insert("redis.mode".to_owned(), mode);
-    values.insert(
-        "redis.databases".to_owned(),
-        config.redis.databases.join(","),
-    );
+    if let Some(databases) = &config.redis.databases {
+        values.insert("redis.databases".to_owned(), databases.join(","));
+    }
     let request_bytes = config
         .limits
         .request_bytes

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 use rkv_resp::Protocol;
+use rkv_ring::DatabaseMapping;
 
 use super::blocking_keys::BlockingKeys;
 use super::held_output::HeldOutput;
@@ -39,6 +40,8 @@ pub(crate) struct Client {
     pub(crate) output: HeldOutput,
     pub(crate) output_limit: Arc<OutputLimit>,
     is_killed: AtomicBool,
+    /// The ring's databases when the client connected. `None` if the node configures its own.
+    pub(super) database_mapping: Option<DatabaseMapping>,
     is_blocked: AtomicBool,
     is_draining: AtomicBool,
     /// Whether the connection accepts no more requests.
@@ -166,6 +169,7 @@ impl Client {
             fd,
             buffers: Buffers::default(),
             is_killed: AtomicBool::new(false),
+            database_mapping: None,
             is_blocked: AtomicBool::new(false),
             is_draining: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),
@@ -193,6 +197,15 @@ impl Client {
     pub(crate) fn kill(&self) {
         self.is_killed.store(true, Ordering::Release);
         self.wake();
+    }
+
+    /// Closes the connection if the database numbers have changed their meaning since it was opened.
+    /// Its selection, watched keys and cached values would belong to another database. Rust clients
+    /// name their keyspace, and stay connected.
+    pub(crate) fn kill_unless_mapped_by(&self, mapping: Option<DatabaseMapping>) {
+        if self.has_socket() && self.database_mapping != mapping {
+            self.kill();
+        }
     }
 
     /// Closes the connection as a shutdown does, after its requests have completed.

@@ -30,7 +30,7 @@ pub(crate) fn operation(except: Option<Arc<str>>) -> KeyOp {
             handle: Some(handle),
             error: Mutex::default(),
         });
-        let names = BTreeSet::from_iter(scope.config.databases.iter().map(String::as_str));
+        let names = BTreeSet::from_iter(scope.cluster.databases().iter().map(String::as_str));
         for name in names {
             if except.as_deref() != Some(name) && !is_internal(name) {
                 flush(scope, caller.clone(), name, outcome.clone());

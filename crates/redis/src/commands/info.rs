@@ -288,7 +288,7 @@ fn cluster_fields(server: &Server) -> Fields {
 }
 
 fn keyspace_fields(server: &Server) -> Fields {
-    let databases = server.config.databases.iter().enumerate();
+    let databases = server.cluster.databases().iter().enumerate();
     let lines = databases.filter_map(|(index, name)| {
         let (keys, ending) = match server.cluster.strong(name) {
             Some(_) => server.node_core.key_counter().cached_strong_count(name),

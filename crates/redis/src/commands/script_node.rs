@@ -88,7 +88,7 @@ impl ScriptNode for Node {
     fn is_database(&self, keyspace: u32, index: &Bytes) -> Result<bool, CommandError> {
         let index = connection::select(index)?;
         let (server, keyspace) = self.find(keyspace).ok_or(CommandError::DbIndex)?;
-        let name = server.config.databases.get(index);
+        let name = server.cluster.databases().get(index);
         Ok(*name.ok_or(CommandError::DbIndex)? == keyspace)
     }
 }

@@ -181,7 +181,7 @@ impl Connection {
             )));
         }
         let server = &self.admitted.server;
-        let (users, databases) = (server.users.configured(), &server.config.databases);
+        let (users, databases) = (server.users.configured(), server.cluster.databases());
         let user = || self.session.client.info.lock().user.clone();
         if may_select(&users, databases, user, spec.name, &request.args, |it| {
             it != keyspace
@@ -214,7 +214,7 @@ impl Connection {
         let server = &self.admitted.server;
         let user = || self.session.client.info.lock().user.clone();
         let is_strong = |keyspace: &str| server.cluster.strong(keyspace).is_some();
-        let (users, databases) = (server.users.configured(), &server.config.databases);
+        let (users, databases) = (server.users.configured(), server.cluster.databases());
         if may_select(&users, databases, user, name, &request.args, is_strong) {
             return Err(Reply::error(format!(
                 "ERR {} inside MULTI must not switch to a Raft keyspace; send it before MULTI",

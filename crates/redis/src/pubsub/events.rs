@@ -193,7 +193,7 @@ impl KeyspaceEvents {
             self.publish_named_events(&String::from_utf8_lossy(keyspace), events);
         }
         let classes = self.classes();
-        let databases = self.cluster.config.databases.iter().enumerate();
+        let databases = self.cluster.databases().iter().enumerate();
         for (database, keyspace) in databases.filter(|(_, name)| *keyspace == **name) {
             let is_allowed = |client: &Client| self.users.may_receive_events(client, keyspace);
             let [of_key, of_event] =

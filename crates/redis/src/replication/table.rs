@@ -84,7 +84,7 @@ impl ReplicaTable {
         // Without a replica of its own, this node stands for the leader.
         let leader = || {
             let strong = self.cluster.config.strong.as_ref()?;
-            position(&strong.presumed_leader(&self.cluster.config.first_database, 0)?)
+            position(&strong.presumed_leader(self.cluster.first_database(), 0)?)
         };
         let master = position(self.cluster.node_core.me())
             .or_else(leader)
@@ -120,7 +120,7 @@ impl ReplicaTable {
         };
         nodes.insert(view.me().clone(), local);
 
-        let databases = BTreeSet::from_iter(&self.cluster.config.databases);
+        let databases = BTreeSet::from_iter(self.cluster.databases());
         let shards = databases
             .iter()
             .flat_map(|it| ShardPlacement::all(&view, it));
@@ -136,7 +136,7 @@ impl ReplicaTable {
             }
         }
 
-        let first = ShardPlacement::first(&view, &self.cluster.config.first_database);
+        let first = ShardPlacement::first(&view, self.cluster.first_database());
         let max_replicas = match &first {
             Some(shard) => {
                 let is_host = |node: &NodeName| shard.nodes.contains(node);

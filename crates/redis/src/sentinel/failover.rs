@@ -72,7 +72,7 @@ impl Sentinel {
         let control = RaftControl::new(
             server.node_core.clone(),
             strong.clone(),
-            server.config.first_database().to_owned(),
+            server.cluster.first_database().to_owned(),
         );
         let result = match cause {
             Cause::Request => {
@@ -121,7 +121,7 @@ fn names_winner(topology: &Topology, term: Option<u64>, before: Option<&str>) ->
 /// Counts the replicas of database 0; `None` if it has no Raft group.
 fn replicas(server: &Server) -> Option<Replicas> {
     let view = server.node_core.view();
-    let shard = ShardPlacement::first(&view, server.config.first_database())?;
+    let shard = ShardPlacement::first(&view, server.cluster.first_database())?;
     Some(Replicas {
         total: shard.nodes.len(),
         up: shard.nodes.iter().filter(|node| view.is_up(node)).count(),

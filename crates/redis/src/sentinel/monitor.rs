@@ -116,7 +116,7 @@ impl Monitor<'_> {
     fn observe(&mut self, now: u64) -> Observation {
         let (server, view) = (self.server, self.server.node_core.view());
         let peers = self.peers(now, &view);
-        let keyspace = server.cluster.strong(server.config.first_database());
+        let keyspace = server.cluster.strong(server.cluster.first_database());
         let shard = keyspace.as_ref();
         let shard = shard.and_then(|name| ShardPlacement::first(&view, name));
         let is_up = |node: &NodeName| node == view.me() || peers.get(node) == Some(&true);

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rkv_messages::alarm::AlarmKind;
 use rkv_messages::redis::RedisMessage;
-use rkv_ring::{NodeName, WITH_DATABASE_CHECK};
+use rkv_ring::{DatabaseMapping, NodeName, WITH_DATABASE_CHECK};
 
 use super::Server;
 use crate::cluster::has_majority;
@@ -23,9 +23,17 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// The databases that the peers have last reported.
 #[derive(Default)]
 pub(crate) struct DatabaseAgreement {
-    /// The keyspace names, by database number.
-    peers: Mutex<BTreeMap<NodeName, Vec<Bytes>>>,
+    peers: Mutex<BTreeMap<NodeName, PeerDatabases>>,
     is_outvoted: AtomicBool,
+}
+
+/// One report of a peer.
+struct PeerDatabases {
+    /// The keyspace names, by database number.
+    names: Vec<Bytes>,
+    /// The mapping of this node's ring at the time. A change outdates the report, because the peer
+    /// may have adopted it too.
+    ring_mapping: DatabaseMapping,
 }
 
 impl DatabaseAgreement {
@@ -51,15 +59,20 @@ impl Server {
             return;
         }
         let copies = databases.iter().map(|it| Bytes::copy_from_slice(it));
-        (self.database_agreement.peers.lock()).insert(from.clone(), copies.collect());
+        let report = PeerDatabases {
+            names: copies.collect(),
+            ring_mapping: self.node_core.view().ring().databases,
+        };
+        (self.database_agreement.peers.lock()).insert(from.clone(), report);
         self.review_databases();
     }
 
     fn review_databases(&self) {
-        let (local, view) = (&self.config.databases, self.node_core.view());
+        let (local, view) = (self.cluster.databases(), self.node_core.view());
         let peers = self.database_agreement.peers.lock();
         let conflict = |node| {
-            let theirs = peers.get(node)?;
+            let is_current = |report: &&PeerDatabases| report.ring_mapping == view.ring().databases;
+            let theirs = &peers.get(node).filter(is_current)?.names;
             first_conflict(local, theirs).map(|number| (number, theirs[number].clone()))
         };
         let conflicts = Vec::from_iter(view.ring().electorate().map(conflict));
@@ -84,12 +97,22 @@ impl Server {
     }
 }
 
-/// Sends this node's databases to its peers until the server is dropped.
+/// Sends this node's databases to its peers until the server is dropped. After a change, it
+/// disconnects the idle clients.
 pub(crate) async fn announce(server: Weak<Server>) {
-    while let Some(server) = server.upgrade().filter(|it| it.local.port() != 0) {
-        let databases = &server.config.databases;
+    let mut last_mapping = None;
+    while let Some(server) = server.upgrade() {
+        let mapping = server.cluster.database_mapping();
+        if std::mem::replace(&mut last_mapping, mapping) != mapping {
+            for client in server.clients.all() {
+                client.kill_unless_mapped_by(server.cluster.database_mapping());
+            }
+        }
+        let databases = server.cluster.databases();
         let body = Vec::from_iter(databases.iter().map(|it| Bytes::from(it.clone())));
-        if let Some(peers) = &server.cluster.peers {
+        if let Some(peers) = &server.cluster.peers
+            && server.local.port() != 0
+        {
             for node in peers.supporting(WITH_DATABASE_CHECK) {
                 peers.send(&node, RedisMessage::Databases, &body);
             }

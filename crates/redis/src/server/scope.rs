@@ -61,8 +61,8 @@ impl Scope {
 
     /// Returns whether the node is in standalone mode and the keyspace is one of its databases.
     pub(crate) fn is_standalone_database(&self) -> bool {
-        let config = &self.server.config;
-        config.is_standalone && config.databases.iter().any(|it| *it == *self.keyspace.name)
+        let is_selected = |name: &String| *name == *self.keyspace.name;
+        self.config.is_standalone && self.cluster.databases().iter().any(is_selected)
     }
 
     /// Returns the scope of the quorum keyspace that a KEYSPACE option names, or the error reply.
@@ -87,7 +87,7 @@ impl Scope {
     /// Returns a function that tells whether a channel is hidden from the connection's user.
     pub(crate) fn channel_filter(&self) -> impl Fn(&[u8]) -> bool + use<> {
         let (server, rules) = (self.server.clone(), self.rules.clone());
-        move |channel| server.config.hides_channel(rules.as_deref(), channel)
+        move |channel| server.cluster.hides_channel(rules.as_deref(), channel)
     }
 
     fn with(server: &Arc<Server>, keyspace: Keyspace, strong: Option<Arc<str>>) -> Arc<Scope> {
@@ -115,7 +115,7 @@ impl Scope {
         };
         let is_hidden = |line: &[u8]| {
             let index = line.strip_prefix(b"db");
-            index.is_some_and(|index| self.config.hides_database(rules, index))
+            index.is_some_and(|index| self.cluster.hides_database(rules, index))
         };
         let lines = text.split_inclusive(|byte| *byte == b'\n');
         Reply::Verbatim(

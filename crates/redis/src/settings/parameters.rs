@@ -60,7 +60,7 @@ pub(super) static PARAMETERS: &[Parameter] = &[
     fixed("client-query-buffer-limit", SIZE, |scope| scope.limits().max_request_bytes.to_string()),
     fixed("cluster-enabled", Syntax::Bool, |scope| yes_or_no(!scope.config.is_standalone)),
     fixed("daemonize", Syntax::Bool, |_| yes_or_no(false)),
-    fixed("databases", SMALL_COUNT, |scope| scope.config.databases.len().to_string()),
+    fixed("databases", SMALL_COUNT, |scope| scope.cluster.databases().len().to_string()),
     fixed("latency-monitor-threshold", COUNT, |_| "0".to_owned()),
     fixed("maxclients", COUNT, |scope| scope.clients.limit().to_string()),
     fixed("maxmemory-clients", Syntax::Custom(syntax::memory_or_percent), |_| "0".to_owned()),

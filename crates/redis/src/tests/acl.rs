@@ -27,7 +27,7 @@ async fn running() -> Running {
             ("root".to_owned(), "all".into()),
         ]
         .into(),
-        databases: vec!["default".to_owned(), "orders".to_owned()],
+        databases: Some(vec!["default".to_owned(), "orders".to_owned()]),
         ..RedisConfig::default()
     };
     start(BackendKind::Memory, config, NodeLimits::default()).await

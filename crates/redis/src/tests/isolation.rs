@@ -21,7 +21,7 @@ async fn running() -> (Running, Client) {
             ("guest".to_owned(), account(">pw +ping")),
         ]
         .into(),
-        databases: vec!["default".to_owned(), "orders".to_owned()],
+        databases: Some(vec!["default".to_owned(), "orders".to_owned()]),
         ..RedisConfig::default()
     };
     let running = start(BackendKind::Memory, config, NodeLimits::default()).await;

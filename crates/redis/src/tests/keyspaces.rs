@@ -5,7 +5,7 @@ use rkv_resp::acl::Account;
 
 fn config() -> RedisConfig {
     RedisConfig {
-        databases: ["default", "orders", "later"].map(str::to_owned).into(),
+        databases: Some(["default", "orders", "later"].map(str::to_owned).into()),
         ..RedisConfig::default()
     }
 }

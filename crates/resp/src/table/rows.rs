@@ -921,7 +921,7 @@ macro_rules! command_table { ($column:ident) => { $crate::select_command_column!
         docs("1.0.0", "[username] password", "Authenticates the connection.");
     "select" 2 [loading stale fast] [fast connection] session(connection::select_command)
         docs("1.0.0", "index", "Selects a keyspace by database number.")
-        .differs("`redis.databases` maps numbers to keyspaces. Allowed even in cluster mode.");
+        .differs("`rkv cluster databases` lists the keyspace of each number. Allowed even in cluster mode.");
     "reset" 1 [noscript loading stale fast no_auth allow_busy] [fast connection] session(connection::reset)
         docs("6.2.0", "", "Resets the connection's state.");
     "client" -2 [] [slow]
@@ -1103,19 +1103,19 @@ macro_rules! command_table { ($column:ident) => { $crate::select_command_column!
         docs("2.8.0", "", "A container for Pub/Sub introspection commands.");
     "pubsub|channels" -2 [pubsub loading stale] [pubsub slow] node(pubsub::pubsub_channels)
         docs("2.8.0", "[pattern]", "Returns the channels that have subscribers.")
-        .differs("Covers all nodes on database 1. Elsewhere it covers only this node, as in Redis Cluster, whose clients query every node.");
+        .differs("Covers all nodes on a Raft keyspace. Elsewhere it covers only this node, as in Redis Cluster, whose clients query every node.");
     "pubsub|numsub" -2 [pubsub loading stale] [pubsub slow] node(pubsub::pubsub_numsub)
         docs("2.8.0", "[channel [channel ...]]", "Returns the number of subscribers of each channel.")
-        .differs("Covers all nodes on database 1. Elsewhere it covers only this node, as in Redis Cluster, whose clients query every node.");
+        .differs("Covers all nodes on a Raft keyspace. Elsewhere it covers only this node, as in Redis Cluster, whose clients query every node.");
     "pubsub|numpat" 2 [pubsub loading stale] [pubsub slow] node(pubsub::patterns)
         docs("2.8.0", "", "Returns the number of subscribed patterns.")
-        .differs("Covers all nodes on database 1. Elsewhere it covers only this node, as in Redis Cluster, whose clients query every node.");
+        .differs("Covers all nodes on a Raft keyspace. Elsewhere it covers only this node, as in Redis Cluster, whose clients query every node.");
     "pubsub|shardchannels" -2 [pubsub loading stale] [pubsub slow] node(pubsub::pubsub_shardchannels)
         docs("7.0.0", "[pattern]", "Returns the shard channels that have subscribers.")
-        .differs("Covers all nodes on database 1. Elsewhere it covers only this node, as in Redis Cluster, whose clients query every node.");
+        .differs("Covers all nodes on a Raft keyspace. Elsewhere it covers only this node, as in Redis Cluster, whose clients query every node.");
     "pubsub|shardnumsub" -2 [pubsub loading stale] [pubsub slow] node(pubsub::pubsub_shardnumsub)
         docs("7.0.0", "[shardchannel [shardchannel ...]]", "Returns the number of subscribers of each shard channel.")
-        .differs("Covers all nodes on database 1. Elsewhere it covers only this node, as in Redis Cluster, whose clients query every node.");
+        .differs("Covers all nodes on a Raft keyspace. Elsewhere it covers only this node, as in Redis Cluster, whose clients query every node.");
     "pubsub|help" 2 [loading stale] [slow] session(help)
         docs("6.2.0", "", "Prints this help.")
         .differs("Lists only the supported subcommands.");

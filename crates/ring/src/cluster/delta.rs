@@ -117,6 +117,7 @@ fn header(ring: &Ring, before: Option<&Ring>) -> Header {
             timestamp_order: ring.timestamp_order,
             low_default_n: ring.low_default_n,
             paused_services: ring.paused_services.clone(),
+            databases: ring.databases,
         },
         gone: members_before.keys().filter(is_gone).cloned().collect(),
         members: BTreeMap::new(),

@@ -342,6 +342,8 @@ pub enum AdminRequest {
         /// `false` resumes it.
         is_paused: bool,
     },
+    /// Changes the Redis databases. Not staged, and sent only to a claimant that supports it.
+    Databases(crate::DatabaseMapping),
 }
 
 /// The result of a successful operator request.

@@ -533,6 +533,7 @@ impl Cluster {
             AdminRequest::Keyspace(change) => self.change_keyspaces(ring, change),
             AdminRequest::ChangeLog(change) => self.update_change_log(ring, change),
             AdminRequest::Upgrade => self.upgrade(ring),
+            AdminRequest::Databases(mapping) => self.map_databases(ring, *mapping),
             AdminRequest::PauseService { name, is_paused } => {
                 self.pause_service(ring, name, *is_paused)
             }

@@ -9,13 +9,14 @@ use super::Cluster;
 use super::message::{AdminRequest, JoinRequest};
 use crate::change_log::ChangeLogChange;
 use crate::claim::placement::Placement;
+use crate::databases::DatabaseMapping;
 use crate::keyspace::KeyspaceChange;
 use crate::member::{Incarnation, NodeName, Status};
 use crate::plan::{self, AdminError};
 use crate::ring::{
     RING_VERSION, Ring, WITH_BRANCHES, WITH_CHANGE_LOG, WITH_FORMAT_2, WITH_LASTING_TTLS,
-    WITH_QUORUM_LOG, WITH_RECORDED_N, WITH_RESIZE, WITH_SERVICE_CONTROL, WITH_TIMESTAMP_ORDER,
-    WITH_ZONE_PLACEMENT,
+    WITH_QUORUM_LOG, WITH_RECORDED_N, WITH_RESIZE, WITH_SAFE_DEFAULTS, WITH_SERVICE_CONTROL,
+    WITH_TIMESTAMP_ORDER, WITH_ZONE_PLACEMENT,
 };
 use crate::slot::PartitionCount;
 
@@ -153,6 +154,26 @@ impl Cluster {
         self.check_support(ring, proposed)
     }
 
+    /// Returns `ring` with other Redis databases. Unless the cluster is a standby, every member must
+    /// be reachable: one that missed the change would keep writing to the previous database 0.
+    pub(super) fn map_databases(
+        &self,
+        ring: &Ring,
+        mapping: DatabaseMapping,
+    ) -> Result<Ring, AdminError> {
+        let mut proposed = ring.clone();
+        proposed.databases = mapping;
+        if mapping != ring.databases {
+            if !ring.format_2 {
+                return Err(AdminError::NeedsFormat2);
+            }
+            if !ring.is_read_only() {
+                self.check_all_reachable(ring)?;
+            }
+        }
+        self.check_support(ring, proposed)
+    }
+
     /// Returns `ring` with a new partition count staged.
     pub(super) fn stage_resize(
         &self,
@@ -284,6 +305,7 @@ fn version_of(request: &AdminRequest, ring: &Ring) -> Option<u16> {
         AdminRequest::ChangeLog(_) => Some(WITH_CHANGE_LOG),
         AdminRequest::Placement(_) => Some(WITH_ZONE_PLACEMENT),
         AdminRequest::PauseService { .. } => Some(WITH_SERVICE_CONTROL),
+        AdminRequest::Databases(_) => Some(WITH_SAFE_DEFAULTS),
         AdminRequest::Upgrade if ring.lasting_ttls && !ring.change_log.awaits_upgrade() => {
             Some(WITH_TIMESTAMP_ORDER)
         }

@@ -502,7 +502,8 @@ fn bootstrap(
     let first = Stored::found(member, id, name, partitions, replicas);
     let stored = match settings.format_2 {
         true => {
-            let ring = Ring::clone(&first.ring).with_current_features();
+            let mut ring = Ring::clone(&first.ring).with_current_features();
+            ring.databases = settings.databases;
             Stored::fresh(ring.with_default_n(settings.defaults.n))
         }
         false => first,

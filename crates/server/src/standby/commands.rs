@@ -8,7 +8,7 @@ use rkv_changes::{ChangeKind, Error, KeyFilter, Reader, mirror};
 use rkv_kv::NodeCore;
 use rkv_ring::keyspace::{Settings as KeyspaceSettings, USERS_NAME};
 use rkv_ring::quorum_log::Pairing;
-use rkv_ring::ring::WITH_STAGING;
+use rkv_ring::ring::{WITH_SAFE_DEFAULTS, WITH_STAGING};
 use rkv_ring::{ChangeLogChange, ClusterId, KeyspaceChange};
 
 use super::comparisons::{ComparisonStatus, Fingerprint};
@@ -22,8 +22,8 @@ use super::site::{LocalSite, Snapshot, wall_ms};
 use super::status::{self, StandbyStatus};
 use super::verifier::{NEEDS_UPGRADE, Verifier};
 use super::{
-    definitions, divergence, followers, losses, partner_watch, quorum, shared_writes, unmirrored,
-    users,
+    databases, definitions, divergence, followers, losses, partner_watch, quorum, shared_writes,
+    unmirrored, users,
 };
 use crate::env::NodeEnv;
 use crate::membership::await_ring_adoption;
@@ -165,7 +165,14 @@ impl Standby {
         let before = self.site.snapshot()?;
         let state = &before.state;
         check_may_follow(&before, primary.site.cluster)?;
-        let settings = unmirrored::shared_settings(&self.site.node_core);
+        let mut settings = unmirrored::shared_settings(&self.site.node_core);
+        // The coordinator adopts it once the cluster follows.
+        let (node_core, env) = (&self.site.node_core, self.env.upgrade());
+        if let Some(mapping) = databases::missing_mapping(node_core, &primary.settings)
+            && pairing::all_read(node_core, env.as_deref(), WITH_SAFE_DEFAULTS)
+        {
+            settings.insert(databases::KEY.to_owned(), databases::value_of(mapping));
+        }
         if let Some(text) = unmirrored::difference(&settings, &primary.settings) {
             return refuse(text);
         }

@@ -18,7 +18,7 @@ use super::link::LinkCache;
 use super::phase::{ByKeyspace, Phase, Step};
 use super::protocol::{Description, State};
 use super::site::{LocalSite, Snapshot, wall_ms};
-use super::{definitions, divergence, pairing, shared_writes, unmirrored, users};
+use super::{databases, definitions, divergence, pairing, shared_writes, unmirrored, users};
 use crate::membership::await_ring_adoption;
 
 /// Interval between rounds while the phase is steady.
@@ -139,6 +139,14 @@ impl Coordinator<'_> {
             && let Some(next) = self.judge_divergence(&before, primary).await?
         {
             return self.site.store(&before, &next, Vec::new()).await;
+        }
+        // A failure, as with a member that is too old, must not delay the other steps. The status
+        // shows the difference.
+        if may_adopt
+            && let Some(primary) = partner.filter(|it| is_followed(&before, it))
+            && let Err(error) = databases::adopt(self.site, &primary.settings).await
+        {
+            tracing::debug!(%error, "failed to adopt the primary's Redis databases; retrying");
         }
         if may_adopt
             && let Some((next, changes)) = partner.and_then(|it| adoption(self.site, &before, it))

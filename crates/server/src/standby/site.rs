@@ -228,11 +228,16 @@ impl LocalSite {
     }
 
     pub(super) async fn change_ring(&self, change: ChangeLogChange) -> Result<(), Error> {
+        self.request(AdminRequest::ChangeLog(change)).await
+    }
+
+    /// Sends a request to the ring's state machine, and again while a member is unreachable.
+    pub(super) async fn request(&self, request: AdminRequest) -> Result<(), Error> {
         let attempt = || {
             let (sender, receiver) = oneshot::channel();
             let done = Box::new(move |result| drop(sender.send(result)));
-            let request = AdminRequest::ChangeLog(change.clone());
-            self.node_core.admin_for(caller::current(), request, done);
+            self.node_core
+                .admin_for(caller::current(), request.clone(), done);
             async {
                 timeout(RING_TIMEOUT, receiver)
                     .await

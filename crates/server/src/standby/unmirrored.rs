@@ -7,14 +7,14 @@ use rkv_kv::replica::KV;
 use rkv_ring::keyspace::Rule;
 use tokio::sync::oneshot;
 
-use super::definitions;
 use super::site::REPORT_TIMEOUT_MS;
+use super::{databases, definitions};
 use crate::settings::drift::Values;
 
 /// The settings that decide where clients find a key, and whether they can read it.
 const SHARED_KEYS: [&str; 6] = [
     "redis.mode",
-    "redis.databases",
+    databases::KEY,
     "limits.key_bytes",
     "limits.value_bytes",
     "limits.request_bytes",
@@ -25,6 +25,9 @@ const SHARED_KEYS: [&str; 6] = [
 pub(super) fn shared_settings(node_core: &NodeCore) -> Values {
     let mut values = node_core.host().status().settings_report();
     values.retain(|key, _| SHARED_KEYS.contains(&key.as_str()));
+    let mapping = node_core.view().ring().databases;
+    let databases = values.entry(databases::KEY.to_owned());
+    databases.or_insert_with(|| databases::value_of(mapping));
     values
 }
 

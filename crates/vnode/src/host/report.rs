@@ -19,6 +19,11 @@ impl Host {
             is_backfilled: view.ring().keyspaces.is_copying(),
             ..self.status.report()
         };
+        if let Some(redis) = &mut report.redis
+            && redis.databases.is_empty()
+        {
+            redis.databases = view.ring().databases.keyspaces().to_vec();
+        }
         for running in &self.services {
             for mailbox in running.mailboxes(view.ring().partitions) {
                 let has_entries = running.service.has_entries();

@@ -54,6 +54,7 @@ impl ActorCluster {
                 .collect(),
             faults: true,
             binary: Some(programs.path().join(program)),
+            ..NodeOptions::default()
         };
         let processes = Processes::start_shaped(nodes, options)?;
         if nodes > 1 {

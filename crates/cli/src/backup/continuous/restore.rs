@@ -4,13 +4,14 @@
 
 use rkv_api::backup::RestorePrepared;
 use rkv_api::documents::{Keyspace, KeyspaceRequest, Keyspaces};
-use rkv_backup::catalog::{self, Definition, RULE};
+use rkv_backup::catalog::{self, Catalog, Definition, RULE};
 use rkv_backup::history::{self, History, Plan};
 use rkv_backup::replay::{self, ReplayError};
 use rkv_backup::{BackupError, Store, time};
 use rkv_changes::mirror::{self, MirrorError};
 use rkv_resp::acl::FUNCTIONS_KEYSPACE;
-use rkv_ring::keyspace::USERS_NAME;
+use rkv_ring::databases::REDIS_0_NAME;
+use rkv_ring::keyspace::{DEFAULT_NAME, USERS_NAME};
 use rkv_server::access::internal_keyspaces::is_internal;
 use serde::Serialize;
 use serde_json::json;
@@ -18,6 +19,7 @@ use serde_json::json;
 use super::restore_quorum::{self, is_quorum};
 use super::{ContinuousBackup, describe_omitted, progress, selection, stale_writers, transport};
 use crate::api::{Node, RESPONSE_TIMEOUT, libraries};
+use crate::backup::database_mapping::{self, Selection, Source};
 use crate::backup::evictions::EvictionCounters;
 use crate::backup::server_state::{self, ServerState, StateChange};
 use crate::backup::{RateLimiter, bucket, ensure_not_importing, restore_properties, staging};
@@ -280,6 +282,11 @@ impl Restore<'_> {
                 staging::await_upload(self.node, &definition.name)?;
             }
         }
+        if !is_same_cluster {
+            let default = jobs.iter().find(|job| job.0.name == DEFAULT_NAME);
+            let plan = default.and_then(|job| job.1.as_ref());
+            self.adopt_databases(&selection.catalog, plan).await?;
+        }
         let evictions = EvictionCounters::read(self.node)?;
         for (definition, plan, ..) in jobs.iter().filter(|it| it.2 == Treatment::Create) {
             let Definition {
@@ -333,6 +340,34 @@ impl Restore<'_> {
             omitted: selection.catalog.omitted,
             ..report
         })
+    }
+
+    /// Gives another cluster the Redis databases of the backup's. `default` is the plan of that
+    /// keyspace, if it is restored.
+    async fn adopt_databases(
+        &self,
+        catalog: &Catalog,
+        default: Option<&Plan>,
+    ) -> Result<(), Failure> {
+        // Without a catalog, as when it is damaged, the mapping is unknown.
+        if *catalog == Catalog::default() {
+            return Ok(());
+        }
+        let has_redis_0 = catalog.named(REDIS_0_NAME).is_some_and(|it| it.is_used);
+        let uses_only_redis_0 = match default {
+            Some(plan) if has_redis_0 => !replay::has_entries(self.store, plan).await?,
+            _ => has_redis_0,
+        };
+        let source = Source {
+            mapping: catalog.database_0,
+            uses_only_redis_0,
+        };
+        let selection = Selection {
+            only: self.options.keyspace,
+            skipped: self.options.skipped,
+            is_renamed: self.options.new_name.is_some(),
+        };
+        database_mapping::adopt(self.output, self.node, source, selection)
     }
 
     /// Returns whether the restore continues without a non-empty keyspace that it may not replace.

@@ -194,6 +194,7 @@ mod tests {
         ] {
             let node = Databases {
                 keyspaces: Vec::new(),
+                follows_cluster: false,
                 standalone: false,
                 upgraded,
                 functions: upgraded,

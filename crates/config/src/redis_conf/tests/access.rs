@@ -95,7 +95,10 @@ fn renamed_commands_are_denied_to_the_implicit_default_user() {
 
 #[test]
 fn restrictions_of_databases_ports_and_sockets_are_kept() {
-    assert_eq!(converted("databases 1").0.redis.databases, ["redis-0"]);
+    assert_eq!(
+        converted("databases 1").0.redis.databases.unwrap(),
+        ["redis-0"]
+    );
     let tls = converted(&format!("{TLS_CLUSTER}\nport 6379")).0.tls;
     assert_eq!(tls.speaks(tls.redis), TlsMode::Required);
     assert_eq!(converted("port 0\nunixsocket s").0.sentinel_address(), None);

@@ -2,9 +2,10 @@
 
 use crate::members::network::{Network, name};
 use rkv_ring::cluster::{AdminRequest, Fault};
+use rkv_ring::ring::WITH_SAFE_DEFAULTS;
 use rkv_ring::{
-    AdminError, Placement, WITH_CHANGE_LOG, WITH_FORMAT_2, WITH_LASTING_TTLS, WITH_QUORUM_LOG,
-    WITH_SERVICE_CONTROL, WITH_TIMESTAMP_ORDER, WITH_ZONE_PLACEMENT,
+    AdminError, DatabaseMapping, Placement, WITH_CHANGE_LOG, WITH_FORMAT_2, WITH_LASTING_TTLS,
+    WITH_QUORUM_LOG, WITH_SERVICE_CONTROL, WITH_TIMESTAMP_ORDER, WITH_ZONE_PLACEMENT,
 };
 
 const NODES: [&str; 3] = ["a", "b", "c"];
@@ -104,4 +105,28 @@ fn paused_service_needs_the_support_of_all_members_until_it_is_resumed() {
     assert_eq!(network.ring("c").version(), WITH_SERVICE_CONTROL);
     network.answer("c", request(false)).unwrap();
     assert_eq!(network.ring("c").version(), 1);
+}
+
+#[test]
+fn databases_change_only_in_format_2_and_with_all_members() {
+    let request = || AdminRequest::Databases(DatabaseMapping::RaftFirst);
+    let mut network = started();
+    assert_eq!(
+        network.answer("c", request()),
+        Err(AdminError::NeedsFormat2)
+    );
+    network.answer("c", AdminRequest::Upgrade).unwrap();
+    (network.old, network.old_version) = ([name("b")].into(), WITH_SERVICE_CONTROL);
+    network.run(2_000);
+    let rejected = network.answer("c", request());
+    assert_eq!(rejected, Err(AdminError::TooOld { node: name("b") }));
+    network.old.clear();
+    network.run(2_000);
+    network.answer("c", request()).unwrap();
+    assert_eq!(network.ring("c").version(), WITH_SAFE_DEFAULTS);
+
+    network.crash(&name("b"));
+    network.run(5_000);
+    let rejected = network.answer("c", AdminRequest::Databases(DatabaseMapping::QuorumFirst));
+    assert_eq!(rejected, Err(AdminError::NotReachable { node: name("b") }));
 }
