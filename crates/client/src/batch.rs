@@ -10,12 +10,14 @@ use parking_lot::Mutex;
 use rkv_messages::batch::{BATCH_SERVICE, KeyResult, MAX_BATCH_KEYS, read_results};
 use rkv_messages::items::ItemsWriter;
 use rkv_messages::request::{Remedy, Request};
+use rkv_ring::Slot;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout};
 
 use crate::client::{Client, ttl_ms, unexpected_reply};
 use crate::dispatch::operation::Operation;
 use crate::dispatch::routing::First;
+use crate::dispatch::target::Target;
 use crate::error::{Error, Result};
 use crate::outcome::{ReadOptions, WriteOptions};
 
@@ -209,8 +211,11 @@ impl Client {
         for index in indexes {
             let (key, value) = &entries[index];
             let bytes = key.len() + value.len();
+            let cut_off = self.shared().splits.cut_off_from(|| self.target_of(key));
             let nodes = routing.candidates(key, 0, first, |node| {
-                lost.contains(node) || self.shared().distances.is_distant(node)
+                lost.contains(node)
+                    || cut_off.contains(node)
+                    || self.shared().distances.is_distant(node)
             });
             let batch = open.entry(nodes.first().map(|it| &it.name)).or_default();
             let is_full =
@@ -291,8 +296,10 @@ impl Client {
         let is_get = matches!(access, Access::Get(_));
         let name = if is_get { "get_many" } else { "put_many" };
         let request = access.request(self.space())?;
+        let key = entries[batch.indexes[0]].0.clone();
         let operation = Operation {
-            key: entries[batch.indexes[0]].0.clone(),
+            target: Some(self.target_of(&key)),
+            key,
             value: body.finish(),
             is_repeatable: is_get,
             ..Operation::of_service(name, BATCH_SERVICE, &request, timeout)?
@@ -311,6 +318,13 @@ impl Client {
         let results = results.filter(|results| results.len() == batch.indexes.len());
         let results = results.ok_or_else(|| operation.bad_reply(unexpected_reply()))?;
         Ok(results.into_iter().map(|it| self.progress(it)).collect())
+    }
+
+    fn target_of(&self, key: &[u8]) -> Target {
+        Target {
+            keyspace: self.space(),
+            slot: Some(Slot::of(key)),
+        }
     }
 
     fn progress(&self, result: KeyResult) -> Progress {

@@ -166,9 +166,14 @@ impl Builder {
             routing: ArcSwap::from_pointee(routing),
             leaders: Leaders::default(),
             distances: Default::default(),
+            splits: Default::default(),
             seeds: self.seeds,
             node_stopped: self.node_stopped,
         });
+        if shared.routing.load().table().lacks_a_quorum() {
+            // The seed may be cut off. After a timeout, its table is still usable.
+            let _ = tokio::time::timeout_at(until, shared.survey_members()).await;
+        }
         let refresher = tokio::spawn(shared.clone().refresh_topology()).abort_handle();
         Ok(Client::new(Inner {
             dispatcher: Dispatcher::new(shared, self.retry, MAX_IN_FLIGHT),

@@ -264,6 +264,7 @@ impl Client {
             request,
             value: Bytes::new(),
             leader_scope: None,
+            target: None,
             is_repeatable: true,
             timeout: self.timeout_for(options.timeout)?,
         };
@@ -292,6 +293,7 @@ impl Client {
             request,
             value,
             leader_scope: None,
+            target: None,
             is_repeatable: false,
             timeout: self.timeout_for(options.timeout)?,
         })

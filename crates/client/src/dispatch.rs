@@ -17,6 +17,7 @@
 //! - [`routing`]: orders the candidate nodes; [`leaders`] caches the leaders of shards
 //! - [`distance`]: finds the nodes that are slow coordinators
 //! - [`silence`]: finds the nodes that have stopped replying
+//! - [`survey`]: finds network partitions; [`sides`] decides which nodes can serve a [`target`]
 //! - [`calls`]: matches replies to in-flight requests
 //! - [`connection`]: carries them over TCP, or to a node in the same process
 //! - [`topology`]: refreshes the ring and probes unreachable nodes
@@ -29,7 +30,10 @@ pub(crate) mod operation;
 pub(crate) mod routing;
 mod schedule;
 mod session;
+mod sides;
 mod silence;
+pub(crate) mod survey;
+pub(crate) mod target;
 pub(crate) mod topology;
 
 use std::future::poll_fn;
@@ -210,10 +214,12 @@ impl Dispatcher {
         let avoids_distant = tries == 0 && leader.is_none();
         let silences = &shared.calls.silences;
         let silent = silences.silent_nodes();
+        let cut_off = shared.splits.cut_off_from(|| operation.target());
         let mut candidates = routing
             .candidates(&operation.key, tries as usize, first, |node| {
                 lost.contains(node)
                     || silent.contains(node)
+                    || cut_off.contains(node)
                     || avoids_distant && shared.distances.is_distant(node)
             })
             .into_iter();
@@ -230,7 +236,8 @@ impl Dispatcher {
         };
         let mut schedule = Schedule::new(resend, now, until);
         let mut timer = pin!(sleep_until(schedule.next_step_at()));
-        let mut is_sampled = number.is_multiple_of(ROUND_TRIP_SAMPLING);
+        let is_sampled = number.is_multiple_of(ROUND_TRIP_SAMPLING);
+        let mut is_overdue = false;
         let mut last = None;
         loop {
             if pending.is_empty() {
@@ -243,15 +250,21 @@ impl Dispatcher {
                     }
                 }
             }
+            let nodes: SmallVec<[_; 2]> = pending.iter().map(|&(peer, _)| &peer.name).collect();
             let (peer, response) = tokio::select! {
                 biased;
                 response = first_response(&mut pending) => response,
+                () = shared.splits.wait_until_cut_off(&nodes, now, || operation.target()),
+                    if is_overdue =>
+                {
+                    return Err(operation.abandonment_error(survey::cut_off_text(nodes[0])));
+                }
                 () = &mut timer => {
                     let woken = Instant::now();
                     if woken >= until {
                         return Err(operation.timeout_error());
                     }
-                    is_sampled = true;
+                    is_overdue = true;
                     let peers = pending.iter().map(|(peer, _)| *peer);
                     let has_alternative = routing.peers().len() > 1;
                     let is_silent = has_alternative && silences.report_overdue(peers, now, woken);
@@ -269,7 +282,7 @@ impl Dispatcher {
                     {
                         shared.leaders.record(leader_scope, node);
                     }
-                    if is_sampled {
+                    if is_sampled || is_overdue {
                         silences.record_round_trip(&peer.name, now.elapsed());
                     }
                     return Ok((reply, body));
@@ -350,10 +363,15 @@ impl Dispatcher {
         match reply {
             Reply::Refused(refused) => {
                 let remedy = refused.remedy;
+                let lacks_replicas = refused.kind == "no_replicas";
                 let error = Error::from(*refused);
                 match remedy {
                     Remedy::Elsewhere => {
                         shared.calls.set_lost(&peer.name, true);
+                        Verdict::Next(error)
+                    }
+                    // The replicas of a keyspace with a lower n may be on another side.
+                    Remedy::Again if lacks_replicas && shared.splits.is_partitioned() => {
                         Verdict::Next(error)
                     }
                     _ => Verdict::End(error),

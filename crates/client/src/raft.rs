@@ -271,6 +271,7 @@ impl Raft {
                 command: keyspace,
             },
             leader_scope: None,
+            target: None,
             value: encode(&args)?,
             is_repeatable,
             timeout,

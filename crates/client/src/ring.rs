@@ -57,6 +57,7 @@ impl Client {
             key: Bytes::new(),
             request: Request::Ring,
             leader_scope: None,
+            target: None,
             value: Bytes::new(),
             is_repeatable: true,
             timeout: self.timeout_for(None)?,
@@ -171,6 +172,7 @@ mod tests {
             nodes: vec![node("a"), node("b")],
             rows: vec![row.to_vec(); usize::from(partitions)],
             sessions: None,
+            unreachable_shards: Vec::new(),
         })
     }
 

@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::client::{Client, unexpected_reply};
 use crate::dispatch::operation::Operation;
+use crate::dispatch::target::Target;
 use crate::error::{Error, Result};
 use crate::strong::parse_reply;
 
@@ -144,6 +145,10 @@ impl Pages {
         let operation = Operation {
             // Any node can serve any page.
             key: cursor.to_string().into(),
+            target: Some(Target {
+                keyspace: self.client.space(),
+                slot: request.slot(),
+            }),
             ..Operation::of_service("scan", SCAN_SERVICE, &request, timeout)?
         };
         let reply = self.client.run(&operation).await;

@@ -9,11 +9,12 @@ use rkv_messages::service::{
     ALREADY_APPLIED, ServiceOp, ServiceRequest, VNODES_SERVICE, pack, unpack,
 };
 use rkv_quorum::outcome::{ReplicaResult, ReplicaStatus};
-use rkv_ring::{NodeName, Partition};
+use rkv_ring::{NodeName, Partition, Slot};
 
 use crate::client::{Client, unexpected_reply};
 use crate::coverage::{Coverage, CoverageOptions};
 use crate::dispatch::operation::Operation;
+use crate::dispatch::target::Target;
 use crate::error::{Error, Result};
 use crate::machine::Merging;
 use crate::outcome::{Outcome, ReadOptions, WriteOptions};
@@ -277,6 +278,7 @@ impl Client {
         let operation = Operation {
             name,
             leader_scope,
+            target: None,
             key: routed,
             request: Request::Custom {
                 service,
@@ -302,9 +304,17 @@ impl Client {
         let has_executor = matches!(op, ServiceOp::Call { .. } | ServiceOp::CallWith { .. });
         let leader_scope = has_executor.then(|| Bytes::copy_from_slice(service.as_bytes()));
         let service = service.to_owned();
+        let target = match &op {
+            ServiceOp::Cover { range, .. } => Some(Target {
+                keyspace: Some(service.clone()),
+                slot: Slot::try_from(range.from.slot).ok(),
+            }),
+            _ => None,
+        };
         let operation = Operation {
             name: if is_repeatable { "coverage" } else { "call" },
             leader_scope,
+            target,
             key: key.clone(),
             request: Request::Custom {
                 service: VNODES_SERVICE.to_owned(),

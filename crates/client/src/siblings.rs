@@ -191,6 +191,7 @@ impl Client {
             },
             value,
             leader_scope: None,
+            target: None,
             is_repeatable: siblings_request.deed == SiblingsOp::Get,
             timeout: self.timeout_for(timeout)?,
         };

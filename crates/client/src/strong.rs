@@ -176,6 +176,7 @@ impl<V> Strong<V> {
         let operation = Operation {
             name,
             leader_scope: (name != STALE_GET).then(|| keyspace.clone()),
+            target: None,
             request: Request::Custom {
                 service: STRONG_SERVICE.to_owned(),
                 key: key.clone(),

@@ -3,6 +3,7 @@
 //! Both are calls of reserved services, so an older node replies that the service does not exist.
 
 use bytes::Bytes;
+use rkv_ring::Slot;
 use serde::{Deserialize, Serialize};
 
 use crate::items::{BadItems, ItemsWriter, read_items};
@@ -35,6 +36,15 @@ pub struct ScanRequest {
     pub pattern: Bytes,
     /// The approximate number of keys to examine.
     pub count: u32,
+}
+
+impl ScanRequest {
+    /// Returns the slot at which the page starts, if the cursor is valid.
+    pub fn slot(&self) -> Option<Slot> {
+        /// The number of bits of a cursor that follow the slot, in both kinds of keyspace.
+        const HASH_BITS: u32 = 38;
+        Slot::try_from(u16::try_from(self.cursor >> HASH_BITS).ok()?).ok()
+    }
 }
 
 /// The result for one key of a batch.

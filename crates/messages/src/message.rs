@@ -49,6 +49,12 @@ pub struct Envelope {
 #[serde(transparent)]
 pub struct RequestId(pub u64);
 
+impl RequestId {
+    /// The ID of a [`Message::Reply`] that a node sends unasked, because it has lost or regained a
+    /// quorum. An older client ignores it, but would disconnect after a new kind of message.
+    pub const UNSOLICITED: RequestId = RequestId(u64::MAX);
+}
+
 /// Identifies a service. It is the first byte of the service's store keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]

@@ -6,6 +6,8 @@
 //! any other caller; the client's routing table only saves a hop. Values are sent as the raw
 //! message body.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use rkv_quorum::clock::Timestamp;
 use rkv_quorum::outcome::Replicas;
@@ -207,6 +209,33 @@ pub struct RoutingTable {
     /// Set if all members support client sessions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sessions: Option<SessionOffer>,
+    /// The Raft shards of whose members the node reaches no majority. Older nodes list none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unreachable_shards: Vec<ShardRange>,
+}
+
+impl RoutingTable {
+    /// Returns whether more than half of the distinct nodes in a preference list are up.
+    pub fn reaches_majority_of(&self, row: &[u16]) -> bool {
+        let owners = BTreeSet::from_iter(row.iter().map(|index| usize::from(*index)));
+        let is_up = |index: &&usize| self.nodes.get(**index).is_some_and(|node| node.up);
+        2 * owners.iter().filter(is_up).count() > owners.len()
+    }
+
+    /// Returns whether the node reaches no majority of some partition or Raft shard.
+    pub fn lacks_a_quorum(&self) -> bool {
+        !self.unreachable_shards.is_empty()
+            || !self.rows.iter().all(|row| self.reaches_majority_of(row))
+    }
+}
+
+/// A shard of a Raft keyspace, state machine or service.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShardRange {
+    /// The name of its keyspace.
+    pub keyspace: String,
+    /// Its slots, as a half-open range.
+    pub slots: (u16, u16),
 }
 
 /// A member in a [`RoutingTable`].

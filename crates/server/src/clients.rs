@@ -13,6 +13,7 @@
 //! - `keyspace_command`, `keyspace_registry`, `raft_control`: the management of keyspaces.
 //! - [`redis_tunnel`]: Redis connections, which the front end serves.
 //! - `routing_table`, `sessions`: the ring, and the writes that may be retried through any node.
+//! - `reach_notices`: tells the clients that this node is cut off.
 
 mod batch;
 mod keyspace_command;
@@ -22,6 +23,7 @@ pub mod plain_values;
 mod quorum;
 mod raft_control;
 mod raft_service_call;
+pub(crate) mod reach_notices;
 pub mod redis_tunnel;
 mod routing_table;
 mod scan;

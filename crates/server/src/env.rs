@@ -265,6 +265,11 @@ impl NodeEnv {
         self.transport.send(&client.peer(), self.envelope(message));
     }
 
+    /// Sends a message to every client that is connected over TCP.
+    pub(crate) fn notify_clients(&self, message: Message) {
+        self.transport.send_to_clients(&self.envelope(message));
+    }
+
     /// Sends a message to the node at `address`, connecting first to learn its name if necessary.
     /// If it only shares its name with a known node at another address, the message does not use
     /// that node's connection.

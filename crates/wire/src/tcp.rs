@@ -304,6 +304,13 @@ impl TcpTransport {
         }
     }
 
+    /// Queues a message for every connected client, except those in this process.
+    pub fn send_to_clients(&self, envelope: &Envelope) {
+        for queue in self.inbound.clients() {
+            queue.push("", envelope.clone(), None);
+        }
+    }
+
     /// Returns whether any client is connected.
     pub fn has_clients(&self) -> bool {
         self.inbound.has_clients()

@@ -49,8 +49,9 @@ pub(crate) struct Calls {
     /// Nodes that were unreachable at the last attempt.
     lost: ArcSwap<BTreeSet<NodeName>>,
     pub(super) silences: Silences,
-    /// Whether a ring refresh has been requested.
-    needs_refresh: AtomicBool,
+    /// Whether a node has reported that it has lost or regained a quorum.
+    needs_survey: AtomicBool,
+    /// Requests a ring refresh.
     wakeup: Notify,
 }
 
@@ -227,13 +228,12 @@ impl Calls {
 
     /// Requests a ring refresh.
     pub(crate) fn request_refresh(&self) {
-        self.needs_refresh.store(true, Ordering::Release);
         self.wakeup.notify_one();
     }
 
-    /// Returns whether a refresh was requested since the last call.
-    pub(crate) fn take_refresh_request(&self) -> bool {
-        self.needs_refresh.swap(false, Ordering::AcqRel)
+    /// Returns whether a node's report since the last call requires the tables of all members.
+    pub(crate) fn take_survey_request(&self) -> bool {
+        self.needs_survey.swap(false, Ordering::AcqRel)
     }
 
     /// Waits until a refresh is requested. Supports a single waiter.
@@ -275,6 +275,10 @@ impl Handler for Calls {
         else {
             return;
         };
+        if id == RequestId::UNSOLICITED {
+            self.needs_survey.store(true, Ordering::Release);
+            return self.request_refresh();
+        }
         let mut all = self.waiting.lock();
         if let Entry::Occupied(waiting) = all.requests.entry(id.0)
             && waiting.get().node == from.name

@@ -62,6 +62,7 @@ impl Transport {
                 up: true,
             }];
             table.rows.fill(vec![0]);
+            table.unreachable_shards.clear();
         }
         table
     }

@@ -10,6 +10,7 @@ use rkv_messages::tunnel::TUNNEL_SERVICE;
 use serde::Serialize;
 
 use super::schedule::Resend;
+use super::target::Target;
 use crate::error::Error;
 use crate::typed::encode;
 
@@ -21,6 +22,8 @@ pub(crate) struct Operation {
     pub(crate) request: Request,
     /// The keyspace or state machine whose cached leader is tried first.
     pub(crate) leader_scope: Option<Bytes>,
+    /// Set if the request and its key do not show which data it needs.
+    pub(crate) target: Option<Target>,
     pub(crate) value: Bytes,
     /// Whether the request is safe to send twice.
     pub(crate) is_repeatable: bool,
@@ -44,6 +47,7 @@ impl Operation {
                 command: encode(command)?,
             },
             leader_scope: None,
+            target: None,
             value: Bytes::new(),
             is_repeatable: true,
             timeout,
@@ -81,6 +85,14 @@ impl Operation {
         check_size(subject, inline_bytes, MAX_INLINE_BYTES)
             .and_then(|()| check_size("the value", self.value.len(), MAX_BODY))
             .map_err(|message| Error::invalid("value_too_large", message))
+    }
+
+    /// Returns the error for a request that was sent, and whose reply is no longer awaited.
+    pub(super) fn abandonment_error(&self, cause: String) -> Error {
+        match self.is_repeatable {
+            true => Error::Unreachable(cause),
+            false => Error::Unknown(cause),
+        }
     }
 
     /// Returns the error for a timeout.

@@ -2,7 +2,7 @@
 //!
 //! The leader comes first, if there is one. Otherwise a live replica of the key's partition does,
 //! because it can coordinate without forwarding. Next come the other replicas, then all other
-//! nodes, and finally the unreachable, silent and distant ones.
+//! nodes, and finally the unreachable, silent, cut-off and distant ones.
 //!
 //! Any replica can coordinate a request with a majority quorum. Runs of such requests go to the
 //! same node before the client rotates to the next. Concurrent requests are thus batched into one
@@ -78,6 +78,12 @@ impl Routing {
     /// join another cluster and bring its data along.
     pub(crate) fn cluster(&self) -> Option<ClusterId> {
         (self.peers.len() > 1).then_some(self.table.ring.cluster)
+    }
+
+    /// Returns whether `table` belongs to the cluster that requests must match. A node can form
+    /// another cluster, for example after losing its disk.
+    pub(crate) fn is_same_cluster(&self, table: &RoutingTable) -> bool {
+        self.cluster().is_none_or(|it| it == table.ring.cluster)
     }
 
     /// Returns whether `ring` is newer than this table or belongs to another cluster.
@@ -184,6 +190,7 @@ mod tests {
             nodes: up.iter().enumerate().map(node).collect(),
             rows: vec![vec![2, 0, 1]; 8],
             sessions: None,
+            unreachable_shards: Vec::new(),
         }
     }
 

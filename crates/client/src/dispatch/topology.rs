@@ -1,8 +1,9 @@
 //! Keeps the client's ring up to date and detects when unreachable nodes recover.
 //!
 //! The client first fetches the ring from the seeds, and later from any member: when a reply
-//! carries a newer ring ID, when a node becomes unreachable, and periodically. A background task
-//! probes unreachable nodes, so that requests do not have to.
+//! carries a newer ring ID, when a node becomes unreachable, and periodically. It asks all members
+//! if one of them lacks a quorum ([`survey`](super::survey)). A background task probes unreachable
+//! nodes, so that requests do not have to.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,6 +17,7 @@ use futures::stream::FuturesUnordered;
 use rkv_messages::request::{Reply, Request};
 use rkv_wire::tcp::ConnectError;
 use rkv_wire::transport::Peer;
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::calls::{Calls, Response};
@@ -23,6 +25,7 @@ use super::connection::Transport;
 use super::distance::Distances;
 use super::leaders::Leaders;
 use super::routing::Routing;
+use super::survey::Splits;
 use crate::error::Error;
 
 /// Interval of periodic ring refreshes. A recovered member gets traffic again within this time.
@@ -45,6 +48,7 @@ pub(crate) struct Shared {
     pub(crate) routing: ArcSwap<Routing>,
     pub(crate) leaders: Leaders,
     pub(crate) distances: Distances,
+    pub(crate) splits: Splits,
     pub(crate) seeds: Vec<String>,
     pub(crate) node_stopped: Arc<AtomicBool>,
 }
@@ -62,36 +66,59 @@ impl Shared {
 
     /// Keeps the ring, the distances and the silent nodes up to date. Runs until it is aborted.
     pub(crate) async fn refresh_topology(self: Arc<Shared>) {
+        let has_lost_nodes = Notify::new();
         tokio::join!(
-            self.refresh_ring(),
+            self.refresh_ring(&has_lost_nodes),
+            self.probe_lost(&has_lost_nodes),
             self.survey_distances(),
             self.probe_suspects()
         );
     }
 
-    async fn refresh_ring(&self) {
-        let mut refreshed = Instant::now();
+    async fn refresh_ring(&self, has_lost_nodes: &Notify) {
         loop {
-            let pause = match self.calls.lost().is_empty() {
-                true => REFRESH_INTERVAL,
-                false => PROBE_INTERVAL,
-            };
             tokio::select! {
                 () = self.calls.refresh_requested() => {}
-                () = sleep(pause) => {}
+                () = sleep(REFRESH_INTERVAL) => {}
             }
-            let is_due =
-                self.calls.take_refresh_request() || refreshed.elapsed() >= REFRESH_INTERVAL;
-            let fetch_ring = async {
-                if is_due && !self.fetch_ring().await {
-                    self.calls.request_refresh();
-                }
-            };
-            tokio::join!(fetch_ring, self.probe());
-            if is_due {
-                refreshed = Instant::now();
+            if !self.calls.lost().is_empty() {
+                has_lost_nodes.notify_one();
+            }
+            if !self.refresh().await {
+                self.calls.request_refresh();
             }
             sleep(MIN_FETCH_INTERVAL).await;
+        }
+    }
+
+    /// Fetches the ring. Returns whether that succeeded.
+    async fn refresh(&self) -> bool {
+        let needs_survey = self.calls.take_survey_request() || self.splits.is_partitioned();
+        if needs_survey && self.survey_members().await {
+            return true;
+        }
+        let Some(fetched) = self.fetch_ring().await else {
+            return false;
+        };
+        let may_be_cut_off = fetched.table().lacks_a_quorum();
+        if !may_be_cut_off || self.routing.load().is_behind(&fetched.table().ring) {
+            self.routing.store(Arc::new(fetched));
+        }
+        if may_be_cut_off {
+            self.survey_members().await;
+        }
+        true
+    }
+
+    /// Probes the unreachable nodes while there are any. A probe can take seconds, so the ring's
+    /// refresh must not wait for it.
+    async fn probe_lost(&self, has_lost_nodes: &Notify) {
+        loop {
+            has_lost_nodes.notified().await;
+            while !self.calls.lost().is_empty() {
+                self.probe().await;
+                sleep(PROBE_INTERVAL).await;
+            }
         }
     }
 
@@ -117,28 +144,21 @@ impl Shared {
         join_all(probes).await;
     }
 
-    /// Fetches the ring from the members, then from the seeds. Returns whether that succeeded.
-    async fn fetch_ring(&self) -> bool {
+    /// Returns the first current ring of this cluster, from the members or else from the seeds.
+    async fn fetch_ring(&self) -> Option<Routing> {
         let routing = self.routing.load_full();
-        // Ignore a node that now forms another cluster, for example after losing its disk.
-        let is_ours = |fetched: &Routing| {
-            let expected = routing.cluster();
-            expected.is_none_or(|cluster| cluster == fetched.table().ring.cluster)
-        };
         for peer in routing.peers() {
             if self.calls.is_lost(&peer.name) {
                 continue;
             }
             match self.ring_of(peer).await {
                 Ok(fetched) if fetched.table().ring == routing.table().ring => {
-                    self.routing.store(Arc::new(fetched));
-                    return true;
+                    return Some(fetched);
                 }
-                Ok(fetched) if !is_ours(&fetched) => {}
+                Ok(fetched) if !routing.is_same_cluster(fetched.table()) => {}
                 Ok(fetched) if routing.is_behind(&fetched.table().ring) => {
                     tracing::debug!(target: LOG_TARGET, epoch = fetched.table().ring.epoch.0, "fetched a newer ring");
-                    self.routing.store(Arc::new(fetched));
-                    return true;
+                    return Some(fetched);
                 }
                 // The peer's ring is older.
                 Ok(_) => {}
@@ -150,20 +170,16 @@ impl Shared {
         match fetch_from_seeds(&self.transport, &self.calls, &self.seeds).await {
             Ok(fetched) => {
                 let is_older = routing.table().ring.supersedes(&fetched.table().ring);
-                let is_usable = !is_older && is_ours(&fetched);
-                if is_usable {
-                    self.routing.store(Arc::new(fetched));
-                }
-                is_usable
+                (!is_older && routing.is_same_cluster(fetched.table())).then_some(fetched)
             }
             Err(error) => {
                 tracing::debug!(target: LOG_TARGET, %error, "failed to fetch the ring from the seeds");
-                false
+                None
             }
         }
     }
 
-    async fn ring_of(&self, peer: &Peer) -> Result<Routing, Error> {
+    pub(super) async fn ring_of(&self, peer: &Peer) -> Result<Routing, Error> {
         ring_of(&self.transport, &self.calls, peer).await
     }
 }

@@ -9,7 +9,8 @@ use rkv_messages::tunnel::{
     EVENTS_DISABLED, NO_REDIS, TUNNEL_SERVICE, TunnelMode, TunnelRequest, TunnelState,
 };
 use rkv_resp::{Reply, ReplyLimits, ReplyParser};
-use rkv_ring::NodeName;
+use rkv_ring::keyspace::DEFAULT_NAME;
+use rkv_ring::{NodeName, Slot};
 use tokio::time::{Instant, timeout_at};
 
 use super::Redis;
@@ -17,6 +18,8 @@ use super::command::Input;
 use crate::client::{Client, unexpected_reply};
 use crate::dispatch::calls::Response;
 use crate::dispatch::operation::Operation;
+use crate::dispatch::survey::cut_off_text;
+use crate::dispatch::target::Target;
 use crate::error::{Error, Result};
 
 /// How long the node holds a request while there is no output.
@@ -28,6 +31,8 @@ pub(super) struct Tunnel {
     client: Client,
     timeout: Duration,
     node: NodeName,
+    /// The tunnel fails if its node is cut off from this.
+    target: Target,
     state: TunnelState,
     /// Whether the node closes the tunnel on its own.
     is_complete: bool,
@@ -52,10 +57,15 @@ impl Tunnel {
         let (client, timeout) = (redis.client.clone(), redis.timeout()?);
         let deadline = Instant::now() + timeout;
         let keyspace = client.space();
+        let target = Target {
+            keyspace: Some(keyspace.as_deref().unwrap_or(DEFAULT_NAME).to_owned()),
+            slot: input.key.as_deref().map(Slot::of),
+        };
         let request = TunnelRequest::Open { keyspace, mode };
         let any_key = || client.shared().calls.number().to_string().into();
         let operation = Operation {
             key: input.key.clone().unwrap_or_else(any_key),
+            target: Some(target.clone()),
             value: input.bytes.clone(),
             is_repeatable: input.is_repeatable,
             ..Operation::of_service("redis", TUNNEL_SERVICE, &request, timeout)?
@@ -72,6 +82,7 @@ impl Tunnel {
             client,
             timeout,
             node,
+            target,
             state,
             is_complete: false,
             output: output.into(),
@@ -158,7 +169,15 @@ impl Tunnel {
             return Err(not_sent(lost()));
         };
         let deadline = deadline.unwrap_or_else(|| Instant::now() + POLL_TIMEOUT + self.timeout);
-        match timeout_at(deadline, pending.response()).await {
+        let (splits, nodes) = (&dispatcher.shared.splits, [&self.node]);
+        let response = tokio::select! {
+            biased;
+            response = timeout_at(deadline, pending.response()) => response,
+            () = splits.wait_until_cut_off(&nodes, Instant::now(), || self.target.clone()) => {
+                return Err(sent(Error::Unreachable(cut_off_text(&self.node))));
+            }
+        };
+        match response {
             Ok(Response::Reply(_, reply, output)) => match *reply {
                 request::Reply::Refused(error) => Err(not_sent((*error).into())),
                 reply => {

@@ -66,6 +66,7 @@ impl ScriptedNode {
             nodes,
             rows: vec![vec![0, 1]; 8],
             sessions: None,
+            unreachable_shards: Vec::new(),
         };
         [(0, "first"), (1, "second")].map(|(index, name)| {
             let node = Arc::new(ScriptedNode {

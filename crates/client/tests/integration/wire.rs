@@ -90,6 +90,7 @@ impl Silent {
             }],
             rows: vec![vec![0]; 8],
             sessions: None,
+            unreachable_shards: Vec::new(),
         }))
     }
 }

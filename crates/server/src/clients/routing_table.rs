@@ -1,10 +1,12 @@
 //! Builds the table with which a Rust client routes its requests.
 
 use rkv_kv::NodeCore;
-use rkv_messages::request::{RoutingTable, TableNode};
+use rkv_messages::request::{RoutingTable, ShardRange, TableNode};
 use rkv_ring::Status;
+use rkv_vnode::View;
 
 use crate::clients::sessions;
+use crate::raft::seen_by_groups;
 
 /// Returns this node's routing table, including the liveness of the members.
 pub(super) fn build(node_core: &NodeCore) -> RoutingTable {
@@ -32,5 +34,23 @@ pub(super) fn build(node_core: &NodeCore) -> RoutingTable {
             .collect(),
         rows: rows.map(|row| row.iter().map(index_of).collect()).collect(),
         sessions: sessions::offer(node_core),
+        unreachable_shards: unreachable_shards(&view),
     }
+}
+
+/// Returns the Raft shards of whose members this node reaches no majority.
+fn unreachable_shards(view: &View) -> Vec<ShardRange> {
+    if view.peers().all(|peer| view.is_up(peer)) {
+        return Vec::new();
+    }
+    let groups = seen_by_groups(view).groups.into_iter();
+    let unreachable = groups.filter(|group| {
+        let members_up = group.row.iter().filter(|node| view.is_up(node)).count();
+        !group.is_expected && 2 * members_up <= group.row.len()
+    });
+    let ranges = unreachable.map(|group| ShardRange {
+        keyspace: group.keyspace,
+        slots: group.slots,
+    });
+    ranges.collect()
 }

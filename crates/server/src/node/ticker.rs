@@ -12,6 +12,7 @@ use rkv_ring::driver::{RingDriver, RingIo as _};
 use rkv_vnode::background::NextSlice;
 use tokio::sync::Notify;
 
+use crate::clients::reach_notices::ReachNotices;
 use crate::clock::TICK;
 use crate::env::NodeEnv;
 use crate::gossip::Gossip;
@@ -128,6 +129,7 @@ pub(crate) async fn tick(
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
 
     let mut was_serving = false;
+    let mut reach_notices = ReachNotices::default();
     loop {
         interval.tick().await;
         let Some(node_core) = node_core.upgrade() else {
@@ -139,6 +141,7 @@ pub(crate) async fn tick(
             for peer in env.forks.review(&node_core, &env.liveness) {
                 env.announce_branch(&peer);
             }
+            reach_notices.review(&node_core, &env);
         }
         let is_serving = !node_core.join_gate().awaits_join();
         if std::mem::replace(&mut was_serving, is_serving) != is_serving

@@ -99,6 +99,11 @@ impl Inbound {
         self.reply_queues.load().get(name).cloned()
     }
 
+    /// Returns the reply queues of all connected clients.
+    pub(super) fn clients(&self) -> Vec<Arc<Queue>> {
+        self.reply_queues.load().values().cloned().collect()
+    }
+
     /// Returns whether any client is connected.
     pub(super) fn has_clients(&self) -> bool {
         !self.reply_queues.load().is_empty()
