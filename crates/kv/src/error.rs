@@ -77,7 +77,9 @@ pub enum KvError {
     /// Retryable later or on another node: this node has no data and has not joined its cluster
     /// yet, or its ring conflicts with the cluster's.
     #[error(
-        "this node is joining a cluster, or its ring conflicts with the cluster's; use another node. `rkv status` shows the cause, and `rkv cluster commit` on a member completes a join"
+        "this node is joining a cluster or has none yet, or its ring conflicts with the cluster's; \
+         use another node. `rkv status` shows the cause: `rkv cluster join` and `rkv cluster \
+         commit` add a node to a cluster, and `rkv cluster bootstrap` makes a new one serve alone"
     )]
     AwaitsJoin,
     /// Usage: writes must go to the primary cluster.

@@ -108,6 +108,9 @@ impl Config {
     }
 
     /// Sets `cluster.secret`, with which the nodes authenticate each other.
+    ///
+    /// A new node with a secret rejects requests until it has peers. To run it alone, also set
+    /// `cluster.expect` to 1.
     pub fn secret(self, secret: impl Into<String>) -> Config {
         self.set("cluster.secret", secret.into())
     }

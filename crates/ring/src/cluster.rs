@@ -116,6 +116,9 @@ pub struct Stored {
     /// The ring of another cluster that lists this node's name; see [`Cluster::conflict`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listed_in: Option<Arc<Ring>>,
+    /// See [`Cluster::is_provisional`]. Older releases omit it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_provisional: bool,
 }
 
 /// The durable state of a pending join.
@@ -145,6 +148,7 @@ impl Stored {
             ring: Arc::new(ring),
             joining: None,
             listed_in: None,
+            is_provisional: false,
         }
     }
 

@@ -166,6 +166,49 @@ fn empty_node_serves_nothing_while_a_manual_join_is_staged() -> Result<()> {
     commit_and_read(&cluster.nodes[0], &third)
 }
 
+const SECRET: [(&str, &str); 1] = [("RKV_CLUSTER__SECRET", "a secret of the cluster")];
+
+#[test]
+fn wiped_member_with_a_secret_that_starts_first_waits_for_its_join() -> Result<()> {
+    let mut cluster = Processes::cluster_with(3, "fjall", &SECRET)?;
+    for database in ["0", "1"] {
+        expect_once_served("OK", || call(&cluster.nodes[0], database, "SET key value"))?;
+    }
+    cluster.settle()?;
+    for node in &mut cluster.nodes {
+        node.kill()?;
+    }
+    let (wiped, members) = cluster.nodes.split_first_mut().context("three nodes")?;
+    wiped.wipe()?;
+    for sets in [vec![], vec![seeds(std::slice::from_ref(wiped))], vec![]] {
+        wiped.kill()?;
+        wiped.sets = sets;
+        wiped.start()?;
+        expect_no_service(wiped)?;
+    }
+    let status = wiped.cli(&["status"])?.to_string();
+    ensure!(status.contains("rkv cluster join MEMBER"), "{status}");
+
+    for member in members.iter_mut() {
+        member.start()?;
+    }
+    wiped.cli(&["cluster", "join", &peer(&members[0])])?;
+    commit_and_read(&members[0], wiped)
+}
+
+#[test]
+fn single_node_with_a_secret_needs_one_bootstrap() -> Result<()> {
+    let mut cluster = Processes::start_with(1, "memory", "batch", &SECRET)?;
+    let node = &mut cluster.nodes[0];
+    expect_no_service(node)?;
+    ensure!(node.cli(&["cluster", "bootstrap"])?["changed"] == true);
+    ensure!(node.cli(&["status"])?["troubles"] == serde_json::json!([]));
+    node.kill()?;
+    node.start()?;
+    ensure!(node.cli(&["status"])?["awaits_join"] != true);
+    expect_once_served("OK", || call(node, "0", "SET key value"))
+}
+
 #[test]
 fn nodes_with_data_keep_serving() -> Result<()> {
     let mut cluster = Processes::start(3, "fjall", "batch")?;

@@ -65,6 +65,7 @@ fn incompatible_node_cannot_join() -> Result<()> {
         ("RKV_CLUSTER__SECRET", "another", "wrong_secret"),
     ] {
         let other = Processes::start_with(1, "memory", "batch", &[(key, value)])?;
+        other.nodes[0].cli(&["cluster", "bootstrap"])?;
         // A node without data would adopt the cluster's ring size.
         other.nodes[0].redis()?.call(&["SET", "own", "value"])?;
         expect_rejected(one, &other.nodes[0], &["join", &peer(one)], reason)?;

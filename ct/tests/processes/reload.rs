@@ -105,6 +105,7 @@ fn sighup_applies_the_log_level_and_the_connection_limit() -> Result<()> {
 fn invalid_file_changes_nothing_and_other_layers_keep_their_precedence() -> Result<()> {
     let cluster = start(1, |node| {
         node.sets.push("limits.connections=50".to_owned());
+        node.sets.push("cluster.expect=1".to_owned());
         node.secret = Some("from the environment".to_owned());
         configure(node, "redis.password = 'old'")
     })?;

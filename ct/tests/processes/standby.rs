@@ -27,6 +27,7 @@ const LIBRARY: &str = "#!lua name=lib\nredis.register_function{function_name='on
 fn start(cluster_secret: &str, standby_secret: &str) -> Result<Processes> {
     let environment = [
         ("RKV_CLUSTER__SECRET", cluster_secret),
+        ("RKV_CLUSTER__EXPECT", "1"),
         ("RKV_CLUSTER__STANDBY_SECRET", standby_secret),
         ("RKV_REDIS__DATABASES", "strong,default,orders"),
     ];

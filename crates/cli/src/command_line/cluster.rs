@@ -164,7 +164,7 @@ Example:
     },
     /// Discard the staged changes; a joining node remains a cluster of its own
     Clear,
-    /// Make a node that waits for its seeds serve as a new cluster without them
+    /// Make an empty node that has a cluster secret or waits for its seeds serve as a new cluster
     Bootstrap,
     /// List the members with their shares of all replicas, reachability, zones and addresses
     Members,

@@ -24,6 +24,10 @@ pub(super) fn convert(converter: &mut Converter) -> Result<(), String> {
          peer listeners: give all nodes the same ones, and set RKV_TOKEN to http.token for the \
          command line",
     );
+    converter.add_note(
+        "a new node with cluster.secret serves only in a cluster: set cluster.seeds and \
+         cluster.expect, or run `rkv cluster bootstrap` on a single node",
+    );
     converter.add_note("the output contains secrets: let only the node's user read it");
     Ok(())
 }

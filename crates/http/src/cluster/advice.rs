@@ -19,6 +19,8 @@ pub(super) struct Situation<'a> {
     pub(super) ring: &'a Ring,
     /// The ring of the cluster that this node is joining.
     pub(super) target: Option<&'a Ring>,
+    /// Whether it rejects data requests, including those that would export or delete its keys.
+    pub(super) rejects_requests: bool,
     /// The members that it suspects.
     pub(super) absent: BTreeSet<NodeName>,
 }
@@ -94,6 +96,15 @@ impl Situation<'_> {
                 "{me} is already in a cluster with other nodes, so it cannot join another. \
                  {reversed}"
             )),
+            ("has_strong_data" | "has_keyspace_data" | "has_collections", _)
+                if self.rejects_requests =>
+            {
+                Some(format!(
+                    "{me} has keys that it cannot bring along, and rejects requests, so they \
+                     cannot be deleted: stop it, move its node.data_dir away, start it and repeat \
+                     this command; `rkv salvage` reads the keys from the moved directory"
+                ))
+            }
             // A node ignores its own request.
             ("not_reachable", _) if peer.replace("localhost", "127.0.0.1") == own_address => {
                 self.advise_on_join(peer, "self_join")
@@ -186,6 +197,7 @@ mod tests {
             me,
             ring,
             target,
+            rejects_requests: false,
             absent: ["node3".into(), "node4".into()].into(),
         };
         situation.advise(&request, reason).unwrap_or_default()
@@ -204,6 +216,23 @@ mod tests {
                 text.ends_with("NEW_NODE_URL cluster join 127.0.0.1:8199"),
                 "{text}"
             );
+        }
+    }
+
+    #[test]
+    fn joiner_that_rejects_requests_is_not_advised_to_delete_its_keys() {
+        let situation = Situation {
+            me: &"node1".into(),
+            ring: &bootstrapped(),
+            target: None,
+            rejects_requests: true,
+            absent: BTreeSet::new(),
+        };
+        let peer = "127.0.0.1:8299".to_owned();
+        let request = AdminRequest::Join { peer };
+        for reason in ["has_strong_data", "has_keyspace_data", "has_collections"] {
+            let text = situation.advise(&request, reason).unwrap();
+            assert!(text.contains("move its node.data_dir away"), "{text}");
         }
     }
 

@@ -81,6 +81,7 @@ async fn execute(http: &Http, request: AdminRequest) -> Result<u64, ApiError> {
             me: node_core.me(),
             ring: view.ring(),
             target: target.as_deref(),
+            rejects_requests: node_core.join_gate().awaits_join(),
             absent: view
                 .peers()
                 .filter(|it| view.is_down(it))

@@ -9,6 +9,8 @@
 //! - A node that another cluster lists as a member rejects them too, whatever data it holds.
 //! - So does a node on the losing side of a forked ring, which has to join again.
 //! - So does a node without data that has just started, until it knows that no cluster lists it.
+//! - So does a new node with a cluster secret and without data, until it has peers or an operator
+//!   has bootstrapped it. It may be a member that has lost its disk while the others are down.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -33,6 +35,12 @@ use crate::replica::KV;
 /// Maximum number of another cluster's members that an alarm names.
 const MAX_NAMED_MEMBERS: usize = 5;
 
+const UNCONFIRMED: &str = "this node has a cluster secret and no data, and rejects requests until \
+    it belongs to a cluster";
+const UNCONFIRMED_REMEDY: &str = "to add it to a cluster, or after it has lost its disk, run `rkv \
+    cluster join MEMBER` on it; to create a cluster, let the other nodes join it and run `rkv \
+    cluster commit`; to run it alone, run `rkv cluster bootstrap`";
+
 #[derive(Debug, Default)]
 struct JoinState {
     /// Join requests that have no reply yet.
@@ -45,6 +53,10 @@ struct JoinState {
     is_expected: bool,
     /// The node has just started, and a cluster that lists it may be about to make contact.
     is_listening: bool,
+    /// The node's own cluster needs a peer or an operator's confirmation.
+    is_unconfirmed: bool,
+    /// The node has seeds, whose discovery reports what it waits for.
+    has_seeds: bool,
     /// The node held no data when the join was last requested or expected.
     is_empty: bool,
     /// Another cluster lists this node, which must therefore reject requests.
@@ -59,7 +71,14 @@ impl JoinState {
     }
 
     fn is_pending(&self) -> bool {
-        self.is_requested() || self.is_expected || self.is_listening
+        self.is_requested() || self.is_expected || self.is_listening || self.is_unconfirmed
+    }
+
+    /// Returns whether the node rejects requests, and only an operator's command can change that.
+    fn awaits_operator(&self) -> bool {
+        self.is_unconfirmed
+            && self.is_empty
+            && !(self.has_seeds || self.is_requested() || self.has_conflict)
     }
 }
 
@@ -114,7 +133,7 @@ impl JoinGate {
 
     /// Restores the state of a join at startup. Call it before the node accepts clients.
     pub fn resume(self: &Arc<Self>, contact: Option<String>, has_seeds: bool) {
-        let may_join = contact.is_some() || has_seeds || self.state.lock().is_listening;
+        let may_join = contact.is_some() || has_seeds || self.state.lock().is_pending();
         if !self.is_only_member() || !may_join {
             return;
         }
@@ -122,6 +141,7 @@ impl JoinGate {
         self.update(|state| {
             state.contact = contact;
             state.is_expected = has_seeds;
+            state.has_seeds = has_seeds;
             state.is_empty = is_empty;
         });
         let gate = Arc::downgrade(self);
@@ -138,6 +158,19 @@ impl JoinGate {
     #[doc(hidden)]
     pub fn set_listening(&self, is_listening: bool) {
         self.update(|state| state.is_listening = is_listening);
+    }
+
+    /// Makes this node reject requests until [`JoinGate::record_confirmation`], unless it has data.
+    /// Call it before [`JoinGate::resume`].
+    #[doc(hidden)]
+    pub fn await_confirmation(&self) {
+        self.update(|state| state.is_unconfirmed = true);
+    }
+
+    /// Records that this node has got peers, or that an operator has bootstrapped it.
+    #[doc(hidden)]
+    pub fn record_confirmation(&self) {
+        self.update(|state| state.is_unconfirmed = false);
     }
 
     /// Returns whether this node rejects requests because it has no data and is still listening.
@@ -163,7 +196,11 @@ impl JoinGate {
             is_serving: !self.awaits_join(),
             has_conflict: self.has_conflict.load(Ordering::Acquire),
         };
-        let action = discovery.step(self.node.now_ms(), local, seeds);
+        let action = match discovery.step(self.node.now_ms(), local, seeds) {
+            // The seeds may be only a part of a cluster, and have lost their disks.
+            Action::Bootstrap if self.state.lock().is_unconfirmed => Action::AwaitSeeds(Vec::new()),
+            action => action,
+        };
         match action {
             Action::Join(_) => self.set_expected(true),
             Action::Bootstrap => self.set_expected(false),
@@ -172,8 +209,9 @@ impl JoinGate {
         action
     }
 
-    /// Makes this node serve as a cluster of its own, without waiting for its seeds. A conflict
-    /// with another cluster is dismissed shortly afterwards, unless a member of that one is up.
+    /// Makes this node serve as a cluster of its own, without waiting for its seeds. The ring's
+    /// state machine confirms that shortly afterwards, unless a member of a conflicting cluster is
+    /// up.
     pub fn confirm_bootstrap(&self) {
         self.set_expected(false);
         self.node.send_ring_event(Event::DismissConflict);
@@ -316,6 +354,7 @@ impl JoinGate {
 
     fn update(&self, change: impl FnOnce(&mut JoinState)) {
         let mut state = self.state.lock();
+        let awaited_operator = state.awaits_operator();
         change(&mut state);
         // Without a pending join the node accepts writes, so it may no longer be empty.
         state.is_empty &= state.is_pending();
@@ -328,6 +367,23 @@ impl JoinGate {
         if self.rejects_requests.swap(rejects, Ordering::AcqRel) != rejects {
             self.node.env().reject_strong_requests(rejects);
         }
+        if state.awaits_operator() != awaited_operator {
+            self.report_wait_for_operator(state.awaits_operator());
+        }
+    }
+
+    /// Raises or clears the alarm that names the commands with which this node starts to serve.
+    fn report_wait_for_operator(&self, is_waiting: bool) {
+        let host = self.node.host();
+        if !is_waiting {
+            host.alarms().clear(AlarmKind::NotJoined);
+            return;
+        }
+        let warning = format!("{UNCONFIRMED}; {UNCONFIRMED_REMEDY}");
+        self.node.env().warn(warning);
+        let description = UNCONFIRMED.to_owned();
+        host.alarms()
+            .raise(AlarmKind::NotJoined, description, UNCONFIRMED_REMEDY);
     }
 
     fn is_only_member(&self) -> bool {
@@ -400,6 +456,36 @@ mod tests {
         assert_eq!(gate.check_joined(), Err(KvError::AwaitsJoin));
         gate.set_listening(false);
         assert_eq!(gate.check_joined(), Ok(()));
+    }
+
+    #[test]
+    fn unconfirmed_node_rejects_requests_also_after_a_withdrawn_join() {
+        let base = Foundation::new(&ring());
+        let (gate, host) = (gate(&base), base.node.host());
+        let has_alarm = || {
+            let alarms = host.alarms().active();
+            alarms.iter().any(|it| it.cause == AlarmKind::NotJoined)
+        };
+        gate.await_confirmation();
+        gate.resume(None, false);
+        assert!(gate.awaits_join() && has_alarm());
+        gate.set_contact(Some("b".to_owned()));
+        assert!(gate.awaits_join() && !has_alarm());
+        gate.set_contact(None);
+        assert!(gate.awaits_join() && has_alarm());
+        gate.record_confirmation();
+        assert!(!gate.awaits_join() && !has_alarm());
+    }
+
+    #[test]
+    fn unconfirmed_node_that_is_its_own_seed_does_not_bootstrap() {
+        let gate = gate(&Foundation::new(&ring()));
+        gate.await_confirmation();
+        gate.resume(None, true);
+        let mut discovery = Discovery::new(None, Default::default(), 0);
+        let action = gate.discover(&mut discovery, &[Seed::Itself]);
+        assert_eq!(action, Action::AwaitSeeds(Vec::new()));
+        assert!(gate.awaits_join());
     }
 
     #[test]

@@ -6,7 +6,9 @@
 //! the ring, and so remembers the conflict while those members are down.
 //!
 //! The clients reconnect sooner than the members do. A node therefore *listens* for a short time
-//! after its start, and its driver keeps it from serving meanwhile unless it has data.
+//! after its start, and its driver keeps it from serving meanwhile unless it has data. The members
+//! may also be down, so the cluster of a new data directory stays *provisional* until it has peers
+//! or an operator confirms it.
 //!
 //! The same holds for a copy of the directory from before the node had peers. If the node has
 //! bootstrapped the cluster, the "other cluster" is a later state of its own.
@@ -81,6 +83,13 @@ impl Cluster {
         self.outsiders.listens_until_ms.is_some()
     }
 
+    /// Returns whether this node has created its cluster at its first start, and has had neither a
+    /// peer nor an operator's confirmation since. It may then be a member that has lost its disk.
+    #[doc(hidden)]
+    pub fn is_provisional(&self) -> bool {
+        self.stored.is_provisional
+    }
+
     /// Stops listening once this node has peers or a conflict, or else once the time has passed and
     /// the ring of each cluster that made contact has been examined.
     pub(super) fn review_listening(&mut self, now: u64) {
@@ -106,16 +115,19 @@ impl Cluster {
         })
     }
 
-    /// Forgets the conflict at an operator's request, unless a member of the other cluster is up.
-    /// It is detected again if one returns. Also stops listening.
+    /// Confirms this node's cluster and forgets the conflict at an operator's request, unless a
+    /// member of the other cluster is up. The conflict is detected again if one returns. Also stops
+    /// listening.
     pub(super) fn dismiss_conflict(&mut self, effects: &mut Vec<Effect>) {
         self.outsiders.listens_until_ms = None;
-        let Some(other) = &self.stored.listed_in else {
+        let other = self.stored.listed_in.iter();
+        let mut members = other.flat_map(|other| self.remaining_members(other));
+        if members.any(|node| self.learner.heard.contains(&node)) {
             return;
-        };
-        let members = self.remaining_members(other);
-        if !members.iter().any(|node| self.learner.heard.contains(node)) {
-            self.forget_conflict(effects);
+        }
+        self.forget_conflict(effects);
+        if std::mem::take(&mut self.stored.is_provisional) {
+            self.persist(effects);
         }
     }
 

@@ -532,6 +532,7 @@ impl Cluster {
             self.stored.joining = None;
             self.stored.listed_in = None;
         }
+        self.stored.is_provisional &= same_cluster && self.stored.ring.has_sole_member();
         self.persist(effects);
         // A removed node needs the new ring to hand off its data to the current owners.
         if self.is_listed() || self.membership == Membership::ForceRemoved {

@@ -73,10 +73,14 @@ pub fn pending_joins(node_core: &NodeCore) -> Vec<String> {
     let mut waits: Vec<String> = newcomers
         .map(|node| format!("{node} was admitted and has not reported its replicas yet"))
         .collect();
-    if node_core.join_gate().awaits_join() || node_core.join_gate().contact().is_some() {
+    let me = node_core.me();
+    if node_core.join_gate().contact().is_some() {
         waits.push(format!(
-            "the join of {} is not committed yet: see `rkv cluster plan`",
-            node_core.me()
+            "the join of {me} is not committed yet: see `rkv cluster plan`"
+        ));
+    } else if node_core.join_gate().awaits_join() {
+        waits.push(format!(
+            "{me} awaits a join, a commit or a bootstrap: see `rkv status`"
         ));
     }
     // During the switch, the view and the reports still show the ring from before the commit.

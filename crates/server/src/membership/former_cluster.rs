@@ -3,6 +3,8 @@
 //! Unless it has other seeds to ask, a member that has lost its disk cannot tell itself from a new
 //! single server. Its former members keep gossiping to its address, so it listens for them before
 //! it serves. The ring's state machine decides when that ends, and whether there is a conflict.
+//!
+//! Those members may be down, so a node that is configured for a cluster also waits for an operator.
 
 use std::time::Duration;
 
@@ -23,6 +25,13 @@ const RING_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) fn listening_period(settings: &Settings) -> Option<Duration> {
     let listens = settings.seeds.len() <= 1 && stall_factor::get() == 1;
     listens.then(|| settings.gossip_interval * LISTENING_INTERVALS)
+}
+
+/// Returns whether a new node without data must not serve before it has peers or an operator's
+/// confirmation. A cluster secret shows that it may have had peers; `cluster.expect` is such a
+/// confirmation.
+pub(crate) fn needs_confirmation(settings: &Settings) -> bool {
+    settings.secret.is_some() && settings.expect.is_none()
 }
 
 /// Waits while the node listens, so that a single server answers its very first request.

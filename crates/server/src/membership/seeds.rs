@@ -170,8 +170,10 @@ impl SeedDriver {
             None if indexes.is_empty() => {
                 remedy = "to create a new cluster, run `rkv cluster commit` on this node once the \
                           others have staged their joins, or `rkv cluster bootstrap` if there are \
-                          no others; `cluster.expect` does this automatically";
-                "an operator, because `cluster.seeds` may stand for more nodes than it has found"
+                          no others; `cluster.expect` does this automatically; if this node has \
+                          lost its disk, run `rkv cluster join MEMBER` on it instead";
+                "an operator, because its cluster may have more nodes than `cluster.seeds` has \
+                 led to"
                     .to_owned()
             }
             _ => format!("the seeds {seeds}"),

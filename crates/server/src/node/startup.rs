@@ -413,6 +413,9 @@ pub(crate) async fn open(
         machine.listen_until(env.now_ms() + period.as_millis() as u64);
     }
     node_core.join_gate().set_listening(machine.is_listening());
+    if machine.is_provisional() && former_cluster::needs_confirmation(settings) {
+        node_core.join_gate().await_confirmation();
+    }
     // This must precede client writes, which the join could lose.
     node_core
         .join_gate()
@@ -500,7 +503,7 @@ fn bootstrap(
     let id = ClusterId(identity::random()?);
     let (name, replicas) = (&settings.cluster, settings.replicas);
     let first = Stored::found(member, id, name, partitions, replicas);
-    let stored = match settings.format_2 {
+    let mut stored = match settings.format_2 {
         true => {
             let mut ring = Ring::clone(&first.ring).with_current_features();
             ring.databases = settings.databases;
@@ -508,6 +511,7 @@ fn bootstrap(
         }
         false => first,
     };
+    stored.is_provisional = true;
     ring_file
         .save(&stored)
         .map_err(anyhow::Error::msg)

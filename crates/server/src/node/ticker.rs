@@ -47,6 +47,7 @@ pub(crate) fn spawn_ring_driver(
         let mut has_namesake = false;
         let mut conflict = ring_driver.machine().conflict();
         let mut is_listening = ring_driver.machine().is_listening();
+        let mut is_provisional = ring_driver.machine().is_provisional();
         let mut served_cluster = ring_driver.machine().ring().cluster;
         let mut layout = LayoutUpgrade::default();
         while let Ok(event) = inbox.recv() {
@@ -85,6 +86,10 @@ pub(crate) fn spawn_ring_driver(
             if is_listening && !ring_driver.machine().is_listening() {
                 node_core.join_gate().set_listening(false);
                 is_listening = false;
+            }
+            if is_provisional && !ring_driver.machine().is_provisional() {
+                node_core.join_gate().record_confirmation();
+                is_provisional = false;
             }
             layout.follow(&node_core);
             let has = ring_driver.machine().has_namesake();

@@ -25,9 +25,11 @@ fn switchover_and_continuous_backup_keep_the_total() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let url = directory.path().join("backup").display().to_string();
     let secret = ("RKV_CLUSTER__STANDBY_SECRET", "shared");
-    let old = start(&[secret, ("RKV_CLUSTER__SECRET", "a")])?;
+    let alone = ("RKV_CLUSTER__EXPECT", "1");
+    let old = start(&[secret, alone, ("RKV_CLUSTER__SECRET", "a")])?;
     let new = start(&[
         secret,
+        alone,
         ("RKV_CLUSTER__SECRET", "b"),
         ("RKV_BACKUP__URL", &url),
     ])?;

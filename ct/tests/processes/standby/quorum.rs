@@ -74,6 +74,7 @@ fn standby_follows_the_n_of_its_primary_without_hiding_keys() -> Result<()> {
     let site = |count, secret, default_n| {
         let environment = [
             ("RKV_CLUSTER__SECRET", secret),
+            ("RKV_CLUSTER__EXPECT", "1"),
             ("RKV_CLUSTER__STANDBY_SECRET", "shared"),
             ("RKV_DEFAULT__N", default_n),
         ];
