@@ -43,29 +43,19 @@ pub enum ExpiryCondition {
     /// Unconditionally.
     #[default]
     Always,
-    /// Only if the key has no expiry (`NX`).
+    /// Only if the key has no expiry.
     Unset,
-    /// Only if the key has an expiry (`XX`).
+    /// Only if the key has an expiry.
     Set,
-    /// Only if the key has an expiry and the new one is later (`GT`).
-    Later,
-    /// Only if the key has no expiry or the new one is earlier (`LT`).
-    Sooner,
-    /// Only if the key has an expiry and the new one is earlier (`XX LT`).
-    SetAndSooner,
 }
 
 impl ExpiryCondition {
-    /// Returns whether the expiry time `new` may replace `old`.
-    pub fn admits(self, old: Option<u64>, new: Option<u64>) -> bool {
-        let last = |at: Option<u64>| at.unwrap_or(u64::MAX);
+    /// Returns whether the expiry time `old` may be replaced.
+    fn admits(self, old: Option<u64>) -> bool {
         match self {
             ExpiryCondition::Always => true,
             ExpiryCondition::Unset => old.is_none(),
             ExpiryCondition::Set => old.is_some(),
-            ExpiryCondition::Later => old.is_some() && last(new) > last(old),
-            ExpiryCondition::Sooner => last(new) < last(old),
-            ExpiryCondition::SetAndSooner => old.is_some() && last(new) < last(old),
         }
     }
 }
@@ -201,7 +191,7 @@ impl KeyExpiry {
                 Err(error) => return done(Err(error)),
             };
             let is_admitted = |object: &&Object| {
-                change.when.admits(object.version().ends_ms(), change.at_ms)
+                change.when.admits(object.version().ends_ms())
                     || (may_hide_ttl && change == PERSIST)
             };
             let selected = object.as_ref().filter(|object| is_selected(object));
@@ -347,36 +337,6 @@ impl KeyExpiry {
 mod tests {
     use super::*;
     use crate::test_node::{await_result, node_core, ring};
-
-    #[test]
-    fn conditions_treat_missing_expiry_as_infinite() {
-        let (none, soon, late) = (None, Some(5), Some(9));
-        let admitted = |when: ExpiryCondition| {
-            let pairs = [(none, soon), (soon, late), (late, soon), (soon, soon)];
-            pairs.map(|(old, new)| when.admits(old, new))
-        };
-        assert_eq!(admitted(ExpiryCondition::Always), [true; 4]);
-        assert_eq!(
-            admitted(ExpiryCondition::Unset),
-            [true, false, false, false]
-        );
-        assert_eq!(admitted(ExpiryCondition::Set), [false, true, true, true]);
-        assert_eq!(
-            admitted(ExpiryCondition::Later),
-            [false, true, false, false]
-        );
-        assert_eq!(
-            admitted(ExpiryCondition::Sooner),
-            [true, false, true, false]
-        );
-        assert_eq!(
-            admitted(ExpiryCondition::SetAndSooner),
-            [false, false, true, false]
-        );
-        assert!(
-            ExpiryCondition::Set.admits(soon, none) && !ExpiryCondition::Set.admits(none, none)
-        );
-    }
 
     #[test]
     fn expiry_changes_only_for_an_existing_key_that_meets_the_condition() {

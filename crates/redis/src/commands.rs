@@ -48,7 +48,6 @@ use crate::acl::isolation;
 use crate::quorum::collections::state::WRONG_TYPE;
 use crate::quorum::multi_key::Each;
 use crate::quorum::operation::KeyOp;
-use crate::quorum::write_check::Written;
 use crate::replication::wait::Wait;
 use crate::replies::failed;
 use crate::replies::inbox::Access;
@@ -122,9 +121,6 @@ pub(crate) enum Work {
     Key(Bytes, KeyOp),
     /// An operation on one key in a keyspace other than the connection's.
     KeyIn(Arc<Scope>, Bytes, KeyOp),
-    /// An operation on the key that the connection wrote last, which depends on those writes, and
-    /// the reply to send if it has written none.
-    LastWritten(Box<dyn FnOnce(Written) -> KeyOp>, Reply),
     /// The same operation on each of one or more keys.
     Each(Each, Args),
     /// A keyspace-wide operation, which runs while the connection has nothing else in flight.
@@ -133,6 +129,8 @@ pub(crate) enum Work {
     AfterWrites(KeyOp),
     /// WAIT or WAITAOF on Raft keyspaces, which runs like [`Work::Exclusive`].
     Wait(Wait),
+    /// WAIT on a quorum keyspace.
+    CountCopies,
 }
 
 /// The result of a read.

@@ -1,28 +1,29 @@
 //! Tracks a connection's operations in flight and their results.
 //!
 //! Operations start as requests are parsed, and run concurrently up to [`MAX_IN_FLIGHT`] and the
-//! memory limit for replies. Operations on the same key wait for each other ([`key_order`]).
+//! memory limit for replies. Operations in the same hash slot wait for each other ([`slot_order`]).
 //! PUBLISH waits for the earlier writes, and a switch between a quorum and a Raft keyspace for all
 //! earlier requests. Replies are sent in request order ([`crate::replies::queue`]).
 //!
 //! ```text
-//! request -> KeyOrder -> store -> Inbox -> ReplyQueue -> Output -> socket
+//! request -> SlotOrder -> store -> Inbox -> ReplyQueue -> Output -> socket
 //! ```
 //!
 //! - `quorum_requests`: starts operations on quorum keyspaces, or completes them inline.
 //! - `flush`: holds the output back until inline writes are durable.
 //! - `raft_requests`: queues, batches, sends and interrupts requests to Raft keyspaces.
 //! - `results`: turns results into replies.
+//! - `write_copies`: tracks how many nodes store the writes, for WAIT.
 //! - `accounting`: feeds the statistics and the slow log.
 
 mod accounting;
 pub(crate) mod blocking_command;
 mod flush;
-pub(crate) mod key_order;
-mod last_written;
 mod quorum_requests;
 mod raft_requests;
 mod results;
+pub(crate) mod slot_order;
+mod write_copies;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -34,8 +35,8 @@ use rkv_resp::Reply;
 use self::accounting::RequestRecord;
 use self::blocking_command::BlockingCommand;
 use self::flush::FlushState;
-use self::key_order::KeyOrder;
-use self::last_written::LastWritten;
+use self::slot_order::SlotOrder;
+use self::write_copies::WriteCopies;
 use crate::clients::client::Client;
 use crate::clients::unblock::Unblocking;
 use crate::quorum::multi_key::MultiKeyRequest;
@@ -52,7 +53,7 @@ use crate::stats::TurnStats;
 /// Maximum number of running or waiting operations per connection, and also of queued replies.
 const MAX_IN_FLIGHT: usize = 1024;
 
-/// The `part` of the ticket for a Raft request, which bypasses per-key ordering.
+/// The `part` of the ticket for a Raft request, which bypasses the order of its slot.
 const STRONG: u32 = u32::MAX;
 
 /// The `part` of the ticket for a batch, which has one result for all its commands.
@@ -69,7 +70,7 @@ pub(crate) struct Pipeline {
     inbox: Arc<Inbox>,
     reply_queue: ReplyQueue,
     pub(crate) buffers: BufferShare,
-    key_order: KeyOrder<Parked>,
+    slot_order: SlotOrder<Parked>,
     in_flight: usize,
     /// The number of those operations that write a quorum keyspace.
     writes_in_flight: usize,
@@ -83,7 +84,7 @@ pub(crate) struct Pipeline {
     records: VecDeque<RequestRecord>,
     /// When the last reply became ready or the turn began.
     now: Instant,
-    last_written: LastWritten,
+    write_copies: WriteCopies,
     client: Arc<Client>,
     exclusive: Exclusive,
     /// A decaying maximum of recent value sizes, used to estimate the reply size of each operation
@@ -104,11 +105,11 @@ pub(crate) struct Pipeline {
     flush_state: FlushState,
     // Empty between calls.
     results: Vec<(Ticket, OpResult)>,
-    begin: Vec<Parked>,
+    begin: VecDeque<(Ticket, Parked)>,
 }
 
-/// An operation that waits for earlier ones on its key.
-type Parked = (Ticket, Arc<Scope>, Operation);
+/// An operation that waits for earlier ones in its slot.
+type Parked = (Arc<Scope>, Operation);
 
 /// The state of a request that holds back all later ones, such as a keyspace-wide request, which
 /// runs while the connection has nothing else in flight.
@@ -124,6 +125,10 @@ enum Exclusive {
         slot: u64,
         op: KeyOp,
     },
+    /// WAIT on a quorum keyspace, which is answered once the writes in flight have completed.
+    CountingCopies {
+        slot: u64,
+    },
     /// It is running as the operation with this number.
     InFlight(u64),
 }
@@ -134,7 +139,7 @@ impl Pipeline {
         Pipeline {
             buffers: server.buffer_share(),
             server,
-            last_written: LastWritten::new(scope.clone()),
+            write_copies: WriteCopies::default(),
             scope,
             inbox: Arc::new(Inbox::of_client(client.addr)),
             client,
@@ -142,7 +147,7 @@ impl Pipeline {
             records: VecDeque::new(),
             now: Instant::now(),
             reply_queue: ReplyQueue::default(),
-            key_order: KeyOrder::new(),
+            slot_order: SlotOrder::new(),
             in_flight: 0,
             writes_in_flight: 0,
             is_draining: false,
@@ -159,7 +164,7 @@ impl Pipeline {
             feed_read: FeedRead::default(),
             flush_state: FlushState::None,
             results: Vec::new(),
-            begin: Vec::new(),
+            begin: VecDeque::new(),
         }
     }
 

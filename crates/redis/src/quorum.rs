@@ -3,7 +3,6 @@
 //! - `operation`: an operation on one key.
 //! - `multi_key`: splits a request into such operations.
 //! - `collections`: hashes, sets and sorted sets.
-//! - `write_check`: finds the owners that store a connection's writes, for WAIT.
 //! - `prefetch`: looks ahead at the keys of buffered requests.
 //! - `hot_keys`: samples the commands for hot keys.
 
@@ -12,7 +11,6 @@ pub(crate) mod hot_keys;
 pub(crate) mod multi_key;
 pub(crate) mod operation;
 pub(crate) mod prefetch;
-pub(crate) mod write_check;
 
 use rkv_kv::{Done, KvError};
 use tokio::sync::oneshot;

@@ -288,17 +288,11 @@ async fn key_and_expiry_commands_match_redis() {
         ("PTTL c", "-2"),
         ("EXPIRETIME c", "-2"),
         ("EXPIRE c 10", "0"),
-        ("EXPIRE a 10 XX", "0"),
-        ("EXPIRE a 10 GT", "0"),
         ("EXPIREAT a 33177117420", "1"),
         ("EXPIRETIME a", "33177117420"),
         ("PEXPIRETIME a", "33177117420000"),
-        ("EXPIRE a 100 NX", "0"),
-        ("EXPIRE a 100 GT", "0"),
-        ("PEXPIRE a 99600 LT", "1"),
+        ("PEXPIRE a 99600", "1"),
         ("TTL a", "100"),
-        ("EXPIRE a 50 XX LT", "1"),
-        ("TTL a", "50"),
         ("PERSIST a", "1"),
         ("PERSIST a", "0"),
         ("PERSIST c", "0"),
@@ -779,6 +773,21 @@ async fn config_resetstat_does_not_reset_metrics() {
     assert_eq!(shown("keyspace_misses:"), 0);
     let after = figures.read();
     assert!(after.commands > before.commands && after.accepted == 1);
+}
+
+#[tokio::test]
+async fn conditional_expire_is_rejected() {
+    let running = memory().await;
+    let mut client = running.client().await;
+    client.say("SET a 1").await;
+    for command in ["EXPIRE", "PEXPIRE", "EXPIREAT", "PEXPIREAT"] {
+        for condition in ["NX", "XX", "GT", "LT", "XX LT"] {
+            let line = format!("{command} a 33177117420000 {condition}");
+            let replies = client.say(&format!("{line}\nTTL a")).await;
+            let is_rejected = replies[0].contains("needs a consistent answer");
+            assert!(is_rejected && replies[1] == "-1", "{line}: {replies:?}");
+        }
+    }
 }
 
 #[tokio::test]

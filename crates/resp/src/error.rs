@@ -221,13 +221,13 @@ pub enum CommandError {
     /// COMMAND GETKEYS with a command that has no keys.
     #[error("ERR The command has no key arguments")]
     NoKeys,
-    /// An option that requires consensus, used on an eventual keyspace.
+    /// An option or a transaction that requires consensus, used on an eventual keyspace.
     #[error(
         "ERR {what} needs a consistent answer and keyspace '{keyspace}' uses quorums: use a Raft keyspace \
          (SELECT 1){STANDALONE_ADVICE}"
     )]
     NeedsConsistency {
-        /// The command and its option: `SET NX`.
+        /// The rejected request, such as `SET NX`.
         what: &'static str,
         /// The connection's keyspace.
         keyspace: String,

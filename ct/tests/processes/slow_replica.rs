@@ -179,17 +179,6 @@ fn commands_complete_while_an_unsuspected_replica_hangs() -> Result<()> {
 }
 
 #[test]
-fn wait_counts_a_distant_replica() -> Result<()> {
-    let cluster = cluster(false)?;
-    let mut redis = cluster.nodes[0].redis()?;
-    delay_last_node(&cluster, 300)?;
-    redis.call(&["SET", "key", "value"])?;
-    let reply = redis.call(&["WAIT", "2", "10000"])?;
-    ensure!(reply == Reply::Integer(2), "{reply:?}");
-    Ok(())
-}
-
-#[test]
 fn client_learns_to_avoid_a_node_that_cannot_meet_its_timeout() -> Result<()> {
     let (cluster, runtime) = (cluster(true)?, Runtime::new()?);
     let builder = || Client::builder().seeds([cluster.nodes[0].peer_address()]);

@@ -26,7 +26,7 @@ async function common(client, prefix) {
     return (await pipe.exec()).filter(([error, reply]) => !error && reply === 'OK').length;
   });
 
-  await line('pipeline', [[null, 'OK'], [null, '1']], () => plain.multi().set('io:t', 1).get('io:t').exec());
+  await line('pipeline', [[null, 'OK'], [null, 1]], () => plain.multi().set('io:t', 1).del('io:t').exec());
 
   if (!isCluster) {
     await line('killed', 0, () => readsWhileKilled((i) => plain.get(`io:${i}`), true));

@@ -44,7 +44,7 @@ async function common(client, prefix) {
     return replies.filter((reply) => reply === 'OK').length;
   });
 
-  await line('pipeline', ['OK', '1'], () => plain.multi().set('nr:t', '1').get('nr:t').exec());
+  await line('pipeline', ['OK', 1], () => plain.multi().set('nr:t', '1').del('nr:t').exec());
 
   if (!isCluster) {
     await line('killed', 0, () => readsWhileKilled((i) => plain.get(`nr:${i}`), true));

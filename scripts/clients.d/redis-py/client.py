@@ -44,7 +44,7 @@ common(plain, "py")
 line("mget", [b"x", None], lambda: plain.set("py:m", "x") and plain.mget("py:m", "py:none"))
 line("pipeline", True, lambda: pipeline(plain, "py"))
 # Without an argument it is sent in MULTI.
-line("pipeline", [True, b"1", 1], lambda: plain.pipeline().set("py:t", 1).get("py:t").delete("py:t").execute())
+line("pipeline", [True, 1], lambda: plain.pipeline().set("py:t", 1).delete("py:t").execute())
 if int(redis.__version__.split(".")[0]) >= 5:
     for protocol in (2, 3):
         other = redis.Redis(port=PORTS[1], protocol=protocol)

@@ -42,8 +42,9 @@ pub struct Watch {
 impl Redis {
     /// Runs commands between MULTI and EXEC, and returns the result of each.
     ///
-    /// The transaction is atomic only on a Raft keyspace. As in Redis, an invalid command rejects
-    /// the whole transaction, but one that fails during execution does not undo the others.
+    /// The transaction is atomic only on a Raft keyspace, and a quorum keyspace rejects one that
+    /// both reads and writes. As in Redis, an invalid command rejects the whole transaction, but
+    /// one that fails during execution does not undo the others.
     pub async fn transaction(
         &self,
         commands: impl IntoIterator<Item = impl Into<Command>>,

@@ -641,8 +641,6 @@ fn inspection_retries_replica_with_newer_ring() {
 
 #[test]
 fn inspection_returns_last_round_when_no_time_is_left_to_retry() {
-    // A WAIT that times out during a ring change must return on time and count the replicas that
-    // have replied.
     let mut ring = ring_of_three();
     let node_core = node_core(&ring);
     let rx = replicas(&node_core, 20);

@@ -1,8 +1,8 @@
 //! EXPIRE, TTL, PERSIST and related commands, and the expiry options of GETEX.
 //!
 //! These commands read the version and write only the expiry time ([`rkv_kv::expire`]). The reply
-//! is 1 if a live value was read, the condition held, and W replicas stored the expiry time. The
-//! remaining TTL is computed with this node's clock.
+//! is 1 if a live value was read and W replicas stored the expiry time. The two steps are not
+//! atomic, so NX, XX, GT and LT are rejected. The remaining TTL is computed with this node's clock.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use rkv_kv::collections::KeyType;
 use rkv_kv::{ExpiryChange, ExpiryCondition, ExpiryOutcome, KvError};
 use rkv_quorum::Object;
 use rkv_quorum::policy::{GetOptions, PutOptions};
-use rkv_resp::arguments::expire::{At, ExpireIf, GetEx, Unit, condition};
+use rkv_resp::arguments::expire::{At, GetEx, Unit, condition};
 use rkv_resp::{Arguments, CommandError, Reply};
 
 use super::{CommandResult, StoredKey, Work, read_any};
@@ -81,21 +81,15 @@ fn expire(
         from_now,
     };
     let at = unit.at(&args.take(2)?)?;
-    let expiry = expiry(at, condition, scope.node_core.wall_ms());
+    condition.check_eventual(&scope.keyspace.name)?;
+    let expiry = expiry(at, scope.node_core.wall_ms());
     Ok(Work::Key(args.take(1)?, end(expiry)))
 }
 
-fn expiry(at: At, condition: ExpireIf, wall_ms: u64) -> ExpiryChange {
+fn expiry(at: At, wall_ms: u64) -> ExpiryChange {
     ExpiryChange {
         at_ms: Some(at.unix_ms(wall_ms)),
-        when: match condition {
-            ExpireIf::Always => ExpiryCondition::Always,
-            ExpireIf::Unset => ExpiryCondition::Unset,
-            ExpireIf::Set => ExpiryCondition::Set,
-            ExpireIf::Later => ExpiryCondition::Later,
-            ExpireIf::Sooner => ExpiryCondition::Sooner,
-            ExpireIf::SetAndSooner => ExpiryCondition::SetAndSooner,
-        },
+        when: ExpiryCondition::Always,
     }
 }
 
@@ -111,7 +105,7 @@ pub(super) fn getex(change: GetEx, wall_ms: u64) -> KeyOp {
     let expiry = match change {
         GetEx::Read => return KeyOp::Get,
         GetEx::Persist => PERSIST,
-        GetEx::Expire(Ok(at)) => expiry(at, ExpireIf::Always, wall_ms),
+        GetEx::Expire(Ok(at)) => expiry(at, wall_ms),
         GetEx::Expire(Err(error)) => {
             return KeyOp::run(Access::Read, |scope, key, handle| {
                 fail_if_exists(scope, &key, error, handle);

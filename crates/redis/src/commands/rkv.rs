@@ -15,7 +15,7 @@ use rkv_resp::{Arguments, Reply};
 use rkv_ring::{NodeName, Preflist, Slot};
 
 use super::{CommandResult, Work};
-use crate::quorum::operation::KeyOp;
+use crate::quorum::operation::{KeyOp, Run};
 use crate::replies::failed;
 use crate::replies::inbox::Access;
 use crate::server::scope::Scope;
@@ -67,7 +67,7 @@ fn put_options(options: &Options) -> PutOptions {
 
 /// RKV.PUT and RKV.DELETE. The reply lists the result of each replica.
 fn write_with(write: Write, context: Option<Bytes>, options: PutOptions) -> KeyOp {
-    KeyOp::run(Access::Write, move |scope, key, handle| {
+    let run: Run = Box::new(move |scope, key, handle| {
         let has_siblings = scope.keyspace.strings == StringMode::Siblings;
         let seen = match context.filter(|_| has_siblings).map(|it| seen_of(&it)) {
             Some(Err(error)) => return handle.reply(error),
@@ -87,7 +87,8 @@ fn write_with(write: Write, context: Option<Bytes>, options: PutOptions) -> KeyO
                 .put(keyspace, &key, sibling, &options, done);
         }
         node_core.keys().put(keyspace, &key, write, &options, done);
-    })
+    });
+    KeyOp::WriteWith(Box::new(options), run)
 }
 
 fn seen_of(context: &[u8]) -> Result<CausalContext, Reply> {

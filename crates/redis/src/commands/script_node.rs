@@ -105,11 +105,8 @@ impl Wake for Unpark {
 fn wait_for(run: Run, scope: &Arc<Scope>, key: Bytes) -> Reply {
     let inbox = Arc::new(Inbox::default());
     let ticket = Ticket {
-        operation: 0,
-        slot: 0,
-        part: 0,
-        key: 0,
         access: Access::Read,
+        ..Ticket::unordered(0, 0, 0)
     };
     run(scope, key, ReplyHandle::new(inbox.clone(), ticket));
     let waker = Waker::from(Arc::new(Unpark(thread::current())));

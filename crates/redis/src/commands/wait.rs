@@ -1,24 +1,18 @@
-//! WAIT and WAITAOF: count the nodes that store a connection's last write.
+//! WAIT and WAITAOF: count the nodes that store a connection's writes.
 //!
-//! On a quorum keyspace, [`WriteCheck`] polls the owners of the last key written. One owner is not
-//! counted, just as Redis does not count the master. Fallbacks are not counted, because their hints
-//! have yet to reach an owner.
-//!
-//! For a Raft keyspace, standalone mode uses [`Wait`], and cluster mode reports a majority.
+//! One node is not counted, just as Redis does not count the master. A quorum keyspace reports the
+//! quorum that has acknowledged the writes (`pipeline/write_copies.rs`). For a Raft keyspace,
+//! standalone mode uses [`Wait`], and cluster mode reports a majority.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use rkv_resp::arguments::node;
 use rkv_resp::{Arguments, CommandError, Reply};
 use rkv_ring::Status;
-use rkv_server::task;
 
 use super::{CommandResult, Work};
 use crate::quorum::operation::KeyOp;
-use crate::quorum::write_check::{WriteCheck, Written};
-use crate::replication::wait::{MAX_TIMEOUT, Wait};
-use crate::replies::failed;
+use crate::replication::wait::Wait;
 use crate::replies::inbox::{Access, ReplyHandle};
 use crate::server::scope::Scope;
 
@@ -36,8 +30,7 @@ pub(super) fn wait(scope: &Scope, args: &mut Arguments) -> CommandResult<Work> {
             Reply::count(majority_size(scope) - 1)
         }));
     }
-    let op = Box::new(move |written| wait_for_owners(written, nodes, timeout_ms));
-    Ok(Work::LastWritten(op, without_a_write(scope)))
+    Ok(Work::CountCopies)
 }
 
 pub(super) fn wait_aof(scope: &Scope, args: &mut Arguments) -> CommandResult<Work> {
@@ -99,35 +92,4 @@ fn majority_size(scope: &Scope) -> usize {
     let members = ring.members.values();
     let members = members.filter(|it| it.status != Status::Joining);
     replicas.min(members.count()) / 2 + 1
-}
-
-/// Waits until `others` + 1 owners have the writes. A `timeout_ms` of 0 selects the keyspace's
-/// request timeout.
-fn wait_for_owners(written: Written, others: i64, timeout_ms: u64) -> KeyOp {
-    KeyOp::run(Access::Read, move |scope, key, handle| {
-        let timeout_ms = match timeout_ms {
-            0 => scope.keyspace.defaults.timeout_ms,
-            given => given,
-        };
-        let timeout = Duration::from_millis(timeout_ms).min(MAX_TIMEOUT);
-        let nodes = match usize::try_from(others) {
-            Ok(others @ 1..) => others.saturating_add(1),
-            _ => 0,
-        };
-        let check = WriteCheck::new(scope.clone(), key, written, nodes, timeout);
-        task::spawn(async move {
-            handle.reply(match check.run().await {
-                Ok(nodes) => Reply::count(nodes.saturating_sub(1)),
-                Err(error) => failed(&error),
-            });
-        });
-    })
-}
-
-/// Returns the reply for a connection that has written nothing. Every live owner counts as up to
-/// date.
-fn without_a_write(scope: &Scope) -> Reply {
-    let view = scope.node_core.view();
-    let max_others = usize::from(view.ring().replicas).saturating_sub(1);
-    Reply::count(view.peers_up().count().min(max_others))
 }

@@ -361,10 +361,7 @@ impl Connection {
             Work::Exclusive(op) => self.pipeline.submit_exclusive(reply_options, op),
             Work::AfterWrites(op) => self.pipeline.submit_after_writes(reply_options, op),
             Work::Wait(wait) => self.submit_wait(reply_options, wait),
-            Work::LastWritten(op, otherwise) => {
-                self.pipeline
-                    .submit_on_last_written(reply_options, op, otherwise);
-            }
+            Work::CountCopies => self.pipeline.submit_count_of_copies(reply_options),
             Work::Reply(reply) => self.pipeline.answered(reply_options, reply),
         }
         Ok(())

@@ -2,7 +2,8 @@
 //!
 //! Either all commands are executed or none: a command that would be rejected fails when it is
 //! queued, which aborts the transaction. On a quorum keyspace, each executed command still succeeds
-//! or fails with its own quorum.
+//! or fails with its own quorum. Nothing isolates them from other clients, so a transaction there
+//! may read or write, but not both.
 //!
 //! On a Raft keyspace, the commands on data commit as one request. Commands about the connection or
 //! the node run after that commit, and only if it succeeds.
@@ -13,13 +14,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::{Bytes, BytesMut};
 use rkv_resp::arguments::connection::{hello, select};
-use rkv_resp::{CommandError, Name, Request};
+use rkv_resp::{CommandError, Name, Request, Spec};
 
 use crate::acl::users::Configured;
 use crate::raft::request::PartialReplies;
 
 /// Approximate overhead per command.
 const OVERHEAD_BYTES: usize = 64;
+
+const GETEX: Name = Name::of("getex");
 
 /// One transaction.
 #[derive(Debug, Default)]
@@ -32,6 +35,10 @@ pub(crate) struct Transaction {
     args: VecDeque<Bytes>,
     bytes: usize,
     stage: Stage,
+    /// Whether a queued command returns stored data.
+    has_read: bool,
+    /// Whether a queued command changes stored data.
+    has_write: bool,
     /// See [`Transaction::failure_flag`].
     has_failed_later: Option<Arc<AtomicBool>>,
     /// Set from EXEC on if a Raft keyspace executes only some of the commands.
@@ -121,7 +128,14 @@ impl Transaction {
         self.args
             .extend(args.iter().map(|arg| buffer.split_to(arg.len())));
         self.queue.push_back((name, args.len()));
+        self.has_read |= is_read(name.spec());
+        self.has_write |= is_write(name.spec());
         Ok(())
+    }
+
+    /// Returns whether the command `spec` reads while a queued one writes, or the reverse.
+    pub(crate) fn would_read_and_write(&self, spec: &Spec) -> bool {
+        self.has_write && is_read(spec) || self.has_read && is_write(spec)
     }
 
     /// Returns the names of the queued commands.
@@ -175,6 +189,15 @@ impl Transaction {
         let args = self.args.drain(..count).collect();
         Some((name, Request { args }, is_silent))
     }
+}
+
+/// Returns whether a command returns stored data. The count in the reply to a write is no read.
+fn is_read(spec: &Spec) -> bool {
+    spec.has_flag("readonly") || spec.name == GETEX
+}
+
+fn is_write(spec: &Spec) -> bool {
+    spec.has_flag("write")
 }
 
 /// Returns whether a queued command may switch the connection of `user` to a keyspace for which

@@ -211,6 +211,15 @@ impl Connection {
         {
             return Err(error.into());
         }
+        if let Some(transaction) = &self.transaction
+            && transaction.would_read_and_write(spec)
+        {
+            let error = CommandError::NeedsConsistency {
+                what: "a transaction that reads and writes",
+                keyspace: self.pipeline.scope().keyspace.name.clone(),
+            };
+            return Err(error.into());
+        }
         let server = &self.admitted.server;
         let user = || self.session.client.info.lock().user.clone();
         let is_strong = |keyspace: &str| server.cluster.strong(keyspace).is_some();

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use rkv_kv::{Located, Write};
 use rkv_quorum::Object;
 use rkv_resp::{Args, Name, Reply};
+use rkv_ring::Slot;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::accounting::{count_value, micros};
@@ -16,27 +17,12 @@ use super::{Exclusive, Parked, Pipeline};
 use crate::quorum::collections::batch::WriteBatch;
 use crate::quorum::multi_key::{Each, MultiKeyRequest};
 use crate::quorum::operation::{KeyOp, Operation};
-use crate::quorum::write_check::Written;
 use crate::replies::inbox::{Access, ReplyHandle, Ticket};
 use crate::replies::output::Output;
 use crate::replies::queue::ReplyOptions;
 use crate::server::scope::Scope;
 
 impl Pipeline {
-    /// Submits an operation on the last written key, ordered after that write. Replies with
-    /// `otherwise` if no key has been written.
-    pub(crate) fn submit_on_last_written(
-        &mut self,
-        reply_options: ReplyOptions,
-        op: impl FnOnce(Written) -> KeyOp,
-        otherwise: Reply,
-    ) {
-        let Some((scope, key, written)) = self.last_written.for_wait() else {
-            return self.answered(reply_options, otherwise);
-        };
-        self.submit_in(scope, reply_options, key, op(written));
-    }
-
     /// Submits a single-key request in a keyspace other than the connection's.
     pub(crate) fn submit_in(
         &mut self,
@@ -67,7 +53,7 @@ impl Pipeline {
             {
                 let awaits_flush = flush.is_some();
                 self.require_flush(flush);
-                self.last_written.replace(&self.scope, &key);
+                self.write_copies.add_inline();
                 return self.reply_queue.ready(
                     ReplyOptions {
                         awaits_flush,
@@ -129,7 +115,7 @@ impl Pipeline {
                 }
                 awaits_flush = flush.is_some();
                 self.require_flush(flush);
-                self.last_written.replace(&self.scope, key);
+                self.write_copies.add_inline();
                 Reply::OK
             }
             _ => return false,
@@ -166,8 +152,23 @@ impl Pipeline {
         self.begin_exclusive();
     }
 
+    /// Submits WAIT on a quorum keyspace. It blocks later requests until the earlier writes have
+    /// completed.
+    pub(crate) fn submit_count_of_copies(&mut self, reply_options: ReplyOptions) {
+        self.open();
+        let slot = self.reply_queue.open(reply_options);
+        self.exclusive = Exclusive::CountingCopies { slot };
+        self.begin_exclusive();
+    }
+
     pub(super) fn begin_exclusive(&mut self) {
         let next = match self.exclusive {
+            Exclusive::CountingCopies { slot } if self.writes_in_flight == 0 => {
+                // One node stands for the master, which Redis does not count.
+                let replicas = self.write_copies.report(&self.scope).saturating_sub(1);
+                self.reply_queue.reply(slot, Reply::count(replicas));
+                Exclusive::None
+            }
             Exclusive::Waiting { .. } if self.in_flight == 0 => Exclusive::InFlight(self.next),
             Exclusive::AfterWrites { .. } if self.writes_in_flight == 0 => Exclusive::None,
             _ => return,
@@ -211,28 +212,30 @@ impl Pipeline {
             operation: self.next,
             slot,
             part,
+            hash_slot: Slot::of(&operation.key),
             key: xxh3_64(&operation.key),
             access: operation.access(),
         };
         if ticket.access == Access::Write {
-            self.last_written.add(&self.scope, &operation);
+            let options = operation.put_options();
+            self.write_copies
+                .begin(&self.scope, ticket.hash_slot, &options);
             self.writes_in_flight += 1;
         }
         self.next += 1;
         self.in_flight += 1;
-        if !self.key_order.is_free(ticket.key, ticket.access) {
-            let parked = (ticket, self.scope.clone(), operation);
-            self.key_order.park(ticket.key, ticket.access, parked);
-            return;
+        if !self.slot_order.is_free(&ticket) {
+            let parked = (self.scope.clone(), operation);
+            return self.slot_order.park(ticket, parked);
         }
         self.start_operation(ticket, &self.scope.clone(), operation);
         // An operation that completed inline, as on a single in-memory node, is never registered
-        // for its key.
+        // for its slot.
         let mut results = self.results.iter();
         if results.any(|(other, _)| other.operation == ticket.operation) {
             self.process_results(Some(ticket.operation));
         } else {
-            self.key_order.began(ticket.key, ticket.access);
+            self.slot_order.began(&ticket);
             self.process_results(None);
         }
     }
@@ -242,18 +245,20 @@ impl Pipeline {
         self.inbox.take(&mut self.results);
     }
 
-    /// Starts an operation that has waited for its key. An element write takes the similar writes
+    /// Starts an operation that has waited for its slot. An element write takes the similar writes
     /// behind it along.
-    pub(super) fn start_parked(&mut self, (ticket, scope, operation): Parked) {
+    pub(super) fn start_parked(&mut self, ticket: Ticket, (scope, operation): Parked) {
         let KeyOp::Elements(write) = operation.op else {
             return self.start_operation(ticket, &scope, operation);
         };
         let handle = |ticket| ReplyHandle::new(self.inbox.clone(), ticket);
         let mut batch = WriteBatch::new(operation.key, write, handle(ticket));
-        while let Some((ticket, _, next)) = self.key_order.join(ticket.key, |(_, other, next)| {
-            Arc::ptr_eq(&scope, other)
-                && matches!(&next.op, KeyOp::Elements(write) if batch.accepts(&next.key, write))
-        }) && let KeyOp::Elements(write) = next.op
+        while let Some((ticket, (_, next))) =
+            self.slot_order.join(ticket.hash_slot, |(other, next)| {
+                Arc::ptr_eq(&scope, other)
+                    && matches!(&next.op, KeyOp::Elements(write) if batch.accepts(&next.key, write))
+            })
+            && let KeyOp::Elements(write) = next.op
         {
             batch.push(write, handle(ticket));
         }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use rkv_groups::{Failure, RequestId};
 use rkv_resp::Reply;
-use xxhash_rust::xxh3::xxh3_64;
+use rkv_ring::Slot;
 
 use super::accounting::{RequestRecord, micros};
 use super::blocking_command::cancellation;
@@ -14,7 +14,7 @@ use crate::raft::batch::{Batchable, Kind, PipelineBatch};
 use crate::raft::queue::{self, Next};
 use crate::raft::request::{Observers, RequestKind, StrongRequest};
 use crate::raft::{send, sharded_batch};
-use crate::replies::inbox::{Access, OpResult, ReplyHandle, Ticket};
+use crate::replies::inbox::{OpResult, ReplyHandle, Ticket};
 use crate::replies::queue::ReplyOptions;
 use crate::replies::{UNKNOWN_OUTCOME, text_of};
 use crate::stats::{RequestCounts, slow_log};
@@ -210,7 +210,7 @@ impl Pipeline {
             return;
         }
         // The leader's messages must not overtake those of an earlier PUBLISH, which has no key.
-        if !self.key_order.is_free(xxh3_64(b""), Access::Write) {
+        if self.slot_order.has_operations(Slot::of(b"")) {
             return;
         }
         let handle = |ticket| ReplyHandle::new(self.inbox.clone(), ticket);

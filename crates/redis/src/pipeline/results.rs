@@ -74,7 +74,7 @@ impl Pipeline {
     }
 
     /// Processes the received results and starts the operations that they unblock. `unordered` is
-    /// an operation that was never registered for its key.
+    /// an operation that was never registered for its slot.
     pub(super) fn process_results(&mut self, unordered: Option<u64>) {
         let mut batch_result = None;
         loop {
@@ -99,10 +99,12 @@ impl Pipeline {
                     self.unblocking.complete(&mut result);
                     self.blocking.complete(&mut result);
                 } else {
-                    self.writes_in_flight -= usize::from(ticket.access == Access::Write);
+                    if ticket.access == Access::Write {
+                        self.writes_in_flight -= 1;
+                        self.write_copies.complete(&self.scope, &result);
+                    }
                     if unordered != Some(ticket.operation) {
-                        self.key_order
-                            .complete(ticket.key, ticket.access, &mut self.begin);
+                        self.slot_order.complete(&ticket, &mut self.begin);
                     }
                 }
                 let is_read = || {
@@ -145,10 +147,10 @@ impl Pipeline {
             if let Some(result) = batch_result.take() {
                 self.complete_batch(result);
             }
-            let Some(parked) = self.begin.pop() else {
+            let Some((ticket, parked)) = self.begin.pop_front() else {
                 return;
             };
-            self.start_parked(parked);
+            self.start_parked(ticket, parked);
         }
     }
 }

@@ -45,6 +45,8 @@ pub(crate) enum KeyOp {
     Exists,
     /// A write of elements of a collection.
     Elements(ElementWrite),
+    /// A custom write that overrides the keyspace's quorum.
+    WriteWith(Box<PutOptions>, Run),
     /// A custom operation, for all other commands.
     Run(Access, Run),
 }
@@ -66,8 +68,20 @@ impl Operation {
     pub(crate) fn access(&self) -> Access {
         match self.op {
             KeyOp::Get | KeyOp::GetPart | KeyOp::Exists => Access::Read,
-            KeyOp::Set(_) | KeyOp::SetPart(_) | KeyOp::Delete | KeyOp::Elements(_) => Access::Write,
+            KeyOp::Set(_)
+            | KeyOp::SetPart(_)
+            | KeyOp::Delete
+            | KeyOp::Elements(_)
+            | KeyOp::WriteWith(..) => Access::Write,
             KeyOp::Run(access, _) => access,
+        }
+    }
+
+    /// Returns the options that choose the quorum of a write.
+    pub(crate) fn put_options(&self) -> PutOptions {
+        match &self.op {
+            KeyOp::WriteWith(options, _) => **options,
+            _ => PutOptions::default(),
         }
     }
 
@@ -82,7 +96,7 @@ impl Operation {
             KeyOp::Delete => delete(scope.clone(), key, handle),
             KeyOp::Exists => exists(scope.clone(), &key, handle),
             KeyOp::Elements(write) => WriteBatch::new(key, write, handle).start(scope),
-            KeyOp::Run(_, run) => run(scope, key, handle),
+            KeyOp::WriteWith(_, run) | KeyOp::Run(_, run) => run(scope, key, handle),
         }
     }
 }

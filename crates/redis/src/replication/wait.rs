@@ -27,7 +27,7 @@ use crate::clients::client::Client;
 use crate::cluster::ClusterAccess;
 
 /// Upper bound on the client's timeout, which also replaces a timeout of 0.
-pub(crate) const MAX_TIMEOUT: Duration = Duration::from_secs(60);
+const MAX_TIMEOUT: Duration = Duration::from_secs(60);
 /// Lower bound on the timeout, and its value in a transaction. A measurement takes round trips.
 const MIN_TIMEOUT: Duration = Duration::from_millis(200);
 /// How long further nodes are awaited once enough have replied.

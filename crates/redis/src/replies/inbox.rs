@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use rkv_groups::Failure;
 use rkv_kv::{Caller, KvError};
 use rkv_resp::Reply;
+use rkv_ring::Slot;
 
 use super::list::ListReply;
 
@@ -33,6 +34,8 @@ pub(crate) struct Ticket {
     pub(crate) slot: u64,
     /// The index of its key within the request.
     pub(crate) part: u32,
+    /// The hash slot of its key.
+    pub(crate) hash_slot: Slot,
     /// The hash of its key.
     pub(crate) key: u64,
     /// Whether it reads or writes the key.
@@ -40,12 +43,13 @@ pub(crate) struct Ticket {
 }
 
 impl Ticket {
-    /// Returns the ticket of a write that is not ordered by key.
+    /// Returns the ticket of a write that is not ordered by hash slot.
     pub(crate) fn unordered(operation: u64, slot: u64, part: u32) -> Ticket {
         Ticket {
             operation,
             slot,
             part,
+            hash_slot: Slot(0),
             key: 0,
             access: Access::Write,
         }

@@ -78,8 +78,8 @@ async fn replies_match_redis() {
         ("MULTI", "+OK"),
         ("HSET h a 1", "+QUEUED"),
         ("SADD s 1", "+QUEUED"),
-        ("HGET h a", "+QUEUED"),
-        ("EXEC", "[1 1 '1']"),
+        ("EXEC", "[1 1]"),
+        ("HGET h a", "'1'"),
     ];
     for kind in [BackendKind::Memory, BackendKind::Fjall] {
         let running = start(kind, RedisConfig::default(), NodeLimits::default()).await;

@@ -56,8 +56,8 @@ async fn replies_match_redis() {
         ("MULTI", "+OK"),
         ("SET n 1", "+QUEUED"),
         ("INCR n", "+QUEUED"),
-        ("GET n", "+QUEUED"),
-        ("EXEC", "[+OK 2 '2']"),
+        ("EXEC", "[+OK 2]"),
+        ("GET n", "'2'"),
     ];
     for kind in [BackendKind::Memory, BackendKind::Fjall] {
         let running = start(kind, RedisConfig::default(), NodeLimits::default()).await;

@@ -63,7 +63,7 @@ async fn queued_commands_are_authorised_again_at_exec() {
     let (running, _root) = running().await;
     for switch in ["AUTH bound pw", "HELLO 2 AUTH bound pw", "AUTH guest pw"] {
         let mut client = login(&running, "resident").await;
-        let lines = format!("MULTI\n{switch}\nGET hidden\nSET hidden x\nEXEC");
+        let lines = format!("MULTI\n{switch}\nDEL hidden\nSET hidden x\nEXEC");
         let exec = client.say(&lines).await.remove(4);
         assert_eq!(exec.matches("-NOPERM").count(), 2, "{switch}: {exec}");
     }

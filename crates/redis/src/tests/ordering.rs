@@ -51,3 +51,32 @@ async fn waiting_publish_is_not_overtaken() {
     let replies = client.say("SET k v\nPUBLISH c m\nSUBSCRIBE c").await;
     assert_eq!(replies[..2], ["+OK", "0"]);
 }
+
+/// The first write of each pipeline takes more round trips than the second.
+#[tokio::test]
+async fn writes_in_one_slot_take_effect_in_order() {
+    let (_cluster, running) = ThreeNodes::start().await;
+    let (mut writer, mut reader) = (running.client().await, running.client().await);
+    for (tag, pipeline) in [
+        ("a", "HSET {a}data f v\nSET {a}ready 1"),
+        ("b", "MULTI\nSADD {b}data m\nMSET {b}ready 1 x 1\nEXEC"),
+    ] {
+        writer.send(pipeline).await;
+        while reader.say(&format!("GET {{{tag}}}ready")).await != ["'1'"] {}
+        let exists = format!("EXISTS {{{tag}}}data");
+        assert_eq!(reader.say(&exists).await, ["1"], "{pipeline}");
+    }
+}
+
+#[tokio::test]
+async fn only_earlier_requests_in_its_slot_delay_a_write() {
+    let (cluster, running) = ThreeNodes::start().await;
+    cluster.is_paused.store(true, Relaxed);
+    let mut writer = running.client().await;
+    writer.send("MSET {a}1 v {a}2 v\nSET {a}3 v\nSET b v").await;
+    while !cluster.first_node_stores("b") {
+        tokio::task::yield_now().await;
+    }
+    let is_stored = ["{a}1", "{a}2", "{a}3"].map(|key| cluster.first_node_stores(key));
+    assert_eq!(is_stored, [true, true, false]);
+}

@@ -93,9 +93,12 @@ impl ThreeNodes {
         }
     }
 
-    /// Tells the first node whether the last one is up.
-    pub(super) fn set_last_up(&self, is_up: bool) {
-        self.nodes[0].suspect(&NAMES[2].into(), is_up);
+    /// Returns whether the first node's replica has the string `key` of the keyspace `default`.
+    pub(super) fn first_node_stores(&self, key: &str) -> bool {
+        let node = &self.nodes[0];
+        let keyspace = node.catalog().default_keyspace();
+        let (_, store_key) = keyspace.locate(key.as_bytes());
+        node.host().store().get(&store_key).unwrap().is_some()
     }
 
     /// Returns whether the first node coordinates a quorum request.

@@ -15,19 +15,17 @@ async fn exec_runs_commands_in_order() {
         ("SET m old", "+OK"),
         ("MULTI", "+OK"),
         ("SET m new", "+QUEUED"),
-        ("GET m", "+QUEUED"),
         ("MULTI", "-ERR MULTI calls can not be nested"),
         ("WATCH m", "-ERR WATCH inside MULTI is not allowed"),
         ("MSET a 1 b 2 m 3", "+QUEUED"),
-        ("MGET a m c", "+QUEUED"),
         ("SET m x FOO", "+QUEUED"),
         ("UNWATCH", "+QUEUED"),
         ("DEL a c", "+QUEUED"),
+        ("EXEC", "[+OK +OK -ERR syntax error +OK 1]"),
+        ("MULTI", "+OK"),
+        ("MGET a m c", "+QUEUED"),
         ("EXISTS a b m", "+QUEUED"),
-        (
-            "EXEC",
-            "[+OK 'new' +OK ['1' '3' nil] -ERR syntax error +OK 1 2]",
-        ),
+        ("EXEC", "[[nil '3' nil] 2]"),
         ("GET m", "'3'"),
         ("MULTI", "+OK"),
         ("EXEC", "[]"),
@@ -67,6 +65,7 @@ async fn rejected_command_aborts_transaction() {
         "INCR m",
         "SET lock me NX",
         "SET m 1 GET",
+        "EXPIRE m 10 NX",
         "LPUSH list 1",
         "NOSUCH",
         "GET",
@@ -94,6 +93,27 @@ async fn rejected_command_aborts_transaction() {
         "-ERR EXEC without MULTI",
     ];
     assert_eq!(client.say(lines).await, expected);
+}
+
+#[tokio::test]
+async fn transaction_that_reads_and_writes_is_rejected() {
+    let running = on(BackendKind::Memory).await;
+    let mut client = running.client().await;
+    client.say("SET token t").await;
+    for (first, second) in [
+        ("GET token", "DEL token"),
+        ("DEL token", "EXISTS token"),
+        ("GETEX token", "DEL token"),
+        ("HGETALL other", "SET token u"),
+        ("RKV.GET token", "RKV.DELETE token"),
+        ("DBSIZE", "FLUSHDB"),
+    ] {
+        let lines = format!("MULTI\n{first}\nPING\n{second}\nEXEC\nGET token");
+        let replies = client.say(&lines).await;
+        let rejection = "-ERR a transaction that reads and writes needs a consistent answer";
+        assert!(replies[3].starts_with(rejection), "{first}: {replies:?}");
+        assert_eq!(replies[4..], [ABORTED, "'t'"], "{first}");
+    }
 }
 
 #[tokio::test]
@@ -126,13 +146,13 @@ async fn long_transaction_keeps_its_order() {
         let (mut lines, mut expected) = ("MULTI\n".to_owned(), Vec::new());
         for round in 0..500 {
             for key in 0..4 {
-                lines += &format!("SET k{key} {round}\nGET k{key}\n");
-                expected.extend(["+OK".to_owned(), format!("'{round}'")]);
+                lines += &format!("DEL k{key}\nSET k{key} {round}\n");
+                expected.extend([if round == 0 { "0" } else { "1" }, "+OK"]);
             }
             if round == 250 {
-                // A keyspace-wide command, then a multi-key command.
-                lines += "DBSIZE\nMGET k1 k2\n";
-                expected.extend(["4", "['250' '250']"].map(str::to_owned));
+                // A command that waits for all writes, then multi-key commands.
+                lines += "WAIT 0 0\nDEL k1 k2\nMSET k1 x k2 x\n";
+                expected.extend(["0", "2", "+OK"]);
             }
         }
         lines += "EXEC\nGET k0";
@@ -158,14 +178,13 @@ async fn transaction_completes_after_client_disconnects() {
     let running = on(BackendKind::Fjall).await;
     let mut watcher = running.client().await;
     // The replies exceed the output limit, so execution stalls before the last command.
-    let value = "v".repeat(60_000);
-    assert_eq!(watcher.say(&format!("SET big {value}")).await, ["+OK"]);
+    let value = "v".repeat(30_000);
     for round in 0..3 {
         let mut client = running.client().await;
         let keys: Vec<String> = (0..1_500).map(|key| format!("r{round}:{key}")).collect();
         let commands: String = keys
             .iter()
-            .map(|key| format!("SET {key} 1\nGET big\n"))
+            .map(|key| format!("SET {key} 1\nECHO {value}\n"))
             .collect();
         client.send(&format!("MULTI\n{commands}EXEC")).await;
         while !contains(&client.buffer, b"*3000\r\n") {

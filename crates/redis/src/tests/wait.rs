@@ -1,117 +1,68 @@
-//! Tests that WAIT counts the nodes that have a connection's writes to a quorum keyspace.
+//! Tests that WAIT counts only nodes that have a connection's writes to a quorum keyspace.
+
+use std::sync::atomic::Ordering::Relaxed;
 
 use rkv_storage::DiskFault;
 
 use super::three_nodes::ThreeNodes;
 use super::*;
 
-/// Runs `writes`, and checks that all three nodes are counted.
-async fn write_everywhere(client: &mut Client, writes: &str) {
-    let replies = client.say(&format!("{writes}\nWAIT 2 60000")).await;
-    assert_eq!(replies.last().unwrap(), "2", "{writes:.80}: {replies:?}");
-}
-
-/// Runs `writes` while the last node's disk fails.
-async fn write_to_two(cluster: &ThreeNodes, client: &mut Client, writes: &str) {
-    cluster.disks[2].set(Some(DiskFault::Error));
-    let replies = client.say(writes).await;
-    assert!(!replies.iter().any(|it| it.starts_with('-')), "{replies:?}");
-    cluster.disks[2].set(None);
-}
-
-/// Checks that exactly two nodes are counted. WAIT reports all nodes that it finds, so the first
-/// reply does not depend on a timeout.
-async fn assert_on_two(client: &mut Client, case: &str) {
-    assert_eq!(client.say("WAIT 1 60000").await, ["1"], "{case}");
-    assert_ne!(client.say("WAIT 2 30").await, ["2"], "{case}");
+async fn last_reply(client: &mut Client, lines: &str) -> String {
+    client.say(lines).await.pop().unwrap()
 }
 
 #[tokio::test]
-async fn node_that_missed_an_element_is_not_counted() {
+async fn node_that_missed_an_earlier_key_is_not_counted() {
     let (cluster, running) = ThreeNodes::start().await;
-    for (keyspace, first, second) in [
-        ("default", "SET k 1", "SET k 2"),
-        ("default", "HSET h a 1", "HSET h b 2"),
-        ("default", "HSET i a 1", "HSET i a 2"),
-        ("default", "HSET j a 1 b 2", "HDEL j a"),
-        ("default", "HSET l a 1", "EXPIRE l 100"),
-        ("default", "HSET m a 1", "DEL m"),
-        ("default", "SADD s a", "SADD s b"),
-        ("default", "SADD t a b", "SREM t a"),
-        ("default", "ZADD y 1 a", "ZADD y 2 b"),
-        ("default", "ZADD z 1 a 2 b", "ZREM z a"),
-        ("counts", "INCR n", "INCR n"),
-        ("carts", "SET c 1", "SET c 2"),
-        ("carts", "RKV.PUT d 1", "RKV.PUT d 2"),
-        ("carts", "SET e 1", "DEL e"),
+    for (keyspace, write) in [
+        ("default", "SET k 1"),
+        ("default", "HSET h a 1"),
+        ("counts", "INCR n"),
+        ("carts", "RKV.PUT c 1"),
     ] {
         let mut client = running.client().await;
-        write_everywhere(&mut client, &format!("RKV.USE {keyspace}\n{first}")).await;
-        write_to_two(&cluster, &mut client, second).await;
-        assert_on_two(&mut client, second).await;
+        cluster.disks[2].set(Some(DiskFault::Error));
+        client.say(&format!("RKV.USE {keyspace}\n{write}")).await;
+        cluster.disks[2].set(None);
+        let reply = last_reply(&mut client, "SET last 1\nWAIT 2 1000").await;
+        assert_eq!(reply, "1", "{write}");
     }
 }
 
 #[tokio::test]
-async fn later_write_does_not_stand_for_an_earlier_one() {
-    let (cluster, running) = ThreeNodes::start().await;
-    let (mut client, mut other) = (running.client().await, running.client().await);
-    write_everywhere(&mut client, "HSET h a 1").await;
-    write_to_two(&cluster, &mut client, "HSET h b 2").await;
-    write_everywhere(&mut other, "HSET h c 3").await;
-    client.say("HSET h d 4").await;
-    assert_on_two(&mut client, "another field").await;
-    write_everywhere(&mut other, "HSET h b 5").await;
-    assert_eq!(client.say("WAIT 2 60000").await, ["2"]);
-}
-
-#[tokio::test]
-async fn missed_writes_of_other_connections_do_not_delay_the_reply() {
-    let (cluster, running) = ThreeNodes::start().await;
-    let (mut client, mut other) = (running.client().await, running.client().await);
-    write_everywhere(&mut client, "HSET h a 1").await;
-    write_to_two(&cluster, &mut other, "HSET h b 2").await;
-    assert_eq!(client.say("WAIT 2 60000").await, ["2"]);
-}
-
-#[tokio::test]
-async fn elements_beyond_the_remembered_names_are_compared() {
-    let (cluster, running) = ThreeNodes::start().await;
-    let (mut client, mut other) = (running.client().await, running.client().await);
-    let add = |prefix: &str| {
-        let adds = (0..20).map(|at| format!("SADD s {prefix}{at:030000}"));
-        Vec::from_iter(adds).join("\n")
-    };
-    write_everywhere(&mut other, "SADD s first").await;
-    write_to_two(&cluster, &mut other, "SADD s unrelated").await;
-    assert_on_two(&mut other, "one member").await;
-    write_everywhere(&mut other, "SADD s second").await;
-    write_everywhere(&mut client, &add("a")).await;
-    client.say(&add("b")).await;
-    write_to_two(&cluster, &mut client, "SADD s last").await;
-    assert_on_two(&mut client, "the last of many members").await;
-}
-
-#[tokio::test]
-async fn owners_that_agree_on_an_older_version_are_not_counted_with_a_low_w() {
-    for (first, second, third) in [
-        ("SET k 1", "SET k 2", "SET k 3"),
-        ("HSET h f 1", "HSET h f 2", "HSET h f 3"),
+async fn smallest_quorum_since_the_previous_wait_decides() {
+    let (_cluster, running) = ThreeNodes::start().await;
+    let mut client = running.client().await;
+    for (writes, expected) in [
+        ("PING", "1"),
+        ("RKV.PUT a 1 W 3", "2"),
+        ("RKV.PUT a 1 W 3\nSET b 1", "1"),
+        ("RKV.PUT a 1 W 1\nSET b 1", "0"),
+        ("GET a", "0"),
+        ("MSET a 1 b 2", "1"),
+        ("RKV.DELETE a N 1\nSET b 1", "0"),
+        ("RKV.PUT a 1 KEYSPACE w1\nSET b 1", "0"),
+        ("RKV.USE w1\nHSET h f 1\nRKV.USE default\nSET b 1", "0"),
+        ("RKV.PUT a 1 W 9\nSET b 1", "1"),
     ] {
-        let (cluster, running) = ThreeNodes::start().await;
+        let reply = last_reply(&mut client, &format!("{writes}\nWAIT 2 10")).await;
+        assert_eq!(reply, expected, "{writes}");
+    }
+}
+
+#[tokio::test]
+async fn write_with_an_unknown_outcome_is_on_no_replica() {
+    let (cluster, running) = ThreeNodes::start().await;
+    for write in ["SET k 1", "MSET k 1"] {
         let mut client = running.client().await;
-        write_everywhere(&mut client, &format!("RKV.USE w1\n{first}")).await;
-
-        // Only the last node stores the write, and is then unreachable.
-        let others = &cluster.disks[..2];
+        let others = &cluster.disks[1..];
         others.iter().for_each(|it| it.set(Some(DiskFault::Error)));
-        let reply = client.say(second).await;
-        assert!(!reply[0].starts_with('-'), "{reply:?}");
-        others.iter().for_each(|it| it.set(None));
-        cluster.set_last_up(false);
-        assert_eq!(client.say("WAIT 1 30").await, ["0"], "{second}");
-
-        client.say(third).await;
-        assert_eq!(client.say("WAIT 1 60000").await, ["1"], "{third}");
+        cluster.is_paused.store(true, Relaxed);
+        client.send(&format!("{write}\nWAIT 1 10")).await;
+        cluster.request_started().await;
+        cluster.is_paused.store(false, Relaxed);
+        let reply = shown(&client.reply().await.unwrap());
+        assert!(reply.starts_with("-UNKNOWN"), "{write}: {reply}");
+        assert_eq!(client.reply().await, Some(Reply::Integer(0)), "{write}");
     }
 }

@@ -43,6 +43,24 @@ pub enum ExpireIf {
     SetAndSooner,
 }
 
+impl ExpireIf {
+    /// Fails if there is a condition, because it requires consensus, which the quorum keyspace
+    /// `keyspace` cannot provide.
+    pub fn check_eventual(self, keyspace: &str) -> Result<(), CommandError> {
+        let what = match self {
+            ExpireIf::Always => return Ok(()),
+            ExpireIf::Unset => "EXPIRE NX",
+            ExpireIf::Set => "EXPIRE XX",
+            ExpireIf::Later => "EXPIRE GT",
+            ExpireIf::Sooner | ExpireIf::SetAndSooner => "EXPIRE LT",
+        };
+        Err(CommandError::NeedsConsistency {
+            what,
+            keyspace: keyspace.to_owned(),
+        })
+    }
+}
+
 /// How a command interprets its time argument.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Unit {

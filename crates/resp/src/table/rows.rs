@@ -153,16 +153,16 @@ macro_rules! command_table { ($column:ident) => { $crate::select_command_column!
         .differs_on_raft("Fails if the keys exceed `limits.request_bytes`.");
     "expire" -3 [write fast] [keyspace write fast] keys(First(1), [RW update]) quorum(expiry::expire_command) raft(expiry::expire_command)
         docs("1.0.0", "key seconds [NX|XX|GT|LT]", "Sets a key's TTL in seconds.")
-        .differs("NX, XX, GT and LT are checked by a separate read, so they can race with other writes. A concurrent SET is not affected.");
+        .differs("NX, XX, GT and LT are rejected because they require consensus. A concurrent SET is not affected.");
     "pexpire" -3 [write fast] [keyspace write fast] keys(First(1), [RW update]) quorum(expiry::pexpire) raft(expiry::pexpire)
         docs("2.6.0", "key milliseconds [NX|XX|GT|LT]", "Sets a key's TTL in milliseconds.")
-        .differs("NX, XX, GT and LT are checked by a separate read, so they can race with other writes. A concurrent SET is not affected.");
+        .differs("NX, XX, GT and LT are rejected because they require consensus. A concurrent SET is not affected.");
     "expireat" -3 [write fast] [keyspace write fast] keys(First(1), [RW update]) quorum(expiry::expireat) raft(expiry::expireat)
         docs("1.2.0", "key unix-time-seconds [NX|XX|GT|LT]", "Sets a key's expiry time as a Unix time in seconds.")
-        .differs("NX, XX, GT and LT are checked by a separate read, so they can race with other writes. A concurrent SET is not affected.");
+        .differs("NX, XX, GT and LT are rejected because they require consensus. A concurrent SET is not affected.");
     "pexpireat" -3 [write fast] [keyspace write fast] keys(First(1), [RW update]) quorum(expiry::pexpireat) raft(expiry::pexpireat)
         docs("2.6.0", "key unix-time-milliseconds [NX|XX|GT|LT]", "Sets a key's expiry time as a Unix time in milliseconds.")
-        .differs("NX, XX, GT and LT are checked by a separate read, so they can race with other writes. A concurrent SET is not affected.");
+        .differs("NX, XX, GT and LT are rejected because they require consensus. A concurrent SET is not affected.");
     "ttl" 2 [readonly fast] [keyspace read fast] keys(First(1), [RO access]) quorum(expiry::ttl) raft(expiry::ttl)
         docs("1.0.0", "key", "Returns a key's TTL in seconds.")
         .tips(&["nondeterministic_output"]);
@@ -176,9 +176,9 @@ macro_rules! command_table { ($column:ident) => { $crate::select_command_column!
     "persist" 2 [write fast] [keyspace write fast] keys(First(1), [RW update]) quorum(expiry::persist) raft(expiry::persist)
         docs("2.2.0", "key", "Removes a key's TTL.").event("persist");
     "wait" 3 [noscript] [slow connection] quorum(wait::wait)
-        docs("3.0.0", "numreplicas timeout", "Waits until numreplicas additional nodes have this connection's last write; returns how many do.")
+        docs("3.0.0", "numreplicas timeout", "Returns how many additional nodes have this connection's writes.")
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])
-        .differs("Checks [only the last key written](../CONSISTENCY.md#wait), on its owners and not on fallbacks; Redis covers all earlier writes. A timeout of 0 means the request timeout.")
+        .differs("Replies as soon as the earlier writes have, with [the other nodes of their quorum](DIFFERENCES.md#wait-on-a-quorum-keyspace): 1 by default. It does not wait for more.")
         .differs_on_raft("In standalone mode, [counts the replicas](SENTINEL.md#replicas). Otherwise replies immediately with the number of other members in a majority, which already has every acknowledged write.");
     "waitaof" 4 [noscript] [slow connection] quorum(wait::wait_aof)
         docs("7.2.0", "numlocal numreplicas timeout", "Returns how many nodes have this connection's writes on disk.")
@@ -595,7 +595,7 @@ macro_rules! command_table { ($column:ident) => { $crate::select_command_column!
         .differs_on_raft("The queue is limited to `limits.request_bytes`. [Some commands](DIFFERENCES.md#transactions) are rejected in it.");
     "exec" 1 [noscript loading stale skip_slowlog] [slow transaction] transaction(Step::Exec)
         docs("1.2.0", "", "Executes the queued commands.")
-        .differs("Not isolated: see [transactions](DIFFERENCES.md#transactions).");
+        .differs("Not isolated, so a [transaction](DIFFERENCES.md#transactions) that both reads and writes is rejected.");
     "discard" 1 [noscript loading stale fast allow_busy] [fast transaction] transaction(Step::Discard)
         docs("2.0.0", "", "Discards the queued commands.");
     "watch" -2 [noscript loading stale fast allow_busy] [fast transaction] keys(All, [RO]) transaction(Step::Watch) raft_group(Watch)

@@ -5,8 +5,7 @@ use std::collections::BTreeSet;
 use rkv_testkit::Rng;
 
 use super::history::{
-    Command, Condition, DEFAULT_TTL_HOURS, Keyspace, Name, SetTtl, State, StringMode, Ttl, Type,
-    Value,
+    Command, DEFAULT_TTL_HOURS, Keyspace, Name, SetTtl, State, StringMode, Ttl, Type, Value,
 };
 use super::syntax::{MAX_INCREMENTS, SET_UNIT};
 
@@ -33,7 +32,7 @@ pub(super) struct Generator {
     /// Whether the commands overlap. Then no key expires, because an overlapping EXPIRE or PERSIST
     /// may or may not bring it back.
     is_concurrent: bool,
-    /// No TTL is used twice, because GT and LT would then depend on timing.
+    /// No TTL is used twice, so that a TTL identifies its command.
     used_hours: BTreeSet<i64>,
 }
 
@@ -216,16 +215,11 @@ impl Generator {
     }
 
     fn expire(&mut self) -> Command {
-        Command::Expire(Ttl::Hours(self.hours()), self.condition())
+        Command::Expire(Ttl::Hours(self.hours()))
     }
 
     fn expire_in_future(&mut self) -> Command {
-        Command::Expire(Ttl::Hours(self.future_hours()), self.condition())
-    }
-
-    fn condition(&mut self) -> Condition {
-        use Condition::{Always, Gt, Lt, Nx, Xx};
-        *self.rng.pick(&[Always, Always, Always, Nx, Xx, Gt, Lt])
+        Command::Expire(Ttl::Hours(self.future_hours()))
     }
 
     /// Returns a TTL that sometimes has passed already.

@@ -47,8 +47,7 @@ pub(super) enum Type {
     SortedSet,
 }
 
-/// A TTL, rounded to hours so that the duration of a test does not change it. The order is that of
-/// the conditions GT and LT.
+/// A TTL, rounded to hours so that the duration of a test does not change it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Ttl {
     /// A negative number is an expiry time in the past.
@@ -60,27 +59,10 @@ impl Ttl {
     pub(super) fn has_passed(self) -> bool {
         self < Ttl::Hours(0)
     }
-}
 
-/// The condition of an EXPIRE.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Condition {
-    Always,
-    Nx,
-    Xx,
-    Gt,
-    Lt,
-}
-
-impl Condition {
-    pub(super) fn admits(self, old: Ttl, new: Ttl) -> bool {
-        match self {
-            Condition::Always => true,
-            Condition::Nx => old == Ttl::Persistent,
-            Condition::Xx => old != Ttl::Persistent,
-            Condition::Gt => new > old,
-            Condition::Lt => new < old,
-        }
+    /// Returns whether EXPIRE or PERSIST with this TTL replies 1 for a key with the TTL `old`.
+    pub(super) fn replaces(self, old: Ttl) -> bool {
+        self != Ttl::Persistent || old != Ttl::Persistent
     }
 }
 
@@ -105,8 +87,8 @@ pub(super) enum Command {
     Remove(Type, Name),
     Set(Name, SetTtl),
     Delete,
-    /// EXPIRE and related commands. PERSIST has [`Ttl::Persistent`] and [`Condition::Xx`].
-    Expire(Ttl, Condition),
+    /// EXPIRE and related commands. PERSIST has [`Ttl::Persistent`].
+    Expire(Ttl),
     /// GET, or GETEX with the new TTL.
     Get(Option<Ttl>),
     Exists,
@@ -119,13 +101,13 @@ pub(super) enum Command {
 }
 
 impl Command {
-    pub(super) const PERSIST: Command = Command::Expire(Ttl::Persistent, Condition::Xx);
+    pub(super) const PERSIST: Command = Command::Expire(Ttl::Persistent);
 
     /// Returns the TTL that the command names.
     pub(super) fn hours(self) -> Option<i64> {
         match self {
             Command::Set(_, SetTtl::Hours(hours))
-            | Command::Expire(Ttl::Hours(hours), _)
+            | Command::Expire(Ttl::Hours(hours))
             | Command::Get(Some(Ttl::Hours(hours))) => Some(hours),
             _ => None,
         }

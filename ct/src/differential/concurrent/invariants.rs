@@ -110,11 +110,11 @@ impl<'a> Phase<'a> {
             (_, Outcome::Elements(elements)) if elements.is_empty() => "is taken as missing",
             (_, Outcome::WrongType) => "has another type",
             (_, Outcome::Type(shown)) if *shown != Some(key_type) => "has another type",
-            (Command::Expire(new, condition), Outcome::Integer(0))
+            (Command::Expire(new), Outcome::Integer(0))
                 if self
                     .possible_ttls(event)
                     .iter()
-                    .all(|old| condition.admits(*old, new)) =>
+                    .all(|old| new.replaces(*old)) =>
             {
                 "ignores EXPIRE or PERSIST"
             }
@@ -160,9 +160,9 @@ impl<'a> Phase<'a> {
     fn check_ttl(&self, event: &Event) -> Result<(), Box<Violation>> {
         let is_possible = match (event.command, &event.outcome) {
             (_, Outcome::Ttl(Some(shown))) => self.possible_ttls(event).contains(shown),
-            (Command::Expire(new, condition), Outcome::Integer(1)) => {
+            (Command::Expire(new), Outcome::Integer(1)) => {
                 let possible = self.possible_ttls(event);
-                possible.iter().any(|old| condition.admits(*old, new))
+                possible.iter().any(|old| new.replaces(*old))
             }
             _ => true,
         };
@@ -331,7 +331,7 @@ fn element_write(event: &Event) -> Option<ElementWrite> {
 fn explicit_ttl(event: &Event) -> Option<Ttl> {
     match event.command {
         Command::Set(_, SetTtl::Hours(hours)) => Some(Ttl::Hours(hours)),
-        Command::Expire(ttl, _) if event.outcome == Outcome::Integer(1) => Some(ttl),
+        Command::Expire(ttl) if event.outcome == Outcome::Integer(1) => Some(ttl),
         Command::Get(ttl) => ttl,
         _ => None,
     }

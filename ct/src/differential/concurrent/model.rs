@@ -74,9 +74,7 @@ impl Model {
             Command::Add(_, name, _) => flag(!elements.contains_key(&name)),
             Command::Remove(_, name) => flag(elements.contains_key(&name)),
             Command::Delete | Command::Exists => flag(state.is_some()),
-            Command::Expire(new, condition) => {
-                flag(ttl.is_some_and(|old| condition.admits(old, new)))
-            }
+            Command::Expire(new) => flag(ttl.is_some_and(|old| new.replaces(old))),
             // The model does not know which of several concurrent siblings is the newest.
             Command::Get(_) if has_siblings && state.is_some() => {
                 let single = |sibling| Outcome::Elements([sibling].into());
@@ -113,7 +111,7 @@ impl Model {
                 };
             }
             Command::Delete => value.elements.clear(),
-            Command::Expire(new, condition) if condition.admits(value.ttl, new) => value.ttl = new,
+            Command::Expire(new) if new.replaces(value.ttl) => value.ttl = new,
             Command::Get(Some(new)) => value.ttl = new,
             _ => {}
         }

@@ -2,7 +2,7 @@
 
 use rkv_testkit::Rng;
 
-use super::history::{Command, Condition, Elements, Keyspace, Outcome, SetTtl, Ttl, Type};
+use super::history::{Command, Elements, Keyspace, Outcome, SetTtl, Ttl, Type};
 use crate::redis::Reply;
 
 /// The value of a SET is a multiple of this, and increments are distinct powers of two below it.
@@ -85,16 +85,9 @@ impl Request {
             },
             Command::Delete if self.uses_alias => format!("UNLINK {key}"),
             Command::Delete => format!("DEL {key}"),
-            Command::Expire(Ttl::Persistent, _) => format!("PERSIST {key}"),
-            Command::Expire(Ttl::Hours(hours), condition) => {
-                let condition = match condition {
-                    Condition::Always => "",
-                    Condition::Nx => " NX",
-                    Condition::Xx => " XX",
-                    Condition::Gt => " GT",
-                    Condition::Lt => " LT",
-                };
-                format!("{} {key} {}{condition}", self.format.expire, time(hours))
+            Command::Expire(Ttl::Persistent) => format!("PERSIST {key}"),
+            Command::Expire(Ttl::Hours(hours)) => {
+                format!("{} {key} {}", self.format.expire, time(hours))
             }
             Command::Get(None) if self.uses_alias => format!("GETEX {key}"),
             Command::Get(None) => format!("GET {key}"),

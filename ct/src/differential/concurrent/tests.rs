@@ -6,7 +6,7 @@ use super::DEFAULT_TTL;
 use super::history::Command::{Add, Delete, Exists, Expire, Read, Remove};
 use super::history::Outcome::{Done, Integer, WrongType};
 use super::history::{
-    Command, Condition, Event, Keyspace, Name, Outcome, SetTtl, State, StringMode, Ttl, Type, Value,
+    Command, Event, Keyspace, Name, Outcome, SetTtl, State, StringMode, Ttl, Type, Value,
 };
 use super::invariants::Phase;
 use super::model::Model;
@@ -44,7 +44,7 @@ fn ttl(ttl: Ttl) -> Outcome {
 }
 
 fn expire(hours: i64) -> Command {
-    Expire(Ttl::Hours(hours), Condition::Always)
+    Expire(Ttl::Hours(hours))
 }
 
 /// Returns whether a concurrent phase on [`key_of`] may consist of `events` and `last`.

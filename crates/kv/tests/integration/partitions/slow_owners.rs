@@ -100,17 +100,6 @@ fn no_read_waits_for_an_owner_whose_probes_take_longer() {
     }
 }
 
-/// With a sloppy quorum, the slow owner may be the only one that has a write.
-#[test]
-fn comparison_of_versions_waits_for_a_slow_owner() {
-    let mut cluster = cluster_with_a_slow_owner();
-    let inspect: Read = |core, space, done| {
-        core.records()
-            .inspect_versions(space, KEY, None, 200, discarding(done));
-    };
-    assert!(!complete_within(&mut cluster, 1, inspect, 100));
-}
-
 #[test]
 fn uniformly_slow_owners_get_few_additional_requests() {
     const ROUNDS: u64 = 20;

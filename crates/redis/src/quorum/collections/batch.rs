@@ -46,10 +46,6 @@ impl ElementWrite {
             _ => Vec::new(),
         }
     }
-
-    pub(crate) fn command(&self) -> &Command {
-        &self.command
-    }
 }
 
 /// Writes to one key, with the handles for their replies.
