@@ -17,6 +17,7 @@
 //! - `operation`: a put or get as its caller submits it.
 //! - `batch`, `batch_replies`: the start of a batch, and its replies.
 //! - `page`: the read of a few elements, which only a batch can carry.
+//! - `reread`: repeats a get that has overlapped its key's expiry.
 //! - `in_flight`: a request with a state machine.
 //! - `table`: all in-flight batches and requests.
 //! - `joint_quorums`: additional write quorums while a keyspace's n changes.
@@ -32,6 +33,7 @@ mod operation;
 mod owner_order;
 mod page;
 mod request;
+mod reread;
 mod suspicion;
 mod table;
 mod translate;
@@ -61,7 +63,7 @@ use crate::peers::PeerVersions;
 use crate::replica::KV;
 
 use batch::Waiting;
-use in_flight::{InFlight, Machine, ONLY_SUB_REQUEST, Output};
+use in_flight::{Completion, InFlight, Machine, ONLY_SUB_REQUEST, Output};
 use joint_quorums::JointQuorums;
 use request::Event;
 use suspicion::ClosedConnections;
@@ -256,6 +258,7 @@ impl Coordinator {
             location,
             times,
             first_sub_requests: 0,
+            reread: None,
         };
         self.begin(Box::new(request), r);
     }
@@ -290,6 +293,7 @@ impl Coordinator {
             times: RequestTiming { now, until_ms },
             bytes: 0,
             first_sub_requests: 0,
+            reread: None,
         };
         let number = self.fresh_number();
         if !self.admit(number, Box::new(request), 1) {
@@ -434,10 +438,19 @@ impl Coordinator {
         }
         let mut output = Output::default();
         request.step(now.ms(), event, &self.clock, &mut output);
+        let reread = request.reread.take_if(|_| {
+            let read_ms = now.ms().saturating_sub(times.now.ms());
+            matches!(&output.completion, Some(Completion::Get(_, Ok(got))) if self.needs_reread(got, read_ms))
+        });
         let finished = output.is_finished.then(|| table.remove(number));
         drop(table);
         if finished.is_some() {
             self.in_flight.fetch_sub(1, Ordering::Relaxed);
+        }
+        if let Some(reread) = reread
+            && let Some(Completion::Get(done, _)) = output.completion.take()
+        {
+            self.reread(reread, done);
         }
         self.execute(number, op, times, &mut output, now);
     }

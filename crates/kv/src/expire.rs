@@ -4,6 +4,10 @@
 //! to the value it read. A value written in the meantime is therefore unaffected. A collection's
 //! expiry is bound to the latest write that was read. With lasting TTLs, it also applies to all
 //! later writes up to the expiry time.
+//!
+//! - `timing`: decides whether an extension comes in time.
+
+pub(crate) mod timing;
 
 use std::sync::Arc;
 
@@ -14,6 +18,7 @@ use rkv_quorum::policy::{GetOptions, PutOptions, PutPolicy};
 use rkv_quorum::put::WriteOp;
 use rkv_vnode::Fault;
 
+use self::timing::{Replacement, TimeLeft};
 use crate::clock::ClockGuard;
 use crate::collections::{CollectionReader, KeyType, Rules, default_expiry, expiry_write};
 use crate::environment::Done;
@@ -74,6 +79,16 @@ pub struct ExpiryOutcome {
     pub put: Option<PutOutcome>,
 }
 
+/// A key's record, read before a change of its expiry time.
+struct ExistingKey {
+    /// `None` if the key does not exist.
+    object: Option<Object>,
+    /// Whether a partial read may have missed a lasting TTL.
+    may_hide_ttl: bool,
+    /// The duration of the record's read.
+    read_ms: u64,
+}
+
 component! {
     /// Changes the expiry times of keys of any type.
     pub struct KeyExpiry {
@@ -86,6 +101,9 @@ component! {
 
 impl KeyExpiry {
     /// Reads `key` and changes its expiry time if the key exists and the condition holds.
+    ///
+    /// A key that is about to expire is not extended. The call then waits for the expiry, and finds
+    /// the key missing.
     pub fn change(
         self: &Arc<Self>,
         keyspace: &Keyspace,
@@ -185,8 +203,13 @@ impl KeyExpiry {
         };
         let until_ms = self.node.now_ms().saturating_add(policy.timeout_ms);
         let (expiry, space, name) = (self.clone(), keyspace.clone(), key.to_vec());
-        let and_write = Box::new(move |read: Result<(Option<Object>, bool), KvError>| {
-            let (object, may_hide_ttl) = match read {
+        let options = *options;
+        let and_write = Box::new(move |read: Result<ExistingKey, KvError>| {
+            let ExistingKey {
+                object,
+                may_hide_ttl,
+                read_ms,
+            } = match read {
                 Ok(read) => read,
                 Err(error) => return done(Err(error)),
             };
@@ -198,18 +221,95 @@ impl KeyExpiry {
             let Some(record) = selected.filter(is_admitted).cloned() else {
                 return done(Ok(ExpiryOutcome { object, put: None }));
             };
+            let callback = |done: Done<Result<ExpiryOutcome, KvError>>| {
+                Box::new(move |put: Result<Option<PutOutcome>, KvError>| {
+                    done(put.map(|put| ExpiryOutcome { object, put }));
+                })
+            };
             // The read has used part of the timeout.
-            let left_ms = until_ms.saturating_sub(expiry.node.now_ms());
+            let timeout_ms = until_ms.saturating_sub(expiry.node.now_ms());
             let policy = PutPolicy {
-                timeout_ms: left_ms,
+                timeout_ms,
                 ..policy
             };
-            let callback = Box::new(move |put: Result<Option<PutOutcome>, KvError>| {
-                done(put.map(|put| ExpiryOutcome { object, put }));
-            });
-            expiry.write(&space, &name, (&record, change.at_ms), policy, callback);
+            let replacement = Replacement {
+                old_ms: record.version().ends_ms(),
+                new_ms: change.at_ms,
+                steps: 1,
+                read_ms,
+            };
+            let write = (&record, change.at_ms);
+            match replacement.time_left(expiry.node.wall_ms()) {
+                TimeLeft::Unlimited => expiry.write(&space, &name, write, policy, callback(done)),
+                TimeLeft::Until(latest_ms) => {
+                    expiry.extend(&space, &name, write, (policy, latest_ms), callback(done));
+                }
+                TimeLeft::TooLittle(at_ms) => {
+                    let again = expiry.clone();
+                    let repeat = Box::new(move |left: Result<u64, KvError>| match left {
+                        Ok(left_ms) => {
+                            let timeout_ms = Some(left_ms);
+                            let options = PutOptions {
+                                timeout_ms,
+                                ..options
+                            };
+                            again.change_if(&space, &name, (change, is_selected), &options, done);
+                        }
+                        Err(error) => done(Err(error)),
+                    });
+                    expiry.await_expiry(at_ms, until_ms, repeat);
+                }
+            }
         });
         self.get_existing(keyspace, key, &read, and_write);
+    }
+
+    /// Like [`KeyExpiry::write`], but fails unless the quorum is reached before the Unix time
+    /// `latest_ms`. Nothing is sent after that time.
+    fn extend(
+        &self,
+        keyspace: &Keyspace,
+        key: &[u8],
+        write: (&Object, Option<u64>),
+        (mut policy, latest_ms): (PutPolicy, u64),
+        done: Done<Result<Option<PutOutcome>, KvError>>,
+    ) {
+        let left_ms = latest_ms.saturating_sub(self.node.wall_ms());
+        policy.timeout_ms = policy.timeout_ms.min(left_ms);
+        let node = self.node.clone();
+        // A put still succeeds between its deadline and the next tick.
+        let callback = Box::new(move |put: Result<Option<PutOutcome>, KvError>| match put {
+            Ok(Some(_)) if node.wall_ms() > latest_ms => {
+                let counted = (0, usize::from(policy.w));
+                done(Err(
+                    QuorumError::of_put(ErrorKind::Timeout, counted, true).into()
+                ));
+            }
+            put => done(put),
+        });
+        self.write(keyspace, key, write, policy, callback);
+    }
+
+    /// Calls `done` at the Unix time `at_ms`, with the milliseconds that are left until the
+    /// monotonic time `until_ms`. Fails if that comes first.
+    pub(crate) fn await_expiry(
+        self: &Arc<Self>,
+        at_ms: u64,
+        until_ms: u64,
+        done: Done<Result<u64, KvError>>,
+    ) {
+        let left_ms = until_ms.saturating_sub(self.node.now_ms());
+        if left_ms == 0 {
+            done(Err(
+                QuorumError::of_put(ErrorKind::Timeout, (0, 1), false).into()
+            ));
+        } else if self.node.wall_ms() >= at_ms {
+            done(Ok(left_ms));
+        } else {
+            (self.node).defer(self, move |expiry| {
+                expiry.await_expiry(at_ms, until_ms, done)
+            });
+        }
     }
 
     /// Gives a collection without a TTL the default of its keyspace. `written` is the timestamp of
@@ -258,21 +358,22 @@ impl KeyExpiry {
             .get_record(keyspace, key, &GetOptions::default(), and_write);
     }
 
-    /// Reads a key's object, which is `None` if the key does not exist. The flag is set if a
-    /// partial read may have missed a lasting TTL.
+    /// Reads a key's record, and checks that the key exists.
     fn get_existing(
         self: &Arc<Self>,
         keyspace: &Keyspace,
         key: &[u8],
         options: &GetOptions,
-        done: Done<Result<(Option<Object>, bool), KvError>>,
+        done: Done<Result<ExistingKey, KvError>>,
     ) {
+        let began_ms = self.node.now_ms();
         let (expiry, space, name) = (self.clone(), keyspace.clone(), key.to_vec());
         let looked = Box::new(move |got: Result<GetOutcome, KvError>| {
             let got = match got {
                 Ok(got) => got,
                 Err(error) => return done(Err(error)),
             };
+            let read_ms = expiry.node.now_ms().saturating_sub(began_ms);
             let may_last = |object: &Object| {
                 object.version().collection().is_some() && expiry.rules() >= Rules::LastingTtls
             };
@@ -280,7 +381,11 @@ impl KeyExpiry {
                 && expiry.reader.is_partial(&space, &name, &got);
             let callback = Box::new(move |typed: Result<(KeyType, Option<Object>), KvError>| {
                 let object = typed.map(|(it, record)| record.filter(|_| it != KeyType::Nothing));
-                done(object.map(|object| (object, may_hide_ttl)));
+                done(object.map(|object| ExistingKey {
+                    object,
+                    may_hide_ttl,
+                    read_ms,
+                }));
             });
             (expiry.reader).typed_record(&space, &name, got.object, callback);
         });

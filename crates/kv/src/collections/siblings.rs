@@ -21,6 +21,7 @@ use super::{Change, ChangeOutcome, ElementSelection, KeyRead};
 use crate::clock::ClockGuard;
 use crate::environment::Done;
 use crate::error::KvError;
+use crate::expire::timing::{Replacement, TimeLeft};
 use crate::expire::{ExpiryChange, ExpiryCondition, ExpiryOutcome, KeyExpiry};
 use crate::keyspace::Keyspace;
 use crate::limits::MAX_SIBLINGS;
@@ -229,19 +230,63 @@ impl SiblingStore {
             timeout_ms: Some(timeout_ms),
             ..GetOptions::default()
         };
-        let siblings = self.clone();
+        let (siblings, began_ms) = (self.clone(), self.node.now_ms());
         let callback = Box::new(move |key_read: Result<KeyRead, KvError>| match key_read {
             Ok(key_read) => {
                 // Large siblings take a page each, and a key must stay writable however many it has.
-                let earliest_ms = siblings.node.now_ms().saturating_add(timeout_ms / 2);
-                writing.until_ms = writing.until_ms.max(earliest_ms);
-                siblings.add_sibling(writing, key_read);
+                let now_ms = siblings.node.now_ms();
+                writing.until_ms = writing.until_ms.max(now_ms.saturating_add(timeout_ms / 2));
+                match siblings.imminent_expiry(&writing, &key_read, now_ms - began_ms) {
+                    Some(at_ms) => siblings.put_after_expiry(writing, at_ms),
+                    None => siblings.add_sibling(writing, key_read),
+                }
             }
             Err(error) => (writing.done)(Err(error)),
         });
         let callback = self.writer.dated(callback);
         self.reader
             .read_elements(keyspace, key, ElementSelection::Names, &read, callback);
+    }
+
+    /// Returns the key's expiry time if the write might extend it too late. The new value would
+    /// then appear, expire with the old ones, and return.
+    fn imminent_expiry(
+        &self,
+        writing: &SiblingWrite,
+        key_read: &KeyRead,
+        read_ms: u64,
+    ) -> Option<u64> {
+        let replacement = Replacement {
+            old_ms: key_read.ends_ms().filter(|_| !key_read.parts.is_empty()),
+            new_ms: writing.sibling.ends?.at_ms,
+            // The value, the removals, the reads before the expiry, and the expiry.
+            steps: 4,
+            read_ms,
+        };
+        match replacement.time_left(self.node.wall_ms()) {
+            TimeLeft::TooLittle(at_ms) => Some(at_ms),
+            TimeLeft::Unlimited | TimeLeft::Until(_) => None,
+        }
+    }
+
+    /// Starts a write again once the key has expired at `at_ms`.
+    fn put_after_expiry(self: &Arc<Self>, writing: SiblingWrite, at_ms: u64) {
+        let (siblings, until_ms) = (self.clone(), writing.until_ms);
+        let callback = Box::new(move |left: Result<u64, KvError>| {
+            let options = writing.options_at(siblings.node.now_ms());
+            let SiblingWrite {
+                keyspace,
+                key,
+                sibling,
+                done,
+                ..
+            } = writing;
+            match left {
+                Ok(_) => siblings.put(&keyspace, &key, sibling, &options, done),
+                Err(error) => done(Err(error)),
+            }
+        });
+        self.expiry.await_expiry(at_ms, until_ms, callback);
     }
 
     fn add_sibling(self: &Arc<Self>, mut writing: SiblingWrite, key_read: KeyRead) {

@@ -78,7 +78,7 @@ impl Coordinator {
         }
     }
 
-    fn start_batch(&self, operations: Vec<Operation>) {
+    pub(super) fn start_batch(&self, operations: Vec<Operation>) {
         let (view, now, number) = (self.router.view(), self.now(), self.fresh_number());
         self.abandon_stragglers(number, now);
         let (mut nodes, mut others) = (Nodes::new(), Vec::new());

@@ -16,6 +16,7 @@ use smallvec::SmallVec;
 use super::operation::{GetDone, Kind, Operation, PutDone, hide_flushed};
 use super::page::PageRead;
 use super::request::Event;
+use super::reread::Reread;
 use super::table::{Batch, Table};
 use super::translate::{split_number, split_wire_id};
 use super::{Coordinator, FIRE_AND_FORGET, MAX_REQUESTS, Now, SHARDS};
@@ -30,7 +31,7 @@ const ABANDONED_PER_TABLE: usize = 64;
 enum Caller {
     Put(PutDone, Timestamp, Op),
     /// Also has the keyspace.
-    Get(GetDone, u32),
+    Get(GetDone, u32, Option<Reread>),
     Page(Box<PageRead>, Op),
 }
 
@@ -38,7 +39,9 @@ impl Caller {
     fn take(operation: &mut Operation) -> Option<Caller> {
         Some(match &mut operation.kind {
             Kind::Put(_, _, stamp, done) => Caller::Put(done.take()?, *stamp, operation.op),
-            Kind::Get(_, _, done) => Caller::Get(done.take()?, operation.keyspace()),
+            Kind::Get(_, _, done) => {
+                Caller::Get(done.take()?, operation.keyspace(), operation.reread())
+            }
             Kind::Page(_, read) => Caller::Page(read.take()?, operation.op),
         })
     }
@@ -162,8 +165,12 @@ impl Coordinator {
                 record(op, RequestResult::Ok);
                 done(Ok(votes.put_outcome(stamp)));
             }
-            Caller::Get(done, keyspace) => {
-                let (mut result, wall_ms) = (Ok(votes.get_outcome()), || self.router.wall_ms());
+            Caller::Get(done, keyspace, reread) => {
+                let got = votes.get_outcome();
+                if let Some(reread) = reread.filter(|_| self.needs_reread(&got, us / 1_000)) {
+                    return self.reread(reread, done);
+                }
+                let (mut result, wall_ms) = (Ok(got), || self.router.wall_ms());
                 hide_flushed(&mut result, view, keyspace);
                 let end = match &result {
                     Ok(got) => RequestResult::of_object(got.object.as_ref(), wall_ms),

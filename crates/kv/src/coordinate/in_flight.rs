@@ -13,6 +13,7 @@ use smallvec::{SmallVec, smallvec};
 use super::FIRE_AND_FORGET;
 use super::page::PageRead;
 use super::request::{Event, KeyLocation, Reply, RequestTiming};
+use super::reread::Reread;
 use super::translate::{put_event, step_get};
 use crate::environment::Done;
 use crate::error::KvError;
@@ -63,6 +64,8 @@ pub(super) struct InFlight {
     pub(super) bytes: usize,
     /// Sub-requests up to this number were sent at the start, so their round-trip time is known.
     pub(super) first_sub_requests: u32,
+    /// Set for a get that may be repeated.
+    pub(super) reread: Option<Reread>,
 }
 
 /// The effects of a step, to be executed after the table lock is released.

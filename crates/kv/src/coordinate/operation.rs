@@ -14,6 +14,7 @@ use rkv_vnode::{Fault, View};
 
 use super::in_flight::{InFlight, Machine};
 use super::page::{PageRead, PageReplies};
+use super::reread::Reread;
 use super::{Coordinator, KeyLocation, Now, RequestTiming};
 use crate::environment::Done;
 use crate::error::KvError;
@@ -41,6 +42,7 @@ pub(crate) struct Operation {
     pub(super) bytes: usize,
     pub(super) op: Op,
     pub(super) kind: Kind,
+    pub(super) is_reread: bool,
 }
 
 /// The parameters of an operation, and its callback until the caller has been answered.
@@ -94,6 +96,7 @@ impl Operation {
             bytes,
             op,
             kind: Kind::Put(policy, content, stamp, Some(done)),
+            is_reread: false,
         }
     }
 
@@ -107,6 +110,7 @@ impl Operation {
             location,
             op: Op::Get,
             kind: Kind::Get(policy, mode, Some(done)),
+            is_reread: false,
         }
     }
 
@@ -123,6 +127,19 @@ impl Operation {
             location,
             op,
             kind: Kind::Page(PageRead::policy(policy), Some(PageRead::new(page, done))),
+            is_reread: false,
+        }
+    }
+
+    /// Returns the parameters for repeating a get. `None` if this is the repetition, or no get.
+    pub(super) fn reread(&self) -> Option<Reread> {
+        match self.kind {
+            Kind::Get(policy, mode, _) if !self.is_reread => Some(Reread {
+                location: self.location.clone(),
+                policy,
+                mode,
+            }),
+            _ => None,
         }
     }
 
@@ -228,7 +245,7 @@ impl Coordinator {
         preflist: &Arc<Preflist>,
         times: RequestTiming,
     ) -> Box<InFlight> {
-        let keyspace = operation.keyspace();
+        let (keyspace, reread) = (operation.keyspace(), operation.reread());
         let machine = match operation.kind {
             Kind::Put(policy, content, stamp, done) => {
                 let put = Put::new(policy, preflist, content.write_op(), stamp, self.me.clone());
@@ -264,6 +281,7 @@ impl Coordinator {
             times,
             bytes: operation.bytes,
             first_sub_requests: 0,
+            reread,
         })
     }
 }

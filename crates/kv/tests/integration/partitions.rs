@@ -3,6 +3,7 @@
 mod cluster;
 mod contention;
 mod counter_size;
+mod expiry;
 mod large_siblings;
 mod listing;
 mod minority;
@@ -391,25 +392,29 @@ fn sibling_written_after_a_disputed_expiry_survives_a_new_ttl() {
 
 #[test]
 fn sibling_with_a_new_ttl_survives_if_the_old_one_passes_during_its_put() {
-    for messages in 0.. {
-        let mut cluster = Cluster::sloppy(SIBLINGS);
-        cluster.put(0, "old", Some(20));
-        let sibling = Sibling {
-            body: Some("new".into()),
-            over: Replaces::All,
-            ends: Some(ending_of(Some(cluster.wall_ms() + 60_000))),
-        };
-        let put = cluster.submit(0, |core, space, done| {
-            core.siblings()
-                .put(space, KEY, sibling, &PutOptions::default(), done);
-        });
-        let is_complete = (0..messages).any(|_| !cluster.deliver_one());
-        cluster.advance(20);
-        cluster.deliver();
-        put.try_recv().unwrap().unwrap();
-        assert_eq!(cluster.siblings(1), ["new"], "after {messages} messages");
-        if is_complete {
-            break;
+    // The first TTL is too short for an extension. The second can pass during that.
+    for (ttl_ms, may_fail) in [(20, false), (500, true)] {
+        for messages in 0.. {
+            let mut cluster = Cluster::sloppy(SIBLINGS);
+            cluster.put(0, "old", Some(ttl_ms));
+            let sibling = Sibling {
+                body: Some("new".into()),
+                over: Replaces::All,
+                ends: Some(ending_of(Some(cluster.wall_ms() + 60_000))),
+            };
+            let put = cluster.submit(0, |core, space, done| {
+                core.siblings()
+                    .put(space, KEY, sibling, &PutOptions::default(), done);
+            });
+            let is_complete = (0..messages).any(|_| !cluster.deliver_one());
+            cluster.advance(ttl_ms);
+            match cluster.finish(&put) {
+                Ok(_) => assert_eq!(cluster.siblings(1), ["new"], "after {messages} messages"),
+                Err(error) => assert!(may_fail && error.was_maybe_applied(), "{error:?}"),
+            }
+            if is_complete {
+                break;
+            }
         }
     }
 }

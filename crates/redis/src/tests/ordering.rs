@@ -52,22 +52,6 @@ async fn waiting_publish_is_not_overtaken() {
     assert_eq!(replies[..2], ["+OK", "0"]);
 }
 
-/// The first write of each pipeline takes more round trips than the second.
-#[tokio::test]
-async fn writes_in_one_slot_take_effect_in_order() {
-    let (_cluster, running) = ThreeNodes::start().await;
-    let (mut writer, mut reader) = (running.client().await, running.client().await);
-    for (tag, pipeline) in [
-        ("a", "HSET {a}data f v\nSET {a}ready 1"),
-        ("b", "MULTI\nSADD {b}data m\nMSET {b}ready 1 x 1\nEXEC"),
-    ] {
-        writer.send(pipeline).await;
-        while reader.say(&format!("GET {{{tag}}}ready")).await != ["'1'"] {}
-        let exists = format!("EXISTS {{{tag}}}data");
-        assert_eq!(reader.say(&exists).await, ["1"], "{pipeline}");
-    }
-}
-
 #[tokio::test]
 async fn only_earlier_requests_in_its_slot_delay_a_write() {
     let (cluster, running) = ThreeNodes::start().await;

@@ -21,6 +21,7 @@ use crate::collections::{KeyRead, KeyType, element_location, key_location, livin
 use crate::coordinate::{KeyLocation, PageReplies};
 use crate::environment::Done;
 use crate::error::KvError;
+use crate::expire::timing::has_expired_during;
 use crate::keyspace::{Keyspace, read_watermark};
 use crate::store::ReadMode;
 
@@ -108,9 +109,14 @@ impl CollectionReader {
             most: 1,
             bare: false,
         };
-        let reader = self.clone();
+        let (reader, began_ms) = (self.clone(), self.node.now_ms());
         let done = Box::new(move |replies: Option<PageReplies>| {
-            let Some(stored) = replies.and_then(Stored::agreed) else {
+            let has_just_expired = |record: &Object| {
+                let read_ms = reader.node.now_ms().saturating_sub(began_ms);
+                has_expired_during(record.version(), read_ms, || reader.node.wall_ms())
+            };
+            let is_final = |stored: &Stored| !stored.record.as_ref().is_some_and(has_just_expired);
+            let Some(stored) = replies.and_then(Stored::agreed).filter(is_final) else {
                 return reader.get_each(read);
             };
             let floor = read_watermark(&reader.node.host().view_now(), read.keyspace.id);

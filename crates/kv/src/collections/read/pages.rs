@@ -28,6 +28,7 @@ use crate::environment::Done;
 
 use crate::coordinate::KeyLocation;
 use crate::error::KvError;
+use crate::expire::timing::has_expired_during;
 use crate::keyspace::{Keyspace, StringMode, read_watermark};
 use crate::range_read::{Pages, RangeRequest, ReplicaPage};
 
@@ -111,6 +112,8 @@ struct CollectionRead {
     emptiness: Option<EmptinessCheck>,
     /// Whether the key has existed during the read, even if that has found no element.
     has_existed: bool,
+    /// Whether a page was read again because the key had expired meanwhile.
+    has_repeated_page: bool,
     done: Done<Result<KeyRead, KvError>>,
 }
 
@@ -242,6 +245,7 @@ impl CollectionReader {
             bytes: 0,
             emptiness,
             has_existed: false,
+            has_repeated_page: false,
             done,
         });
     }
@@ -255,8 +259,12 @@ impl CollectionReader {
             policy: reading.policy,
             fails_fast: false,
         };
-        let reader = self.clone();
+        let (reader, began_ms) = (self.clone(), self.node.now_ms());
         let callback = Box::new(move |pages: Result<Pages, KvError>| match pages {
+            Ok(pages) if reader.must_repeat_page(&reading, &pages, began_ms) => {
+                reading.has_repeated_page = true;
+                reader.read_next_page(reading);
+            }
             Ok(pages) => {
                 reading.is_partial |= pages.is_partial;
                 if let Some(stale) = &reading.stale {
@@ -269,6 +277,18 @@ impl CollectionReader {
             Err(error) => (reading.done)(Err(error)),
         });
         self.ranges.read(request, callback);
+    }
+
+    /// Returns whether the key has expired during the read of `pages`, which began at `began_ms`.
+    fn must_repeat_page(&self, reading: &CollectionRead, pages: &Pages, began_ms: u64) -> bool {
+        let read_ms = self.node.now_ms().saturating_sub(began_ms);
+        // A reply starts with the record.
+        let first_items = pages.replies.iter().filter_map(|it| it.items.first());
+        let mut records = first_items
+            .filter(|(key, _)| *key == reading.location.key)
+            .filter_map(|(_, entry)| Version::peek(entry).ok());
+        !reading.has_repeated_page
+            && records.any(|record| has_expired_during(&record, read_ms, || self.node.wall_ms()))
     }
 
     fn continue_read(self: &Arc<Self>, mut reading: CollectionRead) {
@@ -581,6 +601,7 @@ mod tests {
             bytes: 0,
             emptiness: None,
             has_existed: false,
+            has_repeated_page: false,
             done: Box::new(drop),
         };
         reading.take(vec![page(1, 9, "flushed"), page(6, 7, "live")], 5, 0);

@@ -256,7 +256,7 @@ impl Cluster {
         self.nodes[0].wall_ms()
     }
 
-    pub(super) fn node(&self, node: usize) -> &NodeCore {
+    pub(super) fn node(&self, node: usize) -> &Arc<NodeCore> {
         &self.nodes[node]
     }
 
