@@ -352,6 +352,7 @@ pub(crate) mod fixture {
                         live: 10,
                         ending: 0,
                         elsewhere: Vec::new(),
+                        removals: Vec::new(),
                         whole: true,
                         counting: false,
                         asked: 0,

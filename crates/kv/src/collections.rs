@@ -26,7 +26,7 @@
 //! - [`salvage`]: reads the keys in a damaged store.
 
 mod counter;
-mod fan_out;
+pub(crate) mod fan_out;
 mod plan;
 mod read;
 pub mod salvage;

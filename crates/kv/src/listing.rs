@@ -1,8 +1,8 @@
 //! Counts and lists the keys of the whole cluster.
 //!
-//! - [`key_count`]: DBSIZE, and the key counts of INFO.
+//! - [`key_count`]: the replicas' key counts, which INFO shows.
 //! - [`scan`]: the pages of SCAN.
-//! - `search`: RANDOMKEY, and the keys of one slot.
+//! - `search`: DBSIZE, RANDOMKEY, and the keys of one slot.
 
 pub mod key_count;
 pub mod scan;

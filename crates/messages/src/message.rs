@@ -31,8 +31,8 @@ use crate::request::{Reply, Request};
 pub use crate::compat::message_names::*;
 pub use lane::Lane;
 pub use report::{
-    CompactionReport, HintReport, KeyCount, NodeHealth, RepairReport, ReplicaReport, Report,
-    StoreReport, TransferKind, TransferReport,
+    CompactionReport, HintReport, KeyCount, NodeHealth, RemovalSlots, RepairReport, ReplicaReport,
+    Report, StoreReport, TransferKind, TransferReport,
 };
 
 /// A message together with the sender's clock, which advances the receiver's.

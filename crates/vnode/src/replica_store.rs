@@ -21,6 +21,7 @@
 //! - `stored_range`: the lookups of such a merge, as one range read.
 //! - `watermarks`, [`mask`]: entries deleted by a flush, and the filter that hides them.
 //! - `collections`, `purge_queue`: collections, their elements, and those that await a purge.
+//! - `removals`: the slots in which a collection may have been emptied.
 //! - `marks`: the entries that the change log has yet to receive.
 //! - `inherit`: takes over other replicas' contents when the partition count changes.
 
@@ -40,6 +41,7 @@ pub mod mask;
 mod merge;
 mod paged_scan;
 mod purge_queue;
+mod removals;
 pub(crate) mod schedule;
 mod stored_range;
 mod summary;

@@ -180,6 +180,7 @@ impl Strong {
             ));
         };
         Ok(Page {
+            emptied: 0,
             keys: keys.iter().filter_map(text).collect(),
             next: next.map_or(0, i64::unsigned_abs),
         })

@@ -16,7 +16,7 @@ const FIRST_IN_FLIGHT: usize = 15;
 const REPLY_BYTES_IN_FLIGHT: usize = 8 << 20;
 
 /// Returns the size of a reply in bytes.
-pub(super) type ReplySize<R> = fn(&R) -> usize;
+pub(crate) type ReplySize<R> = fn(&R) -> usize;
 
 /// Limits the in-flight requests by the size of the replies so far.
 #[derive(Default)]
@@ -41,7 +41,7 @@ impl Window {
 }
 
 /// Starts one request.
-pub(super) type Begin<T, R> = Box<dyn Fn(T, Done<R>) + Send + Sync>;
+pub(crate) type Begin<T, R> = Box<dyn Fn(T, Done<R>) + Send + Sync>;
 
 struct FanOut<T, R> {
     begin: Begin<T, R>,
@@ -61,7 +61,7 @@ struct State<T, R> {
 
 /// Starts one request for each item of `all`, and calls `done` with the results in the same order.
 /// `reply_size` is `None` if the replies are always small.
-pub(super) fn fan_out<T, R>(
+pub(crate) fn fan_out<T, R>(
     all: Vec<T>,
     begin: Begin<T, R>,
     reply_size: Option<ReplySize<R>>,

@@ -11,7 +11,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use rkv_messages::message::{KeyCount, ReplicaReport, ReplicaState, Report};
+use rkv_messages::message::{KeyCount, RemovalSlots, ReplicaReport, ReplicaState, Report, Span};
 use rkv_ring::keyspace::group_number;
 use rkv_ring::{DEFAULT_KEYSPACE, NodeName, Partition};
 use rkv_vnode::View;
@@ -40,6 +40,8 @@ pub const MAX_KEYS: u32 = 100_000;
 pub struct KeyCounts {
     at_ms: u64,
     partitions: Vec<Vec<KeyCount>>,
+    /// The slots in which those counts may include emptied collections.
+    removals: Vec<RemovalSlots>,
     /// The number of leading replicas among which every partition has one that has reported. A
     /// keyspace with a lower n may have uncounted keys.
     min_n: usize,
@@ -164,6 +166,13 @@ impl KeyCounts {
         KeyCounts {
             at_ms,
             partitions: replicas.iter().map(live).collect(),
+            removals: Vec::from_iter(
+                replicas
+                    .iter()
+                    .flatten()
+                    .flat_map(|it| &it.removals)
+                    .copied(),
+            ),
             min_n: min_n.unwrap_or(0),
             is_counting: replicas.iter().flatten().any(|replica| lacks_keys(replica)),
             has_stale_ring: reports
@@ -190,6 +199,14 @@ impl KeyCounts {
         counts.fold((0, 0), |(live, ending), keys| {
             (live + keys.live, ending + keys.ending)
         })
+    }
+
+    /// Returns the slots in which the total of a keyspace may include emptied collections.
+    pub(super) fn slots_with_removals(&self, keyspace: u32) -> impl Iterator<Item = Span> {
+        let ranges = self.removals.iter();
+        ranges
+            .filter(move |it| it.keyspace == keyspace)
+            .map(|it| it.slots)
     }
 
     /// Returns the partition that contains the keyspace's `nth` live key.
@@ -252,8 +269,8 @@ component! {
 }
 
 impl KeyCounter {
-    /// Calls `done` with the number of live keys in `keyspace`. Fails if restarted replicas do not
-    /// count them in time.
+    /// Calls `done` with the number of keys in `keyspace`, including emptied collections. Fails if
+    /// restarted replicas do not count them in time.
     pub fn count(self: &Arc<Self>, keyspace: &Keyspace, done: Done<Result<u64, KvError>>) {
         let id = keyspace.id;
         self.complete_counts(keyspace, move |key_counts| {
@@ -515,6 +532,7 @@ mod tests {
             ending: 0,
         };
         let key_counts = KeyCounts {
+            removals: Vec::new(),
             at_ms: 0,
             min_n: 1,
             is_counting: false,

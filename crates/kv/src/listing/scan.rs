@@ -40,6 +40,8 @@ const REST_BITS: u32 = 48 - HASH_BITS;
 pub struct Page {
     /// The keys, in no particular order.
     pub keys: Vec<Bytes>,
+    /// The number of collections that were skipped because they have no elements.
+    pub emptied: u64,
     /// The cursor of the next page, or 0 at the end.
     pub next: u64,
 }
@@ -180,8 +182,9 @@ impl KeyScanner {
             let is_live = Evidence::proves_live(&all[0]).filter(|_| is_unanimous);
             match (StoreKey::parse(key), is_live) {
                 (Ok(key), Some(true)) => page.keys.push(key.key()),
+                (Ok(_), Some(false)) => page.emptied += 1,
                 (Ok(key), None) => unconfirmed.push(key.key()),
-                _ => {}
+                (Err(_), _) => {}
             }
         }
         self.confirm_keys(walk.keyspace, page, unconfirmed, walk.done);
@@ -202,7 +205,13 @@ impl KeyScanner {
         let (space, name) = (keyspace.clone(), key.clone());
         let looked = Box::new(move |key_read: Result<KeyRead, KvError>| {
             match key_read {
-                Ok(key_read) if key_read.what == KeyType::Nothing => {}
+                Ok(key_read) if key_read.what == KeyType::Nothing => {
+                    let wall_ms = scanner.node.wall_ms();
+                    let collection = key_read
+                        .head
+                        .and_then(|it| it.version().collection_at(wall_ms));
+                    page.emptied += u64::from(collection.is_some());
+                }
                 Ok(_) => page.keys.push(name),
                 Err(error) => return done(Err(error)),
             }

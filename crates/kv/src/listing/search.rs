@@ -1,4 +1,4 @@
-//! Finds a random key, or the keys of a slot, with the pages of a scan.
+//! Finds a random key, the keys of a slot, or emptied collections, with the pages of a scan.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -10,6 +10,7 @@ use rkv_ring::{Partition, Slot};
 use super::KeyScanner;
 use super::key_count::{KeyCounts, MAX_KEYS};
 use super::scan::{HASH_BITS, Page};
+use crate::collections::fan_out::fan_out;
 use crate::environment::Done;
 use crate::error::KvError;
 use crate::keyspace::Keyspace;
@@ -18,9 +19,20 @@ use crate::keyspace::Keyspace;
 const END: u64 = (SLOTS as u64) << HASH_BITS;
 /// Maximum number of keys per page.
 const MAX_PAGE_KEYS: u32 = 4_096;
+/// Maximum number of concurrent searches of one count.
+const MAX_SEARCHES: usize = 8;
 
-/// The number of live keys that were counted, and those that were listed.
-type SearchResult = Result<(u64, Vec<Bytes>), KvError>;
+/// The keys that a search has passed.
+#[derive(Default)]
+struct Found {
+    live: u64,
+    /// The number of collections without elements.
+    emptied: u64,
+    /// The first live keys, up to the limit of the search.
+    keys: Vec<Bytes>,
+}
+
+type SearchResult = Result<Found, KvError>;
 
 /// A paged search for keys.
 struct Search {
@@ -30,8 +42,7 @@ struct Search {
     /// The search stops after this many keys. If it is 0, the search only counts them all.
     limit: u32,
     page_keys: u32,
-    live: u64,
-    keys: Vec<Bytes>,
+    found: Found,
     done: Done<SearchResult>,
 }
 
@@ -41,6 +52,43 @@ fn cursors(first: u16, last: u16) -> Range<u64> {
 }
 
 impl KeyScanner {
+    /// Calls `done` with the number of keys in `keyspace`, as DBSIZE does. The replicas' counts
+    /// include emptied collections, so this scans the slots in which elements have been removed.
+    pub fn count_keys(self: &Arc<Self>, keyspace: &Keyspace, done: Done<Result<u64, KvError>>) {
+        if let Err(error) = self.join_gate.check_joined() {
+            return done(Err(error));
+        }
+        let (scanner, owned) = (self.clone(), keyspace.clone());
+        self.key_counter
+            .complete_counts(keyspace, move |key_counts| match key_counts {
+                Ok(key_counts) => scanner.subtract_emptied(owned, &key_counts, done),
+                Err(error) => done(Err(error)),
+            });
+    }
+
+    fn subtract_emptied(
+        self: Arc<Self>,
+        keyspace: Keyspace,
+        key_counts: &KeyCounts,
+        done: Done<Result<u64, KvError>>,
+    ) {
+        let (total, _) = key_counts.total(keyspace.id);
+        let slots = key_counts.slots_with_removals(keyspace.id);
+        let ranges = Vec::from_iter(slots.map(|it| cursors(it.first, it.last)));
+        if ranges.is_empty() {
+            return done(Ok(total));
+        }
+        let shares = ranges.chunks(ranges.len().div_ceil(MAX_SEARCHES));
+        let search = move |ranges, done| self.start_search(&keyspace, ranges, 0, done);
+        let subtract = move |results: Vec<SearchResult>| {
+            let emptied = results.into_iter().map(|it| Ok(it?.emptied));
+            let emptied = emptied.sum::<Result<u64, KvError>>();
+            done(emptied.map(|emptied| total.saturating_sub(emptied)));
+        };
+        let shares = shares.map(<[_]>::to_vec).collect();
+        fan_out(shares, Box::new(search), None, Box::new(subtract));
+    }
+
     /// Calls `done` with a random live key, or `None` if there is none. Keys that follow a gap in
     /// hash order are slightly more likely.
     pub fn random_key(
@@ -78,7 +126,7 @@ impl KeyScanner {
         let middle = start + self.draw() % (end - start);
         let ranges = vec![0..start, end..END, start..middle, middle..end];
         let done: Done<SearchResult> =
-            Box::new(move |result| done(result.map(|(_, keys)| keys.into_iter().next())));
+            Box::new(move |result| done(result.map(|found| found.keys.into_iter().next())));
         self.start_search(keyspace, ranges, 1, done);
     }
 
@@ -92,6 +140,8 @@ impl KeyScanner {
         done: Done<Result<(u64, Vec<Bytes>), KvError>>,
     ) {
         let ranges = Vec::from([cursors(slot.0, slot.0)]);
+        let done: Done<SearchResult> =
+            Box::new(move |result| done(result.map(|found| (found.live, found.keys))));
         self.start_search(keyspace, ranges, limit, done);
     }
 
@@ -107,8 +157,7 @@ impl KeyScanner {
             ranges,
             limit: limit.min(MAX_KEYS),
             page_keys: if limit == 0 { MAX_PAGE_KEYS } else { limit },
-            live: 0,
-            keys: Vec::new(),
+            found: Found::default(),
             done,
         });
     }
@@ -116,19 +165,24 @@ impl KeyScanner {
     /// Requests the next page, or completes the search.
     fn search(self: &Arc<Self>, mut search: Search) {
         search.ranges.retain(|range| !range.is_empty());
-        let has_enough = search.limit > 0 && search.keys.len() >= search.limit as usize;
+        let has_enough = search.limit > 0 && search.found.keys.len() >= search.limit as usize;
         let Some(range) = search.ranges.pop().filter(|_| !has_enough) else {
-            search.keys.truncate(search.limit as usize);
-            return (search.done)(Ok((search.live, search.keys)));
+            search.found.keys.truncate(search.limit as usize);
+            return (search.done)(Ok(search.found));
         };
         let bounds = (range.start, ((range.end - 1) >> HASH_BITS) as u16);
         let (scanner, keyspace) = (self.clone(), search.keyspace.clone());
         let page_keys = search.page_keys.min(MAX_PAGE_KEYS);
         let callback = Box::new(move |page: Result<Page, KvError>| match page {
-            Ok(Page { keys, next }) => {
-                search.live += keys.len() as u64;
+            Ok(Page {
+                keys,
+                emptied,
+                next,
+            }) => {
+                search.found.live += keys.len() as u64;
+                search.found.emptied += emptied;
                 if search.limit > 0 {
-                    search.keys.extend(keys);
+                    search.found.keys.extend(keys);
                 }
                 search.ranges.extend((next != 0).then_some(next..range.end));
                 // The keys of other keyspaces may have filled the page.

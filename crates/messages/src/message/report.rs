@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use rkv_ring::{NodeName, RingId};
 use serde::{Deserialize, Serialize};
 
-use super::{ReplicaState, Totals, VnodeId};
+use super::{ReplicaState, Span, Totals, VnodeId};
 use crate::alarm::Alarm;
 use crate::groups::{GroupReport, HotKey};
 
@@ -143,6 +143,9 @@ pub struct ReplicaReport {
     /// The share of `live` and `ending` in each keyspace other than `default`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub elsewhere: Vec<KeyCount>,
+    /// The slots in which `live` may include collections whose elements were all removed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub removals: Vec<RemovalSlots>,
     /// Whether it has every write that it ever acknowledged, and acknowledges writes on its own.
     #[serde(default)]
     pub whole: bool,
@@ -163,6 +166,15 @@ pub struct KeyCount {
     pub live: u64,
     /// Number of live keys that have an expiry time.
     pub ending: u64,
+}
+
+/// A slot range in which elements of a keyspace have been removed, in a [`ReplicaReport`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct RemovalSlots {
+    /// The keyspace number.
+    pub keyspace: u32,
+    /// The slots.
+    pub slots: Span,
 }
 
 /// The anti-entropy status of one replica, in a [`Message::RepairIs`](super::Message::RepairIs).

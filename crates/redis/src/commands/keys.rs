@@ -85,13 +85,10 @@ pub(super) fn flush_all(scope: &Scope, args: &mut Arguments) -> CommandResult<Wo
 }
 
 fn size(scope: &Arc<Scope>, _: Bytes, handle: ReplyHandle) {
-    if let Err(error) = scope.node_core.join_gate().check_joined() {
-        return handle.reply(failed(&error));
-    }
     let done = Box::new(move |keys: Result<u64, KvError>| {
         handle.reply(keys.map_or_else(|error| failed(&error), Reply::count));
     });
-    scope.node_core.key_counter().count(&scope.keyspace, done);
+    scope.node_core.scanner().count_keys(&scope.keyspace, done);
 }
 
 fn random_key(scope: &Arc<Scope>, _: Bytes, handle: ReplyHandle) {

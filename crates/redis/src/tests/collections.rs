@@ -232,3 +232,26 @@ async fn pipelined_writes_to_one_key_reply_as_if_sent_one_by_one() {
         assert!(reply.starts_with(expected), "{line}: {reply}");
     }
 }
+
+#[tokio::test]
+async fn dbsize_omits_emptied_collections() {
+    let (_cluster, running) = super::three_nodes::ThreeNodes::start().await;
+    let members = Vec::from_iter((0..100).map(|it| it.to_string())).join(" ");
+    let many = (
+        format!("SADD many {members}"),
+        format!("SREM many {members}"),
+    );
+    for (keyspace, add, remove) in [
+        ("default", "HSET h f v", "HDEL h f"),
+        ("default", "ZADD z 1 a 2 b", "ZREM z a b"),
+        ("default", &many.0, &many.1),
+        ("carts", "SET cart v", "DEL cart"),
+    ] {
+        let mut client = running.client().await;
+        client.say(&format!("RKV.USE {keyspace}\nSET kept v")).await;
+        for (write, expected) in [(add, "2"), (remove, "1"), (add, "2"), (remove, "1")] {
+            let replies = client.say(&format!("{write}\nDBSIZE")).await;
+            assert_eq!(replies[1], expected, "{write}");
+        }
+    }
+}

@@ -687,7 +687,7 @@ macro_rules! command_table { ($column:ident) => { $crate::select_command_column!
 "server" {
     "dbsize" 1 [readonly fast] [keyspace read fast] quorum(keys::dbsize) raft_group(Count)
         docs("1.0.0", "", "Counts the keys in the whole cluster; approximate during handoff.")
-        .differs("Every node reports the cluster-wide total, so a client that sums all nodes counts each key once per node. An expired key counts until it is swept, usually a few seconds later. In a quorum keyspace, a collection or a key with siblings whose elements were all removed counts until its tombstones are reaped.");
+        .differs("Every node reports the cluster-wide total, so a client that sums all nodes counts each key once per node. An expired key counts until it is swept, usually a few seconds later. In a quorum keyspace, it scans the slots in which elements or siblings were removed within `delete.grace_s`.");
     "flushdb" -1 [write] [keyspace write slow dangerous] quorum(keys::flush) raft_group(Flush)
         docs("1.0.0", "[ASYNC|SYNC]", "Deletes all keys of the connection's keyspace.")
         .differs("Any node empties the whole cluster once a majority has agreed. An error states whether the flush may have happened. ASYNC and SYNC are equivalent.");

@@ -53,7 +53,7 @@ fn scan_quorum_keyspace(node_core: &Arc<NodeCore>, scan: ScanRequest, done: Done
     }
     let (reply, pattern) = (reply::executed_here(node_core), scan.pattern);
     let on_page = Box::new(move |page: Result<Page, KvError>| match page {
-        Ok(Page { mut keys, next }) => {
+        Ok(Page { mut keys, next, .. }) => {
             keys.retain(|key| glob::matches(&pattern, key));
             let page = Reply::Array(vec![Reply::bulk(next.to_string()), Reply::bulks(keys)]);
             let mut body = BytesMut::new();

@@ -57,6 +57,7 @@ impl Reporter<'_> {
                 live: self.actor.replica.live(),
                 ending: self.actor.replica.ending(),
                 elsewhere: self.actor.replica.elsewhere(),
+                removals: self.actor.replica.removal_slots(),
                 whole: self.actor.is_whole(),
                 counting: !self.actor.replica.are_keys_counted(),
                 asked: self.actor.counters.commands_handled,

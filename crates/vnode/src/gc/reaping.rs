@@ -214,6 +214,7 @@ impl Reaping {
         effects.extend(failure.map(|error| Effect::Warn(error.to_string())));
         cx.figures.reaped(reaped);
         if !self.scan.is_in_progress() {
+            replica.end_reaping_scan();
             (self.proof, self.horizon) = (None, None);
             self.finalization = Finalization::default();
             self.paused_until_ms = cx.now_ms + PAUSE_MS;

@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 use rkv_messages::listing::Evidence;
+use rkv_messages::message::RemovalSlots;
 use rkv_quorum::clock::Timestamp;
 use rkv_storage::{Error, Store, StoreKey};
 
@@ -41,6 +42,16 @@ impl ReplicaStore {
     /// Returns the number of collection elements that are not tombstones.
     pub fn parts(&self) -> u64 {
         self.tally.parts
+    }
+
+    /// Returns the slots in which a collection may have been emptied.
+    pub(crate) fn removal_slots(&self) -> Vec<RemovalSlots> {
+        self.tally.removals.report()
+    }
+
+    /// Records the end of a scan for tombstones to reap.
+    pub(crate) fn end_reaping_scan(&mut self) {
+        self.tally.removals.end_reaping_scan();
     }
 
     /// Queues the collection of a newly written element for purging if the element is already

@@ -10,7 +10,7 @@ use rkv_storage::StoreKey;
 use serde::{Deserialize, Serialize};
 
 use super::audit::Audit;
-
+use super::removals::Removals;
 use super::tree::Tree;
 
 use crate::replica_store::hint::Hint;
@@ -24,6 +24,7 @@ pub(super) struct EntryCounts {
     pub(super) keys: Vec<KeyCount>,
     /// The number of collection elements that are not tombstones.
     pub(super) parts: u64,
+    pub(super) removals: Removals,
     /// The totals per slot.
     pub(super) tree: Tree,
     #[serde(skip)]
@@ -37,6 +38,7 @@ impl EntryCounts {
             totals: Totals::default(),
             keys: Vec::new(),
             parts: 0,
+            removals: Removals::default(),
             tree: Tree::new(slots),
             audit: Audit::Unneeded,
         }
@@ -90,6 +92,7 @@ impl EntryCounts {
     /// Adds an entry to everything but the key counts.
     #[inline]
     pub(super) fn add_to_totals(&mut self, key: &[u8], entry: &SizedMeta) {
+        self.removals.add(key, &entry.nature);
         self.parts += u64::from(is_part(key, &entry.nature));
         let totals = &mut self.totals;
         totals.entries += 1;
@@ -102,6 +105,7 @@ impl EntryCounts {
     /// Removes an entry from everything but the key counts.
     #[inline]
     pub(super) fn remove_from_totals(&mut self, key: &[u8], entry: &SizedMeta) {
+        self.removals.remove(key, &entry.nature);
         let was_part = is_part(key, &entry.nature);
         self.parts = self.parts.saturating_sub(u64::from(was_part));
         let totals = &mut self.totals;

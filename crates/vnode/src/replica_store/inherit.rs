@@ -60,6 +60,7 @@ impl EntryCounts {
         self.totals.hash = self.totals.hash.wrapping_add(taken.hash);
         self.totals.bytes += share(other.totals.bytes);
         self.parts += share(other.parts);
+        self.removals.inherit(&other.removals, self.tree.slots());
         for keys in &other.keys {
             let counts = self.keyspace_counts(keys.keyspace);
             counts.live += share(keys.live);

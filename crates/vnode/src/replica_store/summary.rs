@@ -19,7 +19,7 @@ use super::due::DueTimes;
 use crate::phase::Record;
 
 /// Must change with the encoding, and with the meaning of an entry's metadata.
-const FORMAT: u64 = 1;
+const FORMAT: u64 = 2;
 /// A replica with more collections to purge gets no summary.
 const MAX_PURGES: usize = 256;
 

@@ -439,6 +439,7 @@ fn report(copy: VnodeId, totals: Totals) -> Report {
             live: 1,
             ending: 1,
             elsewhere: Vec::new(),
+            removals: Vec::new(),
             whole: true,
             counting: false,
             asked: 1,

@@ -38,7 +38,7 @@ pub(crate) fn type_of(name: &str) -> Collection {
 }
 
 /// Returns the element names in the arguments of a command that reads only the elements it names.
-pub(crate) fn element_names<'a>(name: &str, args: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> {
+fn element_names<'a>(name: &str, args: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> {
     let (first, step) = match name {
         "hset" | "hmset" => (2, 2),
         "zadd" => (3, 2),
