@@ -55,6 +55,7 @@ pub use write::{Change, ChangeOutcome, Changed, CollectionWriter};
 
 pub(crate) use counter::Consolidator;
 pub(crate) use plan::{Rules, default_expiry, expiry_write};
+pub(crate) use read::StaleReplicas;
 
 #[doc(hidden)]
 pub use crate::compat::collections_names::*;

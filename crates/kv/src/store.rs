@@ -35,8 +35,6 @@ use crate::metrics::Op;
 pub(crate) use crate::coordinate::ReadMode;
 pub(crate) use admission::Reachable;
 pub use inspect::ReplicaView;
-#[doc(hidden)]
-pub use inspect::{ElementRange, OwnerVersions};
 pub use sole_owner::{Located, PendingFlush};
 
 /// A write to a key.

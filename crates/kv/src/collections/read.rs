@@ -39,7 +39,7 @@ pub(super) use pages::ElementQuery;
 pub use pages::ElementSelection;
 use sibling_alarm::CrowdedKey;
 pub use siblings::SiblingSelection;
-use stale::StaleReplicas;
+pub(crate) use stale::StaleReplicas;
 
 /// The result of [`CollectionReader::get_with_elements`].
 pub(super) struct TextRead {

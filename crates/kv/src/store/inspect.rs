@@ -1,8 +1,8 @@
 //! Reports the contents of each replica of a key, without read repair.
 //!
-//! - `versions`: reports only the versions, also of elements.
+//! - `elements`: finds the replicas whose elements are stale.
 
-mod versions;
+mod elements;
 
 use std::sync::Arc;
 
@@ -11,15 +11,15 @@ use parking_lot::Mutex;
 use rkv_messages::message::{Answer, Command, ReplicaState};
 use rkv_quorum::object::Version;
 use rkv_ring::{NodeName, Partition, Slot};
+use rkv_storage::StoreKey;
 
+use self::elements::ElementComparison;
 use super::RecordStore;
 use crate::coordinate::{Reply, VnodeCommand};
 use crate::environment::Done;
 use crate::error::KvError;
 use crate::keyspace::Keyspace;
 use crate::replica::KV;
-
-pub use versions::{ElementRange, OwnerVersions};
 
 /// The current contents of one replica of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,17 +30,20 @@ pub struct ReplicaView {
     pub partition: Partition,
     /// The position in the replica set.
     pub replica: u8,
-    /// One of `value`, `tombstone`, `missing`, `filling` (being rebuilt) and `unreachable`.
+    /// One of `value`, `tombstone`, `missing`, `filling` (being rebuilt) and `unreachable`. A replica
+    /// of a collection, a counter or siblings is `stale` if its elements differ from the merge of
+    /// all replicas, and `unknown` if it has not listed them.
     pub state: &'static str,
     /// The stored version.
     pub version: String,
     /// A hash of the stored value.
     pub digest: String,
+    /// Whether the stored version is the metadata record of a live key with elements.
+    has_elements: bool,
 }
 
 /// An inspection in progress, which reports a `T` for each owner.
 struct Inspection<T> {
-    keyspace: u32,
     slot: Slot,
     command: Command,
     body: Bytes,
@@ -55,7 +58,6 @@ struct Owner {
     partition: Partition,
     replica: u8,
     wall_ms: u64,
-    flush_watermark: u64,
 }
 
 /// The replies of one round.
@@ -80,8 +82,25 @@ impl RecordStore {
             return done(Err(error));
         }
         let (slot, key) = keyspace.locate(key);
+        let (records, record_key) = (self.clone(), key.clone());
+        let done = Box::new(
+            move |views: Result<Vec<ReplicaView>, KvError>| match views {
+                Ok(views) if views.iter().any(|view| view.has_elements) => {
+                    let (from, _) = StoreKey::parts_of(&record_key);
+                    let comparison = ElementComparison {
+                        slot,
+                        key: record_key,
+                        timeout_ms,
+                        retries: 0,
+                        views,
+                        done,
+                    };
+                    records.compare_elements(comparison, from);
+                }
+                views => done(views),
+            },
+        );
         self.start_round(Inspection {
-            keyspace: keyspace.id,
             slot,
             command: Command::Inspect { key },
             body: Bytes::new(),
@@ -99,7 +118,6 @@ impl RecordStore {
             inspection.parse,
         );
         let body = inspection.body.clone();
-        let flush_watermark = view.floors().of(inspection.keyspace);
         let timeout_ms = inspection.until_ms.saturating_sub(self.node.now_ms());
         let preflist = view.preflist(view.ring().partition_of(slot));
         let round = Arc::new(Mutex::new(Some(Round {
@@ -113,7 +131,6 @@ impl RecordStore {
                 partition: preflist.partition,
                 replica: position.replica,
                 wall_ms,
-                flush_watermark,
             };
             let (round, records) = (round.clone(), Arc::downgrade(self));
             let on_reply = move |reply: Option<Reply>| {
@@ -187,6 +204,7 @@ fn replica_view(owner: Owner, reply: Option<Reply>) -> ReplicaView {
         state: "unreachable",
         version: String::new(),
         digest: String::new(),
+        has_elements: false,
     };
     let Some(Reply {
         answer: Answer::Held(state),
@@ -197,9 +215,10 @@ fn replica_view(owner: Owner, reply: Option<Reply>) -> ReplicaView {
         return view;
     };
     let version = Version::peek(&body).ok();
+    view.has_elements = version.is_some_and(|it| it.collection_at(wall_ms).is_some());
     view.state = match version {
         Some(version) if version.is_live(wall_ms) => "value",
-        Some(version) if version.collection_at(wall_ms).is_some() => "value",
+        _ if view.has_elements => "value",
         Some(version) if version.kind().is_some() => "tombstone",
         _ if matches!(state, ReplicaState::CatchingUp | ReplicaState::Receiving) => "filling",
         _ => "missing",

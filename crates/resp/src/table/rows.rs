@@ -897,7 +897,7 @@ macro_rules! command_table { ($column:ident) => { $crate::select_command_column!
     "rkv.delete" -2 [write] [keyspace write slow] keys(First(1), [RM delete]) quorum(rkv::delete)
         docs("0.1.0", "key [N n] [W w] [PW pw] [TIMEOUT ms] [CONTEXT c] [KEYSPACE k]", "Deletes with per-request quorum options; returns each replica's response.");
     "rkv.replicas" -2 [readonly] [read slow] keys(First(1), [RO]) quorum(rkv::replicas)
-        docs("0.1.0", "key [KEYSPACE k]", "Returns each replica's current version of a key, without read repair.")
+        docs("0.1.0", "key [KEYSPACE k]", "Returns each replica's current version of a key, without read repair. For a collection, a counter or siblings, it compares all elements: a replica that lacks a write is `stale`, and one that does not list them is `unknown`.")
         .tips(&["nondeterministic_output"]);
     "rkv.preflist" 2 [readonly fast] [read fast] keys(First(1), [RO]) quorum(rkv::preflist)
         docs("0.1.0", "key", "Returns a key's slot, partition and the nodes that serve it now.")

@@ -1,5 +1,5 @@
-//! Answers the reads that must not report a write which can still fail. A node of release 0.8
-//! sends them for WAIT.
+//! Answers the reads that must not report a write which can still fail, such as those of
+//! RKV.REPLICAS, and of WAIT on a node of release 0.8.
 //!
 //! The reply is computed at once, and held back until the writes that it may show have completed.
 //! Later writes do not delay it, so a key that is written continuously cannot starve it.

@@ -20,7 +20,7 @@ pub(crate) struct StaleReplicas(Arc<Mutex<BTreeSet<NodeName>>>);
 
 impl StaleReplicas {
     /// Compares the replies to one page of the collection `record_key`.
-    pub(super) fn compare(&self, pages: &Pages, record_key: &Bytes, wall_ms: u64) {
+    pub(crate) fn compare(&self, pages: &Pages, record_key: &Bytes, wall_ms: u64) {
         let replies = &pages.replies;
         if replies.iter().all(|it| it.items == replies[0].items) {
             return;
@@ -49,6 +49,10 @@ impl StaleReplicas {
                 self.0.lock().insert(node.clone());
             }
         }
+    }
+
+    pub(crate) fn contains(&self, node: &NodeName) -> bool {
+        self.0.lock().contains(node)
     }
 
     /// Corrects the results that the metadata record has given, once the elements have shown the

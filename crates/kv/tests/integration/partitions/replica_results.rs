@@ -55,3 +55,38 @@ fn siblings_have_one_result_per_replica() {
     write(&mut cluster, Write::Delete);
     assert_eq!(get_from_all(&mut cluster), [NotFound, NotFound, NotFound]);
 }
+
+#[test]
+fn inspection_shows_a_replica_that_lacks_an_element_as_stale() {
+    type WriteOn = fn(&mut Cluster, usize);
+    let increment: WriteOn = |cluster, node| _ = cluster.add(node, 1);
+    let add_sibling: WriteOn = |cluster, node| _ = cluster.put(node, "v", None);
+    let add_field: WriteOn = |cluster, node| {
+        let field = ["a", "b"][node % 2];
+        cluster.change(node, Collection::Hash, field, true);
+    };
+    let states = |cluster: &mut Cluster| {
+        let views = cluster.run(3, |core, space, done| {
+            core.records().inspect(space, KEY, 1_000, done);
+        });
+        Vec::from_iter(views.unwrap().iter().map(|view| view.state))
+    };
+    for (properties, write) in [
+        (COUNTERS, increment),
+        (SIBLINGS, add_sibling),
+        (&[], add_field),
+    ] {
+        let mut cluster = Cluster::start(properties);
+        write(&mut cluster, 4);
+        assert_eq!(states(&mut cluster), ["value"; 3]);
+        cluster.stall(&[2]);
+        write(&mut cluster, 5);
+        cluster.discard_messages();
+        cluster.stall(&[]);
+        assert_eq!(
+            states(&mut cluster),
+            ["value", "value", "stale"],
+            "{properties:?}"
+        );
+    }
+}
