@@ -1,6 +1,6 @@
 //! What the change logs of quorum keyspaces require of a node's replicas.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -30,8 +30,9 @@ pub(crate) struct NodeLogs {
     changes: AtomicU64,
     /// The limits by the number of the log.
     pub(crate) limits: ArcSwap<BTreeMap<u32, LogLimits>>,
-    /// The keyspaces in which a replica lacks values that only the other site may have.
-    pub(crate) base_requests: Mutex<BTreeSet<u32>>,
+    /// The keyspaces in which a replica lacks values that only the other site may have, each with
+    /// the number of requests since the last that was recorded.
+    pub(crate) base_requests: Mutex<BTreeMap<u32, u64>>,
 }
 
 impl NodeLogs {
@@ -114,7 +115,7 @@ impl Logs {
     /// Requests a base of a keyspace from the other site, if there is one.
     pub(crate) fn request_base(&self, keyspace: u32) {
         if self.is_paired {
-            self.node.base_requests.lock().insert(keyspace);
+            *self.node.base_requests.lock().entry(keyspace).or_default() += 1;
         }
     }
 

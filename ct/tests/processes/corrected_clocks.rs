@@ -5,7 +5,6 @@ use std::time::{Duration, Instant, SystemTime};
 use anyhow::{Result, ensure};
 use rkv_ct::clock::WrongClock;
 use rkv_ct::damage::operator;
-use rkv_ct::pending_unless;
 use rkv_ct::processes::{Node, NodeOptions, Processes, Reply, eventually};
 use rkv_ct::transient::{check_reply, retry};
 use rkv_testkit::holds_within;
@@ -234,19 +233,16 @@ fn standby_that_boots_a_day_ahead_purges_only_when_alone_and_gets_its_keys_back(
     primary.start()?;
     standby.start()?;
 
-    await_keys(standby, 2 * KEYS)?;
-    let listed = standby.redis()?.call(&["KEYS", "*"])?;
-    ensure!(matches!(&listed, Reply::Array(keys) if keys.len() == 2 * KEYS));
     eventually("the standby to be in sync", || {
         standby.cli(&["standby", "status"]).is_ok()
     })?;
-    retry(|| {
-        let result = standby.cli(&["standby", "switchover"]);
-        // Each replica requests a base by itself, so a last request can follow the first merge.
-        let is_merging = |error: &anyhow::Error| error.to_string().contains("merging a base");
-        pending_unless!(!result.as_ref().is_err_and(is_merging), "{result:?}");
-        result
-    })?;
+    let listed = standby.redis()?.call(&["KEYS", "*"])?;
+    ensure!(
+        matches!(&listed, Reply::Array(keys) if keys.len() == 2 * KEYS),
+        "{listed:?}"
+    );
+    await_keys(standby, 2 * KEYS)?;
+    retry(|| standby.cli(&["standby", "switchover"]))?;
     for number in 0..KEYS {
         ensure!(call_on(standby, "0", &format!("GET string{number}"))? == "v");
         ensure!(call_on(standby, "0", &format!("HGET hash{number} field"))? == "v");

@@ -15,12 +15,13 @@ use crate::Cluster;
 const POLL_INTERVAL_MS: u64 = 1_000;
 
 /// Stores the pending request of this node's replicas, if they have one. Returns the pause before
-/// the next call. The request stays pending after an error.
+/// the next call. The request stays pending, and in the node's report, until it is stored.
 pub(crate) async fn forward(cluster: &dyn Cluster, keyspace: u32) -> Result<u64, Error> {
     let host = cluster.node().host();
-    if host.take_base_request(keyspace) {
-        let result = store(cluster, keyspace).await;
-        result.inspect_err(|_| host.request_base(keyspace))?;
+    let requests = host.base_requests(keyspace);
+    if requests > 0 {
+        store(cluster, keyspace).await?;
+        host.complete_base_requests(keyspace, requests);
     }
     Ok(POLL_INTERVAL_MS)
 }

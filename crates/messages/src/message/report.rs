@@ -69,6 +69,10 @@ pub struct Report {
     /// partitions that it owns to the other owners.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_backfilled: bool,
+    /// Whether the node may lack values that a wrong clock has purged, and has yet to record its
+    /// request for a base of the other site.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_request_base: bool,
 }
 
 /// The maintenance of a node's store, in a [`Report`].

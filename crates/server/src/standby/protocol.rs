@@ -39,6 +39,8 @@ pub(super) enum SiteRequest {
     Unmirrored,
     /// Returns the Unix time since which some member has been running.
     RunningSince,
+    /// Returns whether a member may be about to request a base. Release 0.8 rejects it.
+    MayRequestBase,
     /// Passes the body to a shard. A primary sends its own ID, and reads only a mirror's state
     /// and the logs of quorum keyspaces.
     Read {

@@ -82,6 +82,7 @@ async fn execute(
             .await
             .map(|it| encode(&it)),
         SiteRequest::RunningSince => site.running_since_ms().await.map(|it| encode(&it)),
+        SiteRequest::MayRequestBase => site.may_request_base().await.map(|it| encode(&it)),
         SiteRequest::Register {
             standby,
             stamp,

@@ -1,5 +1,6 @@
 //! The local cluster: its stored state and its keyspaces.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -9,11 +10,12 @@ use rkv_changes::{Error, Transport};
 use rkv_feed::anti_entropy::{QuorumContents, RaftContents};
 use rkv_feed::sites::SiteView;
 use rkv_kv::NodeCore;
+use rkv_messages::message::Report;
 use rkv_ring::change_log::{StandbyChange, StandbyRecord};
 use rkv_ring::cluster::AdminRequest;
 use rkv_ring::keyspace::USERS_NAME;
 use rkv_ring::quorum_log::{Pairing, QuorumChange};
-use rkv_ring::{AdminError, ChangeLogChange, KeyspaceChange, Ring};
+use rkv_ring::{AdminError, ChangeLogChange, KeyspaceChange, NodeName, Ring};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
@@ -258,13 +260,24 @@ impl LocalSite {
         Arc::new(LocalTransport::new(self.strong.clone(), name))
     }
 
-    /// Returns the Unix time since which the longest-running member that replies has been up.
-    pub(super) async fn running_since_ms(&self) -> Result<u64, Error> {
+    /// Returns the reports of the members that reply.
+    async fn reports(&self) -> Result<BTreeMap<NodeName, Report>, Error> {
         let (sender, reports) = oneshot::channel();
         let done = Box::new(move |reports| drop(sender.send(reports)));
         self.node_core.queries().reports(REPORT_TIMEOUT_MS, done);
         let stopped = |_| Error::Unavailable("the node is stopping".to_owned());
-        let reports = reports.await.map_err(stopped)?;
+        reports.await.map_err(stopped)
+    }
+
+    /// Returns whether a member may lack values that a wrong clock has purged, and has yet to
+    /// request a base of the other site.
+    pub(super) async fn may_request_base(&self) -> Result<bool, Error> {
+        Ok(self.reports().await?.values().any(|it| it.may_request_base))
+    }
+
+    /// Returns the Unix time since which the longest-running member that replies has been up.
+    pub(super) async fn running_since_ms(&self) -> Result<u64, Error> {
+        let reports = self.reports().await?;
         let healths = reports.values().filter_map(|report| report.vitals.as_ref());
         let starts = healths.map(|health| health.wall_ms.saturating_sub(health.up_ms));
         Ok(starts.min().unwrap_or_else(wall_ms))

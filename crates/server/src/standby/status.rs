@@ -2,7 +2,9 @@
 
 use std::time::Instant;
 
+use bytes::Bytes;
 use rkv_changes::Error;
+use rkv_changes::protocol::decode;
 use rkv_ring::keyspace::USERS_NAME;
 use rkv_ring::{ClusterId, Ring};
 use serde::{Deserialize, Serialize};
@@ -10,9 +12,9 @@ use serde::{Deserialize, Serialize};
 use super::comparisons::{
     DIFFERENCE, DIFFERENCE_REMEDY, Differing, FAILURE_REMEDY, LastComparison,
 };
-use super::link::LinkCache;
+use super::link::{Link, LinkCache};
 use super::phase::{Phase, SiteState};
-use super::protocol::{Description, state_of};
+use super::protocol::{Description, SiteRequest, state_of};
 use super::site::{LocalSite, Snapshot, wall_ms};
 use super::{divergence, progress, unmirrored};
 
@@ -22,6 +24,7 @@ pub(super) const MAX_LAG_MS: u64 = 10_000;
 pub(super) const MERGING: &str = "merging a base";
 /// The activities of a keyspace whose contents are in doubt, whatever its lag.
 const REPAIRING: &str = "repairing differences between the clusters";
+const CHECKING_PURGES: &str = "checking for values that a wrong clock has purged";
 const UNVERIFIED: &str = "comparing the clusters after a possible loss of data";
 const AWAITS_USERS: &str = "copying the stored users first; all users are rejected meanwhile";
 
@@ -132,7 +135,7 @@ impl MirrorStatus {
     pub fn is_in_doubt(&self) -> bool {
         matches!(
             self.activity.as_deref(),
-            Some(REPAIRING | UNVERIFIED | AWAITS_USERS)
+            Some(REPAIRING | UNVERIFIED | AWAITS_USERS | CHECKING_PURGES)
         )
     }
 
@@ -192,6 +195,14 @@ pub(super) fn disagreement<F: Clone>(
     )
 }
 
+/// Returns `true` unless the other site denies it, or its release does not know the request.
+async fn partner_may_request_base(link: &Link) -> bool {
+    match link.call(&SiteRequest::MayRequestBase, Bytes::new()).await {
+        Ok(reply) => decode(&reply).unwrap_or(true),
+        Err(error) => !matches!(error, Error::Failed(_)),
+    }
+}
+
 /// Returns the status, and the standby's last comparison if that is known.
 pub(super) async fn collect(
     site: &LocalSite,
@@ -225,6 +236,15 @@ pub(super) async fn collect(
     let other = other.ok().filter(|_| status.error.is_none());
     let here = |name: &str, _| site.keyspace(name);
     let there = |name: &str, number| link.keyspace(ring.cluster, name, number);
+    // This precedes the reads of the checkpoints, which show the requests that it no longer does.
+    let may_request_base = match (status.role, other.as_ref()) {
+        (_, None) => false,
+        _ if local.paired().is_none() => false,
+        (Role::Primary, Some(standby)) if standby.state.phase.follows() => {
+            partner_may_request_base(&link).await
+        }
+        _ => state.phase.follows() && site.may_request_base().await?,
+    };
     status.keyspaces = match (status.role, other.as_ref()) {
         (Role::Primary, Some(standby)) if standby.state.phase.follows() => {
             progress::of_mirrors((standby, &there), (Some(&local), &here), started).await
@@ -239,6 +259,13 @@ pub(super) async fn collect(
         Some(other) if !state.phase.is_standby() => (other, Some(&local)),
         other => (&local, other.as_ref()),
     };
+    if let Some(paired) = standby.paired().filter(|_| may_request_base) {
+        let is_current = |it: &&mut MirrorStatus| it.lag_ms.is_some() && it.activity.is_none();
+        let current = status.keyspaces.iter_mut().filter(is_current);
+        for keyspace in current.filter(|it| paired.number(&it.name).is_some()) {
+            keyspace.activity = Some(CHECKING_PURGES.to_owned());
+        }
+    }
     add_differences(&mut status.keyspaces, standby, primary);
     if standby.state.awaits_users() {
         // The standby rejects users even before it has created their keyspace.

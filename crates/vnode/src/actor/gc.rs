@@ -3,6 +3,7 @@
 use super::Actor;
 use crate::cx::Cx;
 use crate::effect::{Effect, is_writing};
+use crate::logs::KV;
 use crate::writer::{Continuation, SyncMode};
 
 use crate::phase::Phase;
@@ -54,6 +55,15 @@ impl Actor {
             && cx.clock_fits
             && !self.replica.is_full()
             && !is_writing(effects)
+    }
+
+    /// Returns whether the replica has yet to scan for values that were purged for an expiry after
+    /// `reached_ms`. Until its entries are counted, it does not know.
+    pub(crate) fn may_find_early_purges(&self, reached_ms: u64) -> bool {
+        self.id.service == KV
+            && self.phase == Phase::Serving
+            && (!self.replica.knows_newest()
+                || self.gc.early_purge_scan.is_due(&self.replica, reached_ms))
     }
 
     /// Frees expired values and the elements of deleted collections, and reopens early purges.

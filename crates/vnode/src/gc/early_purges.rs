@@ -19,6 +19,12 @@ use crate::effect::Effect;
 use crate::replica_store::due::{Due, reversed};
 use crate::replica_store::{ReplicaStore, Write};
 use crate::service::Vnode;
+use crate::settings::Settings;
+
+/// Returns the latest Unix time that a clock which agrees with `wall_ms` can have reached.
+pub(crate) fn reached_ms(wall_ms: u64, settings: &Settings) -> u64 {
+    wall_ms + 2 * settings.max_drift_ms
+}
 
 /// The state of a replica's scan for entries that were purged too early.
 #[derive(Debug, Default)]
@@ -31,6 +37,11 @@ impl EarlyPurgeScan {
         self.scan.is_in_progress()
     }
 
+    /// Returns whether the scan must start or continue. See [`reached_ms`].
+    pub(crate) fn is_due(&self, replica: &ReplicaStore, reached_ms: u64) -> bool {
+        replica.due.last_purged_expiry_ms() > reached_ms || self.is_in_progress()
+    }
+
     /// Continues the scan, or starts one if it is due. Returns the writes of the reopened entries.
     pub(crate) fn run(
         &mut self,
@@ -39,9 +50,8 @@ impl EarlyPurgeScan {
         vnode: &dyn Vnode,
         effects: &mut Vec<Effect>,
     ) -> Vec<Write> {
-        // No clock that agrees with this one has reached a later time.
-        let reached_ms = cx.wall_ms + 2 * cx.settings.max_drift_ms;
-        if replica.due.last_purged_expiry_ms() <= reached_ms && !self.is_in_progress() {
+        let reached_ms = reached_ms(cx.wall_ms, cx.settings);
+        if !self.is_due(replica, reached_ms) {
             return Vec::new();
         }
         let visit = |replica: &mut ReplicaStore, key: Bytes, entry: &Bytes| {

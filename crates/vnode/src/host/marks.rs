@@ -115,16 +115,20 @@ impl Host {
         self.logs.changes()
     }
 
-    /// Returns whether a replica has requested a base of the other site's keyspace, and forgets that.
+    /// Returns the number of pending requests of the replicas for a base of the other site's
+    /// keyspace.
     #[doc(hidden)]
-    pub fn take_base_request(&self, keyspace: u32) -> bool {
-        self.logs.base_requests.lock().remove(&keyspace)
+    pub fn base_requests(&self, keyspace: u32) -> u64 {
+        let requests = self.logs.base_requests.lock();
+        requests.get(&keyspace).copied().unwrap_or(0)
     }
 
-    /// Renews a request that [`Host::take_base_request`] has returned.
+    /// Forgets the `count` oldest of those requests, which the keyspace's log has recorded.
     #[doc(hidden)]
-    pub fn request_base(&self, keyspace: u32) {
-        self.logs.base_requests.lock().insert(keyspace);
+    pub fn complete_base_requests(&self, keyspace: u32, count: u64) {
+        if let Some(pending) = self.logs.base_requests.lock().get_mut(&keyspace) {
+            *pending = pending.saturating_sub(count);
+        }
     }
 
     /// Returns the limits of a log.

@@ -4,12 +4,14 @@ use rkv_messages::message::Report;
 
 use super::Host;
 use crate::actor::Reporter;
+use crate::gc::early_purges;
 
 impl Host {
     /// Returns this node's status report.
     pub fn report(&self) -> Report {
         let view = self.view();
-        let now_ms = self.env.now_ms();
+        let (now_ms, wall_ms) = (self.env.now_ms(), self.wall_ms());
+        let reached_ms = early_purges::reached_ms(wall_ms, &self.settings);
         let mut report = Report {
             ring: Some(view.id()),
             digest: view.ring().digest().to_string(),
@@ -34,9 +36,13 @@ impl Host {
                         now_ms,
                     };
                     reporter.all(has_entries, &mut report);
+                    report.may_request_base |= actor.may_find_early_purges(reached_ms);
                 });
             }
         }
+        // A replica's scan makes its request before it ends, so the requests are read last.
+        let mut logs = view.ring().keyspaces.logs();
+        report.may_request_base |= logs.any(|(keyspace, _)| self.base_requests(keyspace) > 0);
         // Keys that a later ring has hidden must not be reported as missing under this one.
         if self.view().floors() != view.floors() {
             return self.report();

@@ -449,6 +449,7 @@ fn report(copy: VnodeId, totals: Totals) -> Report {
         settings: Default::default(),
         redis: None,
         is_backfilled: false,
+        may_request_base: false,
         hints: vec![HintReport {
             copy,
             keys: 1,
