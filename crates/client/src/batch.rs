@@ -16,6 +16,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::client::{Client, ttl_ms, unexpected_reply};
 use crate::dispatch::operation::Operation;
+use crate::dispatch::order::WrittenKeys;
 use crate::dispatch::routing::First;
 use crate::dispatch::target::Target;
 use crate::error::{Error, Result};
@@ -297,11 +298,16 @@ impl Client {
         let name = if is_get { "get_many" } else { "put_many" };
         let request = access.request(self.space())?;
         let key = entries[batch.indexes[0]].0.clone();
+        let keys = batch.indexes.iter().map(|index| &entries[*index].0);
         let operation = Operation {
             target: Some(self.target_of(&key)),
             key,
             value: body.finish(),
             is_repeatable: is_get,
+            written: match access {
+                Access::Get(_) => WrittenKeys::default(),
+                Access::Put(_) => WrittenKeys::all(self.space().as_deref(), keys),
+            },
             ..Operation::of_service(name, BATCH_SERVICE, &request, timeout)?
         };
         let body = match self.run(&operation).await {

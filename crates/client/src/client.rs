@@ -16,6 +16,7 @@ use tokio::task::AbortHandle;
 use self::write_count::WriteCount;
 use crate::dispatch::Dispatcher;
 use crate::dispatch::operation::Operation;
+use crate::dispatch::order::WrittenKeys;
 use crate::dispatch::topology::Shared;
 use crate::error::{Error, Result};
 use crate::outcome::{Outcome, ReadOptions, WriteOptions};
@@ -266,6 +267,7 @@ impl Client {
             leader_scope: None,
             target: None,
             is_repeatable: true,
+            written: WrittenKeys::default(),
             timeout: self.timeout_for(options.timeout)?,
         };
         match self.run(&operation).await? {
@@ -289,6 +291,7 @@ impl Client {
     ) -> Result<Operation, Error> {
         Ok(Operation {
             name,
+            written: WrittenKeys::one(self.keyspace.as_deref(), &key),
             key,
             request,
             value,

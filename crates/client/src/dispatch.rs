@@ -12,6 +12,7 @@
 //! A write in a session also moves on if a node fails or stays silent.
 //!
 //! - [`operation`]: the request and its parameters
+//! - [`order`]: keeps the writes to a key in the order of their calls
 //! - [`schedule`]: decides when a pending request is also sent to the next node
 //! - [`session`]: makes a write to a Raft group safe to retry
 //! - [`routing`]: orders the candidate nodes; [`leaders`] caches the leaders of shards
@@ -27,6 +28,7 @@ pub(crate) mod connection;
 mod distance;
 pub(crate) mod leaders;
 pub(crate) mod operation;
+pub(crate) mod order;
 pub(crate) mod routing;
 mod schedule;
 mod session;
@@ -36,6 +38,7 @@ pub(crate) mod survey;
 pub(crate) mod target;
 pub(crate) mod topology;
 
+use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
@@ -47,7 +50,7 @@ use rkv_messages::request::{Remedy, Reply};
 use rkv_ring::NodeName;
 use rkv_wire::transport::Peer;
 use smallvec::SmallVec;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tracing::Instrument;
 
@@ -55,6 +58,7 @@ use crate::error::Error;
 use crate::retry::RetryPolicy;
 use calls::{PendingCall, Response};
 use operation::Operation;
+use order::{Discipline, Superseded, Ticket, Turn};
 use routing::{First, Routing};
 use schedule::{Resend, Schedule};
 use session::Sessions;
@@ -65,6 +69,10 @@ const ROUND_TRIP_SAMPLING: usize = 16;
 /// How much earlier than the client a node times out, so that its per-replica results still arrive
 /// in time.
 const REPLY_MARGIN: Duration = Duration::from_millis(100);
+/// For this long after the first of a key's pipelined writes was sent to another node than the
+/// leader, later ones wait for their replies so that they can go to the leader. A call that takes
+/// longer may be waiting for one of them.
+const MAX_WAIT_FOR_LEADER: Duration = Duration::from_millis(100);
 /// Log filters refer to this module by this name.
 const LOG_TARGET: &str = "rkv_client::operation";
 
@@ -74,6 +82,27 @@ enum Verdict {
     /// Nothing was applied; try the next candidate.
     Next(Error),
     End(Error),
+}
+
+/// Why an attempt has no reply.
+enum Unanswered {
+    Failed(Error),
+    /// Earlier writes to its keys come first. The receiver completes when that may have changed.
+    Blocked(oneshot::Receiver<()>),
+    Superseded(Superseded),
+}
+
+impl From<Error> for Unanswered {
+    fn from(error: Error) -> Unanswered {
+        Unanswered::Failed(error)
+    }
+}
+
+/// The state that the attempts of a write share. Both parts are `None` for a read.
+#[derive(Clone, Copy, Default)]
+struct WriteState<'a> {
+    session: Option<&'a session::Write<'a>>,
+    ticket: Option<&'a Ticket<'a>>,
 }
 
 /// Waits for the first of the requests to complete, and removes it from the list.
@@ -90,6 +119,37 @@ async fn first_response<'a>(
         Poll::Pending
     })
     .await
+}
+
+/// Adds a resent request to `pending`. Returns the notification to wait for if it is blocked.
+fn resend_to<T>(
+    pending: &mut SmallVec<[T; 2]>,
+    resent: Result<Option<T>, Unanswered>,
+) -> Option<oneshot::Receiver<()>> {
+    match resent {
+        Ok(resent) => pending.extend(resent),
+        Err(Unanswered::Blocked(change)) => return Some(change),
+        Err(Unanswered::Failed(_) | Unanswered::Superseded(_)) => {}
+    }
+    None
+}
+
+/// Completes when a blocked resend should be tried again, and never if there is none.
+async fn unblocked(ticket: Option<&Ticket<'_>>, change: &mut Option<oneshot::Receiver<()>>) {
+    match ticket.zip(change.as_mut()) {
+        Some((ticket, change)) => ticket.wait(change).await,
+        None => std::future::pending().await,
+    }
+}
+
+/// Returns the result of a write that was never sent, because a later one has replaced it.
+fn superseded_result(outcome: Superseded) -> Result<(Reply, Bytes), Error> {
+    let not_applied = || Error::Again {
+        reason: "superseded".to_owned(),
+        message: "the write was not sent, because a later one to its key may have been applied"
+            .to_owned(),
+    };
+    Ok((*outcome.ok_or_else(not_applied)?, Bytes::new()))
 }
 
 /// Executes the operations of a client and its clones.
@@ -134,25 +194,42 @@ impl Dispatcher {
         let span = tracing::Span::current();
         let mut now = Instant::now();
         let until = now + operation.timeout;
-        let in_flight = &self.in_flight;
-        let _permit = match in_flight.try_acquire() {
-            Ok(permit) => permit,
-            Err(_) => match timeout_at(until, in_flight.acquire()).await {
-                Ok(Ok(permit)) => {
-                    now = Instant::now();
-                    permit
-                }
-                _ => return Err(Error::Timeout(operation.timeout)),
-            },
-        };
         let number = self.shared.calls.number();
-        let sessions = &self.sessions;
-        let mut session = sessions.begin(&self.shared.routing.load(), operation);
+        let (mut session, ticket) = self.begin_write(operation, (now, until));
+        let mut permit = None;
         let mut tries = 0;
+        // Whether a custom policy has retried a write that may have been applied.
+        let mut is_unsure = false;
         loop {
             let was_stopped = self.shared.check_not_stopped().is_err();
-            let tried = self.attempt(operation, session.as_ref(), (number, tries), (now, until));
-            let tried = tried.await;
+            if permit.is_none() {
+                permit = self.acquire_permit(&mut now, until).await;
+            }
+            let write = WriteState {
+                session: session.as_ref(),
+                ticket: ticket.as_ref(),
+            };
+            let tried = match permit.is_some() && now < until {
+                true => {
+                    self.attempt(operation, write, (number, tries), (now, until))
+                        .await
+                }
+                false => Err(Error::Timeout(operation.timeout).into()),
+            };
+            let tried = match tried {
+                Ok(done) => Ok(done),
+                Err(Unanswered::Failed(error)) => Err(error),
+                Err(Unanswered::Superseded(outcome)) => return superseded_result(outcome),
+                Err(Unanswered::Blocked(mut change)) => {
+                    // The writes that wait for one key must not use up the permits of the others.
+                    permit = None;
+                    if let Some(ticket) = &ticket {
+                        ticket.wait(&mut change).await;
+                    }
+                    now = Instant::now();
+                    continue;
+                }
+            };
             self.shared.distances.record_request(now.elapsed());
             if let Err(error) = &tried
                 && session.take_if(|it| it.is_declined(error)).is_some()
@@ -177,25 +254,74 @@ impl Dispatcher {
             let Some(wait) = wait else {
                 let error = match &session {
                     Some(session) => session.outcome(error),
+                    None if is_unsure && !error.was_maybe_applied() => {
+                        error.after_unanswered_attempt()
+                    }
                     None => error,
                 };
+                if let Some(ticket) = &ticket {
+                    drop(permit);
+                    ticket.settled().await;
+                }
                 span.record("tries", tries);
                 span.record("error", tracing::field::display(&error));
                 return Err(error);
             };
             tracing::debug!(target: LOG_TARGET, %error, tries, "attempt failed; retrying in {} ms", wait.as_millis());
+            is_unsure |= error.was_maybe_applied();
             sleep(wait).await;
             now = Instant::now();
         }
     }
 
+    /// Returns the session and the ticket of a write, as far as it has them.
+    fn begin_write(
+        &self,
+        operation: &Operation,
+        times: (Instant, Instant),
+    ) -> (Option<session::Write<'_>>, Option<Ticket<'_>>) {
+        if operation.is_repeatable {
+            return (None, None);
+        }
+        let routing = self.shared.routing.load();
+        let session = self.sessions.begin(&routing, operation);
+        let discipline = match session {
+            Some(_) => Discipline::InSession,
+            None => operation.discipline(&routing),
+        };
+        let ticket = (!operation.written.is_empty()).then(|| {
+            Ticket::take(
+                &self.shared.calls.writes,
+                &operation.written,
+                discipline,
+                times,
+            )
+        });
+        (session, ticket)
+    }
+
+    /// Waits until an operation may be in flight, and advances `now`. `None` at the deadline.
+    async fn acquire_permit(
+        &self,
+        now: &mut Instant,
+        until: Instant,
+    ) -> Option<SemaphorePermit<'_>> {
+        if let Ok(permit) = self.in_flight.try_acquire() {
+            return Some(permit);
+        }
+        let permit = timeout_at(until, self.in_flight.acquire()).await;
+        *now = Instant::now();
+        permit.ok()?.ok()
+    }
+
     async fn attempt(
         &self,
         operation: &Operation,
-        session: Option<&session::Write<'_>>,
+        write: WriteState<'_>,
         (number, tries): (usize, u32),
         (mut now, until): (Instant, Instant),
-    ) -> Result<(Reply, Bytes), Error> {
+    ) -> Result<(Reply, Bytes), Unanswered> {
+        let WriteState { session, ticket } = write;
         let shared = &self.shared;
         let routing = shared.routing.load_full();
         let lost = shared.calls.lost();
@@ -215,19 +341,29 @@ impl Dispatcher {
         let silences = &shared.calls.silences;
         let silent = silences.silent_nodes();
         let cut_off = shared.splits.cut_off_from(|| operation.target());
-        let mut candidates = routing
-            .candidates(&operation.key, tries as usize, first, |node| {
-                lost.contains(node)
-                    || silent.contains(node)
-                    || cut_off.contains(node)
-                    || avoids_distant && shared.distances.is_distant(node)
-            })
-            .into_iter();
+        let mut candidates = routing.candidates(&operation.key, tries as usize, first, |node| {
+            lost.contains(node)
+                || silent.contains(node)
+                || cut_off.contains(node)
+                || avoids_distant && shared.distances.is_distant(node)
+        });
         drop(silent);
-        let mut next = |now| {
-            let peer = candidates.next()?;
+        let mut next = |now| -> Result<_, Unanswered> {
+            if candidates.is_empty() {
+                return Ok(None);
+            }
+            let position = match ticket {
+                Some(ticket) => {
+                    self.choose_in_order(ticket, &candidates, &cut_off, leader.is_some(), now)?
+                }
+                None => 0,
+            };
+            let peer = candidates.remove(position);
             let within = until.saturating_duration_since(now);
-            Some((peer, self.send(peer, &routing, operation, session, within)))
+            Ok(Some((
+                peer,
+                self.send(peer, &routing, operation, write, within),
+            )))
         };
         let mut pending: SmallVec<[_; 2]> = SmallVec::new();
         let resend = match session {
@@ -238,15 +374,20 @@ impl Dispatcher {
         let mut timer = pin!(sleep_until(schedule.next_step_at()));
         let is_sampled = number.is_multiple_of(ROUND_TRIP_SAMPLING);
         let mut is_overdue = false;
+        // A node that is cut off can still apply a write if the partition heals.
+        let may_abandon = ticket.is_none() || session.is_some();
         let mut last = None;
+        // Set while a resend waits for earlier writes to be resent.
+        let mut blocked_resend = None;
         loop {
             if pending.is_empty() {
-                match next(now) {
+                blocked_resend = None;
+                match next(now)? {
                     Some(first) => pending.push(first),
                     None => {
                         shared.calls.request_refresh();
                         let no_nodes = || Error::Unreachable("the ring lists no nodes".to_owned());
-                        return Err(last.unwrap_or_else(no_nodes));
+                        return Err(last.unwrap_or_else(no_nodes).into());
                     }
                 }
             }
@@ -255,23 +396,27 @@ impl Dispatcher {
                 biased;
                 response = first_response(&mut pending) => response,
                 () = shared.splits.wait_until_cut_off(&nodes, now, || operation.target()),
-                    if is_overdue =>
+                    if is_overdue && may_abandon =>
                 {
-                    return Err(operation.abandonment_error(survey::cut_off_text(nodes[0])));
+                    return Err(operation.abandonment_error(survey::cut_off_text(nodes[0])).into());
                 }
                 () = &mut timer => {
                     let woken = Instant::now();
                     if woken >= until {
-                        return Err(operation.timeout_error());
+                        return Err(operation.timeout_error().into());
                     }
                     is_overdue = true;
                     let peers = pending.iter().map(|(peer, _)| *peer);
                     let has_alternative = routing.peers().len() > 1;
                     let is_silent = has_alternative && silences.report_overdue(peers, now, woken);
                     if schedule.step(woken, now, is_silent) {
-                        pending.extend(next(woken));
+                        blocked_resend = resend_to(&mut pending, next(woken));
                     }
                     timer.as_mut().reset(schedule.next_step_at());
+                    continue;
+                }
+                () = unblocked(ticket, &mut blocked_resend) => {
+                    blocked_resend = resend_to(&mut pending, next(Instant::now()));
                     continue;
                 }
             };
@@ -302,11 +447,37 @@ impl Dispatcher {
                     now = Instant::now();
                 }
                 Verdict::End(error) if session.is_some() && error.was_maybe_applied() => {
-                    return Err(error);
+                    return Err(error.into());
                 }
-                Verdict::End(error) if pending.is_empty() => return Err(error),
+                Verdict::End(error) if pending.is_empty() => return Err(error.into()),
                 Verdict::End(error) => last = Some(error),
             }
+        }
+    }
+
+    /// Returns the position of the candidate to which a write may be sent now.
+    fn choose_in_order(
+        &self,
+        ticket: &Ticket<'_>,
+        candidates: &[&Peer],
+        cut_off: &BTreeSet<NodeName>,
+        prefers_leader: bool,
+        now: Instant,
+    ) -> Result<usize, Unanswered> {
+        let calls = &self.shared.calls;
+        let position_of = |node: &NodeName| candidates.iter().position(|peer| peer.name == *node);
+        let may_follow = |node: &NodeName, since: Instant| match position_of(node) {
+            None => false,
+            Some(0) => true,
+            Some(_) if cut_off.contains(node) => false,
+            Some(_) if prefers_leader && now < since + MAX_WAIT_FOR_LEADER => false,
+            Some(_) => !calls.is_lost(node) && !calls.silences.silent_nodes().contains(node),
+        };
+        match ticket.turn(now, may_follow) {
+            Turn::Free => Ok(0),
+            Turn::Follow(node) => Ok(position_of(&node).unwrap_or(0)),
+            Turn::Wait(change) => Err(Unanswered::Blocked(change)),
+            Turn::Superseded(outcome) => Err(Unanswered::Superseded(outcome)),
         }
     }
 
@@ -318,7 +489,13 @@ impl Dispatcher {
     ) -> Option<PendingCall<'_>> {
         let routing = self.shared.routing.load();
         let peer = routing.peers().iter().find(|peer| peer.name == *node)?;
-        Some(self.send(peer, &routing, operation, None, operation.timeout))
+        Some(self.send(
+            peer,
+            &routing,
+            operation,
+            WriteState::default(),
+            operation.timeout,
+        ))
     }
 
     fn send(
@@ -326,7 +503,7 @@ impl Dispatcher {
         peer: &Peer,
         routing: &Routing,
         operation: &Operation,
-        session: Option<&session::Write<'_>>,
+        WriteState { session, ticket }: WriteState<'_>,
         remains: Duration,
     ) -> PendingCall<'_> {
         let shared = &self.shared;
@@ -336,7 +513,10 @@ impl Dispatcher {
             session.map_or_else(|| operation.request.clone(), session::Write::attempt),
             operation.value.clone(),
         );
-        shared.calls.send(&shared.transport, peer, within, message)
+        let ticket = ticket.map(|ticket| ticket.number);
+        shared
+            .calls
+            .send_ordered(&shared.transport, peer, within, ticket, message)
     }
 
     fn classify(&self, peer: &Peer, response: Response, operation: &Operation) -> Verdict {

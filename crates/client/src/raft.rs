@@ -17,6 +17,7 @@ use rkv_ring::{NodeName, Slot};
 
 use crate::client::Client;
 use crate::dispatch::operation::Operation;
+use crate::dispatch::order::WrittenKeys;
 use crate::error::{Error, Result};
 use crate::keyspaces::{KEYSPACE_COMMAND, Policy};
 use crate::strong::Strong;
@@ -274,6 +275,7 @@ impl Raft {
             target: None,
             value: encode(&args)?,
             is_repeatable,
+            written: WrittenKeys::default(),
             timeout,
         };
         let (_, body) = self.client.run(&operation).await?;

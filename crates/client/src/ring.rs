@@ -6,6 +6,7 @@ use rkv_ring::{NodeName, Partition, PartitionCount, Slot};
 
 use crate::client::{Client, unexpected_reply};
 use crate::dispatch::operation::Operation;
+use crate::dispatch::order::WrittenKeys;
 use crate::dispatch::routing::Routing;
 use crate::error::Result;
 
@@ -60,6 +61,7 @@ impl Client {
             target: None,
             value: Bytes::new(),
             is_repeatable: true,
+            written: WrittenKeys::default(),
             timeout: self.timeout_for(None)?,
         };
         match self.run(&operation).await? {

@@ -14,6 +14,7 @@ use rkv_ring::{NodeName, Partition, Slot};
 use crate::client::{Client, unexpected_reply};
 use crate::coverage::{Coverage, CoverageOptions};
 use crate::dispatch::operation::Operation;
+use crate::dispatch::order::WrittenKeys;
 use crate::dispatch::target::Target;
 use crate::error::{Error, Result};
 use crate::machine::Merging;
@@ -280,6 +281,7 @@ impl Client {
             leader_scope,
             target: None,
             key: routed,
+            written: WrittenKeys::one(Some(&service), &key),
             request: Request::Custom {
                 service,
                 key,
@@ -316,6 +318,7 @@ impl Client {
             leader_scope,
             target,
             key: key.clone(),
+            written: WrittenKeys::one(Some(&service), &key),
             request: Request::Custom {
                 service: VNODES_SERVICE.to_owned(),
                 key,

@@ -10,6 +10,7 @@ use rkv_quorum::clock::Timestamp;
 
 use crate::client::{Client, unexpected_reply};
 use crate::dispatch::operation::Operation;
+use crate::dispatch::order::WrittenKeys;
 use crate::error::{Error, Result};
 use crate::outcome::{Outcome, ReadOptions, WriteOptions};
 
@@ -184,6 +185,7 @@ impl Client {
                 SiblingsOp::Delete => "delete_siblings",
             },
             key: key.clone(),
+            written: WrittenKeys::one(self.space().as_deref(), &key),
             request: Request::Custom {
                 service: SIBLINGS_SERVICE.to_owned(),
                 key,

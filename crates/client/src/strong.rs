@@ -15,6 +15,7 @@ use serde::de::DeserializeOwned;
 
 use crate::client::{Client, ttl_ms, unexpected_reply};
 use crate::dispatch::operation::Operation;
+use crate::dispatch::order::WrittenKeys;
 use crate::error::{Error, Result};
 use crate::typed;
 
@@ -175,6 +176,7 @@ impl<V> Strong<V> {
         let keyspace = Bytes::copy_from_slice(self.keyspace.as_bytes());
         let operation = Operation {
             name,
+            written: WrittenKeys::one(Some(&self.keyspace), &key),
             leader_scope: (name != STALE_GET).then(|| keyspace.clone()),
             target: None,
             request: Request::Custom {

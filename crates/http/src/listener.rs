@@ -4,8 +4,9 @@
 //! current response, so that idle connections cannot block a health check. A client that is too slow
 //! to send its request or read the response is disconnected.
 //!
-//! `admission` applies the limit, and `stream` times out writes. `hosts` and `auth` check the `Host`
-//! header and the token. `unread_body` deals with a request body that no handler reads.
+//! `admission` applies the limit, and `stream` times out writes and drops abandoned requests.
+//! `hosts` and `auth` check the `Host` header and the token. `unread_body` deals with a request body
+//! that no handler reads.
 
 mod admission;
 pub(crate) mod auth;
@@ -28,7 +29,7 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::task::JoinSet;
 
 use super::error::ApiError;
-use super::listener::stream::Stream;
+use super::listener::stream::{StallCheck, Stream};
 use admission::{Admission, Admitted};
 use rkv_kv::Caller;
 use rkv_server::caller;
@@ -69,6 +70,7 @@ pub async fn serve(
     tls: Option<TlsGate>,
     router: Router,
     timeouts: Timeouts,
+    has_just_stalled: StallCheck,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) {
     let mut admission = Admission::new(FileBudget::current().http_sockets);
@@ -80,7 +82,12 @@ pub async fn serve(
             (stream, address, (permit, stopped)) = accept(&listener, &mut admission) => {
                 while connections.try_join_next().is_some() {}
                 let (tls, router) = (tls.clone(), router.clone());
-                let connection = serve_connection(stream, permit, tls, router, timeouts, stopped);
+                let context = ConnectionContext {
+                    timeouts,
+                    has_just_stalled: has_just_stalled.clone(),
+                    stopped,
+                };
+                let connection = serve_connection(stream, permit, tls, router, context);
                 connections.spawn(caller::scope(Caller::Http(address), connection));
             }
         }
@@ -105,46 +112,72 @@ async fn accept(
     }
 }
 
+/// The settings and signals of one connection.
+struct ConnectionContext {
+    timeouts: Timeouts,
+    has_just_stalled: StallCheck,
+    stopped: watch::Receiver<bool>,
+}
+
 /// Performs the TLS handshake, if configured, and serves the connection.
 async fn serve_connection(
     stream: TcpStream,
     _permit: OwnedSemaphorePermit,
     tls: Option<TlsGate>,
     router: Router,
-    timeouts: Timeouts,
-    mut stopped: watch::Receiver<bool>,
+    mut context: ConnectionContext,
 ) {
     // Responses are small, so Nagle's algorithm would only delay them. A failure is harmless.
     let _ = stream.set_nodelay(true);
     let Some(tls) = tls else {
-        return serve_http(stream, router, timeouts, stopped).await;
+        return serve_http(stream, |socket| socket, router, context).await;
     };
     let caller = tokio::select! {
-        caller = tokio::time::timeout(timeouts.headers, tls.open(stream)) => caller,
-        () = async { drop(stopped.wait_for(|stop| *stop).await) } => return,
+        caller = tokio::time::timeout(context.timeouts.headers, tls.open(stream)) => caller,
+        () = async { drop(context.stopped.wait_for(|stop| *stop).await) } => return,
     };
     match caller {
-        Ok(Some(Accepted::Tls(stream))) => serve_http(stream, router, timeouts, stopped).await,
-        Ok(Some(Accepted::Plain(stream))) => serve_http(stream, router, timeouts, stopped).await,
+        Ok(Some(Accepted::Tls(stream))) => {
+            serve_http(stream, |tls| tls.get_ref().0, router, context).await
+        }
+        Ok(Some(Accepted::Plain(stream))) => {
+            serve_http(stream, |socket| socket, router, context).await
+        }
         Ok(Some(Accepted::PlainRejected(stream))) => {
             let reject = async || {
                 let message = "this port requires TLS: write https:// instead of http://";
                 ApiError::usage("tls", message)
             };
-            serve_http(stream, Router::new().fallback(reject), timeouts, stopped).await;
+            serve_http(
+                stream,
+                |socket| socket,
+                Router::new().fallback(reject),
+                context,
+            )
+            .await;
         }
         Ok(None) | Err(_) => {}
     }
 }
 
 /// Serves the requests of one connection.
-async fn serve_http(
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+async fn serve_http<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
+    stream: S,
+    socket_of: fn(&S) -> &TcpStream,
     router: Router,
-    timeouts: Timeouts,
-    mut stopped: watch::Receiver<bool>,
+    context: ConnectionContext,
 ) {
-    let stream = TokioIo::new(Stream::new(stream, timeouts.answer));
+    let ConnectionContext {
+        timeouts,
+        has_just_stalled,
+        mut stopped,
+    } = context;
+    let stream = TokioIo::new(Stream::new(
+        stream,
+        socket_of,
+        has_just_stalled,
+        timeouts.answer,
+    ));
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(timeouts.headers)

@@ -99,7 +99,14 @@ async fn start_node_with(token: Option<&str>, with_faults: bool, patience: Timeo
         engine,
         state,
         stop,
-        serving: tokio::spawn(serve(listener, None, router, patience, until)),
+        serving: tokio::spawn(serve(
+            listener,
+            None,
+            router,
+            patience,
+            Arc::new(|| false),
+            until,
+        )),
         _dir: dir,
     }
 }

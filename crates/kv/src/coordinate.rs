@@ -61,6 +61,7 @@ use crate::metrics::per_thread::PerThread;
 use crate::metrics::{Counters, Op, RequestResult, SAMPLE_INTERVAL};
 use crate::peers::PeerVersions;
 use crate::replica::KV;
+use crate::stall::StallDetector;
 
 use batch::Waiting;
 use in_flight::{Completion, InFlight, Machine, ONLY_SUB_REQUEST, Output};
@@ -111,6 +112,7 @@ pub struct Coordinator {
     closed: ClosedConnections,
     joint: JointQuorums,
     versions: PeerVersions,
+    stalls: StallDetector,
 }
 
 impl Coordinator {
@@ -131,6 +133,7 @@ impl Coordinator {
             closed: ClosedConnections::default(),
             joint: JointQuorums::default(),
             versions: PeerVersions::default(),
+            stalls: StallDetector::default(),
         }
     }
 
@@ -172,6 +175,11 @@ impl Coordinator {
     /// Returns the monotonic time.
     pub(crate) fn now(&self) -> Now {
         Now::at_us(self.router.now_us())
+    }
+
+    /// Returns whether input that is read now may have waited through a stall of this process.
+    pub fn has_just_stalled(&self) -> bool {
+        self.stalls.has_just_stalled(self.now().ms())
     }
 
     pub(crate) fn joint_quorums(&self) -> &JointQuorums {
@@ -355,6 +363,7 @@ impl Coordinator {
     /// Processes timeouts. Also reroutes requests that read the ring just before an adoption but
     /// entered the table just after it.
     pub fn tick(&self, now_ms: u64) {
+        self.stalls.tick(now_ms);
         // A thread that is blocked, or whose runtime has stopped, never ends its turn.
         self.waiting.all().for_each(|it| self.start_waiting(it));
         self.detach_if(|batch, votes| {
@@ -412,7 +421,7 @@ impl Coordinator {
     }
 
     /// Passes an event to a request, if it is still in flight.
-    fn handle(&self, number: u64, event: Event<'_>, now: Now) {
+    fn handle(&self, number: u64, event: Event<'_>, mut now: Now) {
         let mut table = self.shard(number).lock();
         let Some(request) = table.get_mut(number) else {
             return;
@@ -429,6 +438,15 @@ impl Coordinator {
         if let (Event::Preflist(preflist), Machine::Put(put, _)) = (&event, &mut request.machine) {
             self.joint
                 .impose(put, &request.location.key, preflist, &self.clock, now.ms());
+        }
+        if let (Event::Answer(_, _, Answer::Newer(_) | Answer::Floor(_), _), Machine::Put(put, _)) =
+            (&event, &mut request.machine)
+        {
+            // The reply may cause a restamp, and the process may have been paused since `now`.
+            now = now.max(self.now());
+            if let Some(end_ms) = self.stalls.last_stall_end_ms(now.ms()) {
+                put.record_stall(end_ms);
+            }
         }
         if let (Event::Answer(_, _, Answer::CatchingUp, _), Machine::Get(get, ..)) =
             (&event, &mut request.machine)

@@ -9,6 +9,7 @@ use rkv_quorum::object::Object;
 use rkv_quorum::outcome::{GetOutcome, PutOutcome};
 use rkv_quorum::policy::{GetOptions, PutOptions, PutPolicy};
 use rkv_quorum::put::WriteOp;
+use rkv_vnode::Fault;
 
 use crate::clock::ClockGuard;
 use crate::collections::{CollectionReader, KeyType, SiblingStore};
@@ -70,10 +71,34 @@ impl KeyStore {
         options: &PutOptions,
         done: Done<Result<PutOutcome, KvError>>,
     ) {
+        self.put_issued_at(self.node.now_ms(), keyspace, key, write, options, done);
+    }
+
+    /// Like [`KeyStore::put`], for a write whose client sent it at the monotonic time `issued_ms`.
+    /// The timeout counts from then, so the write gets no timestamp after the client's deadline.
+    pub fn put_issued_at(
+        self: &Arc<Self>,
+        issued_ms: u64,
+        keyspace: &Keyspace,
+        key: &[u8],
+        write: Write,
+        options: &PutOptions,
+        done: Done<Result<PutOutcome, KvError>>,
+    ) {
+        let issued_ms = match self.node.host().fault() {
+            Fault::TimeoutStartsOnArrival => self.node.now_ms(),
+            _ => issued_ms,
+        };
         if keyspace.strings == StringMode::Siblings {
+            let waited_ms = self.node.now_ms().saturating_sub(issued_ms);
+            let deduct_wait = |timeout_ms: u64| timeout_ms.saturating_sub(waited_ms).max(1);
+            let options = PutOptions {
+                timeout_ms: options.timeout_ms.map(deduct_wait),
+                ..*options
+            };
             return self
                 .siblings
-                .replace_all(keyspace, key, write, options, done);
+                .replace_all(keyspace, key, write, &options, done);
         }
         let length = match &write {
             Write::Value { body, .. } | Write::ValueKeepingDeadline { body } => body.len(),
@@ -98,8 +123,13 @@ impl KeyStore {
         };
         let stamp = self.clock.stamp(&view);
         drop(view);
-        self.records
-            .start_put(keyspace, key, (write_op, stamp), policy, done);
+        self.records.start_put_issued_at(
+            issued_ms,
+            (keyspace, key),
+            (write_op, stamp),
+            policy,
+            done,
+        );
     }
 
     fn put_keeping_expiry(

@@ -21,6 +21,7 @@
 //! - [`service`]: routes the commands and queries of any service to its vnodes.
 //! - [`cluster`]: operator requests, queries to all members, joins and flushes.
 //! - `clock`: timestamps, and whether the wall clock agrees with those of the peers.
+//! - `stall`: whether this process has been paused.
 //! - `peers`: the identity and reachability of other nodes, and the alarms about them.
 //! - `component`: declares a component and its dependencies.
 //! - `limits`, [`metrics`] and [`error`]: request limits, counters and errors.
@@ -47,6 +48,7 @@ mod peers;
 mod range_read;
 pub mod replica;
 pub mod service;
+mod stall;
 pub mod store;
 #[doc(hidden)]
 pub mod test_node;

@@ -89,6 +89,20 @@ impl RecordStore {
         self.start_put_at(KeyLocation { slot, key }, (write_op, stamp), policy, done);
     }
 
+    /// Like [`RecordStore::start_put`], with a timeout that counts from `issued_ms`.
+    pub(crate) fn start_put_issued_at(
+        &self,
+        issued_ms: u64,
+        (keyspace, key): (&Keyspace, &[u8]),
+        (write_op, stamp): (WriteOp, Timestamp),
+        policy: PutPolicy,
+        done: Done<Result<PutOutcome, KvError>>,
+    ) {
+        let (slot, key) = keyspace.locate(key);
+        let operation = Operation::put(KeyLocation { slot, key }, (write_op, stamp), policy, done);
+        self.coordinator.submit(operation.issued_at(issued_ms));
+    }
+
     /// Starts a put of the record at `location`.
     pub(crate) fn start_put_at(
         &self,

@@ -482,7 +482,7 @@ impl Batch {
         Ok(())
     }
 
-    /// Appends a frame without a body: a handshake message, or a heartbeat with an empty header.
+    /// Appends a frame without a body: a handshake message or a heartbeat.
     pub fn push_bare(&mut self, kind: Kind, header: &[u8]) {
         let before = self.scratch.len();
         self.scratch.resize(before + PREFIX, 0);

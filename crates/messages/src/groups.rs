@@ -45,6 +45,10 @@ pub enum GroupMessage {
         /// unless they are in sessions, which needs data format 2.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         client_writes: Vec<(rkv_raft::WriteId, usize)>,
+        /// The remaining timeout of a write, in milliseconds. The message is dropped if it takes
+        /// longer to arrive.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        within_ms: Option<u32>,
     },
     /// Follows a large [`GroupMessage::Ask`] or a [`GroupReply::Sending`], and is answered with
     /// [`GroupReply::Waits`] or [`GroupReply::Lost`]. Sent only to nodes that announce

@@ -7,7 +7,8 @@
 //!
 //! In reading order:
 //!
-//! - [`message`]: all messages between nodes; `message::lane` has their traffic classes
+//! - [`message`]: all messages between nodes; `message::lane` has their traffic classes, and
+//!   `message::expiry` the timeouts of those that carry a write
 //! - [`request`]: client requests and replies; [`machine`] and [`siblings`] define those for state
 //!   machines and for sibling values, and [`machine_keys`] those for ranges of a machine's keys
 //! - [`batch`] and [`tunnel`]: a client's batches and scans, and its Redis connections

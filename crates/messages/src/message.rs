@@ -12,6 +12,7 @@
 
 #[doc(hidden)]
 pub mod chunks;
+mod expiry;
 #[doc(hidden)]
 pub mod history;
 pub(crate) mod lane;
@@ -689,7 +690,7 @@ pub enum Message {
     Request {
         /// The request ID, unique on this connection.
         id: RequestId,
-        /// The remaining timeout in milliseconds.
+        /// The remaining timeout in milliseconds. For a write, it counts from the time of sending.
         within_ms: u32,
         /// The expected cluster, if the client knows it. A node of another cluster does not serve
         /// the request.

@@ -10,7 +10,8 @@
 //! down. On a fallback, the hint contains the object and counts towards w. On another owner, it
 //! contains only the key and does not count. A replica that stores a newer version rejects the
 //! write, which is then restamped above that version. If the same replica rejects it again, the
-//! cause is a concurrent write, and the replica merges the two instead.
+//! cause is a concurrent write, and the replica merges the two instead. A put is not restamped after
+//! its deadline, nor above a write that has overtaken it during a stall of the coordinator.
 //!
 //! After returning its result, the state machine waits for the remaining replies until the
 //! deadline, and leaves a hint for each owner that has not stored the write.
@@ -54,6 +55,10 @@ pub const MAX_RESTAMPS: u8 = 4;
 /// How long a put that can no longer succeed waits for outstanding rejections. If all disks are
 /// full, for example, the last rejection turns "may have been applied" into "was not applied".
 const REJECTION_WAIT_MS: u64 = 200;
+
+/// After a stall of the coordinator, a version that is this much newer than the put may have been
+/// written by a client that had given the put up.
+const OVERTAKING_MS: u64 = 100;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
@@ -133,6 +138,10 @@ pub struct Put {
     restamps: u8,
     /// Whether the write was below a watermark after the last allowed restamp.
     is_superseded: bool,
+    /// When the caller issued the put. It may have waited before [`Event::Begin`].
+    issued_ms: Option<u64>,
+    /// Whether the coordinator has stalled since then.
+    has_stalled: bool,
     deadline_ms: u64,
     /// If the put can no longer succeed, the latest time at which it reports the failure. No
     /// requests are sent while this is set.
@@ -163,6 +172,8 @@ impl Put {
             quorums: smallvec![WriteQuorum::of(policy)],
             restamps: 0,
             is_superseded: false,
+            issued_ms: None,
+            has_stalled: false,
             deadline_ms: 0,
             fail_at_ms: None,
             phase: Phase::New,
@@ -178,6 +189,17 @@ impl Put {
     /// but satisfy `is_connected`, if the others do not suffice. Call this before [`Event::Begin`].
     pub fn await_suspects(&mut self, is_connected: impl Fn(&NodeName) -> bool) {
         self.tracker.await_suspects(is_connected);
+    }
+
+    /// Sets the time at which the caller issued the put, if that was before [`Event::Begin`].
+    pub fn set_issued_ms(&mut self, issued_ms: u64) {
+        self.issued_ms = Some(issued_ms);
+    }
+
+    /// Records that the coordinator did not run for a while until `end_ms`. If the put was issued
+    /// before, it is no longer restamped above the writes that have overtaken it.
+    pub fn record_stall(&mut self, end_ms: u64) {
+        self.has_stalled |= self.issued_ms.is_some_and(|issued_ms| issued_ms < end_ms);
     }
 
     /// Returns the nodes for which the request needs an [`Event::Liveness`] once they are no longer
@@ -246,6 +268,7 @@ impl Put {
     }
 
     fn begin(&mut self, now_ms: u64) {
+        self.issued_ms.get_or_insert(now_ms);
         self.deadline_ms = now_ms.saturating_add(self.policy.timeout_ms);
         self.phase = Phase::Waiting;
     }
@@ -343,6 +366,13 @@ impl Put {
         clock: &Clock,
     ) {
         let (reply, superseded_by) = match response {
+            Answer::Newer(stored) | Answer::Floor(stored) if self.is_overtaken_by(stored) => {
+                let rejection = Rejection::Failed {
+                    message: "a newer write arrived while the coordinator was stalled".to_owned(),
+                    maybe_applied: false,
+                };
+                return self.tracker.refuse(now_ms, node, request_id, rejection);
+            }
             Answer::Stored => (Reply::Stored, None),
             Answer::Newer(stored) if stored == self.stamp => (Reply::Stored, None),
             Answer::Newer(stored) => (Reply::Newer, Some(stored)),
@@ -381,6 +411,13 @@ impl Put {
                 }
             }
         }
+    }
+
+    /// Returns whether `stored` may have been written after the client gave this put up.
+    fn is_overtaken_by(&self, stored: Timestamp) -> bool {
+        self.has_stalled
+            && self.phase == Phase::Collecting
+            && stored.wall_ms() >= self.stamp.wall_ms() + OVERTAKING_MS
     }
 
     /// Makes the next request to `replica` a merge. An owner cannot record hints in a merge.

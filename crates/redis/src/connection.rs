@@ -62,6 +62,9 @@ const LINGER: Duration = Duration::from_secs(1);
 const LINGER_AT_STOP: Duration = Duration::from_millis(300);
 /// How long a continuously active client is still served during shutdown.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
+/// The reply to input that [`Connection::is_abandoned`].
+const ABANDONED: &str = "TRYAGAIN this node has stalled and the client has closed its connection; \
+                         no further command was executed";
 
 /// A client connection.
 pub(crate) struct Connection {
@@ -251,6 +254,9 @@ impl Connection {
         let traffic_pattern = self.traffic_pattern();
         self.join_pause();
         while !self.admitted.client.is_killed() {
+            if self.is_abandoned(stream) {
+                self.close_with_error(Reply::error(ABANDONED));
+            }
             let turn = self.turn();
             // The turn may have revoked the user, whose waiting requests must not be sent.
             if self.admitted.client.is_killed() {
@@ -293,6 +299,16 @@ impl Connection {
             }
         }
         End::Over
+    }
+
+    /// Returns whether the buffered input may have waited through a stall of this node, and its
+    /// client has disconnected. The client may have sent newer writes to another node since.
+    fn is_abandoned(&self, stream: &impl ByteStream) -> bool {
+        let coordinator = self.admitted.server.node_core.coordinator();
+        !self.input.is_empty()
+            && self.closing.is_none()
+            && coordinator.has_just_stalled()
+            && stream.has_hung_up()
     }
 
     /// Returns whether the node is shutting down, or draining this connection.

@@ -14,6 +14,7 @@
 //! - [`redis_tunnel`]: Redis connections, which the front end serves.
 //! - `routing_table`, `sessions`: the ring, and the writes that may be retried through any node.
 //! - `reach_notices`: tells the clients that this node is cut off.
+//! - `timeout`: the time within which a request may be executed.
 
 mod batch;
 mod keyspace_command;
@@ -32,6 +33,7 @@ mod service_checks;
 mod sessions;
 mod siblings;
 mod strong_command;
+mod timeout;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -60,6 +62,8 @@ use crate::env::NodeEnv;
 use crate::raft::admission::Admission;
 use crate::reply::{self, Done};
 use crate::standby::service as standby_service;
+
+pub(crate) use timeout::RequestTimeout;
 
 /// Maximum number of in-flight requests per client connection.
 pub const MAX_REQUESTS: usize = 1024;
@@ -146,7 +150,7 @@ impl Clients {
         node_core: &Arc<NodeCore>,
         from: &PeerInfo,
         id: RequestId,
-        within_ms: u32,
+        timeout: RequestTimeout,
         (cluster, request, body): (Option<ClusterId>, Request, Bytes),
     ) {
         let ring = node_core.view().id();
@@ -162,15 +166,23 @@ impl Clients {
                 env.reply(&from, message);
             }
         };
+        let continuation = redis_tunnel::continuation(&request);
+        // Polling or closing a tunnel writes nothing.
+        let is_write = request.is_write() && (continuation.is_none() || !body.is_empty());
+        if is_write && timeout.has_passed(node_core) {
+            let text = "the request timed out before this node could read it; nothing was applied";
+            let expired = reply::error(Remedy::Again, "timeout", "expired", text);
+            return reply(expired, Bytes::new());
+        }
         // An open tunnel has been admitted, and has at most one request in flight.
-        if let Some(command) = redis_tunnel::continuation(&request) {
+        if let Some(command) = continuation {
             let (call, done) = ((&command[..], body), Box::new(reply));
             return redis_tunnel::begin(
                 node_core,
                 self.tunnel_handler(),
                 from,
                 call,
-                within_ms,
+                timeout.left_ms(node_core),
                 done,
             );
         }
@@ -230,7 +242,7 @@ impl Clients {
             clients.done(&name, bytes);
             reply(result, value);
         });
-        self.dispatch(node_core, from, (request, body), session, within_ms, done);
+        self.dispatch(node_core, from, (request, body), session, timeout, done);
     }
 
     /// Passes an admitted request to the module that executes it.
@@ -240,7 +252,7 @@ impl Clients {
         from: &PeerInfo,
         (request, body): (Request, Bytes),
         session: Option<WriteId>,
-        within_ms: u32,
+        timeout: RequestTimeout,
         done: Done,
     ) {
         if standby_service::is_other_site(from) {
@@ -250,7 +262,7 @@ impl Clients {
             node_core,
             strong: self.env.strong(),
             session,
-            within_ms,
+            timeout,
         };
         let (service, key, command) = match request {
             Request::Custom {
@@ -270,8 +282,9 @@ impl Clients {
             request if plain_values::is_strong_value_request(node_core, &request) => {
                 return plain_values::execute(&admission(session), request, body, done);
             }
-            request => return quorum::begin(node_core, request, body, within_ms, done),
+            request => return quorum::begin(node_core, request, body, timeout, done),
         };
+        let within_ms = timeout.left_ms(node_core);
         // A long call of a machine or service is sent as the body.
         let call_in = |command: Bytes, body| if command.is_empty() { body } else { command };
         match service.as_str() {

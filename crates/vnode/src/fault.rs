@@ -49,6 +49,8 @@ pub enum Fault {
     FallbackAbsenceVotes,
     /// A get never sends hedged requests to the owners that it skipped.
     GetNeverHedges,
+    /// A put's timeout counts from its arrival, although its client may have given it up by then.
+    TimeoutStartsOnArrival,
     /// A dropped replica leaves its entries behind, and a later handoff merges into them.
     MergeIntoLeftover,
     /// Entries from other replicas are discarded if their timestamp is too far ahead of the local

@@ -14,6 +14,7 @@
 //! - [`transport`]: the interface between a node and its transport; `connect_error`: why a
 //!   connection failed
 //! - [`tcp`]: the TCP transport
+//! - [`hang_up`]: whether the sender of buffered input has disconnected, on any listener
 //! - `resolver`: the addresses of host names; `bind`: sockets for both IP versions
 //! - `client_sockets`: the limit on the sockets of clients, on any listener
 //! - [`local`]: connections of clients in the node's own process
@@ -28,6 +29,7 @@ mod connect_error;
 pub mod encryption;
 pub mod faults;
 pub mod handshake;
+pub mod hang_up;
 #[doc(hidden)]
 pub mod listener_logins;
 pub mod local;

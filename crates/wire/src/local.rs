@@ -19,10 +19,11 @@ use rkv_messages::message::Envelope;
 use rkv_ring::NodeName;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
 
 use crate::connect_error::ConnectError;
 use crate::handshake::{Identity, PeerInfo, Role};
-use crate::transport::Handler;
+use crate::transport::{Handler, SendTime};
 
 /// The prefix of the names of in-process clients. Those of TCP clients start with `client-`.
 const NAME_PREFIX: &str = "local-";
@@ -144,7 +145,13 @@ impl Drop for Attachment {
 pub struct LocalTransport {
     listener: LocalListener,
     name: NodeName,
-    queue: mpsc::Sender<Envelope>,
+    queue: mpsc::Sender<Queued>,
+}
+
+/// A client's request on its way to the node.
+struct Queued {
+    envelope: Envelope,
+    sent_at: Instant,
 }
 
 impl LocalTransport {
@@ -155,7 +162,8 @@ impl LocalTransport {
     /// has shut down.
     #[must_use]
     pub fn send(&self, envelope: Envelope) -> bool {
-        self.queue.try_send(envelope).is_ok()
+        let sent_at = Instant::now();
+        self.queue.try_send(Queued { envelope, sent_at }).is_ok()
     }
 
     /// Returns the identity of the node. Fails while it is not running.
@@ -174,7 +182,7 @@ impl Drop for LocalTransport {
 
 /// Passes a client's requests to the node, and notifies the client when the node stops.
 async fn forward(
-    mut requests: mpsc::Receiver<Envelope>,
+    mut requests: mpsc::Receiver<Queued>,
     client: Endpoint,
     name: NodeName,
     mut nodes: watch::Receiver<Option<Arc<Endpoint>>>,
@@ -186,7 +194,8 @@ async fn forward(
     };
     let mut node = nodes.borrow_and_update().clone();
     announce(&node);
-    let mut batch = Vec::new();
+    let mut batch: Vec<Queued> = Vec::new();
+    let mut envelopes = Vec::new();
     loop {
         tokio::select! {
             biased;
@@ -194,8 +203,9 @@ async fn forward(
                 let previous = std::mem::replace(&mut node, nodes.borrow_and_update().clone());
                 if previous.is_some() {
                     let queued = std::iter::from_fn(|| requests.try_recv().ok());
-                    let queued = queued.take(MAX_QUEUE_MESSAGES).collect();
-                    client.handler.unreachable(&name, queued);
+                    let queued = queued.take(MAX_QUEUE_MESSAGES).map(|queued| queued.envelope);
+                    client.handler.unreachable(&name, queued.collect());
+                    client.handler.refused(&name);
                 }
                 announce(&node);
             }
@@ -204,9 +214,18 @@ async fn forward(
                     return node.handler.client_disconnected(&client.info.name);
                 }
                 None if count == 0 => return,
-                Some(node) => node.handler.messages(&client.info, &mut batch),
+                Some(node) => {
+                    for Queued { envelope, sent_at } in batch.drain(..) {
+                        envelopes.push(envelope);
+                        let sent = SendTime::NotBefore(sent_at);
+                        node.handler.messages_sent_at(&client.info, sent, &mut envelopes);
+                    }
+                }
                 // `unreachable` would also report the requests that are still queued as lost.
-                None => client.handler.overloaded(&name, std::mem::take(&mut batch)),
+                None => {
+                    let unsent = batch.drain(..).map(|queued| queued.envelope);
+                    client.handler.overloaded(&name, unsent.collect());
+                }
             },
         }
     }

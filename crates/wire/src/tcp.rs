@@ -14,7 +14,7 @@
 //! dialled with the first such message, because a handshake on a congested link takes too long.
 //!
 //! Sending a message takes one queue lock and needs no task or allocation. Messages that are ready
-//! at the same time are batched into one write.
+//! at the same time are batched into one write. `send_time` tells their receiver how old they are.
 
 mod close_notice;
 mod connection;
@@ -26,6 +26,7 @@ mod link;
 mod peer_logins;
 mod queue;
 mod rejected_nodes;
+mod send_time;
 mod stream;
 #[cfg_attr(not(feature = "tls"), path = "tcp/no_tls.rs")]
 mod tls;

@@ -8,6 +8,7 @@
 use std::net::SocketAddr;
 
 use rkv_ring::NodeName;
+use tokio::time::Instant;
 
 use crate::handshake::{HandshakeError, PeerInfo, Role};
 use rkv_messages::message::{Envelope, Message, RequestId};
@@ -44,6 +45,29 @@ impl PeerInfo {
     }
 }
 
+/// What the receiver knows about when messages that [expire](Message::expires) were sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum SendTime {
+    /// The sender does not report it.
+    #[default]
+    Unknown,
+    /// At this instant, or slightly later.
+    NotBefore(Instant),
+    /// They have waited through a stall of this process, and their sender has disconnected.
+    Abandoned,
+}
+
+impl SendTime {
+    /// Returns the age of the messages in milliseconds, which is 0 if it is unknown.
+    pub fn age_ms(self) -> u32 {
+        match self {
+            SendTime::Unknown => 0,
+            SendTime::NotBefore(at) => u32::try_from(at.elapsed().as_millis()).unwrap_or(u32::MAX),
+            SendTime::Abandoned => u32::MAX,
+        }
+    }
+}
+
 /// Receives the messages and connection events of a transport.
 ///
 /// Methods are called on the transport's tasks, sequentially for each connection. A slow handler
@@ -60,6 +84,17 @@ pub trait Handler: Send + Sync + 'static {
         for envelope in envelopes.drain(..) {
             self.message(from, envelope);
         }
+    }
+
+    /// Like [`Handler::messages`], which is the default, with the time at which they were sent.
+    fn messages_sent_at(&self, from: &PeerInfo, sent: SendTime, envelopes: &mut Vec<Envelope>) {
+        let _ = sent;
+        self.messages(from, envelopes);
+    }
+
+    /// Returns whether input that is read now may have waited through a stall of this process.
+    fn has_just_stalled(&self) -> bool {
+        false
     }
 
     /// Called whenever bytes have arrived from `from`, even if they complete no message.

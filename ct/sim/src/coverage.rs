@@ -16,7 +16,7 @@ pub const ENOUGH_SEEDS: u64 = 2_000;
 pub const ENOUGH_SCENARIO_SEEDS: u64 = 200;
 
 /// Faults, membership changes and requests.
-const EVENTS: [&str; 68] = [
+const EVENTS: [&str; 69] = [
     "asked Cancel",
     "asked Clear",
     "asked Commit",
@@ -71,6 +71,7 @@ const EVENTS: [&str; 68] = [
     "partitions joined",
     "partitions split",
     "pause",
+    "put read after its client gave it up",
     "reaped",
     "ring not saved",
     "slow node",

@@ -234,6 +234,10 @@ pub struct PutRecord {
     pub at_ms: Option<u64>,
     /// When it began.
     pub began_ms: u64,
+    /// When its client gives it up, if it was sent to a paused node.
+    pub given_up_ms: Option<u64>,
+    /// When its node read it, if that was after its client had given it up.
+    pub read_late_ms: Option<u64>,
     /// When and how it ended.
     pub end: Option<(u64, Put)>,
     /// The faults that affected its coordinator or the key's owners while it was in flight.
@@ -296,10 +300,10 @@ impl History {
             .get(key)
             .is_some_and(|n| self.puts[*n as usize].end.is_none());
         // A put on a crashed node never completes, so another may begin after its timeout.
-        let given_up = self
-            .writing
-            .get(key)
-            .is_some_and(|n| now_ms > self.puts[*n as usize].began_ms + 3_000);
+        let given_up = self.writing.get(key).is_some_and(|n| {
+            let put = &self.puts[*n as usize];
+            now_ms > put.given_up_ms.unwrap_or(put.began_ms + 3_000)
+        });
         if busy && !given_up {
             return None;
         }
@@ -310,6 +314,8 @@ impl History {
             delete,
             at_ms,
             began_ms: now_ms,
+            given_up_ms: None,
+            read_late_ms: None,
             end: None,
             amid: Vec::new(),
         });

@@ -49,7 +49,7 @@ pub use world::{Outcome, World};
 use rkv_vnode::Fault;
 
 /// Every fault that the checks must catch.
-pub const FAULTS: [Fault; 22] = [
+pub const FAULTS: [Fault; 23] = [
     Fault::OverwriteInsteadOfMerge,
     Fault::AckBeforeForward,
     Fault::DeleteSourceEarly,
@@ -64,6 +64,7 @@ pub const FAULTS: [Fault; 22] = [
     Fault::ReapByAgeAlone,
     Fault::FallbackAbsenceVotes,
     Fault::GetNeverHedges,
+    Fault::TimeoutStartsOnArrival,
     Fault::MergeIntoLeftover,
     Fault::DeadIdentityReused,
     Fault::ReapDespiteHints,

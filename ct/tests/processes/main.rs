@@ -3,6 +3,7 @@
 //! All files share one binary, because these tests mostly wait and can run concurrently. To run the
 //! tests of one file: `scripts/system nemesis::`.
 
+mod abandoned_writes;
 mod actors;
 mod addresses;
 mod alone;

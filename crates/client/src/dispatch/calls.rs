@@ -18,13 +18,14 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rkv_messages::message::{Envelope, Message, RequestId};
 use rkv_messages::request::{Reply, Request};
-use rkv_ring::{ClusterId, NodeName, RingId};
+use rkv_ring::{ClusterId, Incarnation, NodeName, RingId};
 use rkv_wire::handshake::PeerInfo;
 use rkv_wire::transport::{Handler, Peer};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep};
 
 use super::connection::Transport;
+use super::order::{TicketNumber, WriteQueues};
 use super::silence::Silences;
 
 /// Interval between checks whether a connection has no more requests.
@@ -45,6 +46,8 @@ pub(crate) enum Response {
 #[derive(Default)]
 pub(crate) struct Calls {
     waiting: Mutex<Waiting>,
+    /// Never locked before `waiting`.
+    pub(super) writes: Mutex<WriteQueues>,
     next: AtomicU64,
     /// Nodes that were unreachable at the last attempt.
     lost: ArcSwap<BTreeSet<NodeName>>,
@@ -66,6 +69,8 @@ struct Waiting {
     closing: BTreeMap<NodeName, RequestId>,
     /// The nodes whose connection takes no new request, each with the time at which that ends.
     draining: BTreeMap<NodeName, Instant>,
+    /// The incarnation and boot that each node's latest connection has reached.
+    processes: BTreeMap<NodeName, (Incarnation, u64)>,
 }
 
 impl Waiting {
@@ -80,7 +85,7 @@ impl Waiting {
     }
 
     /// Completes the requests that were written to the connection to `node`, if it had one.
-    fn disconnect(&mut self, node: &NodeName) {
+    fn disconnect(&mut self, node: &NodeName, writes: &Mutex<WriteQueues>) {
         let first_unread = self.closing.remove(node);
         if !self.connected.remove(node) {
             return;
@@ -90,21 +95,28 @@ impl Waiting {
                 self.requests.insert(id, waiter);
                 continue;
             }
-            match first_unread {
-                Some(first_unread) if id >= first_unread.0 => waiter.complete(Response::NotSent),
-                _ => waiter.complete(Response::Lost),
-            }
+            let response = match first_unread {
+                Some(first_unread) if id >= first_unread.0 => Response::NotSent,
+                _ => Response::Lost,
+            };
+            waiter.complete(response, writes);
         }
     }
 }
 
 struct Waiter {
     node: NodeName,
+    /// Set for an ordered write, whose outcome matters even after its caller has left.
+    ticket: Option<TicketNumber>,
     sender: oneshot::Sender<Response>,
 }
 
 impl Waiter {
-    fn complete(self, response: Response) {
+    fn complete(self, response: Response, writes: &Mutex<WriteQueues>) {
+        if let Some(ticket) = self.ticket {
+            let mut writes = writes.lock();
+            writes.record_response(ticket, &self.node, &response, Instant::now);
+        }
         // The caller may have dropped its receiver.
         let _ = self.sender.send(response);
     }
@@ -115,6 +127,8 @@ pub(crate) struct PendingCall<'a> {
     calls: &'a Calls,
     id: u64,
     response: oneshot::Receiver<Response>,
+    /// Whether the request stays registered if this is dropped.
+    is_ordered: bool,
     is_complete: bool,
 }
 
@@ -135,7 +149,7 @@ impl PendingCall<'_> {
 impl Drop for PendingCall<'_> {
     fn drop(&mut self) {
         // A completed request has already been removed.
-        if !self.is_complete {
+        if !self.is_complete && !self.is_ordered {
             self.calls.waiting.lock().requests.remove(&self.id);
         }
     }
@@ -148,6 +162,18 @@ impl Calls {
         transport: &Transport,
         peer: &Peer,
         within: Duration,
+        message: (Option<ClusterId>, Request, Bytes),
+    ) -> PendingCall<'_> {
+        self.send_ordered(transport, peer, within, None, message)
+    }
+
+    /// Like [`Calls::send`], and records the attempt and its outcome for `ticket`.
+    pub(super) fn send_ordered(
+        &self,
+        transport: &Transport,
+        peer: &Peer,
+        within: Duration,
+        ticket: Option<TicketNumber>,
         (cluster, request, body): (Option<ClusterId>, Request, Bytes),
     ) -> PendingCall<'_> {
         let id = self.next.fetch_add(1, Ordering::Relaxed);
@@ -162,9 +188,23 @@ impl Calls {
         let envelope = Envelope { clock: 0, message };
         let node = peer.name.clone();
         let mut waiting = self.waiting.lock();
-        waiting.requests.insert(id, Waiter { node, sender });
+        waiting.requests.insert(
+            id,
+            Waiter {
+                node,
+                ticket,
+                sender,
+            },
+        );
         // Send under the lock, so that every request in the map has been queued on its connection.
         let is_queued = waiting.takes_requests(&peer.name) && transport.send(peer, envelope);
+        if let Some(ticket) = ticket {
+            // The clock is read afterwards, because the node counts from the time of queueing.
+            let deadline = Instant::now() + within;
+            self.writes
+                .lock()
+                .record_attempt(ticket, &peer.name, deadline);
+        }
         drop(waiting);
         if !is_queued {
             self.complete(id, Response::NotSent);
@@ -173,6 +213,7 @@ impl Calls {
             calls: self,
             id,
             response,
+            is_ordered: ticket.is_some(),
             is_complete: false,
         }
     }
@@ -188,7 +229,7 @@ impl Calls {
         let mut waiting = self.waiting.lock();
         // A close notice does not apply, because the next connection sends what is still queued.
         waiting.closing.remove(node);
-        waiting.disconnect(node);
+        waiting.disconnect(node, &self.writes);
         waiting.draining.remove(node);
         reconnect();
     }
@@ -244,7 +285,7 @@ impl Calls {
     fn complete(&self, id: u64, response: Response) {
         let waiting = self.waiting.lock().requests.remove(&id);
         if let Some(waiting) = waiting {
-            waiting.complete(response);
+            waiting.complete(response, &self.writes);
         }
     }
 
@@ -285,7 +326,7 @@ impl Handler for Calls {
         {
             let waiting = waiting.remove();
             drop(all);
-            waiting.complete(Response::Reply(ring, reply, body));
+            waiting.complete(Response::Reply(ring, reply, body), &self.writes);
         }
     }
 
@@ -293,7 +334,15 @@ impl Handler for Calls {
         self.set_lost(name, true);
         self.silences.forget(name);
         self.fail_unsent(undelivered);
-        self.waiting.lock().disconnect(name);
+        self.waiting.lock().disconnect(name, &self.writes);
+    }
+
+    fn is_missed(&self, name: &NodeName) -> bool {
+        self.writes.lock().depends_on(name)
+    }
+
+    fn refused(&self, name: &NodeName) {
+        self.writes.lock().record_exit(name, Instant::now());
     }
 
     fn appeared(&self, peer: &PeerInfo) {
@@ -301,7 +350,12 @@ impl Handler for Calls {
         // After `drain`, a connection ends without a call of `unreachable`.
         waiting.closing.remove(&peer.name);
         waiting.connected.insert(peer.name.clone());
+        let process = (peer.incarnation, peer.boot);
+        let previous = waiting.processes.insert(peer.name.clone(), process);
         drop(waiting);
+        if previous.is_some_and(|previous| previous != process) {
+            self.writes.lock().record_exit(&peer.name, Instant::now());
+        }
         self.silences.record_data(&peer.name);
     }
 
@@ -326,7 +380,14 @@ mod tests {
     fn wait(waiting: &mut Waiting, id: u64, node: &str) -> oneshot::Receiver<Response> {
         let (sender, response) = oneshot::channel();
         let node = node.into();
-        waiting.requests.insert(id, Waiter { node, sender });
+        waiting.requests.insert(
+            id,
+            Waiter {
+                node,
+                ticket: None,
+                sender,
+            },
+        );
         response
     }
 
@@ -334,11 +395,11 @@ mod tests {
     fn failed_dial_leaves_a_queued_request_pending() {
         let mut waiting = Waiting::default();
         let mut response = wait(&mut waiting, 1, "a");
-        waiting.disconnect(&"a".into());
+        waiting.disconnect(&"a".into(), &Mutex::default());
         assert!(response.try_recv().is_err());
 
         waiting.connected.insert("a".into());
-        waiting.disconnect(&"a".into());
+        waiting.disconnect(&"a".into(), &Mutex::default());
         assert!(matches!(response.try_recv(), Ok(Response::Lost)));
     }
 
@@ -350,14 +411,14 @@ mod tests {
         let mut unread = wait(&mut waiting, 2, "a");
         let mut of_other_node = wait(&mut waiting, 3, "b");
         waiting.closing.insert("a".into(), RequestId(2));
-        waiting.disconnect(&"a".into());
+        waiting.disconnect(&"a".into(), &Mutex::default());
         assert!(matches!(read.try_recv(), Ok(Response::Lost)));
         assert!(matches!(unread.try_recv(), Ok(Response::NotSent)));
         assert!(of_other_node.try_recv().is_err());
 
         waiting.connected.insert("a".into());
         let mut of_next_connection = wait(&mut waiting, 4, "a");
-        waiting.disconnect(&"a".into());
+        waiting.disconnect(&"a".into(), &Mutex::default());
         assert!(matches!(of_next_connection.try_recv(), Ok(Response::Lost)));
     }
 }

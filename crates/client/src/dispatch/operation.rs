@@ -4,11 +4,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rkv_messages::MAX_BODY;
+use rkv_messages::batch::BATCH_SERVICE;
 use rkv_messages::machine::{MAX_INLINE_BYTES, check_size};
 use rkv_messages::request::Request;
 use rkv_messages::tunnel::TUNNEL_SERVICE;
 use serde::Serialize;
 
+use super::order::{Discipline, WriteQuorum, WrittenKeys};
+use super::routing::Routing;
 use super::schedule::Resend;
 use super::target::Target;
 use crate::error::Error;
@@ -27,6 +30,8 @@ pub(crate) struct Operation {
     pub(crate) value: Bytes,
     /// Whether the request is safe to send twice.
     pub(crate) is_repeatable: bool,
+    /// The keys whose writes take effect in the order of their calls. Ignored if it is repeatable.
+    pub(crate) written: WrittenKeys,
     pub(crate) timeout: Duration,
 }
 
@@ -50,6 +55,7 @@ impl Operation {
             target: None,
             value: Bytes::new(),
             is_repeatable: true,
+            written: WrittenKeys::default(),
             timeout,
         })
     }
@@ -69,6 +75,35 @@ impl Operation {
             // The unused tunnel stays open, with its subscriptions, until its idle timeout.
             Request::Custom { service, .. } if service == TUNNEL_SERVICE => Resend::HedgeLate,
             _ => Resend::Hedge,
+        }
+    }
+
+    /// Returns how a write without a session shares its keys with the client's other writes.
+    pub(super) fn discipline(&self, routing: &Routing) -> Discipline {
+        match self.request {
+            Request::Put {
+                ref keyspace,
+                n,
+                w,
+                pw,
+                ..
+            }
+            | Request::Delete {
+                ref keyspace,
+                n,
+                w,
+                pw,
+                ..
+            } => {
+                // Without an offer of sessions it may be a Raft keyspace, whose watches report
+                // every write.
+                match keyspace.is_none() || routing.table().sessions.is_some() {
+                    true => Discipline::Overwrite(WriteQuorum { n, w, pw }),
+                    false => Discipline::Pipelined,
+                }
+            }
+            Request::Custom { ref service, .. } if service == BATCH_SERVICE => Discipline::Batch,
+            _ => Discipline::Pipelined,
         }
     }
 

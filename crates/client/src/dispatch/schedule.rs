@@ -15,8 +15,8 @@ const OVERDUE_INTERVAL: Duration = Duration::from_millis(25);
 /// Whether a pending request may also be sent to another node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Resend {
-    /// A write without a session. A paused coordinator would resume, timestamp its copy and
-    /// overwrite a later write.
+    /// A write without a session. Both copies could be applied, with another client's write between
+    /// them.
     Never,
     /// An idempotent request is hedged once: when its node is silent, or after [`HEDGE_AFTER`].
     Hedge,

@@ -179,6 +179,9 @@ pub(super) struct Input {
     pub(super) key: Option<Bytes>,
     /// Whether sending the commands twice has no further effect.
     pub(super) is_repeatable: bool,
+    /// The keys of the commands that may write, except for blocking ones. The client's next write
+    /// may be the one that such a command waits for.
+    pub(super) written_keys: Vec<Bytes>,
     pub(super) may_block: bool,
     /// For each command, whether it can write something and still fail.
     can_fail_partly: Vec<bool>,
@@ -207,8 +210,13 @@ impl Input {
                 spec.text,
                 "multi" | "watch" | "subscribe" | "psubscribe" | "ssubscribe"
             );
-            input.is_repeatable &= sets_up || spec.has_flag("readonly");
+            let is_repeatable = sets_up || spec.has_flag("readonly");
+            input.is_repeatable &= is_repeatable;
             input.may_block |= command.may_block(spec);
+            if !is_repeatable && !input.may_block {
+                let keys = spec.layout.keys_of(&command.0);
+                input.written_keys.extend(keys.into_iter().cloned());
+            }
             if input.key.is_none() {
                 input.key = spec.layout.keys_of(&command.0).first().copied().cloned();
             }

@@ -18,6 +18,7 @@ use super::command::Input;
 use crate::client::{Client, unexpected_reply};
 use crate::dispatch::calls::Response;
 use crate::dispatch::operation::Operation;
+use crate::dispatch::order::WrittenKeys;
 use crate::dispatch::survey::cut_off_text;
 use crate::dispatch::target::Target;
 use crate::error::{Error, Result};
@@ -61,6 +62,7 @@ impl Tunnel {
             keyspace: Some(keyspace.as_deref().unwrap_or(DEFAULT_NAME).to_owned()),
             slot: input.key.as_deref().map(Slot::of),
         };
+        let written = WrittenKeys::all(keyspace.as_deref(), &input.written_keys);
         let request = TunnelRequest::Open { keyspace, mode };
         let any_key = || client.shared().calls.number().to_string().into();
         let operation = Operation {
@@ -68,6 +70,7 @@ impl Tunnel {
             target: Some(target.clone()),
             value: input.bytes.clone(),
             is_repeatable: input.is_repeatable,
+            written,
             ..Operation::of_service("redis", TUNNEL_SERVICE, &request, timeout)?
         };
         let (reply, output) = client.run(&operation).await.map_err(|error| match error {
@@ -159,7 +162,13 @@ impl Tunnel {
             return Err(not_sent(lost()));
         }
         let request = TunnelRequest::Exchange { id: self.state.id };
-        let operation = Operation::of_service("redis", TUNNEL_SERVICE, &request, POLL_TIMEOUT);
+        // The node executes input only within the timeout of its request.
+        let timeout = match (input.is_empty(), deadline) {
+            (true, _) => POLL_TIMEOUT,
+            (false, Some(deadline)) => deadline.saturating_duration_since(Instant::now()),
+            (false, None) => self.timeout,
+        };
+        let operation = Operation::of_service("redis", TUNNEL_SERVICE, &request, timeout);
         let operation = Operation {
             value: input,
             ..operation.map_err(not_sent)?

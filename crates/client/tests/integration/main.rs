@@ -4,6 +4,7 @@ mod blocking;
 mod cluster;
 mod contention;
 mod many_keys;
+mod order;
 mod redis;
 mod sessions;
 mod silence;

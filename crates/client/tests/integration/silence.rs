@@ -1,9 +1,12 @@
 //! Tests the client against two scripted nodes, of which the preferred one stops replying.
 
+use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::poll_immediate;
 use parking_lot::Mutex;
 use rkv_client::{Client, Error};
 use rkv_messages::message::{Envelope, Message, RequestId};
@@ -106,8 +109,12 @@ impl ScriptedNode {
         self.transport.send(client, Envelope { clock: 0, message });
     }
 
-    fn has_received(&self, key: &str) -> bool {
-        self.state.lock().keys.iter().any(|other| other == key)
+    fn has_received(&self, prefix: &str) -> bool {
+        let state = self.state.lock();
+        state
+            .keys
+            .iter()
+            .any(|key| key.starts_with(prefix.as_bytes()))
     }
 }
 
@@ -153,7 +160,10 @@ impl Handler for ScriptedNode {
     fn unreachable(&self, _: &NodeName, _: Vec<Envelope>) {}
 }
 
-fn start_put(client: &Client, key: &'static str) -> JoinHandle<Error> {
+/// Puts a new key that starts with `prefix`, so that the put waits for no earlier one.
+fn start_put(client: &Client, prefix: &str) -> JoinHandle<Error> {
+    static PUTS: AtomicUsize = AtomicUsize::new(0);
+    let key = format!("{prefix}{}", PUTS.fetch_add(1, Ordering::Relaxed));
     let client = client.clone();
     tokio::spawn(async move { client.put(key, "v").await.unwrap_err() })
 }
@@ -215,4 +225,26 @@ async fn slow_requests_do_not_move_traffic_from_a_node_that_answers_probes() {
     })
     .await;
     assert!(!second.has_received("slow"));
+}
+
+#[tokio::test]
+async fn write_waits_for_a_cancelled_one_at_a_silent_node() {
+    let [first, second] = ScriptedNode::start_pair().await;
+    let client = first.client().await;
+    first.withhold(Withheld::All);
+    tokio::select! {
+        result = client.put("key", "old") => panic!("{result:?}"),
+        () = eventually("puts of other keys go to the second node", async || {
+            start_put(&client, "other");
+            first.has_received("key") && second.has_received("other")
+        }) => {}
+    }
+    let mut new = pin!(client.put("key", "new"));
+    assert!(poll_immediate(&mut new).await.is_none());
+    start_put(&client, "marker").await.unwrap();
+    assert!(!second.has_received("key"));
+
+    first.withhold(Withheld::None);
+    let error = new.await.unwrap_err();
+    assert!(error.to_string().contains("reply of"), "{error}");
 }

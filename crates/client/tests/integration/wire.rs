@@ -19,6 +19,15 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) fn transport(name: &str, role: Role, address: &str) -> TcpTransport {
+    faulty_transport(name, role, address, FaultSwitch::new())
+}
+
+pub(crate) fn faulty_transport(
+    name: &str,
+    role: Role,
+    address: &str,
+    faults: FaultSwitch,
+) -> TcpTransport {
     TcpTransport::new(TcpConfig {
         identity: Identity {
             name: name.into(),
@@ -32,7 +41,7 @@ pub(crate) fn transport(name: &str, role: Role, address: &str) -> TcpTransport {
         secrets: Secrets::none(),
         tls: None,
         timings: Timings::default(),
-        faults: Arc::new(FaultSwitch::new()),
+        faults: Arc::new(faults),
     })
 }
 
@@ -179,7 +188,8 @@ async fn write_in_transit_to_a_closing_node_is_known_not_to_be_applied() {
     let mut writes = tokio::task::JoinSet::new();
     let mut write = async || {
         let client = client.clone();
-        writes.spawn(async move { client.put("k", "v").await.unwrap_err() });
+        let key = writes.len().to_string();
+        writes.spawn(async move { client.put(key, "v").await.unwrap_err() });
         tokio::task::yield_now().await;
     };
     while node.puts() == 0 {
@@ -239,7 +249,7 @@ async fn calls_to_a_silent_node_end_with_their_timeout() {
     assert_eq!(source, Some(&Error::Timeout(LIMIT)));
 }
 
-struct Recorder(UnboundedSender<Option<Envelope>>);
+pub(crate) struct Recorder(pub(crate) UnboundedSender<Option<Envelope>>);
 
 impl Handler for Recorder {
     fn message(&self, _: &PeerInfo, envelope: Envelope) {

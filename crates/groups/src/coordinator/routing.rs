@@ -146,12 +146,16 @@ impl Coordinator {
         open.has_left_node |= to != me.node;
         open.at = Some(to.clone());
         let attempt = open.tries as u64;
+        // Blocking and large requests may outlive their timeout.
+        let expires = open.is_write && open.waits.is_none() && open.body.len() <= LARGE_BODY_BYTES;
+        let left_ms = u32::try_from(open.until_ms.saturating_sub(now)).unwrap_or(u32::MAX);
         let message = GroupMessage::Ask {
             group,
             id,
             attempt,
             part,
             client_writes: open.client_writes.clone(),
+            within_ms: expires.then_some(left_ms),
         };
         open.group = Some(group);
         let body = match &mut open.waits {

@@ -207,6 +207,7 @@ impl Groups {
                 attempt,
                 part,
                 client_writes,
+                within_ms: _,
             } => {
                 self.relays.request_came(&from, via);
                 let to = from.clone();

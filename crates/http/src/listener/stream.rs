@@ -1,25 +1,41 @@
-//! Times out writes to an HTTP client that has stopped reading.
+//! Times out writes to an HTTP client that has stopped reading, and drops the requests that a
+//! client has abandoned during a stall of this node.
 
 use std::io;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use rkv_wire::hang_up::has_hung_up;
+use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
+use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep};
+
+/// Returns whether input that is read now may have waited through a stall of this node.
+pub(crate) type StallCheck = Arc<dyn Fn() -> bool + Send + Sync>;
 
 /// A stream whose writes fail once they have made no progress for `within`.
 pub(crate) struct Stream<S> {
     stream: S,
+    socket_of: fn(&S) -> &TcpStream,
+    has_just_stalled: StallCheck,
     within: Duration,
     /// The timer of the pending write.
     stalled: Option<Pin<Box<Sleep>>>,
 }
 
 impl<S> Stream<S> {
-    pub(crate) fn new(stream: S, within: Duration) -> Stream<S> {
+    pub(crate) fn new(
+        stream: S,
+        socket_of: fn(&S) -> &TcpStream,
+        has_just_stalled: StallCheck,
+        within: Duration,
+    ) -> Stream<S> {
         Stream {
             stream,
+            socket_of,
+            has_just_stalled,
             within,
             stalled: None,
         }
@@ -53,7 +69,15 @@ impl<S: AsyncRead + Unpin> AsyncRead for Stream<S> {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(cx, buffer)
+        let filled = buffer.filled().len();
+        ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
+        let socket = (self.socket_of)(&self.stream);
+        if (self.has_just_stalled)() && has_hung_up(socket, socket.ready(Interest::READABLE)) {
+            // The client may have sent newer writes to another node since.
+            buffer.set_filled(filled);
+            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+        }
+        Poll::Ready(Ok(()))
     }
 }
 

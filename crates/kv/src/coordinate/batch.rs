@@ -84,10 +84,13 @@ impl Coordinator {
         let (mut nodes, mut others) = (Nodes::new(), Vec::new());
         let mut members = Vec::with_capacity(operations.len());
         let has_pages = LazyCell::new(|| self.versions.are_at_least(&view, WITH_PACKED_PAGES));
-        for operation in operations {
+        for mut operation in operations {
+            operation.deduct_wait(now);
             let preflist = operation.preflist(&view);
             let is_joint = |n| self.joint.applies(operation.keyspace(), n, || now.ms());
             let votes = match &operation.kind {
+                // Its state machine fails it without sending anything.
+                Kind::Put(policy, ..) if policy.timeout_ms == 0 => None,
                 Kind::Put(policy, content, ..) if is_joint(policy.n) || content.is_merge() => None,
                 Kind::Put(policy, ..) => Votes::of_put(policy, preflist, &mut nodes),
                 Kind::Page(..) if operation.bytes >= MIN_SINGLE_BYTES || !*has_pages => None,

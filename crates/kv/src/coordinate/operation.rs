@@ -43,6 +43,8 @@ pub(crate) struct Operation {
     pub(super) op: Op,
     pub(super) kind: Kind,
     pub(super) is_reread: bool,
+    /// When the caller issued a put, if its timeout counts from then rather than from its start.
+    issued_ms: Option<u64>,
 }
 
 /// The parameters of an operation, and its callback until the caller has been answered.
@@ -97,6 +99,24 @@ impl Operation {
             op,
             kind: Kind::Put(policy, content, stamp, Some(done)),
             is_reread: false,
+            issued_ms: None,
+        }
+    }
+
+    /// Makes the timeout of a put count from the monotonic time `issued_ms`.
+    pub(crate) fn issued_at(self, issued_ms: u64) -> Operation {
+        Operation {
+            issued_ms: Some(issued_ms),
+            ..self
+        }
+    }
+
+    /// Shortens the timeout of a put that starts at `now` by the time since it was issued. Call it
+    /// once.
+    pub(super) fn deduct_wait(&mut self, now: Now) {
+        if let (Kind::Put(policy, ..), Some(issued_ms)) = (&mut self.kind, self.issued_ms) {
+            let waited_ms = now.ms().saturating_sub(issued_ms);
+            policy.timeout_ms = policy.timeout_ms.saturating_sub(waited_ms);
         }
     }
 
@@ -111,6 +131,7 @@ impl Operation {
             op: Op::Get,
             kind: Kind::Get(policy, mode, Some(done)),
             is_reread: false,
+            issued_ms: None,
         }
     }
 
@@ -127,6 +148,7 @@ impl Operation {
             location,
             op,
             kind: Kind::Page(PageRead::policy(policy), Some(PageRead::new(page, done))),
+            issued_ms: None,
             is_reread: false,
         }
     }
@@ -248,7 +270,9 @@ impl Coordinator {
         let (keyspace, reread) = (operation.keyspace(), operation.reread());
         let machine = match operation.kind {
             Kind::Put(policy, content, stamp, done) => {
-                let put = Put::new(policy, preflist, content.write_op(), stamp, self.me.clone());
+                let mut put =
+                    Put::new(policy, preflist, content.write_op(), stamp, self.me.clone());
+                put.set_issued_ms(operation.issued_ms.unwrap_or(times.now.ms()));
                 Machine::Put(Box::new(put), done)
             }
             Kind::Get(policy, mode, done) => {

@@ -77,11 +77,13 @@ pub(crate) fn serve(
         hosts.map_or(AllowedHosts::Any, AllowedHosts::Only),
     );
     let mut stopped = context.stopped.clone();
+    let node_core = node.node_core().clone();
     tasks.spawn(rkv_http::serve(
         listener,
         tls::gate(context.certificates, config.tls.speaks(config.tls.http)),
         router,
         Timeouts::default(),
+        Arc::new(move || node_core.coordinator().has_just_stalled()),
         async move {
             let _ = stopped.wait_for(|stop| *stop).await;
         },

@@ -38,6 +38,7 @@ async fn cli_verifies_the_node_certificate_and_explains_tls_failures() {
             gate(Some(&certificates), speaks),
             router,
             Timeouts::default(),
+            std::sync::Arc::new(|| false),
             async { drop(stopped.await) },
         ));
 

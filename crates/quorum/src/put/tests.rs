@@ -371,6 +371,34 @@ fn replica_that_rejects_twice_merges_the_write() {
 }
 
 #[test]
+fn put_that_was_overtaken_during_a_stall_is_not_restamped() {
+    let later = Answer::Newer(stamp(crate::clock::at(OVERTAKING_MS)));
+    let mut t = Script::of(policy(3, 2, 0), "abc", "");
+    t.begin();
+    t.now_ms += 600;
+    t.put.record_stall(t.now_ms);
+    assert_eq!(t.reply("a", later.clone()), "");
+    assert_eq!(t.reply("b", later.clone()), "");
+    let result = t.reply("c", later);
+    assert!(result.contains("not applied"), "{result}");
+}
+
+#[test]
+fn stall_does_not_fail_a_put_that_meets_an_earlier_write_or_began_after_it() {
+    let mut t = Script::of(policy(3, 2, 0), "abc", "");
+    t.begin();
+    t.put.record_stall(t.now_ms + 1);
+    let earlier = Answer::Newer(stamp(500));
+    assert_eq!(t.reply("b", earlier), "a@501, b@501, c@501");
+
+    let mut t = Script::of(policy(3, 2, 0), "abc", "");
+    t.begin();
+    t.put.record_stall(t.now_ms);
+    let later = Answer::Newer(stamp(crate::clock::at(OVERTAKING_MS)));
+    assert!(t.reply("b", later).starts_with("a@"));
+}
+
+#[test]
 fn rejection_under_a_newer_ring_restamps_again() {
     let mut t = Script::of(policy(3, 2, 0), "abc", "");
     t.begin();

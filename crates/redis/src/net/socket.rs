@@ -8,8 +8,9 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::BytesMut;
+use rkv_wire::hang_up::has_hung_up;
 use socket2::{SockRef, TcpKeepalive};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, Interest};
 use tokio::net::{TcpStream, UnixStream};
 
 use super::tls;
@@ -41,6 +42,11 @@ pub(crate) trait ByteStream: Send {
 
     /// Polls until `send` may accept more bytes.
     fn poll_writable(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>>;
+
+    /// Returns whether the client has closed its socket, even if unread input precedes that.
+    fn has_hung_up(&self) -> bool {
+        false
+    }
 }
 
 /// The socket of a connection.
@@ -90,6 +96,10 @@ macro_rules! plaintext_socket {
             #[inline]
             fn poll_writable(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
                 self.poll_write_ready(cx)
+            }
+
+            fn has_hung_up(&self) -> bool {
+                has_hung_up(self, self.ready(Interest::READABLE))
             }
         }
 

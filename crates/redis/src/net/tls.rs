@@ -130,6 +130,10 @@ impl ByteStream for TlsSocket {
         }
     }
 
+    fn has_hung_up(&self) -> bool {
+        self.stream.has_hung_up()
+    }
+
     fn send(&mut self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
         if self.encrypted == 0 {
             self.encrypted = self.session.writer().write_vectored(parts)?;

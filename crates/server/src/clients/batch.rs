@@ -34,7 +34,7 @@ pub(super) fn begin(
     authorize: impl Fn(&Request) -> Result<(), String>,
     done: Done,
 ) {
-    let (node_core, within_ms) = (admission.node_core, admission.within_ms);
+    let node_core = admission.node_core;
     let Some(requests) = decode(&command, body) else {
         let text = format!("a batch must consist of 1 to {MAX_BATCH_KEYS} gets or puts");
         return done(reply::usage("bad_command", text), Bytes::new());
@@ -54,7 +54,7 @@ pub(super) fn begin(
         } else if is_strong {
             plain_values::execute(admission, request, value, done);
         } else {
-            quorum::begin(node_core, request, value, within_ms, Box::new(done));
+            quorum::begin(node_core, request, value, admission.timeout, Box::new(done));
         }
     }
 }

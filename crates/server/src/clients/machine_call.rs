@@ -101,7 +101,7 @@ mod tests {
             node_core: node.node_core(),
             strong: Some(node.strong().clone()),
             session: None,
-            within_ms: 1_000,
+            timeout: crate::clients::RequestTimeout::starting_now(node.node_core(), 1_000),
         };
         let (tx, rx) = tokio::sync::oneshot::channel();
         let done = Box::new(move |reply, _| drop(tx.send(reply)));

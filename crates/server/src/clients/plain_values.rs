@@ -10,6 +10,7 @@ use rkv_quorum::outcome::Replicas;
 use rkv_resp::{Reply as RespReply, ReplyLimits, ReplyParser};
 use rkv_ring::keyspace::{Rule, is_created_on_first_use};
 
+use crate::clients::RequestTimeout;
 use crate::clients::strong_command::first_reply;
 use crate::raft::Strong;
 use crate::raft::admission::Admission;
@@ -49,7 +50,7 @@ pub fn begin(
         node_core,
         strong,
         session: None,
-        within_ms,
+        timeout: RequestTimeout::starting_now(node_core, within_ms),
     };
     execute(&admission, call.0, call.1, done);
 }

@@ -11,6 +11,7 @@ use rkv_messages::request::{Reply, Request};
 use rkv_quorum::outcome::{GetOutcome, PutOutcome};
 use rkv_quorum::policy::{GetOptions, PutOptions};
 
+use crate::clients::RequestTimeout;
 use crate::reply::{self, Done};
 
 /// Starts a request. `done` is called exactly once, possibly before this function returns.
@@ -18,10 +19,10 @@ pub(super) fn begin(
     node_core: &Arc<NodeCore>,
     request: Request,
     body: Bytes,
-    within_ms: u32,
+    timeout: RequestTimeout,
     done: Done,
 ) {
-    let timeout_ms = Some(u64::from(within_ms));
+    let timeout_ms = Some(timeout.length_ms());
     match request {
         Request::Put {
             keyspace,
@@ -39,7 +40,7 @@ pub(super) fn begin(
                 timeout_ms,
             };
             let write = Write::Value { body, at_ms };
-            put(node_core, keyspace, &key, write, &options, done);
+            put(node_core, keyspace, &key, write, (&options, timeout), done);
         }
         Request::Delete {
             keyspace,
@@ -54,7 +55,14 @@ pub(super) fn begin(
                 pw,
                 timeout_ms,
             };
-            put(node_core, keyspace, &key, Write::Delete, &options, done);
+            put(
+                node_core,
+                keyspace,
+                &key,
+                Write::Delete,
+                (&options, timeout),
+                done,
+            );
         }
         Request::Get {
             keyspace,
@@ -81,7 +89,7 @@ fn put(
     keyspace: Option<String>,
     key: &[u8],
     write: Write,
-    options: &PutOptions,
+    (options, timeout): (&PutOptions, RequestTimeout),
     done: Done,
 ) {
     let keyspace = match node_core.catalog().keyspace(keyspace.as_deref()) {
@@ -100,7 +108,7 @@ fn put(
     });
     node_core
         .keys()
-        .put(&keyspace, key, write, options, callback);
+        .put_issued_at(timeout.start_ms, &keyspace, key, write, options, callback);
 }
 
 fn get(

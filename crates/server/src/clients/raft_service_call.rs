@@ -65,8 +65,8 @@ impl RaftServiceCall<'_> {
             return finish(Ok(handler_busy(reason)));
         }
 
-        let timeout_ms = u64::from(admission.within_ms);
-        let (node_core, until_ms) = (Arc::downgrade(node_core), node_core.now_ms() + timeout_ms);
+        let timeout_ms = admission.timeout.left_ms(node_core).into();
+        let (node_core, until_ms) = (Arc::downgrade(node_core), admission.timeout.end_ms);
         strong.submit_to_service(service, slot, &op, timeout_ms, move |result| {
             match (result, node_core.upgrade()) {
                 (Ok(ShardReply::Ready(answer)), _) => finish(Ok(answer)),
@@ -121,7 +121,7 @@ impl RaftServiceCall<'_> {
                 id: request_id.map(CallId::Request),
                 ..CallExtras::default()
             },
-            timeout_ms: admission.within_ms.into(),
+            timeout_ms: admission.timeout.left_ms(node_core).into(),
         };
         Ok((slot, call))
     }

@@ -27,7 +27,8 @@ pub(super) fn begin(
     (key, request, command): (Bytes, Bytes, Bytes),
     done: Done,
 ) {
-    let (node_core, within_ms) = (admission.node_core, admission.within_ms);
+    let node_core = admission.node_core;
+    let within_ms = admission.timeout.left_ms(node_core);
     let (service, op, quorum) = match parse(node_core, &request) {
         Ok(parsed) => parsed,
         Err(rejection) => return done(*rejection, Bytes::new()),

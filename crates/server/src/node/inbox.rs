@@ -8,9 +8,9 @@ use rkv_kv::{NodeCore, SenderStatus};
 use rkv_messages::message::{Command, Envelope, Message};
 use rkv_ring::NodeName;
 use rkv_wire::handshake::{PeerInfo, Role};
-use rkv_wire::transport::Handler;
+use rkv_wire::transport::{Handler, SendTime};
 
-use crate::clients::Clients;
+use crate::clients::{Clients, RequestTimeout};
 use crate::env::NodeEnv;
 use crate::maintenance::compaction::Compactor;
 use crate::maintenance::scrubber::Scrubber;
@@ -65,7 +65,13 @@ pub(crate) struct Inbox {
 impl Inbox {
     /// Handles a client's message. Only requests are accepted: a client's clock and address are
     /// ignored, whatever name it uses.
-    fn handle_client(&self, node_core: &Arc<NodeCore>, from: &PeerInfo, envelope: Envelope) {
+    fn handle_client(
+        &self,
+        node_core: &Arc<NodeCore>,
+        from: &PeerInfo,
+        sent: SendTime,
+        envelope: Envelope,
+    ) {
         if let Message::Request {
             id,
             within_ms,
@@ -74,8 +80,13 @@ impl Inbox {
             body,
         } = envelope.message
         {
+            let mut timeout = RequestTimeout::starting_now(node_core, within_ms);
+            if request.is_write() {
+                // The clock is read before the age, so that a pause in between adds no time.
+                timeout = timeout.started_earlier(sent.age_ms());
+            }
             let call = (cluster, request, body);
-            self.clients.request(node_core, from, id, within_ms, call);
+            self.clients.request(node_core, from, id, timeout, call);
         }
     }
 
@@ -161,6 +172,15 @@ impl Handler for Inbox {
     }
 
     fn messages(&self, from: &PeerInfo, envelopes: &mut Vec<Envelope>) {
+        self.messages_sent_at(from, SendTime::Unknown, envelopes);
+    }
+
+    fn has_just_stalled(&self) -> bool {
+        let node_core = self.node_core.upgrade();
+        node_core.is_some_and(|node_core| node_core.coordinator().has_just_stalled())
+    }
+
+    fn messages_sent_at(&self, from: &PeerInfo, sent: SendTime, envelopes: &mut Vec<Envelope>) {
         let Some(node_core) = self.node_core.upgrade() else {
             return envelopes.clear();
         };
@@ -168,10 +188,13 @@ impl Handler for Inbox {
             Role::Client => {
                 rkv_yielding::came(envelopes.len());
                 for envelope in envelopes.drain(..) {
-                    self.handle_client(&node_core, from, envelope);
+                    self.handle_client(&node_core, from, sent, envelope);
                 }
             }
             Role::Peer => {
+                envelopes.retain_mut(|Envelope { message, .. }| {
+                    !message.expires() || message.deduct_age(sent.age_ms())
+                });
                 rkv_yielding::came(envelopes.iter().map(operations_in).sum());
                 node_core
                     .records()

@@ -15,6 +15,7 @@ use rkv_ring::Slot;
 use rkv_ring::keyspace::{Keyspace, Rule, is_created_on_first_use};
 
 use crate::access::internal_keyspaces;
+use crate::clients::RequestTimeout;
 use crate::raft::Strong;
 use crate::raft::gateway::{Deadline, RaftCall};
 use crate::raft::request_metrics::RequestTimer;
@@ -26,7 +27,7 @@ pub(crate) struct Admission<'a> {
     /// `None` once the node has stopped its Raft groups.
     pub(crate) strong: Option<Arc<Strong>>,
     pub(crate) session: Option<WriteId>,
-    pub(crate) within_ms: u32,
+    pub(crate) timeout: RequestTimeout,
 }
 
 impl Admission<'_> {
@@ -141,7 +142,7 @@ impl Admission<'_> {
 
     fn call<'k>(&self, keyspace: &'k str, request: Request) -> RaftCall<'k> {
         let request = EncodedRequest::from(request).in_session(self.session);
-        RaftCall::new(keyspace, request, Deadline::AfterMs(self.within_ms.into()))
+        RaftCall::new(keyspace, request, Deadline::AtMs(self.timeout.end_ms))
     }
 
     fn strong(&self) -> Result<&Strong, Rejection> {

@@ -18,13 +18,15 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep_until};
 
 use crate::handshake::{PeerInfo, Role};
+use crate::hang_up::read_to_hang_up;
 use crate::tcp::TcpConfig;
 use crate::tcp::close_notice::{self, RequestGate};
 use crate::tcp::encrypted::{Reader, Writer};
 use crate::tcp::handshake::Established;
 use crate::tcp::queue::{Queue, Taken};
+use crate::tcp::send_time::ConnectionClock;
 use crate::tcp::stream::Stream;
-use crate::transport::Handler;
+use crate::transport::{Handler, SendTime};
 use rkv_messages::codec::{Batch, Decoder, FrameError, Kind};
 use rkv_messages::message::Envelope;
 
@@ -94,6 +96,22 @@ struct Outgoing {
     batch: Batch,
 }
 
+/// The other end of a connection.
+struct Remote {
+    peer: PeerInfo,
+    clock: ConnectionClock,
+}
+
+/// The messages that were decoded but not yet delivered.
+#[derive(Default)]
+struct Incoming {
+    /// Empty between two reads.
+    received: Vec<Envelope>,
+    /// The send time of `received`, and of further messages until the sender reports another.
+    sent: SendTime,
+    delayed: DelayedMessages,
+}
+
 impl<'a> Connection<'a> {
     pub(super) fn new(
         config: &'a TcpConfig,
@@ -134,17 +152,19 @@ impl<'a> Connection<'a> {
             buffer,
             peer,
             keys,
+            clock,
             ..
         } = established;
         let mut outgoing = Outgoing {
             envelopes: Vec::new(),
             batch: Batch::of_version(peer.version),
         };
+        let remote = Remote { peer, clock };
         let ending = match (stream, keys) {
             (Stream::Plain(mut stream), None) => {
                 let (read, write) = stream.split();
                 let incoming = (read, decoder, buffer);
-                let drive = self.drive(incoming, write, &mut outgoing, &peer, replaced);
+                let drive = self.drive(incoming, write, &mut outgoing, &remote, replaced);
                 drive.await
             }
             (Stream::Plain(mut stream), Some(keys)) => {
@@ -152,7 +172,7 @@ impl<'a> Connection<'a> {
                 let read = Reader::new(read, keys.decryptor, buffer);
                 let incoming = (read, decoder, BytesMut::new());
                 let write = Writer::new(write, keys.encryptor);
-                let drive = self.drive(incoming, write, &mut outgoing, &peer, replaced);
+                let drive = self.drive(incoming, write, &mut outgoing, &remote, replaced);
                 // Boxed, so that the task of a plaintext connection is not sized for the larger
                 // futures.
                 Box::pin(drive).await
@@ -160,7 +180,7 @@ impl<'a> Connection<'a> {
             (Stream::Tls(stream), _) => {
                 let (read, write) = tokio::io::split(stream);
                 let incoming = (read, decoder, buffer);
-                let drive = self.drive(incoming, write, &mut outgoing, &peer, replaced);
+                let drive = self.drive(incoming, write, &mut outgoing, &remote, replaced);
                 Box::pin(drive).await
             }
         };
@@ -177,14 +197,14 @@ impl<'a> Connection<'a> {
         (read, decoder, buffer): (impl AsyncRead + Unpin, Decoder, BytesMut),
         write: impl AsyncWrite + Unpin,
         outgoing: &mut Outgoing,
-        peer: &PeerInfo,
+        remote: &Remote,
         replaced: impl Future<Output = &'static str>,
     ) -> CloseReason {
         let activity = Activity::default();
         tokio::select! {
-            ending = self.read(read, decoder, buffer, peer, &activity) => ending,
-            ending = self.write(write, outgoing, peer, &activity) => ending,
-            ending = self.watch(peer, &activity) => ending,
+            ending = self.read(read, decoder, buffer, remote, &activity) => ending,
+            ending = self.write(write, outgoing, remote, &activity) => ending,
+            ending = self.watch(remote, &activity) => ending,
             reason = replaced => CloseReason::Replaced(reason),
         }
     }
@@ -194,24 +214,35 @@ impl<'a> Connection<'a> {
         mut stream: impl AsyncRead + Unpin,
         mut decoder: Decoder,
         mut buffer: BytesMut,
-        peer: &PeerInfo,
+        remote: &Remote,
         activity: &Activity,
     ) -> CloseReason {
-        let mut delayed = DelayedMessages::default();
-        let mut received = Vec::new();
+        let peer = &remote.peer;
+        let mut incoming = Incoming::default();
         loop {
-            let arrived =
-                self.receive(&mut decoder, &mut buffer, peer, &mut received, &mut delayed);
-            if let Err(error) = arrived {
+            let is_abandoned = remote.clock.is_acceptor()
+                && !buffer.is_empty()
+                && self.handler.has_just_stalled()
+                && read_to_hang_up(&mut stream, &mut buffer);
+            if is_abandoned {
+                incoming.sent = SendTime::Abandoned;
+            }
+            if let Err(error) = self.receive(&mut decoder, &mut buffer, remote, &mut incoming) {
                 return error.into();
             }
+            if is_abandoned {
+                return CloseReason::Eof;
+            }
             decoder.room(&mut buffer);
+            let delayed = &mut incoming.delayed;
             let read = match delayed.due() {
                 None => stream.read_buf(&mut buffer).await,
                 Some(due) => tokio::select! {
                     read = stream.read_buf(&mut buffer), if delayed.has_capacity() => read,
                     () = sleep_until(due) => {
-                        delayed.release(|envelope| self.handler.message(peer, envelope));
+                        delayed.release(|sent, envelope| {
+                            self.handler.messages_sent_at(peer, sent, &mut vec![envelope]);
+                        });
                         continue;
                     }
                 },
@@ -229,36 +260,27 @@ impl<'a> Connection<'a> {
         }
     }
 
-    /// Decodes and delivers all complete frames. `received` is scratch space, empty before and
-    /// after.
+    /// Decodes and delivers all complete frames.
     fn receive(
         &self,
         decoder: &mut Decoder,
         buffer: &mut BytesMut,
-        peer: &PeerInfo,
-        received: &mut Vec<Envelope>,
-        delayed: &mut DelayedMessages,
+        remote: &Remote,
+        incoming: &mut Incoming,
     ) -> Result<(), FrameError> {
-        loop {
-            let decoded = self.decode(decoder, buffer, peer, received);
-            if !received.is_empty() {
-                self.deliver(peer, received, delayed);
-            }
-            if !decoded? {
-                return Ok(());
-            }
-        }
+        let decoded = self.decode(decoder, buffer, remote, incoming);
+        self.deliver(&remote.peer, incoming);
+        decoded
     }
 
-    /// Decodes up to [`MAX_DELIVERY_BATCH`] messages into `received`. Returns whether there may be
-    /// more.
+    /// Decodes all complete frames, and delivers the messages except for their last batch.
     fn decode(
         &self,
         decoder: &mut Decoder,
         buffer: &mut BytesMut,
-        peer: &PeerInfo,
-        received: &mut Vec<Envelope>,
-    ) -> Result<bool, FrameError> {
+        Remote { peer, clock }: &Remote,
+        incoming: &mut Incoming,
+    ) -> Result<(), FrameError> {
         let is_cut = self.config.faults.is_deaf_to(&peer.name);
         while let Some(frame) = decoder.next(buffer)? {
             match frame.kind() {
@@ -266,6 +288,12 @@ impl<'a> Connection<'a> {
                 Kind::Beat => {
                     if let Some(first_unread) = close_notice::parse(frame.header()) {
                         self.handler.closing(&peer.name, first_unread);
+                    } else if let Some(sent_at) = clock.receive(frame.header(), Instant::now())
+                        && incoming.sent != SendTime::Abandoned
+                        && incoming.sent != SendTime::NotBefore(sent_at)
+                    {
+                        self.deliver(peer, incoming);
+                        incoming.sent = SendTime::NotBefore(sent_at);
                     }
                 }
                 Kind::Message | Kind::Plain => {
@@ -274,31 +302,34 @@ impl<'a> Connection<'a> {
                         return Err(FrameError::NotAClients);
                     }
                     if self.gate.admit(&envelope.message) {
-                        received.push(envelope);
+                        incoming.received.push(envelope);
                     }
-                    if received.len() == MAX_DELIVERY_BATCH {
-                        return Ok(true);
+                    if incoming.received.len() == MAX_DELIVERY_BATCH {
+                        self.deliver(peer, incoming);
                     }
                 }
                 Kind::Handshake => return Err(FrameError::OutOfPlace(Kind::Handshake)),
             }
         }
-        Ok(false)
+        Ok(())
     }
 
-    fn deliver(
-        &self,
-        peer: &PeerInfo,
-        received: &mut Vec<Envelope>,
-        delayed: &mut DelayedMessages,
-    ) {
+    fn deliver(&self, peer: &PeerInfo, incoming: &mut Incoming) {
+        let Incoming {
+            received,
+            sent,
+            delayed,
+        } = incoming;
+        if received.is_empty() {
+            return;
+        }
         match self.config.faults.delay(&peer.name) {
-            None if delayed.is_empty() => self.handler.messages(peer, received),
+            None if delayed.is_empty() => self.handler.messages_sent_at(peer, *sent, received),
             delay => {
                 let due = Instant::now() + delay.unwrap_or_default();
                 received
                     .drain(..)
-                    .for_each(|envelope| delayed.push(envelope, due));
+                    .for_each(|envelope| delayed.push(envelope, *sent, due));
             }
         }
     }
@@ -307,7 +338,7 @@ impl<'a> Connection<'a> {
         &self,
         mut stream: impl AsyncWrite + Unpin,
         outgoing: &mut Outgoing,
-        peer: &PeerInfo,
+        Remote { peer, clock }: &Remote,
         activity: &Activity,
     ) -> CloseReason {
         let mut is_notice_due = peer.role == Role::Client;
@@ -319,18 +350,23 @@ impl<'a> Connection<'a> {
                     return CloseReason::Cut;
                 }
                 outgoing.clear();
-                if taken != Taken::Some {
+                if !matches!(taken, Taken::Some { .. }) {
                     self.queue.woken().await;
                 }
                 continue;
             }
             match taken {
-                Taken::Some => {
+                Taken::Some { pushed_at } => {
+                    if let Some(send_time) = pushed_at.and_then(|at| clock.send_time(at)) {
+                        outgoing.batch.push_bare(Kind::Beat, &send_time);
+                    }
                     let oversized = outgoing.encode();
                     self.report_rejected(peer, oversized);
                 }
                 _ if activity.heartbeat_due.swap(false, Ordering::Relaxed) => {
-                    outgoing.batch.push_bare(Kind::Beat, &[]);
+                    let reading = clock.reading(Instant::now());
+                    let header = reading.as_slice().as_flattened();
+                    outgoing.batch.push_bare(Kind::Beat, header);
                 }
                 Taken::NotBefore(due) => {
                     tokio::select! {
@@ -379,7 +415,7 @@ impl<'a> Connection<'a> {
     }
 
     /// Schedules heartbeats, detects a hung peer, and reports messages that the queue rejected.
-    async fn watch(&self, peer: &PeerInfo, activity: &Activity) -> CloseReason {
+    async fn watch(&self, Remote { peer, clock }: &Remote, activity: &Activity) -> CloseReason {
         let timings = &self.config.timings;
         let mut beat = interval_at(Instant::now() + timings.beat, timings.beat);
         // After a pause of this process, give the peer its full timeout again.
@@ -404,7 +440,7 @@ impl<'a> Connection<'a> {
                     if stalled >= timings.stuck_beats {
                         return CloseReason::WriteStalled(stalled);
                     }
-                    if !has_written {
+                    if !has_written || clock.is_acceptor() {
                         activity.heartbeat_due.store(true, Ordering::Relaxed);
                         self.queue.wake();
                     }
@@ -452,7 +488,13 @@ impl Outgoing {
 
 /// Received messages that are held back by an injected delay.
 #[derive(Default)]
-struct DelayedMessages(VecDeque<(Instant, Envelope)>);
+struct DelayedMessages(VecDeque<DelayedMessage>);
+
+struct DelayedMessage {
+    due: Instant,
+    sent: SendTime,
+    envelope: Envelope,
+}
 
 impl DelayedMessages {
     fn is_empty(&self) -> bool {
@@ -464,20 +506,23 @@ impl DelayedMessages {
     }
 
     fn due(&self) -> Option<Instant> {
-        self.0.front().map(|(due, _)| *due)
+        self.0.front().map(|first| first.due)
     }
 
-    fn push(&mut self, envelope: Envelope, due: Instant) {
-        let last = self.0.back().map(|(last, _)| *last);
-        self.0
-            .push_back((last.map_or(due, |last| last.max(due)), envelope));
+    fn push(&mut self, envelope: Envelope, sent: SendTime, due: Instant) {
+        let due = self.0.back().map_or(due, |last| last.due.max(due));
+        self.0.push_back(DelayedMessage {
+            due,
+            sent,
+            envelope,
+        });
     }
 
-    fn release(&mut self, mut deliver: impl FnMut(Envelope)) {
+    fn release(&mut self, mut deliver: impl FnMut(SendTime, Envelope)) {
         let now = Instant::now();
         while self.due().is_some_and(|due| due <= now) {
-            if let Some((_, envelope)) = self.0.pop_front() {
-                deliver(envelope);
+            if let Some(message) = self.0.pop_front() {
+                deliver(message.sent, message.envelope);
             }
         }
     }

@@ -8,7 +8,7 @@ use bytes::BytesMut;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::connect_error::ConnectError;
 use crate::encryption::{Exchange, Keys};
@@ -19,6 +19,7 @@ use crate::login_throttle::{Attempt, Guess, Verdict};
 use crate::tcp::TcpConfig;
 use crate::tcp::dial::connect;
 use crate::tcp::peer_logins::PeerLogins;
+use crate::tcp::send_time::ConnectionClock;
 use crate::tcp::stream::Stream;
 use rkv_messages::codec::{Batch, Decoder, Frame, FrameError, Kind, Limits};
 
@@ -35,6 +36,7 @@ pub(super) struct Established {
     pub(super) keys: Option<Keys>,
     /// The secret or password that has authenticated the connection.
     pub(super) proven: Option<ProvenKey>,
+    pub(super) clock: ConnectionClock,
 }
 
 impl Established {
@@ -71,7 +73,7 @@ pub(super) async fn dial(
     })
     .await
     .map_err(|_| ConnectError::Timeout(within))?
-    .map(|outcome| driver.establish(outcome))
+    .map(|outcome| driver.establish(outcome, ConnectionClock::of_dialler(Instant::now())))
 }
 
 /// Connects to `route`, with TLS if configured. Falls back to a new connection without TLS if it
@@ -156,7 +158,8 @@ pub(super) async fn accept(
     let outcome = timeout(within, driver.conclude(conclusion, is_link_up))
         .await
         .map_err(|_| ConnectError::Timeout(within))??;
-    Ok(driver.establish(outcome))
+    let epoch = driver.last_sent_at;
+    Ok(driver.establish(outcome, ConnectionClock::Acceptor { epoch }))
 }
 
 fn nonce() -> io::Result<[u8; 32]> {
@@ -203,6 +206,8 @@ struct HandshakeDriver {
     handshake: Handshake,
     decoder: Decoder,
     buffer: BytesMut,
+    /// An instant before the other end has received the latest frame.
+    last_sent_at: Instant,
 }
 
 impl HandshakeDriver {
@@ -212,6 +217,7 @@ impl HandshakeDriver {
             handshake,
             decoder: Decoder::new(Limits::HANDSHAKE),
             buffer: BytesMut::new(),
+            last_sent_at: Instant::now(),
         }
     }
 
@@ -285,11 +291,12 @@ impl HandshakeDriver {
         batch.push_bare(Kind::Handshake, message);
         let mut bytes = BytesMut::with_capacity(batch.len());
         batch.copy_to(&mut bytes);
+        self.last_sent_at = Instant::now();
         self.stream.write_all(&bytes).await?;
         self.stream.flush().await
     }
 
-    fn establish(mut self, (peer, purpose, keys): Outcome) -> Established {
+    fn establish(mut self, (peer, purpose, keys): Outcome, clock: ConnectionClock) -> Established {
         self.decoder.set_limits(match peer.role {
             Role::Peer => Limits::NODE,
             Role::Client => Limits::CLIENT,
@@ -302,6 +309,7 @@ impl HandshakeDriver {
             purpose,
             keys,
             proven: self.handshake.proven_key(),
+            clock,
         }
     }
 }

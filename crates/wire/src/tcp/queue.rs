@@ -35,6 +35,9 @@ const MESSAGE_OVERHEAD_BYTES: usize = 256;
 /// The queue records when messages of at least this size are pushed. Reading the clock for smaller
 /// ones would cost too much.
 const MIN_TIMED_BYTES: usize = MESSAGE_OVERHEAD_BYTES + LARGE_BODY_BYTES;
+/// Maximum difference between the times at which the expiring messages of one write were pushed.
+/// The receiver learns only the earliest.
+const MAX_BATCH_SPREAD: Duration = Duration::from_millis(5);
 
 /// The outgoing messages of one connection.
 #[derive(Debug, Default)]
@@ -81,13 +84,15 @@ struct Queued {
     envelope: Envelope,
     /// The earliest time to send it, if a delay is injected.
     due: Option<Instant>,
+    /// When it was pushed, if it expires.
+    pushed_at: Option<Instant>,
 }
 
 /// The result of [`Queue::take`].
 #[derive(Debug, PartialEq)]
 pub(super) enum Taken {
-    /// At least one message was taken.
-    Some,
+    /// At least one message was taken. If any expire, the first of them was pushed at `pushed_at`.
+    Some { pushed_at: Option<Instant> },
     /// The next message is delayed until this time.
     NotBefore(Instant),
     /// The queue is empty.
@@ -108,6 +113,7 @@ impl Queue {
     /// and a closed one drops it.
     pub(super) fn push(&self, address: &str, envelope: Envelope, delay: Option<Duration>) {
         let size = size(&envelope);
+        let pushed_at = envelope.message.expires().then(Instant::now);
         let mut inner = self.inner.lock();
         if inner.closing {
             return;
@@ -136,7 +142,11 @@ impl Queue {
             inner.large_pushed_at.push_back(Instant::now());
         }
         let idle = inner.queued.is_empty();
-        inner.queued.push_back(Queued { envelope, due });
+        inner.queued.push_back(Queued {
+            envelope,
+            due,
+            pushed_at,
+        });
         drop(inner);
         if idle {
             self.writer.notify_one();
@@ -157,6 +167,7 @@ impl Queue {
         inner.queued.push_front(Queued {
             envelope,
             due: None,
+            pushed_at: None,
         });
     }
 
@@ -170,6 +181,7 @@ impl Queue {
         }
         let (mut count, mut bytes, mut large_bytes) = (0, 0, 0);
         let mut timed_count = 0;
+        let mut pushed_at = None;
         for queued in inner.queued.iter().take(MAX_BATCH_MESSAGES) {
             let due = queued.due.filter(|due| *due > Instant::now());
             match due {
@@ -177,6 +189,11 @@ impl Queue {
                 Some(_) => break,
                 None if bytes >= MAX_BATCH_BYTES => break,
                 None => {}
+            }
+            if let Some(at) = queued.pushed_at
+                && at > *pushed_at.get_or_insert(at) + MAX_BATCH_SPREAD
+            {
+                break;
             }
             count += 1;
             let size = size(&queued.envelope);
@@ -199,7 +216,7 @@ impl Queue {
         inner.writing = bytes;
         batch.extend(inner.queued.drain(..count).map(|queued| queued.envelope));
         match (batch.is_empty(), inner.closing) {
-            (false, _) => Taken::Some,
+            (false, _) => Taken::Some { pushed_at },
             (true, false) => Taken::Nothing,
             (true, true) => Taken::Closed,
         }
@@ -314,7 +331,7 @@ mod tests {
         let queue = Queue::default();
         for _ in 0..count {
             push(&queue, bytes);
-            while queue.take(&mut Vec::new()) == Taken::Some {}
+            while queue.take(&mut Vec::new()) != Taken::Nothing {}
         }
         queue.has_backlog()
     }

@@ -8,7 +8,7 @@
 //! | [`cover`] | 4: the entries of a dropped replica are synced at an owner |
 //! | [`quorum_intersection`] | 5: a get sees every put acknowledged before it began |
 //! | [`votes`] | 6: only valid replicas vote; a write reported as not applied is on no disk |
-//! | [`order`] | 7: a later put has a higher timestamp |
+//! | [`order`] | 7: a later put has a higher timestamp, also than one that was given up |
 //! | [`reaped`] | 8: a tombstone is reaped only when no older value can return |
 //! | [`expiry`] | 9: an EXPIRE never undoes a SET, and an expired value never returns |
 //! | [`flushed`] | 9: a flush deletes all earlier writes and no later ones |

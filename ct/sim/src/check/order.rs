@@ -1,11 +1,12 @@
 //! Invariant 7: timestamps are unique, and a put that begins after another was acknowledged gets a
-//! higher timestamp, regardless of the clocks, unless a fallback voted.
+//! higher timestamp, regardless of the clocks, unless a fallback voted. A put that its node reads
+//! after its client has given it up does not get a higher timestamp than the client's later puts.
 
 use std::collections::BTreeMap;
 
 use rkv_quorum::clock::Timestamp;
 
-use crate::history::{History, Put};
+use crate::history::{History, Put, PutRecord};
 
 /// Tracks the timestamps of acknowledged puts.
 #[derive(Default)]
@@ -34,6 +35,7 @@ impl Order {
                     put.number
                 ));
             }
+            check_given_up(history, put, *stamp)?;
             if *fallback {
                 continue;
             }
@@ -60,5 +62,28 @@ impl Order {
             self.open += 1;
         }
         Ok(())
+    }
+}
+
+/// Fails if `put`, which was stored with `stamp`, has replaced a put that was acknowledged after its
+/// client had given it up and before its node read it.
+fn check_given_up(history: &History, put: &PutRecord, stamp: Timestamp) -> Result<(), String> {
+    let Some(read_ms) = put.read_late_ms else {
+        return Ok(());
+    };
+    let is_replaced = |later: &&PutRecord| match &later.end {
+        Some((at, Put::Acknowledged { stamp: other, .. })) => *at <= read_ms && *other < stamp,
+        _ => false,
+    };
+    let later_puts = history.puts.iter().skip(put.number as usize + 1);
+    match later_puts
+        .filter(|later| later.key == put.key)
+        .find(is_replaced)
+    {
+        Some(later) => Err(format!(
+            "put {} of {} was given up, and has replaced the later put {}",
+            put.number, put.key, later.number
+        )),
+        None => Ok(()),
     }
 }

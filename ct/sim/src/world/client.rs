@@ -284,8 +284,10 @@ impl World {
         });
     }
 
+    /// Sends a put. A paused node reads it when it resumes, by which time the client may have given
+    /// it up and written the key again.
     pub(super) fn put(&mut self, node: usize, key: &str, delete: bool, at_ms: Option<u64>) {
-        if !self.is_reachable(node) {
+        if self.nodes[node].running.is_none() {
             return;
         }
         let now = self.now();
@@ -294,9 +296,38 @@ impl World {
             return;
         };
         self.log(|| format!("{} puts {number} to {key}", self.nodes[node].name));
+        match self.paused.get_mut(&node) {
+            Some(waiting) => {
+                self.history.lock().puts[number as usize].given_up_ms = Some(now + TIMEOUT_MS);
+                waiting.push(SimEvent::BufferedPut { node, number });
+            }
+            None => self.start_put(node, number),
+        }
+    }
+
+    pub(super) fn read_buffered_put(&mut self, node: usize, number: u64) {
+        let now = self.now();
+        let mut history = self.history.lock();
+        let put = &mut history.puts[number as usize];
+        let is_late = put.given_up_ms.is_some_and(|given_up_ms| now > given_up_ms);
+        put.read_late_ms = is_late.then_some(now);
+        drop(history);
+        if is_late {
+            self.count("put read after its client gave it up");
+        }
+        if self.nodes[node].running.is_some() {
+            self.start_put(node, number);
+        }
+    }
+
+    fn start_put(&mut self, node: usize, number: u64) {
+        let put = self.history.lock().puts[number as usize].clone();
+        let (key, waited_ms) = (put.key.as_str(), self.now() - put.began_ms);
         let (history, clock) = (self.history.clone(), self.now_ms.clone());
         let trace = self.options.trace;
-        let obligation = self.zone_obligation(node, key, false);
+        let obligation = self
+            .zone_obligation(node, key, false)
+            .filter(|_| waited_ms == 0);
         let fault_overlap = self.fault_overlap(node, key);
         let done = Box::new(move |result: Result<_, KvError>| {
             let at = clock.load(Ordering::Relaxed);
@@ -310,14 +341,14 @@ impl World {
                 .lock()
                 .put_ends(number, at, Put::of(result), fault_overlap.faults());
         });
-        let write = if delete {
+        let write = if put.delete {
             Write::Delete
         } else {
             let mut body = format!("v{number}-").into_bytes();
             body.resize(20, b'.');
             Write::Value {
                 body: Bytes::from(body),
-                at_ms,
+                at_ms: put.at_ms,
             }
         };
         let options = PutOptions {
@@ -326,9 +357,15 @@ impl World {
         };
         let keyspace = self.keyspace_with(key);
         self.with(node, |engine| {
-            engine
-                .keys()
-                .put(&keyspace, key.as_bytes(), write, &options, done);
+            let issued_ms = engine.now_ms().saturating_sub(waited_ms);
+            engine.keys().put_issued_at(
+                issued_ms,
+                &keyspace,
+                key.as_bytes(),
+                write,
+                &options,
+                done,
+            );
         });
     }
 }

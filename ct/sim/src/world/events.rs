@@ -110,6 +110,11 @@ pub(super) enum SimEvent {
     },
     Rollback(rollbacks::RollbackEvent),
     Client,
+    /// A node reads a put that has waited in its socket during a pause.
+    BufferedPut {
+        node: usize,
+        number: u64,
+    },
     /// A client uses a hash.
     Collection,
     /// A client increments a counter.
@@ -176,6 +181,7 @@ impl SimEvent {
             | SimEvent::LocalRead { node, .. }
             | SimEvent::Spawned { node, .. }
             | SimEvent::Discover { node, .. }
+            | SimEvent::BufferedPut { node, .. }
             | SimEvent::GossipArrives { at: node, .. } => Some(*node),
             _ => None,
         }
@@ -309,6 +315,7 @@ impl World {
             SimEvent::RestoreBackup { node } => self.put_back(node),
             SimEvent::Rollback(event) => self.rollback_event(event),
             SimEvent::Client => self.client(),
+            SimEvent::BufferedPut { node, number } => self.read_buffered_put(node, number),
             SimEvent::Collection => self.use_collection(),
             SimEvent::Counter => self.use_counter(),
             SimEvent::Sibling => self.use_siblings(),

@@ -57,6 +57,7 @@ fn known_seed(fault: Fault) -> u64 {
         Fault::ReapByAgeAlone => 8,
         Fault::FallbackAbsenceVotes => 5,
         Fault::GetNeverHedges => 2,
+        Fault::TimeoutStartsOnArrival => 1,
         Fault::MergeIntoLeftover => 1,
         Fault::DeadIdentityReused => 101,
         Fault::ReapDespiteHints => 112,

@@ -181,6 +181,7 @@ fn loss_probe_does_not_overtake_a_queued_request() {
         attempt,
         part: None,
         client_writes: Vec::new(),
+        within_ms: None,
     };
     groups.receive(NOW, "b".into(), first, request(&["incr", KEYS[0]]).encode());
     let probe = GroupMessage::LossProbe { group, id, attempt };
