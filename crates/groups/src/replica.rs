@@ -92,7 +92,9 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rkv_raft::{ArchiveRead, Effect, Event, GroupId, Message, Options, PersistentState, RequestId};
+use rkv_raft::{
+    ArchiveRead, Effect, Event, GroupId, Message, Options, PersistentState, ReplicaId, RequestId,
+};
 use rkv_ring::keyspace::Eviction;
 use rkv_storage::{Batch, Error, Store};
 
@@ -310,9 +312,9 @@ impl Replica {
         Ok(replica)
     }
 
-    /// Bootstraps the group with this replica as its only member. If `others_are_up`, requests wait
-    /// until they vote too.
-    pub(crate) fn bootstrap(&mut self, now: u64, slots: Range<u16>, others_are_up: bool) {
+    /// Bootstraps the group with this replica and `peers` as its voters. If the ring places it on
+    /// further nodes, requests wait for those.
+    pub(crate) fn bootstrap(&mut self, now: u64, slots: Range<u16>, peers: Vec<ReplicaId>) {
         if self.state.shard.slots() != slots {
             let prefix = self.state.prefix_map.notes;
             self.state.shard = Shard::of(slots.clone());
@@ -321,7 +323,8 @@ impl Replica {
             self.state.write_location(&mut batch);
             self.write_queue.write(batch.ops, false);
         }
-        self.raft.bootstrap(now, others_are_up);
+        self.raft.bootstrap(now, peers);
+        self.raft.start_placement_wait(now);
     }
 
     /// Passes an event from outside the replica to Raft.

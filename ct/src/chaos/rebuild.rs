@@ -3,7 +3,7 @@
 //! A write is safe while fewer than w of its replicas are lost. Before the next loss, every replica
 //! must therefore have completed a full anti-entropy exchange since the last one, and every shard
 //! of database 1 must be fully replicated. The latter also applies to the first loss, because a new
-//! Raft group starts with a single voter.
+//! Raft group serves before all its voters have the log.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use rkv_raft::{Event as RaftEvent, GroupId, StoreAddress, StoreId};
+use rkv_raft::{Event as RaftEvent, GroupId, ReplicaId, StoreAddress, StoreId};
 use rkv_ring::NodeName;
 
 use super::Groups;
-use crate::event::View;
+use crate::event::{ListedGroup, View};
 use crate::placement::raft_options;
 use crate::replica::Replica;
 
@@ -135,9 +135,11 @@ impl Groups {
     }
 
     /// Bootstraps the groups that the ring assigns to this store.
+    ///
+    /// That must not wait for the stores of other nodes. A hello under this ring that lacks such a
+    /// group lets a forced recovery replace it with an empty one.
     pub(super) fn bootstrap_assigned_groups(&mut self, now: u64, view: &View) {
         let me = (self.me.node.clone(), self.me.store);
-        let is_up = |node: &NodeName| view.others.get(node) == Some(&true);
         for ring_group in view
             .groups
             .iter()
@@ -169,13 +171,29 @@ impl Groups {
                 }
                 // The log has no time yet, so even an unconfirmed reading is the best there is.
                 let unix_ms = self.clock.map(|reading| reading.unix_ms_at(now));
+                let peers = self.first_peers(ring_group);
                 self.with(now, group_id, |replica, env| {
                     replica.take(env.now, RaftEvent::Clock { unix_ms });
                     let (first, end) = ring_group.slots;
-                    replica.bootstrap(env.now, first..end, ring_group.row.iter().any(is_up));
+                    replica.bootstrap(env.now, first..end, peers);
                 });
             }
         }
+    }
+
+    /// Returns the other voters with which a group starts: one on each of its nodes that is up and
+    /// can take a replica. It then survives the loss of a node from its first write on.
+    fn first_peers(&self, ring_group: &ListedGroup) -> Vec<ReplicaId> {
+        let replica_on = |node: &NodeName| {
+            let hello = self.hellos.get(node)?;
+            let site = StoreAddress {
+                node: node.clone(),
+                store: hello.store,
+            };
+            let number = hello.store.0;
+            (!hello.is_full && !hello.leaves).then_some(ReplicaId { site, number })
+        };
+        ring_group.row.iter().filter_map(replica_on).collect()
     }
 
     /// Gives each replica the Raft options and the size limit of its keyspace.
@@ -202,7 +220,8 @@ impl Groups {
             let Some(replica) = self.replicas.get(&ring_group.group) else {
                 continue;
             };
-            let is_sole_voter = replica.raft.votes() && replica.raft.members().voters.len() == 1;
+            let lacks_voters =
+                replica.raft.votes() && replica.raft.members().voters.len() < ring_group.row.len();
             let site = |node: &NodeName| {
                 let store = self.store_on(node);
                 let node = node.clone();
@@ -211,8 +230,8 @@ impl Groups {
                     store,
                 });
                 let address = reported.or_else(|| replica.raft.address_of(&node));
-                // A sole voter must not wait for a node that is down before it adds the others.
-                let is_skipped = is_sole_voter && view.others.get(&node) == Some(&false);
+                // Such a group must not wait for a node that is down before it adds the others.
+                let is_skipped = lacks_voters && view.others.get(&node) == Some(&false);
                 let store = UNKNOWN_STORE;
                 address.or(is_skipped.then_some(StoreAddress { node, store }))
             };

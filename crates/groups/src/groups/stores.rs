@@ -1,7 +1,5 @@
 //! Exchanges store IDs and held groups between nodes, since the ring records neither.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use rkv_messages::groups::{GroupMessage, Hello, HostedReplica};
 use rkv_raft::{GroupId, StoreId};
@@ -60,18 +58,17 @@ impl Groups {
         })
     }
 
-    /// Sends a hello to all live nodes, or only to those whose own hello is missing.
+    /// Sends a hello to all live nodes, or only to those whose own hello is missing. The latter
+    /// happens even without groups, because a new group starts with the stores that are known.
     pub(super) fn send_hellos(&mut self, all: bool) {
-        let is_needed = |view: &&Arc<View>| {
-            !view.groups.is_empty()
-                || self.is_data_set_aside()
-                || self.loss_watch.awaits_replacement()
-                || self.loss_reporter.has_damage()
-                || self.witnesses.awaits_any()
-        };
-        let Some(view) = self.view.as_ref().filter(is_needed) else {
+        let Some(view) = &self.view else {
             return;
         };
+        let has_news = !view.groups.is_empty()
+            || self.is_data_set_aside()
+            || self.loss_watch.awaits_replacement()
+            || self.loss_reporter.has_damage()
+            || self.witnesses.awaits_any();
         let others = view.others.iter().filter(|(_, is_up)| **is_up);
         let others = others.map(|(node, _)| node);
         // A hello may be lost, so a full store is announced and polled until it has space again,
@@ -87,7 +84,10 @@ impl Groups {
                         .is_some_and(|it| !it.lost_entries.is_empty())
             })
         };
-        let recipients = others.filter(|node| all || self.is_full || is_due(node));
+        let recipients = others.filter(|node| match has_news {
+            true => all || self.is_full || is_due(node),
+            false => !self.hellos.contains_key(*node),
+        });
         let recipients = recipients.cloned().collect::<Vec<NodeName>>();
         // A hello lists all groups, so build it only if there is a recipient.
         let hello = (!recipients.is_empty()).then(|| self.hello(view, true));

@@ -35,7 +35,7 @@ impl Groups {
             self.machines.get(machine)?;
             let replica = self.replicas.get(&ring_group.group)?;
             let members = replica.raft.members().all().map(|id| &id.site.node);
-            // A group starts with one replica, so the nodes that are about to get one count too.
+            // A new group may lack replicas, so the nodes that are about to get one count too.
             let joining = ring_group
                 .row
                 .iter()

@@ -140,7 +140,7 @@ impl TestNode {
     pub(super) fn sole_leader(&mut self, state: &mut State) -> RaftNode {
         let (id, saved) = ((GROUP, replica_id("a")), PersistentState::default());
         let mut raft = RaftNode::open(id, saved, state, 1, Options::default(), self.now).unwrap();
-        raft.bootstrap(self.now, false);
+        raft.bootstrap(self.now, Vec::new());
         let mut leads = false;
         loop {
             let mut effects = Vec::new();

@@ -88,11 +88,12 @@ impl RaftNode {
                 .min(saved.base.at.index + saved.entries.len() as u64);
         }
         let progress = Progress::at_open(state, &saved);
+        let is_unused = saved.base.at.index == 1 && state.applied.keys == 0;
         let mut group = Group::open(id.clone(), saved, seed, now, options).map_err(corrupt)?;
         if state.condition == Condition::Lost {
             group.lose_state(now);
         }
-        Ok(RaftNode {
+        let mut raft = RaftNode {
             group,
             group_id,
             id,
@@ -106,7 +107,12 @@ impl RaftNode {
             progress,
             has_ended: false,
             has_left: false,
-        })
+        };
+        if is_unused && !raft.has_other_voter() {
+            // The node may have restarted during that wait.
+            raft.start_placement_wait(now);
+        }
+        Ok(raft)
     }
 
     pub(crate) fn group_id(&self) -> GroupId {
@@ -184,13 +190,15 @@ impl RaftNode {
         is_behind
     }
 
-    /// Makes this replica the group's only member. If `others_are_up`, requests wait until they
-    /// vote too.
-    pub(super) fn bootstrap(&mut self, now: u64, others_are_up: bool) {
-        if others_are_up {
-            self.placement_wait = PlacementWait::starting(now);
+    /// Starts the group's log, with this replica and `peers` as the voters. The peers have no log
+    /// yet, so only this replica can be elected.
+    pub(super) fn bootstrap(&mut self, now: u64, peers: Vec<ReplicaId>) {
+        let has_peers = !peers.is_empty();
+        let voters = peers.into_iter().chain([self.id.clone()]);
+        self.take(now, Event::Found(Members::of(voters)));
+        if has_peers {
+            self.take(now, Event::Campaign);
         }
-        self.take(now, Event::Found(Members::of([self.id.clone()])));
     }
 
     /// Appends the effects of all events so far, and updates the metrics.
@@ -337,6 +345,9 @@ impl RaftNode {
                     self.group_id, "became the leader of a Raft group"
                 );
                 self.observer.lead(term, last, &env.activity.recorder);
+                if !self.has_ended {
+                    self.group.log_first_members();
+                }
             }
             Role::Follower { leader } => {
                 self.observer

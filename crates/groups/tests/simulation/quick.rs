@@ -4,6 +4,7 @@
 
 mod clients;
 mod counters;
+mod first_voters;
 mod injected_bugs;
 mod jobs;
 mod resignation;

@@ -51,6 +51,10 @@ fn store_from_before_the_group_existed_catches_up() {
         world.restart_on(&image, &[restored]);
         world.assert_keys(5);
         assert_eq!(exported(&world), "");
+        for other in NODES.into_iter().filter(|node| *node != restored) {
+            world.crash(other);
+        }
+        assert_ne!(world.call(restored, "set alone v"), "+OK");
     }
 }
 

@@ -174,6 +174,18 @@ impl Group {
         self.propose_configuration(members);
     }
 
+    /// Makes a leader log its configuration if only the bootstrap has set it.
+    ///
+    /// A node that returns to an older copy of its disk can bootstrap again, with other voters. Its
+    /// log then matches the leader's at index 1, so only an entry can correct them.
+    #[doc(hidden)]
+    pub fn log_first_members(&mut self) {
+        let members = self.log.members();
+        if self.leading.is_some() && self.log.members_index() <= 1 && members.voters.len() > 1 {
+            self.propose_configuration(members.clone());
+        }
+    }
+
     fn propose_configuration(&mut self, members: Members) {
         if self.core.propose_members(&members) {
             self.append_from_core(vec![Content::Members(members)]);

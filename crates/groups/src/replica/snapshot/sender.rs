@@ -188,7 +188,9 @@ impl SnapshotSender {
     ) {
         let queued = self.transfers.iter().filter(|(_, it)| it.is_none());
         for to in Vec::from_iter(queued.map(|(to, _)| to.clone())) {
-            let Some(base) = raft.head(stored.stored_index()) else {
+            // A group's first entry is never applied, because it stands for the empty state. The
+            // other first voters need that state before any later entry can commit.
+            let Some(base) = raft.head(stored.stored_index().max(1)) else {
                 self.end(env.now, &to, raft);
                 continue;
             };

@@ -23,8 +23,8 @@ pub(super) struct StoredVotes {
     /// The nodes that have written each vote, by group, term and candidate. The candidate's own
     /// node is the first.
     voters: BTreeMap<(GroupPrefix, u64, u64), Vec<String>>,
-    /// The first log base that was written at index 1 of each group.
-    initial_bases: BTreeMap<GroupPrefix, SnapshotMeta>,
+    /// The first node that wrote a log base at index 1 of each group, and its latest such base.
+    initial_bases: BTreeMap<GroupPrefix, (String, SnapshotMeta)>,
 }
 
 impl StoredVotes {
@@ -62,7 +62,12 @@ impl StoredVotes {
                     let base: SnapshotMeta = rmp_serde::from_slice(value).unwrap();
                     if base.at.index == 1 {
                         let first = self.initial_bases.entry(group.to_vec());
-                        let first = first.or_insert_with(|| base.clone());
+                        let (writer, first) =
+                            first.or_insert_with(|| (node.to_owned(), base.clone()));
+                        if writer == node {
+                            // It has forgotten its bootstrap.
+                            *first = base.clone();
+                        }
                         assert_eq!(base.members, first.members, "initial members on {node}");
                     }
                 }

@@ -1,7 +1,7 @@
 //! Chooses the candidate of a forced election from the status of a group.
 //!
 //! Nodes refresh their reports periodically, so the status can lag behind the group. That of a new
-//! group shows no replica at first, and then its first replica as the only voter.
+//! group shows no replica at first, and then its first replica alone.
 
 use rkv_messages::raft_control::{ControlError, reason};
 use rkv_messages::raft_status::{GroupStatus, MemberStatus, ReplicaRole};
