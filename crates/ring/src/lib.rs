@@ -21,6 +21,7 @@
 //! - [`plan`]: staging, planning and committing changes.
 //! - [`boot`]: boot IDs, which reveal a rolled-back data directory.
 //! - `ring::ancestry`: recognises the forks that a rollback or a forced recovery can cause.
+//! - `ring::tenures`: proves that a ring descends from an earlier one of its lineage.
 //! - [`error`]: errors of cluster operations.
 //! - [`moves`]: ownership handoffs.
 //! - [`resize`]: changing the number of partitions.

@@ -14,6 +14,8 @@
 
 #[doc(hidden)]
 pub mod ancestry;
+#[doc(hidden)]
+pub mod tenures;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -28,6 +30,7 @@ use crate::handoff::Handoff;
 use crate::keyspace::{DEFAULT_KEYSPACE, Keyspaces};
 use crate::member::{Incarnation, Member, NodeName, Status};
 use crate::ring::ancestry::Ancestry;
+use crate::ring::tenures::Tenures;
 use crate::slot::{Partition, PartitionCount, Slot};
 
 #[doc(hidden)]
@@ -316,6 +319,10 @@ pub struct Ring {
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Ancestry::is_empty")]
     pub ancestry: Ancestry,
+    /// The record that reveals a fork within one lineage. The digest omits it too.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Tenures::is_empty")]
+    pub tenures: Tenures,
     /// The rule by which commits place replicas.
     #[serde(default, skip_serializing_if = "Placement::is_balanced")]
     pub placement: Placement,
@@ -391,6 +398,7 @@ impl Ring {
             format_2: false,
             change_log: ChangeLog::default(),
             ancestry: Ancestry::default(),
+            tenures: Tenures::default(),
             placement: Placement::Balanced,
             lasting_ttls: false,
             timestamp_order: false,
@@ -489,10 +497,11 @@ impl Ring {
         Ok(ring)
     }
 
-    /// Returns the digest of the ring's encoding, without its ancestry.
+    /// Returns the digest of the ring's encoding, without its ancestry and tenures.
     pub fn digest(&self) -> RingDigest {
         let mut hashed = self.clone();
         hashed.ancestry = Ancestry::default();
+        hashed.tenures = Tenures::default();
         let hash = blake3::hash(&hashed.encode());
         RingDigest(hash.as_bytes()[..16].try_into().expect("32 bytes hold 16"))
     }

@@ -112,6 +112,7 @@ fn header(ring: &Ring, before: Option<&Ring>) -> Header {
             format_2: ring.format_2,
             change_log: ring.change_log.clone(),
             ancestry: ring.ancestry.clone(),
+            tenures: ring.tenures.clone(),
             placement: ring.placement,
             lasting_ttls: ring.lasting_ttls,
             timestamp_order: ring.timestamp_order,

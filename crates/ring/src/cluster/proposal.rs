@@ -19,6 +19,7 @@ use crate::moves;
 use crate::plan::{self, AdminError};
 use crate::resize;
 use crate::ring::ancestry::Ancestry;
+use crate::ring::tenures::Tenures;
 use crate::ring::{Epoch, Ring, RingDigest};
 
 /// Maximum number of pending requests. Further ones are dropped and must be retried.
@@ -237,6 +238,7 @@ impl Cluster {
         ring.epoch = Epoch(parent.epoch.0 + 1);
         ring.parent = self.digest;
         ring.ancestry = Ancestry::of(&ring, &parent);
+        ring.tenures = Tenures::of(&ring, &parent, &self.me.name, self.me.boot);
         if let Err(error) = Ring::decode(&ring.encode()) {
             self.warn(
                 now,

@@ -18,6 +18,7 @@ use crate::keyspace::TABLE_VERSION;
 use crate::member::NodeName;
 use crate::plan;
 use crate::ring::ancestry::Ancestry;
+use crate::ring::tenures::Tenures;
 use crate::ring::{Epoch, Ring, lineage_after};
 
 impl Cluster {
@@ -79,6 +80,7 @@ impl Cluster {
             proposed.keyspaces.leave_gap();
         }
         proposed.ancestry = Ancestry::of(&proposed, ring);
+        proposed.tenures = Tenures::of(&proposed, ring, &self.me.name, self.me.boot);
         let left: BTreeSet<NodeName> = proposed.electorate().filter(there).cloned().collect();
         if !claimant::is_majority(&proposed, &left) {
             let missing = proposed.electorate().find(|node| !left.contains(*node));

@@ -7,9 +7,13 @@
 //!
 //! **Invariant:** a ring replaces another only if it has had the other's catalog, as far as its
 //! record reaches back. Whatever it lacks of that catalog was then dropped on purpose.
+//!
+//! A forced recovery may undo other changes, since an operator has accepted that loss. Within one
+//! lineage, a ring must also descend from the one that it replaces, which its [`Tenures`] show.
 
 use serde::{Deserialize, Serialize};
 
+use crate::ring::tenures::Tenures;
 use crate::ring::{Epoch, Ring, RingDigest, RingId, outranks};
 
 /// Maximum number of catalogs that a ring records.
@@ -78,6 +82,8 @@ pub struct Branch {
     parent: RingDigest,
     catalog: Catalog,
     ancestry: Ancestry,
+    #[serde(default)]
+    tenures: Tenures,
 }
 
 impl Branch {
@@ -89,6 +95,7 @@ impl Branch {
             parent: ring.parent,
             catalog: Catalog::of(ring),
             ancestry: ring.ancestry.clone(),
+            tenures: ring.tenures.clone(),
         }
     }
 
@@ -105,7 +112,7 @@ impl Branch {
             true => match later.id.epoch.0 - earlier.id.epoch.0 {
                 0 => false,
                 1 => later.parent == earlier.digest,
-                _ => true,
+                _ => !(later.tenures).excludes(earlier.id.epoch, earlier.digest, &earlier.tenures),
             },
             false => outranks(later.id.lineage, earlier.id.lineage),
         };

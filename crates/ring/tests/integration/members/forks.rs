@@ -56,6 +56,61 @@ fn no_node_loses_a_keyspace_to_the_other_side_of_a_rollback() {
     }
 }
 
+/// Returns a cluster in which `a` and `b` have made the `later` changes, after a rollback that has
+/// left the `earlier` ones only on `c`.
+fn forked(earlier: impl Fn(&mut Network), later: impl Fn(&mut Network)) -> Network {
+    let mut network = three(1);
+    switch(&mut network, &["b"], &[]);
+    let copy = network.nodes[&name("a")].disk.clone();
+    earlier(&mut network);
+    switch(&mut network, &["a", "c"], &[]);
+    network.nodes.get_mut(&name("a")).unwrap().disk = copy;
+    switch(&mut network, &[], &["a", "b"]);
+    later(&mut network);
+    switch(&mut network, &[], &["c"]);
+    network
+}
+
+fn flush(network: &mut Network, floor: u64) {
+    let request = AdminRequest::Flush { keyspace: 0, floor };
+    network.answer("a", request).unwrap();
+}
+
+#[test]
+fn later_branch_does_not_undo_a_flush() {
+    let later = |network: &mut Network| (0..4).for_each(|n| create(network, "a", &format!("k{n}")));
+    let network = forked(|network| flush(network, 9), later);
+    assert!(conflict(network.ring("a"), network.ring("c")));
+}
+
+#[test]
+fn fork_is_detected_although_both_branches_create_the_same_keyspace() {
+    let earlier = |network: &mut Network| {
+        flush(network, 9);
+        create(network, "a", "same");
+    };
+    let later = |network: &mut Network| {
+        create(network, "a", "same");
+        (1..5).for_each(|floor| flush(network, floor));
+    };
+    let network = forked(earlier, later);
+    assert!(conflict(network.ring("a"), network.ring("c")));
+}
+
+#[test]
+fn fork_is_detected_beyond_the_recorded_catalogs() {
+    let later = |network: &mut Network| {
+        for _ in 0..130 {
+            create(network, "a", "new");
+            let name = "new".to_owned();
+            let request = AdminRequest::Keyspace(KeyspaceChange::Drop { name });
+            network.answer("a", request).unwrap();
+        }
+    };
+    let network = forked(|network| create(network, "a", "old"), later);
+    assert!(conflict(network.ring("a"), network.ring("c")));
+}
+
 #[test]
 fn lost_member_follows_a_recovery_unless_it_would_lose_a_keyspace() {
     for has_keyspace in [false, true] {
@@ -88,6 +143,7 @@ fn older_release_that_drops_the_ancestry_causes_no_conflict() {
     switch(&mut network, &["a"], &[]);
     let ring = std::sync::Arc::make_mut(&mut network.nodes.get_mut(&name("a")).unwrap().disk.ring);
     ring.ancestry = Ancestry::default();
+    ring.tenures = Default::default();
     switch(&mut network, &[], &["a", "c"]);
     assert!(!conflict(network.ring("a"), network.ring("b")));
     create(&mut network, "a", "third");
