@@ -72,6 +72,9 @@ pub struct Cx<'a> {
     /// A time at which, under the current ring, no node held a hint or stray replica of this
     /// partition. `None` if unknown.
     pub quiet_at: Option<BarrierTime>,
+    /// The latest deletion time, as Unix time, that may be reaped after a member's long absence.
+    #[doc(hidden)]
+    pub max_reap_cutoff_ms: u64,
     /// Whether this node's clock agrees with its peers' clocks.
     pub clock_fits: bool,
     /// Whether the service stores entries.
@@ -176,7 +179,7 @@ impl Cx<'_> {
     /// reaped at `at_ms`.
     pub(crate) fn reap_cutoff_ms(&self, at_ms: u64) -> u64 {
         let grace_ms = self.settings.delete_grace_ms + 2 * self.settings.max_drift_ms;
-        at_ms.saturating_sub(grace_ms)
+        at_ms.saturating_sub(grace_ms).min(self.max_reap_cutoff_ms)
     }
 
     /// Returns the phase for a replica that may be missing any write up to now.

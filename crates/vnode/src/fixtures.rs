@@ -197,6 +197,7 @@ impl Fixture {
             figures: &self.counters,
             hint_holders: None,
             quiet_at: self.quiet_at,
+            max_reap_cutoff_ms: u64::MAX,
             clock_fits: true,
             has_entries: true,
             is_coordinated: true,

@@ -6,11 +6,13 @@
 //! - `early_purges`: reopens the markers that a wrong clock has written.
 //! - `collections`: purges the elements of deleted collections.
 //! - `reaping`: removes tombstones.
+//! - `absence`: delays reaping after a member's long absence.
 //! - `finalize`: turns expiries into deletions while there is a second site.
 //! - `proof`: establishes that all owners have the writes from before some time.
 //! - `scan`: finds the entries for `expiry`, `early_purges`, `reaping` and `finalize`.
 //! - `sweep`: deletes flushed entries.
 
+pub(crate) mod absence;
 pub(crate) mod collections;
 pub(crate) mod early_purges;
 pub(crate) mod expiry;

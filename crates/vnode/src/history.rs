@@ -23,6 +23,7 @@ use rkv_messages::message::history::{HistoryReport, StoreCheckpoint};
 use rkv_ring::NodeName;
 use serde::{Deserialize, Serialize};
 
+use crate::gc::absence::Absence;
 use crate::settings::Settings;
 use crate::view::View;
 
@@ -48,6 +49,7 @@ pub(crate) struct HistoryRecord {
     peers: BTreeMap<NodeName, StoreCheckpoint>,
     /// See [`HistoryReport::reaping_ms`].
     reaping_ms: u64,
+    absence: Absence,
 }
 
 impl HistoryRecord {
@@ -277,6 +279,20 @@ impl History {
         (self.record.reaping_ms, self.is_dirty) = (wall_ms, true);
     }
 
+    /// Follows the absence of members, including that of this node.
+    pub(crate) fn review_absence(&mut self, wall_ms: u64, view: &View) {
+        if view.peers().next().is_none() {
+            self.record.absence = Absence::default();
+        } else if view.peers().all(|peer| view.is_up(peer)) {
+            self.is_dirty |= self.record.absence.record_all_up(wall_ms, self.grace_ms);
+        }
+    }
+
+    /// See [`Absence::max_cutoff_ms`].
+    pub(crate) fn max_reap_cutoff_ms(&self) -> u64 {
+        self.record.absence.max_cutoff_ms()
+    }
+
     /// Returns the record if it is due for storing, and whether it has a new checkpoint.
     /// `has_writes` says that a replica was written since the last one.
     pub(crate) fn next_save(
@@ -458,6 +474,31 @@ mod tests {
         assert!(!node.history.is_obsolete_for_all(&node.view));
         node.hear("c", &copy, 0);
         assert!(node.history.awaits_rebuild() && node.history.is_outdated());
+    }
+
+    #[test]
+    fn copy_from_the_end_of_a_long_outage_is_obsolete_once_missed_deletes_may_be_reaped() {
+        let mut node = Node::boot(&HistoryRecord::default(), GRACE_MS);
+        node.hear_all(&HistoryRecord::default());
+        node.history.review_absence(node.now_ms, &node.view);
+        let before = node.write_after(0);
+        let deleted_ms = node.now_ms + 1;
+
+        let mut node = Node::boot(&before, 3 * GRACE_MS);
+        node.hear_all(&before);
+        node.history.review_absence(node.now_ms, &node.view);
+        let copy = node.write_after(0);
+        let mut latest = node.write_after(1_000);
+        while node.history.max_reap_cutoff_ms() < deleted_ms {
+            latest = node.write_after(1_000);
+            node.history.review_absence(node.now_ms, &node.view);
+        }
+
+        let reaping_ms = node.now_ms;
+        let mut node = Node::boot(&copy, reaping_ms);
+        node.hear("b", &latest, reaping_ms);
+        node.hear("c", &latest, reaping_ms);
+        assert_eq!(node.history.stage(), Stage::Obsolete);
     }
 
     #[test]

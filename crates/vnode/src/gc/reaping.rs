@@ -16,6 +16,8 @@
 //! the proof. An owner that still has such a tombstone sends it in anti-entropy only if the peer
 //! has an older version (`crate::repair::range_diff`).
 //!
+//! The tombstones that a member has missed during a long absence wait longer (`absence`).
+//!
 //! A marked entry is not reaped. With a second site, the tombstone must also be within the horizon
 //! (`crate::logs`), both as it was known before C and as it is now.
 //!
@@ -310,6 +312,18 @@ mod tests {
         let delete = Write::delete(key(1)).replacing(&TOMBSTONE, &TestVnode);
         assert_eq!(run(&mut reaping, &node), [delete]);
         assert_eq!(reaping.watermark(), WRITTEN_AT);
+    }
+
+    #[test]
+    fn tombstone_that_an_absent_member_has_missed_is_not_due() {
+        let node = Fixture::new(&["a", "b"]);
+        let replica = node.replica_with(&[(1, TOMBSTONE)]);
+        assert!(has_old_tombstones(&node.cx(), &replica));
+        let cx = Cx {
+            max_reap_cutoff_ms: replica.oldest_trace_ms().unwrap() - 1,
+            ..node.cx()
+        };
+        assert!(!has_old_tombstones(&cx, &replica));
     }
 
     #[test]

@@ -544,6 +544,7 @@ impl Host {
             figures: &self.counters,
             hint_holders: hint_holders.as_ref(),
             quiet_at,
+            max_reap_cutoff_ms: self.rollback.max_reap_cutoff_ms(),
             clock_fits: self.clock_fits.load(Ordering::Relaxed),
             has_entries: running.is_some_and(|running| running.service.has_entries()),
             is_coordinated: running.is_some_and(|running| running.service.is_coordinated()),

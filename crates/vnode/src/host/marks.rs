@@ -64,6 +64,7 @@ impl Host {
             figures: &self.counters,
             hint_holders: None,
             quiet_at: None,
+            max_reap_cutoff_ms: self.rollback.max_reap_cutoff_ms(),
             clock_fits: self.clock_fits.load(Ordering::Relaxed),
             has_entries: true,
             is_coordinated: true,

@@ -17,7 +17,8 @@ impl Host {
             digest: view.ring().digest().to_string(),
             reaping_waits_for: self
                 .reaping_waits_for()
-                .or_else(|| self.horizon_waits_for()),
+                .or_else(|| self.horizon_waits_for())
+                .or_else(|| self.absence_waits_for()),
             is_backfilled: view.ring().keyspaces.is_copying(),
             ..self.status.report()
         };

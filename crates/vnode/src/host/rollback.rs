@@ -1,6 +1,6 @@
 //! Drives the store's [`History`]: writes and announces its checkpoints, and acts on a rollback.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -34,6 +34,8 @@ pub(super) struct RollbackWatch {
     history: Mutex<History>,
     /// See [`History::is_quarantined`].
     is_quarantined: AtomicBool,
+    /// See [`History::max_reap_cutoff_ms`].
+    max_reap_cutoff_ms: AtomicU64,
     /// Whether a replica was written since the last checkpoint.
     has_writes: AtomicBool,
     may_have_revived_keys: AtomicBool,
@@ -59,6 +61,7 @@ impl RollbackWatch {
         );
         Ok(RollbackWatch {
             is_quarantined: history.is_quarantined().into(),
+            max_reap_cutoff_ms: history.max_reap_cutoff_ms().into(),
             history: Mutex::new(history),
             has_writes: AtomicBool::new(false),
             may_have_revived_keys: AtomicBool::new(false),
@@ -71,7 +74,13 @@ impl RollbackWatch {
         let result = change(&mut history);
         self.is_quarantined
             .store(history.is_quarantined(), Ordering::Relaxed);
+        self.max_reap_cutoff_ms
+            .store(history.max_reap_cutoff_ms(), Ordering::Relaxed);
         result
+    }
+
+    pub(super) fn max_reap_cutoff_ms(&self) -> u64 {
+        self.max_reap_cutoff_ms.load(Ordering::Relaxed)
     }
 }
 
@@ -177,6 +186,13 @@ impl Host {
         self.rollback.history.lock().record_reaping(self.wall_ms());
     }
 
+    /// Returns what reaping waits for, if a member's absence retains tombstones that are old enough.
+    pub(super) fn absence_waits_for(&self) -> Option<String> {
+        let cutoff_ms = self.wall_ms().saturating_sub(self.settings.delete_grace_ms);
+        let is_waiting = self.rollback.max_reap_cutoff_ms() < cutoff_ms;
+        is_waiting.then(|| "the delete grace period after a member's long absence".to_owned())
+    }
+
     /// Records that a replica is about to be written.
     pub(super) fn record_write(&self) {
         if !self.rollback.has_writes.load(Ordering::Relaxed) {
@@ -188,7 +204,9 @@ impl Host {
     pub(super) fn watch_history(&self) {
         let (now_ms, wall_ms) = (self.env.now_ms(), self.wall_ms());
         let awaits_rebuild = self.rollback.update(|history| {
-            history.review(now_ms, wall_ms, &self.view.load());
+            let view = self.view.load();
+            history.review(now_ms, wall_ms, &view);
+            history.review_absence(wall_ms, &view);
             history.awaits_rebuild()
         });
         let is_rebuilt =
