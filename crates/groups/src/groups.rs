@@ -85,6 +85,7 @@ use crate::replica::{Opening, Replica, ReplicaStatus};
 use crate::state::read_location;
 use crate::store::entry_chunks::EntryChunks;
 use crate::store::layout;
+use crate::store::missing_commits::MissingCommits;
 use crate::store::opening::{self, ReplicaRecord};
 use crate::store::prefixes::Prefixes;
 use balance::Balance;
@@ -230,11 +231,11 @@ impl Groups {
             coordinator: Coordinator::new(identity.life.clone(), identity.boot, options.fault),
             loss_watch: LossWatch::new(&*store, identity.seed),
             loss_reporter: LossReporter::default(),
+            witnesses: Witnesses::new(MissingCommits::open(&*store)?),
             store,
             replicas: Replicas::default(),
             view: None,
             hellos: BTreeMap::new(),
-            witnesses: Witnesses::default(),
             removed_nodes: RemovedNodes::default(),
             shards: Shards::default(),
             policy: Policies::default(),

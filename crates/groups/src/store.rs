@@ -2,6 +2,7 @@
 //!
 //! - `layout`: the keys of logs and states. `opening` reads the logs at startup.
 //! - `log_gaps`: repairs logs that have lost entries, at startup.
+//! - `missing_commits`: the commits that peers have reported and the logs lack.
 //! - `prefixes` and `prefix_map`: allocate key prefixes, and map a replica's slots to them.
 //! - `entry_chunks`: large log entries.
 //! - `write_queue`: a replica's writes, in order. `space` describes full stores.
@@ -13,6 +14,7 @@
 pub(crate) mod entry_chunks;
 pub(crate) mod layout;
 pub(crate) mod log_gaps;
+pub(crate) mod missing_commits;
 pub(crate) mod opening;
 pub(crate) mod overlay;
 pub(crate) mod prefix_map;

@@ -2,8 +2,8 @@
 //! its store. `rkv_raft`'s `group/rollback.rs` acts on it.
 //!
 //! **Invariant:** a replica does not help to elect a log that lacks an entry which a member has
-//! reported as committed. The report counts while that member is down. It ends when the member
-//! withdraws it or is removed from the ring.
+//! reported as committed. The report counts while that member is down, also after this node has
+//! restarted. It ends when the member withdraws it or is removed from the ring.
 
 use std::collections::BTreeMap;
 
@@ -13,6 +13,7 @@ use rkv_ring::NodeName;
 
 use super::Groups;
 use crate::replica::Replica;
+use crate::store::missing_commits::MissingCommits;
 
 /// How long elections wait for a peer's first hello, after this node or the peer has come up.
 const HELLO_TIMEOUT_MS: u64 = 1_500;
@@ -20,10 +21,11 @@ const HELLO_TIMEOUT_MS: u64 = 1_500;
 const LONGEST_LOG_PRIORITY_MS: u64 = 3_000;
 
 /// The evidence of the other members.
-#[derive(Default)]
 pub(super) struct Witnesses {
     /// `None` before the first view.
     members: Option<BTreeMap<NodeName, Witness>>,
+    /// Stands in for the evidence of a member that is still awaited.
+    missing: MissingCommits,
 }
 
 enum Witness {
@@ -46,6 +48,13 @@ struct Evidence {
 }
 
 impl Witnesses {
+    pub(super) fn new(missing: MissingCommits) -> Witnesses {
+        Witnesses {
+            members: None,
+            missing,
+        }
+    }
+
     /// Follows the other members and their liveness.
     pub(super) fn set_members(&mut self, now: u64, others: &BTreeMap<NodeName, bool>) {
         let members = self.members.get_or_insert_default();
@@ -102,11 +111,14 @@ impl Witnesses {
         };
         for (node, witness) in members {
             match witness {
-                Witness::Awaited { until, .. } if may_host(node) => {
-                    guard.waits_until = guard.waits_until.max(*until);
-                    guard.is_incomplete = true;
+                Witness::Awaited { until, .. } => {
+                    let committed = self.missing.get(node, group_id).unwrap_or_default();
+                    guard.committed = guard.committed.max(committed);
+                    if may_host(node) {
+                        guard.waits_until = guard.waits_until.max(*until);
+                        guard.is_incomplete = true;
+                    }
                 }
-                Witness::Awaited { .. } => {}
                 Witness::Heard { since, groups } => {
                     let evidence = groups.get(&group_id).copied().unwrap_or_default();
                     guard.committed = guard.committed.max(evidence.committed);
@@ -126,6 +138,9 @@ impl Groups {
     /// Handles the replicas in a member's hello.
     pub(super) fn record_witness(&mut self, now: u64, from: &NodeName, holds: &[HostedReplica]) {
         self.witnesses.record(now, from, holds);
+        let missing = holds.iter().filter_map(|it| self.missing_commit(it));
+        let missing = missing.collect();
+        self.witnesses.missing.replace(from, missing, &*self.store);
         self.guard_all_votes();
         // A quiesced leader would not notice that the member has lost entries, or its replica.
         let lasts = BTreeMap::from_iter(holds.iter().map(|it| (it.group, it.last.index)));
@@ -135,6 +150,19 @@ impl Groups {
                 self.schedule.touched.insert(*group_id);
             }
         }
+    }
+
+    /// Returns the last commit of a peer's replica, if this node may have forgotten it.
+    fn missing_commit(&self, hosted: &HostedReplica) -> Option<(GroupId, Position)> {
+        let committed = hosted.committed?;
+        let is_missing = match self.replicas.get(&hosted.group) {
+            Some(local) => !local.raft.is_verified() && local.raft.last_position() < committed,
+            // The ring may be from before the group existed, too.
+            None => self
+                .ring_group(hosted.group)
+                .is_none_or(|listed| listed.row.contains(&self.me.node)),
+        };
+        is_missing.then_some((hosted.group, committed))
     }
 
     /// Passes the current evidence to the replicas that still need it.

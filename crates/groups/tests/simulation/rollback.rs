@@ -75,6 +75,12 @@ fn replica_does_not_elect_a_peer_that_missed_the_same_writes() {
         world.crash(witness);
         world.run(5_000 * MS);
         assert_eq!(world.call(restored, "get old0"), "NoLeader");
+        for node in [restored, lagging] {
+            world.crash(node);
+            world.start(node);
+        }
+        world.run(5_000 * MS);
+        assert_eq!(world.call(restored, "get old0"), "NoLeader");
         if seed % 2 == 0 {
             world.start(witness);
             world.assert_keys(11);
