@@ -7,7 +7,9 @@ use axum::Json;
 use axum::extract::State;
 use rkv_messages::alarm::AlarmKind;
 use rkv_ring::{Epoch, NodeName, Status, remedy};
-use rkv_server::membership::convergence::{obstacles, pending_joins, replica_changes};
+use rkv_server::membership::convergence::{
+    obstacles, pending_joins, replica_changes, unreached_leaders,
+};
 use rkv_vnode::View;
 use serde::Serialize;
 
@@ -108,6 +110,9 @@ fn waits_for(cluster_report: &ClusterReport) -> Vec<String> {
             .strong()
             .filter_map(|strong| strong.waits_for()),
     );
+    if waits.is_empty() {
+        waits = unreached_leaders(&cluster_report.reports);
+    }
     waits
 }
 
@@ -199,6 +204,14 @@ mod tests {
         let status = document(&ClusterReport::new(Arc::new(view), reports));
         assert!(!status.settled);
         assert_eq!(status.waits_for, ["node3 is not responding"]);
+    }
+
+    #[test]
+    fn member_that_reaches_no_leader_unsettles_the_cluster() {
+        let report = healthy_report(cluster(3), &[]);
+        let status = document(&with_alarm(report, "node2", AlarmKind::NoLeader));
+        assert!(!status.settled);
+        assert_eq!(status.waits_for, ["node2: it has no_leader"]);
     }
 
     #[test]

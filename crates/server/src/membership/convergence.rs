@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rkv_kv::NodeCore;
+use rkv_messages::alarm::AlarmKind;
 use rkv_messages::groups::{GroupReport, LeaderReport};
 use rkv_messages::message::{HintReport, Report, TransferKind, TransferReport};
 use rkv_ring::keyspace::Keyspace;
@@ -24,6 +25,7 @@ pub use crate::raft::shard_quorum::{Reports, is_replacing_a_voter, rebuilding_no
 /// - no keyspace's n is changing
 /// - every leaving member is out of the ring
 /// - the replicas of Raft keyspaces are where the ring places them, and have their state
+/// - every reachable member reaches their leaders
 pub fn obstacles(view: &View, reports: &Reports) -> Vec<String> {
     let ring = view.ring();
     let mut reasons = Vec::new();
@@ -49,7 +51,19 @@ pub fn obstacles(view: &View, reports: &Reports) -> Vec<String> {
     }
     reasons.extend(replica_changes(view));
     reasons.extend(shard_obstacles(view, reports));
+    reasons.extend(unreached_leaders(reports));
     reasons
+}
+
+/// Returns one sentence for each member with the alarm `no_leader`. That outlasts an election until
+/// the member's next probe.
+pub fn unreached_leaders(reports: &Reports) -> Vec<String> {
+    let unreached = reports.iter().filter_map(|(node, report)| {
+        let mut alarms = report.troubles.iter();
+        let alarm = alarms.find(|alarm| alarm.cause == AlarmKind::NoLeader)?;
+        Some(format!("{node}: {}", alarm.what))
+    });
+    unreached.collect()
 }
 
 /// Returns one sentence for each keyspace whose n is changing.
