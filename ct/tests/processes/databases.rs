@@ -188,6 +188,7 @@ fn moved_cluster_and_its_backups_have_their_keys_in_redis_0() -> Result<()> {
 fn standby_has_the_databases_of_its_primary() -> Result<()> {
     let secrets = [
         ("RKV_CLUSTER__SECRET", "cluster"),
+        ("RKV_CLUSTER__EXPECT", "1"),
         ("RKV_CLUSTER__STANDBY_SECRET", "shared"),
     ];
     let sites = [start_quorum_first(&secrets)?, start(1, &secrets)?];
