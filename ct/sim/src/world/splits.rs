@@ -70,9 +70,14 @@ impl World {
     }
 
     /// Returns the obligation of `node` to serve a request for `key` now. `None` unless a detected
-    /// partition leaves its side W running members that agree on a ring without handoffs.
+    /// partition leaves its side W running members that agree on a ring without handoffs. Without
+    /// sloppy quorums, that side must also be all that remains after the loss of a zone.
     pub(super) fn obligation(&mut self, node: usize, key: &str) -> Option<Obligation> {
         let sides = &self.split.as_ref().filter(|_| self.options.splits)?.sides;
+        let is_sloppy = self.options.is_sloppy();
+        if !is_sloppy && !self.has_lost_only_another_zone(node) {
+            return None;
+        }
         let engine = &self.nodes[node].running.as_ref()?.engine;
         let (side, view) = (sides[node], engine.view());
         let ring = view.ring();
@@ -90,7 +95,8 @@ impl World {
         let (_, preflist) = engine.preflist(key.as_bytes());
         let owners = preflist.places.iter().filter(|place| place.up).count();
         let is_caught_up = self.now() >= self.availability.disturbed_ms() + CAUGHT_UP_MS;
-        if owners == W && preflist.fallbacks.is_empty() && !is_caught_up {
+        let has_fallback = is_sloppy && !preflist.fallbacks.is_empty();
+        if owners == W && !has_fallback && !is_caught_up {
             return None;
         }
         self.count(format!("required request with {owners} owners"));

@@ -1,13 +1,14 @@
 //! The loss of a zone, and the gets and puts that the other zones must then serve.
 //!
 //! With three zones, every key keeps a majority of its owners, and no request fails. With two,
-//! every key keeps an owner, and a get fails only if that owner has no value.
+//! every key keeps an owner, and a sloppy get fails only if that owner has no value.
 
 use rand::RngExt;
 use rkv_kv::KvError;
 use rkv_quorum::outcome::{ReplicaResult, ReplicaStatus};
 use rkv_quorum::tally::Role;
 
+use super::splits::Split;
 use super::{SimEvent, World};
 use crate::disk::Crash;
 
@@ -38,6 +39,16 @@ impl World {
         self.separate(sides);
     }
 
+    /// Returns whether a zone other than that of `node` is lost, and no further node is down.
+    pub(super) fn has_lost_only_another_zone(&self, node: usize) -> bool {
+        let Some(Split { sides, .. }) = &self.split else {
+            return false;
+        };
+        let mut survivors = self.nodes.iter().zip(sides).filter(|(_, it)| **it != LOST);
+        let has_second_fault = survivors.any(|(it, _)| it.running.is_none());
+        self.options.zones > 0 && sides[node] != LOST && !has_second_fault
+    }
+
     /// Returns the check for the error of a get or put of `key` that `node` starts now. `None`
     /// unless the node has detected the loss of another zone, and no further node is down.
     pub(super) fn zone_obligation(
@@ -46,10 +57,7 @@ impl World {
         key: &str,
         is_get: bool,
     ) -> Option<impl Fn(&KvError) + Send + use<>> {
-        let sides = &self.split.as_ref()?.sides;
-        let mut survivors = self.nodes.iter().zip(sides).filter(|(_, it)| **it != LOST);
-        let has_second_fault = survivors.any(|(it, _)| it.running.is_none());
-        if self.options.zones == 0 || sides[node] == LOST || has_second_fault {
+        if !self.has_lost_only_another_zone(node) {
             return None;
         }
         let request = self.obligation(node, key)?;
@@ -63,7 +71,7 @@ impl World {
         let writable = self.writable.clone();
         if owners < self.options.zones - 1 {
             let why = format!("the loss of a zone leaves {key} with {owners} owners");
-            writable.lock().failed(&request, "a strict quorum", &why);
+            writable.lock().failed(&request, "a quorum of owners", &why);
         }
         Some(move |error: &KvError| {
             if !(is_get && owners == 1 && owner_has_no_value(error)) {
