@@ -93,7 +93,7 @@ fn main() -> ExitCode {
     let result = match &args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         [verb @ ("add" | "search"), seeds, args @ ..] => client(verb, seeds, args),
         ["add" | "search"] => Err("expected the peer addresses of some nodes".into()),
-        _ => return Node::default().vnodes("index", |_| Index).main(),
+        _ => return Node::default().raft_vnodes("index", 8, |_, _| Index).main(),
     };
     let reported = result.inspect_err(|error| eprintln!("error: {error}"));
     ExitCode::from(u8::from(reported.is_err()))

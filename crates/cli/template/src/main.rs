@@ -14,9 +14,8 @@ use rkv_node::Node;
 fn program() -> Node {
     let node = Node::default()
         .machine::<ledger::Ledger>(ledger::LEDGER)
-        // Does a lost update after a failure matter? If so, run the handler on Raft instead:
-        // .raft_vnodes(notes::NOTES, 8, |_partition, _client| notes::Notes)
-        .vnodes(notes::NOTES, |_partition| notes::Notes);
+        // Eight partitions, each a Raft group. Their number is fixed by the first call.
+        .raft_vnodes(notes::NOTES, 8, |_partition, _client| notes::Notes);
     commands::register(node)
 }
 

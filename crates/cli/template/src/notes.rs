@@ -1,5 +1,5 @@
-//! A vnode service. One owner of the key runs each command, and replicates its writes. There is no
-//! consensus: if two owners write an entry concurrently, the later write wins.
+//! A vnode service. The leader of the key's partition runs each command, and Raft replicates its
+//! writes and timers together.
 
 use std::time::Duration;
 

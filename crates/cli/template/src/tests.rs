@@ -49,6 +49,8 @@ async fn balances_notes_and_timers_survive_the_loss_of_a_node() -> TestResult {
     let redis = nodes[0].client().redis();
     let balance: i64 = retry(async || redis.query(["BANK.BALANCE", "ada"]).await).await?;
     assert_eq!(balance, 0);
+    let notes: Vec<String> = retry(async || redis.query(["BANK.NOTES", "ada"]).await).await?;
+    assert!(notes.is_empty());
     redis.command(("BANK.TRANSFER", "bank", "ada", 50)).await?;
     redis.command(("BANK.TRANSFER", "ada", "bob", 20)).await?;
     let overdraft = redis.command(("BANK.TRANSFER", "ada", "bob", 31)).await;

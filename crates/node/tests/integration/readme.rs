@@ -28,12 +28,14 @@ impl Handler for Visits {
     reason = "only compiled: it would parse the test's arguments"
 )]
 fn main() -> std::process::ExitCode {
-    Node::default().vnodes("visits", |_| Visits).main()
+    Node::default()
+        .raft_vnodes("visits", 8, |_, _| Visits)
+        .main()
 }
 
 #[tokio::test]
 async fn handler_counts_visits() -> anyhow::Result<()> {
-    let program = Node::default().vnodes("visits", |_| Visits);
+    let program = Node::default().raft_vnodes("visits", 8, |_, _| Visits);
     let cluster = program.test_cluster(1).await?;
     let client = cluster.client().await?;
     for expected in 1..=2 {
