@@ -9,6 +9,7 @@
 //! **Invariants**, for calls with a majority quorum:
 //!
 //! - Unless owners wrongly consider each other down, one of them at most executes commands.
+//! - Only the executor runs commands, so an owner without a majority answers none.
 //! - No reply, message or future leaves before a majority has every write that its command could
 //!   see.
 //!
@@ -62,7 +63,6 @@ use crate::handoff::source::Gate;
 use crate::metrics::ServiceMetrics;
 use crate::repair::anti_entropy::Exchange;
 use crate::replica_store::{ReplicaStore, Write};
-use crate::service::call::Mode;
 use crate::service::failure::Failure;
 use crate::service::job::{CommandCheck, DetachedVnode, JobId};
 use crate::service::lifecycle::CallbackQueue;
@@ -158,7 +158,7 @@ impl Execution {
         }
         if turn.is_closed {
             self.charges = Charges::default();
-            return self.advance_runner(turn, None);
+            return self.advance_runner(turn, false);
         }
         if is_tick {
             self.relay.expire(cx.now_ms);
@@ -166,21 +166,22 @@ impl Execution {
         }
         let owners = Owners::of(cx.view, turn.id);
         self.advance_election(turn, &owners);
-        if turn.is_serving() {
+        if self.is_executor() {
             let effort = self.settling_effort(turn);
             let replica = SettlingReplica::of(&turn.writer, &owners, effort);
             (self.settlement).advance(cx.now_ms, replica, turn.ids, turn.effects);
         }
         self.advance_scheduled(turn, is_tick);
-        let mode = self.confirm_calls(turn, &owners);
-        if let Some(mode) = mode.filter(|_| !is_writing(turn.effects)) {
-            self.execute_admin(turn, mode);
+        self.confirm_calls(turn, &owners);
+        let may_execute = self.is_settled_executor(turn);
+        if may_execute && !is_writing(turn.effects) {
+            self.execute_admin(turn);
         }
         if is_writing(turn.effects) {
             self.wakeups.needs_step = true;
         } else if self.runner.is_some() {
-            self.advance_runner(turn, mode);
-        } else if let Some(call) = mode.and_then(|mode| self.next_confirmed_call(turn, mode)) {
+            self.advance_runner(turn, may_execute);
+        } else if may_execute && let Some(call) = self.next_confirmed_call(turn) {
             self.execute_inline(turn, call);
         }
         self.wakeups.needs_ticks = self.waits_for_time(turn);
@@ -191,13 +192,8 @@ impl Execution {
 
     fn advance_election(&mut self, turn: &mut Turn<'_>, owners: &Owners<'_>) {
         let candidate = self.candidate(turn.is_serving(), turn.writer.entries, owners);
-        if !(self.election).advance(turn.cx, candidate, turn.ids, turn.effects) {
-            return;
-        }
-        if self.is_executor() {
+        if (self.election).advance(turn.cx, candidate, turn.ids, turn.effects) {
             self.invalidate();
-        } else if let Some(runner) = &mut self.runner {
-            runner.invalidate();
         }
     }
 
@@ -237,12 +233,11 @@ impl Execution {
         delivered.retry_remaining(turn);
     }
 
-    /// Advances the read barrier, and rejects the commands that cannot run here in time. Returns
-    /// the mode in which confirmed commands may run now, if any.
-    fn confirm_calls(&mut self, turn: &mut Turn<'_>, owners: &Owners<'_>) -> Option<Mode> {
+    /// Advances the read barrier, and rejects the commands that cannot run here in time. An owner
+    /// without a majority is no executor, and so rejects reads too: it may lack acknowledged writes.
+    fn confirm_calls(&mut self, turn: &mut Turn<'_>, owners: &Owners<'_>) {
         let now_ms = turn.cx.now_ms;
-        let is_cut_off = turn.is_serving() && !owners.has_live_majority();
-        let max_wait_ms = if self.is_executor() || is_cut_off {
+        let max_wait_ms = if self.is_executor() {
             let failures = turn.writer.pending.failures();
             (self.confirmation).advance(now_ms, owners, failures, turn.ids, turn.effects);
             u64::MAX
@@ -254,10 +249,6 @@ impl Execution {
         };
         while let Some(call) = self.confirmation.pop_overdue(now_ms, max_wait_ms) {
             self.reject(turn, call.caller, Answer::Busy);
-        }
-        match is_cut_off {
-            true => Some(Mode::ReadOnly),
-            false => self.is_settled_executor(turn).then_some(Mode::Executor),
         }
     }
 

@@ -281,10 +281,10 @@ pub trait Vnode: Send {
         None
     }
 
-    /// Returns whether a command is declared as a read, which may see unreplicated writes while
-    /// there is no majority.
+    /// Returns whether a command is a read whose caller accepts a stale result. It is served even
+    /// without a majority.
     #[doc(hidden)]
-    fn is_query(&self, command: &Bytes) -> bool {
+    fn is_stale_read(&self, command: &Bytes) -> bool {
         let _ = command;
         false
     }

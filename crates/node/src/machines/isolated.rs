@@ -197,8 +197,8 @@ impl Vnode for IsolatedVnode {
         self.vnode.detach()
     }
 
-    fn is_query(&self, command: &Bytes) -> bool {
-        self.vnode.is_query(command)
+    fn is_stale_read(&self, command: &Bytes) -> bool {
+        self.vnode.is_stale_read(command)
     }
 
     fn take_futures(&mut self) -> Vec<BoxFuture> {

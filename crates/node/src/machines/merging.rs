@@ -167,8 +167,12 @@ impl<M: Merging> Vnode for MergingVnode<M> {
         decided.unwrap_or_else(reject)
     }
 
-    fn is_query(&self, command: &Bytes) -> bool {
-        !matches!(opaque(command), Some(MachineRequest::Write(_)))
+    fn is_stale_read(&self, command: &Bytes) -> bool {
+        matches!(opaque(command), Some(MachineRequest::Stale(_)))
+            || matches!(
+                KeysRequest::decode(command),
+                Some(KeysRequest::ReadExisting { is_stale: true, .. })
+            )
     }
 
     fn take_futures(&mut self) -> Vec<BoxFuture> {

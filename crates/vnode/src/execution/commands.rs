@@ -22,17 +22,10 @@ const BLOCKED_ALARM_MS: u64 = 30_000;
 
 impl Execution {
     /// Removes the next confirmed command, and returns it unless it had to be rejected.
-    pub(super) fn next_confirmed_call(
-        &mut self,
-        turn: &mut Turn<'_>,
-        mode: Mode,
-    ) -> Option<PendingCall> {
+    pub(super) fn next_confirmed_call(&mut self, turn: &mut Turn<'_>) -> Option<PendingCall> {
         let mut call = self.confirmation.pop_confirmed()?;
         self.wakeups.needs_step = true;
-        call.mode = mode;
-        if mode == Mode::ReadOnly && turn.writer.vnode.is_query(&call.command) {
-            call.mode = Mode::AnyOwner;
-        } else if !self.has_settled(turn) || self.commits.is_gate_full() {
+        if !self.has_settled(turn) || self.commits.is_gate_full() {
             self.reject(turn, call.caller, Answer::Busy);
             return None;
         }
@@ -46,17 +39,12 @@ impl Execution {
     }
 
     /// Executes the next confirmed request of an operator, even while the handler is blocked.
-    pub(super) fn execute_admin(&mut self, turn: &mut Turn<'_>, mode: Mode) {
+    pub(super) fn execute_admin(&mut self, turn: &mut Turn<'_>) {
         let Some(mut call) = self.confirmation.pop_admin() else {
             return;
         };
         self.wakeups.needs_step = true;
-        // A cut-off owner may lack dead letters, and must not report that there are none.
-        let Some(op) = call
-            .admin
-            .take()
-            .filter(|_| mode == Mode::Executor && !self.commits.is_gate_full())
-        else {
+        let Some(op) = call.admin.take().filter(|_| !self.commits.is_gate_full()) else {
             return self.reject(turn, call.caller, Answer::Busy);
         };
         let outcome = scheduled::administer(turn, &op);
@@ -72,8 +60,8 @@ impl Execution {
         self.commit(turn, call, outcome);
     }
 
-    /// Starts the next job if the handler is idle. `mode` is that of confirmed commands.
-    pub(super) fn advance_runner(&mut self, turn: &mut Turn<'_>, mode: Option<Mode>) {
+    /// Starts the next job if the handler is idle. `may_execute` is whether confirmed commands may run.
+    pub(super) fn advance_runner(&mut self, turn: &mut Turn<'_>, may_execute: bool) {
         self.reject_abandoned(turn);
         let cx = turn.cx;
         let Some(runner) = &mut self.runner else {
@@ -92,13 +80,12 @@ impl Execution {
         let handoff = cx.view.ring().moves.get(&turn.id.partition);
         (runner.callbacks_mut()).review_consent(handoff.map(|handoff| &handoff.to));
         let activation_error = runner.activation_error(cx.now_ms).cloned();
-        let should_be_active =
-            mode == Some(Mode::Executor) && activation_error.is_none() && !turn.is_paused();
-        let mode = mode.filter(|_| self.confirmation.has_confirmed());
-        let kind = match (runner.pop(mode.is_some()), mode) {
-            (Some(kind), _) => Some(kind),
-            (None, Some(mode)) => self.next_confirmed_call(turn, mode).map(JobKind::Command),
-            (None, None) => runner
+        let should_be_active = may_execute && activation_error.is_none() && !turn.is_paused();
+        let has_command = may_execute && self.confirmation.has_confirmed();
+        let kind = match runner.pop(has_command) {
+            Some(kind) => Some(kind),
+            None if has_command => self.next_confirmed_call(turn).map(JobKind::Command),
+            None => runner
                 .needs_activation_job(should_be_active)
                 .then_some(JobKind::Nothing),
         };

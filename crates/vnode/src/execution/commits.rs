@@ -100,7 +100,7 @@ impl Commits {
         if !entries.keys().all(|key| replica.owns_key(key)) {
             return Err(rejected(FOREIGN_WRITE));
         }
-        if replica.is_full() || self.replications.is_full() || options.mode == Mode::ReadOnly {
+        if replica.is_full() || self.replications.is_full() {
             return Err(Answer::Busy);
         }
         let replication = Replication::plan(cx, turn.id, entries, options).ok_or(Answer::Busy)?;

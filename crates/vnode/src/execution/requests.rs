@@ -71,9 +71,13 @@ impl Execution {
         pending: PendingReply,
     ) {
         let has_majority = request.scope.has_majority(turn.cx.view.ring().replicas);
+        let needs_stale_read = || {
+            !Owners::of(turn.cx.view, turn.id).has_live_majority()
+                && turn.writer.vnode.is_stale_read(&request.command)
+        };
         let mode = if role == Role::Fallback {
             Mode::Fallback
-        } else if has_majority && !request.extras.is_sloppy {
+        } else if has_majority && !request.extras.is_sloppy && !needs_stale_read() {
             Mode::Executor
         } else {
             Mode::AnyOwner

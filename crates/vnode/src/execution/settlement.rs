@@ -30,7 +30,7 @@ const IDLE_RESEND_MS: u64 = 1_000;
 /// What a replica does to become settled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Effort {
-    /// Compares totals once the partition is idle, so that it can serve reads if it is cut off.
+    /// Compares totals once the partition is idle, so that the next command need not wait.
     CompareWhenIdle,
     /// Also runs exchanges then, because the other owners may have timers that it must run.
     ExchangeWhenIdle,

@@ -32,8 +32,6 @@ pub(crate) enum Caller {
 pub(crate) enum Mode {
     /// On the executor, behind the output gate.
     Executor,
-    /// On an owner that reaches no majority, behind the output gate. It may not write.
-    ReadOnly,
     /// On any owner and at once, because the call has opted out of majority quorums.
     AnyOwner,
     /// On the hints of a fallback.
@@ -42,7 +40,7 @@ pub(crate) enum Mode {
 
 impl Mode {
     pub(crate) fn is_gated(self) -> bool {
-        matches!(self, Mode::Executor | Mode::ReadOnly)
+        self == Mode::Executor
     }
 }
 

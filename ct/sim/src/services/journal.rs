@@ -7,7 +7,7 @@
 //! stored value --> execution 9 --read--> execution 4 --read--> no entry       the count is 2
 //! ```
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -163,6 +163,8 @@ pub(crate) struct ClientCall {
     pub(crate) key: String,
     pub(crate) operation: Operation,
     pub(crate) outcome: CallOutcome,
+    /// The value in the last reply for its key before the call began.
+    pub(crate) preceding_value: Option<ExecutionId>,
 }
 
 impl ClientCall {
@@ -211,6 +213,8 @@ pub(crate) struct Journal {
     pub(crate) unchecked: Vec<Observation>,
     /// The calls of which an attempt has ended without a reply.
     pub(crate) unanswered: BTreeSet<CallNumber>,
+    /// The value in the last reply for each key.
+    pub(crate) acknowledged_values: BTreeMap<String, ExecutionId>,
 }
 
 impl Journal {
@@ -228,6 +232,15 @@ impl Journal {
         self.executions.push(execution);
         self.unchecked.push(Observation::Executed(id));
         id
+    }
+
+    /// Records that a client has received the reply of execution `id`.
+    pub(crate) fn record_acknowledgement(&mut self, number: CallNumber, id: ExecutionId) {
+        self.calls[number.0].outcome = CallOutcome::Acknowledged(id);
+        if let Some(value) = self.value_after(id) {
+            let key = self.executions[id.0].key.clone();
+            self.acknowledged_values.insert(key, value);
+        }
     }
 
     /// Records that `answer` leaves a vnode, if a command produced it.

@@ -76,6 +76,39 @@ async fn repeated_creation_by_a_handler_is_acknowledged_only_when_replicated() {
     .await;
 }
 
+#[tokio::test]
+#[ignore = "system tier: waits for joins and the failure detector"]
+async fn owner_without_a_majority_answers_only_reads_that_accept_stale_data() {
+    let program = Counter::node(|_, _| ()).merging::<GrowingSet>("set");
+    let mut cluster = program.test_cluster(3).await.unwrap();
+    let client = cluster.client().await.unwrap();
+    let set = |client: &Client| client.machines::<GrowingSet>("set").at("k");
+    assert_eq!(set(&client).read(1).await, Ok(false));
+
+    cluster.partition([0]).await.unwrap();
+    let client = cluster.client().await.unwrap();
+    set(&client).write(1).await.unwrap();
+    let counters = client.vnodes::<Counter>(Counter::NAME);
+    counters.call("k", CounterCommand::Set(7)).await.unwrap();
+
+    // Only the node that lacks both writes remains.
+    cluster.kill(1).await.unwrap();
+    cluster.kill(2).await.unwrap();
+    let patient = cluster.client().await.unwrap();
+    let client = patient.within(Duration::from_millis(500));
+    let counters = client.vnodes::<Counter>(Counter::NAME);
+    counters.call("k", CounterCommand::Get).await.unwrap_err();
+    set(&client).read(1).await.unwrap_err();
+
+    assert_eq!(set(&patient).stale().read(1).await, Ok(false));
+    let (counters, one) = (
+        patient.vnodes::<Counter>(Counter::NAME),
+        CallOptions::default().w(1),
+    );
+    let stale = counters.call_with("k", CounterCommand::Get, &one).await;
+    assert_eq!(stale.map(|(count, ..)| count), Ok(0));
+}
+
 /// Increments counters from sixteen tasks over 10 ms links during `change`, and checks their sum.
 async fn assert_exact_sum(nodes: usize, change: impl AsyncFnOnce(&mut TestCluster)) {
     let mut cluster = Counter::node(|_, _| ()).test_cluster(nodes).await.unwrap();

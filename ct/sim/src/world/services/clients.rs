@@ -101,10 +101,12 @@ impl World {
             Operation::Create | Operation::SloppyInsert { .. } => number.unique_key(key),
             _ => key.to_owned(),
         };
+        let preceding_value = journal.acknowledged_values.get(&key).copied();
         journal.calls.push(ClientCall {
             key,
             operation,
             outcome: CallOutcome::Unknown,
+            preceding_value,
         });
         drop(journal);
         self.attempt_call(number);
@@ -153,7 +155,7 @@ impl World {
             }
             let call = &mut journal.calls[number.0];
             if let Some(id) = ExecutionId::of_answer(&reply.answer) {
-                call.outcome = CallOutcome::Acknowledged(id);
+                journal.record_acknowledgement(number, id);
             } else if is_not_applied(&reply.answer) && !call.operation.is_retried() {
                 call.outcome = CallOutcome::NotApplied;
             }

@@ -9,7 +9,9 @@ use rkv_ring::Slot;
 
 use super::clients::{KEYS, MAX_TIMER_MS};
 use crate::check::converges;
-use crate::check::services::{at_least_once, exactly_once, executors, indexes, replicas};
+use crate::check::services::{
+    at_least_once, exactly_once, executors, fresh_reads, indexes, replicas,
+};
 use crate::node::WALL_START_MS;
 use crate::services::counters;
 use crate::services::journal::{CallNumber, ExecutionId, Journal, Observation, Operation};
@@ -48,6 +50,7 @@ impl World {
                     self.services
                         .output_gate
                         .check(&self.nodes, &rings, &journal, id)?;
+                    fresh_reads::check(&journal, id)?;
                 }
             }
         }
