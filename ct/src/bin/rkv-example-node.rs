@@ -58,6 +58,9 @@ fn main() -> ExitCode {
         Some("raft-actors") => {
             bank::program().raft_vnodes("recorder", 8, |_, _| Recorder { is_busy: false })
         }
+        Some("all-kinds") => counters::program()
+            .raft_vnodes("raft-counter", 8, |_, _| counters::Counter)
+            .machine::<counters::MergingCounter>("machine"),
         Some("ring-bank") => node.vnodes("bank", |_| bank::Bank { service: "bank" }),
         Some("incompatible") => node.machine::<Incompatible>("store"),
         Some("user-state") => user_state::program(),

@@ -9,6 +9,7 @@ mod cluster;
 #[path = "../../src/bin/rkv-example-node/counters.rs"]
 pub(crate) mod counters;
 mod increments;
+mod partitioned_client;
 mod raft_copies;
 #[path = "../../src/bin/rkv-example-node/recorder.rs"]
 mod recorder;

@@ -19,6 +19,8 @@ pub(super) const BUSY_PROGRAM: &str = "busy-actors";
 pub(super) const RAFT_PROGRAM: &str = "raft-actors";
 /// Runs that bank on the ring.
 pub(super) const RING_BANK_PROGRAM: &str = "ring-bank";
+/// Runs counters as a service on the ring, a service on Raft, and both kinds of state machine.
+pub(super) const ALL_KINDS_PROGRAM: &str = "all-kinds";
 /// The delay of a link in each direction.
 const LINK_DELAY_MS: u64 = 10;
 
@@ -42,7 +44,13 @@ impl ActorCluster {
     ) -> Result<ActorCluster> {
         let programs = tempfile::tempdir()?;
         let environment = environment.iter().chain(&[("RKV_RING__PARTITIONS", "8")]);
-        for name in [PROGRAM, BUSY_PROGRAM, RAFT_PROGRAM, RING_BANK_PROGRAM] {
+        for name in [
+            PROGRAM,
+            BUSY_PROGRAM,
+            RAFT_PROGRAM,
+            RING_BANK_PROGRAM,
+            ALL_KINDS_PROGRAM,
+        ] {
             let link = programs.path().join(name);
             std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_rkv-example-node"), link)?;
         }
