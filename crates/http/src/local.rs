@@ -79,9 +79,9 @@ pub async fn stop_obstacle(http: Arc<Http>) -> Result<Option<String>, Failure> {
         .reason)
 }
 
-/// Fails if the transfers of `plan` would fill a member's disk.
+/// Fails if the transfers of `plan` would fill a member's disk, or leave a service's entries behind.
 #[doc(hidden)]
-pub async fn check_disks(http: Arc<Http>, plan: Plan) -> Result<(), Failure> {
-    let checked = plan::check_disks(&http, plan).await;
+pub async fn check_plan(http: Arc<Http>, plan: Plan) -> Result<(), Failure> {
+    let checked = plan::check_plan(&http, plan, plan::Overrides::default()).await;
     checked.map_err(|error| failure(error.reason(), error.message(), false))
 }

@@ -49,6 +49,7 @@ pub(crate) mod raft_services;
 mod repair;
 mod report;
 mod resize;
+mod retained;
 mod rollback;
 pub(crate) mod runner;
 mod services;
@@ -133,6 +134,7 @@ pub struct Host {
     expiry_clock: expiry_clock::ExpiryClock,
     loss_watch: losses::LossWatch,
     rollback: rollback::RollbackWatch,
+    retained: retained::RetainedEntries,
     /// The change of the partition count in progress, if any.
     resize_state: ResizeState,
     status: NodeStatus,
@@ -233,6 +235,7 @@ impl Host {
         };
         opening.resize_records(&services)?;
         opening.mark_retained_replicas(&services)?;
+        let retained = retained::RetainedEntries::find(&opening, &services)?;
         let counters = Counters::new(&services);
         let raft = raft_services::RaftServices::new(&services);
         let running: Result<Vec<Running>, Error> = services
@@ -271,6 +274,7 @@ impl Host {
             clock_fits: AtomicBool::new(false),
             loss_watch: losses::LossWatch::default(),
             rollback,
+            retained,
             resize_state: ResizeState::default(),
             store_watch: store_watch::StoreWatch::default(),
         }))

@@ -194,16 +194,19 @@ pub(crate) fn recover(
     Ok(Outcome::Done)
 }
 
-/// `rkv cluster commit [--plan ID] [--ignore-disk-space]`.
+/// `rkv cluster commit [--plan ID] [--ignore-disk-space] [--accept-data-loss]`.
 pub(crate) fn commit(
     global: &Global,
     plan: Option<String>,
     ignore_disk_space: bool,
+    accept_data_loss: bool,
 ) -> Result<Outcome, Failure> {
     let (node, output) = (global.node()?, global.output());
-    let path = match ignore_disk_space {
-        true => "/v1/cluster/commit?ignore_disk_space=true",
-        false => "/v1/cluster/commit",
+    let path = match (ignore_disk_space, accept_data_loss) {
+        (false, false) => "/v1/cluster/commit",
+        (true, false) => "/v1/cluster/commit?ignore_disk_space=true",
+        (false, true) => "/v1/cluster/commit?accept_data_loss=true",
+        (true, true) => "/v1/cluster/commit?ignore_disk_space=true&accept_data_loss=true",
     };
     let response = node.post(path, &CommitRequest { plan }, RESPONSE_TIMEOUT)?;
     response.print(output, |committed: &Committed| {

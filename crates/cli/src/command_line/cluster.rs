@@ -161,6 +161,9 @@ Example:
         /// Commit even if the plan estimates that a member's new replicas do not fit on its disk
         #[arg(long)]
         ignore_disk_space: bool,
+        /// Commit even if a member gives up entries of a service that its program lacks
+        #[arg(long)]
+        accept_data_loss: bool,
     },
     /// Discard the staged changes; a joining node remains a cluster of its own
     Clear,
@@ -324,7 +327,8 @@ pub(super) fn run(global: &Global, command: Cluster) -> Result<Outcome, Failure>
         Cluster::Commit {
             plan,
             ignore_disk_space,
-        } => cluster::commit(global, plan, ignore_disk_space),
+            accept_data_loss,
+        } => cluster::commit(global, plan, ignore_disk_space, accept_data_loss),
         Cluster::Bootstrap => cluster::bootstrap(global),
         Cluster::Clear => cluster::clear(global),
         Cluster::Members => show::members(global),

@@ -5,13 +5,15 @@
 //! - `disks`: each member's disk usage afterwards
 //! - `rebuilds`: the lost replicas that are rebuilt
 //! - `low_n`: the keyspaces with few replicas that lose keys
-//! - `commit`: refuses a plan that does not fit
+//! - `retained`: the entries of rolled-back services that would be left behind
+//! - `commit`: refuses a plan that does not fit, or leaves such entries behind
 
 mod commit;
 mod disks;
 mod estimates;
 mod low_n;
 mod rebuilds;
+mod retained;
 mod shard_moves;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +27,7 @@ use rkv_ring::{Epoch, NodeName, Partition, PartitionCount, Plan};
 use rkv_vnode::View;
 use serde::Serialize;
 
-pub(crate) use self::commit::{check_disks, commit};
+pub(crate) use self::commit::{Overrides, check_plan, commit};
 use self::estimates::Evidence;
 pub(super) use self::rebuilds::rebuilds;
 use super::change::documents;
@@ -111,7 +113,9 @@ pub(super) fn document(cluster_report: &ClusterReport, plan: Option<Plan>) -> Pl
     };
     let refills = rebuilds(cluster_report.ring(), &plan);
     let members: Vec<&NodeName> = plan.members.iter().map(|share| &share.name).collect();
+    let retained_losses = retained::losses(cluster_report, &plan);
     let mut warnings = plan.warnings;
+    warnings.extend(retained_losses);
     warnings.extend(low_n::losses(cluster_report.ring(), &plan.changes));
     warnings.extend(lacking(&cluster_report.view, &members));
     warnings.extend(cannot_leave(&cluster_report.view, &plan.changes, &members));

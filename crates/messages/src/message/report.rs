@@ -2,7 +2,7 @@
 //!
 //! Field names are part of the wire format.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rkv_ring::{NodeName, RingId};
 use serde::{Deserialize, Serialize};
@@ -73,6 +73,10 @@ pub struct Report {
     /// request for a base of the other site.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_request_base: bool,
+    /// The replicas that it owns and has entries of, although its program lacks their service. Empty
+    /// if its version does not report them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub retained: BTreeSet<VnodeId>,
 }
 
 /// The maintenance of a node's store, in a [`Report`].

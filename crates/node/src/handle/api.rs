@@ -48,9 +48,9 @@ impl NodeHandle {
             .await
     }
 
-    /// Fails if the transfers of `plan` would fill a member's disk.
-    pub(super) async fn check_disks(&self, plan: rkv_ring::Plan) -> Result<(), NodeError> {
-        self.with_api(false, |api| local::check_disks(api, plan))
+    /// Fails if the transfers of `plan` would fill a member's disk, or leave a service's entries behind.
+    pub(super) async fn check_plan(&self, plan: rkv_ring::Plan) -> Result<(), NodeError> {
+        self.with_api(false, |api| local::check_plan(api, plan))
             .await
     }
 

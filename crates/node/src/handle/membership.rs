@@ -143,14 +143,16 @@ impl NodeHandle {
     ///
     /// With the Cargo feature `http`, it fails with [`NodeError::Api`] and the reason
     /// `disk_too_small` if the transfers would fill a member's disk. To commit such a plan, pass
-    /// `/v1/cluster/commit?ignore_disk_space=true` to `api_post`.
+    /// `/v1/cluster/commit?ignore_disk_space=true` to `api_post`. Likewise, the reason
+    /// `service_not_deployed` means that a member would give up partitions with entries of a service
+    /// that its program lacks, and `accept_data_loss=true` gives those entries up.
     pub async fn commit(&self, plan: &Plan) -> Result<(), NodeError> {
         // The commit itself rejects a plan that is no longer staged.
         #[cfg(feature = "http")]
         if let AdminReply::Plan(Some(staged)) = self.admin(AdminRequest::Plan).await?
             && staged.id == plan.id
         {
-            self.check_disks(*staged).await?;
+            self.check_plan(*staged).await?;
         }
         let request = AdminRequest::Commit {
             plan: Some(plan.id.clone()),

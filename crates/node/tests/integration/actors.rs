@@ -4,5 +4,6 @@ mod durability;
 mod isolation;
 mod metrics;
 mod on_raft;
+mod rollback;
 mod services;
 mod test_cluster;

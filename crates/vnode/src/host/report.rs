@@ -20,6 +20,7 @@ impl Host {
                 .or_else(|| self.horizon_waits_for())
                 .or_else(|| self.absence_waits_for()),
             is_backfilled: view.ring().keyspaces.is_copying(),
+            retained: self.retained.owned(&view),
             ..self.status.report()
         };
         if let Some(redis) = &mut report.redis

@@ -450,6 +450,7 @@ fn report(copy: VnodeId, totals: Totals) -> Report {
         redis: None,
         is_backfilled: false,
         may_request_base: false,
+        retained: Default::default(),
         hints: vec![HintReport {
             copy,
             keys: 1,

@@ -24,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The reports from which a plan's effect is estimated.
 pub(super) struct Evidence {
-    cluster_report: ClusterReport,
+    pub(super) cluster_report: ClusterReport,
     /// The reports of the nodes whose join is staged.
     joiners: BTreeMap<NodeName, Report>,
     /// `None` if this node's ring does not have the plan's changes.
