@@ -24,7 +24,8 @@ const LATER_STREAM_FIELDS: &[&str] = &[
     "nacked-count",
 ];
 
-/// A difference that the section "Differences from Redis on database 1" of DIFFERENCES.md lists.
+/// A difference that the section "Differences from Redis on a Raft keyspace" of DIFFERENCES.md
+/// lists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Listed {
     /// The order of elements, where Redis specifies none.

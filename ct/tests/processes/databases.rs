@@ -10,7 +10,8 @@ use super::continuous_backup::await_backup;
 
 const RACE_ROUNDS: usize = 40;
 
-fn start(count: usize, environment: &[(&str, &str)]) -> Result<Processes> {
+/// Starts single nodes with the default storage and databases.
+pub(super) fn start(count: usize, environment: &[(&str, &str)]) -> Result<Processes> {
     let owned = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
     let options = NodeOptions {
         backend: "fjall".to_owned(),

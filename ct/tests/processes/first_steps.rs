@@ -3,6 +3,8 @@
 use anyhow::{Result, ensure};
 use rkv_ct::processes::{Processes, Reply, expect_all, set_all};
 
+use super::databases::start;
+
 /// Distinguishes a broken test setup from a failure of the product.
 #[test]
 fn node_binary_exists() {
@@ -19,7 +21,8 @@ fn unwritten_key_is_not_found() -> Result<()> {
 
 #[test]
 fn three_nodes_join_into_one_store() -> Result<()> {
-    let cluster = Processes::cluster(3, "fjall")?;
+    let cluster = start(3, &[])?;
+    cluster.join()?;
     for node in &cluster.nodes {
         let got = node.cli(&["get", "k1"])?;
         ensure!(got["found"] == false, "{}: {got}", node.name);
@@ -69,14 +72,14 @@ fn three_nodes_join_into_one_store() -> Result<()> {
 
 #[test]
 fn keys_of_single_nodes_survive_their_join() -> Result<()> {
-    let cluster = Processes::start(3, "fjall", "batch")?;
+    let cluster = start(3, &[])?;
     let keys = |from: usize| (from..from + 100).map(|i| (format!("k{i}"), i.to_string()));
     for (at, node) in cluster.nodes.iter().enumerate() {
-        set_all(&mut node.redis()?, keys(100 * at))?;
+        set_all(&mut node.keyspace("default")?, keys(100 * at))?;
     }
     cluster.join()?;
     for node in &cluster.nodes {
-        let mut redis = node.redis()?;
+        let mut redis = node.keyspace("default")?;
         (0..3).try_for_each(|at| expect_all(&mut redis, keys(100 * at)))?;
     }
     Ok(())
