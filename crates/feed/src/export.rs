@@ -2,6 +2,8 @@
 //!
 //! **Invariant:** a mark is cleared only by a ticket that was issued before the append started.
 //! The last replica to receive a write therefore causes a record.
+//!
+//! **Invariant:** an old entry is logged only as its merge with a majority of its owners.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,14 +12,16 @@ use bytes::Bytes;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use rkv_changes::Error;
-use rkv_changes::quorum::Action;
+use rkv_changes::quorum::{Action, Entry};
+use rkv_quorum::clock;
+use rkv_quorum::object::Version;
 use rkv_ring::NodeName;
 
 use crate::layout::Layout;
 use crate::log::Log;
 use crate::peers::Peers;
 use crate::protocol::{Body, Reply, Request, Token};
-use crate::quorums::PAGE_BYTES;
+use crate::quorums::{self, PAGE_BYTES};
 use crate::{Fault, Replicas, Ticket};
 
 const INTERVAL_MS: u64 = 100;
@@ -118,6 +122,7 @@ impl Exporter {
         let export = self.replicas.export(log.keyspace, ages, PAGE_BYTES).await?;
         let (entries, has_more) = (export.entries, export.has_more);
         if !entries.is_empty() {
+            let entries = with_deletions(peers, &layout, entries).await?;
             let mut tickets = collect_tickets(peers, &layout, log.number, &export.digests).await;
             let action = Action::Entries {
                 generation,
@@ -144,6 +149,28 @@ impl Exporter {
         }
         Ok(if has_more { 1 } else { INTERVAL_MS })
     }
+}
+
+/// Merges the old ones among `entries` with their versions on a majority of the owners.
+///
+/// This replica may have missed a deletion that was logged before a base began. If that tombstone
+/// is reaped before the base reaches its key, and this replica is lost before its repair, a restore
+/// would have only the deleted value. An entry younger than a quarter of the grace period has no
+/// tombstone that can be reaped during a base of up to three quarters.
+async fn with_deletions(
+    peers: &Peers,
+    layout: &Layout,
+    entries: Vec<Entry>,
+) -> Result<Vec<Entry>, Error> {
+    let grace_ms = peers.node.host().vnode_settings().delete_grace_ms;
+    let recent = clock::at(peers.node.wall_ms().saturating_sub(grace_ms / 4));
+    let is_old = |(_, value): &&Entry| Version::peek(value).is_ok_and(|it| it.newest() < recent);
+    let old_keys = Vec::from_iter(entries.iter().filter(is_old).map(|(key, _)| key.clone()));
+    if old_keys.is_empty() {
+        return Ok(entries);
+    }
+    let merged = quorums::read(peers, layout.keyspace, old_keys).await?;
+    quorums::combine(entries.into_iter().chain(merged), layout.floor)
 }
 
 /// Requests a ticket from every other owner of the entries that are about to be appended, and

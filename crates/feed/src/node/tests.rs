@@ -246,6 +246,22 @@ fn write_is_logged_once_even_after_a_marker() {
     assert_eq!(site.logged(), entries);
 }
 
+/// A base that began after the deletion would otherwise depend on a repair of that replica.
+#[test]
+fn old_value_that_a_majority_has_deleted_is_not_logged() {
+    let (site, value) = (Site::start(Fault::None), entry(0, "k", 5));
+    let tombstone = Object::tombstone(Timestamp::last_of(9)).encode();
+    let deletion = (value.0.clone(), Bytes::from(tombstone));
+    let settings = site.feeds[0].node().host().vnode_settings();
+    site.network.advance(settings.delete_grace_ms);
+    site.store(&[1, 2], std::slice::from_ref(&deletion));
+    site.run(site.feeds[0].await_exported(0)).unwrap();
+    site.store(&[0], &[value]);
+    site.run(site.feeds[0].await_exported(0)).unwrap();
+    assert_eq!(site.logged().last(), Some(&deletion));
+    assert!(site.logged().iter().all(|it| *it == deletion));
+}
+
 #[test]
 fn owner_that_gets_a_write_after_its_append_logs_it_again() {
     for (fault, count) in [(Fault::None, 2), (Fault::MarksNotedLate, 1)] {
