@@ -58,7 +58,7 @@ use crate::error::Error;
 use crate::retry::RetryPolicy;
 use calls::{PendingCall, Response};
 use operation::Operation;
-use order::{Discipline, Superseded, Ticket, Turn};
+use order::{Superseded, Ticket, Turn};
 use routing::{First, Routing};
 use schedule::{Resend, Schedule};
 use session::Sessions;
@@ -285,15 +285,13 @@ impl Dispatcher {
         }
         let routing = self.shared.routing.load();
         let session = self.sessions.begin(&routing, operation);
-        let discipline = match session {
-            Some(_) => Discipline::InSession,
-            None => operation.discipline(&routing),
-        };
+        let discipline = operation.discipline(&routing, session.is_some());
         let ticket = (!operation.written.is_empty()).then(|| {
             Ticket::take(
                 &self.shared.calls.writes,
                 &operation.written,
                 discipline,
+                session.is_some(),
                 times,
             )
         });

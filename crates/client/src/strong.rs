@@ -29,6 +29,8 @@ const PTTL: &str = "pttl";
 /// Name of the operation for the keyspace commands that change nothing.
 pub(crate) const INSPECT_KEYSPACE: &str = "inspect_keyspace";
 const GET: &str = "get";
+pub(crate) const SET: &str = "set";
+pub(crate) const DEL: &str = "del";
 
 /// Any owned, thread-safe type that serde can serialize and deserialize.
 pub trait Data: Serialize + DeserializeOwned + Send + Sync + 'static {}
@@ -229,15 +231,15 @@ impl<V: Data> Strong<V> {
     pub async fn put(&self, key: impl AsRef<[u8]>, value: &V) -> Result<()> {
         let (key, value) = (copied(key), encode(value)?);
         match self.ttl_ms()?.map(|ms| Bytes::from(ms.to_string())) {
-            Some(ms) => self.execute("set", [key, value, "px".into(), ms]).await?,
-            None => self.execute("set", [key, value]).await?,
+            Some(ms) => self.execute(SET, [key, value, "px".into(), ms]).await?,
+            None => self.execute(SET, [key, value]).await?,
         };
         Ok(())
     }
 
     /// Deletes the key. Succeeds if it does not exist.
     pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<()> {
-        self.execute("del", [copied(key)]).await?;
+        self.execute(DEL, [copied(key)]).await?;
         Ok(())
     }
 
@@ -248,7 +250,7 @@ impl<V: Data> Strong<V> {
             return Ok(number(self.execute("setnx", [key, value]).await?)? == 1);
         };
         let args = [key, value, "nx".into(), "px".into(), ms.to_string().into()];
-        Ok(self.execute("set", args).await? != Reply::Null)
+        Ok(self.execute(SET, args).await? != Reply::Null)
     }
 
     /// Atomically replaces `expected` with `new`. Returns `false`, and writes nothing, if the key

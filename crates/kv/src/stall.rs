@@ -4,6 +4,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use rkv_storage::stall_factor;
+
 /// The shortest gap between two ticks that counts as a stall.
 const MIN_STALL_MS: u64 = 500;
 /// The time that a node gets after a stall to read the input that arrived during it.
@@ -28,7 +30,7 @@ impl StallDetector {
     /// may run later than the tasks that handle requests.
     pub(crate) fn last_stall_end_ms(&self, now_ms: u64) -> Option<u64> {
         let last_tick_ms = self.last_tick_ms.load(Ordering::Acquire);
-        if last_tick_ms != 0 && now_ms >= last_tick_ms + MIN_STALL_MS {
+        if last_tick_ms != 0 && now_ms >= last_tick_ms + stall_factor::scale_ms(MIN_STALL_MS) {
             return Some(now_ms);
         }
         Some(self.last_stall_end_ms.load(Ordering::Relaxed)).filter(|end_ms| *end_ms != 0)

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use rkv_client::Client;
-use rkv_ct::processes::{Node, Processes};
+use rkv_ct::processes::{Node, Processes, use_production_timings};
 use serde_json::json;
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
@@ -96,6 +96,7 @@ fn rust_writes_that_a_paused_node_reads_late_replace_nothing() -> Result<()> {
 
 #[test]
 fn paused_node_executes_no_request_of_a_closed_redis_or_http_connection() -> Result<()> {
+    use_production_timings();
     let cluster = Processes::cluster(3, "memory")?;
     let paused = &cluster.nodes[2];
     let mut waiting = paused.redis()?;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use rkv_messages::MAX_BODY;
 use rkv_messages::batch::BATCH_SERVICE;
 use rkv_messages::machine::{MAX_INLINE_BYTES, check_size};
-use rkv_messages::request::Request;
+use rkv_messages::request::{Request, STRONG_SERVICE};
 use rkv_messages::tunnel::TUNNEL_SERVICE;
 use serde::Serialize;
 
@@ -15,6 +15,7 @@ use super::routing::Routing;
 use super::schedule::Resend;
 use super::target::Target;
 use crate::error::Error;
+use crate::strong::{DEL, SET};
 use crate::typed::encode;
 
 /// A request and the parameters for executing it.
@@ -78,8 +79,8 @@ impl Operation {
         }
     }
 
-    /// Returns how a write without a session shares its keys with the client's other writes.
-    pub(super) fn discipline(&self, routing: &Routing) -> Discipline {
+    /// Returns how a write shares its keys with the client's other writes.
+    pub(super) fn discipline(&self, routing: &Routing, is_in_session: bool) -> Discipline {
         match self.request {
             Request::Put {
                 ref keyspace,
@@ -95,14 +96,19 @@ impl Operation {
                 pw,
                 ..
             } => {
-                // Without an offer of sessions it may be a Raft keyspace, whose watches report
-                // every write.
-                match keyspace.is_none() || routing.table().sessions.is_some() {
+                // Without an offer of sessions, any named keyspace may use Raft.
+                let has_offer = routing.table().sessions.is_some();
+                match !is_in_session && (has_offer || keyspace.is_none()) {
                     true => Discipline::Overwrite(WriteQuorum { n, w, pw }),
-                    false => Discipline::Pipelined,
+                    false => Discipline::Serial,
                 }
             }
             Request::Custom { ref service, .. } if service == BATCH_SERVICE => Discipline::Batch,
+            Request::Custom { ref service, .. }
+                if service == STRONG_SERVICE && [SET, DEL].contains(&self.name) =>
+            {
+                Discipline::Serial
+            }
             _ => Discipline::Pipelined,
         }
     }

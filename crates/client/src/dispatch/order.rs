@@ -79,9 +79,12 @@ impl<'a> Ticket<'a> {
         queues: &'a Mutex<WriteQueues>,
         keys: &WrittenKeys,
         discipline: Discipline,
+        is_in_session: bool,
         (now, deadline): (Instant, Instant),
     ) -> Ticket<'a> {
-        let number = queues.lock().enter(keys, discipline, now, deadline);
+        let number = queues
+            .lock()
+            .enter(keys, discipline, is_in_session, now, deadline);
         Ticket {
             queues,
             number,

@@ -1,7 +1,7 @@
 //! Decides when each write may be sent, and how long a write that was given up holds its keys.
 //!
-//! Waiting for every earlier write would limit a key to one write per round trip. Each
-//! [`Discipline`] avoids that in its own way.
+//! Waiting for every earlier write limits a key to one write per round trip. The [`Discipline`] of
+//! a write says whether that can be avoided.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap};
@@ -40,20 +40,16 @@ pub(crate) enum Discipline {
     /// A command that a leader or executor runs in the order of arrival. It follows earlier
     /// commands on their connection, without waiting for their replies.
     Pipelined,
-    /// Like `Pipelined`, and its session keeps all attempts but one from being executed.
-    InSession,
+    /// A put or delete in a Raft keyspace. Redirects and large values can reorder the requests that
+    /// a node forwards, so it waits for all earlier writes. None is skipped, because watches report
+    /// each.
+    Serial,
     /// A put or delete in a quorum keyspace. Restamps can reorder those even on one coordinator, so
     /// it waits for all earlier writes. Of the waiting ones with the same quorum, only the last is
     /// sent, and its reply acknowledges all.
     Overwrite(WriteQuorum),
     /// A batch of puts, which waits for all earlier writes to its keys.
     Batch,
-}
-
-impl Discipline {
-    fn is_pipelined(self) -> bool {
-        matches!(self, Discipline::Pipelined | Discipline::InSession)
-    }
 }
 
 /// The next step of a write.
@@ -116,6 +112,8 @@ impl Numbers {
 struct Write {
     keys: WrittenKeys,
     discipline: Discipline,
+    /// Whether a session keeps all attempts but one from being executed.
+    is_in_session: bool,
     /// The time after which no node starts, restamps or forwards it.
     deadline: Instant,
     stage: Stage,
@@ -146,7 +144,7 @@ impl Write {
     /// Returns the node to which later writes may be sent before this one has its reply.
     fn followable_node(&self) -> Option<&NodeName> {
         let is_followable =
-            self.discipline.is_pipelined() && matches!(self.stage, Stage::Started(_));
+            self.discipline == Discipline::Pipelined && matches!(self.stage, Stage::Started(_));
         self.pending_at.last().filter(|_| is_followable)
     }
 
@@ -161,7 +159,7 @@ impl Write {
     /// Returns how long it holds its keys after it is settled with an unknown outcome.
     fn hold_time(&self) -> Duration {
         match self.discipline {
-            Discipline::Pipelined | Discipline::InSession => Duration::ZERO,
+            Discipline::Pipelined | Discipline::Serial => Duration::ZERO,
             Discipline::Overwrite(_) | Discipline::Batch => CLOCK_DRIFT,
         }
     }
@@ -193,6 +191,7 @@ impl WriteQueues {
         &mut self,
         keys: &WrittenKeys,
         discipline: Discipline,
+        is_in_session: bool,
         now: Instant,
         deadline: Instant,
     ) -> TicketNumber {
@@ -202,6 +201,7 @@ impl WriteQueues {
         let write = Write {
             keys: keys.clone(),
             discipline,
+            is_in_session,
             deadline,
             stage: Stage::Queued,
             pending_at: SmallVec::new(),
@@ -283,7 +283,7 @@ impl WriteQueues {
                 continue;
             };
             let is_blocked = !queue.blocking.before(number).is_empty();
-            if is_blocked || !write.discipline.is_pipelined() {
+            if is_blocked || write.discipline != Discipline::Pipelined {
                 return None;
             }
             let node = self.writes.get(previous)?.followable_node()?;
@@ -334,7 +334,7 @@ impl WriteQueues {
                 _ if write.discipline == Discipline::Batch && has_unknown_result(body) => {
                     write.unknown_since = Some(now());
                 }
-                reply if write.is_settled() || write.discipline == Discipline::InSession => {
+                reply if write.is_settled() || write.is_in_session => {
                     return self.remove(number, Some(reply));
                 }
                 // A custom retry policy has repeated it, and the earlier attempt may still follow.

@@ -55,7 +55,7 @@ impl Script {
         let keys: Vec<Bytes> = keys.bytes().map(|key| vec![key].into()).collect();
         let keys = WrittenKeys::all(None, &keys);
         self.queues
-            .enter(&keys, discipline, self.now, self.now + TIMEOUT)
+            .enter(&keys, discipline, false, self.now, self.now + TIMEOUT)
     }
 
     fn turn(&mut self, number: TicketNumber) -> String {
