@@ -16,7 +16,8 @@ use super::counters::{Counter, MergingCounter};
 /// The longest wait for a success. On an idle host, gossip detects the cut within 1.8 s, and an
 /// election takes up to 2 s. A node ends the calls that wait for a lost leader only after 10 s.
 const MAX_PAUSE: Duration = Duration::from_secs(9);
-const CALL_TIMEOUT: Duration = Duration::from_secs(20);
+/// The default. A write without a session holds its key until then if its node is cut off.
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often each call must succeed after the cut.
 const SUCCESSES: usize = 6;
 const CALL_INTERVAL: Duration = Duration::from_millis(400);
