@@ -262,7 +262,8 @@ async fn single_node_runs_on_a_current_thread_runtime_and_frees_its_resources() 
     let config = config("a", dir.path()).file(file).listen_http(ANY_PORT);
     let node = Node::default().start(config).await.unwrap();
     let redis = node.redis_address().unwrap();
-    assert_eq!(exchange(redis, "GET food\r\n", 8).await, "$4\r\nnuts");
+    let get = "SELECT 2\r\nGET food\r\n";
+    assert_eq!(exchange(redis, get, 13).await, "+OK\r\n$4\r\nnuts");
     let live = "GET /health/live HTTP/1.1\r\nHost: localhost\r\n\r\n";
     let http = node.http_address().unwrap();
     assert_eq!(exchange(http, live, 12).await, "HTTP/1.1 200");

@@ -15,12 +15,23 @@ use crate::node::SimNode;
 
 /// The owners that each node has had a reason to replace since it started.
 #[derive(Default)]
-pub struct Fallbacks(BTreeMap<usize, BTreeSet<NodeName>>);
+pub struct Fallbacks {
+    tried: BTreeMap<usize, BTreeSet<NodeName>>,
+    /// The nodes that have been paused since they started. A put that spans a pause is not
+    /// restamped, so an owner that rejects it has failed.
+    paused: BTreeSet<usize>,
+}
 
 impl Fallbacks {
     /// Clears the suspicions of a node that starts.
     pub fn started(&mut self, node: usize) {
-        self.0.remove(&node);
+        self.tried.remove(&node);
+        self.paused.remove(&node);
+    }
+
+    /// Records that a node is paused.
+    pub fn paused(&mut self, node: usize) {
+        self.paused.insert(node);
     }
 
     /// Records a disk failure, after which the node may replace its own replica.
@@ -30,16 +41,20 @@ impl Fallbacks {
 
     /// Records that `node` suspects `of`.
     pub fn gone(&mut self, node: usize, of: &NodeName) {
-        self.0.entry(node).or_default().insert(of.clone());
+        self.tried.entry(node).or_default().insert(of.clone());
     }
 
     /// Inspects a message before delivery. An owner that reports a failed write may be replaced.
     pub fn message(&mut self, nodes: &[SimNode], from: usize, to: usize, message: &Message) {
-        if let Message::Answer {
-            answer: Answer::Failed { .. },
-            ..
-        } = message
-        {
+        let Message::Answer { answer, .. } = message else {
+            return;
+        };
+        let has_failed = match answer {
+            Answer::Failed { .. } => true,
+            Answer::Newer(_) | Answer::Floor(_) => self.paused.contains(&to),
+            _ => false,
+        };
+        if has_failed {
             self.gone(to, &nodes[from].name);
         }
     }
@@ -69,10 +84,11 @@ impl Fallbacks {
             return Ok(());
         }
         let partition = view.ring().partition_of(*slot);
-        let tried = self.0.get(&from);
+        let tried = self.tried.get(&from);
+        // The replies of a node's own replicas are no messages.
+        let may_replace_itself = nodes[from].disk.has_failed_write() || self.paused.contains(&from);
         let is_tried = |owner: &NodeName| {
-            tried.is_some_and(|tried| tried.contains(owner))
-                || owner == me && nodes[from].disk.has_failed_write()
+            tried.is_some_and(|tried| tried.contains(owner)) || owner == me && may_replace_itself
         };
         match hint_for.iter().any(is_tried) {
             true => Ok(()),

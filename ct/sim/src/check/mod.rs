@@ -235,6 +235,7 @@ impl Observer {
     /// Records that a node was paused.
     pub fn paused(&mut self, node: usize) {
         self.answered.paused(node);
+        self.tried.paused(node);
     }
 
     /// Runs the checks that need the running node `at`, which is about to crash.

@@ -46,7 +46,7 @@ fn known_seed(fault: Fault) -> u64 {
     match fault {
         Fault::OverwriteInsteadOfMerge => 1,
         Fault::AckBeforeForward => 10,
-        Fault::DeleteSourceEarly => 16,
+        Fault::DeleteSourceEarly => 18,
         Fault::EmptiedCopyVotes => 1,
         Fault::HintToOldOwner => 15,
         Fault::ExpireRewritesValue => 2,
@@ -54,34 +54,34 @@ fn known_seed(fault: Fault) -> u64 {
         Fault::MergeIgnoresFloor => 1,
         Fault::FloorOfOneClock => 27,
 
-        Fault::ReapByAgeAlone => 8,
-        Fault::FallbackAbsenceVotes => 5,
+        Fault::ReapByAgeAlone => 15,
+        Fault::FallbackAbsenceVotes => 8,
         Fault::GetNeverHedges => 2,
-        Fault::TimeoutStartsOnArrival => 1,
+        Fault::TimeoutStartsOnArrival => 12,
         Fault::MergeIntoLeftover => 1,
         Fault::DeadIdentityReused => 101,
-        Fault::ReapDespiteHints => 112,
-        Fault::UntriedTakenForDead => 1,
+        Fault::ReapDespiteHints => 106,
+        Fault::UntriedTakenForDead => 18,
         Fault::OwnClockAlone => 27,
         Fault::PartsOutliveDelete => 4,
         Fault::NewReplicasCountAtOnce => 4,
-        Fault::ReadyByGossip => 22,
         Fault::HintAckedBeforeSync => 41,
         Fault::ResumeByCursorAlone => 7,
-        Fault::NoStones => 102,
-        Fault::NumberReused => 35,
+        Fault::NoStones => 31,
+        Fault::NumberReused => 8,
         Fault::SessionForgotten => 1,
         Fault::FirstClockTrusted => 381,
         Fault::ExecuteUnsettled => 5,
         Fault::FallbackStoresNothing => 5,
-        Fault::ClaimWithoutGrants => 10,
-        Fault::GrantBeforeBatchesFinish => 24,
+        Fault::GrantBeforeBatchesFinish => 34,
         Fault::MessageDeletedUndelivered => 17,
-        Fault::ClaimNotRelayed => 54,
+        Fault::ClaimNotRelayed => 72,
         Fault::MessagesShareOneWindow => 1,
         Fault::AbortsNotRecorded => 9,
         Fault::PromiseNotPersisted => 5,
         Fault::ForcedOwnerVotes => 3,
+        Fault::MajoritySkipped => 22,
+        Fault::TimerFromJobStart => 16,
         Fault::DriftCheckOnMerges => 27,
         _ => 0,
     }
@@ -139,9 +139,10 @@ fn every_known_fault_of_services_is_caught() {
 fn every_known_fault_of_raft_services_is_caught() {
     for (fault, check) in RAFT_SERVICE_FAULTS {
         let seed = match fault {
-            Fault::OutputsBeforeCommit => 3,
-            Fault::MessageDeletedUndelivered => 2,
-            Fault::ExecutorSurvivesReset => 12,
+            Fault::OutputsBeforeCommit => 5,
+            Fault::MessageDeletedUndelivered => 34,
+            Fault::ExecutorSurvivesReset => 19,
+            Fault::MessagesUnordered => 1,
             _ => 0,
         };
         let inject = |run| Some(Options { fault, ..run }.with_raft_services());
@@ -151,8 +152,9 @@ fn every_known_fault_of_raft_services_is_caught() {
 
 fn known_seed_of_groups(fault: GroupFault) -> u64 {
     match fault {
-        GroupFault::BlockedStayWithOldLeader => 57,
-        GroupFault::PopWithoutClaim => 22,
+        GroupFault::BlockedStayWithOldLeader => 19,
+        GroupFault::NoRelay => 57,
+        GroupFault::PopWithoutClaim => 6,
         GroupFault::FullStoreBlocksGroup => 80,
         GroupFault::MirrorPositionIgnored => 2,
         GroupFault::TimeClosedInMemory => 1,
@@ -194,7 +196,7 @@ fn every_known_fault_of_the_change_log_is_caught() {
 #[test]
 fn unnoticed_rollback_is_caught_in_both_kinds_of_keyspace() {
     for (fault, group_fault, seed) in [
-        (Fault::None, GroupFault::RollbackUnnoticed, 1),
+        (Fault::None, GroupFault::RollbackUnnoticed, 0),
         (Fault::DeadIdentityReused, GroupFault::None, 17),
     ] {
         let inject = |run| {
@@ -218,7 +220,7 @@ fn every_known_bug_of_storage_faults_is_caught() {
             StorageBug::CorruptionReadAsMissing => 6,
             StorageBug::SoleCopyDiscarded => 62,
             StorageBug::FailedSyncIgnored => 119,
-            StorageBug::LogDamageLosesStore => 18,
+            StorageBug::LogDamageLosesStore => 7,
             StorageBug::StoreReplacedAtOnce => 19,
         };
         let storage_bug = Some(bug);
@@ -234,7 +236,7 @@ fn every_known_bug_of_storage_faults_is_caught() {
 
 #[test]
 fn every_known_fault_of_two_sites_is_caught() {
-    for (feed_fault, seed) in FEED_FAULTS.into_iter().zip([17, 18]) {
+    for (feed_fault, seed) in FEED_FAULTS.into_iter().zip([1, 18]) {
         // The seed modulo 8 selects the scenario.
         let inject = |run: Options| {
             (run.seed % 8 == seed % 8).then(|| Options {
@@ -253,7 +255,7 @@ fn every_known_fault_of_two_sites_is_caught() {
 
 #[test]
 fn every_known_fault_of_comparisons_is_caught() {
-    let cases = [(0, "41 "), (155, "48 "), (2, "40 ")];
+    let cases = [(0, "41 "), (0, "48 "), (2, "40 ")];
     for (feed_fault, (seed, check)) in COMPARISON_FAULTS.into_iter().zip(cases) {
         // The seed modulo 5 selects the scenario.
         let inject = |run: Options| {
@@ -315,7 +317,7 @@ fn sloppy_quorum_in_place_of_the_default_is_caught() {
             ..run.with_defaults()
         })
     };
-    assert_caught("sloppy quorum", 0, inject, |why| why.starts_with("5 "));
+    assert_caught("sloppy quorum", 1, inject, |why| why.starts_with("5 "));
 }
 
 #[test]
@@ -326,7 +328,7 @@ fn reply_before_the_sync_is_caught() {
             ..run.with_defaults()
         })
     };
-    assert_caught("unsynced writes", 0, inject, |why| why.starts_with("3 "));
+    assert_caught("unsynced writes", 27, inject, |why| why.starts_with("3 "));
 }
 
 #[test]
@@ -339,7 +341,7 @@ fn placement_that_ignores_zones_is_caught() {
         })
     };
     let is_symptom = |why: &str| why.contains("the loss of a zone");
-    assert_caught("balanced placement", 0, inject, is_symptom);
+    assert_caught("balanced placement", 6, inject, is_symptom);
 }
 
 #[test]

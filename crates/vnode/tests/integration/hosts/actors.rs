@@ -327,7 +327,7 @@ fn reads_errors_and_futures_wait_until_a_majority_has_the_earlier_write() {
 }
 
 #[test]
-fn isolated_owner_serves_reads_unless_it_has_unreplicated_writes() {
+fn isolated_owner_serves_no_read() {
     let mut cluster = Cluster::three();
     cluster.call(&[Add(1)]).unwrap();
     cluster.ring.pass(500);
@@ -339,8 +339,7 @@ fn isolated_owner_serves_reads_unless_it_has_unreplicated_writes() {
         while cluster.ring.next().is_some() {}
     }
     assert_eq!(cluster.begin(0, &[]), Err(Answer::Busy));
-    let read = cluster.begin(1, &[CachedSum]).unwrap();
-    assert_eq!(cluster.reply(read), Some(Ok(1)));
+    assert_eq!(cluster.begin(1, &[CachedSum]), Err(Answer::Busy));
 }
 
 #[test]

@@ -170,18 +170,15 @@ fn write_needs_a_majority_and_hints_the_rest() {
     assert!(!trial.host("a").report().hints.is_empty());
     suspect(&trial, &["a"], "b", false);
     assert_eq!(add(&mut trial, "a", "y"), Err(Answer::Busy));
-    assert_eq!(
-        add(&mut trial, "a", "").as_deref(),
-        Ok("x"),
-        "reads still work"
-    );
+    assert_eq!(add(&mut trial, "a", ""), Err(Answer::Busy), "a read");
     suspect(&trial, &["a", "b"], "c", true);
     suspect(&trial, &["a"], "b", true);
     trial.pass(SETTINGS.anti_entropy_ms / 2);
     assert!(trial.host("a").report().hints.is_empty());
-    suspect(&trial, &["c"], "a", false);
-    suspect(&trial, &["c"], "b", false);
-    assert_eq!(add(&mut trial, "c", "").as_deref(), Ok("x"), "hinted");
+    let name = key_of_a(&trial);
+    let key = StoreKey::entry(Space::Data, SETS.0, Slot::of(&name).0, 0, &name);
+    let hinted = trial.host("c").store().get(&key).unwrap();
+    assert_eq!(hinted.as_deref(), Some(&b"x"[..]));
 }
 
 #[test]
