@@ -79,7 +79,8 @@ pub enum KvError {
     #[error(
         "this node is joining a cluster or has none yet, or its ring conflicts with the cluster's; \
          use another node. `rkv status` shows the cause: `rkv cluster join` and `rkv cluster \
-         commit` add a node to a cluster, and `rkv cluster bootstrap` makes a new one serve alone"
+         commit` add a node to a cluster, and `rkv cluster bootstrap` makes a new one serve alone; \
+         never bootstrap a member that has lost its data"
     )]
     AwaitsJoin,
     /// Usage: writes must go to the primary cluster.

@@ -175,11 +175,16 @@ impl Cx<'_> {
         self.figures.sent(urgency, bytes);
     }
 
-    /// Returns the latest deletion time, as Unix time, of a tombstone that is old enough to be
-    /// reaped at `at_ms`.
-    pub(crate) fn reap_cutoff_ms(&self, at_ms: u64) -> u64 {
+    /// Returns the latest deletion time, as Unix time, of a tombstone whose grace period has ended
+    /// at `at_ms`.
+    pub(crate) fn grace_cutoff_ms(&self, at_ms: u64) -> u64 {
         let grace_ms = self.settings.delete_grace_ms + 2 * self.settings.max_drift_ms;
-        at_ms.saturating_sub(grace_ms).min(self.max_reap_cutoff_ms)
+        at_ms.saturating_sub(grace_ms)
+    }
+
+    /// Like [`Cx::grace_cutoff_ms`], without the tombstones that this node keeps after an absence.
+    pub(crate) fn reap_cutoff_ms(&self, at_ms: u64) -> u64 {
+        self.grace_cutoff_ms(at_ms).min(self.max_reap_cutoff_ms)
     }
 
     /// Returns the phase for a replica that may be missing any write up to now.

@@ -396,6 +396,12 @@ impl ReplicaStore {
         cx.reap_cutoff_ms(cx.wall_ms).min(self.marks.horizon_ms())
     }
 
+    /// Returns the Unix time up to which another owner may have reaped tombstones. It may not have
+    /// seen the absence for which this node keeps them.
+    pub(crate) fn peer_reap_cutoff_ms(&self, cx: &Cx<'_>) -> u64 {
+        cx.grace_cutoff_ms(cx.wall_ms).min(self.marks.horizon_ms())
+    }
+
     /// Returns the number of hints.
     pub fn hints(&self) -> u64 {
         self.hints.count()

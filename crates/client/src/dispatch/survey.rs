@@ -74,7 +74,7 @@ impl Splits {
     fn publish(&self, sides: Sides) {
         let previous = self.current.load_full();
         let since = previous.map_or_else(Instant::now, |split| split.since);
-        let split = sides.is_partitioned().then(|| Split { sides, since });
+        let split = sides.is_partitioned().then_some(Split { sides, since });
         self.current.store(split.map(Arc::new));
         self.changed.notify_waiters();
     }

@@ -93,7 +93,7 @@ impl Actor {
                 ..
             } => {
                 let range = RangeRequest {
-                    spared_ms: spares.then(|| self.replica.reap_cutoff_ms(cx)),
+                    spared_ms: spares.then(|| self.replica.peer_reap_cutoff_ms(cx)),
                     from: start,
                     to: end,
                     both_ways,

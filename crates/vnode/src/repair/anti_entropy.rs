@@ -299,7 +299,7 @@ impl Exchange {
     /// lacks their key. Two serving owners both know of such a deletion already. `None` for all
     /// other aims, which must send every entry.
     fn spared_ms(&self, cx: &Cx<'_>, contents: Contents<'_>) -> Option<u64> {
-        matches!(self.mode, ExchangeMode::Mend(_)).then(|| contents.holding.reap_cutoff_ms(cx))
+        matches!(self.mode, ExchangeMode::Mend(_)).then(|| contents.holding.peer_reap_cutoff_ms(cx))
     }
 
     /// Returns whether to skip the entry of `key`, which the peer does not have.
