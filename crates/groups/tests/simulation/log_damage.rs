@@ -143,8 +143,13 @@ fn replica_that_has_lost_an_acknowledged_entry_elects_no_leader_without_it() {
 fn replica_that_has_lost_its_configuration_at_rest_is_rebuilt() {
     let mut world = World::new(6, &NODES, 3).with_bad_disks();
     world.pause();
+    // The group starts without c, so that only a log entry has its final configuration.
+    world.crash("c");
+    world.run(3_000 * MS);
     assert_eq!(world.call("a", "set n 1000"), "+OK");
-    world.run(500 * MS);
+    world.start("c");
+    world.run(5_000 * MS);
+    assert_eq!(world.voters(), ["abc"]);
     lose_at_rest(&mut world, "a", "", true);
     world.start("a");
     assert!(world.groups("a").glances().any(|it| it.has_lost_state));
@@ -206,7 +211,7 @@ fn lost_stores_are_replaced_one_at_a_time_and_only_beside_intact_peers() {
 #[test]
 fn consent_requires_an_intact_replica_of_an_unconfirmed_split() {
     for is_damaged in [false, true] {
-        let (mut world, _) = cluster(8);
+        let (mut world, _) = cluster(9);
         world.set(&[("shards", "1..2"), ("cooldown_s", "3600")]);
         world.split_at(1_000);
         // Stop the ring updates before the new shard can report the split.
@@ -216,6 +221,8 @@ fn consent_requires_an_intact_replica_of_an_unconfirmed_split() {
         }));
         world.blind.extend(NODES.map(str::to_owned));
         world.run(8_000 * MS);
+        let rings = NODES.map(|name| world.groups(name).reports()[0].ring);
+        assert_eq!(rings, [rings[0]; 3], "consent needs a common ring");
         if is_damaged {
             for name in NODES {
                 world.corrupt(name, 2_000..=16_000);
