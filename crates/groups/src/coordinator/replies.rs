@@ -87,6 +87,12 @@ impl Coordinator {
                 open.begin_transfer(now, bytes);
                 self.wake(number, now + ATTEMPT_TIMEOUT_MS);
             }
+            // A small reply takes another connection, so this one may have overtaken it. A request
+            // that has no time for another attempt would fail just before its reply arrives.
+            GroupReply::Lost if now + RETRY_MS >= open.until_ms => {
+                (open.transfer_until_ms, open.until_ms) = (0, now + RETRY_MS);
+                self.wake(number, now + RETRY_MS);
+            }
             GroupReply::Lost => {
                 // The node is alive, so the request is sent to it again.
                 (open.transfer_until_ms, open.silence) = (0, Silence::Expected);

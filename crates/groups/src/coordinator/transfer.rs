@@ -2,7 +2,7 @@
 //!
 //! Sending such a request again would add to the congestion, and would evaluate a read twice. The
 //! coordinator sends a loss probe instead. Probes and large messages share the bulk connection, so
-//! [`GroupReply::Lost`] arrives only if the request or its reply never will.
+//! [`GroupReply::Lost`] arrives only if the request or a large reply never will.
 //!
 //! ```text
 //! coordinator                        leader
